@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn last_value_of_a_key_is_kept() {
+    fn duplicate_key_keeps_its_last_value() {
         let map = [(2, 'a'), (1, 'b'), (2, 'c')].into_iter().collect_map();
         assert_eq!(Vec::from_iter(map), [(1, 'b'), (2, 'c')]);
         assert_eq!(Vec::from_iter([2, 1, 2].into_iter().collect_set()), [1, 2]);

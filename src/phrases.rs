@@ -1,8 +1,8 @@
 //! Every part of a message that a program recognizes by its wording.
 //!
 //! Stored errors and released clients make this text a protocol, so **no phrase may change**. Code
-//! that writes a phrase formats the constant, and code that reads one calls [`Phrase::is_in`]. Give
-//! a new distinction a field, not a phrase.
+//! that writes a phrase formats the constant, and code that reads one calls [`Phrase::occurs_in`].
+//! Give a new distinction a field, not a phrase.
 //!
 //! `tests/support/phrases.txt` fixes the text for this module, and for its counterparts in Python
 //! (`_core/_phrases.py`) and Node.js (`phrases.ts`). `tests/logic/message_text.rs` rejects a match
@@ -32,23 +32,23 @@ pub(crate) struct Phrase<const VALUES: usize = 0> {
 
 impl<const VALUES: usize> Phrase<VALUES> {
     /// Returns the phrase with its values.
-    pub(crate) fn with(self, values: [&dyn fmt::Display; VALUES]) -> String {
+    pub(crate) fn format_with(self, values: [&dyn fmt::Display; VALUES]) -> String {
         let mut parts = self.text.split('*');
         let start = parts.next().unwrap_or_default().to_owned();
         parts.zip(values).fold(start, |text, (part, value)| text + &value.to_string() + part)
     }
 
     /// Returns whether a message has the phrase in its place.
-    pub(crate) fn is_in(self, message: &str) -> bool {
-        self.after(message).is_some()
+    pub(crate) fn occurs_in(self, message: &str) -> bool {
+        self.text_after(message).is_some()
     }
 
     /// Returns the rest of a message that has the phrase.
-    pub(crate) fn after(self, message: &str) -> Option<&str> {
+    pub(crate) fn text_after(self, message: &str) -> Option<&str> {
         let parts = self.text.splitn(VALUES + 1, '*');
         match self.place {
-            MatchPosition::Start => strip_anchored_parts(message, parts),
-            MatchPosition::Anywhere => strip_parts_in_order(message, parts),
+            MatchPosition::Start => strip_prefix_then_parts_in_order(message, parts),
+            MatchPosition::Anywhere => text_after_parts(message, parts),
             MatchPosition::End => message.ends_with(self.text).then_some(""),
         }
     }
@@ -60,7 +60,7 @@ impl Phrase {
     }
 
     /// Returns the phrase without its final space, for the readers that do not require it.
-    pub(crate) const fn trimmed(self) -> Self {
+    pub(crate) const fn without_trailing_space(self) -> Self {
         Self { text: self.text.trim_ascii_end(), ..self }
     }
 
@@ -82,17 +82,14 @@ impl fmt::Display for Phrase {
 }
 
 /// Returns what follows the parts, if a message starts with the first and has the others in order.
-fn strip_anchored_parts<'a>(
+fn strip_prefix_then_parts_in_order<'a>(
     message: &str,
     mut parts: impl Iterator<Item = &'a str>,
 ) -> Option<&str> {
-    strip_parts_in_order(message.strip_prefix(parts.next()?)?, parts)
+    text_after_parts(message.strip_prefix(parts.next()?)?, parts)
 }
 
-fn strip_parts_in_order<'a>(
-    message: &str,
-    mut parts: impl Iterator<Item = &'a str>,
-) -> Option<&str> {
+fn text_after_parts<'a>(message: &str, mut parts: impl Iterator<Item = &'a str>) -> Option<&str> {
     parts.try_fold(message, |rest, part| Some(rest.split_once(part)?.1))
 }
 
@@ -105,7 +102,7 @@ macro_rules! phrases {
         )*
 
         #[cfg(test)]
-        fn check_each(table: &mut tests::Table) {
+        fn check_all_phrases(table: &mut tests::Table) {
             $(table.check(stringify!($name), $name);)*
         }
     };
@@ -139,7 +136,7 @@ phrases! {
     /// Python writes this. The last line of such an error has the exception.
     TRACEBACK = Start("Traceback");
 
-    // Stored errors with which a task library declines a job: see `is_declined`.
+    // Stored errors with which a task library declines a job: see `is_decline_error`.
 
     NOT_UNDERSTOOD = Anywhere("this worker does not ");
     AWAITS_VERSION = Anywhere("waiting for another version");
@@ -237,16 +234,16 @@ const DECLINES: [Phrase; 5] =
 
 /// Returns whether an attempt's error says that its worker declined the job. A handler's own error
 /// can have the same words, so check also that the worker asked for a delay.
-pub(crate) fn is_declined(error: &str) -> bool {
-    DECLINES.iter().any(|phrase| phrase.is_in(error))
+pub(crate) fn is_decline_error(error: &str) -> bool {
+    DECLINES.iter().any(|phrase| phrase.occurs_in(error))
 }
 
 /// Returns the reason for which an attempt was released, or has an unknown outcome.
 pub(crate) fn interruption_reason(error: &str) -> Option<&str> {
     GIVEN_BACK
-        .after(error)
+        .text_after(error)
         .and_then(|rest| rest.strip_prefix(": "))
-        .or(OUTCOME_UNKNOWN.after(error))
+        .or(OUTCOME_UNKNOWN.text_after(error))
 }
 
 /// Returns whether an error is the [`OLD_PREREQUISITE`] of this prerequisite.
@@ -278,7 +275,9 @@ pub(crate) struct ErrorPatterns(&'static [&'static str]);
 
 impl ErrorPatterns {
     pub(crate) fn any_pattern_matches(self, error: &str) -> bool {
-        self.0.iter().any(|pattern| strip_anchored_parts(error, pattern.split('*')).is_some())
+        self.0
+            .iter()
+            .any(|pattern| strip_prefix_then_parts_in_order(error, pattern.split('*')).is_some())
     }
 }
 
@@ -336,39 +335,39 @@ mod tests {
                 self.0.remove(name).unwrap_or_else(|| panic!("add {name} to phrases.txt"));
             assert_eq!((&*format!("{:?}", phrase.place), phrase.text), (place, text), "{name}");
             assert_eq!(text.matches('*').count(), VALUES, "{name}");
-            let written = phrase.with([&7 as &dyn fmt::Display; VALUES]);
+            let written = phrase.format_with([&7 as &dyn fmt::Display; VALUES]);
             assert_eq!(written, text.replace('*', "7"));
-            assert!(phrase.is_in(example) && phrase.is_in(&written), "{name}");
-            assert!(!phrase.is_in(&written[..written.len() - 1]), "{name}");
+            assert!(phrase.occurs_in(example) && phrase.occurs_in(&written), "{name}");
+            assert!(!phrase.occurs_in(&written[..written.len() - 1]), "{name}");
             let may_follow = place != "Start" || text.starts_with('*');
-            assert_eq!(phrase.is_in(&format!("~{written}")), may_follow, "{name}");
-            assert_eq!(phrase.is_in(&format!("{written}~")), place != "End", "{name}");
+            assert_eq!(phrase.occurs_in(&format!("~{written}")), may_follow, "{name}");
+            assert_eq!(phrase.occurs_in(&format!("{written}~")), place != "End", "{name}");
         }
     }
 
     #[test]
-    fn phrases_match_the_table() {
+    fn phrase_constants_match_the_shared_phrase_table() {
         let own = rows().filter(|[_, users, ..]| users.split(' ').any(|user| user == "rust"));
         let mut table = Table(own.map(|[name, _, rest @ ..]| (name, rest)).collect());
-        check_each(&mut table);
+        check_all_phrases(&mut table);
         assert!(table.0.is_empty(), "{:?}", table.0.keys());
     }
 
     #[test]
     fn exactly_five_error_phrases_mean_a_worker_declined_the_job() {
         let declined = rows().filter(|[_, users, _, _, example]| {
-            assert_eq!(is_declined(example), users.ends_with("declined"), "{example}");
-            is_declined(example)
+            assert_eq!(is_decline_error(example), users.ends_with("declined"), "{example}");
+            is_decline_error(example)
         });
         assert_eq!(declined.count(), 5);
     }
 
     #[test]
-    fn values_are_parsed_from_phrases() {
-        assert_eq!(parse_failed_step_name(&STEP_FAILED.with([&"\"a b\""])), Some("a b"));
+    fn values_are_parsed_from_known_error_messages() {
+        assert_eq!(parse_failed_step_name(&STEP_FAILED.format_with([&"\"a b\""])), Some("a b"));
         assert_eq!(parse_key_holder_id(&format!("job 7f{KEY_TAKEN}: wait")), Some("7f"));
-        assert!(is_legacy_error_for_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7f"));
-        assert!(!is_legacy_error_for_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7"));
+        assert!(is_legacy_error_for_prerequisite(&OLD_PREREQUISITE.format_with([&"7f"]), "7f"));
+        assert!(!is_legacy_error_for_prerequisite(&OLD_PREREQUISITE.format_with([&"7f"]), "7"));
         assert!(ends_with_exit_code(&format!("{EXITED_WITH}13"), 13));
         assert!(!ends_with_exit_code(&format!("{EXITED_WITH}13"), 3));
         assert_eq!(interruption_reason(&format!("{GIVEN_BACK}: why")), Some("why"));
@@ -383,19 +382,22 @@ mod tests {
         for end in [KILLED_BY, EXITED_WITH] {
             assert!(MEMORY_ERRORS.any_pattern_matches(&format!("{end}9{PROBABLY_OUT_OF_MEMORY}")));
         }
-        assert!(INTERRUPTION_ERRORS.any_pattern_matches(&INTERRUPTED.with([&"once", &"none is"])));
+        assert!(
+            INTERRUPTION_ERRORS
+                .any_pattern_matches(&INTERRUPTED.format_with([&"once", &"none is"]))
+        );
         for error in [
-            BATCH_FAILED.with([&1, &2]),
-            ELEMENTS_FAILED.with([&"1 failed", &2]),
-            ELEMENTS_FAILED.with([&"1 cancelled", &2]),
-            ELEMENTS_MISSING.with([&1, &2]),
+            BATCH_FAILED.format_with([&1, &2]),
+            ELEMENTS_FAILED.format_with([&"1 failed", &2]),
+            ELEMENTS_FAILED.format_with([&"1 cancelled", &2]),
+            ELEMENTS_MISSING.format_with([&1, &2]),
         ] {
             assert!(PREREQUISITE_ERRORS.any_pattern_matches(&error), "{error}");
         }
     }
 
     #[test]
-    fn every_pattern_has_a_stored_example() {
+    fn every_error_pattern_matches_a_line_of_the_causes_fixture() {
         let examples = include_str!("../tests/support/causes.txt");
         let all = [
             MEMORY_ERRORS,
@@ -409,7 +411,7 @@ mod tests {
             CANCEL_ERRORS,
         ];
         for pattern in all.iter().flat_map(|errors| errors.0) {
-            let is_found = |line| strip_parts_in_order(line, pattern.split('*')).is_some();
+            let is_found = |line| text_after_parts(line, pattern.split('*')).is_some();
             assert!(examples.lines().any(is_found), "{pattern}");
         }
     }

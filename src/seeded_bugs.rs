@@ -371,7 +371,7 @@ pub fn is_planted(bug: Bug) -> bool {
 
 /// Enables the bug that `RAFTQ_BUG` names, if any. The calling test must then fail.
 #[cfg(test)]
-pub(crate) fn plant_for_test() {
+pub(crate) fn enable_bug_from_env() {
     #[cfg(debug_assertions)]
     if let Ok(name) = std::env::var("RAFTQ_BUG") {
         plant(Bug::ALL.into_iter().find(|bug| bug.name() == name));

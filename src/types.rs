@@ -516,7 +516,7 @@ name! {
 }
 name! {
     /// A key that makes a job unique in its queue, such as `invoice 4711`.
-    UniqueKey, check_key
+    UniqueKey, check_unique_key
 }
 name! {
     /// The customer, tenant or resource that a job belongs to, such as `customer-42`. A group is
@@ -541,11 +541,11 @@ impl WorkerId {
     /// Returns whether this is the name of a node's built-in worker.
     #[must_use]
     pub fn is_built_in(&self) -> bool {
-        self.node().is_some_and(|node| *self == Self::built_in(node))
+        self.parse_node_id().is_some_and(|node| *self == Self::built_in(node))
     }
 
     /// Returns the node id `N` if the name has the form `node-N`.
-    pub(crate) fn node(&self) -> Option<NodeId> {
+    pub(crate) fn parse_node_id(&self) -> Option<NodeId> {
         self.as_str().strip_prefix("node-")?.parse().ok().map(NodeId)
     }
 }
@@ -587,19 +587,19 @@ fn check_tag(text: &str) -> Result<(), NameError> {
         .ok_or(NameError("a tag is 1 to 64 of the characters A-Z a-z 0-9 . _ - = : /"))
 }
 
-fn check_key(text: &str) -> Result<(), NameError> {
-    check_text(text, UniqueKey::BYTES_MAX).ok_or(NameError(
+fn check_unique_key(text: &str) -> Result<(), NameError> {
+    check_length_and_no_controls(text, UniqueKey::BYTES_MAX).ok_or(NameError(
         "a unique key must be 1 to 256 bytes of text without control characters; hash longer keys",
     ))
 }
 
 fn check_group(text: &str) -> Result<(), NameError> {
-    check_text(text, GroupName::BYTES_MAX).ok_or(NameError(
+    check_length_and_no_controls(text, GroupName::BYTES_MAX).ok_or(NameError(
         "a group must be 1 to 256 bytes of text without control characters; hash longer names",
     ))
 }
 
-fn check_text(text: &str, bytes_max: usize) -> Option<()> {
+fn check_length_and_no_controls(text: &str, bytes_max: usize) -> Option<()> {
     ((1..=bytes_max).contains(&text.len()) && !text.chars().any(char::is_control)).then_some(())
 }
 
@@ -657,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn names_reject_shell_metacharacters() {
+    fn queue_names_and_tags_reject_invalid_characters_and_lengths() {
         assert!(QueueName::new("mail.high-1_x").is_ok());
         for bad in ["", "a b", "é", "a/b", &"x".repeat(65)] {
             assert!(QueueName::new(bad).is_err(), "{bad:?}");

@@ -113,7 +113,7 @@ fn random_link_fault_trials_pass_on_three_and_five_nodes() {
 }
 
 #[test]
-fn owners_limits_and_waits_hold_under_faults() {
+fn random_scenario_simulation_preserves_invariants() {
     sim("--trial random-scenarios --seed 0 --minutes 10");
 }
 

@@ -96,7 +96,7 @@ impl<T> Shared<T> {
         self.value.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait(&self, ready: impl Fn(&T) -> bool) -> MutexGuard<'_, T> {
+    fn wait_until(&self, ready: impl Fn(&T) -> bool) -> MutexGuard<'_, T> {
         let waited = self.changed.wait_while(self.lock(), |value| !ready(value));
         waited.unwrap_or_else(PoisonError::into_inner)
     }
@@ -142,7 +142,7 @@ impl Group {
         }
         group.leader = group.start_node(0, Some(&followers), stop)?;
         for node in &mut group.nodes {
-            if next_line(node, stop)? != "ready" {
+            if read_stdout_line(node, stop)? != "ready" {
                 return Err("a baseline node did not start".into());
             }
         }
@@ -169,7 +169,7 @@ impl Group {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         self.nodes.push(command.spawn().map_err(wrong)?);
         let node = self.nodes.last_mut().ok_or("no node")?;
-        next_line(node, stop)
+        read_stdout_line(node, stop)
     }
 
     /// Returns the leader's address.
@@ -185,7 +185,7 @@ impl Group {
 }
 
 /// Reads one line of a node's stdout. The read is unbuffered, so it does not consume later lines.
-fn next_line(node: &mut Child, stop: &Stop) -> Result<String, String> {
+fn read_stdout_line(node: &mut Child, stop: &Stop) -> Result<String, String> {
     let out = node.stdout.as_mut().ok_or("a baseline node has no stdout")?;
     let mut line = Vec::new();
     let mut byte = [0];
@@ -259,7 +259,7 @@ fn run_leader(listener: &TcpListener, log: Log, followers: &[String]) -> io::Res
         stream.set_nodelay(true)?;
         let (mut answers, held) = (stream.try_clone()?, Arc::clone(&held));
         out.push(stream);
-        spawn("acks", move || {
+        spawn_thread("acks", move || {
             let mut number = [0; 8];
             while answers.read_exact(&mut number).is_ok() {
                 if let Some(held) = held.lock().get_mut(place) {
@@ -271,7 +271,7 @@ fn run_leader(listener: &TcpListener, log: Log, followers: &[String]) -> io::Res
     }
     let waiting = Shared::new(PendingRequests::default());
     let taken = Arc::clone(&waiting);
-    spawn("rounds", move || {
+    spawn_thread("rounds", move || {
         if let Err(error) = run_group_commit_loop(log, &taken, &held, &mut out) {
             log::error!("the baseline failed: {error}");
             std::process::exit(1);
@@ -281,7 +281,7 @@ fn run_leader(listener: &TcpListener, log: Log, followers: &[String]) -> io::Res
         let stream = stream?;
         stream.set_nodelay(true)?;
         let waiting = Arc::clone(&waiting);
-        spawn("session", move || {
+        spawn_thread("session", move || {
             if let Err(error) = serve_connection(number, stream, &waiting) {
                 log::debug!("a session ended: {error}");
             }
@@ -290,7 +290,7 @@ fn run_leader(listener: &TcpListener, log: Log, followers: &[String]) -> io::Res
     Ok(())
 }
 
-fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
 }
 
@@ -305,7 +305,7 @@ fn run_group_commit_loop(
     let needed = followers.len().div_ceil(2);
     for round in 1_u64.. {
         let PendingRequests { bytes, pending_responses } =
-            std::mem::take(&mut *waiting.wait(|waiting| !waiting.bytes.is_empty()));
+            std::mem::take(&mut *waiting.wait_until(|waiting| !waiting.bytes.is_empty()));
         let mut message = BytesMut::with_capacity(HEADER_BYTES + bytes.len());
         message.put_u64_le(round);
         message.put_u32_le(u32::try_from(bytes.len()).map_err(io::Error::other)?);
@@ -316,7 +316,7 @@ fn run_group_commit_loop(
         log.append(&bytes)?;
         let enough =
             |held: &Vec<u64>| held.iter().filter(|number| **number >= round).count() >= needed;
-        drop(held.wait(enough));
+        drop(held.wait_until(enough));
         for (stream, count) in pending_responses.into_values() {
             // A closed connection is not an error.
             let written = (&*stream).write_all(&vec![b'+'; count]);

@@ -45,10 +45,10 @@ impl Block {
     /// Returns the next id.
     #[must_use]
     pub fn make(&self) -> JobId {
-        self.id(self.issued.fetch_add(1, Ordering::Relaxed))
+        self.job_id_at(self.issued.fetch_add(1, Ordering::Relaxed))
     }
 
-    fn id(&self, number: u64) -> JobId {
+    fn job_id_at(&self, number: u64) -> JobId {
         JobId((self.base | u128::from(number)).to_be_bytes())
     }
 }
@@ -85,7 +85,7 @@ impl Traces {
                 let fitting = NEWEST_BYTES_MAX / block.job_bytes;
                 let count_max = count_max.min(u64::try_from(fitting).unwrap_or(u64::MAX)).max(1);
                 return (end.saturating_sub(count_max)..end)
-                    .map(|number| block.id(number))
+                    .map(|number| block.job_id_at(number))
                     .collect();
             }
             blocks.pop();
@@ -163,19 +163,19 @@ fn create_locked_dir(path: &Path) -> io::Result<Option<File>> {
     let file = match File::create_new(&name) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(remove_after_lock_failure(path, error)),
+        Err(error) => return Err(remove_dir_after_lock_failure(path, error)),
     };
     match file.try_lock() {
         // A process holds the lock while it removes the directory. We now hold the lock, so the
         // directory is safe if the lock file still exists.
         Ok(()) => Ok(name.exists().then_some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(remove_after_lock_failure(path, error)),
+        Err(TryLockError::Error(error)) => Err(remove_dir_after_lock_failure(path, error)),
     }
 }
 
 /// Removes a directory that could not be locked, and returns `why`.
-fn remove_after_lock_failure(path: &Path, why: io::Error) -> io::Error {
+fn remove_dir_after_lock_failure(path: &Path, why: io::Error) -> io::Error {
     if let Err(error) = fs::remove_dir_all(path) {
         log::warn!("{}: {error}", path.display());
     }

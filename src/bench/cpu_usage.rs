@@ -68,11 +68,11 @@ impl Servers {
             servers: self.pids.as_ref().map(cpu),
             busy,
             stolen,
-            syncs: self.sync_count(),
+            syncs: self.fetch_total_syncs(),
         }
     }
 
-    fn sync_count(&self) -> Option<u64> {
+    fn fetch_total_syncs(&self) -> Option<u64> {
         if self.addrs.is_empty() {
             return None;
         }

@@ -86,7 +86,7 @@ pub struct Gate {
 
 impl Gate {
     /// Admits one job if the limit allows.
-    fn try_enter(&self) -> bool {
+    fn try_admit_job(&self) -> bool {
         let done = self.done.load(Ordering::Relaxed);
         let enter = |begun: u64| (begun.saturating_sub(done) < self.jobs_max).then_some(begun + 1);
         self.begun.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter).is_ok()
@@ -195,7 +195,7 @@ pub fn run(
     let start = |line| {
         let work =
             ConnectionLoop::new(line, begin, window, gate.map(Arc::clone), Arc::clone(&halt));
-        std::thread::Builder::new().name("load".into()).spawn(move || work.run())
+        std::thread::Builder::new().name("load".into()).spawn(move || work.run_until_finished())
     };
     let threads: Vec<_> = lines.into_iter().map(start).collect();
     let is_running = || {
@@ -284,7 +284,7 @@ impl ConnectionLoop {
         }
     }
 
-    fn run(mut self) -> Result<Measured, String> {
+    fn run_until_finished(mut self) -> Result<Measured, String> {
         for place in 0..self.line.places {
             self.start_request(place, monotonic());
         }
@@ -294,11 +294,11 @@ impl ConnectionLoop {
             let written = written.and_then(|()| self.line.stream.flush());
             written.map_err(|error| format!("the connection broke: {error}"))?;
             self.out.clear();
-            self.read(&mut chunk)?;
+            self.read_with_timeout(&mut chunk)?;
             while let Some((place, verdict)) = self.line.speech.hear(&mut self.line.received)? {
-                self.record_result(place, verdict);
+                self.record_result_and_schedule_next(place, verdict);
             }
-            self.resume_due_slots();
+            self.resume_paused_slots();
             if self.halt.load(Ordering::Relaxed) {
                 self.end = self.end.min(monotonic());
             }
@@ -307,7 +307,7 @@ impl ConnectionLoop {
     }
 
     fn start_request(&mut self, place: usize, now: Duration) {
-        if self.gate.as_ref().is_some_and(|gate| !gate.try_enter()) {
+        if self.gate.as_ref().is_some_and(|gate| !gate.try_admit_job()) {
             self.paused.push((now + GATE_PAUSE, place, PauseReason::Throttled));
             return;
         }
@@ -318,7 +318,7 @@ impl ConnectionLoop {
     }
 
     /// Waits briefly for bytes. The wait ends early if a paused slot must resume.
-    fn read(&mut self, chunk: &mut [u8]) -> Result<(), String> {
+    fn read_with_timeout(&mut self, chunk: &mut [u8]) -> Result<(), String> {
         let due = self.paused.iter().map(|(due, ..)| *due).min();
         let wait =
             due.map_or(CHECK_INTERVAL, |due| due.saturating_sub(monotonic()).min(CHECK_INTERVAL));
@@ -350,7 +350,7 @@ impl ConnectionLoop {
         }
     }
 
-    fn record_result(&mut self, place: usize, verdict: Verdict) {
+    fn record_result_and_schedule_next(&mut self, place: usize, verdict: Verdict) {
         let now = monotonic();
         let counts = now >= self.begin && now < self.end;
         match verdict {
@@ -390,7 +390,7 @@ impl ConnectionLoop {
         }
     }
 
-    fn resume_due_slots(&mut self) {
+    fn resume_paused_slots(&mut self) {
         if self.paused.is_empty() {
             return;
         }

@@ -46,13 +46,13 @@ impl Own {
         drop(free);
         let mut own = Self { place, addrs, nodes: Vec::new() };
         for place in 0..nodes {
-            let node = own.spawn(place)?;
+            let node = own.spawn_node(place)?;
             own.nodes.push(node);
         }
         Ok(own)
     }
 
-    fn spawn(&self, place: usize) -> Result<Child, String> {
+    fn spawn_node(&self, place: usize) -> Result<Child, String> {
         let wrong = |error: io::Error| format!("node {} cannot start: {error}", place + 1);
         let id = (place + 1).to_string();
         let addr = self.addrs.get(place).ok_or("no such node")?;
@@ -99,7 +99,7 @@ impl Own {
 
     pub fn restart(&mut self, addr: &str) -> Result<(), String> {
         let place = self.addrs.iter().position(|known| known == addr).ok_or("no such node")?;
-        let started = self.spawn(place)?;
+        let started = self.spawn_node(place)?;
         *self.nodes.get_mut(place).ok_or("no such node")? = started;
         Ok(())
     }

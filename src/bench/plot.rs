@@ -39,7 +39,7 @@ impl Axis {
         clippy::cast_possible_truncation,
         reason = "the exponents of measured values are small"
     )]
-    fn covering(values: impl Iterator<Item = f64> + Clone, from: f64, to: f64) -> Self {
+    fn from_value_range(values: impl Iterator<Item = f64> + Clone, from: f64, to: f64) -> Self {
         let good = values.filter(|value| value.is_finite() && *value > 0.0);
         let low = good.clone().fold(f64::INFINITY, f64::min);
         let high = good.fold(0.0, f64::max);
@@ -48,7 +48,7 @@ impl Axis {
         Self { low, high: high.max(low + 1), from, to }
     }
 
-    fn position(&self, value: f64) -> f64 {
+    fn coordinate_of(&self, value: f64) -> f64 {
         let part = (value.log10() - f64::from(self.low)) / f64::from(self.high - self.low);
         self.from + part.clamp(0.0, 1.0) * (self.to - self.from)
     }
@@ -58,9 +58,9 @@ impl Axis {
 #[must_use]
 pub fn draw(title: &str, series: &[Series]) -> String {
     let points = || series.iter().flat_map(|series| &series.points);
-    let across = Axis::covering(points().map(|point| point.per_s), LEFT, WIDTH - RIGHT);
+    let across = Axis::from_value_range(points().map(|point| point.per_s), LEFT, WIDTH - RIGHT);
     let latencies: Vec<f64> = points().flat_map(|point| [point.p50_ms, point.p99_ms]).collect();
-    let up = Axis::covering(latencies.iter().copied(), HEIGHT - BOTTOM, TOP);
+    let up = Axis::from_value_range(latencies.iter().copied(), HEIGHT - BOTTOM, TOP);
     let mut svg = String::new();
     svg.push_str(&format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
@@ -79,12 +79,19 @@ pub fn draw(title: &str, series: &[Series]) -> String {
             x + 30.0,
             escape_xml(&line.name)
         ));
-        draw_line(&mut svg, &across, &up, line, |point| point.p50_ms, "");
-        draw_line(&mut svg, &across, &up, line, |point| point.p99_ms, " stroke-dasharray=\"5 4\"");
+        draw_series(&mut svg, &across, &up, line, |point| point.p50_ms, "");
+        draw_series(
+            &mut svg,
+            &across,
+            &up,
+            line,
+            |point| point.p99_ms,
+            " stroke-dasharray=\"5 4\"",
+        );
         for point in &line.points {
             svg.push_str(&format!("<text x=\"{:.1}\" y=\"{:.1}\" font-size=\"11\" text-anchor=\"middle\" fill=\"{}\">{}</text>\n",
-                    across.position(point.per_s),
-                    up.position(point.p50_ms) + 18.0,
+                    across.coordinate_of(point.per_s),
+                    up.coordinate_of(point.p50_ms) + 18.0,
                     line.colour,
                     point.in_flight));
         }
@@ -97,7 +104,7 @@ fn draw_grid(svg: &mut String, across: &Axis, up: &Axis) {
     let floor = HEIGHT - BOTTOM;
     for exponent in across.low..=across.high {
         let value = 10_f64.powi(exponent);
-        let x = across.position(value);
+        let x = across.coordinate_of(value);
         svg.push_str(&format!(
             "<line x1=\"{x:.1}\" y1=\"{TOP}\" x2=\"{x:.1}\" y2=\"{floor}\" stroke=\"#ddd\"/>\
              <text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{value}</text>\n",
@@ -106,7 +113,7 @@ fn draw_grid(svg: &mut String, across: &Axis, up: &Axis) {
     }
     for exponent in up.low..=up.high {
         let value = 10_f64.powi(exponent);
-        let y = up.position(value);
+        let y = up.coordinate_of(value);
         svg.push_str(&format!(
             "<line x1=\"{LEFT}\" y1=\"{y:.1}\" x2=\"{}\" y2=\"{y:.1}\" stroke=\"#ddd\"/>\
              <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{value}</text>\n",
@@ -126,7 +133,7 @@ fn draw_grid(svg: &mut String, across: &Axis, up: &Axis) {
     ));
 }
 
-fn draw_line(
+fn draw_series(
     svg: &mut String,
     across: &Axis,
     up: &Axis,
@@ -138,7 +145,11 @@ fn draw_line(
         .points
         .iter()
         .map(|point| {
-            format!("{:.1},{:.1}", across.position(point.per_s), up.position(height(point)))
+            format!(
+                "{:.1},{:.1}",
+                across.coordinate_of(point.per_s),
+                up.coordinate_of(height(point))
+            )
         })
         .collect();
     svg.push_str(&format!(

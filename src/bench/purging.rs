@@ -36,21 +36,21 @@ impl Backpressure {
         Self { gate: Arc::new(gate), started: 0.into(), purged: 0.into() }
     }
 
-    pub(crate) fn started(&self) -> u64 {
+    pub(crate) fn started_count(&self) -> u64 {
         self.started.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn count_start(&self) {
-        self.add(&self.started, 1);
+    pub(crate) fn record_job_start(&self) {
+        self.count_and_release_capacity(&self.started, 1);
     }
 
-    pub(crate) fn count_purged(&self, jobs: usize) {
-        self.add(&self.purged, jobs as u64);
+    pub(crate) fn record_purged_jobs(&self, jobs: usize) {
+        self.count_and_release_capacity(&self.purged, jobs as u64);
     }
 
-    fn add(&self, counter: &AtomicU64, jobs: u64) {
+    fn count_and_release_capacity(&self, counter: &AtomicU64, jobs: u64) {
         counter.fetch_add(jobs, Ordering::SeqCst);
-        let done = self.started().min(self.purged.load(Ordering::SeqCst) + UNPURGED_MAX);
+        let done = self.started_count().min(self.purged.load(Ordering::SeqCst) + UNPURGED_MAX);
         self.gate.done.fetch_max(done, Ordering::Relaxed);
     }
 }
@@ -79,11 +79,11 @@ pub struct Sweeper {
 
 impl Sweeper {
     pub fn start(client: Client, ended: Ended) -> Result<Self, String> {
-        Self::start_with_count_callback(client, ended, |_| {})
+        Self::start_with_purge_callback(client, ended, |_| {})
     }
 
     /// Calls `count` with the number of jobs that each sweep has dealt with.
-    pub(crate) fn start_with_count_callback(
+    pub(crate) fn start_with_purge_callback(
         client: Client,
         ended: Ended,
         count: impl Fn(usize) + Send + 'static,
@@ -154,11 +154,11 @@ mod tests {
     fn load_is_throttled_until_jobs_are_purged() {
         let pressure = Backpressure::new(1);
         let done = || pressure.gate.done.load(Ordering::Relaxed);
-        (0..UNPURGED_MAX + 10).for_each(|_| pressure.count_start());
+        (0..UNPURGED_MAX + 10).for_each(|_| pressure.record_job_start());
         assert_eq!(done(), UNPURGED_MAX);
-        pressure.count_purged(4);
+        pressure.record_purged_jobs(4);
         assert_eq!(done(), UNPURGED_MAX + 4);
-        pressure.count_purged(100);
-        assert_eq!(done(), pressure.started());
+        pressure.record_purged_jobs(100);
+        assert_eq!(done(), pressure.started_count());
     }
 }

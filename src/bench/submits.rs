@@ -72,7 +72,7 @@ impl Submits {
         }
     }
 
-    fn request(&self) -> Request {
+    fn next_request(&self) -> Request {
         match self.batch {
             1 => Request::SubmitJob(self.jobs.new_job()),
             many => Request::SubmitBatch((0..many).map(|_| self.jobs.new_job()).collect()),
@@ -83,7 +83,7 @@ impl Submits {
 impl Speech for Submits {
     fn ask(&mut self, place: usize, again: bool, out: &mut BytesMut) {
         if !again {
-            let request = self.request();
+            let request = self.next_request();
             if let Some(kept) = self.requests.get_mut(place) {
                 *kept = request;
             }
@@ -106,18 +106,18 @@ impl Speech for Submits {
             Reply::SubmittedBatch(results) => {
                 let refused = results.iter().find_map(|result| result.as_ref().err());
                 match refused {
-                    Some(refusal) => rejection_verdict(refusal),
+                    Some(refusal) => classify_rejection(refusal),
                     None => Verdict::Done(u64::try_from(results.len()).unwrap_or(u64::MAX)),
                 }
             }
-            Reply::Refused(refusal) => rejection_verdict(&refusal),
+            Reply::Refused(refusal) => classify_rejection(&refusal),
             other => return Err(format!("unexpected response to a submit: {other:?}")),
         };
         Ok(Some((place, verdict)))
     }
 }
 
-fn rejection_verdict(refusal: &Refusal) -> Verdict {
+fn classify_rejection(refusal: &Refusal) -> Verdict {
     let code = refusal.code.as_str().to_owned();
     if refusal.code == Code::ResourceExhausted && !refusal.unknown {
         let pause = refusal.retry_after_ms.map(Duration::from_millis);
@@ -165,7 +165,7 @@ pub fn connect(
         }
     };
     let client = socket.local_addr().map_err(wrong)?;
-    let _proof = wants_local_auth().then(|| local_auth::prove(client, found)).flatten();
+    let _proof = wants_local_auth().then(|| local_auth::create_uid_proof(client, found)).flatten();
     let mut codec = FrameCodec::new(BODY_BYTES_MAX);
     let mut out = BytesMut::from(&PREAMBLE[..]);
     let hello = Hello::client(concat!("raftq bench/", env!("CARGO_PKG_VERSION")));

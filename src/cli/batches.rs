@@ -9,7 +9,7 @@ use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::LookupPurpose;
 use crate::cli::support::output::Out;
-use crate::cli::support::owner_filter::report_skipped;
+use crate::cli::support::owner_filter::report_skipped_jobs;
 use crate::cli::support::session::Session;
 use crate::client::bulk_changes::ChangeCounts;
 use crate::format::display::finished_callback_note;
@@ -131,7 +131,7 @@ struct BatchShape {
 
 pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
-        BatchVerb::Open(args) => open(&args.submit, session, out),
+        BatchVerb::Open(args) => open_batch(&args.submit, session, out),
         BatchVerb::Close(args) => {
             let id = job_ids::resolve_one(&args.id, LookupPurpose::Change, session)?;
             let closed = block_on(session.async_client().close_batch_with_status(id));
@@ -142,26 +142,27 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             // The line of text has never had the status, and scripts may compare it.
             let status = status.filter(|_| session.json()).map(Status::as_str);
-            print(id, status, &members, session, out)
+            print_batch_status(id, status, &members, session, out)
         }
-        BatchVerb::Cancel(args) => cancel(args, session, out),
+        BatchVerb::Cancel(args) => cancel_batch(args, session, out),
         BatchVerb::Show(args) => {
             let job = session.get(job_ids::resolve_for_read(&args.id, session)?)?;
             let Some(members) = job.members else {
                 return Err(Failure::usage(format!("job {} is not a batch", job.id))
                     .hint("To open one: raftq batch open -- CMD"));
             };
-            print(job.id, Some(job.status.as_str()), &members, session, out)
+            print_batch_status(job.id, Some(job.status.as_str()), &members, session, out)
         }
     }
 }
 
-fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
+fn cancel_batch(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Change, session)?;
-    let cancelled = session.async_client().cancel_members(id, args.queue.clone(), args.callback);
+    let cancelled =
+        session.async_client().cancel_batch_members(id, args.queue.clone(), args.callback);
     let ChangeCounts { changed: count, skipped } =
         session.told(block_on(cancelled), Effect::Writes)?;
-    report_skipped(skipped);
+    report_skipped_jobs(skipped);
     if session.json() {
         let skipped = (skipped > 0).then_some(Number(skipped));
         out.json(&CancelledShape { id: id.to_string(), cancelled: Number(count), skipped })?;
@@ -171,7 +172,7 @@ fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
     out.flush().map(|()| Exit::Ok)
 }
 
-fn open(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
+fn open_batch(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     if args.source().is_some() {
         return Err(Failure::usage("a batch has one callback job, but --batch FILE submits many")
             .hint("raftq batch open -- CMD, and then: raftq submit --in-batch ID --batch FILE"));
@@ -189,7 +190,7 @@ fn open(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     submit::run(&SubmitArgs { hold: true, ..args.clone() }, session, out)
 }
 
-fn print(
+fn print_batch_status(
     id: JobId,
     status: Option<&'static str>,
     members: &Members,

@@ -9,7 +9,7 @@ use crate::cli::jobs::print_status_changes;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::{own_attempt, send_next_step_note};
+use crate::cli::support::own_attempt::{attempt_from_env, send_attempt_note_with_retries};
 use crate::cli::support::session::Session;
 use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
@@ -53,11 +53,11 @@ pub struct RunNowArgs {
     ids: Vec<Named>,
 }
 
-pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
+pub(super) fn run_retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
     let next = NextStep::from_keys(false, Some(args.delay.0), args.hold_group);
     let next = next.map_err(Failure::usage)?;
-    let (job, fence) = own_attempt("retry-after")?;
-    send_next_step_note(AttemptNote::new(job, fence, Note::Next(next)), session)?;
+    let (job, fence) = attempt_from_env("retry-after")?;
+    send_attempt_note_with_retries(AttemptNote::new(job, fence, Note::Next(next)), session)?;
     let setup = session.get_within(job, LOOKUP_TIMEOUT).and_then(|job| job.options?.setup.clone());
     if setup.is_some_and(|setup| setup.at_most_once) {
         return Err(Failure::other(format!(
@@ -69,11 +69,11 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
     Ok(Exit::Ok)
 }
 
-pub(super) fn run_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {
+pub(super) fn run_jobs_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {
     let ids = job_ids::resolve_all(&args.ids, LookupPurpose::Change, session)?;
-    let results = session.run_now(&ids)?.into_iter().map(|result| result.map(|()| "pending"));
+    let results = session.run_jobs_now(&ids)?.into_iter().map(|result| result.map(|()| "pending"));
     let exit = print_status_changes(ids.iter().copied().zip(results), "not changed", session, out)?;
-    for array in advice::arrays_among(&ids, session) {
+    for array in advice::fetch_arrays(&ids, session) {
         advice::print_element_command_hint(&array, Status::Pending, "run-now", session);
     }
     Ok(exit)

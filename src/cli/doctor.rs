@@ -11,11 +11,11 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::format::display::{or_nothing, plain};
 use crate::format::number::Number;
-use crate::replica::capacity::disk::needed_bytes;
+use crate::replica::capacity::disk::min_free_bytes;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::doctor::log_inspection::{Segment, SegmentState};
 use crate::storage::doctor::{Advice, Finding, Foreign, Report, SnapshotView, examine};
-use crate::storage::error::advice_without_majority;
+use crate::storage::error::recovery_advice_without_majority;
 use crate::storage::identity::{self, LOCK};
 use crate::storage::log::segment_name;
 use crate::storage::permissions::is_data_world_readable;
@@ -43,7 +43,7 @@ pub struct DoctorArgs {
 
 pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     let path = args.data.as_path();
-    let disk = open(path)?;
+    let disk = open_data_dir(path)?;
     // Unreadable files would otherwise be reported as damaged.
     if let Err(error) = std::fs::File::open(path.join(identity::NAME))
         && error.kind() == ErrorKind::PermissionDenied
@@ -54,13 +54,13 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     let is_running = disk.is_locked(LOCK);
     let report = examine(&disk)
         .map_err(|error| Failure::other(format!("{} cannot be read: {error}", path.display())))?;
-    let report = report.map_err(|foreign| foreign_dir_error(path, foreign))?;
+    let report = report.map_err(|foreign| not_a_data_dir_error(path, foreign))?;
     let space = FreeSpace::measure(path).ok();
     let patient = InspectedDirectory { path, is_running, space, report: &report };
     if json {
-        out.json(&patient.to_shape())?;
+        out.json(&patient.to_json_shape())?;
     } else {
-        patient.write(out)?;
+        patient.write_report(out)?;
     }
     out.flush()?;
     for file in report.others.iter().filter(|file| file.name.starts_with("log-")) {
@@ -75,7 +75,7 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(if patient.is_healthy() { Exit::Ok } else { Exit::Unhealthy })
 }
 
-fn open(path: &Path) -> Result<ReadOnly, Failure> {
+fn open_data_dir(path: &Path) -> Result<ReadOnly, Failure> {
     let shown = path.display();
     match std::fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => Ok(ReadOnly::new(path)),
@@ -87,7 +87,7 @@ fn open(path: &Path) -> Result<ReadOnly, Failure> {
     }
 }
 
-fn foreign_dir_error(path: &Path, foreign: Foreign) -> Failure {
+fn not_a_data_dir_error(path: &Path, foreign: Foreign) -> Failure {
     let shown = path.display();
     match foreign {
         Foreign::Empty => Failure::new(
@@ -129,7 +129,7 @@ impl InspectedDirectory<'_> {
             return Some(advice.into());
         }
         let disk = space.bytes?;
-        let needed = needed_bytes(disk.total, self.report.next_snapshot_bytes());
+        let needed = min_free_bytes(disk.total, self.report.estimate_snapshot_bytes());
         let free = (disk.free < needed).then_some(disk.free)?;
         Some(format!(
             "nothing is broken, but only {} MiB are free, and the next snapshot and the log need \
@@ -140,12 +140,12 @@ impl InspectedDirectory<'_> {
         ))
     }
 
-    fn write(&self, out: &mut Out) -> Result<(), Failure> {
+    fn write_report(&self, out: &mut Out) -> Result<(), Failure> {
         self.write_header(out)?;
-        self.write_files(out)?;
+        self.write_file_table(out)?;
         self.write_findings(out)?;
         out.line("")?;
-        out.line(&format!("{}: {}", self.verdict(), self.advice()))?;
+        out.line(&format!("{}: {}", self.health_label(), self.advice_text()))?;
         if self.is_running == Some(true) {
             out.line(
                 "A node is running on this directory, so this report may be out of date. Stop the \
@@ -178,14 +178,14 @@ impl InspectedDirectory<'_> {
         if report.identity.is_some() {
             let hard = report.log.hard_state;
             let vote = hard.vote.map_or("no vote".into(), |id| format!("voted for node {id}"));
-            row("log", self.log_text());
+            row("log", self.describe_log());
             row("hard state", format!("term {}, {vote}", hard.term));
             row("commit hint", report.log.commit_index.to_string());
         }
         table.write(out, false)
     }
 
-    fn log_text(&self) -> String {
+    fn describe_log(&self) -> String {
         let log = &self.report.log;
         let used: u64 = log.segments.iter().map(|segment| segment.used_bytes).sum();
         let entries = match self.report.first_index {
@@ -196,7 +196,7 @@ impl InspectedDirectory<'_> {
         format!("{entries}, {used} bytes of records")
     }
 
-    fn write_files(&self, out: &mut Out) -> Result<(), Failure> {
+    fn write_file_table(&self, out: &mut Out) -> Result<(), Failure> {
         let mut table = Table::new(&[
             Column::Left("FILE"),
             Column::Right("BYTES"),
@@ -249,7 +249,7 @@ impl InspectedDirectory<'_> {
         Ok(())
     }
 
-    fn verdict(&self) -> &'static str {
+    fn health_label(&self) -> &'static str {
         match (self.report.is_healthy(), self.is_healthy()) {
             (true, true) => "HEALTHY",
             (true, false) => "FULL",
@@ -257,7 +257,7 @@ impl InspectedDirectory<'_> {
         }
     }
 
-    fn advice(&self) -> String {
+    fn advice_text(&self) -> String {
         if let Some(advice) = self.low_space_advice().filter(|_| self.report.is_healthy()) {
             return advice;
         }
@@ -267,7 +267,7 @@ impl InspectedDirectory<'_> {
              --data {} --heal` while a majority of the other nodes is intact. The node copies the \
              data from them, and does not vote until the copy is complete. {}",
             plain(&self.path.display().to_string()),
-            plain(&advice_without_majority(self.path))
+            plain(&recovery_advice_without_majority(self.path))
         );
         match self.report.advice {
             Advice::Nothing if self.report.identity.is_some_and(|identity| identity.is_retired) => {
@@ -314,7 +314,7 @@ impl InspectedDirectory<'_> {
         }
     }
 
-    fn to_shape(&self) -> DoctorShape<'_> {
+    fn to_json_shape(&self) -> DoctorShape<'_> {
         let report = self.report;
         let log = &report.log;
         let files = |files: &[crate::storage::doctor::Named]| {
@@ -344,8 +344,8 @@ impl InspectedDirectory<'_> {
             leftovers: files(&report.leftovers),
             others: files(&report.others),
             broken: report.findings.iter().map(BrokenShape::from).collect(),
-            advice: advice_name(report.advice),
-            advice_text: self.advice(),
+            advice: advice_json_name(report.advice),
+            advice_text: self.advice_text(),
         }
     }
 }
@@ -395,7 +395,7 @@ fn state_name(state: SegmentState) -> &'static str {
     }
 }
 
-fn advice_name(advice: Advice) -> &'static str {
+fn advice_json_name(advice: Advice) -> &'static str {
     match advice {
         Advice::Nothing => "nothing",
         Advice::CutTorn => "start",

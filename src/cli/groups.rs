@@ -7,7 +7,7 @@ use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::queue_advice::{warn_if_queue_unused, with_retry_advice};
-use crate::cli::support::read_options::{ReadArgs, unexpected_reply};
+use crate::cli::support::read_options::{ReadArgs, unexpected_reply_error};
 use crate::cli::support::session::Session;
 use crate::format::display::or_nothing;
 use crate::format::json::{ExceptionShape, GroupRulesShape, GroupShape};
@@ -42,7 +42,7 @@ pub struct GroupsArgs {
     reads: ReadArgs,
 }
 
-pub(super) fn list(args: &GroupsArgs, session: &Session, out: &mut Out) -> Outcome {
+pub(super) fn list_groups(args: &GroupsArgs, session: &Session, out: &mut Out) -> Outcome {
     let queue = args.reads.fetch_groups(&args.queue, args.limit, session)?;
     if session.json() {
         queue.busiest.iter().try_for_each(|group| out.json(&GroupShape::from(group)))?;
@@ -129,7 +129,7 @@ pub(super) fn change_group_rule(
 }
 
 /// Gives one group its own limit or rate, or ends that exception.
-pub(super) fn change_exception(
+pub(super) fn change_group_exception(
     queue: &QueueName,
     group: &GroupName,
     change: ExceptionChange,
@@ -141,7 +141,7 @@ pub(super) fn change_exception(
     let reply = session
         .told(session.call(request), Effect::Writes)
         .map_err(|failure| with_retry_advice(failure, session))?;
-    let Reply::QueueChanged(changed) = reply else { return Err(unexpected_reply(&reply)) };
+    let Reply::QueueChanged(changed) = reply else { return Err(unexpected_reply_error(&reply)) };
     let (pending, running) = (changed.pending, changed.running);
     let (name, limit, rate) = match change {
         ExceptionChange::Limit(limit) => ("group_limit", Some(limit), None),

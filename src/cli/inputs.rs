@@ -5,7 +5,7 @@ use clap::Args;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::own_attempt;
+use crate::cli::support::own_attempt::attempt_from_env;
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::client::inputs::{InputReader, InputSource};
@@ -54,7 +54,7 @@ pub struct InputsArgs {
 impl InputsArgs {
     /// Returns whether the subcommand concerns the job that runs it.
     pub(super) fn is_for_own_job(&self) -> bool {
-        let Ok((own, _)) = own_attempt("inputs") else { return false };
+        let Ok((own, _)) = attempt_from_env("inputs") else { return false };
         self.id.as_ref().is_none_or(|named| named.whole().is_ok_and(|ids| ids == [own]))
     }
 
@@ -68,12 +68,14 @@ impl InputsArgs {
 
 pub(super) fn run(args: &InputsArgs, session: &Session, out: &mut Out) -> Outcome {
     let (id, fence) = match &args.id {
-        _ if args.is_for_own_job() => own_attempt("inputs").map(|(id, fence)| (id, Some(fence)))?,
+        _ if args.is_for_own_job() => {
+            attempt_from_env("inputs").map(|(id, fence)| (id, Some(fence)))?
+        }
         Some(named) => (job_ids::resolve_for_read(named, session)?, None),
         None => return Err(Failure::usage("this command does not run as a job: specify an ID")),
     };
     InputPrinter { session, partial: args.partial, is_for_own_job: fence.is_some() }
-        .print(id, fence, out)?;
+        .print_inputs(id, fence, out)?;
     out.flush().map(|()| Exit::Ok)
 }
 
@@ -86,18 +88,18 @@ struct InputPrinter<'a> {
 impl InputPrinter<'_> {
     /// Prints a job's inputs. If all of them are arrays, prints their elements, which are never
     /// arrays themselves.
-    fn print(&self, id: JobId, fence: Option<Fence>, out: &mut Out) -> Result<(), Failure> {
+    fn print_inputs(&self, id: JobId, fence: Option<Fence>, out: &mut Out) -> Result<(), Failure> {
         let (session, is_json) = (self.session, self.session.json());
-        let (mut reader, mut next) = self.open(id, fence)?;
+        let (mut reader, mut next) = self.open_and_read_first_input(id, fence)?;
         let mut arrays = Vec::new();
         while let Some(array) = next.take_if(|input| input.is_array && !is_json) {
             arrays.push(array);
-            next = session.told(self.read(&mut reader), Effect::Reads)?;
+            next = session.told(self.read_next_input(&mut reader), Effect::Reads)?;
         }
         let has_only_arrays = next.is_none();
         let mut print_input = |input: &Input| {
             if input.is_array && has_only_arrays {
-                self.print(input.id, None, out)?;
+                self.print_inputs(input.id, None, out)?;
             } else if input.is_array && !is_json {
                 // A job token's address is valid only for this attempt.
                 let program = if self.is_for_own_job { "raftq".into() } else { session.program() };
@@ -108,12 +110,12 @@ impl InputPrinter<'_> {
                 ));
             }
             // An array can fail without a failed element, if its submit was interrupted.
-            print(input, self.partial, is_json, out)
+            print_one_input(input, self.partial, is_json, out)
         };
         arrays.iter().try_for_each(&mut print_input)?;
         while let Some(input) = next {
             print_input(&input)?;
-            next = session.told(self.read(&mut reader), Effect::Reads)?;
+            next = session.told(self.read_next_input(&mut reader), Effect::Reads)?;
         }
         if reader.purged() > 0 {
             narrate(&format!("raftq: {} of the inputs of job {id} were purged", reader.purged()));
@@ -122,7 +124,7 @@ impl InputPrinter<'_> {
     }
 
     /// Reads the first input, with whichever right the session's token has.
-    fn open(
+    fn open_and_read_first_input(
         &self,
         id: JobId,
         fence: Option<Fence>,
@@ -131,7 +133,7 @@ impl InputPrinter<'_> {
         let open = |source| {
             let reader = InputReader::new(source, id, fence);
             let mut reader = if self.partial { reader.partial() } else { reader };
-            self.read(&mut reader).map(|first| (reader, first))
+            self.read_next_input(&mut reader).map(|first| (reader, first))
         };
         let denial = match session.told(open(InputSource::Cluster(client.clone())), Effect::Reads) {
             Err(failure) if failure.exit == Exit::Denied => failure,
@@ -139,11 +141,12 @@ impl InputPrinter<'_> {
         };
         // A command may have a token that allows reads but is not a worker's.
         if fence.is_some() {
-            return self.open(id, None);
+            return self.open_and_read_first_input(id, None);
         }
         // A worker's token can read an array only on behalf of a job that waits for that array.
-        let attempt =
-            own_attempt("inputs").ok().filter(|_| client.has_seen_level(Level::PLACEMENT));
+        let attempt = attempt_from_env("inputs")
+            .ok()
+            .filter(|_| client.has_seen_cluster_level(Level::PLACEMENT));
         let Some(attempt) = attempt else { return Err(denial) };
         match open(InputSource::Attempt(client.clone(), attempt)) {
             Err(Error::Refused { refusal, .. }) if refusal.code != Code::FailedPrecondition => {
@@ -153,15 +156,15 @@ impl InputPrinter<'_> {
         }
     }
 
-    fn read(&self, reader: &mut InputReader) -> Result<Option<Input>, Error> {
+    fn read_next_input(&self, reader: &mut InputReader) -> Result<Option<Input>, Error> {
         match self.is_for_own_job {
-            true => self.session.retry_until_definite(|| reader.next_blocking()),
-            false => self.session.retry_across_outage((), |()| reader.next_blocking()),
+            true => self.session.retry_until_outcome_known(|| reader.next_blocking()),
+            false => self.session.retry_on_outage_if_inside_job((), |()| reader.next_blocking()),
         }
     }
 }
 
-fn print(input: &Input, partial: bool, json: bool, out: &mut Out) -> Result<(), Failure> {
+fn print_one_input(input: &Input, partial: bool, json: bool, out: &mut Out) -> Result<(), Failure> {
     if json {
         return out.json(&InputShape::from(input));
     }

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
-use crate::cli::jobs::{ListArgs, pages, shows_owners, table_of};
+use crate::cli::jobs::{ListArgs, job_table, needs_owner_column, pages};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::{Out, Table};
 use crate::cli::support::screen::{self, Screen};
@@ -26,7 +26,7 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     if !stdout().is_terminal() {
         loop {
-            let (mut table, _) = fetch(args, args.limit, session)?;
+            let (mut table, _) = fetch_job_table(args, args.limit, session)?;
             table.write(out, true)?;
             out.line("")?;
             out.flush()?;
@@ -39,25 +39,29 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
         let room = rows.saturating_sub(RESERVED_ROWS).max(1);
         let limit = args.limit.min(u64::try_from(room).unwrap_or(u64::MAX));
         // Display the error and continue, because the user may be watching for an outage.
-        let shown = fetch(args, limit, session);
-        out.bytes(render(shown, rows)?.as_bytes())?;
+        let shown = fetch_job_table(args, limit, session);
+        out.bytes(render_screen(shown, rows)?.as_bytes())?;
         out.flush()?;
         std::thread::sleep(REFRESH_INTERVAL);
     }
 }
 
 /// Fetches the list. Also returns whether there are more jobs.
-fn fetch(args: &ListArgs, limit: u64, session: &Session) -> Result<(Table, bool), Failure> {
+fn fetch_job_table(
+    args: &ListArgs,
+    limit: u64,
+    session: &Session,
+) -> Result<(Table, bool), Failure> {
     let mut listed = Vec::new();
     let next = pages(args, limit, session, |jobs| {
         listed.extend_from_slice(jobs);
         Ok(())
     })?;
-    Ok((table_of(&listed, shows_owners(&listed)), next.is_some()))
+    Ok((job_table(&listed, needs_owner_column(&listed)), next.is_some()))
 }
 
 /// Renders one screen.
-fn render(shown: Result<(Table, bool), Failure>, rows: usize) -> Result<String, Failure> {
+fn render_screen(shown: Result<(Table, bool), Failure>, rows: usize) -> Result<String, Failure> {
     let mut lines = vec![format!("{}, every second; ctrl-c to quit", moment(clock::wall()))];
     match shown {
         Ok((mut table, more)) => {

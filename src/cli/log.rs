@@ -46,12 +46,12 @@ pub struct LogListArgs {
 
 pub fn run(args: &LogArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
-        LogVerb::List(args) => list(args, session, out),
+        LogVerb::List(args) => list_entries(args, session, out),
     }
 }
 
 /// Lists page by page. A response is limited in both lines and bytes.
-fn list(args: &LogListArgs, session: &Session, out: &mut Out) -> Outcome {
+fn list_entries(args: &LogListArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut from = match args.from {
         Some(from) => Index(from),
         None => {
@@ -74,7 +74,7 @@ fn list(args: &LogListArgs, session: &Session, out: &mut Out) -> Outcome {
         if session.json() {
             lines.iter().try_for_each(|line| out.json(&LogShape::from(line)))?;
         } else {
-            lines.iter().for_each(|line| table.row(row(line)));
+            lines.iter().for_each(|line| table.row(entry_row(line)));
             table.write(out, is_first)?;
         }
         out.flush()?;
@@ -87,7 +87,7 @@ fn list(args: &LogListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-fn row(line: &LogLine) -> Vec<String> {
+fn entry_row(line: &LogLine) -> Vec<String> {
     vec![
         line.index.to_string(),
         line.term.to_string(),

@@ -103,7 +103,7 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
     let mut printer =
         Printer { id, session, out, attempt: 0, unfinished: Vec::new(), is_array: None };
     if let Some(attempt) = options.added.attempt {
-        return print_attempt(attempt, args.follow, &mut printer);
+        return print_attempt_output(attempt, args.follow, &mut printer);
     }
     let reader = session.output(id, args.follow);
     let mut reader = if is_full { reader.full() } else { reader };
@@ -135,29 +135,31 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
             }
         }
         match &mut follower {
-            Some(follower) => follower
-                .handle_event(event.clone(), &mut |event| printer.print_with_notice(&event))?,
+            Some(follower) => follower.show_event_filling_gaps(event.clone(), &mut |event| {
+                printer.print_with_notice(&event)
+            })?,
             None => printer.print_with_notice(&event)?,
         }
         if let Heard::Over(status) = event {
-            gaps.check()?;
-            if follower.is_some_and(|follower| follower.is_incomplete()) {
+            gaps.fail_if_incomplete()?;
+            if follower.is_some_and(|follower| follower.has_missed_output()) {
                 let hint = "The rest is no longer stored, or its worker is not running.";
                 return Err(Failure::other("the output is incomplete").hint(hint));
             }
-            return Ok(if args.follow { exit_for_status(status) } else { Exit::Ok });
+            return Ok(if args.follow { exit_code_for_status(status) } else { Exit::Ok });
         }
     }
 }
 
 /// Prints the full output of the latest attempt that has this number.
-fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outcome {
+fn print_attempt_output(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outcome {
     let Printer { id, session, .. } = *printer;
     let job = session.get(id)?;
     let last = job.fence.filter(|fence| job.past.iter().all(|past| past.fence != *fence));
     let past = job.past.iter().map(|past| (past.attempt, past.fence, past.worker.clone()));
     // An attempt that ended in a wait has no record, and the job already has the next number.
-    let is_waiting = job.status == Status::Pending && open_wait(id, session).is_some();
+    let is_waiting =
+        job.status == Status::Pending && fetch_awaited_sleep_or_signal(id, session).is_some();
     let last_number = job.attempt.saturating_sub(is_waiting.into());
     let mut all = past.chain(last.map(|fence| (last_number, fence, job.worker.clone())));
     let Some((_, fence, worker)) = all.rfind(|(number, ..)| *number == attempt) else {
@@ -167,18 +169,18 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
             .hint(format!("To list its latest attempts: {} show {id}", session.program())));
     };
     let name = worker.as_ref().map(ToString::to_string);
-    printer.print(&Heard::Attempt { attempt, fence, worker })?;
-    let (mut position, mut gaps) = (OutputCursor::start(id, fence), OutputGaps::default());
+    printer.print_event(&Heard::Attempt { attempt, fence, worker })?;
+    let (mut position, mut gaps) = (OutputCursor::at_start(id, fence), OutputGaps::default());
     loop {
-        let piece = position.read(session)?;
+        let piece = position.read_chunk(session)?;
         // A command that prints faster than this loop reads would keep it going forever.
         let is_outrun = piece.dropped > 0 && position.offset > 0 && !job.status.is_final();
-        position.advance(&piece);
+        position.advance_past(&piece);
         if piece.dropped > 0 {
             gaps.dropped_bytes += piece.dropped;
             printer.print_with_notice(&Heard::Dropped(piece.dropped))?;
         }
-        printer.print(&Heard::Bytes(piece.bytes))?;
+        printer.print_event(&Heard::Bytes(piece.bytes))?;
         match piece.next {
             AfterChunk::More if follows || !is_outrun => continue,
             AfterChunk::Later if follows => {
@@ -189,8 +191,8 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
             AfterChunk::More | AfterChunk::Later | AfterChunk::End => {}
         }
         let status = if follows { session.get(id)?.status } else { job.status };
-        printer.print(&Heard::Over(status))?;
-        return gaps.check().map(|()| Exit::Ok);
+        printer.print_event(&Heard::Over(status))?;
+        return gaps.fail_if_incomplete().map(|()| Exit::Ok);
     }
 }
 
@@ -209,9 +211,9 @@ struct Printer<'a> {
 
 impl Printer<'_> {
     /// Returns whether the job is an array, and says so the first time.
-    fn announce_if_array(&mut self) -> bool {
+    fn detect_array_and_hint_once(&mut self) -> bool {
         *self.is_array.get_or_insert_with(|| {
-            let arrays = advice::arrays_among(&[self.id], self.session);
+            let arrays = advice::fetch_arrays(&[self.id], self.session);
             arrays.iter().for_each(|array| advice::print_elements_hint(array, self.session));
             !arrays.is_empty()
         })
@@ -220,21 +222,22 @@ impl Printer<'_> {
     /// Prints an event and its notice.
     fn print_with_notice(&mut self, event: &Heard) -> Result<(), Failure> {
         let has_no_attempt = self.attempt == 0 && matches!(event, Heard::Waits | Heard::Over(_));
-        if has_no_attempt && self.announce_if_array() && matches!(event, Heard::Waits) {
-            return self.print(event);
+        if has_no_attempt && self.detect_array_and_hint_once() && matches!(event, Heard::Waits) {
+            return self.print_event(event);
         }
         let is_unavailable = matches!(event, Heard::Later | Heard::Lost { .. });
         let outage =
             is_unavailable.then(|| unreachable_worker_notice(self.id, self.session)).flatten();
-        let wait = matches!(event, Heard::Waits).then(|| open_wait(self.id, self.session));
+        let wait = matches!(event, Heard::Waits)
+            .then(|| fetch_awaited_sleep_or_signal(self.id, self.session));
         let wait = wait.flatten().map(|wait| format!("the job {}", describe_wait(&wait)));
-        if let Some(text) = outage.or(wait).or_else(|| notice(event, self.attempt)) {
+        if let Some(text) = outage.or(wait).or_else(|| notice_for_event(event, self.attempt)) {
             narrate(&format!("raftq: {text}"));
         }
-        self.print(event)
+        self.print_event(event)
     }
 
-    fn print(&mut self, event: &Heard) -> Result<(), Failure> {
+    fn print_event(&mut self, event: &Heard) -> Result<(), Failure> {
         let is_json = self.session.json();
         if is_json
             && let Some(part) = output_bytes_to_json_part(&mut self.unfinished, event, self.attempt)
@@ -245,7 +248,7 @@ impl Printer<'_> {
             self.attempt = *attempt;
         }
         if is_json {
-            if let Some(part) = json_part(event, self.attempt) {
+            if let Some(part) = event_to_json_part(event, self.attempt) {
                 self.out.json(&part)?;
             }
         } else if let Heard::Bytes(bytes) = event {
@@ -273,7 +276,7 @@ impl OutputGaps {
         }
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    fn fail_if_incomplete(&self) -> Result<(), Failure> {
         if let Some(worker) = &self.lost_worker {
             let text = format!("the output may be incomplete: worker {worker} did not report it");
             let hint = "A worker must be running to send the output that it has stored.";
@@ -290,7 +293,7 @@ impl OutputGaps {
 }
 
 /// Returns the sleep or signal that a job waits for, if that can be read.
-fn open_wait(id: JobId, session: &Session) -> Option<Signal> {
+fn fetch_awaited_sleep_or_signal(id: JobId, session: &Session) -> Option<Signal> {
     ReadArgs::default().fetch_record(id, false, session).ok()?.wait
 }
 
@@ -301,7 +304,7 @@ fn unreachable_worker_notice(id: JobId, session: &Session) -> Option<String> {
 }
 
 /// Returns the notice for stderr, if any. `before` is the previous attempt, or 0.
-fn notice(event: &Heard, before: u32) -> Option<String> {
+fn notice_for_event(event: &Heard, before: u32) -> Option<String> {
     match event {
         Heard::Waits if before == 0 => Some("waiting for a worker".into()),
         Heard::Waits => Some(format!("attempt {before} has ended; waiting for the next one")),
@@ -351,7 +354,7 @@ fn output_bytes_to_json_part(
     })
 }
 
-fn json_part(event: &Heard, attempt: u32) -> Option<PartShape> {
+fn event_to_json_part(event: &Heard, attempt: u32) -> Option<PartShape> {
     let part = PartShape { attempt, ..PartShape::default() };
     match event {
         Heard::Attempt { fence, worker, .. } => Some(PartShape {
@@ -365,7 +368,7 @@ fn json_part(event: &Heard, attempt: u32) -> Option<PartShape> {
     }
 }
 
-fn exit_for_status(status: Status) -> Exit {
+fn exit_code_for_status(status: Status) -> Exit {
     match status {
         Status::Completed => Exit::Ok,
         Status::Failed | Status::Cancelled => Exit::JobFailed,

@@ -94,7 +94,7 @@ use crate::cli::submit::placement::SubmitOptions;
 use crate::cli::support::addresses::Target;
 use crate::cli::support::exit::{Exit, Failure};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::own_attempt;
+use crate::cli::support::own_attempt::attempt_from_env;
 use crate::cli::support::session::Session;
 use crate::cli::token::TokenArgs;
 use crate::cli::token::owners::AuthOptions;
@@ -298,10 +298,10 @@ enum MainCommand {
 }
 
 /// Runs a subcommand, and returns its exit code.
-fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
+fn run_subcommand(cli: &CommandLine) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
     let session = || {
-        open_job_session(cli)
+        open_job_token_session(cli)
             .map_or_else(|| open_session(cli), Ok)
             .inspect(Session::await_leader_if_inside_job)
     };
@@ -309,11 +309,11 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
     let outcome = match &cli.verb {
         MainCommand::Node(args) => return node::run(args.clone()).map(process_code),
         MainCommand::Dev(args) => {
-            return dev::run(args, target(cli).ok(), cli.global.timeout, json);
+            return dev::run(args, resolve_target(cli).ok(), cli.global.timeout, json);
         }
         MainCommand::Run(args) => return foreground::run(args, &session()?, out),
         MainCommand::Step(args) => return checkpoints::run_step(args, &session()?, out),
-        MainCommand::WaitFor(args) => return waits::wait_for(args, &session()?, out),
+        MainCommand::WaitFor(args) => return waits::run_wait_for(args, &session()?, out),
         MainCommand::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),
@@ -327,7 +327,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Backup(args) => backup::run(args, || open_session(cli), json, out),
         MainCommand::Batch(args) => batches::run(args, &session()?, out),
         MainCommand::Bench(args) => bench::run(args, || open_session(cli), json, out),
-        MainCommand::Cancel(args) => jobs::by_owner::cancel(args, &session()?, out),
+        MainCommand::Cancel(args) => jobs::by_owner::run_cancel(args, &session()?, out),
         #[cfg(feature = "tls")]
         MainCommand::Cert(args) => cert::run(args, out),
         MainCommand::Cluster(args) => cluster::run(args, &session()?, out),
@@ -344,27 +344,31 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Progress(args) => progress_and_result::progress(args, &session()?),
         MainCommand::Queue(args) => queues::execute(&args.verb, &session()?, out),
         MainCommand::Recover(args) => recover(args, json, out),
-        MainCommand::Result(args) => progress_and_result::execute_result(args, &session()?, out),
-        MainCommand::RetryAfter(args) => delays::retry_after(args, &session()?),
-        MainCommand::RunNow(args) => delays::run_now(args, &session()?, out),
-        MainCommand::Send(args) => waits::send(args, &session()?, out),
-        MainCommand::Service(verb) => {
-            service::run(verb, CommandLine::command(), || target(cli), cli.global.timeout, json)
-        }
+        MainCommand::Result(args) => progress_and_result::run_result(args, &session()?, out),
+        MainCommand::RetryAfter(args) => delays::run_retry_after(args, &session()?),
+        MainCommand::RunNow(args) => delays::run_jobs_now(args, &session()?, out),
+        MainCommand::Send(args) => waits::run_send_signal(args, &session()?, out),
+        MainCommand::Service(verb) => service::run(
+            verb,
+            CommandLine::command(),
+            || resolve_target(cli),
+            cli.global.timeout,
+            json,
+        ),
         MainCommand::Show(args) => show::run(args, &session()?, out),
         MainCommand::Sim(args) => sim::execute(args, json, out),
-        MainCommand::Sleep(args) => waits::sleep(args, &session()?),
+        MainCommand::Sleep(args) => waits::run_sleep(args, &session()?),
         MainCommand::Status(args) => status::run(args, &session()?, out),
         MainCommand::Submit(SubmitOptions { args, placement, here, array }) => {
-            let args = &submit::here::with_caller_env_if(*here, args)?;
-            if array.is_set() {
+            let args = &submit::here::apply_here_flag(*here, args)?;
+            if array.is_array_requested() {
                 return submit::array::run(array, args, placement, &session()?, out)
                     .map(Exit::code);
             }
-            placement.require_csv(args)?;
+            placement.reject_placeholders_without_csv(args)?;
             match args.source() {
                 Some(file) => {
-                    submit::batch::run_with_placement(file, args, placement, &session()?, out)
+                    submit::batch::submit_batch_file(file, args, placement, &session()?, out)
                 }
                 None => submit::run(args, &session()?, out),
             }
@@ -384,13 +388,13 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
 
 /// Creates a session. It connects at its first request.
 fn open_session(cli: &CommandLine) -> Result<Session, Failure> {
-    Ok(Session::open(target(cli)?, cli.global.timeout, cli.global.json)?
-        .with_enclosing_job(enclosing_job(cli)))
+    Ok(Session::open(resolve_target(cli)?, cli.global.timeout, cli.global.json)?
+        .with_enclosing_job(enclosing_job_if_waits_out_outages(cli)))
 }
 
 /// Opens a session with the job token if this process is inside a job and the token allows the
 /// subcommand. Other credentials take precedence if they reveal more job details.
-fn open_job_session(cli: &CommandLine) -> Option<Session> {
+fn open_job_token_session(cli: &CommandLine) -> Option<Session> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows nothing else")]
     let (named, shows_details) = match &cli.verb {
         MainCommand::Progress(_)
@@ -409,13 +413,17 @@ fn open_job_session(cli: &CommandLine) -> Option<Session> {
         _ => return None,
     };
     let ids = named.iter().map(Named::whole).collect::<Result<Vec<_>, _>>().ok()?.concat();
-    let session =
-        Session::with_job_token(&ids, enclosing_job(cli), cli.global.timeout, cli.global.json)?;
+    let session = Session::with_job_token(
+        &ids,
+        enclosing_job_if_waits_out_outages(cli),
+        cli.global.timeout,
+        cli.global.json,
+    )?;
     let is_allowed = |other: Session| {
         if let MainCommand::Inputs(args) = &cli.verb {
             !args.is_read_denied_for(&other)
         } else {
-            !other.is_denied_read_access(&ids)
+            !other.is_any_read_denied(&ids)
         }
     };
     let has_other = shows_details && open_session(cli).is_ok_and(is_allowed);
@@ -424,7 +432,7 @@ fn open_job_session(cli: &CommandLine) -> Option<Session> {
 
 /// Returns the job that runs this process, if the subcommand handles other jobs of its cluster.
 /// Such a subcommand waits out an outage.
-fn enclosing_job(cli: &CommandLine) -> Option<JobId> {
+fn enclosing_job_if_waits_out_outages(cli: &CommandLine) -> Option<JobId> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job may be checking on the cluster")]
     let waits = match &cli.verb {
         MainCommand::Get(GetArgs { reads, .. })
@@ -447,10 +455,10 @@ fn enclosing_job(cli: &CommandLine) -> Option<JobId> {
         _ => false,
     };
     let given = cli.global.addrs.as_ref().map(|addrs| addrs.0.join(","));
-    let (own, _) = own_attempt("wait").ok()?;
+    let (own, _) = attempt_from_env("wait").ok()?;
     (waits && given == std::env::var("RAFTQ_ADDRS").ok()).then_some(own)
 }
 
-fn target(cli: &CommandLine) -> Result<Target, Failure> {
+fn resolve_target(cli: &CommandLine) -> Result<Target, Failure> {
     Target::from_env(cli.global.addrs.as_ref())
 }

@@ -9,7 +9,7 @@ use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::own_attempt;
+use crate::cli::support::own_attempt::attempt_from_env;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::{self, CopyError, OutputCursor};
 use crate::format::job_references::Named;
@@ -78,18 +78,18 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
         let text = format!("the note has {} bytes; the limit is {NOTE_BYTES_MAX}", note.len());
         return Err(Failure::usage(text));
     }
-    let (job, fence) = own_attempt("progress")?;
+    let (job, fence) = attempt_from_env("progress")?;
     let report = ProgressReport { job, fence, percent: args.percent, note };
     session.told(session.send_best_effort(Request::ReportProgress(report)), Effect::Writes)?;
     Ok(Exit::Ok)
 }
 
-pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
+pub(crate) fn run_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
     let job = session.get(job_ids::resolve_for_read(&options.args.id, session)?)?;
     advice::print_elements_hint(&job, session);
     match job.status {
         Status::Completed if job.is_stdout_cut() && !options.added.partial => {
-            print_long_result(&job, session, out)
+            print_full_result(&job, session, out)
         }
         Status::Completed => {
             let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
@@ -113,7 +113,7 @@ pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &m
 }
 
 /// Prints a result of which the job's record has only a part.
-fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
+fn print_full_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
     let hint = format!(
         "To print the part that was kept: {} result --partial {}",
         session.program(),
@@ -122,9 +122,9 @@ fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome
     let Some(fence) = job.fence.filter(|_| whole_output::may_be_command_job(job, session)) else {
         return Err(Failure::other(job.truncation_message()).hint(hint));
     };
-    let mut position = OutputCursor::start(job.id, fence);
+    let mut position = OutputCursor::at_start(job.id, fence);
     let copied = if session.json() {
-        whole_output::with_whole_output(job, position, session)
+        whole_output::fetch_job_with_whole_output(job, position, session)
             .and_then(|job| print_result(&job, true, out).map_err(CopyError::Write))
     } else {
         whole_output::for_each_output_chunk(job, &mut position, session, |stream, bytes| {
@@ -139,7 +139,7 @@ fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome
         Ok(()) => Ok(Exit::Ok),
         Err(CopyError::Write(failure)) => Err(failure),
         Err(CopyError::Incomplete(why)) => {
-            Err(whole_output::incomplete_error(job, &why, session).hint(hint))
+            Err(whole_output::incomplete_output_error(job, &why, session).hint(hint))
         }
     }
 }

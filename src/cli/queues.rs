@@ -22,7 +22,8 @@ use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
 use crate::format::number::Number;
 use crate::format::queue_rules::{
-    DEFAULT_RULE, limit_exception, limit_or_default, rate_exception, rate_or_default,
+    DEFAULT_RULE, parse_limit_or_default, parse_rate_or_default, to_limit_exception,
+    to_rate_exception,
 };
 use crate::format::values;
 use crate::jobs::duration::format_ms;
@@ -113,7 +114,7 @@ pub struct LimitArgs {
     pub queue: QueueName,
 
     /// Maximum concurrent jobs (1 or more), or `none`.
-    #[arg(value_name = "N|none", value_parser = limit_or_default)]
+    #[arg(value_name = "N|none", value_parser = parse_limit_or_default)]
     #[arg(allow_negative_numbers = true)]
     pub limit: QueueChange,
 
@@ -141,7 +142,7 @@ pub struct RateArgs {
     pub queue: QueueName,
 
     /// Jobs per period, such as 100/1m or 5/s, or `none`.
-    #[arg(value_name = "N/DUR|none", value_parser = rate_or_default)]
+    #[arg(value_name = "N/DUR|none", value_parser = parse_rate_or_default)]
     #[arg(allow_negative_numbers = true)]
     pub rate: QueueChange,
 
@@ -234,8 +235,8 @@ impl QueueCommand {
 
 pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> Outcome {
     match verb {
-        QueueCommand::List(args) => list(args, session, out),
-        QueueCommand::Groups(args) => groups::list(args, session, out),
+        QueueCommand::List(args) => list_queues(args, session, out),
+        QueueCommand::Groups(args) => groups::list_groups(args, session, out),
         QueueCommand::Pause(args) => {
             change_queue_rule(&args.queue, QueueChange::Pause, session, out)
         }
@@ -243,10 +244,10 @@ pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> 
             change_queue_rule(&args.queue, QueueChange::Resume, session, out)
         }
         QueueCommand::Limit(LimitArgs { queue, limit, group: Some(group), .. }) => {
-            groups::change_exception(queue, group, limit_exception(*limit), session, out)
+            groups::change_group_exception(queue, group, to_limit_exception(*limit), session, out)
         }
         QueueCommand::Rate(RateArgs { queue, rate, group: Some(group), .. }) => {
-            groups::change_exception(queue, group, rate_exception(*rate), session, out)
+            groups::change_group_exception(queue, group, to_rate_exception(*rate), session, out)
         }
         QueueCommand::Limit(LimitArgs { limit: DEFAULT_RULE, .. })
         | QueueCommand::Rate(RateArgs { rate: DEFAULT_RULE, .. }) => {
@@ -263,7 +264,7 @@ pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> 
         QueueCommand::Retain(options) => {
             change_queue_retention(&options.args, *options.purge, session, out)
         }
-        QueueCommand::Drain(args) => drain(args, session, out),
+        QueueCommand::Drain(args) => drain_queue(args, session, out),
     }
 }
 
@@ -295,14 +296,14 @@ fn change_queue_retention(
         return out.flush().map(|()| Exit::Ok);
     }
     let Some(rule) = rule else { return change_queue_rule(queue, asked, session, out) };
-    let purge = flags.confirm(preview())?;
+    let purge = flags.confirm_purge(preview())?;
     let exit = change_queue_rule(queue, asked, session, out)?;
-    purge.into_iter().for_each(Purge::report);
+    purge.into_iter().for_each(Purge::print_notice);
     limits::warn_if_retention_overridden(&rule, session);
     Ok(exit)
 }
 
-fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
+fn list_queues(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
     let queues = args.reads.queues(session)?;
     let mut queues = queues.iter().zip(args.reads.fetch_group_rules(&queues, session)?);
     if session.json() {
@@ -365,12 +366,12 @@ fn change_queue_rule(
     let changed = session
         .change_queue(queue, change)
         .map_err(|failure| with_retry_advice(failure, session))?;
-    show_change(queue, change, changed, session, out)?;
-    warn_if_queue_has_no_jobs(queue, change, changed, session);
+    print_queue_change(queue, change, changed, session, out)?;
+    warn_if_new_rule_on_unused_queue(queue, change, changed, session);
     Ok(Exit::Ok)
 }
 
-fn show_change(
+fn print_queue_change(
     queue: &QueueName,
     change: QueueChange,
     changed: QueueChanged,
@@ -409,7 +410,7 @@ fn show_change(
 }
 
 /// Warns about a rule for a queue that has no jobs, because the queue's name may be misspelt.
-fn warn_if_queue_has_no_jobs(
+fn warn_if_new_rule_on_unused_queue(
     queue: &QueueName,
     change: QueueChange,
     changed: QueueChanged,
@@ -431,21 +432,21 @@ fn warn_if_queue_has_no_jobs(
     }
 }
 
-fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
+fn drain_queue(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let change = QueueChange::Drain;
     let queue = &args.queue;
     let changed = session
         .change_queue(queue, change)
         .map_err(|failure| with_retry_advice(failure, session))?;
-    show_change(queue, change, changed, session, out)?;
+    print_queue_change(queue, change, changed, session, out)?;
     if !args.wait && !io::stderr().is_terminal() {
-        warn_if_queue_has_no_jobs(queue, change, changed, session);
+        warn_if_new_rule_on_unused_queue(queue, change, changed, session);
         return Ok(Exit::Ok);
     }
     let mut left = changed.pending.saturating_add(changed.running);
     if left == 0 {
-        warn_if_queue_has_no_jobs(queue, change, changed, session);
+        warn_if_new_rule_on_unused_queue(queue, change, changed, session);
     }
     let mut progress = Progress::default();
     let mut knows_state = false;
@@ -462,7 +463,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
                 let view = queues.into_iter().find(|it| it.name == *queue);
                 left = view.as_ref().map_or(0, |view| view.pending.saturating_add(view.running));
                 if let Some(view) = view.filter(|_| left > 0) {
-                    progress.show(&describe_remaining(&view));
+                    progress.show(&describe_remaining_jobs(&view));
                     if view.draining_ms.is_none() {
                         let text = format!("queue {queue} is no longer draining: it was resumed");
                         return Err(Failure::other(text));
@@ -498,7 +499,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn describe_remaining(view: &QueueView) -> String {
+fn describe_remaining_jobs(view: &QueueView) -> String {
     let held = if view.held > 0 {
         format!(" ({} delayed or waiting for other jobs)", view.held)
     } else {
@@ -512,7 +513,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_and_rates_are_parsed_or_rejected() {
+    fn limit_and_rate_parsers_accept_only_valid_values() {
         assert_eq!(limit("4"), Ok(QueueChange::Limit(Some(4))));
         assert_eq!(limit("none"), Ok(QueueChange::Limit(None)));
         for (text, why) in [

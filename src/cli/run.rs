@@ -21,9 +21,9 @@ use crate::cli::node::join;
 use crate::cli::submit::placement::{SubmitOptions, warn_about_millicpu_units};
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
-use crate::cli::support::own_attempt::own_attempt;
-use crate::cli::{CommandLine, GlobalArgs, MainCommand, backup, dispatch, help};
-use crate::jobs::terminal::printable;
+use crate::cli::support::own_attempt::attempt_from_env;
+use crate::cli::{CommandLine, GlobalArgs, MainCommand, backup, help, run_subcommand};
+use crate::jobs::terminal::replace_control_chars;
 use crate::node::journal;
 use crate::worker::guard::reset_inherited_signals;
 use crate::worker::proc::ignores_signal;
@@ -32,7 +32,7 @@ use crate::worker::proc::ignores_signal;
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     reset_inherited_signals();
     let args: Vec<OsString> = args.into_iter().collect();
-    if let Some(code) = container_init::run_if_pid_1(&args, CommandLine::command) {
+    if let Some(code) = container_init::run_as_init_if_pid_1(&args, CommandLine::command) {
         return code;
     }
     let args = flags::expand_config_flag(args, CommandLine::command);
@@ -45,31 +45,31 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(failure.exit.code());
         }
     };
-    let cli = match parse(&args) {
+    let cli = match parse_command_line(&args) {
         Ok(parsed) => parsed,
         Err(error) => {
             let exit = report_parse_error(&error);
-            if exit == Exit::Usage && is_malformed_wait(&args) {
-                waits::kill_script();
+            if exit == Exit::Usage && is_sleep_or_wait_for_subcommand(&args) {
+                waits::kill_enclosing_script();
             }
             return ExitCode::from(exit.code());
         }
     };
     ignore_sighup_inside_job(&cli.verb);
-    warn_about_request_timeout(&cli.verb, &args);
-    start_logging(log_level(&cli.verb));
+    warn_if_timeout_flag_misplaced(&cli.verb, &args);
+    start_logging(default_log_level(&cli.verb));
     limit_client_io_threads(&cli.verb);
-    let code = match dispatch(&cli) {
+    let code = match run_subcommand(&cli) {
         Ok(code) => code,
         // In `raftq list | head -1`, the reader has closed the pipe on purpose.
-        Err(failure) if failure.is_unread && is_read_only(&cli.verb) => Exit::Ok.code(),
+        Err(failure) if failure.is_unread && only_displays_data(&cli.verb) => Exit::Ok.code(),
         Err(failure) => {
             failure.report();
             // A closed pipe follows a wait that has its outcome.
             if matches!(cli.verb, MainCommand::Sleep(_) | MainCommand::WaitFor(_))
                 && !failure.is_unread
             {
-                waits::kill_script();
+                waits::kill_enclosing_script();
             }
             failure.exit.code()
         }
@@ -78,7 +78,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 /// Returns whether a command line that was rejected is a `sleep` or a `wait-for`.
-fn is_malformed_wait(args: &[OsString]) -> bool {
+fn is_sleep_or_wait_for_subcommand(args: &[OsString]) -> bool {
     let grammar = GlobalArgs::augment_args(Command::new("raftq")).allow_external_subcommands(true);
     let matches = grammar.try_get_matches_from(args);
     matches.is_ok_and(|it| matches!(it.subcommand_name(), Some("sleep" | "wait-for")))
@@ -87,7 +87,7 @@ fn is_malformed_wait(args: &[OsString]) -> bool {
 /// Keeps `pkill -HUP raftq`, which is meant for nodes and workers, from failing a job. A step has
 /// another process name instead. If it outlived a hangup, it could save its command's partial work.
 fn ignore_sighup_inside_job(verb: &MainCommand) {
-    let is_protected = own_attempt("wait").is_ok() && !matches!(verb, MainCommand::Step(_));
+    let is_protected = attempt_from_env("wait").is_ok() && !matches!(verb, MainCommand::Step(_));
     // A handler would undo `nohup` for child processes.
     if is_protected && !ignores_signal(getpid(), SIGHUP) {
         let _is_registered = signal_hook::flag::register(SIGHUP, Arc::default()).is_ok();
@@ -96,7 +96,7 @@ fn ignore_sighup_inside_job(verb: &MainCommand) {
 
 /// Only subcommands that run for a long time write a log.
 #[expect(clippy::wildcard_enum_match_arm, reason = "a subcommand is silent by default")]
-fn log_level(verb: &MainCommand) -> &'static str {
+fn default_log_level(verb: &MainCommand) -> &'static str {
     match verb {
         MainCommand::Node(_) => "info",
         MainCommand::Guard(_) | MainCommand::Bench(_) | MainCommand::Dev(_) => "warn",
@@ -119,10 +119,10 @@ fn limit_client_io_threads(verb: &MainCommand) {
     }
 }
 
-fn parse(args: &[OsString]) -> Result<CommandLine, clap::Error> {
+fn parse_command_line(args: &[OsString]) -> Result<CommandLine, clap::Error> {
     let matches = fast_parse_run_or_submit(args)
         .map_or_else(|| CommandLine::command().try_get_matches_from(args), Ok)
-        .map_err(|error| help::improve_error(error, args, CommandLine::command()))?;
+        .map_err(|error| help::improve_parse_error(error, args, CommandLine::command()))?;
     warn_about_millicpu_units(&matches);
     CommandLine::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut CommandLine::command()))
@@ -141,7 +141,7 @@ fn fast_parse_run_or_submit(args: &[OsString]) -> Option<ArgMatches> {
 }
 
 /// Prints a note if `--timeout` stands among the options of a new job, which it does not limit.
-fn warn_about_request_timeout(verb: &MainCommand, args: &[OsString]) {
+fn warn_if_timeout_flag_misplaced(verb: &MainCommand, args: &[OsString]) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others wait, or create no job")]
     let (name, job) = match verb {
         MainCommand::Submit(submit) if !submit.args.wait => ("submit", &submit.args.options),
@@ -164,7 +164,7 @@ fn warn_about_request_timeout(verb: &MainCommand, args: &[OsString]) {
 
 /// Returns whether a subcommand only displays data. Losing such output is harmless.
 #[expect(clippy::wildcard_enum_match_arm, reason = "by default, lost output is an error")]
-fn is_read_only(verb: &MainCommand) -> bool {
+fn only_displays_data(verb: &MainCommand) -> bool {
     match verb {
         MainCommand::Get(_)
         | MainCommand::List(_)
@@ -244,7 +244,7 @@ fn start_logging(level: &str) {
         builder.format(|out, record| {
             let (time, level, target) = (out.timestamp_millis(), record.level(), record.target());
             let line = format!("[{time} {level:<5} {target}] {}", record.args());
-            writeln!(out, "{}", journal::with_priority(level, line))
+            writeln!(out, "{}", journal::with_priority_prefix(level, line))
         });
     }
     let logger = builder.build();
@@ -265,7 +265,7 @@ impl log::Log for PrintableLog {
 
     fn log(&self, record: &log::Record<'_>) {
         if self.enabled(record.metadata()) {
-            let text = printable(&record.args().to_string());
+            let text = replace_control_chars(&record.args().to_string());
             let metadata = record.metadata().clone();
             self.0.log(
                 &log::Record::builder().metadata(metadata).args(format_args!("{text}")).build(),
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partial_parser_matches_the_full_parser() {
+    fn fast_parser_for_run_and_submit_matches_the_full_parser() {
         let parsed = |matches| format!("{:?}", CommandLine::from_arg_matches(&matches).unwrap());
         for (line, is_new_job) in [
             ("raftq run -- submit --json", true),

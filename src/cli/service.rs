@@ -55,7 +55,7 @@ pub(super) fn run(
     let out = &mut Out::stdout();
     let shown = match verb {
         ServiceVerb::Health => {
-            return health(target, timeout.unwrap_or(REQUEST_TIMEOUT), json, out);
+            return run_health_check(target, timeout.unwrap_or(REQUEST_TIMEOUT), json, out);
         }
         ServiceVerb::Config(args) => config::run(args, grammar, json, out),
         ServiceVerb::Man { dir } => man::write_man_pages(grammar, dir),
@@ -64,7 +64,7 @@ pub(super) fn run(
     shown.or_else(|failure| if failure.is_unread { Ok(Exit::Ok) } else { Err(failure) })
 }
 
-fn health(
+fn run_health_check(
     target: impl FnOnce() -> Result<Target, Failure>,
     patience: Duration,
     json: bool,
@@ -72,7 +72,7 @@ fn health(
 ) -> Outcome {
     // A worker's container may set `RAFTQ_ADDRS` for the worker.
     let names_nodes = std::env::args_os().any(|it| it.as_encoded_bytes().starts_with(b"--addrs"));
-    let worker = if names_nodes { None } else { container::worker_health(patience) };
+    let worker = if names_nodes { None } else { container::probe_worker_health(patience) };
     let addrs = if worker.is_some() { Vec::new() } else { target()?.addrs };
     let worker = worker.map(|health| match health {
         Ok(()) => ("worker", true, "ok".to_owned()),

@@ -110,17 +110,17 @@ pub(super) struct SimOptions {
 }
 
 impl SimArgs {
-    fn groups(&self) -> Groups {
+    fn fault_groups(&self) -> Groups {
         let has = |kind| self.faults.contains(&Kind::All) || self.faults.contains(&kind);
         Groups { net: has(Kind::Net), disk: has(Kind::Disk), time: has(Kind::Time) }
     }
 
-    fn setup(&self, seed: u64) -> Setup {
+    fn setup_for_seed(&self, seed: u64) -> Setup {
         Setup {
             seed,
             nodes: self.nodes,
             minutes: self.minutes,
-            groups: self.groups(),
+            groups: self.fault_groups(),
             world: self.world,
             only: self.only.clone(),
         }
@@ -199,34 +199,34 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     }
     install_panic_hook();
     let mut sums = match &args.state {
-        Some(path) => read_state(path)?,
+        Some(path) => load_totals(path)?,
         None => BTreeMap::new(),
     };
     let first = sums.get("next_seed").copied().unwrap_or(args.seed);
     for seed in first..first.saturating_add(args.seeds) {
-        let setup = args.setup(seed);
+        let setup = args.setup_for_seed(seed);
         let mut progress = Progress::new(seed, args.minutes);
         let again = args.replay_command(seed);
-        let result = setup.run_counting_leases(&mut |world, sum| {
+        let result = setup.run_with_lease_counts(&mut |world, sum| {
             REPLAY_COMMAND.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&again);
-            progress.print_if_due(world, sum);
+            progress.print_periodically(world, sum);
         });
         match result {
             Ok((report, leases)) => {
-                progress.end(&report, leases);
+                progress.print_summary(&report, leases);
                 print_report(seed, &report, leases, json, out)?;
                 if let Some(path) = &args.state {
-                    add_to_totals(&mut sums, seed, &report, leases);
-                    write_state(path, &sums)?;
+                    add_report_to_totals(&mut sums, seed, &report, leases);
+                    save_totals(path, &sums)?;
                 }
             }
-            Err(failure) => return report_failure(args, &setup, &failure, json, out),
+            Err(failure) => return report_failed_simulation(args, &setup, &failure, json, out),
         }
     }
     Ok(Exit::Ok)
 }
 
-fn statistics(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 33] {
+fn named_counters(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 33] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -278,14 +278,14 @@ fn print_report(
     let mut object = serde_json::Map::new();
     object.insert("seed".into(), json!(seed));
     object.insert("hash".into(), json!(hash));
-    for (name, value) in statistics(report, leases) {
+    for (name, value) in named_counters(report, leases) {
         object.insert(name.into(), json!(value));
     }
     out.line(&Value::Object(object).to_string())
 }
 
 /// Reports a failed check and the faults that cause it.
-fn report_failure(
+fn report_failed_simulation(
     args: &SimArgs,
     setup: &Setup,
     failure: &runner::Failure,
@@ -299,7 +299,7 @@ fn report_failure(
         "seed": setup.seed, "world": world, "broken": broken.what, "at_ms": broken.at_ms, "again": again,
     });
     if args.no_shrink {
-        return report_violation(setup.seed, *world, broken.at_ms, &object, json, out);
+        return print_violation_line(setup.seed, *world, broken.at_ms, &object, json, out);
     }
     narrate("Searching for the faults that cause it ...");
     match &setup.shrink(failure) {
@@ -321,10 +321,10 @@ fn report_failure(
             }
         }
     }
-    report_violation(setup.seed, *world, broken.at_ms, &object, json, out)
+    print_violation_line(setup.seed, *world, broken.at_ms, &object, json, out)
 }
 
-fn report_violation(
+fn print_violation_line(
     seed: u64,
     world: u64,
     at_ms: u64,
@@ -350,26 +350,26 @@ impl Progress {
         Self { seed, minutes, started_at: clock::thread_cpu(), printed_at: clock::monotonic() }
     }
 
-    fn print_if_due(&mut self, world: u64, sum: &Report) {
+    fn print_periodically(&mut self, world: u64, sum: &Report) {
         let now = clock::monotonic();
         if now.saturating_sub(self.printed_at) >= PROGRESS_INTERVAL {
             self.printed_at = now;
-            narrate(&format!("seed {}, world {world}: {}", self.seed, self.text(sum)));
+            narrate(&format!("seed {}, world {world}: {}", self.seed, self.format_totals(sum)));
         }
     }
 
-    fn end(&self, sum: &Report, leases: LeaseCounts) {
+    fn print_summary(&self, sum: &Report, leases: LeaseCounts) {
         let LeaseCounts { grown, detached, adopted, expired, forgotten, .. } = leases;
         narrate(&format!(
             "seed {}: {}; {grown} leases grown, {detached} attempts detached, {adopted} adopted, \
              {expired} expired, {forgotten} forgotten; {} bulk operations compared",
             self.seed,
-            self.text(sum),
+            self.format_totals(sum),
             leases.bulk_comparisons
         ));
     }
 
-    fn text(&self, sum: &Report) -> String {
+    fn format_totals(&self, sum: &Report) -> String {
         let cpu = clock::thread_cpu().saturating_sub(self.started_at);
         let speed = u128::from(sum.simulated_ms) / cpu.as_millis().max(1);
         format!(
@@ -390,7 +390,7 @@ impl Progress {
     }
 }
 
-fn add_to_totals(
+fn add_report_to_totals(
     sums: &mut BTreeMap<String, u64>,
     seed: u64,
     report: &Report,
@@ -398,12 +398,12 @@ fn add_to_totals(
 ) {
     sums.insert("next_seed".into(), seed + 1);
     *sums.entry("seeds_done".into()).or_default() += 1;
-    for (name, value) in statistics(report, leases) {
+    for (name, value) in named_counters(report, leases) {
         *sums.entry(name.into()).or_default() += value;
     }
 }
 
-fn read_state(path: &Path) -> Result<BTreeMap<String, u64>, Failure> {
+fn load_totals(path: &Path) -> Result<BTreeMap<String, u64>, Failure> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -412,7 +412,7 @@ fn read_state(path: &Path) -> Result<BTreeMap<String, u64>, Failure> {
     serde_json::from_slice(&bytes).map_err(|error| Failure::at_path(path, error))
 }
 
-fn write_state(path: &Path, sums: &BTreeMap<String, u64>) -> Result<(), Failure> {
+fn save_totals(path: &Path, sums: &BTreeMap<String, u64>) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(sums).map_err(|error| Failure::at_path(path, error))?;
     let aside = path.with_extension("tmp");
     fs::write(&aside, text + "\n").map_err(|error| Failure::at_path(&aside, error))?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::arrays::element_counts;
+use crate::cli::arrays::array_counts_and_size;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids::{self, LookupPurpose};
@@ -38,7 +38,7 @@ pub(super) fn run(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcom
         for (&id, job) in part.iter().zip(jobs) {
             match convert_item_result(job, Effect::Reads) {
                 Ok(job) => {
-                    let word = status_of(&job, session)?.as_str();
+                    let word = status_including_array_elements(&job, session)?.as_str();
                     match session.json() {
                         true => out.json(&ChangedShape::new(id, word))?,
                         false => out.line(word)?,
@@ -59,8 +59,10 @@ pub(super) fn run(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcom
 }
 
 /// Returns a job's status. An array's own job never runs, but the array does while an element runs.
-fn status_of(job: &JobView, session: &Session) -> Result<Status, Failure> {
-    if job.status.is_final() || element_counts(job).is_none_or(|(members, _)| members.open == 0) {
+fn status_including_array_elements(job: &JobView, session: &Session) -> Result<Status, Failure> {
+    if job.status.is_final()
+        || array_counts_and_size(job).is_none_or(|(members, _)| members.open == 0)
+    {
         return Ok(job.status);
     }
     let (batch, status) = (Some(job.id), Some(Status::Running));

@@ -162,7 +162,7 @@ impl Activity {
 
     /// Returns a queue's submit and finish rates per second. The rates cover the last complete
     /// seconds before `now`.
-    fn rates(&self, queue: &QueueName, now: Millis) -> (f64, f64) {
+    fn submit_and_finish_rates(&self, queue: &QueueName, now: Millis) -> (f64, f64) {
         let end = now.0 / 1000;
         let last = self.seconds.range(end.saturating_sub(RATE_SECS)..end);
         let moved = last.filter_map(|(_, queues)| queues.get(queue));
@@ -221,7 +221,7 @@ fn render_screen(
 ) -> Result<Vec<String>, Failure> {
     let status = session.status()?;
     let queues = session.queues()?;
-    let (workers, free) = (session.workers()?, resources::worker_resources(session)?);
+    let (workers, free) = (session.workers()?, resources::fetch_worker_resources(session)?);
     let oldest =
         Filter { status: Some(Status::Pending), limit: 1, previews: true, ..Filter::default() };
     let (pending, _) = session.list(oldest)?;
@@ -241,22 +241,22 @@ fn render_screen(
         .rev()
         .map(|event| {
             let what = event.change.job.and_then(|id| fetch_preview(id, session));
-            format_failure(event, now) + &in_brackets(what.as_deref())
+            format_failure_event(event, now) + &format_preview_suffix(what.as_deref())
         })
         .collect();
     let seen = lock(seen);
     let room = rows.saturating_sub(RESERVED_ROWS + status.nodes.len()).clamp(4, 2 * LINES_MAX) / 2;
-    let mut lines = vec![header(&status, now), String::new()];
+    let mut lines = vec![format_header(&status, now), String::new()];
     lines.extend(node_table(&status).lines());
     lines.push(String::new());
-    lines.extend(with_omitted_count(
+    lines.extend(lines_with_omitted_count(
         queue_table(&queues, &seen, now, room),
         queues.len(),
         room,
         "queues",
     ));
     lines.push(String::new());
-    lines.extend(with_omitted_count(
+    lines.extend(lines_with_omitted_count(
         worker_table(&workers, &free, room),
         workers.len(),
         room,
@@ -270,7 +270,7 @@ fn render_screen(
             job.id,
             job.queue,
             roughly(now.since(job.created_ms)),
-            in_brackets(job.preview.as_deref())
+            format_preview_suffix(job.preview.as_deref())
         ),
     });
     lines.push(String::new());
@@ -286,8 +286,8 @@ fn render_screen(
         let room = rows.saturating_sub(lines.len() + 3).min(running.len());
         let count: u64 = queues.iter().map(|queue| queue.running).sum();
         lines.push(String::new());
-        lines.extend(with_omitted_count(
-            running_table(&running, room),
+        lines.extend(lines_with_omitted_count(
+            running_jobs_table(&running, room),
             usize::try_from(count).unwrap_or(usize::MAX),
             room,
             "running jobs",
@@ -296,7 +296,7 @@ fn render_screen(
     Ok(lines)
 }
 
-fn running_table(jobs: &[JobView], room: usize) -> Table {
+fn running_jobs_table(jobs: &[JobView], room: usize) -> Table {
     let reader = ListStyle::for_stdout();
     let has_owners = jobs.iter().any(|job| owner_of(job).is_some());
     let headings =
@@ -320,11 +320,11 @@ fn fetch_preview(id: JobId, session: &Session) -> Option<String> {
     jobs.into_iter().find(|job| job.id == id)?.preview
 }
 
-fn in_brackets(preview: Option<&str>) -> String {
+fn format_preview_suffix(preview: Option<&str>) -> String {
     preview.map(|text| format!("  ({})", plain(text))).unwrap_or_default()
 }
 
-fn header(status: &ClusterStatus, now: Millis) -> String {
+fn format_header(status: &ClusterStatus, now: Millis) -> String {
     let leader = match status.leader {
         Some(leader) => format!("leader node {leader}"),
         None => "no leader".into(),
@@ -370,7 +370,7 @@ fn queue_table(queues: &[QueueView], seen: &Activity, now: Millis, room: usize) 
         std::cmp::Reverse((queue.running, queue.pending))
     });
     for queue in busiest.into_iter().take(room) {
-        let (taken, ended) = seen.rates(&queue.name, now);
+        let (taken, ended) = seen.submit_and_finish_rates(&queue.name, now);
         table.row(vec![
             queue.name.to_string(),
             queue.pending.to_string(),
@@ -430,7 +430,12 @@ fn usage_bar(running: u32, slots: u32) -> String {
 }
 
 /// Appends the number of rows not shown.
-fn with_omitted_count(mut table: Table, count: usize, room: usize, what: &str) -> Vec<String> {
+fn lines_with_omitted_count(
+    mut table: Table,
+    count: usize,
+    room: usize,
+    what: &str,
+) -> Vec<String> {
     let mut lines: Vec<String> = table.lines();
     if count > room {
         lines.push(format!("and {} more {what}", count - room));
@@ -438,7 +443,7 @@ fn with_omitted_count(mut table: Table, count: usize, room: usize, what: &str) -
     lines
 }
 
-fn format_failure(event: &Event, now: Millis) -> String {
+fn format_failure_event(event: &Event, now: Millis) -> String {
     let change = &event.change;
     let job = change.job.map(|job| job.to_string()).unwrap_or_default();
     let queue = change.queue.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -470,9 +475,12 @@ mod tests {
             seen.record(event(at * 200, What::Completed));
             seen.record(event(at * 200, What::Assigned));
         }
-        let (taken, ended) = seen.rates(&queue(), Millis(20_100));
+        let (taken, ended) = seen.submit_and_finish_rates(&queue(), Millis(20_100));
         assert_eq!(format!("{taken:.1} {ended:.1}"), "5.0 5.0");
-        assert_eq!(format!("{:.1}", seen.rates(&queue(), Millis(60_000)).0), "0.0");
+        assert_eq!(
+            format!("{:.1}", seen.submit_and_finish_rates(&queue(), Millis(60_000)).0),
+            "0.0"
+        );
         assert!(seen.seconds.len() <= 12, "old seconds are forgotten");
     }
 
@@ -481,7 +489,7 @@ mod tests {
         let mut seen = Activity::default();
         (0..20).for_each(|at| seen.record(event(at, What::Failed)));
         assert_eq!(seen.failures.len(), FAILURES_MAX);
-        assert!(format_failure(&seen.failures[0], Millis(1015)).contains("1.0s ago"));
+        assert!(format_failure_event(&seen.failures[0], Millis(1015)).contains("1.0s ago"));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(super) struct UpdateArgs {
 }
 
 pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcome {
-    let correction = args.options.correction().map_err(Failure::usage)?;
+    let correction = args.options.to_correction().map_err(Failure::usage)?;
     if correction.is_empty() {
         return Err(Failure::usage(
             "nothing to change: specify --need, --slots, --job-timeout, --priority, --tag or \
@@ -50,14 +50,18 @@ pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcom
         results.into_iter().map(|it| convert_item_result(it, Effect::Writes).map(|()| "pending"));
     let exit = print_status_changes(ids.into_iter().zip(results), "not updated", session, out)?;
     arrays.iter().for_each(|array| narrate(&format!("raftq: {array}")));
-    warn_if_too_large(first, &correction, session);
+    warn_if_no_worker_fits(first, &correction, session);
     Ok(exit)
 }
 
 /// Warns if no live worker is large enough for a corrected job, as a submit does.
-pub(super) fn warn_if_too_large(id: Option<JobId>, correction: &Correction, session: &Session) {
+pub(super) fn warn_if_no_worker_fits(
+    id: Option<JobId>,
+    correction: &Correction,
+    session: &Session,
+) {
     if let Some(id) = id.filter(|_| !correction.is_empty())
-        && let Some(why) = block_on(session.async_client().size_warning(id))
+        && let Some(why) = block_on(session.async_client().worker_capacity_warning(id))
     {
         narrate(&format!("raftq: job {id}: {why}; the job waits until one does"));
     }

@@ -38,7 +38,7 @@ message gives the oldest available position.";
 pub struct WatchArgs {
     /// Where to start: after a position (1042.3), at a log entry (1042), or at the oldest available
     /// change (`oldest`) [default: now].
-    #[arg(long, value_name = "POSITION", value_parser = parse_start)]
+    #[arg(long, value_name = "POSITION", value_parser = parse_start_position)]
     pub from: Option<Begin>,
 
     /// Only changes to this queue.
@@ -67,7 +67,7 @@ pub enum Begin {
     After(Position),
 }
 
-fn parse_start(text: &str) -> Result<Begin, String> {
+fn parse_start_position(text: &str) -> Result<Begin, String> {
     match text {
         "oldest" => Ok(Begin::Oldest),
         _ => text.parse().map(Begin::After).map_err(|error| format!("{error}; or oldest")),

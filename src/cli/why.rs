@@ -12,7 +12,7 @@ use crate::cli::support::session::Session;
 use crate::clock;
 use crate::format::display::plain;
 use crate::format::job_references::Named;
-use crate::format::why::{WhyShape, detailed_lines};
+use crate::format::why::{WhyShape, explanation_lines};
 use crate::jobs::reason::DetailedExplanation;
 
 /// Options of `why`.
@@ -40,11 +40,11 @@ pub struct WhyArgs {
 
 pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
-    let explanation = args.reads.explain(id, session)?;
+    let explanation = args.reads.fetch_explanation(id, session)?;
     // A historical read uses the log's time, not the current time.
     let explanation = match args.reads.at_index {
         Some(_) => explanation,
-        None => explanation.advanced_to(clock::wall()),
+        None => explanation.with_current_time(clock::wall()),
     };
     if session.json() {
         out.json(&WhyShape::new(&explanation))?;
@@ -52,7 +52,7 @@ pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let DetailedExplanation { id, queue, status, .. } = &explanation;
     out.line(&format!("job {id}, {} in queue {queue}", status.as_str()))?;
-    for line in detailed_lines(&explanation) {
+    for line in explanation_lines(&explanation) {
         out.line(&format!("  {}", plain(&line)))?;
     }
     out.flush().map(|()| Exit::Ok)

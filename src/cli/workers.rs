@@ -17,7 +17,7 @@ use crate::client::client::CallOptions;
 use crate::client::leases::Leases;
 use crate::format::display::moment;
 use crate::format::json::WorkerShape;
-use crate::format::lease::detached_counts;
+use crate::format::lease::count_detached_by_worker;
 use crate::format::resources::format_free_resources;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
@@ -52,14 +52,15 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     let workers = args.reads.workers(session)?;
     // Only the current leases can be read, and only while there is a leader.
     let is_current = args.reads.consistency().is_none_or(|it| it == Consistency::Linearizable);
-    let leases = if is_current { leases::list(None, session)? } else { None };
+    let leases = if is_current { leases::fetch_leases(None, session)? } else { None };
     let is_cut = |it: &Leases| it.more && it.attempts.iter().all(|it| it.detached_ms.is_some());
     if leases.as_ref().is_some_and(is_cut) {
         narrate("raftq: there are too many detached attempts to count them all");
     }
-    let detached = detached_counts(leases.into_iter().flat_map(|it| it.attempts));
+    let detached = count_detached_by_worker(leases.into_iter().flat_map(|it| it.attempts));
     let detached_of = |worker: &WorkerView| detached.get(&worker.id).copied().unwrap_or_default();
-    let free = if is_current { resources::worker_resources(session)? } else { BTreeMap::new() };
+    let free =
+        if is_current { resources::fetch_worker_resources(session)? } else { BTreeMap::new() };
     if session.json() {
         let shape = |it: &WorkerView| WorkerShape::new(it, detached_of(it), free.get(&it.id));
         workers.iter().try_for_each(|it| out.json(&shape(it)))?;
@@ -83,9 +84,11 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut table = Table::new(&columns);
     for worker in &workers {
         let serves = match &worker.serves {
-            Serves::Commands => {
-                free.get(&worker.id).map(WorkerResources::selection).unwrap_or_default().to_string()
-            }
+            Serves::Commands => free
+                .get(&worker.id)
+                .map(WorkerResources::job_selection)
+                .unwrap_or_default()
+                .to_string(),
             Serves::Payloads(queues) => {
                 let names: Vec<&str> = queues.iter().map(|queue| queue.as_str()).collect();
                 format!("payloads of {}", names.join(","))
@@ -105,7 +108,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         row.extend(has_resources.then(|| own.join(" ")));
         let holders = free.get(&worker.id).into_iter().flat_map(|it| &it.holders);
         row.extend(
-            shows_devices.then(|| holders.map(format_holder).collect::<Vec<_>>().join(", ")),
+            shows_devices.then(|| holders.map(format_device_holder).collect::<Vec<_>>().join(", ")),
         );
         table.row(row);
     }
@@ -123,7 +126,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Formats a held device as in `gpu 1: 9c41d7e2 (alice)`. Every subcommand accepts such a short id.
-fn format_holder(holder: &DeviceHolder) -> String {
+fn format_device_holder(holder: &DeviceHolder) -> String {
     let last_digits = u128::from_be_bytes(holder.job.0) & u128::from(u32::MAX);
     let owner = holder.owner.as_ref().map(|owner| format!(" ({owner})")).unwrap_or_default();
     format!("{} {}: {last_digits:08x}{owner}", holder.resource, holder.device)
@@ -148,17 +151,18 @@ impl Need {
             Body::Command(_) => None,
         };
         let tags = job.options.as_ref().map(|options| options.tags.clone()).unwrap_or_default();
-        let size = job.options.as_ref().map(|options| options.size()).unwrap_or_default();
+        let size =
+            job.options.as_ref().map(|options| options.slots_and_needs()).unwrap_or_default();
         let is_special =
             payloads_of.is_some() || !tags.is_empty() || !size.is_one_slot_without_needs();
         is_special.then(|| Self { payloads_of, tags, queue: job.queue.clone(), size })
     }
 
     /// Returns a warning if no worker is large enough, or if the workers are kept for other jobs.
-    fn size_warning(&self, deadline: Deadline, session: &Session) -> Option<String> {
+    fn worker_capacity_warning(&self, deadline: Deadline, session: &Session) -> Option<String> {
         let (queue, size) = (self.queue.clone(), self.size.clone());
-        let may_be_refused =
-            self.payloads_of.is_none() && session.async_client().has_seen_level(Level::PLACEMENT);
+        let may_be_refused = self.payloads_of.is_none()
+            && session.async_client().has_seen_cluster_level(Level::PLACEMENT);
         if size.is_one_slot_without_needs() && !may_be_refused {
             return None;
         }
@@ -170,7 +174,7 @@ impl Need {
             return None;
         };
         let why = why?;
-        Some(match NO_WORKER_ACCEPTS.is_in(&why) {
+        Some(match NO_WORKER_ACCEPTS.occurs_in(&why) {
             true => format!("{why}; the job waits for another worker. See raftq workers"),
             false => {
                 format!("{why}; the job waits until one does. See raftq workers, and --resource")
@@ -178,7 +182,7 @@ impl Need {
         })
     }
 
-    fn is_met_by(&self, worker: &WorkerView) -> bool {
+    fn job_kind_is_served_by(&self, worker: &WorkerView) -> bool {
         match (&self.payloads_of, &worker.serves) {
             (None, Serves::Commands) => true,
             (Some(queue), Serves::Payloads(queues)) => queues.contains(queue),
@@ -187,10 +191,10 @@ impl Need {
     }
 
     /// Returns a warning if none of these workers meets the requirement.
-    fn unmet_warning(&self, workers: &[WorkerView]) -> Option<String> {
+    fn no_matching_worker_warning(&self, workers: &[WorkerView]) -> Option<String> {
         let serving: Vec<&WorkerView> = workers
             .iter()
-            .filter(|worker| worker.state == LIVE && self.is_met_by(worker))
+            .filter(|worker| worker.state == LIVE && self.job_kind_is_served_by(worker))
             .collect();
         match &self.payloads_of {
             Some(queue) if serving.is_empty() => Some(format!(
@@ -217,7 +221,7 @@ impl Need {
 /// Joins tags with commas: `gpu,zone=a`.
 #[must_use]
 pub fn in_a_row(tags: &Tags) -> String {
-    tags.joined()
+    tags.to_comma_separated()
 }
 
 /// Warns about requirements that no worker meets. This is not an error, because a worker may start
@@ -228,8 +232,10 @@ pub fn warn_unserved(needs: &BTreeSet<Need>, deadline: Deadline, session: &Sessi
     }
     // A token that is limited to some queues cannot list the workers.
     let workers = session.workers_within(deadline.left_at_most(LOOKUP_TIMEOUT));
-    let unmet = |need: &Need| workers.as_ref().and_then(|workers| need.unmet_warning(workers));
-    let warning = |need: &Need| unmet(need).or_else(|| need.size_warning(deadline, session));
+    let unmet =
+        |need: &Need| workers.as_ref().and_then(|workers| need.no_matching_worker_warning(workers));
+    let warning =
+        |need: &Need| unmet(need).or_else(|| need.worker_capacity_warning(deadline, session));
     // The jobs of several queues may lack the same tag.
     let mut warnings: Vec<String> = needs.iter().filter_map(warning).collect();
     warnings.dedup();

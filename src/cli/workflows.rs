@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::arrays::element_counts;
-use crate::cli::dead::report_stale_results;
+use crate::cli::arrays::array_counts_and_size;
+use crate::cli::dead::report_jobs_with_stale_inputs;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::{Column, Out, Table};
-use crate::cli::support::owner_filter::report_skipped;
+use crate::cli::support::owner_filter::report_skipped_jobs;
 use crate::cli::support::session::Session;
 use crate::client::bulk_changes::ChangeCounts;
 use crate::format::display::{plain, with_thousands_separators};
@@ -71,7 +71,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             let workflow = session.told(client.workflow(id), Effect::Reads)?;
             match session.json() {
                 true => out.json(&WorkflowShape::from(workflow))?,
-                false => show(&workflow, session, out)?,
+                false => print_workflow(&workflow, session, out)?,
             }
         }
         WorkflowVerb::Retry(member) => {
@@ -81,7 +81,13 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
                 session.async_client().retry_workflow_with_observer(id, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
             print_changed_jobs("retried", &retried, session);
-            print_changed_count(id, count?, &report_stale_results(&[id], session), session, out)?;
+            print_changed_count(
+                id,
+                count?,
+                &report_jobs_with_stale_inputs(&[id], session),
+                session,
+                out,
+            )?;
         }
         WorkflowVerb::Cancel(member) => {
             let id = job_ids::resolve_one(&member.id, LookupPurpose::Change, session)?;
@@ -106,13 +112,13 @@ fn print_changed_jobs(verb: &str, ids: &[JobId], session: &Session) {
         if part.is_empty() {
             return;
         }
-        let jobs = is_readable.then(|| session.get_all(&part).ok()).flatten();
+        let jobs = is_readable.then(|| session.get_jobs(&part).ok()).flatten();
         is_readable = jobs.is_some();
         let mut jobs = jobs.into_iter().flatten();
         for id in part {
             let what = match jobs.next() {
                 _ if elements.contains(&id) => continue,
-                Some(Ok(job)) => match element_counts(&job) {
+                Some(Ok(job)) => match array_counts_and_size(&job) {
                     Some((_, size)) => {
                         elements.extend((0..size).map(|position| element_id(id, position)));
                         format!("array {id} in queue {}, with its unfinished elements", job.queue)
@@ -133,14 +139,14 @@ fn print_changed_count(
     session: &Session,
     out: &mut Out,
 ) -> Result<(), Failure> {
-    report_skipped(skipped);
+    report_skipped_jobs(skipped);
     match session.json() {
         true => out.json(&WorkflowChangedShape::new(id, changed, stale).with_skipped(skipped)),
         false => out.line(&changed.to_string()),
     }
 }
 
-fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Failure> {
+fn print_workflow(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Failure> {
     let counts = workflow.counts;
     out.line(&format!("jobs: {}", format_counts(counts)))?;
     if let Some(first) = &workflow.first_failure {

@@ -15,7 +15,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn log(&self, from: Index, limit: u32) -> Result<Vec<LogLine>, Error> {
-        log_lines(self.request(Request::ListLog { from, limit }).await?)
+        log_lines_from_reply(self.request(Request::ListLog { from, limit }).await?)
     }
 
     /// Like `log`, but reads the log of the node at `addr`.
@@ -24,7 +24,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn log_of(&self, addr: &str, from: Index, limit: u32) -> Result<Vec<LogLine>, Error> {
         let options = CallOptions::timeout(self.request_timeout).node(addr);
-        log_lines(self.call(Request::ListLog { from, limit }, options).await?)
+        log_lines_from_reply(self.call(Request::ListLog { from, limit }, options).await?)
     }
 
     /// Transfers leadership to `to`, or by default to the most up-to-date node. Returns the new
@@ -117,7 +117,7 @@ impl Client {
     }
 }
 
-fn log_lines(reply: Reply) -> Result<Vec<LogLine>, Error> {
+fn log_lines_from_reply(reply: Reply) -> Result<Vec<LogLine>, Error> {
     let Reply::Log(lines) = reply else {
         return Err(unexpected_reply());
     };

@@ -25,12 +25,12 @@ impl Client {
     /// - [`Error::Refused`] with `NOT_FOUND` if the callback does not exist.
     /// - [`Error::Invalid`] if the job is not a callback, or if new members keep arriving.
     pub async fn cancel_batch(&self, callback: JobId) -> Result<u64, Error> {
-        Ok(self.cancel_members(callback, None, false).await?.changed)
+        Ok(self.cancel_batch_members(callback, None, false).await?.changed)
     }
 
     /// Like [`Client::cancel_batch`], optionally for one queue and including the callback. The
     /// callback and the members are one operation, because cancelling either can release the other.
-    pub(crate) async fn cancel_members(
+    pub(crate) async fn cancel_batch_members(
         &self,
         callback: JobId,
         queue: Option<QueueName>,
@@ -48,12 +48,13 @@ impl Client {
         }
         let (mut total, mut skipped) = (0, BTreeSet::new());
         for _ in 0..PASSES_MAX {
-            let mut open = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
+            let mut open =
+                self.list_member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
             open.retain(|id| !skipped.contains(id));
             let ids: Vec<JobId> = callback_to_cancel.take().into_iter().chain(open).collect();
             if ids.is_empty() {
                 return ChangeCounts { changed: total, skipped: skipped.len() as u64 }
-                    .into_result();
+                    .fail_if_all_skipped();
             }
             total += self.cancel_and_count(&ids, &mut skipped, |_| {}).await?;
         }
@@ -64,18 +65,18 @@ impl Client {
     }
 
     /// Lists the members of a batch that have a wanted status, optionally in one queue.
-    pub(super) async fn member_ids(
+    pub(super) async fn list_member_ids(
         &self,
         callback: JobId,
         queue: Option<QueueName>,
         is_wanted: fn(Status) -> bool,
     ) -> Result<Vec<JobId>, Error> {
         let filter = Filter { batch: Some(callback), queue, ..Filter::default() };
-        self.listed_ids(filter, is_wanted).await
+        self.list_all_ids(filter, is_wanted).await
     }
 
     /// Reads all pages of a list, and returns the jobs that have a wanted status.
-    pub(super) async fn listed_ids(
+    pub(super) async fn list_all_ids(
         &self,
         mut filter: Filter,
         is_wanted: fn(Status) -> bool,
@@ -101,7 +102,7 @@ impl Client {
         mut cancelled: impl FnMut(JobId),
     ) -> Result<u64, Error> {
         let results = self.cancel(ids).await?;
-        skipped.extend(self.denied_jobs_of_others(ids, &results).await?);
+        skipped.extend(self.denied_jobs_of_other_owners(ids, &results).await?);
         let mut count = 0;
         for (id, result) in ids.iter().zip(results) {
             match result {

@@ -171,12 +171,12 @@ impl Builder {
     /// # Errors
     /// [`Error::Invalid`] if the certificate cannot be used.
     pub fn authority(self, ca: &[u8]) -> Result<Self, Error> {
-        Ok(self.encryption(Some(Connector::new(ca, None).map_err(Error::Invalid)?)))
+        Ok(self.tls_connector(Some(Connector::new(ca, None).map_err(Error::Invalid)?)))
     }
 
     /// Like `authority`, but the connector may include a client certificate.
     #[must_use]
-    pub(crate) fn encryption(mut self, tls: Option<Connector>) -> Self {
+    pub(crate) fn tls_connector(mut self, tls: Option<Connector>) -> Self {
         self.tls = Credential::fixed(tls);
         self
     }
@@ -200,14 +200,15 @@ impl Builder {
         mut self,
         warn: &mut dyn FnMut(String),
     ) -> Result<Self, CredentialError> {
-        (self.token, self.tls) = (credentials::token(warn)?, credentials::tls(warn)?);
-        Ok(self.local_auth(credentials::wants_local_auth()))
+        (self.token, self.tls) =
+            (credentials::load_token(warn)?, credentials::load_tls_connector(warn)?);
+        Ok(self.use_local_auth(credentials::wants_local_auth()))
     }
 
     /// Proves this process's uid to nodes on the same host. A node started with `--require-token`
     /// accepts this proof in place of a token.
     #[must_use]
-    pub(crate) fn local_auth(mut self, on: bool) -> Self {
+    pub(crate) fn use_local_auth(mut self, on: bool) -> Self {
         self.local_auth = on;
         self
     }
@@ -288,7 +289,7 @@ impl Client {
     pub async fn submit(&self, job: impl Into<Job>) -> Result<Submitted, Error> {
         let call = {
             let job = job.into().into_new()?;
-            let keys = Key::from_jobs([&job]);
+            let keys = Key::ordering_keys_for_jobs([&job]);
             match self.order.as_ref().filter(|_| !keys.is_empty()) {
                 Some(order) => Either::Left(self.submit_in_order(order, keys, job)),
                 None => Either::Right(self.request(Request::SubmitJob(job))),
@@ -354,13 +355,15 @@ impl Client {
                 clock::sleep_until(resume).await;
             }
         }
-        while let Some(poll) = waiting.build_poll_from(fresh_until) {
+        while let Some(poll) = waiting.build_poll_from_position(fresh_until) {
             fresh_until = self.poll_jobs(&mut waiting, &poll, deadline).await?;
         }
-        Ok(std::iter::from_fn(|| waiting.pop_latest()).map(|(_, result)| result).collect())
+        Ok(std::iter::from_fn(|| waiting.pop_front_if_responded())
+            .map(|(_, result)| result)
+            .collect())
     }
 
-    /// Sends one poll and passes the response to [`WaitSet::record`].
+    /// Sends one poll and passes the response to [`WaitSet::record_response`].
     async fn poll_jobs(
         &self,
         waiting: &mut WaitSet,
@@ -371,10 +374,10 @@ impl Client {
         let wait = poll.wait.unwrap_or(Duration::from_millis(POLL_MS_MAX)).min(deadline.since(now));
         let request = Request::WaitJobs { ids: poll.ids.clone(), wait_ms: clock::ceil_ms(wait) };
         let until = now.after(wait.saturating_add(self.request_timeout));
-        let Reply::Waited(results) = self.call_until(request, None, until).await? else {
+        let Reply::Waited(results) = self.call_with_deadline(request, None, until).await? else {
             return Err(unexpected_reply());
         };
-        Ok(waiting.record(poll, results, now))
+        Ok(waiting.record_response(poll, results, now))
     }
 
     /// Cancels jobs, including running ones, and returns the resulting status of each, in order.
@@ -417,7 +420,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs whose delay may have been skipped.
     pub async fn run_now(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.change_jobs(Action::RunNow, ids).await
+        self.apply_action_to_jobs(Action::RunNow, ids).await
     }
 
     /// Deletes finished jobs. Returns a result for each, in order.
@@ -425,7 +428,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been purged.
     pub async fn purge(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.change_jobs(Action::Purge, ids).await
+        self.apply_action_to_jobs(Action::Purge, ids).await
     }
 
     /// Changes a queue's rules and returns the updated rules. This call is idempotent.
@@ -589,10 +592,10 @@ impl Client {
         let end = began.after(self.request_timeout);
         let sought = began.after(LEADER_WAIT.min(self.request_timeout / 2));
         let mut best: Option<Health> = None;
-        let mut interval = PollInterval::up_to(STATUS_PAUSE_MAX);
+        let mut interval = PollInterval::with_max_pause(STATUS_PAUSE_MAX);
         let mut failed = None;
         while clock::now() < sought {
-            match self.health(with_findings, None, sought).await {
+            match self.request_health(with_findings, None, sought).await {
                 Ok(health) if health.status.from_leader => return Ok(health),
                 Ok(health) => best = newer_health(best, health),
                 Err(error) => failed = Some(error),
@@ -604,10 +607,10 @@ impl Client {
             // The lookup of the leader's host name may still be running. A lookup can take longer
             // than `LEADER_WAIT`.
             let is_looking_up = self.pool.is_resolving_names();
-            let addrs = self.pool.cluster().addrs();
+            let addrs = self.pool.lock_cluster().addrs();
             let own_views = addrs.into_iter().map(|addr| {
                 let until = clock::now().after(LEADER_WAIT).min(end);
-                self.health(with_findings, Some(addr), until)
+                self.request_health(with_findings, Some(addr), until)
             });
             for view in join_all(own_views).await {
                 match view {
@@ -624,7 +627,7 @@ impl Client {
     }
 
     /// Requests the leader's view of the cluster, or the local view of `node`.
-    async fn health(
+    async fn request_health(
         &self,
         with_findings: bool,
         node: Option<Addr>,
@@ -632,7 +635,7 @@ impl Client {
     ) -> Result<Health, Error> {
         let local = node.is_some();
         let ask = async |request| {
-            let reply = self.call_until(request, node.clone(), until).await?;
+            let reply = self.call_with_deadline(request, node.clone(), until).await?;
             Health::from_reply(reply).ok_or_else(unexpected_reply)
         };
         let health = ask(Request::GetClusterStatus { local }).await?;
@@ -651,25 +654,32 @@ impl Client {
         let deadline = clock::now().after(options.timeout);
         let only = options.node.map(|addr| Addr::from(addr.as_str()));
         let reply = match only.is_none() && matches!(request.plain(), Request::Heartbeat { .. }) {
-            true => Box::pin(self.heartbeat(Arc::new(request), deadline)).await?,
-            false => self.call_until(request, only, deadline).await?,
+            true => Box::pin(self.send_hedged_heartbeat(Arc::new(request), deadline)).await?,
+            false => self.call_with_deadline(request, only, deadline).await?,
         };
-        Ok(if options.keeps_details { reply } else { reply.into_released() })
+        Ok(if options.keeps_details { reply } else { reply.into_legacy_form() })
     }
 
-    async fn heartbeat(&self, request: Arc<Request>, deadline: Moment) -> Result<Reply, Error> {
+    async fn send_hedged_heartbeat(
+        &self,
+        request: Arc<Request>,
+        deadline: Moment,
+    ) -> Result<Reply, Error> {
         let call = |pool| {
             let (client, request) = (Self { pool, ..self.clone() }, Arc::clone(&request));
-            async move { client.call_until(request, None, deadline).await }
+            async move { client.call_with_deadline(request, None, deadline).await }
         };
         call_with_hedging(&self.pool, call).await
     }
 
     /// Passes on which leader a node follows. During an election, connects to all candidates.
     #[cfg(feature = "server")]
-    pub(crate) fn set_leader_hint(&self, leader: Option<&crate::wire::message::LeaderHint>) {
+    pub(crate) fn set_leader_hint_or_dial_all(
+        &self,
+        leader: Option<&crate::wire::message::LeaderHint>,
+    ) {
         match leader {
-            Some(leader) => _ = self.pool.cluster().learn(leader),
+            Some(leader) => _ = self.pool.lock_cluster().learn(leader),
             None => self.pool.dial_all(),
         }
     }
@@ -680,22 +690,22 @@ impl Client {
         self.pool.close();
     }
 
-    pub(crate) fn addrs(&self) -> Vec<Addr> {
-        self.pool.cluster().addrs()
+    pub(crate) fn known_node_addrs(&self) -> Vec<Addr> {
+        self.pool.lock_cluster().addrs()
     }
 
     /// Returns whether an open connection was told that the cluster has at least this level.
     #[cfg(feature = "server")]
-    pub(crate) fn has_seen_level(&self, level: Level) -> bool {
-        self.addrs()
+    pub(crate) fn has_seen_cluster_level(&self, level: Level) -> bool {
+        self.known_node_addrs()
             .iter()
             .filter_map(|addr| self.pool.existing_connection(addr))
-            .any(|it| it.level() >= level)
+            .any(|it| it.cluster_level_at_handshake() >= level)
     }
 
     /// Returns the address at which the leader was last found.
     pub(crate) fn known_leader(&self) -> Option<Addr> {
-        self.pool.cluster().leader().cloned()
+        self.pool.lock_cluster().leader().cloned()
     }
 
     /// Returns a client for the same cluster with its own connections.
@@ -746,26 +756,28 @@ impl Client {
     }
 
     pub(super) fn request(&self, request: Request) -> impl Future<Output = Result<Reply, Error>> {
-        self.call_until(request, None, clock::now().after(self.request_timeout))
+        self.call_with_deadline(request, None, clock::now().after(self.request_timeout))
     }
 
     /// Not an `async fn`, because its future would hold a second copy of the request.
-    pub(crate) fn call_until(
+    pub(crate) fn call_with_deadline(
         &self,
         request: impl Into<Arc<Request>>,
         only: Option<Addr>,
         deadline: Moment,
     ) -> impl Future<Output = Result<Reply, Error>> {
         match &self.relay {
-            None => driver::call(&self.pool, request.into(), only, deadline).left_future(),
+            None => {
+                driver::call_with_retries(&self.pool, request.into(), only, deadline).left_future()
+            }
             Some(relay) => {
                 let request = Arc::unwrap_or_clone(request.into());
-                Box::pin(self.call_relayed(relay, request, only, deadline)).right_future()
+                Box::pin(self.authorize_and_relay(relay, request, only, deadline)).right_future()
             }
         }
     }
 
-    async fn call_relayed(
+    async fn authorize_and_relay(
         &self,
         Relay { pass, veto }: &Relay,
         request: Request,
@@ -776,17 +788,18 @@ impl Client {
             |refusal| Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         rights::check(pass, &request).map_err(refused)?;
         let request = Arc::new(rights::signed(pass, request));
-        let reply = match driver::relay(&self.pool, request, only, &**veto, deadline).await {
-            // No request was sent. The other nodes rejected this node's credentials, not the
-            // caller's.
-            Err(Error::Refused { refusal, story })
-                if story.attempts == 0 && refusal.code == Code::Unauthenticated =>
-            {
-                let text = format!("this node cannot reach the leader: {}", refusal.message);
-                return Err(refused(Refusal::unavailable(text)));
-            }
-            reply => rights::shown(pass, reply?),
-        };
+        let reply =
+            match driver::relay_with_retries(&self.pool, request, only, &**veto, deadline).await {
+                // No request was sent. The other nodes rejected this node's credentials, not the
+                // caller's.
+                Err(Error::Refused { refusal, story })
+                    if story.attempts == 0 && refusal.code == Code::Unauthenticated =>
+                {
+                    let text = format!("this node cannot reach the leader: {}", refusal.message);
+                    return Err(refused(Refusal::unavailable(text)));
+                }
+                reply => rights::shown(pass, reply?),
+            };
         if let Reply::Refused(refusal) = reply { Err(refused(refusal)) } else { Ok(reply) }
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct CredentialError {
 }
 
 impl CredentialError {
-    fn usage(message: String) -> Self {
+    fn usage_error(message: String) -> Self {
         Self { message, is_usage: true }
     }
 }
@@ -72,7 +72,7 @@ impl<T: Clone> Credential<T> {
 
     /// Reads the files again and returns the value. Keeps the previous value if a file is missing,
     /// incomplete or invalid.
-    pub(crate) fn current(&self) -> Option<T> {
+    pub(crate) fn reload_and_get(&self) -> Option<T> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let source = state.source.as_mut().filter(|source| source.is_rereadable());
         match source.map(|source| source.load(&mut drop)) {
@@ -88,19 +88,24 @@ impl<T: Clone> Credential<T> {
 }
 
 /// Finds the token in the environment or the settings directory.
-pub(crate) fn token(warn: &mut dyn FnMut(String)) -> Result<Credential<Secret>, CredentialError> {
-    if let Some(text) = env_var("RAFTQ_TOKEN") {
+pub(crate) fn load_token(
+    warn: &mut dyn FnMut(String),
+) -> Result<Credential<Secret>, CredentialError> {
+    if let Some(text) = nonempty_env_var("RAFTQ_TOKEN") {
         let token = parse_token(text.to_string_lossy().trim(), "RAFTQ_TOKEN")?;
         return Ok(Credential::fixed(Some(token)));
     }
-    match Location::from_env_var("RAFTQ_TOKEN_FILE").or_else(|| Location::default("token")) {
+    match Location::from_env_var("RAFTQ_TOKEN_FILE").or_else(|| Location::in_settings_dir("token"))
+    {
         Some(file) => Credential::load(TokenFile(file), warn),
         None => Ok(Credential::fixed(None)),
     }
 }
 
 /// Finds the CA and client certificates in the environment or the settings directory.
-pub(crate) fn tls(warn: &mut dyn FnMut(String)) -> Result<Credential<Connector>, CredentialError> {
+pub(crate) fn load_tls_connector(
+    warn: &mut dyn FnMut(String),
+) -> Result<Credential<Connector>, CredentialError> {
     // An empty RAFTQ_CA turns TLS off, regardless of the files in the settings directory.
     if std::env::var_os("RAFTQ_CA").is_some_and(|path| path.is_empty()) {
         return Ok(Credential::fixed(None));
@@ -110,34 +115,36 @@ pub(crate) fn tls(warn: &mut dyn FnMut(String)) -> Result<Credential<Connector>,
         Some(ca) => (Some(ca), certificate),
         // The default certificate belongs to the default CA, so it is not used with another CA.
         None => (
-            Location::default(CA_FILE),
-            certificate.or_else(|| Location::default(CERTIFICATE_FILE)),
+            Location::in_settings_dir(CA_FILE),
+            certificate.or_else(|| Location::in_settings_dir(CERTIFICATE_FILE)),
         ),
     };
     Credential::load(TlsFiles { ca, certificate, loaded: None }, warn)
 }
 
 pub(crate) fn wants_local_auth() -> bool {
-    env_var(local_auth::VARIABLE).is_some_and(|value| value == "1")
+    nonempty_env_var(local_auth::VARIABLE).is_some_and(|value| value == "1")
 }
 
 /// Returns the path of a file in the user's settings directory.
 pub(crate) fn settings_path(name: &str) -> Option<PathBuf> {
-    let profile = || env_var("USERPROFILE").filter(|_| cfg!(windows));
-    let home = || env_var("HOME").or_else(profile).map(|home| Path::new(&home).join(".config"));
-    let directory = env_var("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
+    let profile = || nonempty_env_var("USERPROFILE").filter(|_| cfg!(windows));
+    let home =
+        || nonempty_env_var("HOME").or_else(profile).map(|home| Path::new(&home).join(".config"));
+    let directory = nonempty_env_var("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
     Some(directory.join("raftq").join(name))
 }
 
 /// Returns the path of a file in the running user's own settings, if this process is part of a job
 /// whose `HOME` belongs to another user or host. `--here` sends the submitter's `HOME`.
 #[cfg(feature = "server")]
-fn own_settings_path(name: &str) -> Option<PathBuf> {
+fn own_settings_path_if_home_is_foreign(name: &str) -> Option<PathBuf> {
     use std::os::unix::fs::MetadataExt;
 
     use nix::unistd::{Uid, User};
 
-    let (_job, home, uid) = (env_var("RAFTQ_JOB_ID")?, env_var("HOME")?, Uid::effective());
+    let (_job, home, uid) =
+        (nonempty_env_var("RAFTQ_JOB_ID")?, nonempty_env_var("HOME")?, Uid::effective());
     if fs::metadata(home).is_ok_and(|home| home.uid() == uid.as_raw()) {
         return None;
     }
@@ -146,11 +153,11 @@ fn own_settings_path(name: &str) -> Option<PathBuf> {
 
 /// This build cannot read the user database.
 #[cfg(not(feature = "server"))]
-fn own_settings_path(_name: &str) -> Option<PathBuf> {
+fn own_settings_path_if_home_is_foreign(_name: &str) -> Option<PathBuf> {
     None
 }
 
-fn env_var(name: &str) -> Option<OsString> {
+fn nonempty_env_var(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
@@ -165,19 +172,20 @@ struct Location {
 
 impl Location {
     fn from_env_var(name: &'static str) -> Option<Self> {
-        Some(Self { path: env_var(name)?.into(), variable: Some(name), is_required: true })
+        Some(Self { path: nonempty_env_var(name)?.into(), variable: Some(name), is_required: true })
     }
 
-    fn default(name: &str) -> Option<Self> {
+    fn in_settings_dir(name: &str) -> Option<Self> {
         let usual = settings_path(name)?;
-        let path =
-            own_settings_path(name).filter(|_| fs::File::open(&usual).is_err()).unwrap_or(usual);
+        let path = own_settings_path_if_home_is_foreign(name)
+            .filter(|_| fs::File::open(&usual).is_err())
+            .unwrap_or(usual);
         Some(Self { path, variable: None, is_required: false })
     }
 
     /// Returns whether there is a file to read. An inaccessible settings directory causes only a
     /// warning, because `HOME` often stays the same when a process switches to another user.
-    fn is_present(&self, warn: &mut dyn FnMut(String)) -> bool {
+    fn is_required_or_exists(&self, warn: &mut dyn FnMut(String)) -> bool {
         if self.is_required {
             return true;
         }
@@ -196,15 +204,15 @@ impl Location {
         fs::metadata(&self.path).ok().is_none_or(|metadata| metadata.is_file())
     }
 
-    fn read_public(&self) -> Result<Vec<u8>, CredentialError> {
-        fs::read(&self.path).map_err(|error: io::Error| self.error(&self.path, &error.into()))
+    fn read_non_secret_file(&self) -> Result<Vec<u8>, CredentialError> {
+        fs::read(&self.path).map_err(|error: io::Error| self.file_error(&self.path, &error.into()))
     }
 
-    fn read_secret(&self, path: &Path) -> Result<Vec<u8>, CredentialError> {
-        secret_file::read(path).map_err(|error| self.error(path, &error))
+    fn read_secret_file(&self, path: &Path) -> Result<Vec<u8>, CredentialError> {
+        secret_file::read(path).map_err(|error| self.file_error(path, &error))
     }
 
-    fn error(&self, path: &Path, error: &SecretFileError) -> CredentialError {
+    fn file_error(&self, path: &Path, error: &SecretFileError) -> CredentialError {
         let prefix = self.variable.map(|name| format!("{name}: ")).unwrap_or_default();
         let is_exposed = matches!(error, SecretFileError::Exposed { .. });
         CredentialError {
@@ -220,12 +228,12 @@ struct TokenFile(Location);
 impl Source<Secret> for TokenFile {
     fn load(&mut self, warn: &mut dyn FnMut(String)) -> Result<Option<Secret>, CredentialError> {
         let Self(file) = self;
-        if !file.is_present(warn) {
+        if !file.is_required_or_exists(warn) {
             return Ok(None);
         }
         // Editors may add line endings, byte order marks and, in UTF-16, zero bytes. A token
         // contains none of these.
-        let bytes = file.read_secret(&file.path)?;
+        let bytes = file.read_secret_file(&file.path)?;
         let text: String = bytes.into_iter().filter(u8::is_ascii_graphic).map(char::from).collect();
         let token = parse_token(&text, &file.path.display().to_string())?;
         file.is_required = true;
@@ -247,7 +255,7 @@ fn parse_token(text: &str, origin: &str) -> Result<Secret, CredentialError> {
         .then_some("invalid token: expected 61 characters starting with rq_");
     match fault {
         None => Ok(token),
-        Some(fault) => Err(CredentialError::usage(format!(
+        Some(fault) => Err(CredentialError::usage_error(format!(
             "{origin}: {fault}. Create a token with: raftq token add NAME"
         ))),
     }
@@ -283,16 +291,23 @@ struct Identity {
 }
 
 impl TlsFiles {
-    fn identity(&self, warn: &mut dyn FnMut(String)) -> Result<Option<Identity>, CredentialError> {
-        let Some(file) = self.certificate.as_ref().filter(|file| file.is_present(warn)) else {
+    fn load_identity(
+        &self,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<Option<Identity>, CredentialError> {
+        let Some(file) = self.certificate.as_ref().filter(|file| file.is_required_or_exists(warn))
+        else {
             return Ok(None);
         };
         // A node keeps its key in a separate file next to the certificate.
         let beside = file.path.with_extension("key");
         let identity = if beside.exists() {
-            Identity { certificate: file.read_public()?, key: file.read_secret(&beside)? }
+            Identity {
+                certificate: file.read_non_secret_file()?,
+                key: file.read_secret_file(&beside)?,
+            }
         } else {
-            let both = file.read_secret(&file.path)?;
+            let both = file.read_secret_file(&file.path)?;
             Identity { certificate: both.clone(), key: both }
         };
         // If the certificate expires while in use, keep it. Handshakes then fail with a retryable
@@ -310,15 +325,15 @@ impl TlsFiles {
 
 impl Source<Connector> for TlsFiles {
     fn load(&mut self, warn: &mut dyn FnMut(String)) -> Result<Option<Connector>, CredentialError> {
-        let Some(file) = self.ca.as_ref().filter(|file| file.is_present(warn)) else {
+        let Some(file) = self.ca.as_ref().filter(|file| file.is_required_or_exists(warn)) else {
             if self.certificate.as_ref().is_some_and(|file| file.variable.is_some()) {
                 let text =
                     "RAFTQ_CERT requires RAFTQ_CA: set RAFTQ_CA to the cluster's ca.crt file";
-                return Err(CredentialError::usage(text.into()));
+                return Err(CredentialError::usage_error(text.into()));
             }
             return Ok(None);
         };
-        let (ca, identity) = (file.read_public()?, self.identity(warn)?);
+        let (ca, identity) = (file.read_non_secret_file()?, self.load_identity(warn)?);
         if let Some(loaded) =
             self.loaded.as_ref().filter(|it| it.ca == ca && it.identity == identity)
         {
@@ -369,9 +384,9 @@ mod tests {
     }
 
     #[test]
-    fn a_token_file_may_have_line_ends_a_byte_order_mark_or_utf16() {
+    fn token_file_tolerates_newlines_a_bom_and_utf16() {
         let (path, credential) = default_token_file("token-forms");
-        assert_eq!(credential.current(), None);
+        assert_eq!(credential.reload_and_get(), None);
         let forms: [fn(&str) -> Vec<u8>; 3] = [
             |text| format!("{text}\r\n").into_bytes(),
             |text| format!("\u{feff}{text}").into_bytes(),
@@ -379,7 +394,7 @@ mod tests {
         ];
         for (seed, form) in (1..).zip(forms) {
             write(&path, form(token(seed).expose()), 0o600);
-            assert_eq!(credential.current(), Some(token(seed)));
+            assert_eq!(credential.reload_and_get(), Some(token(seed)));
         }
         fs::remove_file(path).unwrap();
     }
@@ -389,15 +404,15 @@ mod tests {
         let (path, credential) = default_token_file("token-reload");
         let (old, new) = (token(1), token(2));
         write(&path, old.expose(), 0o600);
-        assert_eq!(credential.current(), Some(old.clone()));
+        assert_eq!(credential.reload_and_get(), Some(old.clone()));
         for (text, mode) in [("", 0o600), (&new.expose()[..30], 0o600), (new.expose(), 0o644)] {
             write(&path, text, mode);
-            assert_eq!(credential.current(), Some(old.clone()), "{text:?} {mode:o}");
+            assert_eq!(credential.reload_and_get(), Some(old.clone()), "{text:?} {mode:o}");
         }
         fs::remove_file(&path).unwrap();
-        assert_eq!(credential.current(), Some(old));
+        assert_eq!(credential.reload_and_get(), Some(old));
         write(&path, new.expose(), 0o600);
-        assert_eq!(credential.current(), Some(new));
+        assert_eq!(credential.reload_and_get(), Some(new));
         fs::remove_file(path).unwrap();
     }
 }

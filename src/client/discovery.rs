@@ -43,8 +43,9 @@ pub(crate) enum DiscoveryError {
     Damaged(PathBuf, String),
 }
 
-/// Returns the value of `CLUSTER_DIR` and the working directory, as arguments for [`find`].
-pub(crate) fn search_directories() -> (Option<PathBuf>, PathBuf) {
+/// Returns the value of `CLUSTER_DIR` and the working directory, as arguments for
+/// [`find_addresses`].
+pub(crate) fn search_dirs_from_env() -> (Option<PathBuf>, PathBuf) {
     let cluster_dir = env::var_os("CLUSTER_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
     (cluster_dir, env::current_dir().unwrap_or_else(|_removed| PathBuf::from(".")))
 }
@@ -55,7 +56,7 @@ pub(crate) fn search_directories() -> (Option<PathBuf>, PathBuf) {
 /// - the cluster in `cluster_dir`, which must exist
 /// - the nearest `.cluster` in `from` or its parents
 /// - `127.0.0.1:7101`
-pub(crate) fn find(
+pub(crate) fn find_addresses(
     given: Option<&Addresses>,
     cluster_dir: Option<&Path>,
     from: &Path,
@@ -64,10 +65,10 @@ pub(crate) fn find(
         return Ok((addrs.clone(), Origin::Given));
     }
     if let Some(dir) = cluster_dir {
-        return read(dir)?.ok_or_else(|| DiscoveryError::NotStarted(dir.to_owned()));
+        return read_addrs_file(dir)?.ok_or_else(|| DiscoveryError::NotStarted(dir.to_owned()));
     }
     for dir in from.ancestors().take(LEVELS_MAX) {
-        if let Some(found) = read(&dir.join(STATE_DIR))? {
+        if let Some(found) = read_addrs_file(&dir.join(STATE_DIR))? {
             return Ok(found);
         }
     }
@@ -75,7 +76,7 @@ pub(crate) fn find(
 }
 
 /// Reads the addresses file of a state directory. Returns `None` if the file cannot be opened.
-fn read(dir: &Path) -> Result<Option<(Vec<String>, Origin)>, DiscoveryError> {
+fn read_addrs_file(dir: &Path) -> Result<Option<(Vec<String>, Origin)>, DiscoveryError> {
     let path = dir.join(ADDRS_FILE);
     let Ok(file) = File::open(&path) else { return Ok(None) };
     let damaged = |why: String| DiscoveryError::Damaged(path.clone(), why);
@@ -94,8 +95,8 @@ fn seeds_from_env() -> Result<Vec<String>, Error> {
         Err(error @ VarError::NotUnicode(_)) => Err(error.to_string()),
     };
     let given = given.map_err(|why| Error::Invalid(format!("RAFTQ_ADDRS: {why}")))?;
-    let (cluster_dir, from) = search_directories();
-    match find(given.as_ref(), cluster_dir.as_deref(), &from) {
+    let (cluster_dir, from) = search_dirs_from_env();
+    match find_addresses(given.as_ref(), cluster_dir.as_deref(), &from) {
         Ok((addrs, _)) => Ok(addrs),
         Err(error) => Err(Error::Invalid(format!("{error}. Set RAFTQ_ADDRS to HOST:PORT,..."))),
     }

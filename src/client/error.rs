@@ -27,10 +27,10 @@ pub enum Error {
         story: Box<Story>,
     },
     /// No node could be reached, or the TLS handshakes failed. Nothing was sent.
-    #[error("{}", .0.explain("no node could be reached", "Are the nodes running at these addresses?"))]
+    #[error("{}", .0.format_with_advice("no node could be reached", "Are the nodes running at these addresses?"))]
     Unreachable(Box<Story>),
     /// Some nodes responded, but the request could not reach a leader. The request had no effect.
-    #[error("{}", .0.explain("no leader", "A majority of the nodes must be up: see raftq cluster status"))]
+    #[error("{}", .0.format_with_advice("no leader", "A majority of the nodes must be up: see raftq cluster status"))]
     NoLeader(Box<Story>),
     /// The request was sent, but no response arrived. The request may have taken effect, or may
     /// take effect later. Retrying with the same job id is safe, because the request takes effect
@@ -67,13 +67,13 @@ pub struct Story {
 impl Story {
     /// Formats the error for a request that had no effect. If the cause is known, a specific
     /// message replaces `summary` and `advice`.
-    fn explain(&self, summary: &str, advice: &str) -> String {
-        let (summary, advice) = if TLS_FAILURE.is_in(&self.last) {
+    fn format_with_advice(&self, summary: &str, advice: &str) -> String {
+        let (summary, advice) = if TLS_FAILURE.occurs_in(&self.last) {
             (
                 TLS_FAILURE.text(),
                 "Check RAFTQ_CA and RAFTQ_CERT here, and run raftq config check on the node",
             )
-        } else if LEADER_UNREACHABLE.is_in(&self.last) {
+        } else if LEADER_UNREACHABLE.occurs_in(&self.last) {
             (
                 "the leader is unreachable",
                 "Make its address reachable, or upgrade the nodes so that followers forward requests",
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn request_without_a_connection_reports_no_try_count() {
+    fn error_text_omits_the_try_count_if_nothing_was_sent() {
         let story = Story { last: "connection refused".into(), ..Story::default() };
         assert_eq!(story.to_string(), "in 0.0 s (last: connection refused)");
     }

@@ -69,13 +69,17 @@ impl Client {
         callback: Job,
     ) -> Result<SubmittedFanIn, Error> {
         let plan = FanInPlan::new(jobs.into_iter().collect(), callback)?;
-        let (client, keys) = (self.clone(), Key::from_jobs(&plan.jobs));
-        self.run_in_order(keys, async move { client.send_fan_in(plan).await }).await
+        let (client, keys) = (self.clone(), Key::ordering_keys_for_jobs(&plan.jobs));
+        self.run_after_earlier_submits(
+            keys,
+            async move { client.send_fan_in_or_cancel(plan).await },
+        )
+        .await
     }
 
-    async fn send_fan_in(&self, plan: FanInPlan) -> Result<SubmittedFanIn, Error> {
+    async fn send_fan_in_or_cancel(&self, plan: FanInPlan) -> Result<SubmittedFanIn, Error> {
         let mut accepted = Vec::new();
-        let Err(error) = plan.send(self, &mut accepted).await else { return Ok(plan.ids) };
+        let Err(error) = plan.submit_jobs(self, &mut accepted).await else { return Ok(plan.ids) };
         // A job with a given id stays: a repeated submit would otherwise find it cancelled.
         accepted.retain(|id| !plan.given_ids.contains(id));
         if let Err(why) = self.cancel(&accepted).await {
@@ -114,7 +118,8 @@ struct FanInPlan {
 
 impl FanInPlan {
     fn new(jobs: Vec<Job>, mut callback: Job) -> Result<Self, Error> {
-        check(&jobs, &callback).map_err(|why| Error::Invalid(format!("invalid fan-in: {why}")))?;
+        validate_fan_in(&jobs, &callback)
+            .map_err(|why| Error::Invalid(format!("invalid fan-in: {why}")))?;
         let given_ids = jobs.iter().chain([&callback]).filter_map(|job| job.id).collect();
         let (id, is_batch) = (callback.id.unwrap_or_else(new_id), jobs.len() > AFTER_MAX);
         let jobs = jobs.into_iter().map(|job| if is_batch { job.in_batch(id) } else { job });
@@ -133,18 +138,18 @@ impl FanInPlan {
     }
 
     /// Submits the jobs. `accepted` collects the id of every job that may exist as a result.
-    async fn send(&self, client: &Client, accepted: &mut Vec<JobId>) -> Result<(), Error> {
+    async fn submit_jobs(&self, client: &Client, accepted: &mut Vec<JobId>) -> Result<(), Error> {
         let mut rest = self.jobs.as_slice();
         while !rest.is_empty() {
-            let (part, later) = rest.split_at(chunk_len(rest));
+            let (part, later) = rest.split_at(atomic_chunk_len(rest));
             let results = client.send_atomic(part.to_vec()).await;
             if !results.as_ref().is_err_and(Error::is_definite) {
                 accepted.extend(part.iter().map(|job| job.id));
             }
-            let results = results.map_err(|error| self.remap_error_item_index(error, part))?;
+            let results = results.map_err(|error| self.remap_rejected_job_index(error, part))?;
             for (job, result) in part.iter().zip(results) {
                 if !result.created && self.given_ids.contains(&job.id) {
-                    check_same_task(client, job).await?;
+                    check_existing_job_task_matches(client, job).await?;
                 }
             }
             rest = later;
@@ -156,7 +161,7 @@ impl FanInPlan {
     }
 
     /// Converts [`Refusal::item`] from an index in `part` to an index in the caller's jobs.
-    fn remap_error_item_index(&self, mut error: Error, part: &[NewJob]) -> Error {
+    fn remap_rejected_job_index(&self, mut error: Error, part: &[NewJob]) -> Error {
         if let Error::Refused { refusal, .. } = &mut error {
             let rejected = refusal.item.and_then(|at| part.get(usize::try_from(at).ok()?));
             let index = |job: &NewJob| self.ids.jobs.iter().take_while(|id| **id != job.id).count();
@@ -167,7 +172,7 @@ impl FanInPlan {
 }
 
 /// Rejects jobs that would give the callback other inputs than one per job.
-fn check(jobs: &[Job], callback: &Job) -> Result<(), &'static str> {
+fn validate_fan_in(jobs: &[Job], callback: &Job) -> Result<(), &'static str> {
     let mut ids = BTreeSet::new();
     if callback.options.hold || !callback.options.after.is_empty() {
         Err("the callback sets `after` or `hold`: remove the option")
@@ -184,7 +189,7 @@ fn check(jobs: &[Job], callback: &Job) -> Result<(), &'static str> {
 }
 
 /// Returns how many of the first jobs fit in one atomic request, which is at least one.
-fn chunk_len(jobs: &[NewJob]) -> usize {
+fn atomic_chunk_len(jobs: &[NewJob]) -> usize {
     let totals = jobs.iter().take(ATOMIC_JOBS_MAX).scan(0, |bytes, job| {
         *bytes += job_bytes_max(job);
         Some(*bytes)
@@ -201,7 +206,7 @@ fn none_if_purged<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 }
 
 /// The cluster ignores metadata when it compares jobs, so it cannot tell their tasks apart.
-async fn check_same_task(client: &Client, job: &NewJob) -> Result<(), Error> {
+async fn check_existing_job_task_matches(client: &Client, job: &NewJob) -> Result<(), Error> {
     let id = job.id;
     let Some(existing) = none_if_purged(client.get(id).await)? else { return Ok(()) };
     let [ours, theirs] = [&job.options, &existing.options]

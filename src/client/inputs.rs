@@ -44,7 +44,7 @@ pub(crate) enum InputSource {
 }
 
 impl InputSource {
-    async fn page(&self, request: ReadInputs) -> Result<InputPage, Error> {
+    async fn fetch_page(&self, request: ReadInputs) -> Result<InputPage, Error> {
         let request = Request::ReadInputs(request);
         let reply = match self {
             Self::Cluster(client) => client.request(request).await?,
@@ -94,7 +94,7 @@ impl InputReader {
     /// - `STALE_FENCE` if the reader belongs to an attempt that is no longer running.
     pub async fn next(&mut self) -> Result<Option<Input>, Error> {
         while self.page.is_empty() && !self.is_last_page {
-            let page = self.source.page(self.request).await?;
+            let page = self.source.fetch_page(self.request).await?;
             if page.next.is_some() && page.next <= self.request.cursor {
                 return Err(unexpected_reply());
             }

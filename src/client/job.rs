@@ -141,27 +141,27 @@ impl Job {
     /// host dies, the job also waits this long to restart. Requires cluster level 8.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
-        self.with_setup(|setup| setup.lease = Some(Lease::Fixed(clock::ceil_ms(lease))))
+        self.modify_setup(|setup| setup.lease = Some(Lease::Fixed(clock::ceil_ms(lease))))
     }
 
     /// Lets the [lease](Job::lease) grow with the attempt's running time, whatever the cluster's
     /// default. See [`Lease::Auto`]. Requires cluster level 8.
     #[must_use]
     pub fn auto_lease(self) -> Self {
-        self.with_setup(|setup| setup.lease = Some(Lease::Auto))
+        self.modify_setup(|setup| setup.lease = Some(Lease::Auto))
     }
 
     /// Fails the job with "outcome unknown" wherever it would be restarted, for example when its
     /// worker is lost. Conflicts with [`Job::retries`]. Requires cluster level 8.
     #[must_use]
     pub fn at_most_once(self) -> Self {
-        self.with_setup(|setup| setup.at_most_once = true)
+        self.modify_setup(|setup| setup.at_most_once = true)
     }
 
     /// Makes the job take this many of its worker's slots. Requires cluster level 8.
     #[must_use]
     pub fn slots(self, slots: u32) -> Self {
-        self.with_setup(|setup| setup.slots = Some(slots).filter(|slots| *slots != 1))
+        self.modify_setup(|setup| setup.slots = Some(slots).filter(|slots| *slots != 1))
     }
 
     /// Makes the job wait for an amount of a resource that workers declare. The amount of `mem` is
@@ -172,7 +172,7 @@ impl Job {
     /// ```
     #[must_use]
     pub fn need(self, name: &str, amount: u64) -> Self {
-        self.with_setup(|setup| setup.need = setup.need.with(name, amount))
+        self.modify_setup(|setup| setup.need = setup.need.with_amount(name, amount))
     }
 
     /// Sets the delay before the first retry. The delay doubles with each retry, up to `longest`.
@@ -284,38 +284,38 @@ impl Job {
     /// directory.
     #[must_use]
     pub fn chdir(self, dir: impl Into<String>) -> Self {
-        self.with_setup(|setup| setup.chdir = Some(dir.into()))
+        self.modify_setup(|setup| setup.chdir = Some(dir.into()))
     }
 
     /// Sets an environment variable for the command. Anyone who can read the job can see the value.
     #[must_use]
     pub fn env(self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.with_setup(|setup| drop(setup.env.insert(name.into(), value.into())))
+        self.modify_setup(|setup| drop(setup.env.insert(name.into(), value.into())))
     }
 
     /// Sets the command's grace period between `SIGTERM` and `SIGKILL`.
     #[must_use]
     pub fn kill_after(self, grace: Duration) -> Self {
-        self.with_setup(|setup| setup.kill_after_ms = Some(clock::ceil_ms(grace)))
+        self.modify_setup(|setup| setup.kill_after_ms = Some(clock::ceil_ms(grace)))
     }
 
     /// Sets the exit codes that count as success, in place of 0.
     #[must_use]
     pub fn ok_codes(self, codes: impl IntoIterator<Item = u8>) -> Self {
-        self.with_setup(|setup| setup.ok_codes.extend(codes))
+        self.modify_setup(|setup| setup.ok_codes.extend(codes))
     }
 
     /// Sets the exit codes that fail the job without a retry. Requires cluster level 7.
     #[must_use]
     pub fn final_codes(self, codes: impl IntoIterator<Item = u8>) -> Self {
-        self.with_setup(|setup| setup.final_codes.extend(codes))
+        self.modify_setup(|setup| setup.final_codes.extend(codes))
     }
 
     /// Sets the command's standard input, at most
     /// [`STDIN_BYTES_MAX`](crate::jobs::command_setup::STDIN_BYTES_MAX) bytes.
     #[must_use]
     pub fn stdin(self, input: impl Into<Bytes>) -> Self {
-        self.with_setup(|setup| setup.stdin = Some(input.into()))
+        self.modify_setup(|setup| setup.stdin = Some(input.into()))
     }
 
     /// Writes the command's stdout to a file on its host, instead of storing it with the job. The
@@ -323,16 +323,16 @@ impl Job {
     /// `{{` or `}}` for a brace. Requires cluster level 9.
     #[must_use]
     pub fn stdout(self, path: impl Into<String>) -> Self {
-        self.with_setup(|setup| setup.stdout_path = Some(path.into()))
+        self.modify_setup(|setup| setup.stdout_path = Some(path.into()))
     }
 
     /// Like [`Job::stdout`], for stderr. Both may name the same file.
     #[must_use]
     pub fn stderr(self, path: impl Into<String>) -> Self {
-        self.with_setup(|setup| setup.stderr_path = Some(path.into()))
+        self.modify_setup(|setup| setup.stderr_path = Some(path.into()))
     }
 
-    fn with_setup(mut self, change: impl FnOnce(&mut Setup)) -> Self {
+    fn modify_setup(mut self, change: impl FnOnce(&mut Setup)) -> Self {
         let mut setup = self.options.setup.take().map(Arc::unwrap_or_clone).unwrap_or_default();
         change(&mut setup);
         self.options.setup = setup.shared();
@@ -348,11 +348,11 @@ impl Job {
     /// - The body is too large.
     /// - An option is out of range.
     pub fn into_new(self) -> Result<NewJob, Error> {
-        self.into_new_reusing_queue_name(None)
+        self.into_new_job_reusing_queue_name(None)
     }
 
     /// Like [`Job::into_new`], but reuses the name `known` if it is the job's queue.
-    pub(super) fn into_new_reusing_queue_name(
+    pub(super) fn into_new_job_reusing_queue_name(
         mut self,
         known: Option<&QueueName>,
     ) -> Result<NewJob, Error> {
@@ -405,7 +405,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn job_without_an_id_gets_a_new_one_each_time() {
+    fn job_without_an_id_gets_a_new_id_for_each_submit() {
         let job = Job::command(["echo", "hello"]);
         let one = job.clone().into_new().unwrap();
         assert_ne!(one.id, job.into_new().unwrap().id);

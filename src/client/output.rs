@@ -168,9 +168,9 @@ impl OutputReader {
             clock::sleep_until(self.not_before).await;
             if self.is_full {
                 let output = self.poll_full_output().await?;
-                self.handle_full_output(output);
+                self.emit_full_output_events(output);
             } else if let Some(output) = self.poll_node().await? {
-                self.handle_output(output);
+                self.emit_output_events(output);
             }
         }
     }
@@ -202,7 +202,9 @@ impl OutputReader {
         let poll = Duration::from_millis(wait_ms);
         let Some(node) = self.node.clone() else {
             let until = now.after(poll.saturating_add(self.client.request_timeout));
-            let Reply::Output(output) = self.client.call_until(request, None, until).await? else {
+            let Reply::Output(output) =
+                self.client.call_with_deadline(request, None, until).await?
+            else {
                 return Err(unexpected_reply());
             };
             return Ok(Some(*output));
@@ -228,7 +230,8 @@ impl OutputReader {
     async fn poll_through_leader(&mut self, read: ReadOutput) -> Option<Output> {
         // It can take as long again until a follower forwards the request.
         let until = clock::now().after(Duration::from_millis(read.wait_ms) + 2 * NODE_TIMEOUT);
-        let reply = self.client.call_until(Request::ReadOutputAtLeader(read), None, until).await;
+        let reply =
+            self.client.call_with_deadline(Request::ReadOutputAtLeader(read), None, until).await;
         let output = if let Ok(Reply::Output(output)) = reply { Some(*output) } else { None };
         let output = output.filter(|output| output.source != Source::Elsewhere);
         self.is_relayed = output.is_some();
@@ -245,7 +248,7 @@ impl OutputReader {
         Ok(*output)
     }
 
-    fn handle_full_output(&mut self, output: FullOutput) {
+    fn emit_full_output_events(&mut self, output: FullOutput) {
         let FullOutput { status, attempt, fence, worker, from, bytes, running, length, .. } =
             output;
         let was_over = self.over && fence == self.fence;
@@ -281,8 +284,8 @@ impl OutputReader {
         }
     }
 
-    fn handle_output(&mut self, output: Output) {
-        let before = self.change_detection_key();
+    fn emit_output_events(&mut self, output: Output) {
+        let before = self.state_for_change_detection();
         // A redirect to another node does not report the job's state.
         self.knows_state |= output.source != Source::Elsewhere;
         match output.source {
@@ -295,27 +298,27 @@ impl OutputReader {
             }
             Source::Elsewhere => self.node = output.addr.map(|addr| Addr::from(addr.as_str())),
             Source::Later => {
-                self.begin_attempt(&output);
+                self.reset_and_emit_if_new_attempt(&output);
                 if !std::mem::replace(&mut self.emitted.postponed, true) {
                     self.events.push_back(Heard::Later);
                 }
                 self.finish_unless_following(output.status);
             }
-            Source::Live => self.emit_live(output),
-            Source::Kept => self.emit_stored(output),
+            Source::Live => self.emit_live_output(output),
+            Source::Kept => self.emit_stored_output_and_finish(output),
         }
-        if before == self.change_detection_key() {
+        if before == self.state_for_change_detection() {
             self.not_before = clock::now().after(POLL_PAUSE);
         }
     }
 
     /// Returns the parts of the state that change when a response contains something new.
-    fn change_detection_key(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
+    fn state_for_change_detection(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
         (self.events.len(), self.fence, self.over, self.node.clone())
     }
 
     /// Resets the position if the response is for a new attempt.
-    fn begin_attempt(&mut self, output: &Output) {
+    fn reset_and_emit_if_new_attempt(&mut self, output: &Output) {
         let Some(fence) = output.fence.filter(|fence| self.fence != Some(*fence)) else { return };
         (self.fence, self.from, self.received_bytes, self.over) = (Some(fence), 0, 0, false);
         self.emitted = EmittedNotices::default();
@@ -330,7 +333,7 @@ impl OutputReader {
             return;
         }
         // An interrupted attempt keeps its number, so there may be no earlier number.
-        self.begin_attempt(&Output {
+        self.reset_and_emit_if_new_attempt(&Output {
             attempt: output.attempt.saturating_sub(1).max(1),
             ..output.clone()
         });
@@ -339,8 +342,8 @@ impl OutputReader {
         self.over = true;
     }
 
-    fn emit_live(&mut self, output: Output) {
-        self.begin_attempt(&output);
+    fn emit_live_output(&mut self, output: Output) {
+        self.reset_and_emit_if_new_attempt(&output);
         self.emitted.lost = false;
         let Output { from, mut bytes, over, status, .. } = output;
         let has_news = !bytes.is_empty();
@@ -355,8 +358,8 @@ impl OutputReader {
         }
     }
 
-    fn emit_stored(&mut self, output: Output) {
-        self.begin_attempt(&output);
+    fn emit_stored_output_and_finish(&mut self, output: Output) {
+        self.reset_and_emit_if_new_attempt(&output);
         let Output { from, bytes, cut, status, .. } = output;
         if cut && !self.over {
             self.events.extend([Heard::End, Heard::Bytes(bytes)]);
@@ -393,12 +396,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_follow_mode_reads_more_than_the_limit() {
+    fn reader_caps_live_output_unless_following() {
         let client = Client::builder().seeds(["127.0.0.1:1"]).build().unwrap();
         for (follows, expected) in [(false, UNFOLLOWED_BYTES_MAX), (true, 300_000)] {
             let mut reader = OutputReader { follows, ..client.output(JobId([1; 16])) };
             for from in [0, 100_000, 200_000] {
-                reader.handle_output(Output {
+                reader.emit_output_events(Output {
                     status: Status::Running,
                     attempt: 1,
                     fence: Some(Fence(1)),

@@ -14,7 +14,7 @@ pub(crate) struct PollInterval {
 }
 
 impl PollInterval {
-    pub(crate) fn up_to(pause_max: Duration) -> Self {
+    pub(crate) fn with_max_pause(pause_max: Duration) -> Self {
         Self { pause: PAUSE_MIN.min(pause_max), pause_max }
     }
 
@@ -32,7 +32,7 @@ mod tests {
     #[test]
     fn poll_interval_grows_to_its_limit() {
         let limit = Duration::from_millis(100);
-        let mut interval = PollInterval::up_to(limit);
+        let mut interval = PollInterval::with_max_pause(limit);
         let pauses = [(); 16].map(|()| interval.next_pause());
         assert!(pauses.is_sorted(), "{pauses:?}");
         assert_eq!((pauses[0], pauses[14], pauses[15]), (PAUSE_MIN, limit, limit));

@@ -104,7 +104,7 @@ impl Client {
         keeps_details: bool,
         error: Error,
     ) -> Result<Reply, Error> {
-        for addr in self.addrs() {
+        for addr in self.known_node_addrs() {
             let mut options = CallOptions::timeout(LOOKUP_TIMEOUT).node(addr.to_string());
             options.keeps_details = keeps_details;
             if let Ok(reply) = self.call(request.clone(), options).await {

@@ -84,9 +84,9 @@ impl<A, R> Task<A, R> {
     where
         A: Serialize,
     {
-        super::json::finite_floats::check(argument)
+        super::json::finite_floats::reject_non_finite(argument)
             .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
-        Ok(self.configure(Job::json(self.queue, argument)?))
+        Ok(self.apply_name_and_defaults(Job::json(self.queue, argument)?))
     }
 
     /// Creates one job per argument, for example for [`Client::submit_fan_in`].
@@ -103,7 +103,7 @@ impl<A, R> Task<A, R> {
     /// Creates a job that runs the task with the result of `previous`. See [`Job::chain`].
     #[must_use]
     pub fn chain(&self, previous: JobId) -> Job {
-        self.configure(Job::chain(self.queue, previous))
+        self.apply_name_and_defaults(Job::chain(self.queue, previous))
     }
 
     /// Like [`Client::wait_json`], with the task's result type.
@@ -122,7 +122,7 @@ impl<A, R> Task<A, R> {
         client.wait_json(id, limit).await
     }
 
-    fn configure(&self, job: Job) -> Job {
+    fn apply_name_and_defaults(&self, job: Job) -> Job {
         (self.defaults)(job).task(self.name)
     }
 }
@@ -132,7 +132,7 @@ impl<T, R> Task<Vec<T>, R> {
     /// [`Client::submit_fan_in`] as the callback.
     #[must_use]
     pub fn fan_in(&self) -> Job {
-        self.configure(Job::fan_in(self.queue))
+        self.apply_name_and_defaults(Job::fan_in(self.queue))
     }
 }
 
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn argument_that_would_arrive_as_null_is_rejected() {
+    fn nan_task_argument_is_rejected() {
         let task = Task::<Option<f64>, ()>::new("scale");
         assert!(task.job(&Some(1.5)).is_ok());
         assert!(matches!(task.job(&Some(f64::NAN)), Err(Error::Invalid(_))));

@@ -103,7 +103,7 @@ impl WaitSet {
         let is_full = self.held_bytes > self.held_bytes_max;
         if self.sweep_requests_left > 0 && !is_full {
             self.sweep_requests_left -= 1;
-            if let Some(poll) = self.build_poll_from(self.sweep_from.max(self.front_end)) {
+            if let Some(poll) = self.build_poll_from_position(self.sweep_from.max(self.front_end)) {
                 return Some(poll);
             }
             (self.sweep_from, self.sweep_requests_left) = (0, 0);
@@ -119,17 +119,17 @@ impl WaitSet {
             self.sweep_requests_left = SWEEP_REQUESTS_MAX;
         }
         let end = if is_full { self.first + WAIT_JOBS_MAX } else { usize::MAX };
-        let poll = self.poll(0, end)?;
+        let poll = self.build_poll_for_range(0, end)?;
         let wait = (!self.is_complete || self.unfinished.len() > 1).then_some(self.interval);
         Some(PollRequest { wait, is_sweep: false, ..poll })
     }
 
     /// Returns a request for the unfinished jobs from `position` on. The request does not wait.
-    pub(crate) fn build_poll_from(&self, position: usize) -> Option<PollRequest> {
-        self.poll(position, usize::MAX)
+    pub(crate) fn build_poll_from_position(&self, position: usize) -> Option<PollRequest> {
+        self.build_poll_for_range(position, usize::MAX)
     }
 
-    fn poll(&self, from: usize, end: usize) -> Option<PollRequest> {
+    fn build_poll_for_range(&self, from: usize, end: usize) -> Option<PollRequest> {
         let positions: Vec<usize> =
             self.unfinished.range(from..end).take(WAIT_JOBS_MAX).copied().collect();
         let slots = || positions.iter().filter_map(|at| self.slots.get(at - self.first));
@@ -147,7 +147,7 @@ impl WaitSet {
 
     /// Records the response to a request that was sent at `sent`. Returns the position after the
     /// last job in the response. The response may not have room for all the requested jobs.
-    pub(crate) fn record(
+    pub(crate) fn record_response(
         &mut self,
         poll: &PollRequest,
         results: Vec<WaitResult>,
@@ -196,12 +196,12 @@ impl WaitSet {
     /// Removes and returns the next job if its result is final.
     #[cfg(feature = "server")]
     pub(crate) fn pop_front_if_final(&mut self) -> Option<(JobId, WaitResult)> {
-        if self.unfinished.contains(&self.first) { None } else { self.pop_latest() }
+        if self.unfinished.contains(&self.first) { None } else { self.pop_front_if_responded() }
     }
 
     /// Removes the next job and returns its latest response. Returns `None` if the job has no
     /// response yet.
-    pub(crate) fn pop_latest(&mut self) -> Option<(JobId, WaitResult)> {
+    pub(crate) fn pop_front_if_responded(&mut self) -> Option<(JobId, WaitResult)> {
         let result = *self.slots.front_mut()?.latest.take()?;
         let slot = self.slots.pop_front()?;
         self.unfinished.remove(&self.first);
@@ -252,7 +252,7 @@ mod tests {
             let now = Moment(turn * 1000);
             let poll = waiting.next_poll(now).unwrap();
             asked += poll.positions.iter().filter(|position| **position > 0).count();
-            waiting.record(&poll, respond(&poll), now);
+            waiting.record_response(&poll, respond(&poll), now);
         }
         assert_eq!((asked, waiting.unfinished.len()), (49_999, 1));
         assert_eq!(waiting.next_poll(Moment(60_000)).unwrap().wait, None, "one job: a long poll");
@@ -263,7 +263,7 @@ mod tests {
         let mut waiting = waiting_for(5000, 1);
         for turn in 0..10 {
             let poll = waiting.next_poll(Moment(turn * 1000)).unwrap();
-            waiting.record(&poll, respond(&poll), Moment(0));
+            waiting.record_response(&poll, respond(&poll), Moment(0));
         }
         assert_eq!(waiting.unfinished.len(), 5000 - WAIT_JOBS_MAX + 1);
     }

@@ -151,7 +151,8 @@ impl Watcher {
     ) -> Result<Watched, Error> {
         let request = Request::Watch(Watch { wait_ms, ..self.watch.clone() });
         let until = clock::now().after(Duration::from_millis(wait_ms).saturating_add(time));
-        let Reply::Watched(watched) = self.client.call_until(request, node, until).await? else {
+        let Reply::Watched(watched) = self.client.call_with_deadline(request, node, until).await?
+        else {
             return Err(unexpected_reply());
         };
         Ok(watched)
@@ -159,7 +160,7 @@ impl Watcher {
 
     /// Tries every node, because nodes discard changes at different times.
     async fn try_all_nodes(&mut self, mut error: Error) -> Result<Watched, Error> {
-        for addr in self.client.addrs() {
+        for addr in self.client.known_node_addrs() {
             match self.poll_node(Some(addr.clone()), 0, LOOKUP_TIMEOUT).await {
                 Ok(watched) => {
                     self.node = Some(addr);

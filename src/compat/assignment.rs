@@ -38,7 +38,7 @@ impl Assignment {
     }
 
     /// Marks the job, so that a stopping worker gives it the whole grace period.
-    pub(crate) fn with_interruption_limit(self) -> Self {
+    pub(crate) fn mark_has_interruption_limit(self) -> Self {
         let mut attempt = Attempt::from(self);
         attempt.details.has_interruption_limit = true;
         attempt.into()
@@ -49,10 +49,12 @@ impl From<Attempt> for Assignment {
     fn from(whole: Attempt) -> Self {
         let Attempt { id, queue, attempt, fence, timeout_ms, mut setup, clean, details, body } =
             whole;
-        if details != JobDetails::NONE || setup.as_deref().is_some_and(Setup::has_cluster_options) {
+        if details != JobDetails::NONE
+            || setup.as_deref().is_some_and(Setup::has_cluster_applied_options)
+        {
             let mut own = setup.map(Arc::unwrap_or_clone).unwrap_or_default();
             // A worker obeys the details, which the cluster has granted, and not the options.
-            own.clear_cluster_options();
+            own.clear_cluster_applied_options();
             setup = Setup { job: details, ..own }.shared();
         }
         Self { id, queue, attempt, fence, timeout_ms, setup, clean, body }
@@ -66,7 +68,7 @@ impl From<Assignment> for Attempt {
         let packed = setup.as_mut().filter(|setup| setup.job != JobDetails::NONE);
         let details =
             packed.map_or(JobDetails::NONE, |setup| std::mem::take(&mut Arc::make_mut(setup).job));
-        let setup = setup.filter(|setup| setup.has_settings());
+        let setup = setup.filter(|setup| setup.has_non_default_options());
         Self { id, queue, attempt, fence, timeout_ms, setup, clean, details, body }
     }
 }
@@ -77,7 +79,7 @@ impl Serialize for Assignment {
         let Self { id, attempt, fence, timeout_ms, clean, .. } = *self;
         let (queue, body, details) =
             (self.queue.clone(), self.body.clone(), self.details().clone());
-        let setup = self.setup.clone().filter(|setup| setup.has_settings());
+        let setup = self.setup.clone().filter(|setup| setup.has_non_default_options());
         let whole = Attempt { id, queue, attempt, fence, timeout_ms, setup, clean, details, body };
         AttemptBody::from(whole).serialize(serializer)
     }
@@ -96,7 +98,7 @@ mod tests {
     use crate::wire::message::Reply;
 
     #[test]
-    fn assignment_from_an_older_node_is_treated_as_interruption_limited() {
+    fn assignment_from_an_older_node_assumes_an_interruption_limit() {
         let job = Assignment {
             id: JobId::new(Millis(1), 0),
             queue: QueueName::new("mail").unwrap(),
@@ -107,15 +109,18 @@ mod tests {
             clean: false,
             body: Body::Payload("hello".into()),
         };
-        let limited = job.clone().with_interruption_limit();
+        let limited = job.clone().mark_has_interruption_limit();
         assert!(job.details().can_release_between_steps());
         assert!(!limited.details().can_release_between_steps());
 
         let (plain, marked) = (Reply::Reserved(vec![job]), Reply::Reserved(vec![limited]));
-        assert_eq!(Reply::decode_with_limits_fallback(&plain.to_frame(1)).unwrap(), marked);
+        assert_eq!(Reply::decode_assuming_interruption_limits(&plain.to_frame(1)).unwrap(), marked);
         for reply in [plain, marked] {
             assert_eq!(
-                Reply::decode_with_limits_fallback(&reply.to_frame_as_node(1)).unwrap(),
+                Reply::decode_assuming_interruption_limits(
+                    &reply.to_frame_marking_interruption_limits(1)
+                )
+                .unwrap(),
                 reply
             );
         }

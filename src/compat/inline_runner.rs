@@ -49,6 +49,6 @@ impl Inbox {
             Some(runner) => runner.peer(event),
             None => Some(event),
         };
-        left.is_none_or(|event| self.send_to_peer_lane(event))
+        left.is_none_or(|event| self.enqueue_peer_event(event))
     }
 }

@@ -18,7 +18,7 @@ use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::{
-    WAITED_BYTES_MAX, respond_within_scope, unreadable_error, visible_job,
+    WAITED_BYTES_MAX, build_reply_for_caller, damaged_job_data_error, find_visible_job,
 };
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
@@ -33,7 +33,7 @@ const CLI_AGENT: &str = "raftq cli/0.1.0";
 const OMITTED: &str = "RAFTQ_ENV_OMITTED";
 
 /// Returns whether a client cannot read large maps.
-pub(crate) fn is_old_client(agent: &str) -> bool {
+pub(crate) fn client_cannot_decode_large_maps(agent: &str) -> bool {
     AGENTS.contains(&agent)
 }
 
@@ -45,22 +45,22 @@ pub(crate) fn is_old_cli(agent: &str) -> bool {
 /// Responds to a request of an old command line from an image.
 pub(crate) fn respond_to_old_cli(machine: &Machine, request: &Request, pass: &Pass) -> Reply {
     if let Request::WaitJobs { ids, .. } = request {
-        return one_shot_wait_response(machine, ids, pass);
+        return wait_reply_for_old_cli(machine, ids, pass);
     }
-    respond_within_scope(machine, request, Some(pass))
+    build_reply_for_caller(machine, request, Some(pass))
 }
 
 /// Responds to a wait of a client that cannot request a job again. If a large output does not fit,
 /// a notice replaces it, and the job is marked as truncated.
-fn one_shot_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
-    let job = |id: &JobId| visible_job(machine, *id, Some(pass));
+fn wait_reply_for_old_cli(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
+    let job = |id: &JobId| find_visible_job(machine, *id, Some(pass));
     let large_output = |id: &JobId| {
         let job = machine.job(*id).filter(|it| it.status.is_final() && it.on_disk_output_len() > 0);
         job.and_then(|job| job.kept_output())
     };
     let brief = |id: &JobId| {
-        let view = machine.view_of(job(id)?, false);
-        Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
+        let view = machine.job_view_in_wall_time(job(id)?, false);
+        Ok(if large_output(id).is_some() { replace_output_with_notice(view) } else { view })
     };
     let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();
     let mut bytes_left = wait_response_bytes_remaining(&results).min(WAITED_BYTES_MAX);
@@ -71,12 +71,14 @@ fn one_shot_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Repl
             return Ok(view);
         };
         bytes_left = rest;
-        job(id)?.add_output_to_view(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
+        job(id)?
+            .add_output_to_view(view)
+            .ok_or_else(|| damaged_job_data_error(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().zip(results).map(complete).collect())
 }
 
-fn with_omission_notice(view: JobView) -> JobView {
+fn replace_output_with_notice(view: JobView) -> JobView {
     let notice =
         format!("[raftq: output too large for this response; see: raftq logs {}]\n", view.id);
     let layout = Layout::new([(Span::Gap(Stream::Stdout), notice.len())]);
@@ -84,45 +86,51 @@ fn with_omission_notice(view: JobView) -> JobView {
 }
 
 /// Returns whether an old client would reject this response.
-pub(crate) fn is_unreadable_by_old_client(reply: &Reply) -> bool {
-    let is_large =
-        |options: &Option<Arc<Options>>| options.as_deref().is_some_and(Options::has_large_env);
+pub(crate) fn has_env_too_large_for_old_client(reply: &Reply) -> bool {
+    let is_large = |options: &Option<Arc<Options>>| {
+        options.as_deref().is_some_and(Options::env_exceeds_level_6_limit)
+    };
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these show options")]
     match reply {
         Reply::Job(job) => is_large(&job.options),
         Reply::Jobs { jobs, .. } => jobs.iter().any(|job| is_large(&job.options)),
         Reply::Waited(jobs) => jobs.iter().flatten().any(|job| is_large(&job.options)),
         Reply::Crons { crons, .. } => crons.iter().any(|cron| is_large(&cron.options)),
-        Reply::ReadAt { reply, .. } => is_unreadable_by_old_client(reply),
+        Reply::ReadAt { reply, .. } => has_env_too_large_for_old_client(reply),
         _ => false,
     }
 }
 
 /// Returns a response in which no job or cron has more variables than an old client accepts.
-pub(crate) fn with_shortened_env(reply: &Reply) -> Reply {
+pub(crate) fn with_env_var_count_capped(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
-    shorten_reply(&mut reply);
+    shorten_env_in_reply(&mut reply);
     reply
 }
 
-fn shorten_reply(reply: &mut Reply) {
+fn shorten_env_in_reply(reply: &mut Reply) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these show options")]
     match reply {
-        Reply::Job(job) => shorten_env(&mut job.options),
-        Reply::Jobs { jobs, .. } => jobs.iter_mut().for_each(|job| shorten_env(&mut job.options)),
+        Reply::Job(job) => cap_env_var_count(&mut job.options),
+        Reply::Jobs { jobs, .. } => {
+            jobs.iter_mut().for_each(|job| cap_env_var_count(&mut job.options))
+        }
         Reply::Waited(jobs) => {
-            jobs.iter_mut().flatten().for_each(|job| shorten_env(&mut job.options));
+            jobs.iter_mut().flatten().for_each(|job| cap_env_var_count(&mut job.options));
         }
         Reply::Crons { crons, .. } => {
-            crons.iter_mut().for_each(|cron| shorten_env(&mut cron.options));
+            crons.iter_mut().for_each(|cron| cap_env_var_count(&mut cron.options));
         }
-        Reply::ReadAt { reply, .. } => shorten_reply(reply),
+        Reply::ReadAt { reply, .. } => shorten_env_in_reply(reply),
         _ => {}
     }
 }
 
-fn shorten_env(options: &mut Option<Arc<Options>>) {
-    let Some(options) = options.as_mut().filter(|options| options.has_large_env()) else { return };
+fn cap_env_var_count(options: &mut Option<Arc<Options>>) {
+    let Some(options) = options.as_mut().filter(|options| options.env_exceeds_level_6_limit())
+    else {
+        return;
+    };
     let Some(setup) = &mut Arc::make_mut(options).setup else { return };
     let env = &mut Arc::make_mut(setup).env;
     let kept = ENV_COUNT_MAX_LEVEL_6 - 1;

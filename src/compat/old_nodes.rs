@@ -2,7 +2,7 @@
 //!
 //! This takes up to three more requests, which can see later states than the first.
 
-use crate::cli::show::show_record;
+use crate::cli::show::print_record;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
@@ -17,18 +17,21 @@ use crate::wire::reads::Consistency;
 impl ReadArgs {
     /// Requests the other parts of a job's record. If a part cannot be read, this method says so on
     /// stderr and omits it, because the job is still worth showing.
-    pub(crate) fn record_from_old_node(
+    pub(crate) fn fetch_record_from_old_node(
         self,
         job: JobView,
         checkpoints: bool,
         session: &Session,
     ) -> JobRecord {
         let (id, mut record) = (job.id, JobRecord::from_view(job));
-        if record.job.fence.is_none() || !session.async_client().has_seen_level(Level::RESILIENCE) {
+        if record.job.fence.is_none()
+            || !session.async_client().has_seen_cluster_level(Level::RESILIENCE)
+        {
             return record;
         }
         if record.job.status == Status::Running {
-            record.lease = or_warn("lease", self.lease_of(&record.job, session));
+            record.lease =
+                warn_and_omit_on_error("lease", self.fetch_running_lease(&record.job, session));
         }
         if self.consistency().is_some_and(|it| it != Consistency::Linearizable) {
             narrate(
@@ -37,7 +40,8 @@ impl ReadArgs {
             );
             return record;
         }
-        let read = |part, request| or_warn(part, session.read_if_supported(request, None));
+        let read =
+            |part, request| warn_and_omit_on_error(part, session.read_if_supported(request, None));
         if let Some(Reply::Usage(usage)) = read("usage", Request::GetUsage { id }) {
             record.usage = Some(*usage);
         }
@@ -49,14 +53,19 @@ impl ReadArgs {
     }
 
     /// Returns the lease of a job's running attempt, or `None` if that attempt has ended meanwhile.
-    fn lease_of(self, job: &JobView, session: &Session) -> Result<Option<RunningLease>, Failure> {
-        let reasons = Self { show_index: false, ..self }.explain(job.id, session)?.reasons;
+    fn fetch_running_lease(
+        self,
+        job: &JobView,
+        session: &Session,
+    ) -> Result<Option<RunningLease>, Failure> {
+        let reasons =
+            Self { show_index: false, ..self }.fetch_explanation(job.id, session)?.reasons;
         let is_same_attempt = |it: &JobReason| matches!(it, JobReason::Running { fence, .. } if Some(*fence) == job.fence);
         Ok(reasons.iter().any(is_same_attempt).then(|| RunningLease::from_reasons(&reasons)))
     }
 }
 
-fn or_warn<T>(part: &str, result: Result<Option<T>, Failure>) -> Option<T> {
+fn warn_and_omit_on_error<T>(part: &str, result: Result<Option<T>, Failure>) -> Option<T> {
     result.unwrap_or_else(|failure| {
         // An older node never shows these parts to a job's own token.
         if failure.exit != Exit::Denied {
@@ -69,8 +78,8 @@ fn or_warn<T>(part: &str, result: Result<Option<T>, Failure>) -> Option<T> {
 /// Prints a job that was read without its record. `when` is "now" or "then" (see
 /// [`ReadArgs::when`]).
 pub fn show(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outcome {
-    show_record(
-        &ReadArgs::default().record_from_old_node(job.clone(), true, session),
+    print_record(
+        &ReadArgs::default().fetch_record_from_old_node(job.clone(), true, session),
         when,
         session,
         out,

@@ -257,7 +257,7 @@ impl Explanation {
     /// Formats a reason as a sentence, with times relative to `now_ms`.
     #[must_use]
     pub fn sentence(&self, reason: &Reason) -> String {
-        self.to_detailed().sentence(&reason.clone().into())
+        self.to_detailed().format_reason(&reason.clone().into())
     }
 }
 
@@ -290,12 +290,12 @@ impl Reason {
     /// Returns the time that the reason refers to, if any.
     #[must_use]
     pub fn time(&self) -> Option<Millis> {
-        JobReason::from(self.clone()).time()
+        JobReason::from(self.clone()).time_to_display()
     }
 
     /// Returns whether this reason alone prevents a pending job from being assigned.
     #[must_use]
     pub fn holds(&self) -> bool {
-        JobReason::from(self.clone()).holds()
+        JobReason::from(self.clone()).blocks_assignment()
     }
 }

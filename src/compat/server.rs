@@ -7,7 +7,7 @@ use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::compat::assignment::Assignment;
 use crate::compat::reason::Explanation;
-use crate::format::why::{WhyShape, reason_line};
+use crate::format::why::{WhyShape, format_reason_with_time};
 use crate::jobs::resources::Resources;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -45,13 +45,13 @@ impl Machine {
     /// Explains a job's state. Call this method on an image, outside the Raft thread.
     #[must_use]
     pub fn why(&self, id: JobId) -> Option<Explanation> {
-        self.explain(id).map(Explanation::from)
+        self.explain_job(id).map(Explanation::from)
     }
 }
 
 impl ReadArgs {
     pub fn why(&self, id: JobId, session: &Session) -> Result<Explanation, Failure> {
-        self.explain(id, session).map(Explanation::from)
+        self.fetch_explanation(id, session).map(Explanation::from)
     }
 }
 
@@ -65,5 +65,5 @@ impl From<&Explanation> for WhyShape {
 #[must_use]
 pub fn lines(explanation: &Explanation) -> Vec<String> {
     let why = explanation.to_detailed();
-    why.reasons.iter().map(|reason| reason_line(&why, reason)).collect()
+    why.reasons.iter().map(|reason| format_reason_with_time(&why, reason)).collect()
 }

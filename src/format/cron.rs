@@ -148,7 +148,7 @@ impl<'a> From<&'a CronView> for CronShape<'a> {
             last_success_ms: number(cron.last_success_ms()),
             stalled_since_ms: number(cron.stalled_since_ms()),
             on_failure_outcome: cron.on_failure_outcome().map(OutcomeShape::from),
-            on_failure_pending_since_ms: number(cron.pending_failure_command().map(|(at, _)| at)),
+            on_failure_pending_since_ms: number(cron.pending_on_failure_job().map(|(at, _)| at)),
             fired: Number(cron.fired),
             skipped: Number(cron.skipped),
             missed_count: Number(cron.missed_count()),

@@ -93,19 +93,20 @@ pub enum UserColumn<'a> {
 
 #[must_use]
 pub fn parse(text: &str, users: UserColumn<'_>) -> Vec<Line> {
-    parse_with_options(text, users, false).into_iter().map(|(line, _)| line).collect()
+    parse_with_options_comments(text, users, false).into_iter().map(|(line, _)| line).collect()
 }
 
 /// Like [`parse`], but also returns each entry's `# options:` text. If `expects_users` is set, the
 /// file is assumed to have a user column. A command is then rejected if its first word could be a
 /// user name.
-pub(crate) fn parse_with_options(
+pub(crate) fn parse_with_options_comments(
     text: &str,
     users: UserColumn<'_>,
     expects_users: bool,
 ) -> Vec<(Line, Option<String>)> {
-    let has_user =
-        |line| split_schedule(line).is_ok_and(|(_, rest)| USERS.contains(&first_word(rest).0));
+    let has_user = |line| {
+        split_schedule(line).is_ok_and(|(_, rest)| USERS.contains(&split_first_word(rest).0))
+    };
     let has_users = expects_users || text.lines().any(has_user);
     let (env, notes) = (BTreeMap::new(), Vec::new());
     let mut reader = Reader { users, has_users, env, name: None, options: None, notes };
@@ -139,7 +140,7 @@ struct Reader<'a> {
 }
 
 /// Returns the rest of a comment that starts with `options:`, in any case.
-fn options_text<'a>((label, text): (&str, &'a str)) -> Option<&'a str> {
+fn strip_options_label<'a>((label, text): (&str, &'a str)) -> Option<&'a str> {
     label.eq_ignore_ascii_case("options:").then_some(text)
 }
 
@@ -149,7 +150,7 @@ impl Reader<'_> {
             let comment = line.trim_start_matches('#').trim_start();
             if let Some(name) = comment.strip_prefix("name:") {
                 self.name = Some(name.trim().into());
-            } else if let Some(text) = comment.split_at_checked(8).and_then(options_text) {
+            } else if let Some(text) = comment.split_at_checked(8).and_then(strip_options_label) {
                 self.add_options_comment(number, text.trim());
             } else if split_schedule(comment).is_ok() {
                 // A commented-out entry's name and options must not apply to the next entry.
@@ -161,8 +162,10 @@ impl Reader<'_> {
             line.split_once('=').map(|(name, value)| (name.trim_end(), value.trim_start()));
         let item = match setting {
             // Kubernetes and Go's cron libraries put the zone on the same line.
-            Some(("CRON_TZ" | "TZ", value)) if split_schedule(first_word(value).1).is_ok() => {
-                let (zone, rest) = first_word(value);
+            Some(("CRON_TZ" | "TZ", value))
+                if split_schedule(split_first_word(value).1).is_ok() =>
+            {
+                let (zone, rest) = split_first_word(value);
                 self.parse_entry(rest, Some(zone.into()))
             }
             Some((name, _)) if name.starts_with("export ") => {
@@ -222,7 +225,7 @@ impl Reader<'_> {
             ));
         }
         let (command, input) = split_command_and_stdin(self.strip_user(rest)?);
-        command_error(&command, input.is_some()).map_or(Ok(()), Err)?;
+        invalid_command_error(&command, input.is_some()).map_or(Ok(()), Err)?;
         self.notes.extend(schedule::either_day(&spec));
         if input.is_some() {
             self.notes.push(
@@ -244,7 +247,7 @@ impl Reader<'_> {
 
     /// Strips the user name, if there is one.
     fn strip_user<'t>(&mut self, text: &'t str) -> Result<&'t str, String> {
-        let (word, rest) = first_word(text);
+        let (word, rest) = split_first_word(text);
         let is_name = word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
             && !SHELL_WORDS.contains(&word)
@@ -287,7 +290,7 @@ impl Reader<'_> {
     }
 }
 
-fn first_word(text: &str) -> (&str, &str) {
+fn split_first_word(text: &str) -> (&str, &str) {
     text.split_once(char::is_whitespace)
         .map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
 }
@@ -304,17 +307,17 @@ fn split_schedule(line: &str) -> Result<(String, &str), String> {
     let line = line.trim_start().trim_start_matches('-');
     let split = |count: usize| {
         let spec = line.split_whitespace().take(count).collect::<Vec<_>>().join(" ");
-        (spec, (0..count).fold(line, |rest, _| first_word(rest).1))
+        (spec, (0..count).fold(line, |rest, _| split_first_word(rest).1))
     };
     let is_spec = |(spec, _): &(String, &str)| Spec::parse(spec).is_ok();
-    let (spec, rest) = match first_word(line).0 {
+    let (spec, rest) = match split_first_word(line).0 {
         "@every" => {
             (2..=EVERY_WORDS_MAX).rev().map(split).find(is_spec).unwrap_or_else(|| split(2))
         }
         word if word.starts_with('@') => split(1),
         _ => split(5),
     };
-    if !rest.is_empty() && schedule::looks_like_cron_field(first_word(rest).0) {
+    if !rest.is_empty() && schedule::looks_like_cron_field(split_first_word(rest).0) {
         let (spec, rest) = split(6);
         Spec::parse(&spec)
             .map_err(|error| format!("there are too many fields before the command: {error}"))?;
@@ -361,7 +364,7 @@ fn split_command_and_stdin(text: &str) -> (String, Option<String>) {
 }
 
 /// Detects a command that would fail on every run.
-fn command_error(command: &str, has_input: bool) -> Option<String> {
+fn invalid_command_error(command: &str, has_input: bool) -> Option<String> {
     let last = command.rsplit(' ').next().unwrap_or_default();
     let backslashes = command.len() - command.trim_end_matches('\\').len();
     let why = if command.is_empty() {

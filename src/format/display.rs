@@ -1,13 +1,13 @@
 //! Formats times, command arguments and free text for display.
 
 use crate::jobs::job::Status;
-use crate::jobs::terminal::is_control;
+use crate::jobs::terminal::is_control_or_bidi_char;
 use crate::types::Millis;
 
 /// Replaces control characters with `?`, so that text cannot move a terminal's cursor.
 #[must_use]
 pub fn plain(text: &str) -> String {
-    text.chars().map(|c| if is_control(c) { '?' } else { c }).collect()
+    text.chars().map(|c| if is_control_or_bidi_char(c) { '?' } else { c }).collect()
 }
 
 #[must_use]
@@ -63,7 +63,7 @@ pub(crate) fn format_skipped_jobs(jobs: u64) -> Option<String> {
 }
 
 /// Joins the words of a command so that a shell would split them the same way.
-pub(crate) fn command_line(words: &[String]) -> String {
+pub(crate) fn format_command_line(words: &[String]) -> String {
     words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")
 }
 
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_are_separated() {
+    fn numbers_are_printed_with_thousands_separators() {
         let shown = [0, 12, 999, 1000, 1_234_567].map(with_thousands_separators);
         assert_eq!(shown, ["0", "12", "999", "1,000", "1,234,567"]);
     }

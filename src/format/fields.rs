@@ -18,25 +18,27 @@ use crate::jobs::lease::Lease;
 const QUOTED_BYTES_MAX: usize = 200;
 
 /// Parses a value in the same way as the command line.
-pub(crate) fn from_str<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+pub(crate) fn deserialize_from_str<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,
 {
     let word = Option::<Word>::deserialize(deserializer)?;
-    word.map(|word| word.text().parse()).transpose().map_err(D::Error::custom)
+    word.map(|word| word.into_string().parse()).transpose().map_err(D::Error::custom)
 }
 
 /// Reads `auto` or a duration.
-pub(super) fn lease_or_auto<'de, D: Deserializer<'de>>(
+pub(super) fn deserialize_lease<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Lease>, D::Error> {
     let word = Option::<Word>::deserialize(deserializer)?;
-    word.map(|word| lease::parse(&word.text())).transpose().map_err(D::Error::custom)
+    word.map(|word| lease::parse(&word.into_string())).transpose().map_err(D::Error::custom)
 }
 
 /// Reads one value, or a list of them.
-pub(crate) fn one_or_many<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
+pub(crate) fn deserialize_one_or_many<'de, D, T>(
+    deserializer: D,
+) -> Result<Option<Vec<T>>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,
@@ -47,7 +49,7 @@ where
         Some(Words::Many(words)) => words,
     };
     let parse = |word: Word| {
-        let text = word.text();
+        let text = word.into_string();
         text.parse().map_err(|why| D::Error::custom(format!("`{text}`: {why}")))
     };
     words.into_iter().map(parse).collect::<Result<_, _>>().map(Some)
@@ -58,7 +60,7 @@ pub(super) fn deserialize_variables<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<Variable>>, D::Error> {
     let pair = |(name, value): (String, Word)| {
-        let value = value.text();
+        let value = value.into_string();
         variable_fault(&name, &value).map_or(Ok(Variable { name, value: Some(value) }), Err)
     };
     let variables = Option::<Pairs>::deserialize(deserializer)?.map(|written| match written {
@@ -77,7 +79,7 @@ pub(super) fn deserialize_metadata<'de, D: Deserializer<'de>>(
         Pairs::One(text) => text.parse().map(|entry| vec![entry]),
         Pairs::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
         Pairs::Object(pairs) => non_null_members(pairs)
-            .map(|(name, value)| MetaEntry::new(name, value.text()))
+            .map(|(name, value)| MetaEntry::new(name, value.into_string()))
             .collect(),
     });
     entries.transpose().map_err(D::Error::custom)
@@ -91,7 +93,7 @@ pub(crate) fn deserialize_needs<'de, D: Deserializer<'de>>(
         Pairs::One(text) => vec![text],
         Pairs::Many(texts) => texts,
         Pairs::Object(pairs) => non_null_members(pairs)
-            .map(|(name, amount)| format!("{name}={}", amount.text()))
+            .map(|(name, amount)| format!("{name}={}", amount.into_string()))
             .collect(),
     });
     let parse =
@@ -192,7 +194,7 @@ pub(super) fn deserialize_command<'de, D: Deserializer<'de>>(
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
             let mut words = Vec::new();
             while let Some(word) = list.next_element::<Word>()? {
-                words.push(word.text());
+                words.push(word.into_string());
             }
             Ok(Some(words))
         }
@@ -209,7 +211,7 @@ enum Count {
 }
 
 impl Count {
-    fn text(self) -> String {
+    fn into_string(self) -> String {
         match self {
             Self::Number(number) => number.to_string(),
             Self::Text(text) => text,
@@ -238,7 +240,7 @@ enum Word {
 }
 
 impl Word {
-    fn text(self) -> String {
+    fn into_string(self) -> String {
         match self {
             Self::Text(text) => text,
             Self::Number(number) => number.to_string(),

@@ -50,17 +50,17 @@ const EXCERPT_BYTES: usize = 160;
 
 /// Checks JSON for a parser that reads `jobs` one at a time and builds no tree of a `payload`.
 /// Returns the number of values outside payloads.
-pub(crate) fn check_streamed_json(text: &[u8]) -> Result<usize, String> {
-    Scan::default().run(text)
+pub(crate) fn check_streamed_json_limits(text: &[u8]) -> Result<usize, String> {
+    Scan::default().check_limits(text)
 }
 
 /// Checks JSON for a parser that builds a tree of the whole text.
 pub(crate) fn check_json_tree_limits(text: &[u8]) -> Result<(), String> {
-    Scan { is_tree: true, ..Scan::default() }.run(text).map(drop)
+    Scan { is_tree: true, ..Scan::default() }.check_limits(text).map(drop)
 }
 
 /// Removes the middle of a very long error message. Its ends name the field and the reason.
-pub(crate) fn abridge(message: &str) -> Cow<'_, str> {
+pub(crate) fn truncate_middle(message: &str) -> Cow<'_, str> {
     if message.len() <= MESSAGE_BYTES_MAX {
         return message.into();
     }
@@ -90,7 +90,7 @@ struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    fn run(mut self, text: &'a [u8]) -> Result<usize, String> {
+    fn check_limits(mut self, text: &'a [u8]) -> Result<usize, String> {
         let mut rest = text;
         while let [first, after @ ..] = rest {
             rest = after;
@@ -116,12 +116,12 @@ impl<'a> Scan<'a> {
                     self.count_value(false)
                 }
             };
-            checked.map_err(|why| self.with_position(why))?;
+            checked.map_err(|why| self.prefix_error_with_position(why))?;
         }
         Ok(self.values)
     }
 
-    fn scope(&mut self) -> &mut Scope<'a> {
+    fn current_scope_mut(&mut self) -> &mut Scope<'a> {
         self.job.as_mut().unwrap_or(&mut self.request)
     }
 
@@ -129,9 +129,9 @@ impl<'a> Scan<'a> {
         if !is_key {
             self.count_value(false)?;
         } else if self.depth == if self.job.is_some() { 3 } else { 1 } {
-            self.scope().key = string;
+            self.current_scope_mut().key = string;
         }
-        if string.len() > STRING_BYTES_MAX && !LONG_KEYS.contains(&self.scope().key) {
+        if string.len() > STRING_BYTES_MAX && !LONG_KEYS.contains(&self.current_scope_mut().key) {
             return Err(format!("a string of {} bytes is too long", string.len()));
         }
         Ok(())
@@ -146,7 +146,7 @@ impl<'a> Scan<'a> {
                     return Err(format!("a request can contain at most {JOBS_MAX} jobs"));
                 }
             }
-            let scope = self.scope();
+            let scope = self.current_scope_mut();
             if scope.key == b"payload" {
                 scope.payload_values += 1;
                 if scope.payload_values > PAYLOAD_VALUES_MAX {
@@ -156,7 +156,7 @@ impl<'a> Scan<'a> {
             }
         }
         self.values += 1;
-        let scope = self.scope();
+        let scope = self.current_scope_mut();
         scope.values += 1;
         scope.containers += usize::from(is_container);
         if scope.values > VALUES_MAX || scope.containers > CONTAINERS_MAX {
@@ -169,8 +169,8 @@ impl<'a> Scan<'a> {
     }
 
     /// Prefixes an error with the position of the scan.
-    fn with_position(&mut self, mut why: String) -> String {
-        let key = self.scope().key;
+    fn prefix_error_with_position(&mut self, mut why: String) -> String {
+        let key = self.current_scope_mut().key;
         if (1..=KEY_BYTES_MAX).contains(&key.len()) {
             why = format!("{}: {why}", key.escape_ascii());
         }
@@ -213,7 +213,7 @@ mod tests {
                 ("ids", list(r#""a""#, JOBS_MAX + extra)),
                 ("chdir", format!("{:?}", "x".repeat(STRING_BYTES_MAX + extra))),
             ] {
-                let error = check_streamed_json(object(key, &value).as_bytes()).err();
+                let error = check_streamed_json_limits(object(key, &value).as_bytes()).err();
                 assert_eq!(
                     error.map(|it| it.starts_with(key)),
                     (extra > 0).then_some(true),
@@ -229,7 +229,7 @@ mod tests {
         let job = object("stdin", &list("1", STDIN_BYTES_MAX));
         for text in [object("jobs", &list(&payload, 2)), object("jobs", &list(&job, 2)), payload] {
             assert!(
-                check_streamed_json(text.as_bytes()).is_ok()
+                check_streamed_json_limits(text.as_bytes()).is_ok()
                     && check_json_tree_limits(text.as_bytes()).is_err()
             );
         }
@@ -245,7 +245,7 @@ mod tests {
             (r#"{"jobs":[{"payload":1},LIST]}"#, "job 1"),
         ] {
             let error =
-                check_streamed_json(text.replace("LIST", &list("1", VALUES_MAX)).as_bytes())
+                check_streamed_json_limits(text.replace("LIST", &list("1", VALUES_MAX)).as_bytes())
                     .unwrap_err();
             assert!(error.starts_with(&format!("{place}: too many")), "{error}");
             assert!(!error.contains("payload"), "most routes have no payload: {error}");
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn long_message_keeps_its_head_and_tail() {
         let message = format!("ttl: `{}` is invalid", "\u{20ac}".repeat(1000));
-        let short = abridge(&message);
+        let short = truncate_middle(&message);
         assert!(short.len() < 400 && short.starts_with("ttl: ") && short.ends_with("is invalid"));
     }
 }

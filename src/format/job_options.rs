@@ -15,9 +15,9 @@ use serde_json::{Map, Value};
 
 use crate::format::display::quote;
 use crate::format::fields::{
-    deserialize_command, deserialize_metadata, deserialize_milliseconds, deserialize_needs,
-    deserialize_variables, deserialize_whole_number, deserialize_whole_numbers, from_str,
-    lease_or_auto, one_or_many,
+    deserialize_command, deserialize_from_str, deserialize_lease, deserialize_metadata,
+    deserialize_milliseconds, deserialize_needs, deserialize_one_or_many, deserialize_variables,
+    deserialize_whole_number, deserialize_whole_numbers,
 };
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
@@ -52,27 +52,27 @@ pub struct JobOptions {
     /// The customer, tenant or resource that the job belongs to: up to 256 bytes of text. The
     /// groups of a queue take turns, and can be limited separately (see queue limit --per-group).
     #[arg(long, value_name = "NAME")]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     #[schemars(description = "The customer, tenant or resource that the job belongs to. Groups \
         take turns, and can be limited separately.")]
     pub group: Option<GroupName>,
 
     /// Submit the command in this person's name. Only for admins, after `raftq auth owners on`.
     #[arg(long, value_name = "NAME")]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     pub owner: Option<GroupName>,
 
     /// Delay before the job may start, such as 30s, 10m or 1h30m.
     #[arg(long = "in", alias = "delay", value_name = "DUR")]
     #[arg(allow_hyphen_values = true, conflicts_with = "at")]
-    #[serde(rename = "in", deserialize_with = "from_str")]
+    #[serde(rename = "in", deserialize_with = "deserialize_from_str")]
     pub delay: Option<Pause>,
 
     /// Earliest start time. Accepts 2026-11-27T10:00:00Z, or a local time such as '2026-11-27
     /// 10:00' or 'tomorrow 9:00'. Times such as 10:00, 5pm and 'monday 8:30' mean the next
     /// occurrence.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     #[schemars(description = "Earliest start time, such as 2026-11-27T10:00:00Z. Conflicts with \
         `in`.")]
     pub at: Option<At>,
@@ -80,7 +80,7 @@ pub struct JobOptions {
     /// Fail the job if it has not started within this time. The time is measured from submission,
     /// or from the start time set with --in or --at.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     #[schemars(description = "Fail the job if it has not started within this time after its \
         start time.")]
     pub ttl: Option<Span>,
@@ -88,7 +88,7 @@ pub struct JobOptions {
     /// Time limit for one attempt, after which the command is killed and the attempt fails. To set
     /// a timeout for the request to the cluster, use --timeout instead.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     #[schemars(description = "Time limit for one attempt, after which the attempt fails.")]
     pub job_timeout: Option<Span>,
 
@@ -99,12 +99,12 @@ pub struct JobOptions {
 
     /// Delay before the first retry. The delay doubles with each retry [default: 1s].
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     pub backoff: Option<Pause>,
 
     /// Maximum delay before a retry. Up to 25% is added as jitter [default: 10m].
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     pub backoff_max: Option<Pause>,
 
     /// Fail the job after more than N interruptions. A job is interrupted when its worker is
@@ -118,7 +118,7 @@ pub struct JobOptions {
     /// the job waits this long to restart. With auto, the lease grows from 3s to 5m with the
     /// running time [default: see cluster limits].
     #[arg(long, value_name = "DUR|auto", allow_hyphen_values = true, value_parser = lease::parse)]
-    #[serde(deserialize_with = "lease_or_auto")]
+    #[serde(deserialize_with = "deserialize_lease")]
     #[schemars(description = "How long an attempt may run without contact with a leader: 3s to \
         24h, or `auto` to grow with the running time. The cluster has a default.")]
     #[schemars(with = "Option<LeaseText>")]
@@ -135,7 +135,7 @@ pub struct JobOptions {
     /// Run only on a worker that has this tag, such as gpu or zone=a (see node --tag). If you
     /// repeat the flag, the worker must have all the tags.
     #[arg(long = "tag", value_name = "TAG")]
-    #[serde(rename = "tag", alias = "tags", deserialize_with = "one_or_many")]
+    #[serde(rename = "tag", alias = "tags", deserialize_with = "deserialize_one_or_many")]
     #[schemars(description = "Run only on a worker that has all of these tags.")]
     #[schemars(with = "Option<OneOrMany<Tag>>")]
     pub tags: Option<Vec<Tag>>,
@@ -161,27 +161,27 @@ pub struct JobOptions {
     ///
     /// Keys are compared byte by byte.
     #[arg(long, value_name = "KEY")]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     #[schemars(description = "If an unfinished job in the queue has this key, return that job \
         instead of creating one.")]
     pub unique: Option<UniqueKey>,
 
     /// Keep the unique key reserved for this long after submission, even if the job has finished.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true, requires = "unique")]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     pub unique_for: Option<Span>,
 
     /// When the job releases its unique key. With `started`, one more job can be submitted while
     /// this one runs, and starts after this one has finished [default: finished].
     #[arg(long, value_name = "started|finished")]
-    #[serde(alias = "unique_until", deserialize_with = "from_str")]
+    #[serde(alias = "unique_until", deserialize_with = "deserialize_from_str")]
     pub unique_until: Option<UniqueUntil>,
 
     /// Start after these jobs have finished. Specify up to 64 ids by repeating the flag or using
     /// commas. Use @FILE, or - for stdin, to read one id per line. The job can read their results,
     /// in this order, with raftq inputs.
     #[arg(long = "after", value_name = "ID,...", value_delimiter = ',')]
-    #[serde(deserialize_with = "one_or_many")]
+    #[serde(deserialize_with = "deserialize_one_or_many")]
     #[schemars(description = "Start after these jobs have finished; at most 64.")]
     #[schemars(with = "Option<OneOrMany<JobId>>")]
     pub after: Option<Vec<Named>>,
@@ -189,12 +189,12 @@ pub struct JobOptions {
     /// What to do if a prerequisite fails or is cancelled: fail this job, cancel it, or run it
     /// anyway [default: run for a batch callback, otherwise fail].
     #[arg(long, value_name = "fail|cancel|run")]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     pub after_failed: Option<AfterFailed>,
 
     /// Add the job to this batch. Use the id that raftq batch open printed.
     #[arg(long, value_name = "ID")]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     #[schemars(description = "Add the job to the batch with this id.")]
     pub in_batch: Option<Named>,
 
@@ -211,7 +211,7 @@ pub struct JobOptions {
 
     /// How much stdout and stderr to keep, from 1KiB to 1MiB [default: 16KiB].
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
-    #[serde(alias = "keep_output", deserialize_with = "from_str")]
+    #[serde(alias = "keep_output", deserialize_with = "deserialize_from_str")]
     pub keep_output: Option<OutputSize>,
 
     /// Run this shell command whenever a job of the cron has failed, and once if the cron stalls.
@@ -262,7 +262,7 @@ pub struct JobOptions {
 
     /// Time between SIGTERM and SIGKILL, up to 1h [default: 5s].
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(alias = "kill_after", deserialize_with = "from_str")]
+    #[serde(alias = "kill_after", deserialize_with = "deserialize_from_str")]
     pub kill_after: Option<Pause>,
 
     /// Exit codes that count as success, such as 0,1 for grep [default: 0].
@@ -306,7 +306,7 @@ pub struct JobOptions {
     #[serde(skip)]
     pub hold: bool,
 
-    // The durations as a response names them. See `resolve_milliseconds`.
+    // The durations as a response names them. See `merge_millisecond_fields`.
     /// `in` in milliseconds.
     #[arg(skip)]
     #[serde(rename = "delay_ms", deserialize_with = "deserialize_milliseconds")]
@@ -368,7 +368,7 @@ pub struct JobOptions {
     pub queue: Option<QueueName>,
     /// The job's id. Submitting the same job with the same id again has no effect.
     #[arg(skip)]
-    #[serde(deserialize_with = "from_str")]
+    #[serde(deserialize_with = "deserialize_from_str")]
     pub id: Option<JobId>,
     /// Wait for the job to finish. Over HTTP, this is the same as `?wait=30s`.
     #[arg(skip)]
@@ -376,7 +376,7 @@ pub struct JobOptions {
 }
 
 /// Sets a duration option from its key in milliseconds, with the same limits.
-fn set_from_ms<T: FromStr<Err = String>>(
+fn set_duration_from_ms<T: FromStr<Err = String>>(
     (name, option): (&str, &mut Option<T>),
     (key, ms): (&str, Option<u64>),
 ) -> Result<(), String> {
@@ -390,17 +390,26 @@ fn set_from_ms<T: FromStr<Err = String>>(
 
 impl JobOptions {
     /// Moves the durations that were given in milliseconds to their options.
-    pub(super) fn resolve_milliseconds(&mut self) -> Result<(), String> {
-        set_from_ms(("in", &mut self.delay), ("delay_ms", self.delay_ms))?;
-        set_from_ms(("ttl", &mut self.ttl), ("ttl_ms", self.ttl_ms))?;
-        set_from_ms(("job-timeout", &mut self.job_timeout), ("timeout_ms", self.timeout_ms))?;
-        set_from_ms(("backoff", &mut self.backoff), ("backoff_ms", self.backoff_ms))?;
-        set_from_ms(
+    pub(super) fn merge_millisecond_fields(&mut self) -> Result<(), String> {
+        set_duration_from_ms(("in", &mut self.delay), ("delay_ms", self.delay_ms))?;
+        set_duration_from_ms(("ttl", &mut self.ttl), ("ttl_ms", self.ttl_ms))?;
+        set_duration_from_ms(
+            ("job-timeout", &mut self.job_timeout),
+            ("timeout_ms", self.timeout_ms),
+        )?;
+        set_duration_from_ms(("backoff", &mut self.backoff), ("backoff_ms", self.backoff_ms))?;
+        set_duration_from_ms(
             ("backoff-max", &mut self.backoff_max),
             ("backoff_max_ms", self.backoff_max_ms),
         )?;
-        set_from_ms(("unique-for", &mut self.unique_for), ("unique_for_ms", self.unique_for_ms))?;
-        set_from_ms(("kill-after", &mut self.kill_after), ("kill_after_ms", self.kill_after_ms))?;
+        set_duration_from_ms(
+            ("unique-for", &mut self.unique_for),
+            ("unique_for_ms", self.unique_for_ms),
+        )?;
+        set_duration_from_ms(
+            ("kill-after", &mut self.kill_after),
+            ("kill_after_ms", self.kill_after_ms),
+        )?;
         let Some(lease) = self.lease_ms.map(Lease::Fixed) else { return Ok(()) };
         match (self.lease.replace(lease), lease.fault()) {
             (Some(_), _) => Err("specify `lease` or `lease_ms`, not both".into()),
@@ -542,14 +551,14 @@ impl JobOptions {
             keep_output: self.keep_output.map(|size| size.0),
             cron: None,
             on_failure: self.on_failure.clone().map(Arc::new),
-            setup: self.setup()?.shared(),
+            setup: self.build_setup()?.shared(),
         };
         options.fault().map_or(Ok(Options::shared(options)), Err)
     }
 
     /// Builds the command's setup. This function also runs on nodes, so it must not read files or
     /// environment variables.
-    fn setup(&self) -> Result<Setup, String> {
+    fn build_setup(&self) -> Result<Setup, String> {
         if self.stdin_file.is_some() {
             return Err(
                 "stdin-file works only on the command line: send the input as stdin or stdin-base64"
@@ -645,7 +654,7 @@ fn as_display<T: Display>(value: &Option<T>) -> Option<&dyn Display> {
 
 /// Returns the [`JobOptions`] keys that give a new job the same options. The copy has no absolute
 /// start time and no relation to other jobs.
-pub(crate) fn options_json_for_job_copy(options: &Options) -> Map<String, Value> {
+pub(crate) fn options_json_for_resubmit(options: &Options) -> Map<String, Value> {
     let mut object = Map::new();
     for (name, _, value) in options.rows().filter(|(_, is_set, _)| *is_set) {
         let key = match name {
@@ -849,7 +858,7 @@ mod tests {
              --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a --after 0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
              --after-failed run --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"
         );
-        let copy = options_json_for_job_copy(&asked.options().unwrap().unwrap());
+        let copy = options_json_for_resubmit(&asked.options().unwrap().unwrap());
         let copy: JobOptions = serde_json::from_value(copy.into()).unwrap();
         assert_eq!(copy, JobOptions { after: None, after_failed: None, in_batch: None, ..asked });
         let at = JobOptions { at: Some(At(Millis(1_795_773_600_000))), ..JobOptions::default() };
@@ -862,7 +871,7 @@ mod tests {
             let (lease, at_most_once) = (Some(lease), Some(true));
             let asked = JobOptions { lease, at_most_once, ..JobOptions::default() };
             assert_eq!(asked.flags(), format!(" --lease {text} --at-most-once"));
-            let copy = options_json_for_job_copy(&asked.options().unwrap().unwrap());
+            let copy = options_json_for_resubmit(&asked.options().unwrap().unwrap());
             assert_eq!(serde_json::from_value::<JobOptions>(copy.into()).unwrap(), asked);
         }
     }

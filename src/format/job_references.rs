@@ -43,16 +43,17 @@ impl Named {
             return Ok(None);
         }
         // Use only a row's first column, because its command or error may mention other jobs.
-        let is_row = words(rest).any(|word| Self::from_digits(word).is_none());
+        let is_row = split_words(rest).any(|word| Self::parse_ids(word).is_none());
         let named = match serde_json::from_str(line) {
-            Ok(Object { id }) => Self::from_digits(&id),
-            Err(_) => Self::from_digits(if is_row { first } else { line }),
+            Ok(Object { id }) => Self::parse_ids(&id),
+            Err(_) => Self::parse_ids(if is_row { first } else { line }),
         };
         named.map(Some).ok_or_else(|| format!("{IdError}; write one id per line"))
     }
 
-    fn from_digits(text: &str) -> Option<Self> {
-        let several = || words(text).map(|word| word.parse().ok()).collect::<Option<Vec<_>>>();
+    fn parse_ids(text: &str) -> Option<Self> {
+        let several =
+            || split_words(text).map(|word| word.parse().ok()).collect::<Option<Vec<_>>>();
         let ids = text.parse().ok().map(|id| vec![id]).or_else(several);
         ids.filter(|ids| !ids.is_empty())
             .map(Self::Whole)
@@ -74,7 +75,7 @@ impl FromStr for Named {
 None if text == "-" => Ok(Self::Stdin),
 Some("-") => Ok(Self::Stdin),
 Some(path) => Ok(Self::File(path.into())),
-None => Self::from_digits(text).ok_or_else(|| format!("{IdError}. The command line also accepts the last 8 digits of an id. To read a list of ids, use @FILE, or - for stdin")),
+None => Self::parse_ids(text).ok_or_else(|| format!("{IdError}. The command line also accepts the last 8 digits of an id. To read a list of ids, use @FILE, or - for stdin")),
 }
     }
 }
@@ -92,6 +93,6 @@ impl fmt::Display for Named {
     }
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
+fn split_words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty())
 }

@@ -15,7 +15,9 @@ use crate::format::resources::JobUsageShape;
 use crate::format::schema;
 use crate::format::shapes::checkpoints::CheckpointShape;
 use crate::format::shapes::signals::SignalShape;
-use crate::format::timeline::{Event, EventShape, error_and_note, timeline, view_for_timeline};
+use crate::format::timeline::{
+    Event, EventShape, error_and_note, timeline, view_without_cancelled_wait,
+};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
@@ -119,7 +121,7 @@ pub struct JobShape {
 /// A job's command or payload.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[schemars(transform = schema::merge_variants)]
+#[schemars(transform = schema::merge_variants_into_object)]
 pub enum BodyShape {
     Command(Vec<String>),
     Payload(String),
@@ -161,7 +163,10 @@ impl JobShape {
             waiting_for: wait.as_ref().map(SignalShape::without_value),
             signals: signals.iter().map(SignalShape::without_value).collect(),
             timeline: Some(
-                timeline(&view_for_timeline(record)).into_iter().map(EventShape::from).collect(),
+                timeline(&view_without_cancelled_wait(record))
+                    .into_iter()
+                    .map(EventShape::from)
+                    .collect(),
             ),
             cause: whole.cause.filter(|_| wait.is_none()),
             ..whole
@@ -296,7 +301,7 @@ impl JsonSchema for OptionsShape {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        schema::job_options(generator, &Self::ALWAYS_SHOWN)
+        schema::job_options_schema(generator, &Self::ALWAYS_SHOWN)
     }
 }
 
@@ -334,7 +339,7 @@ impl Serialize for OptionShape<'_> {
             Shown::Flag(is_so) => serializer.serialize_bool(*is_so),
             Shown::Number(number) => Number(*number).serialize(serializer),
             Shown::Text(text) => serializer.serialize_str(text),
-            Shown::Tags(tags) => names(tags).serialize(serializer),
+            Shown::Tags(tags) => tag_names(tags).serialize(serializer),
             Shown::Variables(env) => env.serialize(serializer),
             Shown::Codes(codes) => codes.serialize(serializer),
             Shown::Job(id) => serializer.collect_str(id),
@@ -386,7 +391,7 @@ impl From<&Members> for MembersShape {
     }
 }
 
-fn names(tags: &Tags) -> Vec<String> {
+fn tag_names(tags: &Tags) -> Vec<String> {
     tags.as_slice().iter().map(ToString::to_string).collect()
 }
 
@@ -520,7 +525,7 @@ impl QueueShape {
 
 /// One group's own rules. Null means no limit, and a missing key means the rule for all groups.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-#[schemars(inline, transform = schema::mark_keys_nullable)]
+#[schemars(inline, transform = schema::exempt_from_omit_null)]
 pub(crate) struct ExceptionShape {
     pub(crate) group: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -706,7 +711,7 @@ impl From<&WorkerView> for WorkerShape {
             serves,
             queues,
             dedicated: false,
-            tags: names(&worker.tags),
+            tags: tag_names(&worker.tags),
             resources: Resources::NONE,
             free: Resources::NONE,
             devices: Vec::new(),

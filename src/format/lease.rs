@@ -22,7 +22,9 @@ pub(crate) fn parse(text: &str) -> Result<Lease, String> {
 }
 
 /// Counts the detached attempts of each worker that has any. Detached attempts must come first.
-pub(crate) fn detached_counts(leases: impl Iterator<Item = LeaseView>) -> BTreeMap<WorkerId, u32> {
+pub(crate) fn count_detached_by_worker(
+    leases: impl Iterator<Item = LeaseView>,
+) -> BTreeMap<WorkerId, u32> {
     let mut counts = BTreeMap::new();
     for lease in leases.take_while(|it| it.detached_ms.is_some()) {
         *counts.entry(lease.worker).or_default() += 1;

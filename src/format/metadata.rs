@@ -4,8 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::format::values;
-use crate::jobs::metadata::{Metadata, entry_error};
-use crate::jobs::output_limit::keep_output_error;
+use crate::jobs::metadata::{Metadata, entry_validation_error};
+use crate::jobs::output_limit::invalid_keep_output_error;
 
 /// One metadata entry, written `NAME=VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct MetaEntry {
 
 impl MetaEntry {
     pub(crate) fn new(name: String, value: String) -> Result<Self, String> {
-        entry_error(&name, &value).map_or(Ok(Self { name, value }), Err)
+        entry_validation_error(&name, &value).map_or(Ok(Self { name, value }), Err)
     }
 }
 
@@ -54,7 +54,8 @@ impl FromStr for OutputSize {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let bytes = values::size(text)?;
-        keep_output_error(bytes).map_or(Ok(Self(u32::try_from(bytes).unwrap_or(u32::MAX))), Err)
+        invalid_keep_output_error(bytes)
+            .map_or(Ok(Self(u32::try_from(bytes).unwrap_or(u32::MAX))), Err)
     }
 }
 

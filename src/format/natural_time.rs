@@ -33,7 +33,7 @@ pub(super) enum TimeError {
 }
 
 impl TimeError {
-    pub(super) fn with_advice(advice: Option<String>) -> Self {
+    pub(super) fn advice_or_unrecognized(advice: Option<String>) -> Self {
         advice.map_or(Self::Unrecognized, Self::Advice)
     }
 }
@@ -55,8 +55,8 @@ impl NaturalTime {
             }
             let half = words.next_if(|next| ["am", "pm"].contains(next)).unwrap_or_default();
             parsed
-                .consume_word(&format!("{word}{half}"))
-                .ok_or_else(|| TimeError::with_advice(suggest_word_correction(word)))?;
+                .parse_word_into_fields(&format!("{word}{half}"))
+                .ok_or_else(|| TimeError::advice_or_unrecognized(suggest_word_correction(word)))?;
         }
         let has_date = parsed.month.is_some();
         let has_day = has_date || parsed.weekday.is_some() || parsed.days_ahead.is_some();
@@ -74,7 +74,7 @@ impl NaturalTime {
         is_whole.then_some(parsed).ok_or(TimeError::Unrecognized)
     }
 
-    fn consume_word(&mut self, word: &str) -> Option<()> {
+    fn parse_word_into_fields(&mut self, word: &str) -> Option<()> {
         match word {
             "at" | "on" => return Some(()),
             "yesterday" => return set_once(&mut self.days_ahead, -1),
@@ -84,9 +84,9 @@ impl NaturalTime {
             "last" => return set_once(&mut self.direction, -1),
             _ => {}
         }
-        if let Some(place) = find_by_prefix(word, &WEEKDAYS) {
+        if let Some(place) = position_of_abbreviated_name(word, &WEEKDAYS) {
             set_once(&mut self.weekday, Weekday::from_sunday_zero_offset(place).ok()?)
-        } else if let Some(place) = find_by_prefix(word, &MONTHS) {
+        } else if let Some(place) = position_of_abbreviated_name(word, &MONTHS) {
             set_once(&mut self.month, place + 1)
         } else if let Some(time) = parse_time_of_day(word) {
             set_once(&mut self.time, time)
@@ -100,14 +100,14 @@ impl NaturalTime {
             set_once(&mut self.year, year)
         } else if let Some(day) = ["", "st", "nd", "rd", "th"]
             .iter()
-            .find_map(|end| parse_small_number(word.strip_suffix(end)?))
+            .find_map(|end| parse_one_or_two_digits(word.strip_suffix(end)?))
         {
             set_once(&mut self.day, day)
         } else if let Some((day, rest)) =
             word.split_once('t').filter(|(day, _)| parse_date(day).is_some())
         {
-            self.consume_word(day)?;
-            self.consume_word(rest)
+            self.parse_word_into_fields(day)?;
+            self.parse_word_into_fields(rest)
         } else {
             let (time, offset) = word.split_at(word.find(['+', '-', 'z'])?);
             set_once(&mut self.time, parse_time_of_day(time)?)?;
@@ -121,7 +121,7 @@ fn set_once<T>(part: &mut Option<T>, value: T) -> Option<()> {
 }
 
 /// Finds a name by a prefix of at least three letters.
-fn find_by_prefix(word: &str, names: &[&str]) -> Option<i8> {
+fn position_of_abbreviated_name(word: &str, names: &[&str]) -> Option<i8> {
     (0..)
         .zip(names)
         .find(|(_, name)| word.len() >= 3 && name.starts_with(word))
@@ -133,7 +133,7 @@ fn is_digits(word: &str) -> bool {
 }
 
 /// Parses a one-digit or two-digit number.
-fn parse_small_number(word: &str) -> Option<i8> {
+fn parse_one_or_two_digits(word: &str) -> Option<i8> {
     word.parse().ok().filter(|_| word.len() <= 2 && is_digits(word))
 }
 
@@ -144,12 +144,16 @@ fn parse_year(word: &str) -> Option<i16> {
 /// Parses an unambiguous date: year first, or `day.month.year`.
 fn parse_date(word: &str) -> Option<(i16, i8, i8)> {
     match *word.split(['-', '/', '.']).collect::<Vec<_>>() {
-        [first, month, day] if first.len() == 4 => {
-            Some((parse_year(first)?, parse_small_number(month)?, parse_small_number(day)?))
-        }
-        [day, month, last] if !word.contains(['-', '/']) => {
-            Some((parse_year(last)?, parse_small_number(month)?, parse_small_number(day)?))
-        }
+        [first, month, day] if first.len() == 4 => Some((
+            parse_year(first)?,
+            parse_one_or_two_digits(month)?,
+            parse_one_or_two_digits(day)?,
+        )),
+        [day, month, last] if !word.contains(['-', '/']) => Some((
+            parse_year(last)?,
+            parse_one_or_two_digits(month)?,
+            parse_one_or_two_digits(day)?,
+        )),
         _ => None,
     }
 }
@@ -163,7 +167,7 @@ fn parse_time_of_day(word: &str) -> Option<Time> {
         _ => (word, None),
     };
     let (hour, minute, second) =
-        match *clock.split(':').map(parse_small_number).collect::<Option<Vec<_>>>()? {
+        match *clock.split(':').map(parse_one_or_two_digits).collect::<Option<Vec<_>>>()? {
             [hour] if half.is_some() => (hour, 0, 0),
             [hour, minute] => (hour, minute, 0),
             // A leap second counts as the preceding second.
@@ -191,8 +195,8 @@ fn parse_zone(word: &str) -> Option<TimeZone> {
     let digits = offset.strip_prefix(['+', '-'])?;
     let packed = digits.split_at_checked(2).filter(|_| digits.len() == 4);
     let (hours, minutes) = digits.split_once(':').or(packed).unwrap_or((digits, "0"));
-    let hours = parse_small_number(hours).filter(|hours| *hours <= OFFSET_HOURS_MAX)?;
-    let minutes = parse_small_number(minutes).filter(|minutes| *minutes < 60)?;
+    let hours = parse_one_or_two_digits(hours).filter(|hours| *hours <= OFFSET_HOURS_MAX)?;
+    let minutes = parse_one_or_two_digits(minutes).filter(|minutes| *minutes < 60)?;
     let seconds = i32::from(hours) * 3600 + i32::from(minutes) * 60;
     Offset::from_seconds(if offset.starts_with('-') { -seconds } else { seconds })
         .ok()
@@ -203,7 +207,7 @@ fn parse_zone(word: &str) -> Option<TimeZone> {
 fn suggest_word_correction(word: &str) -> Option<String> {
     if let [one, other, last] = *word.split(['/', '-']).collect::<Vec<_>>() {
         let (one, other, year) =
-            (parse_small_number(one)?, parse_small_number(other)?, parse_year(last)?);
+            (parse_one_or_two_digits(one)?, parse_one_or_two_digits(other)?, parse_year(last)?);
         let readings = [(one, other), (other, one)].into_iter().filter(|(month, _)| *month <= 12);
         let mut dates: Vec<_> =
             readings.map(|(month, day)| format!("{year}-{month:02}-{day:02}")).collect();

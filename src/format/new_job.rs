@@ -37,15 +37,17 @@ pub fn read(text: &[u8]) -> Result<JobOptions, String> {
 
 /// Parses one object. `line` is the line of the file on which the object starts.
 pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
-    input_limits::check_streamed_json(text)?;
+    input_limits::check_streamed_json_limits(text)?;
     serde_json::from_slice(text).or_else(|error| {
-        let Some((rest, payload)) = split_payload(text) else {
+        let Some((rest, payload)) = extract_raw_payload(text) else {
             // If the payload is an object with a syntax error, report that error, not a type error.
             let slip = serde_json::from_slice::<IgnoredAny>(text).err().filter(|_| error.is_data());
             return Err(format_parse_error(
                 text,
                 line,
-                &slip.filter(|_| invalid_key(text).as_deref() == Some("payload")).unwrap_or(error),
+                &slip
+                    .filter(|_| find_key_with_bad_value(text).as_deref() == Some("payload"))
+                    .unwrap_or(error),
             ));
         };
         let asked = serde_json::from_str(&rest)
@@ -59,13 +61,13 @@ pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
 ///
 /// This function avoids `serde_json`'s `RawValue`. With that feature enabled, every `Value` parses
 /// a special key as nested JSON, with no depth limit.
-fn split_payload(text: &[u8]) -> Option<(String, &str)> {
+fn extract_raw_payload(text: &[u8]) -> Option<(String, &str)> {
     let text = str::from_utf8(text).ok()?;
     let mut rest = text.trim_start().strip_prefix('{')?;
     loop {
-        let (key, behind) = leading_value::<String>(rest)?;
+        let (key, behind) = parse_leading_value::<String>(rest)?;
         let start = behind.trim_start().strip_prefix(':')?.trim_start();
-        let (IgnoredAny, behind) = leading_value(start)?;
+        let (IgnoredAny, behind) = parse_leading_value(start)?;
         if key == "payload" && !start.starts_with(['"', 'n']) {
             let payload = start.get(..start.len() - behind.len())?;
             let blanks: String =
@@ -80,7 +82,7 @@ fn split_payload(text: &[u8]) -> Option<(String, &str)> {
 }
 
 /// Parses the JSON value at the start of `text`, and returns it with the remaining text.
-pub(crate) fn leading_value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
+pub(crate) fn parse_leading_value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter();
     Some((values.next()?.ok()?, text.get(values.byte_offset()..)?))
 }
@@ -112,9 +114,11 @@ pub fn job(
     {
         return Err("specify `stdin` or `stdin-base64`, not both".into());
     }
-    asked.resolve_milliseconds()?;
-    let options =
-        asked.or(defaults).options().map_err(|why| input_limits::abridge(&why).into_owned())?;
+    asked.merge_millisecond_fields()?;
+    let options = asked
+        .or(defaults)
+        .options()
+        .map_err(|why| input_limits::truncate_middle(&why).into_owned())?;
     if let Some(fault) = options.as_ref().and_then(|options| body.misfit(options)) {
         return Err(fault);
     }
@@ -158,14 +162,14 @@ fn format_parse_error(text: &[u8], first_line: u64, error: &serde_json::Error) -
     };
     let advice = ADVICE.iter().find(|(start, _)| why.starts_with(start));
     let advice = advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default();
-    let name = invalid_key(text).filter(|name| !why.contains(&format!("`{name}`")));
+    let name = find_key_with_bad_value(text).filter(|name| !why.contains(&format!("`{name}`")));
     let name = name.map(|name| format!("{name}: ")).unwrap_or_default();
     let message = format!("{name}{why} ({line}column {}){advice}", error.column());
-    input_limits::abridge(&message).into_owned()
+    input_limits::truncate_middle(&message).into_owned()
 }
 
 /// Finds the key with the invalid value. Tracking paths is slow, so this runs only after an error.
-fn invalid_key(text: &[u8]) -> Option<String> {
+fn find_key_with_bad_value(text: &[u8]) -> Option<String> {
     let mut line = serde_json::Deserializer::from_slice(text);
     let error = serde_path_to_error::deserialize::<_, JobOptions>(&mut line).err()?;
     match error.path().iter().next() {
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_accepted_under_their_ms_keys() {
+    fn duration_fields_are_accepted_with_an_ms_suffix() {
         for (name, key) in [
             ("in", "delay_ms"),
             ("ttl", "ttl_ms"),

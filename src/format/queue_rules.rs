@@ -53,23 +53,23 @@ pub(crate) fn to_group_rule(change: QueueChange, ordered: bool) -> Result<GroupR
 }
 
 /// Like [`limit`], and parses `default` as [`DEFAULT_RULE`].
-pub(crate) fn limit_or_default(text: &str) -> Result<QueueChange, String> {
+pub(crate) fn parse_limit_or_default(text: &str) -> Result<QueueChange, String> {
     if text == "default" { Ok(DEFAULT_RULE) } else { limit(text) }
 }
 
-/// Turns the result of [`limit_or_default`] into a change for one group.
-pub(crate) fn limit_exception(change: QueueChange) -> ExceptionChange {
+/// Turns the result of [`parse_limit_or_default`] into a change for one group.
+pub(crate) fn to_limit_exception(change: QueueChange) -> ExceptionChange {
     let QueueChange::Limit(limit) = change else { return ExceptionChange::DefaultLimit };
     ExceptionChange::Limit(limit)
 }
 
 /// Like [`rate`], and parses `default` as [`DEFAULT_RULE`].
-pub(crate) fn rate_or_default(text: &str) -> Result<QueueChange, String> {
+pub(crate) fn parse_rate_or_default(text: &str) -> Result<QueueChange, String> {
     if text == "default" { Ok(DEFAULT_RULE) } else { rate(text) }
 }
 
-/// Turns the result of [`rate_or_default`] into a change for one group.
-pub(crate) fn rate_exception(change: QueueChange) -> ExceptionChange {
+/// Turns the result of [`parse_rate_or_default`] into a change for one group.
+pub(crate) fn to_rate_exception(change: QueueChange) -> ExceptionChange {
     let QueueChange::Rate(rate) = change else { return ExceptionChange::DefaultRate };
     ExceptionChange::Rate(rate)
 }

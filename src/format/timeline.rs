@@ -116,7 +116,7 @@ pub fn timeline(job: &JobView) -> Vec<Event> {
 
 /// Omits the last attempt of a job that was cancelled during a wait. That attempt has no recorded
 /// end, and would seem to have run until the cancellation.
-pub(crate) fn view_for_timeline(JobRecord { job, signals, .. }: &JobRecord) -> JobView {
+pub(crate) fn view_without_cancelled_wait(JobRecord { job, signals, .. }: &JobRecord) -> JobView {
     let was_waiting =
         job.status == Status::Cancelled && signals.iter().any(|it| it.state == SignalState::Open);
     JobView { fence: job.fence.filter(|_| !was_waiting), ..job.clone() }
@@ -150,5 +150,5 @@ pub fn error_and_note(job: &JobView) -> (Option<String>, Option<String>) {
 
 /// Returns the start time that the submit specified, if any.
 pub fn asked_until(job: &JobView) -> Option<Millis> {
-    job.options.as_deref()?.start_ms(job.created_ms).filter(|at| *at > job.created_ms)
+    job.options.as_deref()?.requested_start_ms(job.created_ms).filter(|at| *at > job.created_ms)
 }

@@ -47,7 +47,7 @@ pub fn parse(
     now: Millis,
     zone: impl FnOnce() -> Result<TimeZone, String>,
 ) -> Result<Millis, String> {
-    read(text, now, Direction::Forward, zone)
+    parse_time(text, now, Direction::Forward, zone)
 }
 
 /// Calls `past` with this host's clock and time zone.
@@ -65,7 +65,7 @@ pub fn past(
     if let Ok(ago) = values::duration(text) {
         return Ok(Millis(now.0.saturating_sub(values::whole_ms(ago))));
     }
-    read(text, now, Direction::Backward, zone)
+    parse_time(text, now, Direction::Backward, zone)
 }
 
 /// The direction in which to search for an incomplete date.
@@ -75,7 +75,7 @@ enum Direction {
     Backward,
 }
 
-fn read(
+fn parse_time(
     text: &str,
     now: Millis,
     way: Direction,
@@ -114,14 +114,16 @@ fn read(
         return ceil_millis(at).ok_or_else(|| wrong(TimeError::Unrecognized));
     }
     let at = match (NaturalTime::parse(text), text.parse::<DateTime>()) {
-        (Ok(parsed), _) => resolve(&parsed, now, way, &parsed.zone.clone().map_or_else(zone, Ok)?)
-            .map_err(wrong)?,
+        (Ok(parsed), _) => {
+            resolve_natural_time(&parsed, now, way, &parsed.zone.clone().map_or_else(zone, Ok)?)
+                .map_err(wrong)?
+        }
         // A local time with fractional seconds, as programs print it.
         (Err(_), Ok(local)) if text.contains('.') => {
             zone()?.to_timestamp(local).map_err(|_too_far| wrong(TimeError::Unrecognized))?
         }
         (Err(TimeError::Unrecognized), _) => {
-            return Err(wrong(TimeError::with_advice(suggest_for_number(text))));
+            return Err(wrong(TimeError::advice_or_unrecognized(suggest_time_syntax(text))));
         }
         (Err(advice), _) => return Err(wrong(advice)),
     };
@@ -146,7 +148,7 @@ fn parse_relative(text: &str, now: Millis) -> Option<Result<Millis, String>> {
 }
 
 /// Suggests how to write a duration or a Unix timestamp as a time.
-fn suggest_for_number(text: &str) -> Option<String> {
+fn suggest_time_syntax(text: &str) -> Option<String> {
     if text.len() == EPOCH_DIGITS && values::number(text).is_ok() {
         return Some(format!("for seconds since 1970 write @{text}"));
     }
@@ -155,7 +157,7 @@ fn suggest_for_number(text: &str) -> Option<String> {
         .map(|_| format!("for a delay, write 'in {text}'. For a time of day, write HH:MM"))
 }
 
-fn resolve(
+fn resolve_natural_time(
     parsed: &NaturalTime,
     now: Millis,
     way: Direction,

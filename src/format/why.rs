@@ -40,20 +40,20 @@ struct ReasonShape {
 }
 
 /// Formats a reason as a sentence, and appends the reason's time, if any.
-pub(crate) fn reason_line(why: &DetailedExplanation, reason: &JobReason) -> String {
-    let sentence = why.sentence(reason);
-    match reason.time().map(moment).filter(|at| !at.is_empty()) {
+pub(crate) fn format_reason_with_time(why: &DetailedExplanation, reason: &JobReason) -> String {
+    let sentence = why.format_reason(reason);
+    match reason.time_to_display().map(moment).filter(|at| !at.is_empty()) {
         Some(at) => format!("{sentence} ({at})"),
         None => sentence,
     }
 }
 
 /// Returns one line per reason, and another for the times of a worker that is out of contact.
-pub(crate) fn detailed_lines(why: &DetailedExplanation) -> Vec<String> {
+pub(crate) fn explanation_lines(why: &DetailedExplanation) -> Vec<String> {
     let now = why.now_ms;
     let mut all = Vec::new();
     for reason in &why.reasons {
-        all.push(reason_line(why, reason));
+        all.push(format_reason_with_time(why, reason));
         if let JobReason::OutOfContact { since_ms: since, until_ms: Some(until), .. } = *reason {
             let expiry = match until > now {
                 true => format!("expires in {}", roughly(until.since(now))),
@@ -87,7 +87,7 @@ impl WhyShape {
             status: why.status.as_str(),
             now_ms: Number(why.now_ms.0),
             index: Number(why.index.0),
-            reasons: why.keys().map(object).collect(),
+            reasons: why.wire_reasons().map(object).collect(),
         }
     }
 }

@@ -141,7 +141,7 @@ impl TokenId {
         let step = |hash: u64, byte: u8| {
             (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(0x0000_0100_0000_01b3)
         };
-        Self::derived(b'C', name.bytes().fold(0xcbf2_9ce4_8422_2325, step))
+        Self::from_kind_and_number(b'C', name.bytes().fold(0xcbf2_9ce4_8422_2325, step))
     }
 
     /// Returns whether this id belongs to a token, as opposed to another kind of credential.
@@ -157,7 +157,7 @@ impl TokenId {
     }
 
     /// Builds an id from its kind and the last seven base-36 digits of `number`.
-    fn derived(kind: u8, mut number: u64) -> Self {
+    fn from_kind_and_number(kind: u8, mut number: u64) -> Self {
         let mut id = [kind; TOKEN_ID_CHARS];
         for byte in id.iter_mut().skip(1).rev() {
             let digit = char::from_digit((number % 36) as u32, 36).unwrap_or('0');
@@ -174,7 +174,7 @@ impl TokenId {
 
     /// Returns the id of a node's certificate, or `None` if the node's number is too large.
     pub(crate) fn for_node(node: NodeId) -> Option<Self> {
-        Some(Self::derived(b'N', node.0)).filter(|id| id.node() == Some(node))
+        Some(Self::from_kind_and_number(b'N', node.0)).filter(|id| id.node() == Some(node))
     }
 
     /// Returns the node whose certificate has this id.
@@ -262,7 +262,7 @@ pub struct QueuePattern(Arc<str>);
 impl QueuePattern {
     /// Returns a pattern that matches no queue.
     #[cfg(feature = "server")]
-    pub(crate) fn none() -> Self {
+    pub(crate) fn matching_nothing() -> Self {
         Self("(none)".into())
     }
 
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn every_right_has_a_role_and_the_admin_has_all() {
+    fn roles_have_their_own_rights_and_admin_has_all() {
         for right in Right::ALL {
             assert!(Role::Admin.has(right));
             assert!(right.role().is_none_or(|role| role.has(right)));
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn derived_ids_are_stable_and_round_trip() {
+    fn certificate_and_node_token_ids_are_stable_and_round_trip() {
         let alice = TokenId::for_certificate("alice");
         assert_eq!(alice.as_str(), "C03wnrwn");
         assert_eq!(TokenId::for_certificate("Alice"), alice);

@@ -57,7 +57,7 @@ impl Action {
     }
 
     /// Returns whether this is a retry after which the jobs wait for their prerequisites again.
-    pub(crate) fn is_retry_after_prerequisites(self) -> bool {
+    pub(crate) fn is_retry_keeping_prerequisites(self) -> bool {
         self.retry_mode().is_some_and(|mode| !mode.ignores_after)
     }
 }

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn names_match_the_wire_format() {
+    fn change_kind_names_match_their_serialized_form() {
         for what in What::ALL {
             let told = serde_json::to_string(&what).unwrap();
             assert_eq!(told, format!("\"{}\"", what.as_str()));

@@ -71,7 +71,7 @@ macro_rules! commands {
         #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only nodes have a log"))]
         impl Command {
             /// Writes the argument of a `derived` command.
-            pub(crate) fn write<F: SerializeTuple>(&self, form: &mut F) -> Result<(), F::Error> {
+            pub(crate) fn serialize_argument<F: SerializeTuple>(&self, form: &mut F) -> Result<(), F::Error> {
                 match self {
                     $(Self::$custom { .. })|* => unreachable!("a custom command has no encoder"),
                     $(Self::$name $(($($field),+))? => form.serialize_element(&($($($field),+)?)),)*
@@ -80,7 +80,7 @@ macro_rules! commands {
 
             /// Reads the `derived` command with this code. Returns `None` if `seq` has ended.
             #[expect(unused_parens, reason = "a single field is not a tuple")]
-            pub(crate) fn read<'de, A: SeqAccess<'de>>(
+            pub(crate) fn deserialize_by_code<'de, A: SeqAccess<'de>>(
                 code: u8,
                 seq: &mut A,
             ) -> Result<Option<Self>, A::Error> {
@@ -325,7 +325,7 @@ impl Command {
     /// operation checks its jobs itself.
     #[cfg(feature = "server")]
     #[expect(clippy::wildcard_enum_match_arm, reason = "submitters change jobs in no other way")]
-    pub(crate) fn changed_jobs(&self) -> &[JobId] {
+    pub(crate) fn targeted_jobs(&self) -> &[JobId] {
         match self {
             Self::CancelJob(ids)
             | Self::RetryJob(ids)
@@ -339,10 +339,10 @@ impl Command {
         }
     }
 
-    /// Returns [`Command::changed_jobs`], if each of those jobs has its own result.
+    /// Returns [`Command::targeted_jobs`], if each of those jobs has its own result.
     #[cfg(feature = "server")]
     #[expect(clippy::wildcard_enum_match_arm, reason = "other commands are denied as a whole")]
-    pub(crate) fn changed_job_list_mut(&mut self) -> Option<&mut Vec<JobId>> {
+    pub(crate) fn targeted_job_list_mut(&mut self) -> Option<&mut Vec<JobId>> {
         match self {
             Self::CancelJob(ids)
             | Self::RetryJob(ids)
@@ -357,10 +357,10 @@ impl Command {
     /// Returns the callback of the batch that this command closes.
     #[cfg(feature = "server")]
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command closes a batch")]
-    pub(crate) fn closed_batch(&self) -> Option<JobId> {
+    pub(crate) fn batch_to_close(&self) -> Option<JobId> {
         match self {
             Self::CloseBatch(callback) => Some(*callback),
-            Self::By(_, command) => command.closed_batch(),
+            Self::By(_, command) => command.batch_to_close(),
             _ => None,
         }
     }
@@ -435,13 +435,17 @@ impl Command {
             Self::WorkerLost(workers) => describe_list(workers, |(worker, _)| worker),
             Self::SetLimits(limits) => format!("{} finished jobs kept", limits.finished_count_max),
             Self::Tick => "a timer is due".into(),
-            Self::ChangeQueue(queue, change) => format!("{queue}: {}", describe_change(change)),
+            Self::ChangeQueue(queue, change) => {
+                format!("{queue}: {}", describe_queue_change(change))
+            }
             Self::ChangeWorker(worker, intake) => format!("{worker}: {}", intake.as_str()),
             Self::CloseBatch(callback) => callback.to_string(),
             Self::ChangeKeys(change) => change.in_words(),
             Self::ReportProgress(report) => format!("{}: {} %", report.job, report.percent),
             Self::AddCron(add) => format!("{}: {}", add.cron.name, add.cron.spec),
-            Self::ChangeCron(name, change, _) => format!("{name}: {}", describe_cron(*change)),
+            Self::ChangeCron(name, change, _) => {
+                format!("{name}: {}", describe_cron_change(*change))
+            }
             Self::FireCron(fires) => describe_list(fires, |fire| &fire.name),
         };
         (self.code_and_name().1, description)
@@ -457,7 +461,7 @@ fn describe_list<'a, T, D: Display>(items: &'a [T], describe: impl Fn(&'a T) -> 
     }
 }
 
-fn describe_cron(change: CronChange) -> String {
+fn describe_cron_change(change: CronChange) -> String {
     match change {
         CronChange::Pause => "pause".into(),
         CronChange::Resume => "resume".into(),
@@ -466,7 +470,7 @@ fn describe_cron(change: CronChange) -> String {
     }
 }
 
-fn describe_change(change: &QueueChange) -> String {
+fn describe_queue_change(change: &QueueChange) -> String {
     match change {
         QueueChange::Pause => "pause".into(),
         QueueChange::Resume => "resume".into(),

@@ -144,7 +144,7 @@ impl Spec {
 
 impl Fields {
     /// Returns whether any selected month contains a selected day.
-    fn has_valid_day(&self) -> bool {
+    fn day_exists_in_some_month(&self) -> bool {
         self.last_day
             || (1u64..).zip(MONTH_DAYS).any(|(month, length)| {
                 self.months >> month & 1 == 1 && (1..=length).any(|day| self.days >> day & 1 == 1)
@@ -191,7 +191,7 @@ impl Reader {
                     .into(),
             ),
             ["@every"] => Err(SpecError::Every(String::new())),
-            ["@every", ref rest @ ..] => self.parse_every(&rest.join(" ")),
+            ["@every", ref rest @ ..] => self.parse_every_interval(&rest.join(" ")),
             [first, ..] if first.starts_with('@') => Err(SpecError::Word(words.join(" "))),
             // In AWS and Quartz schedules, the last field is the year.
             [_, _, "?", _, _, "*"] | [_, _, _, _, "?", "*"] | [_, _, _, _, _, _, "*"] => {
@@ -209,7 +209,7 @@ impl Reader {
         }
     }
 
-    fn parse_every(&mut self, length: &str) -> Result<Spec, SpecError> {
+    fn parse_every_interval(&mut self, length: &str) -> Result<Spec, SpecError> {
         let mut units = length.split(|c: char| c.is_ascii_digit());
         self.uses_newer_syntax |= !units.all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit));
         match duration::parse_ms(length)
@@ -234,9 +234,9 @@ impl Reader {
         self.uses_newer_syntax |= day == "?" || weekday == "?";
         let [day, weekday] = [day, weekday].map(|text| if text == "?" { "*" } else { text });
         let mut read = |form: &FieldSpec, text: &str, place: usize| {
-            let bits = text
-                .split(',')
-                .try_fold(0, |bits, part| self.parse_item(form, part).map(|more| bits | more));
+            let bits = text.split(',').try_fold(0, |bits, part| {
+                self.parse_list_item_to_bits(form, part).map(|more| bits | more)
+            });
             bits.map_err(|why| SpecError::Field {
                 number: (place + first).max(1),
                 name: form.name,
@@ -256,7 +256,7 @@ impl Reader {
             either_day: !day.starts_with('*') && !weekday.starts_with('*'),
             each_hour: hour.starts_with('*'),
         };
-        if fields.either_day || fields.has_valid_day() {
+        if fields.either_day || fields.day_exists_in_some_month() {
             Ok(Spec::Fields(fields))
         } else {
             Err(SpecError::Never)
@@ -264,8 +264,8 @@ impl Reader {
     }
 
     /// Parses one list item into a bit set.
-    fn parse_item(&mut self, form: &FieldSpec, part: &str) -> Result<u64, String> {
-        if self.parse_positional_day(form, part)? {
+    fn parse_list_item_to_bits(&mut self, form: &FieldSpec, part: &str) -> Result<u64, String> {
+        if self.try_parse_nth_or_last_day(form, part)? {
             self.uses_newer_syntax = true;
             return Ok(0);
         }
@@ -316,7 +316,7 @@ impl Reader {
     }
 
     /// Parses a positional day (`L`, `mon#1`, `friL`). Returns whether `part` is such a day.
-    fn parse_positional_day(&mut self, form: &FieldSpec, part: &str) -> Result<bool, String> {
+    fn try_parse_nth_or_last_day(&mut self, form: &FieldSpec, part: &str) -> Result<bool, String> {
         if form.name == DAY.name && part == "l" {
             self.last_day = true;
             return Ok(true);
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_lists_of_values_ranges_and_steps() {
+    fn cron_fields_parse_lists_ranges_and_steps() {
         let read = fields("*/20 8-18/5,23 1,15 jan-MAR,12 mon-fri");
         assert_eq!(read.seconds, bits([0]));
         assert_eq!(read.minutes, bits([0, 20, 40]));

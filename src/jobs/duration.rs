@@ -27,7 +27,7 @@ const UNITS: [(u64, &[&str]); 6] = [
 /// must match the user's intended duration.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
     // In systemd and Grafana, a capital M means a month.
-    if let (number, "M") = split_prefix(text.trim(), is_number_char)
+    if let (number, "M") = split_prefix_while(text.trim(), is_number_char)
         && let Some(days) =
             multiply_decimal(number, 30).filter(|_| number.len() <= QUOTED_CHARS_MAX)
     {
@@ -39,7 +39,7 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
     parse_compound_duration(&lower).ok_or_else(|| {
         let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
         let advice =
-            (lower.len() <= QUOTED_CHARS_MAX).then(|| suggest_duration_spelling(&lower)).flatten();
+            (lower.len() <= QUOTED_CHARS_MAX).then(|| invalid_duration_hint(&lower)).flatten();
         let general = "is not a duration: write a number and its unit (ms, s, m, h, d, w), such \
                        as 90s, 1.5h or '1h 30m'";
         format!("`{quoted}` {}", advice.as_deref().unwrap_or(general))
@@ -49,8 +49,8 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
 fn parse_compound_duration(mut rest: &str) -> Option<u64> {
     let mut total = 0u64;
     loop {
-        let (number, after) = split_prefix(rest, is_number_char);
-        let (unit, after) = split_prefix(after, |c| c.is_ascii_alphabetic());
+        let (number, after) = split_prefix_while(rest, is_number_char);
+        let (unit, after) = split_prefix_while(after, |c| c.is_ascii_alphabetic());
         total = total.saturating_add(multiply_decimal(number, unit_ms(unit)?)?);
         if after.is_empty() {
             return Some(total);
@@ -64,7 +64,7 @@ fn is_number_char(c: char) -> bool {
 }
 
 /// Splits off the matching prefix, and drops the whitespace after it.
-fn split_prefix(text: &str, fits: fn(char) -> bool) -> (&str, &str) {
+fn split_prefix_while(text: &str, fits: fn(char) -> bool) -> (&str, &str) {
     let (head, rest) = text.split_at(text.find(|c| !fits(c)).unwrap_or(text.len()));
     (head, rest.trim_start())
 }
@@ -83,11 +83,11 @@ fn multiply_decimal(number: &str, unit: u64) -> Option<u64> {
 }
 
 /// Guesses the intended duration, and returns a valid spelling for it.
-fn suggest_duration_spelling(text: &str) -> Option<String> {
+fn invalid_duration_hint(text: &str) -> Option<String> {
     let good = |text: String| {
         parse_compound_duration(&text).map(|_| text.replace("and ", "").replace([' ', ','], ""))
     };
-    let (number, unit) = split_prefix(text, is_number_char);
+    let (number, unit) = split_prefix_while(text, is_number_char);
     let in_days = |days| {
         Some(format!("has no fixed length: write it in days, {}d", multiply_decimal(number, days)?))
     };
@@ -114,7 +114,8 @@ fn suggest_duration_spelling(text: &str) -> Option<String> {
         _ if text.contains(',') => {
             let decimal = good(text.replace(',', "."))?;
             // 1,500 is one and a half in some countries, and fifteen hundred in others.
-            let is_thousands = split_prefix(text.split_once(',')?.1, is_number_char).0.len() == 3;
+            let is_thousands =
+                split_prefix_while(text.split_once(',')?.1, is_number_char).0.len() == 3;
             let whole = good(text.replace(',', "")).filter(|_| is_thousands);
             Some(whole.map_or(decimal.clone(), |whole| format!("{whole} or {decimal}")))
         }

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restart_resets_a_draining_worker_but_not_a_quiet_one() {
+    fn worker_restart_clears_drain_mode_but_keeps_quiet_mode() {
         assert_eq!(
             Intake::ALL.map(|it| it.after_restart(false)),
             [Intake::Open, Intake::Quiet, Intake::Open]

@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn automatic_lease_grows_in_steps() {
+    fn automatic_lease_lengthens_in_steps_with_the_age_of_the_attempt() {
         let lengths = [0, 29_999, 30_000, 299_999, 300_000, u64::MAX];
         let lengths = lengths.map(|age_ms| Lease::Auto.length_ms(age_ms));
         assert_eq!(lengths, [3000, 3000, 30_000, 30_000, 300_000, 300_000]);

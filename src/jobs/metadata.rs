@@ -65,7 +65,7 @@ impl Metadata {
 
     /// Returns whether every entry of `wanted` is present with the same value.
     #[cfg(feature = "server")]
-    pub(crate) fn includes(&self, wanted: &Self) -> bool {
+    pub(crate) fn contains_all(&self, wanted: &Self) -> bool {
         wanted.iter().all(|(name, value)| self.get(name) == Some(value))
     }
 
@@ -79,12 +79,12 @@ impl Metadata {
             ));
         }
         self.iter().enumerate().find_map(|(at, (name, value))| {
-            let is_twin = |other: &&str| variable_suffix(other).eq(variable_suffix(name));
+            let is_twin = |other: &&str| env_var_suffix(other).eq(env_var_suffix(name));
             let twin = self.iter().take(at).map(|(other, _)| other).find(is_twin);
             let twin = twin.map(|other| {
                 format!("{other:?} and {name:?} differ only in case or punctuation: rename one")
             });
-            entry_error(name, value).or(twin).map(|why| format!("meta: {why}"))
+            entry_validation_error(name, value).or(twin).map(|why| format!("meta: {why}"))
         })
     }
 
@@ -104,12 +104,12 @@ impl Metadata {
 }
 
 /// Returns the part of an entry's environment variable that follows `RAFTQ_META_`.
-pub(crate) fn variable_suffix(name: &str) -> impl Iterator<Item = char> {
+pub(crate) fn env_var_suffix(name: &str) -> impl Iterator<Item = char> {
     name.chars().map(|c| if matches!(c, '-' | '.') { '_' } else { c.to_ascii_uppercase() })
 }
 
 /// Returns an error message if an entry is invalid.
-pub(crate) fn entry_error(name: &str, value: &str) -> Option<String> {
+pub(crate) fn entry_validation_error(name: &str, value: &str) -> Option<String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     if !(1..=META_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
         let quoted: String = name.chars().take(META_NAME_BYTES_MAX).collect();
@@ -189,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn metadata_names_map_to_distinct_variables() {
+    fn invalid_or_colliding_metadata_entries_are_rejected() {
         assert!(validation_error(&[("a=b", "")]).contains("invalid name"));
         assert!(validation_error(&[("", "")]).contains("invalid name"));
         assert!(validation_error(&[("a", "\0")]).contains("zero byte"));
         assert!(
             validation_error(&[("user-id", ""), ("b", ""), ("User.ID", "")]).contains("rename one")
         );
-        assert_eq!(variable_suffix("user-id.v2").collect::<String>(), "USER_ID_V2");
+        assert_eq!(env_var_suffix("user-id.v2").collect::<String>(), "USER_ID_V2");
     }
 }

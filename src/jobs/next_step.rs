@@ -63,7 +63,7 @@ impl NextStep {
     }
 
     /// Adds the key `counts` of a report to the result of [`NextStep::from_keys`].
-    pub(crate) fn with_counts_as_retry(self, counts: bool) -> Result<Self, String> {
+    pub(crate) fn with_delay_counted_as_retry(self, counts: bool) -> Result<Self, String> {
         match (self, counts) {
             (_, false) => Ok(self),
             (Self::RetryAfter(ms), true) => Ok(Self::CountedRetryAfter(ms)),
@@ -78,13 +78,13 @@ impl NextStep {
     }
 
     /// Returns whether the delay also applies to the other jobs of the group.
-    pub(crate) fn holds_group(self) -> bool {
+    pub(crate) fn delays_whole_group(self) -> bool {
         matches!(self, Self::HoldGroup(_) | Self::CountedHoldGroup(_))
     }
 
     /// Adds the keys `interrupted` and `unstarted` of a report to the result of
     /// [`NextStep::from_keys`].
-    pub(crate) fn with_release_flags(
+    pub(crate) fn with_interrupted_or_unstarted(
         self,
         interrupted: bool,
         unstarted: bool,
@@ -101,13 +101,13 @@ impl NextStep {
     }
 
     /// Returns whether the attempt has no result of its own.
-    pub(crate) fn is_release(self) -> bool {
+    pub(crate) fn is_interrupted_or_unstarted(self) -> bool {
         matches!(self, Self::Interrupted | Self::Unstarted)
     }
 
     /// The inverse of [`NextStep::from_keys`].
     pub(crate) fn to_wire_fields(self) -> (bool, Option<u64>, bool) {
-        (self == Self::Final, self.retry_after_ms(), self.holds_group())
+        (self == Self::Final, self.retry_after_ms(), self.delays_whole_group())
     }
 
     /// Returns the requested delay in milliseconds, if any.
@@ -141,7 +141,7 @@ impl AttemptReport {
     }
 
     /// Returns whether the report says no more than its [`StatusUpdate`].
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn is_status_only(&self) -> bool {
         self.next == NextStep::Usual && self.usage.is_empty()
     }
 
@@ -152,7 +152,10 @@ impl AttemptReport {
         if reports.iter().any(|report| report.next.is_delay_counted_as_retry()) {
             return Level::PLACEMENT;
         }
-        match reports.iter().any(|report| report.next.is_release() || !report.usage.is_empty()) {
+        match reports
+            .iter()
+            .any(|report| report.next.is_interrupted_or_unstarted() || !report.usage.is_empty())
+        {
             true => Level::RESILIENCE,
             false => Level::GROUPS,
         }
@@ -209,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conflicting_keys_and_long_delays_are_rejected() {
+    fn conflicting_retry_fields_are_rejected_as_are_delays_above_30_days() {
         let longest = Some(RETRY_AFTER_MS_MAX);
         let hold = NextStep::HoldGroup(RETRY_AFTER_MS_MAX);
         assert_eq!(NextStep::from_keys(false, longest, true), Ok(hold));
@@ -225,12 +228,16 @@ mod tests {
     #[test]
     fn counting_a_delay_as_a_retry_requires_retry_after_ms() {
         assert_eq!(
-            NextStep::HoldGroup(0).with_counts_as_retry(true),
+            NextStep::HoldGroup(0).with_delay_counted_as_retry(true),
             Ok(NextStep::CountedHoldGroup(0))
         );
         for next in [NextStep::Usual, NextStep::Final, NextStep::Interrupted] {
-            assert_eq!(next.with_counts_as_retry(false), Ok(next));
-            assert!(next.with_counts_as_retry(true).unwrap_err().contains("set `retry_after_ms`"));
+            assert_eq!(next.with_delay_counted_as_retry(false), Ok(next));
+            assert!(
+                next.with_delay_counted_as_retry(true)
+                    .unwrap_err()
+                    .contains("set `retry_after_ms`")
+            );
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
 use crate::jobs::lease::Lease;
 use crate::jobs::metadata::Metadata;
-use crate::jobs::output_limit::{keep_output_error, output_limit};
+use crate::jobs::output_limit::{invalid_keep_output_error, output_limit};
 #[cfg(feature = "server")]
 use crate::jobs::resources::Size;
 use crate::msgpack::unpack::list;
@@ -82,7 +82,7 @@ macro_rules! options {
             pub const NONE: &Self = &Self { $($name: $none,)* setup: None };
 
             /// Returns the default options, except for the group.
-            pub(crate) fn of_group(group: GroupName) -> Self {
+            pub(crate) fn for_group(group: GroupName) -> Self {
                 let mut options = Self { $($name: $none,)* setup: None };
                 options.group = Some(group);
                 options
@@ -301,9 +301,9 @@ impl Options {
         self.tags
             .fault()
             .or_else(|| self.setup.as_ref()?.fault())
-            .or_else(|| self.array_error())
+            .or_else(|| self.invalid_array_error())
             .or_else(|| self.meta.validation_error())
-            .or_else(|| keep_output_error(self.keep_output?.into()))
+            .or_else(|| invalid_keep_output_error(self.keep_output?.into()))
             .or_else(|| invalid_failure_command_error(self.on_failure.as_ref()?))
     }
 
@@ -314,7 +314,7 @@ impl Options {
 
     /// Returns the start time that these options request for a job submitted at `created_ms`.
     #[cfg(feature = "server")]
-    pub(crate) fn start_ms(&self, created_ms: Millis) -> Option<Millis> {
+    pub(crate) fn requested_start_ms(&self, created_ms: Millis) -> Option<Millis> {
         self.delay_ms.map(|ms| Millis(created_ms.0.saturating_add(ms))).or(self.at_ms)
     }
 
@@ -327,11 +327,11 @@ impl Options {
     /// cron, the order of the prerequisites, the bound that `run` adds to the lease, an array's
     /// limit, or the owner.
     #[cfg(feature = "server")]
-    pub(crate) fn has_non_identity_options(&self) -> bool {
+    pub(crate) fn has_options_ignored_by_dedup(&self) -> bool {
         !self.meta.is_empty()
             || self.cron.is_some()
-            || !self.after.order().is_empty()
-            || self.setup.as_deref().is_some_and(Setup::has_non_identity_options)
+            || !self.after.original_order().is_empty()
+            || self.setup.as_deref().is_some_and(Setup::has_options_ignored_by_dedup)
     }
 
     #[cfg(feature = "server")]
@@ -339,12 +339,13 @@ impl Options {
         self.setup.as_ref()?.lease_min_ms
     }
 
-    /// Returns the options that identify a job. See [`Options::has_non_identity_options`].
+    /// Returns the options that identify a job. See [`Options::has_options_ignored_by_dedup`].
     #[cfg(feature = "server")]
-    pub(crate) fn identity_options(&self) -> Self {
+    pub(crate) fn options_for_dedup(&self) -> Self {
         let after = JobIds::new(self.after.as_slice().iter().copied());
-        let setup = match self.setup.as_deref().filter(|setup| setup.has_non_identity_options()) {
-            Some(setup) => setup.identity_options().shared(),
+        let setup = match self.setup.as_deref().filter(|setup| setup.has_options_ignored_by_dedup())
+        {
+            Some(setup) => setup.options_for_dedup().shared(),
             None => self.setup.clone(),
         };
         Self { meta: Metadata::NONE, cron: None, after, setup, ..self.clone() }
@@ -377,7 +378,7 @@ impl Options {
             Level::GROUPS
         } else if !self.meta.is_empty() || self.keep_output.is_some() || self.on_failure.is_some() {
             Level::RESULTS
-        } else if self.has_large_env() {
+        } else if self.env_exceeds_level_6_limit() {
             Level::ACCESS
         } else if self.replace {
             Level::CORRECTIONS
@@ -386,12 +387,12 @@ impl Options {
         } else {
             Level::FIRST
         };
-        self.setup.as_ref().map_or(own, |setup| own.max(setup.level()))
+        self.setup.as_ref().map_or(own, |setup| own.max(setup.required_level()))
     }
 
     /// Returns the job's slots and needs.
     #[cfg(feature = "server")]
-    pub(crate) fn size(&self) -> Size {
+    pub(crate) fn slots_and_needs(&self) -> Size {
         self.setup.as_ref().map_or(Size::PLAIN, |it| Size::new(it.slots, it.need.clone()))
     }
 
@@ -404,7 +405,7 @@ impl Options {
     }
 
     /// Returns whether the job has too many variables for older releases (up to level 6) to decode.
-    pub(crate) fn has_large_env(&self) -> bool {
+    pub(crate) fn env_exceeds_level_6_limit(&self) -> bool {
         self.setup.as_ref().is_some_and(|setup| setup.env.len() > ENV_COUNT_MAX_LEVEL_6)
     }
 
@@ -648,11 +649,11 @@ pub(crate) struct Known(#[serde(with = "KnownOptions")] pub(crate) Options);
 pub(crate) fn deserialize_strict_options<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Arc<Options>>, D::Error> {
-    Ok(deserialize_strict_value(deserializer)?.map(Arc::new))
+    Ok(deserialize_strict_without_arc(deserializer)?.map(Arc::new))
 }
 
 /// Like [`deserialize_strict_options`], without the `Arc`.
-pub(crate) fn deserialize_strict_value<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_strict_without_arc<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Options>, D::Error> {
     Ok(Option::<Known>::deserialize(deserializer)?.map(|Known(options)| options))
@@ -691,7 +692,7 @@ impl Tags {
 
     /// Returns the tags separated by commas.
     #[cfg(feature = "server")]
-    pub(crate) fn joined(&self) -> String {
+    pub(crate) fn to_comma_separated(&self) -> String {
         self.as_slice().iter().map(Tag::as_str).collect::<Vec<_>>().join(",")
     }
 

@@ -88,7 +88,7 @@ impl Layout {
                 len += more;
             }
             if span != Span::Printed(Stream::Stdout) || spans.peek().is_some() {
-                put_number(&mut encoded, len << 2 | span.code());
+                put_varint(&mut encoded, len << 2 | span.code());
             }
         }
         Self::from_bytes(&encoded)
@@ -122,7 +122,7 @@ impl Layout {
     pub fn fits(&self, output_bytes: usize) -> bool {
         let (mut rest, mut left) = (self.as_bytes(), output_bytes);
         while !rest.is_empty() {
-            match take_span(&mut rest).and_then(|(_, len)| left.checked_sub(len)) {
+            match decode_next_span(&mut rest).and_then(|(_, len)| left.checked_sub(len)) {
                 Some(less) => left = less,
                 None => return false,
             }
@@ -137,7 +137,7 @@ impl Layout {
         std::iter::from_fn(move || {
             let last =
                 (!output.is_empty()).then_some((Span::Printed(Stream::Stdout), output.len()));
-            let (span, len) = take_span(&mut rest).or(last)?;
+            let (span, len) = decode_next_span(&mut rest).or(last)?;
             let (bytes, later) = output.split_at(len.min(output.len()));
             output = later;
             Some((span, bytes))
@@ -172,7 +172,7 @@ impl Layout {
 
     fn spans(&self) -> impl Iterator<Item = (Span, usize)> {
         let mut rest = self.as_bytes();
-        std::iter::from_fn(move || take_span(&mut rest))
+        std::iter::from_fn(move || decode_next_span(&mut rest))
     }
 }
 
@@ -188,7 +188,7 @@ impl<'de> Deserialize<'de> for Layout {
     }
 }
 
-fn put_number(encoded: &mut Vec<u8>, mut number: usize) {
+fn put_varint(encoded: &mut Vec<u8>, mut number: usize) {
     loop {
         let [low, ..] = number.to_le_bytes();
         number >>= 7;
@@ -200,7 +200,7 @@ fn put_number(encoded: &mut Vec<u8>, mut number: usize) {
 }
 
 /// Decodes and consumes the first span. Returns `None` at the end or on malformed input.
-fn take_span(encoded: &mut &[u8]) -> Option<(Span, usize)> {
+fn decode_next_span(encoded: &mut &[u8]) -> Option<(Span, usize)> {
     let last = encoded.iter().take(SPAN_BYTES_MAX).position(|byte| byte & 0x80 == 0)?;
     let (digits, rest) = encoded.split_at_checked(last + 1)?;
     *encoded = rest;
@@ -233,7 +233,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_byte_keeps_its_span_kind(spans in vec((0..4_u8, 1..200_usize), 0..20), skip in 0..999_usize) {
+        fn layout_split_preserves_the_span_kind_of_each_byte(spans in vec((0..4_u8, 1..200_usize), 0..20), skip in 0..999_usize) {
             let output: Vec<u8> = spans.iter().flat_map(|(code, len)| [*code].repeat(*len)).collect();
             let kind = |code: &u8| Span::from_code(usize::from(*code));
             let rest = &output[skip.min(output.len())..];

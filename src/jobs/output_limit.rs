@@ -24,7 +24,7 @@ pub(crate) fn output_limit(keep_output: Option<u32>) -> usize {
 }
 
 /// Returns an error message if `bytes` is not a valid `keep_output`.
-pub(crate) fn keep_output_error(bytes: u64) -> Option<String> {
+pub(crate) fn invalid_keep_output_error(bytes: u64) -> Option<String> {
     let range = KEEP_OUTPUT_BYTES_MIN as u64..=KEEP_OUTPUT_BYTES_MAX as u64;
     (!range.contains(&bytes))
         .then(|| format!("cannot keep {bytes} bytes of output: keep-output must be 1KiB to 1MiB"))
@@ -40,6 +40,6 @@ pub(crate) fn format_limit(bytes: usize) -> String {
 }
 
 /// Returns whether the stdout of an output is incomplete.
-pub(crate) fn is_stdout_cut(output_cut: bool, layout: &Layout) -> bool {
+pub(crate) fn is_stdout_truncated(output_cut: bool, layout: &Layout) -> bool {
     output_cut && (layout.has_gap(Stream::Stdout) || !layout.has_gap(Stream::Stderr))
 }

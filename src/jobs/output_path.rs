@@ -6,7 +6,11 @@ use crate::types::JobId;
 const PATH_BYTES_MAX: usize = 4095;
 
 /// Replaces `{id}` and `{attempt}`. A doubled brace stands for itself.
-pub(crate) fn expand(mut path: &str, id: JobId, attempt: u32) -> Result<String, String> {
+pub(crate) fn expand_placeholders(
+    mut path: &str,
+    id: JobId,
+    attempt: u32,
+) -> Result<String, String> {
     if !path.contains(['{', '}']) {
         return Ok(path.into());
     }
@@ -33,7 +37,7 @@ pub(super) fn validation_error(path: &str) -> Option<String> {
             "the path must be 1 to {PATH_BYTES_MAX} bytes long and contain no zero byte"
         ));
     }
-    expand(path, JobId([0; 16]), 0).err()
+    expand_placeholders(path, JobId([0; 16]), 0).err()
 }
 
 #[cfg(test)]
@@ -46,8 +50,8 @@ mod tests {
 
     #[test]
     fn placeholders_are_filled_and_other_braces_rejected() {
-        assert_eq!(expand("o/{id}.{attempt}", ID, 3), Ok(format!("o/{ID}.3")));
-        assert_eq!(expand("{{id}}{{{attempt}}}", ID, 3), Ok("{id}{3}".into()));
+        assert_eq!(expand_placeholders("o/{id}.{attempt}", ID, 3), Ok(format!("o/{ID}.3")));
+        assert_eq!(expand_placeholders("{{id}}{{{attempt}}}", ID, 3), Ok("{id}{3}".into()));
         for path in ["", "{", "}", "{index}", "{id", "{ID}", "{id}}", "a\0"] {
             assert!(validation_error(path).is_some(), "{path}");
         }
@@ -58,7 +62,7 @@ mod tests {
         fn escaped_braces_are_literal(text in "(\\{|\\}|id|attempt|é){0,12}") {
             let escaped = text.replace('{', "{{").replace('}', "}}");
             prop_assert_eq!(
-                expand(&format!("{escaped}{{attempt}}"), ID, 1),
+                expand_placeholders(&format!("{escaped}{{attempt}}"), ID, 1),
                 Ok(format!("{text}1"))
             );
         }

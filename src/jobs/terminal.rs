@@ -15,7 +15,7 @@ pub enum Colours {
 }
 
 /// Returns whether a character can move the cursor, break a line or reorder the text around it.
-pub(crate) fn is_control(c: char) -> bool {
+pub(crate) fn is_control_or_bidi_char(c: char) -> bool {
     // Unicode's property `Bidi_Control`, and the line and paragraph separators.
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
@@ -23,8 +23,8 @@ pub(crate) fn is_control(c: char) -> bool {
 }
 
 /// Replaces the control characters other than tabs and newlines with `?`.
-pub(crate) fn printable(text: &str) -> String {
-    text.replace(|c| is_control(c) && !matches!(c, '\t' | '\n'), "?")
+pub(crate) fn replace_control_chars(text: &str) -> String {
+    text.replace(|c| is_control_or_bidi_char(c) && !matches!(c, '\t' | '\n'), "?")
 }
 
 /// Removes the text that carriage returns overwrite, and returns the rest of each line. A carriage
@@ -61,13 +61,13 @@ pub fn readable(bytes: &[u8], colours: Colours) -> String {
             };
             rest = later;
             match first {
-                ESCAPE if colours == Colours::Kept && is_colour(taken) => {
+                ESCAPE if colours == Colours::Kept && is_colour_sequence(taken) => {
                     is_coloured = true;
                     text.push_str(taken);
                 }
                 ESCAPE if len.is_some() => {}
                 BELL | '\r' | '\n' => {}
-                other if is_control(other) && other != '\t' => text.push('?'),
+                other if is_control_or_bidi_char(other) && other != '\t' => text.push('?'),
                 other => text.push(other),
             }
         }
@@ -108,7 +108,7 @@ fn control_sequence_len(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-fn is_colour(sequence: &str) -> bool {
+fn is_colour_sequence(sequence: &str) -> bool {
     let numbers = sequence.strip_prefix("\u{1b}[").and_then(|rest| rest.strip_suffix('m'));
     numbers.is_some_and(|it| it.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b';' | b':')))
 }

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn search_ignores_case_and_spans_words() {
+    fn search_ignores_case_and_matches_across_arguments() {
         let words = b"sh\0-c\0echo Gr\xc3\xbc\xc3\x9fE".as_slice();
         for text in ["ECHO", "sh -c", "-C Echo", "gr\u{fc}\u{df}e", "GR\u{dc}", "h"] {
             assert!(Text::new(text).is_in_words(words), "{text}");

@@ -113,33 +113,39 @@ impl<'a> Reader<'a> {
     /// Reads the next token. Returns [`PackError::Truncated`] if a count is too large for the
     /// remaining input. Callers therefore never allocate memory for a bogus count.
     pub fn token(&mut self) -> Result<Token<'a>, PackError> {
-        let head = u8::from_be_bytes(self.array()?);
+        let head = u8::from_be_bytes(self.read_byte_array()?);
         match head {
             0x00..=0x7f => Ok(Token::Unsigned(head.into())),
             0x80..=0x8f => self.checked_map_token(usize::from(head & 0x0f)),
             0x90..=0x9f => self.checked_array_token(usize::from(head & 0x0f)),
-            0xa0..=0xbf => self.text(usize::from(head & 0x1f)),
+            0xa0..=0xbf => self.read_text_token(usize::from(head & 0x1f)),
             0xc0 => Ok(Token::Nil),
             0xc2 => Ok(Token::Bool(false)),
             0xc3 => Ok(Token::Bool(true)),
-            0xc4 => self.length8().and_then(|count| self.take(count)).map(Token::Bytes),
-            0xc5 => self.length16().and_then(|count| self.take(count)).map(Token::Bytes),
-            0xc6 => self.length32().and_then(|count| self.take(count)).map(Token::Bytes),
-            0xcc => Ok(Token::Unsigned(u8::from_be_bytes(self.array()?).into())),
-            0xcd => Ok(Token::Unsigned(u16::from_be_bytes(self.array()?).into())),
-            0xce => Ok(Token::Unsigned(u32::from_be_bytes(self.array()?).into())),
-            0xcf => Ok(Token::Unsigned(u64::from_be_bytes(self.array()?))),
-            0xd0 => Ok(signed_token(i8::from_be_bytes(self.array()?).into())),
-            0xd1 => Ok(signed_token(i16::from_be_bytes(self.array()?).into())),
-            0xd2 => Ok(signed_token(i32::from_be_bytes(self.array()?).into())),
-            0xd3 => Ok(signed_token(i64::from_be_bytes(self.array()?))),
-            0xd9 => self.length8().and_then(|count| self.text(count)),
-            0xda => self.length16().and_then(|count| self.text(count)),
-            0xdb => self.length32().and_then(|count| self.text(count)),
-            0xdc => self.length16().and_then(|count| self.checked_array_token(count)),
-            0xdd => self.length32().and_then(|count| self.checked_array_token(count)),
-            0xde => self.length16().and_then(|count| self.checked_map_token(count)),
-            0xdf => self.length32().and_then(|count| self.checked_map_token(count)),
+            0xc4 => {
+                self.read_u8_length().and_then(|count| self.read_slice(count)).map(Token::Bytes)
+            }
+            0xc5 => {
+                self.read_u16_length().and_then(|count| self.read_slice(count)).map(Token::Bytes)
+            }
+            0xc6 => {
+                self.read_u32_length().and_then(|count| self.read_slice(count)).map(Token::Bytes)
+            }
+            0xcc => Ok(Token::Unsigned(u8::from_be_bytes(self.read_byte_array()?).into())),
+            0xcd => Ok(Token::Unsigned(u16::from_be_bytes(self.read_byte_array()?).into())),
+            0xce => Ok(Token::Unsigned(u32::from_be_bytes(self.read_byte_array()?).into())),
+            0xcf => Ok(Token::Unsigned(u64::from_be_bytes(self.read_byte_array()?))),
+            0xd0 => Ok(signed_token(i8::from_be_bytes(self.read_byte_array()?).into())),
+            0xd1 => Ok(signed_token(i16::from_be_bytes(self.read_byte_array()?).into())),
+            0xd2 => Ok(signed_token(i32::from_be_bytes(self.read_byte_array()?).into())),
+            0xd3 => Ok(signed_token(i64::from_be_bytes(self.read_byte_array()?))),
+            0xd9 => self.read_u8_length().and_then(|count| self.read_text_token(count)),
+            0xda => self.read_u16_length().and_then(|count| self.read_text_token(count)),
+            0xdb => self.read_u32_length().and_then(|count| self.read_text_token(count)),
+            0xdc => self.read_u16_length().and_then(|count| self.checked_array_token(count)),
+            0xdd => self.read_u32_length().and_then(|count| self.checked_array_token(count)),
+            0xde => self.read_u16_length().and_then(|count| self.checked_map_token(count)),
+            0xdf => self.read_u32_length().and_then(|count| self.checked_map_token(count)),
             0xe0..=0xff => Ok(signed_token(head.cast_signed().into())),
             0xc1 | 0xc7..=0xcb | 0xd4..=0xd8 => Err(PackError::Format(head)),
         }
@@ -214,34 +220,34 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() { Ok(()) } else { Err(PackError::Trailing(self.rest.len())) }
     }
 
-    fn take(&mut self, count: usize) -> Result<&'a [u8], PackError> {
+    fn read_slice(&mut self, count: usize) -> Result<&'a [u8], PackError> {
         let (taken, rest) = self.rest.split_at_checked(count).ok_or(PackError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], PackError> {
+    fn read_byte_array<const N: usize>(&mut self) -> Result<[u8; N], PackError> {
         let (taken, rest) = self.rest.split_first_chunk().ok_or(PackError::Truncated)?;
         self.rest = rest;
         Ok(*taken)
     }
 
-    fn length8(&mut self) -> Result<usize, PackError> {
-        Ok(u8::from_be_bytes(self.array()?).into())
+    fn read_u8_length(&mut self) -> Result<usize, PackError> {
+        Ok(u8::from_be_bytes(self.read_byte_array()?).into())
     }
 
-    fn length16(&mut self) -> Result<usize, PackError> {
-        Ok(u16::from_be_bytes(self.array()?).into())
+    fn read_u16_length(&mut self) -> Result<usize, PackError> {
+        Ok(u16::from_be_bytes(self.read_byte_array()?).into())
     }
 
-    fn length32(&mut self) -> Result<usize, PackError> {
+    fn read_u32_length(&mut self) -> Result<usize, PackError> {
         // A length that overflows `usize` exceeds any input.
-        usize::try_from(u32::from_be_bytes(self.array()?))
+        usize::try_from(u32::from_be_bytes(self.read_byte_array()?))
             .map_err(|_too_large| PackError::Truncated)
     }
 
-    fn text(&mut self, count: usize) -> Result<Token<'a>, PackError> {
-        let bytes = self.take(count)?;
+    fn read_text_token(&mut self, count: usize) -> Result<Token<'a>, PackError> {
+        let bytes = self.read_slice(count)?;
         std::str::from_utf8(bytes).map(Token::Text).map_err(|_where| PackError::Utf8)
     }
 
@@ -384,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_reports_the_specific_error() {
+    fn scan_returns_the_matching_error_for_each_malformed_input() {
         for (bytes, error) in [
             (&b""[..], PackError::Truncated),
             (b"\xdd\xff\xff\xff\xff", PackError::Truncated),
@@ -411,14 +417,14 @@ mod tests {
     }
 
     #[test]
-    fn scan_counts_every_value() {
+    fn scan_counts_containers_towards_the_value_limit() {
         let three = b"\x93\x00\x00\x00";
         assert_eq!(scan_bounded(three, 4), Ok(()));
         assert_eq!(scan_bounded(three, 3), Err(PackError::TooMany(3)));
     }
 
     #[test]
-    fn integers_of_any_width_are_the_same_number() {
+    fn integer_decodes_the_same_from_any_encoded_width() {
         for bytes in [&b"\x05"[..], b"\xcc\x05", b"\xd3\x00\x00\x00\x00\x00\x00\x00\x05"] {
             assert_eq!(decode::<u64>(bytes), Ok(5));
             assert_eq!(Reader::new(bytes).token(), Ok(Token::Unsigned(5)));

@@ -81,15 +81,15 @@ pub fn text(out: &mut BytesMut, text: &str) {
 
 /// Appends an array header; the caller appends the elements.
 pub fn array(out: &mut BytesMut, elements: usize) {
-    collection_header(out, elements, 0x90, 0xdc);
+    put_collection_header(out, elements, 0x90, 0xdc);
 }
 
 /// Appends a map header; the caller appends the entries.
 pub fn map(out: &mut BytesMut, pairs: usize) {
-    collection_header(out, pairs, 0x80, 0xde);
+    put_collection_header(out, pairs, 0x80, 0xde);
 }
 
-fn collection_header(out: &mut BytesMut, count: usize, short: u8, wide: u8) {
+fn put_collection_header(out: &mut BytesMut, count: usize, short: u8, wide: u8) {
     let [a, b, c, d] = length_prefix(count);
     match count {
         0..=0xf => out.put_u8(short | d),

@@ -173,7 +173,7 @@ struct Unpacker<'de> {
 }
 
 impl<'de> Unpacker<'de> {
-    fn read_sequence<V: Visitor<'de>>(
+    fn visit_array_elements<V: Visitor<'de>>(
         &mut self,
         visitor: V,
         left: usize,
@@ -182,11 +182,11 @@ impl<'de> Unpacker<'de> {
         let mut elements =
             Elements { unpacker: self, left, destination, is_grown: Cell::new(false) };
         let value = visitor.visit_seq(&mut elements)?;
-        elements.finish()?;
+        elements.check_all_read()?;
         Ok(value)
     }
 
-    fn read_pairs<V: Visitor<'de>>(
+    fn visit_map_entries<V: Visitor<'de>>(
         &mut self,
         visitor: V,
         left: usize,
@@ -195,7 +195,7 @@ impl<'de> Unpacker<'de> {
         let mut elements =
             Elements { unpacker: self, left, destination: Destination::Fields, is_grown };
         let value = visitor.visit_map(&mut elements)?;
-        elements.finish()?;
+        elements.check_all_read()?;
         Ok(value)
     }
 
@@ -226,8 +226,8 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
             Token::Negative(number) => visitor.visit_i64(number),
             Token::Text(text) => visitor.visit_borrowed_str(text),
             Token::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
-            Token::Array(left) => self.read_sequence(visitor, left, Destination::List),
-            Token::Map(left) => self.read_pairs(visitor, left),
+            Token::Array(left) => self.visit_array_elements(visitor, left, Destination::List),
+            Token::Map(left) => self.visit_map_entries(visitor, left),
         }
     }
 
@@ -266,7 +266,7 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, PackError> {
         let token = self.reader.token()?;
         let Token::Map(left) = token else { return Err(mismatch("a map", token)) };
-        self.read_pairs(visitor, left)
+        self.visit_map_entries(visitor, left)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -277,11 +277,11 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
     ) -> Result<V::Value, PackError> {
         let token = self.reader.token()?;
         if let Token::Map(left) = token {
-            return self.read_pairs(visitor, left);
+            return self.visit_map_entries(visitor, left);
         }
         match (token, self.structs) {
             (Token::Array(left), Structs::Either) => {
-                self.read_sequence(visitor, left, Destination::Fields)
+                self.visit_array_elements(visitor, left, Destination::Fields)
             }
             (token, _) => Err(mismatch("a map", token)),
         }
@@ -293,7 +293,7 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
         visitor: V,
     ) -> Result<V::Value, PackError> {
         let left = self.reader.array_head()?;
-        self.read_sequence(visitor, left, Destination::Fields)
+        self.visit_array_elements(visitor, left, Destination::Fields)
     }
 
     /// A unit variant is a string. Any other variant is a map with one entry.
@@ -349,14 +349,14 @@ struct Elements<'a, 'de> {
 
 impl Elements<'_, '_> {
     /// Decrements the element count; returns `false` if none is left.
-    fn next(&mut self) -> bool {
+    fn try_decrement_remaining(&mut self) -> bool {
         let more = self.left > 0;
         self.left = self.left.saturating_sub(1);
         more
     }
 
     /// Fails if the visitor left elements unread.
-    fn finish(&self) -> Result<(), PackError> {
+    fn check_all_read(&self) -> Result<(), PackError> {
         match self.left {
             0 => Ok(()),
             left => Err(PackError::Mismatch(format!("{left} more elements than expected"))),
@@ -372,7 +372,7 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
         seed: T,
     ) -> Result<Option<T::Value>, PackError> {
         let count = self.left;
-        if !self.next() {
+        if !self.try_decrement_remaining() {
             return Ok(None);
         }
         if self.destination == Destination::List {
@@ -407,7 +407,7 @@ impl<'de> MapAccess<'de> for Elements<'_, 'de> {
     ) -> Result<Option<K::Value>, PackError> {
         // Skip entries whose value is nil, so that nil always means "missing". An optional key then
         // gets its default, and a required key causes an error.
-        while self.next() {
+        while self.try_decrement_remaining() {
             let key = self.unpacker.reader.str()?;
             if !self.unpacker.reader.nil()? {
                 let key: StrDeserializer<'_, PackError> = key.into_deserializer();
@@ -444,7 +444,7 @@ impl<'a, 'de> EnumAccess<'de> for EnumReader<'a, 'de> {
 struct Content<'a, 'de>(Option<&'a mut Unpacker<'de>>);
 
 impl<'a, 'de> Content<'a, 'de> {
-    fn require_payload(self) -> Result<&'a mut Unpacker<'de>, PackError> {
+    fn require_variant_content(self) -> Result<&'a mut Unpacker<'de>, PackError> {
         self.0
             .ok_or_else(|| PackError::Mismatch("expected a map of one pair, found a string".into()))
     }
@@ -461,7 +461,7 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, PackError> {
-        seed.deserialize(self.require_payload()?)
+        seed.deserialize(self.require_variant_content()?)
     }
 
     fn tuple_variant<V: Visitor<'de>>(
@@ -469,7 +469,7 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
         _count: usize,
         visitor: V,
     ) -> Result<V::Value, PackError> {
-        self.require_payload()?.deserialize_any(visitor)
+        self.require_variant_content()?.deserialize_any(visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -477,6 +477,6 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
         _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, PackError> {
-        self.require_payload()?.deserialize_map(visitor)
+        self.require_variant_content()?.deserialize_map(visitor)
     }
 }

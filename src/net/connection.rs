@@ -143,7 +143,7 @@ fn enable_keepalive(socket: &SockRef<'_>) -> io::Result<()> {
 
 /// Connects to a peer. For a plaintext connection, also returns a duplicate socket for non-blocking
 /// writes.
-async fn connect(
+async fn connect_to_peer(
     ctx: &Ctx,
     addr: &str,
     unacked: Duration,
@@ -182,7 +182,7 @@ async fn connect(
 
 /// Connects to another node for a single request, with TLS if possible.
 pub async fn dial(ctx: &Ctx, addr: &str) -> io::Result<Stream> {
-    Ok(connect(ctx, addr, PEER_ACK_TIMEOUT).await?.0)
+    Ok(connect_to_peer(ctx, addr, PEER_ACK_TIMEOUT).await?.0)
 }
 
 pub async fn within<T>(
@@ -196,7 +196,7 @@ pub async fn within<T>(
 }
 
 /// Frames a stream. A small frame size limit applies until the handshake ends.
-fn framed(ctx: &Ctx, stream: Stream) -> Frames {
+fn framed_for_handshake(ctx: &Ctx, stream: Stream) -> Frames {
     let codec = GuardedCodec::new(HELLO_BYTES_MAX, ctx.bytes_partial.clone());
     let mut frames = Framed::new(stream.compat(), codec);
     frames.set_backpressure_boundary(WRITE_BYTES);
@@ -306,7 +306,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
     let mut preamble = [0; PREAMBLE.len()];
     let read = within(patience.handshake, async {
         stream.read_exact(&mut preamble).await?;
-        let mut frames = framed(ctx, stream);
+        let mut frames = framed_for_handshake(ctx, stream);
         let hello = if preamble == PREAMBLE { Some(next(&mut frames).await) } else { None };
         Ok((frames, hello))
     });
@@ -317,7 +317,10 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
         Some(Err(error)) => Err(Reject::new(Code::InvalidArgument, error.to_string())),
         Some(Ok(frame)) => {
             let judged = admit_caller(ctx, &frame, &caller, reserved).await;
-            if judged.as_ref().is_err_and(|reject| must_close_silently(ctx, reject, &frame)) {
+            if judged
+                .as_ref()
+                .is_err_and(|reject| must_close_instead_of_reject(ctx, reject, &frame))
+            {
                 return Err(io::Error::other("this node has not caught up yet"));
             }
             judged.map(|judged| (judged, frame.corr))
@@ -342,7 +345,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
                 Entry::Client if is_job || is_built_in_worker(&pass) => None,
                 Entry::Client => ctx.shared.auth.ended(&caller, token, &pass, ctx.shared.wall),
                 Entry::Raft { .. } | Entry::Bulk { .. } | Entry::Short { .. } => {
-                    ctx.shared.auth.peer_revocation_future(&caller)
+                    ctx.shared.auth.revocation_future_if_untrusted(&caller)
                 }
             };
             Ok(Greeted { frames, guest, place, claim, pass, ended })
@@ -372,7 +375,7 @@ struct AcceptedCaller {
 /// Returns whether to close the connection instead of sending a temporary rejection. Released
 /// versions of `raftq.py` retry after a disconnect, but give up if every node returns
 /// `UNAVAILABLE`.
-fn must_close_silently(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
+fn must_close_instead_of_reject(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
     reject.code == Code::Unavailable
         && login::is_member_with_intact_log(ctx)
         && Hello::from_frame(hello).is_ok_and(|hello| hello.agent == "raftq.py/1")
@@ -392,7 +395,9 @@ async fn admit_caller(
     let token = hello.token.clone();
     let pass = match &hello.peer {
         None => {
-            match Auth::admit_worker(caller).filter(|_| hello.agent.starts_with(WORKER_AGENT)) {
+            match Auth::built_in_worker_pass(caller)
+                .filter(|_| hello.agent.starts_with(WORKER_AGENT))
+            {
                 Some(pass) => Ok(pass),
                 None => login::authenticate_hello(ctx, caller, token.as_ref()).await,
             }
@@ -429,20 +434,20 @@ pub async fn next(frames: &mut Frames) -> Result<Frame, FrameError> {
     frames.next().await.unwrap_or_else(|| Err(FrameError::Io(io::ErrorKind::UnexpectedEof.into())))
 }
 
-/// Like [`next`], but cheaper. The restriction of [`poll_next`] applies.
-pub(super) async fn next_link_frame(frames: &mut Frames) -> Result<Frame, FrameError> {
-    let frame = poll_fn(|cx| poll_next(frames, cx)).await?;
+/// Like [`next`], but cheaper. The restriction of [`poll_next_frame`] applies.
+pub(super) async fn next_frame_bypassing_stream(frames: &mut Frames) -> Result<Frame, FrameError> {
+    let frame = poll_fn(|cx| poll_next_frame(frames, cx)).await?;
     frame.ok_or_else(|| FrameError::Io(io::ErrorKind::UnexpectedEof.into()))
 }
 
 /// Returns the next frame, or `None` at the end of the stream. After this call, do not use [`next`]
 /// or read `frames` as a `Stream`. Both would overlook the frames that this function has buffered.
-pub(super) fn poll_next(
+pub(super) fn poll_next_frame(
     frames: &mut Frames,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Option<Frame>, FrameError>> {
     let mut buffer = std::mem::take(frames.read_buffer_mut());
-    let mut codec = frames.codec_mut().take();
+    let mut codec = frames.codec_mut().take_with_budget();
     let polled = poll_frame(frames.get_ref().get_ref(), &mut buffer, &mut codec, cx);
     (*frames.read_buffer_mut(), *frames.codec_mut()) = (buffer, codec);
     polled
@@ -528,7 +533,7 @@ async fn connect_with_hello(
     unacked: Duration,
 ) -> Result<(Called, Level), CallError> {
     hello.peer.iter_mut().for_each(|peer| peer.dialled = Some(addr.to_owned()));
-    let (stream, second) = connect(ctx, addr, unacked).await?;
+    let (stream, second) = connect_to_peer(ctx, addr, unacked).await?;
     let at = stream.socket().peer_addr()?;
     let proven = stream.proven().unwrap_or_default().iter().find_map(|name| node_in(name));
     if let Some(other) = proven.filter(|proven| *proven != to) {
@@ -536,8 +541,8 @@ async fn connect_with_hello(
         let text = format!("{addr} has the certificate of node {other} instead of node {to}");
         return Err(CallError::Refused(text));
     }
-    let _proof = local_auth::prove(stream.socket().local_addr()?, at);
-    let greeted = send_hello(ctx, to, addr, &hello, framed(ctx, stream)).await;
+    let _proof = local_auth::create_uid_proof(stream.socket().local_addr()?, at);
+    let greeted = exchange_hello(ctx, to, addr, &hello, framed_for_handshake(ctx, stream)).await;
     if greeted.is_err() {
         // The node may be reachable at another address of the same name.
         ctx.names.failed(addr, at);
@@ -545,7 +550,7 @@ async fn connect_with_hello(
     greeted.map(|(frames, dir, level_max)| (Called { frames, socket: second, dir }, level_max))
 }
 
-async fn send_hello(
+async fn exchange_hello(
     ctx: &Ctx,
     to: NodeId,
     addr: &str,

@@ -40,24 +40,24 @@ impl Executor {
         task: BoxFuture<'static, T>,
     ) -> io::Result<T> {
         let (task, result) = task.remote_handle();
-        let sent = self.queue()?.send(task.boxed()).await;
+        let sent = self.task_queue()?.send(task.boxed()).await;
         sent.map_err(|_closed| io::Error::other("a network thread has stopped"))?;
         Ok(result.await)
     }
 
-    fn queue(&self) -> io::Result<&Queue> {
+    fn task_queue(&self) -> io::Result<&Queue> {
         let started = self.0.as_ref();
         started.map_err(|error| io::Error::other(format!("cannot start a thread: {error}")))
     }
 }
 
 /// Starts all threads now, so that a failure stops the node instead of its first connection.
-pub(super) fn start() -> io::Result<()> {
-    HANDSHAKES.queue().and(HTTP.queue()).map(drop)
+pub(super) fn start_all() -> io::Result<()> {
+    HANDSHAKES.task_queue().and(HTTP.task_queue()).map(drop)
 }
 
 /// Completes once both executors have run a task. It never completes if one has stopped.
-pub(crate) async fn probe() {
+pub(crate) async fn wait_until_responsive() {
     for executor in [&HANDSHAKES, &HTTP] {
         if executor.run(async {}.boxed()).await.is_err() {
             std::future::pending::<()>().await;

@@ -46,7 +46,7 @@ impl SilentConnections {
     /// Waits for the first byte. Returns `None` if the connection closes first. Fails with
     /// `TimedOut` after [`Patience::shell`]. If too many connections are silent, the timeout is at
     /// most [`Patience::first_byte`].
-    pub(super) async fn first_byte(
+    pub(super) async fn wait_for_first_byte(
         &self,
         stream: &Stream,
         patience: &Patience,

@@ -42,7 +42,7 @@ impl GuardedCodec {
 
     /// Moves the codec out, so that it can be used while the stream beside it is borrowed. The
     /// caller must put it back.
-    pub(super) fn take(&mut self) -> Self {
+    pub(super) fn take_with_budget(&mut self) -> Self {
         Self {
             codec: self.codec.clone(),
             budget: self.budget.take(),
@@ -51,7 +51,7 @@ impl GuardedCodec {
     }
 
     /// Charges a partial frame to the budget.
-    fn charge(&mut self, bytes: usize) -> Result<(), FrameError> {
+    fn charge_partial_frame(&mut self, bytes: usize) -> Result<(), FrameError> {
         let Some(budget) = &self.budget else { return Ok(()) };
         if bytes <= PARTIAL_FREE_BYTES {
             self.reservation = None;
@@ -62,11 +62,11 @@ impl GuardedCodec {
         }
         self.reservation = None;
         self.reservation = budget.hold(bytes.next_multiple_of(PARTIAL_STEP_BYTES));
-        if self.reservation.is_some() { Ok(()) } else { Err(budget_exceeded().into()) }
+        if self.reservation.is_some() { Ok(()) } else { Err(budget_exceeded_error().into()) }
     }
 }
 
-fn budget_exceeded() -> io::Error {
+fn budget_exceeded_error() -> io::Error {
     io::Error::new(
         io::ErrorKind::OutOfMemory,
         "too many large frames are being received; retry later",
@@ -92,7 +92,7 @@ impl Decoder for GuardedCodec {
         {
             *buffer = BytesMut::from(&**buffer);
         }
-        self.charge(buffer.len())?;
+        self.charge_partial_frame(buffer.len())?;
         Ok(frame)
     }
 

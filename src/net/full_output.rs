@@ -22,12 +22,12 @@ use crate::wire::reads::Consistency;
 use crate::wire::rights::job_not_found;
 
 /// Enables reads of full output on a node.
-pub(crate) fn enable(ctx: &Ctx, source: Arc<dyn FullOutputs>) {
-    ctx.lanes.output_relay().set_full_outputs(source);
+pub(crate) fn enable_full_output_reads(ctx: &Ctx, source: Arc<dyn FullOutputs>) {
+    ctx.lanes.output_relay().set_full_output_source(source);
 }
 
 /// Responds to `READ_FULL_OUTPUT`.
-pub(super) async fn read(
+pub(super) async fn serve_read(
     ctx: Arc<Ctx>,
     pass: Arc<Pass>,
     (id, fence): (JobId, Option<Fence>),
@@ -85,10 +85,13 @@ async fn read_from_worker(
         Refusal::unavailable(format!("cannot read the full output from worker {worker}: {why}"))
     };
     let relay = ctx.lanes.output_relay();
-    let source = relay.full_outputs().ok_or_else(|| unavailable(&"this node is starting"))?;
+    let source = relay.full_output_source().ok_or_else(|| unavailable(&"this node is starting"))?;
     let view = ctx.shared.view.load();
-    let node =
-        if worker.is_built_in() { worker.node() } else { view.leader.as_ref().map(|it| it.id) };
+    let node = if worker.is_built_in() {
+        worker.parse_node_id()
+    } else {
+        view.leader.as_ref().map(|it| it.id)
+    };
     if node != Some(view.node) {
         let nodes = ctx.nodes();
         let addr = nodes.iter().find(|(id, _)| Some(*id) == node && !is_relayed);
@@ -98,7 +101,7 @@ async fn read_from_worker(
     }
     let chunk = match worker.is_built_in() {
         true => source.read((id, fence), from).await.map_err(|error| unavailable(&error))?,
-        false => match relay.read_full(worker, (id, fence), from).await {
+        false => match relay.read_full_output(worker, (id, fence), from).await {
             Some(OutputAnswer { found: Found::Output, from, bytes, layout, .. }) => {
                 Chunk { from, bytes, layout }
             }
@@ -125,7 +128,7 @@ fn output_from_replicated_state(
     from: u64,
 ) -> Result<(FullOutput, bool), Refusal> {
     let past = job.extra.iter().flat_map(|it| &it.past).find(|it| Some(it.fence) == fence);
-    let sealed = fence.and_then(|fence| job.sealed_attempt(fence)).map(|(number, _)| number);
+    let sealed = fence.and_then(|fence| job.attempt_ended_by_wait(fence)).map(|(number, _)| number);
     let mut output = FullOutput {
         status: job.status,
         attempt: sealed.or(past.map(|past| past.attempt)).unwrap_or(job.attempt),
@@ -144,8 +147,8 @@ fn output_from_replicated_state(
             job.id
         )));
     };
-    let (is_last, usage) = (job.fence() == Some(fence), job.usage(fence));
-    let is_stopping = machine.stopping().get(job.id).is_some_and(|it| it.fence == fence);
+    let (is_last, usage) = (job.fence() == Some(fence), job.attempt_usage(fence));
+    let is_stopping = machine.stopping_attempts().get(job.id).is_some_and(|it| it.fence == fence);
     output.running = is_last && job.status == Status::Running || is_stopping;
     output.length = usage.output_bytes;
     let is_reported = !usage.is_empty()

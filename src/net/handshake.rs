@@ -38,9 +38,9 @@ pub enum Entry {
 /// wrong node.
 pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
     let meant = hello.peer.as_ref().filter(|peer| peer.expects == config.node);
-    let log = meant.map(|peer| log_summary(view, peer.node));
+    let log = meant.map(|peer| describe_local_log(view, peer.node));
     if let Some(gone) =
-        meant.and_then(|peer| caller_retirement_record(hello, peer, &view.configuration))
+        meant.and_then(|peer| caller_removal_record(hello, peer, &view.configuration))
     {
         let how = if gone.is_replaced { "replaced by another data directory" } else { "removed" };
         let text = format!(
@@ -57,7 +57,7 @@ pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Re
 
 /// Returns the caller's retirement record, if the caller has left this cluster. The record must
 /// match the caller's directory, or the caller must report this cluster's id.
-fn caller_retirement_record<'a>(
+fn caller_removal_record<'a>(
     hello: &Hello,
     peer: &PeerHello,
     known: &'a Configuration,
@@ -158,7 +158,7 @@ fn check_peer(
             "the caller and this node are both node {me}: two nodes were started with --id {me}"
         )));
     }
-    check_level(peer.node, peer.level_max, known)?;
+    check_level_supported(peer.node, peer.level_max, known)?;
     let other =
         RemoteNode { node: peer.node, dir: peer.dir, cluster: hello.cluster, log: hello.log };
     if other.is_in_cluster(config, known) {
@@ -183,7 +183,11 @@ fn check_peer(
 }
 
 /// Checks that a node's binary supports the cluster's level. Otherwise its state would diverge.
-fn check_level(node: NodeId, level_max: Level, known: &Configuration) -> Result<(), Reject> {
+fn check_level_supported(
+    node: NodeId,
+    level_max: Level,
+    known: &Configuration,
+) -> Result<(), Reject> {
     let level = known.level;
     if level_max >= level {
         return Ok(());
@@ -248,7 +252,7 @@ pub fn check_welcome(
         ));
     }
     let known = &view.configuration;
-    check_level(expected, welcome.level_max, known).map_err(|no| no.message)?;
+    check_level_supported(expected, welcome.level_max, known).map_err(|no| no.message)?;
     let other =
         RemoteNode { node: expected, dir: welcome.dir, cluster: welcome.cluster, log: welcome.log };
     if other.is_in_cluster(config, known) {
@@ -258,7 +262,7 @@ pub fn check_welcome(
 }
 
 /// Describes this node's log to another node.
-fn log_summary(view: &View, to: NodeId) -> Holding {
+fn describe_local_log(view: &View, to: NodeId) -> Holding {
     Holding {
         cluster: view.configuration.cluster,
         last_index: view.last_index,
@@ -288,7 +292,7 @@ pub fn hello(config: &NetConfig, view: &View, role: Role, expects: NodeId) -> He
             addr: config.seed(config.node).cloned(),
             dialled: None,
         }),
-        log: Some(log_summary(view, expects)),
+        log: Some(describe_local_log(view, expects)),
         token: None,
     }
 }
@@ -298,7 +302,7 @@ pub fn welcome(config: &NetConfig, view: &View, guest: &Guest) -> Welcome {
     let log = match guest.entry {
         Entry::Client => None,
         Entry::Raft { node, .. } | Entry::Bulk { node, .. } | Entry::Short { node, .. } => {
-            Some(log_summary(view, node))
+            Some(describe_local_log(view, node))
         }
     };
     Welcome {

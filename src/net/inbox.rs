@@ -146,12 +146,12 @@ impl ReplyTo {
     }
 
     /// Keeps a proposal pending until the response is sent.
-    pub(super) fn with_proposal(self, proposal: Option<PendingProposal>) -> Self {
+    pub(super) fn with_proposal_slot(self, proposal: Option<PendingProposal>) -> Self {
         Self { proposal, ..self }
     }
 
     /// Keeps a request's memory reserved until the response is sent.
-    pub(super) fn with_memory(self, memory: Option<Arc<Hold>>) -> Self {
+    pub(super) fn with_memory_reservation(self, memory: Option<Arc<Hold>>) -> Self {
         Self { memory, ..self }
     }
 
@@ -297,11 +297,11 @@ struct Notifier {
 
 impl Notifier {
     /// Wakes the Raft thread if necessary after an enqueue. `waiting` is the lane's new length.
-    fn notify(&self, lane: Lane, waiting: usize) {
+    fn wake_raft_thread_if_needed(&self, lane: Lane, waiting: usize) {
         let calls = self.calls.load(Ordering::SeqCst);
         let should_wake = match lane {
             // The Raft thread checks this lane itself, so `rung` needs no message.
-            Lane::Reads => return self.wake(),
+            Lane::Reads => return self.call_waker(),
             Lane::Reports if calls == Calls::Reports as u8 => true,
             Lane::Controls | Lane::Proposals if calls == Calls::Reports as u8 => false,
             Lane::Reports | Lane::Controls | Lane::Proposals => {
@@ -309,18 +309,18 @@ impl Notifier {
             }
         };
         if should_wake {
-            self.signal();
+            self.signal_and_wake_raft_thread();
         }
     }
 
-    fn signal(&self) {
+    fn signal_and_wake_raft_thread(&self) {
         if self.signal.try_send(()).is_err() {
             log::trace!("a wakeup of the Raft thread is already pending");
         }
-        self.wake();
+        self.call_waker();
     }
 
-    fn wake(&self) {
+    fn call_waker(&self) {
         if let Some(waker) = self.waker.get() {
             waker.wake_by_ref();
         }
@@ -394,7 +394,7 @@ impl Outlets {
         for (lane, asks) in lanes {
             let waiting = asks.len();
             if waiting > 0 {
-                self.notifier.notify(lane, waiting);
+                self.notifier.wake_raft_thread_if_needed(lane, waiting);
             }
         }
     }
@@ -406,7 +406,7 @@ impl Outlets {
 
     /// Wakes the Raft thread for work that is not queued in a lane.
     pub fn ring(&self) {
-        self.notifier.signal();
+        self.notifier.signal_and_wake_raft_thread();
     }
 }
 
@@ -480,18 +480,18 @@ impl Inbox {
             Lane::Reads => &self.reads,
         };
         asks.try_send(ask)?;
-        self.notifier.notify(lane, asks.len());
+        self.notifier.wake_raft_thread_if_needed(lane, asks.len());
         Ok(())
     }
 
     /// Enqueues a peer's message. Returns `false` and drops the message if the lane is full.
     #[must_use]
     pub fn peer_message(&self, from: NodeId, dir: DirId, message: PeerMessage) -> bool {
-        self.send_to_peer_lane(PeerEvent::Message { from, dir, message })
+        self.enqueue_peer_event(PeerEvent::Message { from, dir, message })
     }
 
-    pub(crate) fn send_to_peer_lane(&self, event: PeerEvent) -> bool {
-        self.send_urgent(&self.peers, event)
+    pub(crate) fn enqueue_peer_event(&self, event: PeerEvent) -> bool {
+        self.send_and_wake(&self.peers, event)
     }
 
     /// Enqueues an event that must not be lost, and returns whether there was room. Links produce
@@ -499,19 +499,24 @@ impl Inbox {
     /// dropped, and the link produces it again after a timeout.
     #[must_use]
     pub fn peer_event(&self, event: PeerEvent) -> bool {
-        self.send_urgent(&self.events, event)
+        self.send_and_wake(&self.events, event)
     }
 
     /// Enqueues a peer's condition for the next turn, or drops it if the Raft thread has stalled.
-    pub(super) fn enqueue_peer_condition(&self, from: NodeId, dir: DirId, condition: Condition) {
+    pub(super) fn enqueue_peer_health_report(
+        &self,
+        from: NodeId,
+        dir: DirId,
+        condition: Condition,
+    ) {
         let _is_full = self.conditions.try_send((from, dir, condition)).is_err();
     }
 
     /// Asks the Raft thread for a report of this node's condition, which opens the control link
     /// beside a main link that has just connected.
-    pub(super) fn signal_new_peer_link(&self) {
+    pub(super) fn flag_new_link_and_wake_raft(&self) {
         self.has_new_link.store(true, Ordering::Release);
-        self.notifier.wake();
+        self.notifier.call_waker();
     }
 
     /// Returns whether a link has connected since the last call.
@@ -521,18 +526,18 @@ impl Inbox {
 
     /// Wakes the Raft thread for a message on a channel other than the lanes.
     pub(crate) fn wake_raft_thread(&self) {
-        self.notifier.wake();
+        self.notifier.call_waker();
     }
 
-    fn send_urgent(&self, lane: &Sender<PeerEvent>, event: PeerEvent) -> bool {
+    fn send_and_wake(&self, lane: &Sender<PeerEvent>, event: PeerEvent) -> bool {
         let is_sent = lane.try_send(event).is_ok();
-        self.notifier.wake();
+        self.notifier.call_waker();
         is_sent
     }
 
     /// Counts one more pending proposal. Returns `None` if [`PROPOSALS_MAX`] proposals are already
     /// pending.
-    pub(super) fn admit_proposal(&self) -> Option<PendingProposal> {
+    pub(super) fn reserve_proposal_slot(&self) -> Option<PendingProposal> {
         let one_more = |count| (count < PROPOSALS_MAX).then_some(count + 1);
         self.pending.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
         Some(PendingProposal(Arc::clone(&self.pending)))

@@ -77,7 +77,7 @@ pub async fn read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
             // `run` may read from the worker without looking up the job and its queue.
             reading.fetch_job().await?;
         }
-        reading.run().await
+        reading.wait_for_output().await
     });
     match select(reading, Box::pin(draining.recv())).await {
         Either::Left((Ok(output), _)) => Reply::Output(Box::new(output)),
@@ -97,7 +97,7 @@ pub(super) async fn read_following_redirect(
     // A redirect shows that the caller may read the job.
     if let Reply::Output(output) = &reply
         && let Some(addr) = &output.addr
-        && let Some(source) = ctx.lanes.output_relay().full_outputs()
+        && let Some(source) = ctx.lanes.output_relay().full_output_source()
         && let Ok(relayed) = source.request(addr, Request::ReadOutput(request)).await
     {
         return relayed;
@@ -106,7 +106,11 @@ pub(super) async fn read_following_redirect(
 }
 
 /// Passes a read to the leader, which sees only this node's rights. The caller's are checked here.
-pub(super) async fn forward_read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
+pub(super) async fn forward_read_to_leader(
+    ctx: Arc<Ctx>,
+    pass: Arc<Pass>,
+    asked: ReadOutput,
+) -> Reply {
     if pass.is_bound()
         && let Err(refusal) = PendingRead::new(&ctx, &pass, asked.clone()).fetch_job().await
     {
@@ -135,10 +139,10 @@ impl<'a> PendingRead<'a> {
         Duration::from_millis(self.deadline_ms.saturating_sub(now_ms))
     }
 
-    async fn run(self) -> Result<Output, Refusal> {
+    async fn wait_for_output(self) -> Result<Output, Refusal> {
         // The node that runs the attempt can continue a read without a leader.
         if let Some(fence) = self.request.fence.filter(|_| !self.request.over)
-            && let Some(output) = self.read_local(fence, self.request.from).await?
+            && let Some(output) = self.read_from_built_in_worker(fence, self.request.from).await?
         {
             return Ok(output);
         }
@@ -147,8 +151,8 @@ impl<'a> PendingRead<'a> {
             let (job, index) = self.fetch_job().await?;
             let is_asked = job.fence.is_some() && job.fence == self.request.fence;
             let is_read = is_asked && self.request.over;
-            let place = self.locate(&job);
-            let relayed = match self.relay(&job, &place).await? {
+            let place = self.locate_output(&job);
+            let relayed = match self.read_from_external_worker(&job, &place).await? {
                 RelayOutcome::Output(output) => return Ok(output),
                 RelayOutcome::LogEnded => {
                     has_log = is_asked;
@@ -162,7 +166,7 @@ impl<'a> PendingRead<'a> {
             let mut pause = self.time_left();
             match &place {
                 OutputLocation::Ended if has_log && is_asked => {
-                    return Ok(self.result_only_output(&job));
+                    return Ok(self.result_after_handler_log(&job));
                 }
                 OutputLocation::Ended => return Ok(self.stored_output(&job)),
                 OutputLocation::Remote(_) if is_read => {}
@@ -180,7 +184,7 @@ impl<'a> PendingRead<'a> {
                 OutputLocation::External => pause = pause.min(WORKER_RECHECK_INTERVAL),
                 OutputLocation::Local(fence) if !is_read => {
                     let from = if is_asked { self.request.from } else { 0 };
-                    if let Some(output) = self.read_local(*fence, from).await? {
+                    if let Some(output) = self.read_from_built_in_worker(*fence, from).await? {
                         return Ok(output);
                     }
                     // The command is about to start, or its result is not committed yet.
@@ -213,19 +217,27 @@ impl<'a> PendingRead<'a> {
     }
 
     /// Reads from the built-in worker. Returns `None` if the worker is not running this attempt.
-    async fn read_local(&self, fence: Fence, from: u64) -> Result<Option<Output>, Refusal> {
+    async fn read_from_built_in_worker(
+        &self,
+        fence: Fence,
+        from: u64,
+    ) -> Result<Option<Output>, Refusal> {
         let Some(outputs) = &self.ctx.shared.outputs else { return Ok(None) };
         let look = |wait| outputs.look(self.request.id, fence, from, wait);
         let mut printed = look(self.time_left()).await;
         if printed == Printed::Nothing {
             printed = look(Duration::ZERO).await;
         }
-        Self::live_output(printed, fence, WorkerId::built_in(self.ctx.config.node))
+        Self::convert_worker_output(printed, fence, WorkerId::built_in(self.ctx.config.node))
     }
 
     /// Reads from the external worker of the job's latest attempt. After the attempt has ended, the
     /// worker still has the end of the output for an existing reader.
-    async fn relay(&self, job: &JobView, place: &OutputLocation) -> Result<RelayOutcome, Refusal> {
+    async fn read_from_external_worker(
+        &self,
+        job: &JobView,
+        place: &OutputLocation,
+    ) -> Result<RelayOutcome, Refusal> {
         let worker = job.worker.as_ref().filter(|worker| !worker.is_built_in());
         let (Some(worker), Some(fence)) = (worker, job.fence) else {
             return Ok(RelayOutcome::Unavailable);
@@ -241,17 +253,18 @@ impl<'a> PendingRead<'a> {
         let relay = self.ctx.lanes.output_relay();
         // A payload worker need not serve output at all, so only a waiting reader waits for it.
         if is_running && (self.request.wait_ms > 0 || matches!(job.body, Some(Body::Command(_)))) {
-            relay.wait_for_poller(worker, WORKER_POLL_TIMEOUT).await;
+            relay.wait_for_worker_poll(worker, WORKER_POLL_TIMEOUT).await;
         }
         let from = if is_asked { self.request.from } else { 0 };
-        let Some(printed) = relay.read(worker, (job.id, fence), from, self.time_left()).await
+        let Some(printed) =
+            relay.read_live_output(worker, (job.id, fence), from, self.time_left()).await
         else {
             return Ok(RelayOutcome::Unavailable);
         };
         if printed == Printed::Nothing {
             return Ok(RelayOutcome::LogEnded);
         }
-        Ok(Self::live_output(printed, fence, worker.clone())?
+        Ok(Self::convert_worker_output(printed, fence, worker.clone())?
             .map_or(RelayOutcome::NotRunning, RelayOutcome::Output))
     }
 
@@ -268,7 +281,7 @@ impl<'a> PendingRead<'a> {
     }
 
     /// Converts what a worker has read. Returns `None` if the worker is not running the attempt.
-    fn live_output(
+    fn convert_worker_output(
         printed: Printed,
         fence: Fence,
         worker: WorkerId,
@@ -325,7 +338,7 @@ impl<'a> PendingRead<'a> {
         Ok(())
     }
 
-    fn locate(&self, job: &JobView) -> OutputLocation {
+    fn locate_output(&self, job: &JobView) -> OutputLocation {
         let (Status::Running, Some(fence), Some(worker)) = (job.status, job.fence, &job.worker)
         else {
             return if job.status.is_final() {
@@ -370,7 +383,7 @@ impl<'a> PendingRead<'a> {
     }
 
     /// Returns a finished job's result to a reader that has all of the handler's log.
-    fn result_only_output(&self, job: &JobView) -> Output {
+    fn result_after_handler_log(&self, job: &JobView) -> Output {
         let (from, bytes, cut) = (self.request.from, job.stdout(), job.is_stdout_cut());
         Output {
             from,

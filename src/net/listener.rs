@@ -50,7 +50,7 @@ pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
         }
         let (accepted, since) = futures::select_biased! {
             _ = draining.recv().fuse() => return,
-            accepted = arrivals.wait(|| listener.accept()).fuse() => accepted,
+            accepted = arrivals.wait_for_input(|| listener.accept()).fuse() => accepted,
         };
         match accepted {
             Ok((stream, _)) => {
@@ -87,7 +87,7 @@ fn spawn_connection(
         ctx.metrics().connections_open.raise();
         futures::select_biased! {
             _ = cutting.recv().fuse() => {}
-            () = serve(&ctx, stream, since, &silent, &place).fuse() => {}
+            () = serve_connection(&ctx, stream, since, &silent, &place).fuse() => {}
         }
         ctx.metrics().connections_open.lower();
         drop(place);
@@ -95,7 +95,7 @@ fn spawn_connection(
     });
 }
 
-async fn serve(
+async fn serve_connection(
     ctx: &Arc<Ctx>,
     stream: TcpStream,
     since: StallEpoch,
@@ -110,7 +110,7 @@ async fn serve(
         Some(tls) if protocol_detection::opening(first.byte) == Opening::Tls => {
             Box::pin(serve_encrypted(ctx, tls, stream, since, silent, is_reserved)).await;
         }
-        Some(_) | None => dispatch(ctx, stream, first, since, is_reserved).await,
+        Some(_) | None => serve_detected_protocol(ctx, stream, first, since, is_reserved).await,
     }
 }
 
@@ -139,7 +139,7 @@ async fn serve_encrypted(
         if let Some((first, since)) =
             read_first_byte(ctx, &stream, since, silent, is_reserved).await
         {
-            dispatch(ctx, stream.clone(), first, since, is_reserved).await;
+            serve_detected_protocol(ctx, stream.clone(), first, since, is_reserved).await;
         }
     };
     let mut serving = pin!(serving.fuse());
@@ -159,7 +159,7 @@ async fn serve_encrypted(
 }
 
 /// Selects the protocol by the first byte, and serves the connection.
-async fn dispatch(
+async fn serve_detected_protocol(
     ctx: &Arc<Ctx>,
     stream: Stream,
     first: FirstByte,
@@ -168,7 +168,7 @@ async fn dispatch(
 ) {
     match protocol_detection::opening(first.byte) {
         // The futures are boxed, so that a silent connection does not reserve memory for a session.
-        Opening::Frames => Box::pin(serve_frames(ctx, stream, since, is_reserved)).await,
+        Opening::Frames => Box::pin(serve_binary_protocol(ctx, stream, since, is_reserved)).await,
         Opening::Text => {
             let serving =
                 serve_text_or_http(Arc::clone(ctx), stream, first, since, is_reserved).boxed();
@@ -188,9 +188,9 @@ async fn serve_text_or_http(
     is_reserved: bool,
 ) {
     if !is_reserved {
-        text_session::serve_from_epoch(&ctx, stream, since, first.is_typed, false).await;
+        text_session::serve_connection(&ctx, stream, since, first.is_typed, false).await;
     } else if let Some(_permit) = ctx.text_reserved.take() {
-        text_session::serve_from_epoch(&ctx, stream, since, false, true).await;
+        text_session::serve_connection(&ctx, stream, since, false, true).await;
     } else {
         text_session::refuse(&ctx, stream, FULL, RESERVED_FIRST_BYTE).await;
     }
@@ -216,10 +216,10 @@ async fn read_first_byte(
                 within(patience.first_byte.min(RESERVED_FIRST_BYTE), stream.first_byte()).await;
             byte.map(|byte| byte.map(|byte| FirstByte { byte, is_typed: false }))
         } else {
-            silent.first_byte(stream, patience).await
+            silent.wait_for_first_byte(stream, patience).await
         }
     };
-    let (first, since) = InputEpochTracker::from_epoch(since).wait(read).await;
+    let (first, since) = InputEpochTracker::from_epoch(since).wait_for_input(read).await;
     match first {
         Ok(first) => return Some((first?, since)),
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
@@ -231,7 +231,12 @@ async fn read_first_byte(
 }
 
 /// Performs the handshake, and serves the caller according to its role.
-async fn serve_frames(ctx: &Arc<Ctx>, stream: Stream, since: StallEpoch, is_reserved: bool) {
+async fn serve_binary_protocol(
+    ctx: &Arc<Ctx>,
+    stream: Stream,
+    since: StallEpoch,
+    is_reserved: bool,
+) {
     let from = stream.socket().peer_addr().map(|addr| addr.ip().to_canonical().to_string());
     let handshake = {
         let ctx = Arc::clone(ctx);
@@ -250,7 +255,7 @@ async fn serve_frames(ctx: &Arc<Ctx>, stream: Stream, since: StallEpoch, is_rese
     let Greeted { frames, guest, place: _place, claim: _claim, pass, ended } = greeted;
     match guest.entry {
         Entry::Client => {
-            session::serve_from_epoch(Arc::clone(ctx), frames, since, &guest, pass, ended).await;
+            session::serve_connection(Arc::clone(ctx), frames, since, &guest, pass, ended).await;
         }
         Entry::Raft { node, dir } => {
             serve_until_revoked(ended, incoming::serve(ctx, frames, node, dir)).await

@@ -56,7 +56,7 @@ impl LocalSocket {
         }
         let listener = tasks::block_on(UnixListener::bind(&path))?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
-        tasks::spawn(serve(listener, connectable_addr(node)));
+        tasks::spawn(run_accept_loop(listener, connectable_addr(node)));
         Ok(Self { path })
     }
 }
@@ -71,17 +71,17 @@ pub(crate) fn connectable_addr(node: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, node.port())
 }
 
-async fn serve(listener: UnixListener, node: SocketAddr) {
+async fn run_accept_loop(listener: UnixListener, node: SocketAddr) {
     let places = Arc::new(());
     let mut arrivals = InputEpochTracker::from_epoch(StallEpoch::current());
     loop {
-        match arrivals.wait(|| listener.accept()).await {
+        match arrivals.wait_for_input(|| listener.accept()).await {
             (Ok((caller, _)), since) => {
                 // Another user may have connected between `bind` and `chmod`.
                 if is_trusted_caller(&caller) && Arc::strong_count(&places) <= CONNECTIONS_MAX {
                     let place = Arc::clone(&places);
                     tasks::spawn(async move {
-                        if let Err(error) = relay(&caller, since, node).await {
+                        if let Err(error) = relay_to_node(&caller, since, node).await {
                             log::debug!("a connection to the local socket failed: {error}");
                         }
                         drop(place);
@@ -102,12 +102,12 @@ fn is_trusted_caller(caller: &UnixStream) -> bool {
 }
 
 /// Copies bytes in both directions until both are closed.
-async fn relay(caller: &UnixStream, since: StallEpoch, node: SocketAddr) -> io::Result<()> {
+async fn relay_to_node(caller: &UnixStream, since: StallEpoch, node: SocketAddr) -> io::Result<()> {
     let socket = TcpStream::connect(node).await?;
     socket.set_nodelay(true)?;
-    let _proof = local_auth::prove(socket.local_addr()?, node);
+    let _proof = local_auth::create_uid_proof(socket.local_addr()?, node);
     let there = async {
-        copy_unless_stalled(caller, since, &socket).await?;
+        copy_rejecting_stale_input(caller, since, &socket).await?;
         socket.shutdown(Shutdown::Write)
     };
     let back = async {
@@ -120,7 +120,7 @@ async fn relay(caller: &UnixStream, since: StallEpoch, node: SocketAddr) -> io::
 
 /// Copies the caller's input. Fails at input that waited during a stall, because the node's port
 /// would take it for new.
-async fn copy_unless_stalled(
+async fn copy_rejecting_stale_input(
     caller: &UnixStream,
     since: StallEpoch,
     mut socket: &TcpStream,
@@ -133,12 +133,12 @@ async fn copy_unless_stalled(
         io::Result::Ok(chunk)
     };
     loop {
-        let (chunk, epoch) = arrivals.wait(read).await;
+        let (chunk, epoch) = arrivals.wait_for_input(read).await;
         let chunk = chunk?;
         if chunk.is_empty() {
             return Ok(());
         }
-        epoch.check().map_err(|refusal| io::Error::other(refusal.message))?;
+        epoch.ensure_no_stall_since().map_err(|refusal| io::Error::other(refusal.message))?;
         socket.write_all(&chunk).await?;
     }
 }

@@ -77,16 +77,16 @@ enum Delivery {
 }
 
 impl OutputRelay {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set_full_outputs(&self, source: Arc<dyn FullOutputs>) {
-        self.state().full_outputs = Some(source);
+    pub(super) fn set_full_output_source(&self, source: Arc<dyn FullOutputs>) {
+        self.lock_state().full_outputs = Some(source);
     }
 
-    pub(super) fn full_outputs(&self) -> Option<Arc<dyn FullOutputs>> {
-        self.state().full_outputs.clone()
+    pub(super) fn full_output_source(&self) -> Option<Arc<dyn FullOutputs>> {
+        self.lock_state().full_outputs.clone()
     }
 
     /// Waits up to `wait` for a read for `worker`, and returns whether there is one. A newer poll
@@ -94,7 +94,7 @@ impl OutputRelay {
     pub(super) async fn wait_for_read_request(&self, worker: &WorkerId, wait: Duration) -> bool {
         let (wake, woken) = channel::bounded(1);
         {
-            let (mut state, now) = (self.state(), clock::monotonic());
+            let (mut state, now) = (self.lock_state(), clock::monotonic());
             if now.saturating_sub(state.swept_at) >= SWEEP_INTERVAL {
                 state.swept_at = now;
                 state.pollers.retain(|_, poller| poller.until > now);
@@ -106,7 +106,7 @@ impl OutputRelay {
             state.pollers.insert(worker.clone(), Poller { wake, until: now + wait + POLL_GAP });
         }
         let has_reads = matches!(timeout(wait, woken.recv()).await, Ok(Ok(())));
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if let Some(poller) = state.pollers.get_mut(worker).filter(|_| !woken.is_closed()) {
             poller.until = clock::monotonic() + POLL_GAP;
         }
@@ -114,12 +114,12 @@ impl OutputRelay {
     }
 
     /// Returns the queued reads of a worker. The caller has checked that `credential` owns it.
-    pub(super) fn take_reads(
+    pub(super) fn take_queued_reads(
         &self,
         worker: &WorkerId,
         credential: Option<TokenId>,
     ) -> Vec<OutputRead> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let own = state.reads.values_mut().filter(|it| it.worker == *worker);
         own.filter(|it| it.delivery == Delivery::Queued)
             .map(|it| {
@@ -136,7 +136,7 @@ impl OutputRelay {
         credential: Option<TokenId>,
         answer: OutputAnswer,
     ) {
-        let state = self.state();
+        let state = self.lock_state();
         if let Some(pending) = state.reads.get(&answer.ticket)
             && pending.worker == *worker
             && pending.delivery == Delivery::Taken(credential)
@@ -146,23 +146,23 @@ impl OutputRelay {
     }
 
     /// Waits up to `patience` until `worker` polls this node.
-    pub(super) async fn wait_for_poller(&self, worker: &WorkerId, patience: Duration) {
+    pub(super) async fn wait_for_worker_poll(&self, worker: &WorkerId, patience: Duration) {
         let end = clock::monotonic() + patience;
-        while self.state().poller(worker).is_none() && clock::monotonic() < end {
+        while self.lock_state().active_poller(worker).is_none() && clock::monotonic() < end {
             tasks::sleep(POLLER_CHECK_INTERVAL).await;
         }
     }
 
     /// Reads an attempt's output from its worker, waiting up to `wait` for the first byte. Returns
     /// `None` if the worker does not poll this node, or does not answer.
-    pub(super) async fn read(
+    pub(super) async fn read_live_output(
         &self,
         worker: &WorkerId,
         attempt: (JobId, Fence),
         from: u64,
         wait: Duration,
     ) -> Option<Printed> {
-        let answer = self.send_read(worker, attempt, from, wait, false).await?;
+        let answer = self.send_read_and_wait(worker, attempt, from, wait, false).await?;
         let OutputAnswer { found, attempt, from, bytes, over, .. } = answer;
         Some(match found {
             Found::Output => Printed::Bytes { attempt, from, bytes, over },
@@ -172,17 +172,17 @@ impl OutputRelay {
         })
     }
 
-    /// Like [`OutputRelay::read`], for the full output.
-    pub(super) async fn read_full(
+    /// Like [`OutputRelay::read_live_output`], for the full output.
+    pub(super) async fn read_full_output(
         &self,
         worker: &WorkerId,
         attempt: (JobId, Fence),
         from: u64,
     ) -> Option<OutputAnswer> {
-        self.send_read(worker, attempt, from, Duration::ZERO, true).await
+        self.send_read_and_wait(worker, attempt, from, Duration::ZERO, true).await
     }
 
-    async fn send_read(
+    async fn send_read_and_wait(
         &self,
         worker: &WorkerId,
         (job, fence): (JobId, Fence),
@@ -195,8 +195,8 @@ impl OutputRelay {
         let ticket = fastrand::u64(..);
         let (answer, answered) = channel::bounded(1);
         {
-            let mut state = self.state();
-            let _is_awake = state.poller(worker)?.wake.try_send(());
+            let mut state = self.lock_state();
+            let _is_awake = state.active_poller(worker)?.wake.try_send(());
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             let read = OutputRead { ticket, job, fence, from, wait_ms, full };
             if state.reads.len() >= READS_MAX {
@@ -212,7 +212,7 @@ impl OutputRelay {
 }
 
 impl State {
-    fn poller(&self, worker: &WorkerId) -> Option<&Poller> {
+    fn active_poller(&self, worker: &WorkerId) -> Option<&Poller> {
         self.pollers.get(worker).filter(|poller| poller.until > clock::monotonic())
     }
 }
@@ -225,7 +225,7 @@ struct ReadGuard<'a> {
 
 impl Drop for ReadGuard<'_> {
     fn drop(&mut self) {
-        self.relay.state().reads.remove(&self.ticket);
+        self.relay.lock_state().reads.remove(&self.ticket);
     }
 }
 
@@ -255,16 +255,17 @@ mod tests {
         let (own, other) = ("aaaaaaaa".parse().ok(), "bbbbbbbb".parse().ok());
         let serve = async {
             assert!(relay.wait_for_read_request(&worker, LONG).await);
-            assert_eq!(relay.take_reads(&name("x"), other), []);
-            let ticket = relay.take_reads(&worker, own).pop().unwrap().ticket;
-            assert_eq!(relay.take_reads(&worker, own), [], "a read is delivered once");
+            assert_eq!(relay.take_queued_reads(&name("x"), other), []);
+            let ticket = relay.take_queued_reads(&worker, own).pop().unwrap().ticket;
+            assert_eq!(relay.take_queued_reads(&worker, own), [], "a read is delivered once");
             relay.deliver_response(&worker, other, response(ticket, "forged"));
             relay.deliver_response(&name("x"), own, response(ticket, "forged"));
             relay.deliver_response(&worker, own, response(ticket, "real"));
         };
-        let ((), printed) = tasks::block_on(join(serve, relay.read(&worker, ATTEMPT, 0, LONG)));
+        let ((), printed) =
+            tasks::block_on(join(serve, relay.read_live_output(&worker, ATTEMPT, 0, LONG)));
         assert!(matches!(printed, Some(Printed::Bytes { bytes, .. }) if bytes == "real"));
-        assert!(relay.state().reads.is_empty());
+        assert!(relay.lock_state().reads.is_empty());
     }
 
     #[test]
@@ -278,15 +279,15 @@ mod tests {
     }
 
     #[test]
-    fn reads_need_a_polling_worker_and_are_bounded() {
+    fn output_reads_need_a_polling_worker_and_are_limited_in_number() {
         let (relay, worker) = (OutputRelay::default(), name("w"));
-        let read = || Box::pin(relay.read(&worker, ATTEMPT, 0, LONG));
+        let read = || Box::pin(relay.read_live_output(&worker, ATTEMPT, 0, LONG));
         assert_eq!(read().now_or_never(), Some(None));
         assert_eq!(relay.wait_for_read_request(&worker, LONG).now_or_never(), None);
         let mut reads: Vec<_> = (0..READS_MAX).map(|_| read()).collect();
         assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
         assert_eq!(read().now_or_never(), Some(Some(Printed::Busy)));
         drop(reads);
-        assert!(relay.state().reads.is_empty());
+        assert!(relay.lock_state().reads.is_empty());
     }
 }

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permits_and_bytes_are_released() {
+    fn dropping_a_permit_releases_it() {
         let places = Places::new(1);
         let taken = places.take();
         assert!(taken.is_some() && places.take().is_none());

@@ -29,25 +29,25 @@ pub fn opening(first: u8) -> Opening {
 /// text-mode argument starts like a path or `*`.
 #[must_use]
 pub fn is_http(line: &[u8]) -> bool {
-    begins_http(line) || strip_method(line).is_some_and(has_version)
+    begins_http(line) || strip_http_method(line).is_some_and(ends_with_http_version)
 }
 
 /// Like `is_http`, for an incomplete line. A request with an absolute URL is recognized only by the
 /// end of its line.
 #[must_use]
 pub fn begins_http(bytes: &[u8]) -> bool {
-    strip_method(bytes).is_some_and(|rest| rest.starts_with(b"/") || rest.starts_with(b"*"))
+    strip_http_method(bytes).is_some_and(|rest| rest.starts_with(b"/") || rest.starts_with(b"*"))
 }
 
 /// Returns what follows an HTTP method and a space.
-fn strip_method(line: &[u8]) -> Option<&[u8]> {
+fn strip_http_method(line: &[u8]) -> Option<&[u8]> {
     let at = line.iter().position(|byte| *byte == b' ')?;
     let (method, rest) = line.split_at(at);
     let is_method = !method.is_empty() && method.iter().all(u8::is_ascii_uppercase);
     is_method.then(|| rest.get(1..)).flatten()
 }
 
-fn has_version(rest: &[u8]) -> bool {
+fn ends_with_http_version(rest: &[u8]) -> bool {
     let trimmed = rest.strip_suffix(b"\r").unwrap_or(rest);
     let version = trimmed.rsplitn(2, |byte| *byte == b' ').next().unwrap_or_default();
     version.starts_with(b"HTTP/")

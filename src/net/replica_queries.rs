@@ -21,15 +21,17 @@ use crate::wire::reads::Consistency;
 pub async fn reply(ctx: &Ctx, request: Request, wait: Duration) -> Result<Reply, Refusal> {
     admission::admit(&request, &ctx.shared.view.load())?;
     let arrived = (ctx.shared.clock)();
-    let reply =
-        match send_to_raft(ctx, wait, |reply| Ask::Request { request, reply, arrived }).await? {
-            Answer::Reply(reply) => reply,
-            Answer::Changes(slice) => slice.reply(),
-            Answer::Image { image, request } => {
-                run_with_permit(ctx.images.of(&request), move || image.answer(&request)).await?
-            }
-            Answer::Look(_) => return Err(unexpected_reply()),
-        };
+    let reply = match call_raft_thread(ctx, wait, |reply| Ask::Request { request, reply, arrived })
+        .await?
+    {
+        Answer::Reply(reply) => reply,
+        Answer::Changes(slice) => slice.reply(),
+        Answer::Image { image, request } => {
+            run_blocking_with_permit(ctx.images.of(&request), move || image.answer(&request))
+                .await?
+        }
+        Answer::Look(_) => return Err(unexpected_reply_error()),
+    };
     if let Reply::Refused(refusal) = reply { Err(refusal) } else { Ok(reply) }
 }
 
@@ -43,8 +45,8 @@ pub async fn queue<T: Send + 'static>(
     consistency: Consistency,
     read: impl FnOnce(&Machine) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let image = fetch_image(ctx, consistency).await?;
-    run_with_permit(&ctx.images.lists, move || read(&image.machine())).await
+    let image = fetch_state_image(ctx, consistency).await?;
+    run_blocking_with_permit(&ctx.images.lists, move || read(&image.machine())).await
 }
 
 /// Reads this node's local view on a blocking thread.
@@ -52,16 +54,16 @@ pub async fn look<T: Send + 'static>(
     ctx: &Ctx,
     read: impl FnOnce(&Look) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let look = local_view(ctx).await?;
-    run_with_permit(&ctx.images.lists, move || read(&look)).await
+    let look = fetch_local_replica_state(ctx).await?;
+    run_blocking_with_permit(&ctx.images.lists, move || read(&look)).await
 }
 
 /// Waits for a permit to read an image, then runs `work` on a blocking thread.
-pub(super) async fn run_with_permit<T: Send + 'static>(
+pub(super) async fn run_blocking_with_permit<T: Send + 'static>(
     images: &Images,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let permit = acquire_permit(images).await?;
+    let permit = acquire_read_permit(images).await?;
     // The blocking task owns the permit, because the caller may be cancelled.
     let done = spawn_blocking(move || {
         let result = work();
@@ -71,38 +73,40 @@ pub(super) async fn run_with_permit<T: Send + 'static>(
     Ok(done.await)
 }
 
-// `queue`, `look` and `run_with_permit` are compiled for each of their dozens of callers. The next
-// three functions hold the parts that are not generic.
+// `queue`, `look` and `run_blocking_with_permit` are compiled for each of their dozens of callers.
+// The next three functions hold the parts that are not generic.
 
-async fn fetch_image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusal> {
+async fn fetch_state_image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusal> {
     // `ListWorkers` always returns an image, which contains the whole queue.
     let request = Request::ReadAt { consistency, read: Box::new(Request::ListWorkers) };
     admission::admit(&request, &ctx.shared.view.load())?;
     let arrived = (ctx.shared.clock)();
-    match send_to_raft(ctx, Duration::ZERO, |reply| Ask::Request { request, reply, arrived })
+    match call_raft_thread(ctx, Duration::ZERO, |reply| Ask::Request { request, reply, arrived })
         .await?
     {
         Answer::Image { image, .. } => Ok(image),
         Answer::Reply(Reply::Refused(refusal)) => Err(refusal),
-        Answer::Reply(_) | Answer::Changes(_) | Answer::Look(_) => Err(unexpected_reply()),
+        Answer::Reply(_) | Answer::Changes(_) | Answer::Look(_) => Err(unexpected_reply_error()),
     }
 }
 
-pub(super) async fn local_view(ctx: &Ctx) -> Result<Box<Look>, Refusal> {
-    match send_to_raft(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
+pub(super) async fn fetch_local_replica_state(ctx: &Ctx) -> Result<Box<Look>, Refusal> {
+    match call_raft_thread(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
         Answer::Look(look) => Ok(look),
-        Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => Err(unexpected_reply()),
+        Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => {
+            Err(unexpected_reply_error())
+        }
     }
 }
 
-async fn acquire_permit(images: &Images) -> Result<Working, Refusal> {
+async fn acquire_read_permit(images: &Images) -> Result<Working, Refusal> {
     match images.queue() {
         Some(place) => Ok(images.work(place).await),
         None => Err(admission::full("too many reads are waiting on this node")),
     }
 }
 
-async fn send_to_raft(
+async fn call_raft_thread(
     ctx: &Ctx,
     wait: Duration,
     ask: impl FnOnce(ReplyTo) -> Ask,
@@ -119,6 +123,6 @@ async fn send_to_raft(
     }
 }
 
-fn unexpected_reply() -> Refusal {
+fn unexpected_reply_error() -> Refusal {
     Refusal::internal("unexpected response from the Raft thread")
 }

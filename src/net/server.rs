@@ -76,7 +76,7 @@ pub(crate) fn start_with_budgets(
     names: Names,
     sizes: BudgetSizes,
 ) -> io::Result<Net> {
-    executors::start()?;
+    executors::start_all()?;
     let (first, mut others) = connection::listen_all(&config.listen)?;
     let local_addr = first.local_addr()?;
     let is_local = |listener: &std::net::TcpListener| {
@@ -97,7 +97,11 @@ pub(crate) fn start_with_budgets(
         tasks::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
     }
     let (shortage, shortages) = channel::bounded(1);
-    spawn(&ctx, &alive, shortage::run_shortage_reporter(Arc::clone(&ctx), shortages));
+    spawn_until_shutdown_abort(
+        &ctx,
+        &alive,
+        shortage::run_shortage_reporter(Arc::clone(&ctx), shortages),
+    );
     let net = Net {
         ctx,
         local_addr,
@@ -111,7 +115,11 @@ pub(crate) fn start_with_budgets(
 }
 
 /// Runs a task until it finishes or connections are aborted.
-fn spawn(ctx: &Arc<Ctx>, alive: &Sender<()>, work: impl Future<Output = ()> + Send + 'static) {
+fn spawn_until_shutdown_abort(
+    ctx: &Arc<Ctx>,
+    alive: &Sender<()>,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
     let (cutting, alive) = (ctx.stop.cutting(), alive.clone());
     tasks::spawn(async move {
         let mut work = Box::pin(work.fuse());
@@ -124,7 +132,7 @@ fn spawn(ctx: &Arc<Ctx>, alive: &Sender<()>, work: impl Future<Output = ()> + Se
 }
 
 impl Net {
-    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
+    fn lock_links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -136,7 +144,7 @@ impl Net {
     /// Updates the links to match a newly published view. Later messages use its routes.
     pub fn follow(&self, view: &View) {
         let (ctx, Some(alive)) = (&self.ctx, self.task_guard()) else { return };
-        let mut links = self.links();
+        let mut links = self.lock_links();
         let mut former = std::mem::take(&mut *links);
         for Route { id, dir, addr, recorded } in ctx.config.routes(view) {
             if id == ctx.config.node {
@@ -149,9 +157,9 @@ impl Net {
             let link = kept.unwrap_or_else(|| {
                 let (target, (queue, outbox)) = (Arc::new(Target::new(wanted)), outgoing::queue());
                 let link = outgoing::keep_link(Arc::clone(ctx), id, Arc::clone(&target), outbox);
-                spawn(ctx, &alive, link);
+                spawn_until_shutdown_abort(ctx, &alive, link);
                 let (control, task) = ControlQueue::new(Arc::clone(ctx), id, Arc::clone(&target));
-                spawn(ctx, &alive, task);
+                spawn_until_shutdown_abort(ctx, &alive, task);
                 Link { target, queue, control }
             });
             links.insert(id, link);
@@ -179,7 +187,7 @@ impl Net {
     /// link is down or the queue is full. A result of `true` does not guarantee delivery.
     #[must_use]
     pub fn send(&self, to: NodeId, message: PeerMessage) -> bool {
-        let is_sent = self.links().get(&to).is_some_and(|link| link.queue.send(message));
+        let is_sent = self.lock_links().get(&to).is_some_and(|link| link.queue.send(message));
         match is_sent {
             true => self.ctx.metrics().peer_messages_sent.raise(),
             false => self.ctx.metrics().peer_messages_dropped.raise(),
@@ -188,8 +196,8 @@ impl Net {
     }
 
     /// Sends a message past the queued entries if possible, and otherwise like [`Net::send`].
-    pub(crate) fn send_urgent(&self, to: NodeId, message: PeerMessage) -> bool {
-        if self.links().get(&to).is_some_and(|link| link.control.send(&message)) {
+    pub(crate) fn send_preferring_control_link(&self, to: NodeId, message: PeerMessage) -> bool {
+        if self.lock_links().get(&to).is_some_and(|link| link.control.send(&message)) {
             self.ctx.metrics().peer_messages_sent.raise();
             return true;
         }
@@ -202,29 +210,29 @@ impl Net {
     }
 
     /// Sends this node's condition to every peer that supports it.
-    pub(crate) fn report_condition(&self, mut condition: Condition) {
+    pub(crate) fn broadcast_health_report(&self, mut condition: Condition) {
         if let Some(links) = &mut condition.links {
-            self.ctx.lanes.arrivals.add_to(links);
-            self.ctx.lanes.round_trips.add_to(links, round_trips::now_ms());
+            self.ctx.lanes.arrivals.add_partial_bytes_to_report(links);
+            self.ctx.lanes.round_trips.add_timings_to_report(links, round_trips::now_ms());
         }
-        self.links().values().for_each(|link| link.control.queue_condition_report(&condition));
+        self.lock_links().values().for_each(|link| link.control.queue_health_report(&condition));
     }
 
     /// Starts notifying the leader of a shortage, until the metrics show that it has ended.
-    pub(crate) fn report_shortage(&self) {
+    pub(crate) fn start_shortage_reports(&self) {
         let _already_signalled = self.shortage.try_send(()).is_err();
     }
 
     #[must_use]
     pub fn is_linked(&self, to: NodeId) -> bool {
-        self.links().get(&to).is_some_and(|link| link.queue.is_up())
+        self.lock_links().get(&to).is_some_and(|link| link.queue.is_up())
     }
 
     /// Starts sending the newest snapshot, which must include `index_min`. The new transfer
     /// silently replaces any running transfer to the same peer. The outcome arrives as
     /// [`PeerEvent::Sent`].
     pub fn send_snapshot(&self, to: NodeId, term: Term, index_min: Index) {
-        let Some(addr) = self.links().get(&to).and_then(|link| link.target.addr()) else {
+        let Some(addr) = self.lock_links().get(&to).and_then(|link| link.target.addr()) else {
             let outcome = Err(Some(format!("node {to} is not a peer")));
             if !self.ctx.shared.inbox.peer_event(PeerEvent::Sent { to, outcome }) {
                 log::error!("cannot send a snapshot to node {to}, which is not a peer");
@@ -237,7 +245,11 @@ impl Net {
         // Take the lane before spawning the task, so that an immediate abort finds the transfer.
         let ended = self.ctx.lanes.take(Lane::Sending(to));
         let transfer = sending::Transfer { to, addr, term, index_min };
-        spawn(&self.ctx, &alive, sending::run(Arc::clone(&self.ctx), transfer, ended));
+        spawn_until_shutdown_abort(
+            &self.ctx,
+            &alive,
+            sending::run(Arc::clone(&self.ctx), transfer, ended),
+        );
     }
 
     pub fn abort_snapshot(&self, to: NodeId) {

@@ -41,7 +41,7 @@ static STALLS: LazyLock<StallDetector> = LazyLock::new(|| {
     tasks::spawn(async {
         loop {
             tasks::sleep(HEARTBEAT_INTERVAL).await;
-            STALLS.heartbeat(clock::ticks());
+            STALLS.record_liveness_tick(clock::ticks());
         }
     });
     StallDetector::new(clock::ticks())
@@ -53,11 +53,11 @@ pub(crate) struct StallEpoch(u64);
 
 impl StallEpoch {
     pub(crate) fn current() -> Self {
-        STALLS.epoch(clock::ticks())
+        STALLS.detect_stall_and_get_epoch(clock::ticks())
     }
 
     /// Fails if the node has stalled since this epoch.
-    pub(crate) fn check(self) -> Result<(), Refusal> {
+    pub(crate) fn ensure_no_stall_since(self) -> Result<(), Refusal> {
         if self == Self::current() {
             return Ok(());
         }
@@ -83,15 +83,15 @@ impl StallDetector {
         Self { count: AtomicU64::new(0), ran_at: AtomicU64::new(now.0), resumed }
     }
 
-    fn resume_signal(&self) -> MutexGuard<'_, (Sender<()>, Receiver<()>)> {
+    fn lock_resume_signal(&self) -> MutexGuard<'_, (Sender<()>, Receiver<()>)> {
         self.resumed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Any caller may notice a stall, because any thread may be the first to run after it.
-    fn epoch(&self, now: Ticks) -> StallEpoch {
+    fn detect_stall_and_get_epoch(&self, now: Ticks) -> StallEpoch {
         let pause = || now.0.saturating_sub(self.ran_at.load(Ordering::SeqCst));
         if pause() > STALL_TICKS {
-            let mut resumed = self.resume_signal();
+            let mut resumed = self.lock_resume_signal();
             let ticks = pause();
             if ticks > STALL_TICKS {
                 // In this order, a thread that sees no pause also sees the new count.
@@ -108,8 +108,8 @@ impl StallDetector {
         StallEpoch(self.count.load(Ordering::SeqCst))
     }
 
-    fn heartbeat(&self, now: Ticks) {
-        self.epoch(now);
+    fn record_liveness_tick(&self, now: Ticks) {
+        self.detect_stall_and_get_epoch(now);
         self.ran_at.fetch_max(now.0, Ordering::SeqCst);
     }
 }
@@ -134,14 +134,14 @@ struct StaleInputWindow {
 
 impl InputEpochTracker {
     pub(super) fn from_epoch(since: StallEpoch) -> Self {
-        Self { since, settling: None, resumed: STALLS.resume_signal().1.clone() }
+        Self { since, settling: None, resumed: STALLS.lock_resume_signal().1.clone() }
     }
 
     /// Call this before a read, and pass the result to [`Self::record_empty_read`]. The next stall
     /// wakes the task.
-    pub(super) fn begin_read(&mut self, cx: &mut Context<'_>) -> StallEpoch {
+    pub(super) fn epoch_before_read(&mut self, cx: &mut Context<'_>) -> StallEpoch {
         while self.resumed.poll_next_unpin(cx).is_ready() {
-            self.resumed = STALLS.resume_signal().1.clone();
+            self.resumed = STALLS.lock_resume_signal().1.clone();
         }
         StallEpoch::current()
     }
@@ -153,10 +153,10 @@ impl InputEpochTracker {
 
     /// Returns the epoch of the input that was just read.
     pub(super) fn input_epoch(&mut self) -> StallEpoch {
-        self.earliest_arrival_epoch(StallEpoch::current(), clock::ticks())
+        self.update_earliest_arrival_epoch(StallEpoch::current(), clock::ticks())
     }
 
-    fn earliest_arrival_epoch(&mut self, current: StallEpoch, now: Ticks) -> StallEpoch {
+    fn update_earliest_arrival_epoch(&mut self, current: StallEpoch, now: Ticks) -> StallEpoch {
         if self.since != current && self.settling.is_none_or(|it| it.found_in != current) {
             let until = Ticks(now.0 + SETTLE_TICKS);
             self.settling = Some(StaleInputWindow { old: self.since, found_in: current, until });
@@ -169,12 +169,12 @@ impl InputEpochTracker {
 
     /// Waits for input, and returns it with its epoch. `read` must try the socket when its future
     /// is first polled. After a stall, the future is dropped and created again.
-    pub(super) async fn wait<F: Future>(
+    pub(super) async fn wait_for_input<F: Future>(
         &mut self,
         read: impl Fn() -> F,
     ) -> (F::Output, StallEpoch) {
         loop {
-            let read_in = std::future::poll_fn(|cx| Poll::Ready(self.begin_read(cx))).await;
+            let read_in = std::future::poll_fn(|cx| Poll::Ready(self.epoch_before_read(cx))).await;
             let mut reading = pin!(read());
             if let Poll::Ready(input) = futures::poll!(reading.as_mut()) {
                 return (input, self.since);
@@ -194,14 +194,22 @@ mod tests {
     #[test]
     fn only_a_pause_above_five_seconds_is_a_stall() {
         let stalls = StallDetector::new(Ticks(1000));
-        let resumed = stalls.resume_signal().1.clone();
-        stalls.heartbeat(Ticks(1500));
-        assert_eq!(stalls.epoch(Ticks(2000)), StallEpoch(0));
+        let resumed = stalls.lock_resume_signal().1.clone();
+        stalls.record_liveness_tick(Ticks(1500));
+        assert_eq!(stalls.detect_stall_and_get_epoch(Ticks(2000)), StallEpoch(0));
         assert!(!resumed.is_closed());
-        assert_eq!(stalls.epoch(Ticks(2001)), StallEpoch(1), "it is noticed before the next pulse");
+        assert_eq!(
+            stalls.detect_stall_and_get_epoch(Ticks(2001)),
+            StallEpoch(1),
+            "it is noticed before the next pulse"
+        );
         assert!(resumed.is_closed());
-        stalls.heartbeat(Ticks(2002));
-        assert_eq!(stalls.epoch(Ticks(1999)), StallEpoch(1), "a thread may have an older reading");
+        stalls.record_liveness_tick(Ticks(2002));
+        assert_eq!(
+            stalls.detect_stall_and_get_epoch(Ticks(1999)),
+            StallEpoch(1),
+            "a thread may have an older reading"
+        );
     }
 
     fn arrivals() -> InputEpochTracker {
@@ -209,27 +217,30 @@ mod tests {
     }
 
     #[test]
-    fn input_after_an_empty_read_is_not_stale() {
+    fn empty_read_advances_the_earliest_arrival_epoch() {
         let mut arrivals = arrivals();
         arrivals.record_empty_read(StallEpoch(1));
-        assert_eq!(arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(0)), StallEpoch(1));
+        assert_eq!(arrivals.update_earliest_arrival_epoch(StallEpoch(1), Ticks(0)), StallEpoch(1));
     }
 
     #[test]
-    fn input_right_after_stale_input_is_also_stale() {
+    fn input_is_dated_before_a_stall_until_the_socket_backlog_drains() {
         let mut arrivals = arrivals();
-        assert_eq!(arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(0)), StallEpoch(0));
+        assert_eq!(arrivals.update_earliest_arrival_epoch(StallEpoch(1), Ticks(0)), StallEpoch(0));
         arrivals.record_empty_read(StallEpoch(1));
         assert_eq!(
-            arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(SETTLE_TICKS - 1)),
+            arrivals.update_earliest_arrival_epoch(StallEpoch(1), Ticks(SETTLE_TICKS - 1)),
             StallEpoch(0)
         );
         assert_eq!(
-            arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(900)),
+            arrivals.update_earliest_arrival_epoch(StallEpoch(1), Ticks(900)),
             StallEpoch(0),
             "it has not paused"
         );
         arrivals.record_empty_read(StallEpoch(1));
-        assert_eq!(arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(901)), StallEpoch(1));
+        assert_eq!(
+            arrivals.update_earliest_arrival_epoch(StallEpoch(1), Ticks(901)),
+            StallEpoch(1)
+        );
     }
 }

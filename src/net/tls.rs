@@ -70,7 +70,7 @@ impl CertFiles {
     /// Checks that `node` could start with these files. `dir` appears in the error.
     #[cfg(feature = "tls")]
     pub(crate) fn verify(self, dir: &Path, node: NodeId) -> Result<(), String> {
-        build(self, dir, node).map(drop)
+        build_tls_state(self, dir, node).map(drop)
     }
 }
 
@@ -110,7 +110,11 @@ pub struct Tls {
     inspected: Mutex<BTreeMap<String, (Duration, Option<Expiry>)>>,
 }
 
-fn build(files: CertFiles, dir: &Path, node: NodeId) -> Result<(LoadedCerts, Connector), String> {
+fn build_tls_state(
+    files: CertFiles,
+    dir: &Path,
+    node: NodeId,
+) -> Result<(LoadedCerts, Connector), String> {
     let ca = CaBundle::new(&files.ca).map_err(|why| file_error(dir, CA, why))?;
     let invalid = |why: String| file_error(dir, CERTIFICATE, why);
     let (chain, expiry) = ca.chain_with_issuing_ca(&files.certificate).map_err(invalid)?;
@@ -137,7 +141,7 @@ impl Tls {
     /// # Errors
     /// Returns a message that says which file is missing or invalid, and why.
     pub fn load(dir: &Path, node: NodeId, or_plain: OrPlain) -> Result<Self, String> {
-        let (held, mut connector) = build(CertFiles::read(dir)?, dir, node)?;
+        let (held, mut connector) = build_tls_state(CertFiles::read(dir)?, dir, node)?;
         connector.allow_plain(or_plain);
         Ok(Self {
             node,
@@ -155,12 +159,12 @@ impl Tls {
     /// # Errors
     /// As [`Self::load`]. The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), String> {
-        self.install(CertFiles::read(&self.dir)?)
+        self.install_cert_files(CertFiles::read(&self.dir)?)
     }
 
     /// Like [`Self::reload`], with files that were already read.
-    pub(crate) fn install(&self, files: CertFiles) -> Result<(), String> {
-        let (next, connector) = build(files, &self.dir, self.node)?;
+    pub(crate) fn install_cert_files(&self, files: CertFiles) -> Result<(), String> {
+        let (next, connector) = build_tls_state(files, &self.dir, self.node)?;
         let mut held = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
         let is_new_ca = held.files.ca != next.files.ca;
         self.connector.renew(&connector);
@@ -173,7 +177,7 @@ impl Tls {
     }
 
     pub(crate) fn is_using(&self, files: &CertFiles) -> bool {
-        self.loaded().files == *files
+        self.loaded_certs().files == *files
     }
 
     /// Take the version before a handshake, so that a reload during the handshake is not missed.
@@ -188,11 +192,11 @@ impl Tls {
         stream: &Stream,
         mut version: CaVersion,
     ) -> io::Error {
-        let Some(session) = stream.session() else { return std::future::pending().await };
+        let Some(session) = stream.tls_session() else { return std::future::pending().await };
         loop {
             let _closed = version.0.recv().await;
             version = self.ca_version();
-            let (held, session) = (self.loaded(), Arc::clone(session));
+            let (held, session) = (self.loaded_certs(), Arc::clone(session));
             // All connections wake together, and each costs a signature check.
             let verify = async move { held.ca.verify_peer(&session).map_err(io::Error::other) };
             if let Err(why) = HANDSHAKES.run(verify.boxed()).await.flatten() {
@@ -204,11 +208,11 @@ impl Tls {
     }
 
     pub(crate) fn expiry(&self) -> Expiry {
-        self.loaded().expiry
+        self.loaded_certs().expiry
     }
 
     /// Returns the expiry of the certificates that the member at `addr` presents, if it responds.
-    pub(crate) async fn peer_expiry(&self, names: &Names, addr: &str) -> Option<Expiry> {
+    pub(crate) async fn fetch_peer_cert_expiry(&self, names: &Names, addr: &str) -> Option<Expiry> {
         let cache = || self.inspected.lock().unwrap_or_else(PoisonError::into_inner);
         let now = clock::monotonic();
         cache().retain(|_, (at, _)| now.saturating_sub(*at) < INSPECTION_TTL);
@@ -230,14 +234,14 @@ impl Tls {
         &self.connector
     }
 
-    fn loaded(&self) -> Arc<LoadedCerts> {
+    fn loaded_certs(&self) -> Arc<LoadedCerts> {
         Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the Unix time at which the certificate or its CA expires.
     #[must_use]
     pub fn good_until(&self) -> i64 {
-        self.expiry().earliest().not_after
+        self.expiry().earliest_expiring_validity().not_after
     }
 
     /// Records the expiry time in the metrics.
@@ -247,7 +251,7 @@ impl Tls {
 
     /// Performs the server's TLS handshake, with a timeout.
     pub async fn accept(&self, socket: TcpStream, patience: Duration) -> io::Result<Stream> {
-        let held = self.loaded();
+        let held = self.loaded_certs();
         let handshake =
             async move { io::timeout(patience, Stream::accept(&held.acceptor, socket)).await };
         HANDSHAKES.run(handshake.boxed()).await?

@@ -83,7 +83,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 impl Timetable {
     /// Starts the backup thread if a directory is set. It runs until the process exits.
-    pub(super) fn start(&self, ctx: &Arc<Ctx>) -> Result<(), String> {
+    pub(super) fn start_backup_thread(&self, ctx: &Arc<Ctx>) -> Result<(), String> {
         let Some(dir) = &self.backup_dir else { return Ok(()) };
         let failed = |error: io::Error| format!("--backup-dir {}: {error}", dir.display());
         let saver = BackupTask {
@@ -104,7 +104,7 @@ impl Timetable {
     }
 }
 
-fn prepare_dir(dir: &Path) -> io::Result<()> {
+fn ensure_writable_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     Ok(access(dir, Access::WRITE_OK)?)
 }
@@ -130,7 +130,7 @@ impl BackupTask {
     fn run(&self) {
         // Wait for the rest of the interval, so that a restart loop cannot prune all older backups.
         if let Some(at) = hung_paths::run_and_warn_if_slow("--backup-dir", &self.dir, || {
-            self.prepare_and_read_last_success()
+            self.create_dir_and_read_last_success()
         }) {
             self.ctx.metrics().backup_last_success.set(at.0 / 1000);
             thread::sleep(
@@ -145,10 +145,14 @@ impl BackupTask {
             let began = clock::monotonic();
             // A failed command is retried on the same file until the next backup is due.
             let saved = match began >= due {
-                true => self.save(&mut last).map(|()| due = began.saturating_add(self.interval)),
+                true => self
+                    .back_up_if_changed(&mut last)
+                    .map(|()| due = began.saturating_add(self.interval)),
                 false => Ok(()),
             };
-            match saved.and_then(|()| last.as_mut().map_or(Ok(()), |it| self.run_hook(it))) {
+            match saved.and_then(|()| {
+                last.as_mut().map_or(Ok(()), |it| self.run_hook_and_mark_success(it))
+            }) {
                 Ok(()) => thread::sleep(due.saturating_sub(clock::monotonic())),
                 Err(why) => {
                     let (dir, pause) = (self.dir.display(), RETRY_DELAY.min(self.interval));
@@ -161,8 +165,8 @@ impl BackupTask {
 
     /// Creates the directory, and returns the time of the last success. The node neither waits for
     /// this nor stops after an error, because one bad mount could keep most nodes down.
-    fn prepare_and_read_last_success(&self) -> Option<Millis> {
-        if let Err(error) = prepare_dir(&self.dir) {
+    fn create_dir_and_read_last_success(&self) -> Option<Millis> {
+        if let Err(error) = ensure_writable_dir(&self.dir) {
             let dir = self.dir.display();
             log::error!("--backup-dir {dir}: {error}; backups will fail until this is fixed");
         }
@@ -171,26 +175,26 @@ impl BackupTask {
 
     /// Returns the prefix of this node's backup files. The prefix excludes other nodes' files.
     /// After a restore, it also excludes the original cluster's files.
-    fn prefix(&self) -> String {
+    fn file_name_prefix(&self) -> String {
         let view = self.ctx.shared.view.load();
         format!("raftq-{:.8}-node{}-", view.configuration.cluster.to_string(), view.node)
     }
 
     /// Returns the file that records the time of the last success.
     fn success_marker_path(&self) -> PathBuf {
-        self.dir.join(format!(".{}last-success", self.prefix()))
+        self.dir.join(format!(".{}last-success", self.file_name_prefix()))
     }
 
-    fn save(&self, last: &mut Option<SavedBackup>) -> Result<(), Box<dyn Error>> {
-        let backup = block_on(Backup::take(&self.ctx, Consistency::Linearizable))
+    fn back_up_if_changed(&self, last: &mut Option<SavedBackup>) -> Result<(), Box<dyn Error>> {
+        let backup = block_on(Backup::capture(&self.ctx, Consistency::Linearizable))
             .map_err(|refusal| refusal.message)?;
         let (index, current_at) = (backup.head.index, backup.head.taken_ms);
         if let Some(same) = last.as_mut().filter(|it| it.index == index && it.path.exists()) {
             same.current_at = current_at;
             return Ok(());
         }
-        prepare_dir(&self.dir)?;
-        self.prune()?;
+        ensure_writable_dir(&self.dir)?;
+        self.prune_old_backups()?;
         let space = FreeSpace::measure(&self.dir)?;
         if space.lacks_inodes() {
             return Err("the file system has run out of inodes: delete files there".into());
@@ -204,18 +208,18 @@ impl BackupTask {
             .into());
         }
         let time = moment(current_at).replace(['-', ':'], "");
-        let path = self.dir.join(format!("{}{time:.15}Z-{index}{SUFFIX}", self.prefix()));
+        let path = self.dir.join(format!("{}{time:.15}Z-{index}{SUFFIX}", self.file_name_prefix()));
         let mut file = BackupFile::create(&path)?;
-        backup.write(&mut file)?;
+        backup.write_throttled(&mut file)?;
         let bytes = file.finish()?.bytes;
         log::info!("saved and verified the backup {}, {bytes} bytes", path.display());
         *last = Some(SavedBackup { path, index, current_at, is_delivered: false });
-        Ok(self.prune()?)
+        Ok(self.prune_old_backups()?)
     }
 
-    fn run_hook(&self, saved: &mut SavedBackup) -> Result<(), Box<dyn Error>> {
+    fn run_hook_and_mark_success(&self, saved: &mut SavedBackup) -> Result<(), Box<dyn Error>> {
         if let Some(command) = self.command.as_ref().filter(|_| !saved.is_delivered) {
-            run_command(command, &saved.path, COMMAND_TIMEOUT.max(self.interval))
+            run_hook_command(command, &saved.path, COMMAND_TIMEOUT.max(self.interval))
                 .map_err(|why| format!("--backup-then: {why}"))?;
         }
         saved.is_delivered = true;
@@ -226,8 +230,8 @@ impl BackupTask {
 
     /// Removes partial files and old backups. Sorts backups by log index, so that a wrong clock
     /// cannot get the newest backup deleted.
-    fn prune(&self) -> io::Result<()> {
-        let (dir, prefix) = (Directory::new(&self.dir), self.prefix());
+    fn prune_old_backups(&self) -> io::Result<()> {
+        let (dir, prefix) = (Directory::new(&self.dir), self.file_name_prefix());
         let index_in =
             |name: &str| name.strip_suffix(SUFFIX)?.rsplit_once("Z-")?.1.parse::<u64>().ok();
         let mut whole = Vec::new();
@@ -244,7 +248,7 @@ impl BackupTask {
 }
 
 /// Runs the operator's command on a file. The command's output goes to the node's log.
-fn run_command(command: &str, file: &Path, limit: Duration) -> Result<(), Box<dyn Error>> {
+fn run_hook_command(command: &str, file: &Path, limit: Duration) -> Result<(), Box<dyn Error>> {
     // The command may contain a password. Other users can read arguments, but not the environment.
     let mut child = Command::new("/bin/sh")
         .args(["-c", r#"eval "unset RAFTQ_SCRIPT; $RAFTQ_SCRIPT""#, "backup-then"])

@@ -17,7 +17,7 @@ use crate::transport::expiry::State;
 use crate::transport::plaintext::OrPlain;
 use crate::worker::hung_paths;
 
-/// Interval between two calls of [`Monitor::poll`].
+/// Interval between two calls of [`Monitor::reload_if_changed`].
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Invalid files are logged only after they stay unchanged for this many polls. Until then, the
@@ -70,7 +70,7 @@ impl Monitor {
         monitor
     }
 
-    /// Returns a channel that fires whenever [`Self::poll`] should be called.
+    /// Returns a channel that fires whenever [`Self::reload_if_changed`] should be called.
     pub(super) fn ticker(&self) -> Receiver<Instant> {
         if self.shared.tls.is_some() { tick(POLL_INTERVAL) } else { never() }
     }
@@ -78,16 +78,16 @@ impl Monitor {
     /// Installs changed files once two polls have seen the same contents. The delay matters because
     /// a half-written `ca.crt` can be valid but incomplete. Open connections may depend on the
     /// missing CA.
-    pub(super) fn poll(&mut self) {
+    pub(super) fn reload_if_changed(&mut self) {
         let Some(tls) = self.shared.tls.clone() else { return };
-        let files = self.read(&tls);
+        let files = self.read_files_with_timeout(&tls);
         match &mut self.pending {
             _ if files.as_ref().is_ok_and(|files| tls.is_using(files)) => self.pending = None,
             Some(pending) if pending.files == files => {
                 pending.unchanged_polls = pending.unchanged_polls.saturating_add(1);
                 let is_due = pending.unchanged_polls >= POLLS_BEFORE_ERROR && !pending.is_reported;
                 // Retry rejected files on every poll, because a certificate may have become valid.
-                self.install(&tls, files, is_due);
+                self.try_reload_certificates(&tls, files, is_due);
             }
             Some(_) | None => {
                 self.pending =
@@ -101,13 +101,13 @@ impl Monitor {
     /// in use.
     pub(super) fn reload(&mut self) {
         let Some(tls) = self.shared.tls.clone() else { return };
-        let files = self.read(&tls);
-        self.install(&tls, files, true);
+        let files = self.read_files_with_timeout(&tls);
+        self.try_reload_certificates(&tls, files, true);
         self.report_expiry();
     }
 
     /// Reads the files on another thread, because the caller also handles the stop signals.
-    fn read(&mut self, tls: &Tls) -> Result<CertFiles, String> {
+    fn read_files_with_timeout(&mut self, tls: &Tls) -> Result<CertFiles, String> {
         let hung = || format!("{} does not respond. Check its mount", tls.dir().display());
         if self.hung_read.as_mut().is_some_and(|read| read.now_or_never().is_none()) {
             return Err(hung());
@@ -119,8 +119,13 @@ impl Monitor {
         files.unwrap_or_else(|_timeout| Err(hung()))
     }
 
-    fn install(&mut self, tls: &Tls, files: Result<CertFiles, String>, reports_error: bool) {
-        match files.clone().and_then(|files| tls.install(files)) {
+    fn try_reload_certificates(
+        &mut self,
+        tls: &Tls,
+        files: Result<CertFiles, String>,
+        reports_error: bool,
+    ) {
+        match files.clone().and_then(|files| tls.install_cert_files(files)) {
             Ok(()) => {
                 log::info!("reloaded the certificates in {}", tls.dir().display());
                 (self.pending, self.logged) = (None, None);
@@ -138,7 +143,7 @@ impl Monitor {
         let Some(tls) = &self.shared.tls else { return };
         tls.measure(&self.shared.metrics);
         let (expiry, wall, now) = (tls.expiry(), clock::wall(), clock::monotonic());
-        let states = expiry.states(wall);
+        let states = expiry.node_and_ca_states(wall);
         let is_expired = states.0.max(states.1) == State::Expired;
         let interval =
             if is_expired { EXPIRED_WARNING_INTERVAL } else { EXPIRING_WARNING_INTERVAL };

@@ -11,7 +11,7 @@ use crate::replica::view::Notice;
 use crate::transport::local_auth;
 
 /// Adds credentials to the commands in `notice`. `listen` is the node's listen address.
-pub(super) fn attach(notice: &mut Notice, auth: &Auth, listen: SocketAddr) {
+pub(super) fn add_credentials_to_assignments(notice: &mut Notice, auth: &Auth, listen: SocketAddr) {
     let assignments = match notice {
         Notice::Begin { assignment, .. } => std::slice::from_mut(assignment),
         Notice::Held { assignments, .. } => assignments,
@@ -20,15 +20,15 @@ pub(super) fn attach(notice: &mut Notice, auth: &Auth, listen: SocketAddr) {
     for assignment in assignments {
         if let Some(tokens) = auth.job_tokens() {
             let token = tokens.issue(AttemptId { job: assignment.id, fence: assignment.fence });
-            set_variable(assignment, TOKEN_VARIABLE, token.expose());
-            set_variable(assignment, ADDR_VARIABLE, &connectable_addr(listen).to_string());
+            set_env_var(assignment, TOKEN_VARIABLE, token.expose());
+            set_env_var(assignment, ADDR_VARIABLE, &connectable_addr(listen).to_string());
         } else if auth.requires_token() {
-            set_variable(assignment, local_auth::VARIABLE, "1");
+            set_env_var(assignment, local_auth::VARIABLE, "1");
         }
     }
 }
 
-fn set_variable(assignment: &mut Assignment, name: &str, value: &str) {
+fn set_env_var(assignment: &mut Assignment, name: &str, value: &str) {
     let setup = Arc::make_mut(assignment.setup.get_or_insert_default());
     setup.env.insert(name.into(), value.into());
 }

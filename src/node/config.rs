@@ -107,7 +107,7 @@ impl Config {
     pub fn check(&self) -> Result<(), String> {
         self.check_values()?;
         self.reject_insecure_public_listen(
-            &resolve(&self.listen).map_err(|why| format!("--listen {why}"))?,
+            &resolve_host_port(&self.listen).map_err(|why| format!("--listen {why}"))?,
         )?;
         self.commands.fault().map_or(Ok(()), Err)
     }
@@ -174,8 +174,8 @@ impl Config {
     #[must_use]
     pub fn reached_elsewhere(&self) -> Option<Elsewhere> {
         let own = self.own_address_in_peers().filter(|_| self.advertise.is_none())?;
-        let listens = resolve(&self.listen).ok()?;
-        let reached = resolve(own).ok()?.into_iter().collect_set();
+        let listens = resolve_host_port(&self.listen).ok()?;
+        let reached = resolve_host_port(own).ok()?.into_iter().collect_set();
         if *own == self.listen || listens.iter().any(|address| reached.contains(address)) {
             return None;
         }
@@ -210,7 +210,7 @@ impl Config {
         if let Some(configured) = self.advertise.as_ref().or(self.own_address_in_peers()) {
             return Ok(configured.clone());
         }
-        let listens = resolve(&self.listen)?;
+        let listens = resolve_host_port(&self.listen)?;
         if let Some(all) = listens.iter().find(|address| address.ip().is_unspecified()) {
             let (listen, port) = (&self.listen, all.port());
             let (host, _) =
@@ -221,7 +221,9 @@ impl Config {
         }
         // A temporary DNS failure must not change the address.
         let leads_here = |name: &&str| {
-            resolve(name).ok().is_none_or(|found| found.iter().any(|at| listens.contains(at)))
+            resolve_host_port(name)
+                .ok()
+                .is_none_or(|found| found.iter().any(|at| listens.contains(at)))
         };
         Ok(recorded.filter(leads_here).unwrap_or(&self.listen).to_owned())
     }
@@ -310,7 +312,7 @@ fn check_host_port(address: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
+fn resolve_host_port(address: &str) -> Result<Vec<SocketAddr>, String> {
     check_host_port(address)?;
     let found: Vec<SocketAddr> = address
         .to_socket_addrs()

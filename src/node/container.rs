@@ -28,7 +28,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns whether process 1 is an init that was started to run this process, such as raftq's own
 /// or `docker run --init`. Its command line then ends with this process's arguments.
-pub(crate) fn is_main_process() -> bool {
+pub(crate) fn is_container_main_process() -> bool {
     let own = read_proc_cmdline("self");
     getppid().is_some_and(|parent| parent.is_init())
         && own
@@ -42,13 +42,13 @@ fn read_proc_cmdline(process: &str) -> Vec<Vec<u8>> {
 }
 
 /// The containers of a pod share abstract sockets, so the name includes the PID namespace.
-fn socket_name() -> io::Result<String> {
+fn health_socket_name() -> io::Result<String> {
     Ok(format!("raftq-worker-health-{}", fs::metadata("/proc/self/ns/pid")?.ino()))
 }
 
 /// Answers health checks until the handle is dropped.
-pub(crate) fn serve_health(probe: Probe) -> io::Result<RemoteHandle<Infallible>> {
-    let address = SocketAddr::from_abstract_name(socket_name()?)?;
+pub(crate) fn start_health_server(probe: Probe) -> io::Result<RemoteHandle<Infallible>> {
+    let address = SocketAddr::from_abstract_name(health_socket_name()?)?;
     let listener = net::UnixListener::bind_addr(&address)?.into();
     let (run, task) = serve_health_checks(listener, probe).remote_handle();
     tasks::spawn(run);
@@ -66,11 +66,11 @@ async fn serve_health_checks(listener: UnixListener, probe: Probe) -> Infallible
 }
 
 /// Checks the worker that is the main process of this container. Returns `None` if there is none.
-pub(crate) fn worker_health(patience: Duration) -> Option<Result<(), String>> {
+pub(crate) fn probe_worker_health(patience: Duration) -> Option<Result<(), String>> {
     if !read_proc_cmdline("1").iter().any(|word| word == b"worker\0") {
         return None;
     }
-    let address = SocketAddrUnix::new_abstract_name(socket_name().ok()?.as_bytes()).ok()?;
+    let address = SocketAddrUnix::new_abstract_name(health_socket_name().ok()?.as_bytes()).ok()?;
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).ok()?;
     match connect(&socket, &address) {

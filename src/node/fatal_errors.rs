@@ -40,7 +40,7 @@ impl From<String> for Stop {
 }
 
 /// Starts a named thread that the node cannot run without.
-pub(super) fn spawn<T: Send + 'static>(
+pub(super) fn spawn_essential_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<(), String> {

@@ -62,7 +62,7 @@ pub(crate) fn original_limit() -> Option<u64> {
 
 /// Returns the number of nodes to reserve descriptors for. The cluster may grow, so the result is
 /// normally the maximum cluster size. An unusually low file limit reduces the result.
-pub(super) fn planned_cluster_size(files: usize, founders: usize) -> usize {
+pub(super) fn node_count_for_fd_budget(files: usize, founders: usize) -> usize {
     match founders {
         _ if files >= 1024 => VOTERS_MAX + OBSERVERS_MAX,
         0 => 3,
@@ -72,7 +72,7 @@ pub(super) fn planned_cluster_size(files: usize, founders: usize) -> usize {
 
 /// Raises the soft limit towards [`FILES_MAX`], as far as the hard limit allows. Returns the new
 /// soft limit.
-pub(crate) fn raise_limit() -> usize {
+pub(crate) fn raise_open_file_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let files = |limit: Option<u64>| {
         limit.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
@@ -96,10 +96,14 @@ pub(crate) fn raise_limit() -> usize {
 
 /// Returns the maximum number of connections that a limit of `files` allows. Warns if the result is
 /// below the usual maximum. Fails if the result is too low for the node to work.
-pub(super) fn connections_max(files: usize, nodes: usize, slots: u32) -> Result<usize, String> {
+pub(super) fn checked_connection_limit(
+    files: usize,
+    nodes: usize,
+    slots: u32,
+) -> Result<usize, String> {
     let inherited = fs::read_dir("/proc/self/fd").map_or(INHERITED_FILES, Iterator::count);
     let (connections, warnings) =
-        allocate_descriptors(files, inherited + nodes * NODE_FILES, slots)?;
+        compute_connection_limit(files, inherited + nodes * NODE_FILES, slots)?;
     for warning in warnings {
         log::warn!("{warning}");
     }
@@ -108,7 +112,7 @@ pub(super) fn connections_max(files: usize, nodes: usize, slots: u32) -> Result<
 
 /// Returns the connection limit and any warnings. `special` counts the open files beyond
 /// [`OWN_FILES`].
-fn allocate_descriptors(
+fn compute_connection_limit(
     files: usize,
     special: usize,
     slots: u32,
@@ -148,14 +152,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn high_limit_gives_no_warning() {
-        let shared = allocate_descriptors(FILES_MAX, 33, 4096).unwrap();
+    fn high_open_file_limit_gives_no_warning() {
+        let shared = compute_connection_limit(FILES_MAX, 33, 4096).unwrap();
         assert_eq!(shared, (CONNECTIONS_MAX, Vec::new()));
     }
 
     #[test]
     fn low_limit_warns_with_a_remedy() {
-        let (connections, warnings) = allocate_descriptors(1024, 33, 4).unwrap();
+        let (connections, warnings) = compute_connection_limit(1024, 33, 4).unwrap();
         assert_eq!(connections, 1024 - OWN_FILES - 33);
         let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
         let enough = OWN_FILES + 33 + CONNECTIONS_MAX;
@@ -165,25 +169,25 @@ mod tests {
             assert!(warning.contains(part), "{part}: {warning}");
         }
         assert_eq!(
-            allocate_descriptors(enough, 33, 4),
+            compute_connection_limit(enough, 33, 4),
             Ok((CONNECTIONS_MAX, Vec::new())),
             "what is advised is enough"
         );
-        let (_, warnings) = allocate_descriptors(1024, 33, 600).unwrap();
+        let (_, warnings) = compute_connection_limit(1024, 33, 600).unwrap();
         assert!(warnings.len() == 2 && warnings[1].contains("336 commands"), "{warnings:?}");
     }
 
     #[test]
-    fn too_low_limit_prevents_startup() {
+    fn too_low_open_file_limit_prevents_startup() {
         let least = OWN_FILES + 33 + CONNECTIONS_MIN;
-        assert_eq!(allocate_descriptors(least, 33, 0).unwrap().0, CONNECTIONS_MIN);
-        let why = allocate_descriptors(least - 1, 33, 0).unwrap_err();
+        assert_eq!(compute_connection_limit(least, 33, 0).unwrap().0, CONNECTIONS_MIN);
+        let why = compute_connection_limit(least - 1, 33, 0).unwrap_err();
         assert!(why.contains(&format!("needs at least {least}")), "{why}");
     }
 
     /// 256 is the lowest default of any system, and seven nodes are the largest cluster.
     #[test]
     fn largest_cluster_fits_in_256_descriptors() {
-        assert!(allocate_descriptors(256, INHERITED_FILES + 1 + 7 * NODE_FILES, 0).is_ok());
+        assert!(compute_connection_limit(256, INHERITED_FILES + 1 + 7 * NODE_FILES, 0).is_ok());
     }
 }

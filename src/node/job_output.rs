@@ -63,8 +63,8 @@ impl NodeOutputs {
         let client = Client::builder()
             .seeds(addrs.iter().cloned())
             .name(concat!("raftq output/", env!("CARGO_PKG_VERSION")))
-            .encryption(tls)
-            .local_auth(true)
+            .tls_connector(tls)
+            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         Ok(Self { live, files, client })

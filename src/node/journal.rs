@@ -17,7 +17,7 @@ pub(crate) fn is_stderr_the_journal() -> bool {
 }
 
 /// Puts the priority before each line, if stderr is the journal.
-pub(crate) fn with_priority(level: Level, text: String) -> String {
+pub(crate) fn with_priority_prefix(level: Level, text: String) -> String {
     if !is_stderr_the_journal() {
         return text;
     }

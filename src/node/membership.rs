@@ -61,7 +61,7 @@ pub(super) struct Joiner<'a> {
 
 impl Joiner<'_> {
     /// Determines the addresses, joins if necessary, and stores the node's id in `config`.
-    pub(super) fn resolve_addresses(
+    pub(super) fn join_if_needed_and_get_addrs(
         &self,
         config: &mut Config,
         boot: &mut Boot,
@@ -75,7 +75,7 @@ impl Joiner<'_> {
                 identity.node
             )));
         }
-        let known = stored_configuration(boot, boot.last_index).cloned();
+        let known = stored_configuration_at(boot, boot.last_index).cloned();
         let joins = config.join.clone().filter(|_| known.is_none() && boot.last_index == Index(0));
         if config.id == UNNAMED {
             config.id = identity.node;
@@ -113,7 +113,7 @@ impl Joiner<'_> {
             config.id = self.join(config, join, &addr)?;
             boot.healing |= join.replace;
         }
-        Ok(addresses(config, known.as_ref(), addr))
+        Ok(build_addresses(config, known.as_ref(), addr))
     }
 
     /// Retries the join request until the cluster accepts or rejects it. The node starts only after
@@ -141,7 +141,7 @@ impl Joiner<'_> {
             addrs.extend(peers.map(|(_, at)| at.clone()).filter(|at| !join.addrs.contains(at)));
             addrs.truncate(SEEDS_MAX);
         }
-        let MembersChanged { id, voters, .. } = self.request_change(&addrs, &change)?;
+        let MembersChanged { id, voters, .. } = self.send_join_request(&addrs, &change)?;
         self.keeper.name(id).map_err(|error| format!("{}: {error}", config.data.display()))?;
         if join.replace {
             log::info!("this directory now belongs to node {id}");
@@ -178,7 +178,7 @@ impl Joiner<'_> {
         }) {
             return Ok(());
         }
-        let client = self.client(&join.addrs)?;
+        let client = self.build_client(&join.addrs)?;
         let asked = client.call(
             Request::GetClusterStatus { local: true },
             CallOptions::timeout(IDENTIFY_TIMEOUT),
@@ -200,23 +200,23 @@ impl Joiner<'_> {
         }
     }
 
-    fn client(&self, addrs: &[String]) -> Result<Client, String> {
+    fn build_client(&self, addrs: &[String]) -> Result<Client, String> {
         Client::builder()
             .seeds(addrs.iter().cloned())
             .name(concat!("raftq-node/", env!("CARGO_PKG_VERSION")))
             .request_timeout(REQUEST_TIMEOUT)
-            .encryption(self.tls.clone())
-            .local_auth(true)
+            .tls_connector(self.tls.clone())
+            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())
     }
 
-    fn request_change(
+    fn send_join_request(
         &self,
         addrs: &[String],
         change: &MemberChange,
     ) -> Result<MembersChanged, Stop> {
-        let client = self.client(addrs)?;
+        let client = self.build_client(addrs)?;
         log::info!("asking to join the cluster at {}", addrs.join(", "));
         let until = clock::monotonic() + JOIN_TIMEOUT;
         loop {
@@ -251,7 +251,7 @@ pub fn even_number(voters: usize) -> Option<String> {
     })
 }
 
-fn addresses(config: &Config, known: Option<&Configuration>, addr: String) -> Addresses {
+fn build_addresses(config: &Config, known: Option<&Configuration>, addr: String) -> Addresses {
     let given = config.peers_sorted();
     let voters = known.iter().flat_map(|known| &known.voters);
     let voters: Vec<_> = voters.map(|voter| (voter.id, voter.addr.clone())).collect();
@@ -287,7 +287,7 @@ fn addresses(config: &Config, known: Option<&Configuration>, addr: String) -> Ad
 
 /// Builds the initial Raft state from the recovered data. `founders` must be sorted. A joining node
 /// has no founders.
-pub(crate) fn boot_state(
+pub(crate) fn build_boot_state(
     founders: &[(NodeId, String)],
     recovered: Recovered,
     snapshot: Option<SnapshotMeta>,
@@ -318,7 +318,7 @@ pub(crate) fn boot_state(
 
 /// Returns the newest stored configuration at or before `up_to`. Falls back to the snapshot's
 /// configuration.
-fn stored_configuration(boot: &Boot, up_to: Index) -> Option<&Configuration> {
+fn stored_configuration_at(boot: &Boot, up_to: Index) -> Option<&Configuration> {
     let mut newest_first = boot.configurations.iter().rev();
     let found = newest_first.find(|(index, _)| boot.applied_index < *index && *index <= up_to);
     found.map(|(_, known)| known).or(boot.snapshot.as_ref().map(|meta| &meta.configuration))
@@ -326,7 +326,7 @@ fn stored_configuration(boot: &Boot, up_to: Index) -> Option<&Configuration> {
 
 /// Returns the view before the first turn.
 pub(crate) fn initial_view(node: NodeId, boot: &Boot) -> View {
-    let at = |index| stored_configuration(boot, index).unwrap_or(&boot.configuration);
+    let at = |index| stored_configuration_at(boot, index).unwrap_or(&boot.configuration);
     let configuration = published(at(boot.last_index), at(boot.commit_index));
     View {
         node,

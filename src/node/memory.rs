@@ -10,7 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, TrySendError, bounded};
 
 use crate::node::config::Config;
-use crate::node::fatal_errors::spawn;
+use crate::node::fatal_errors::spawn_essential_thread;
 use crate::raft::core::Config as RaftConfig;
 use crate::replica::capacity::disk::DiskSpace;
 use crate::replica::capacity::memory::{Bound, Memory};
@@ -82,7 +82,7 @@ impl CgroupVersion {
     }
 
     /// The `memory.stat` keys of reclaimable memory: the page cache and kernel caches.
-    fn reclaimable_keys(self) -> &'static [&'static str] {
+    fn reclaimable_memory_stat_keys(self) -> &'static [&'static str] {
         match self {
             Self::V1 => &["total_inactive_file", "total_active_file"],
             Self::V2 => &["inactive_file", "active_file", "slab_reclaimable"],
@@ -130,26 +130,29 @@ impl Lookout {
     /// Returns the limit that has the least free memory, or `None` if the system reports no limit.
     #[must_use]
     pub fn look(&self) -> Option<Memory> {
-        self.limits().min_by_key(|memory| memory.free_bytes)
+        self.read_all_limits().min_by_key(|memory| memory.free_bytes)
     }
 
     /// Returns the lowest limit, regardless of its free memory.
     #[must_use]
     pub fn lowest(&self) -> Option<Memory> {
-        self.limits().min_by_key(|memory| memory.limit_bytes)
+        self.read_all_limits().min_by_key(|memory| memory.limit_bytes)
     }
 
-    fn limits(&self) -> impl Iterator<Item = Memory> {
-        self.host_memory().into_iter().chain(self.process_limit()).chain(self.cgroups())
+    fn read_all_limits(&self) -> impl Iterator<Item = Memory> {
+        self.read_host_memory()
+            .into_iter()
+            .chain(self.read_memory_under_ulimit())
+            .chain(self.read_cgroup_limits())
     }
 
-    fn cgroups(&self) -> impl Iterator<Item = Memory> {
-        self.cgroups.iter().filter_map(|(version, group)| read_cgroup(*version, group))
+    fn read_cgroup_limits(&self) -> impl Iterator<Item = Memory> {
+        self.cgroups.iter().filter_map(|(version, group)| read_cgroup_memory(*version, group))
     }
 
     /// Returns the lower of `ulimit -d` and `ulimit -v`. The mapped size does not show the use,
     /// because the allocator maps a large range at once and never unmaps it.
-    fn process_limit(&self) -> Option<Memory> {
+    fn read_memory_under_ulimit(&self) -> Option<Memory> {
         let limits = fs::read_to_string(self.root.join("proc/self/limits")).ok()?;
         let soft_limit = |name: &str| {
             let values = limits.lines().find_map(|line| line.strip_prefix(name))?;
@@ -157,16 +160,16 @@ impl Lookout {
         };
         let limit_bytes = RESOURCE_LIMITS.into_iter().filter_map(soft_limit).min()?;
         let status = fs::read_to_string(self.root.join("proc/self/status")).ok()?;
-        let used_kib =
-            read_number(&status, "RssAnon:")? + read_number(&status, "VmSwap:").unwrap_or(0);
+        let used_kib = parse_named_number(&status, "RssAnon:")?
+            + parse_named_number(&status, "VmSwap:").unwrap_or(0);
         let usable = limit_bytes - limit_bytes / UNTOUCHED_DIVISOR;
         let free_bytes = usable.saturating_sub(used_kib.saturating_mul(1024));
         Some(Memory { limit_bytes, free_bytes, bound: Bound::Machine })
     }
 
-    fn host_memory(&self) -> Option<Memory> {
+    fn read_host_memory(&self) -> Option<Memory> {
         let text = fs::read_to_string(self.root.join("proc/meminfo")).ok()?;
-        let bytes = |name| Some(read_number(&text, name)?.saturating_mul(1024));
+        let bytes = |name| Some(parse_named_number(&text, name)?.saturating_mul(1024));
         Some(Memory {
             limit_bytes: bytes("MemTotal:")?,
             free_bytes: bytes("MemAvailable:")?,
@@ -176,9 +179,14 @@ impl Lookout {
 }
 
 /// Returns the most memory that this process and its descendants may use together.
-pub(crate) fn process_tree_limit_bytes() -> Option<u64> {
+pub(crate) fn process_tree_memory_limit_bytes() -> Option<u64> {
     let lookout = Lookout::new(Path::new("/"));
-    lookout.host_memory().into_iter().chain(lookout.cgroups()).map(|it| it.limit_bytes).min()
+    lookout
+        .read_host_memory()
+        .into_iter()
+        .chain(lookout.read_cgroup_limits())
+        .map(|it| it.limit_bytes)
+        .min()
 }
 
 /// Warns if a command that runs out of memory would get this process killed too.
@@ -213,7 +221,7 @@ pub(super) struct DiskSample {
     pub(super) lacks_inodes: bool,
 }
 
-pub(super) fn measure_disk(directory: &Path) -> Option<DiskSample> {
+pub(super) fn measure_disk_space(directory: &Path) -> Option<DiskSample> {
     let found = FreeSpace::measure(directory).ok()?;
     let space = found.bytes.map(|bytes| DiskSpace {
         total_bytes: bytes.total,
@@ -232,7 +240,7 @@ pub(super) fn spawn_sampler(
     let look = move || {
         loop {
             // A sample can fail temporarily, for example for lack of descriptors.
-            let look = ResourceSample { memory: lookout.look(), disk: measure_disk(&data) };
+            let look = ResourceSample { memory: lookout.look(), disk: measure_disk_space(&data) };
             // If the channel is full, the queued sample is still recent enough.
             if let Err(TrySendError::Disconnected(_)) = resource_samples.try_send(look) {
                 return;
@@ -251,7 +259,7 @@ pub(super) fn spawn_sampler(
             });
         }
     };
-    spawn("memory", look)?;
+    spawn_essential_thread("memory", look)?;
     Ok(seen)
 }
 
@@ -341,20 +349,23 @@ impl<'a> Mount<'a> {
 }
 
 /// Returns a cgroup's limit and free memory, or `None` if it has no limit.
-fn read_cgroup(version: CgroupVersion, group: &Path) -> Option<Memory> {
+fn read_cgroup_memory(version: CgroupVersion, group: &Path) -> Option<Memory> {
     let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
     // Unlimited is written as `max`, or as a number near 2^63.
     let limits = version.limit_files().iter().filter_map(|name| number(name));
     let limit_bytes = limits.min().filter(|limit| *limit < 1 << 62)?;
     let stat = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
-    let reclaimable: u64 =
-        version.reclaimable_keys().iter().filter_map(|it| read_number(&stat, it)).sum();
+    let reclaimable: u64 = version
+        .reclaimable_memory_stat_keys()
+        .iter()
+        .filter_map(|it| parse_named_number(&stat, it))
+        .sum();
     let used = number(version.usage_file())?.saturating_sub(reclaimable);
     Some(Memory { limit_bytes, free_bytes: limit_bytes.saturating_sub(used), bound: Bound::Group })
 }
 
 /// Returns the number on the line that starts with `name`.
-fn read_number(text: &str, name: &str) -> Option<u64> {
+fn parse_named_number(text: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().map(str::split_whitespace);
     lines.find_map(|mut words| (words.next()? == name).then(|| words.next()?.parse().ok())?)
 }

@@ -36,7 +36,7 @@ pub(crate) enum StartError {
 ///
 /// SIGTERM and SIGINT have no handlers yet. Either signal therefore ends the wait immediately, even
 /// during a DNS lookup or on a hung mount.
-pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
+pub(crate) fn wait_for_prerequisites(config: &Config) -> Result<(), StartError> {
     hung_paths::wait_for_file_system("--data", &config.data);
     config.tls.iter().for_each(|dir| hung_paths::wait_for_file_system("--tls", dir));
     config.check_values().map_err(StartError::Invalid)?;
@@ -46,7 +46,7 @@ pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
         systemd::has_service_manager() || config.data.join(identity::NAME).exists();
     let deadline = clock::monotonic() + WAIT_MAX;
     let mut logged = None;
-    while let Some(missing) = find_missing(config, may_be_booting)? {
+    while let Some(missing) = first_missing_prerequisite(config, may_be_booting)? {
         let seconds = WAIT_MAX.as_secs();
         if clock::monotonic() >= deadline {
             let why = format!("cannot start after waiting {seconds} s: {missing}");
@@ -74,7 +74,10 @@ fn command_dir_type_error(config: &Config) -> Option<String> {
 }
 
 /// Describes the first prerequisite that is worth waiting for.
-fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>, StartError> {
+fn first_missing_prerequisite(
+    config: &Config,
+    may_be_booting: bool,
+) -> Result<Option<String>, StartError> {
     let listen = &config.listen;
     let addrs: Vec<SocketAddr> = match listen.to_socket_addrs() {
         Ok(addrs) => addrs.collect(),
@@ -100,13 +103,13 @@ fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>,
     let commands = config.commands.command_dir.as_ref().and_then(|dir| {
         let owned = dir.clone();
         hung_paths::run_with_path_timeout("--command-dir", dir, move || {
-            missing_dir("--command-dir", &owned)
+            missing_dir_error("--command-dir", &owned)
         })?
     });
-    Ok(commands.or_else(|| missing_dir("--tls", config.tls.as_ref()?)))
+    Ok(commands.or_else(|| missing_dir_error("--tls", config.tls.as_ref()?)))
 }
 
-fn missing_dir(flag: &str, dir: &Path) -> Option<String> {
+fn missing_dir_error(flag: &str, dir: &Path) -> Option<String> {
     let is_missing = dir.try_exists().is_ok_and(|exists| !exists);
     is_missing.then(|| format!("{flag} {}: no such directory. Mount or create it", dir.display()))
 }

@@ -29,14 +29,14 @@ use crate::net::shared::{
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::node::certificates;
 use crate::node::config::Config;
-use crate::node::fatal_errors::{Stop, spawn};
+use crate::node::fatal_errors::{Stop, spawn_essential_thread};
 use crate::node::file_limit;
 use crate::node::job_output::{LiveOutputs, NodeOutputs};
-use crate::node::membership::{Addresses, Joiner, boot_state, initial_view};
+use crate::node::membership::{Addresses, Joiner, build_boot_state, initial_view};
 use crate::node::memory::{self, Lookout};
 use crate::node::raft_thread::{Control, RaftThread};
 use crate::node::repair::Repairs;
-use crate::node::snapshots::{Files, load};
+use crate::node::snapshots::{Files, load_newest};
 use crate::node::systemd::Notifier;
 use crate::node::worker_host::NodeHost;
 use crate::queue::machine::Machine;
@@ -46,7 +46,7 @@ use crate::replica::core::{Config as ReplicaConfig, Replica};
 use crate::replica::input::Turn;
 use crate::replica::view::Notice;
 use crate::storage::disk::Directory;
-use crate::storage::error::{OpenError, advice_without_majority};
+use crate::storage::error::{OpenError, recovery_advice_without_majority};
 use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
@@ -93,23 +93,23 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// logged and determines the exit code.
 #[must_use]
 pub fn run(config: Config) -> i32 {
-    run_with(config, false, &EquipmentArgs::default(), None)
+    run_node(config, false, &EquipmentArgs::default(), None)
 }
 
 /// Like `run`. If `requires_token` is set, the node trusts no TCP caller based on its uid.
-pub(crate) fn run_with(
+pub(crate) fn run_node(
     config: Config,
     requires_token: bool,
     equipment: &EquipmentArgs,
     owner_group: Option<String>,
 ) -> i32 {
     let notifier = Notifier::start();
-    let files = file_limit::raise_limit();
+    let files = file_limit::raise_open_file_limit();
     huge_pages::turn_off();
     start_executor();
-    let started = file_limit::connections_max(
+    let started = file_limit::checked_connection_limit(
         files,
-        file_limit::planned_cluster_size(files, config.peers.len()),
+        file_limit::node_count_for_fd_budget(files, config.peers.len()),
         config.slots,
     )
     .map_err(Stop::Fault)
@@ -142,14 +142,18 @@ fn start_executor() {
 /// A running node must not depend on new threads, because its commands can exhaust the task limit.
 fn reserve_threads() -> std::io::Result<()> {
     tasks::reserve_threads(BLOCKING_THREADS)?;
-    BACKGROUND.reserve(BACKGROUND_THREADS)
+    BACKGROUND.reserve_threads(BACKGROUND_THREADS)
 }
 
 /// A smaller cluster has no majority without the healing node.
 const HEALING_NODES_MIN: usize = 3;
 
 /// Opens the data directory. With `--heal`, moves damaged files aside.
-fn open_disk(config: &Config, options: &Options, events: Sender<Event>) -> Result<Opened, Stop> {
+fn open_data_dir(
+    config: &Config,
+    options: &Options,
+    events: Sender<Event>,
+) -> Result<Opened, Stop> {
     // The number of members cannot be read from a damaged log. With `--join`, assume that there are
     // enough peers to heal from.
     let nodes = if config.join.is_some() { HEALING_NODES_MIN } else { config.peers.len().max(1) };
@@ -186,7 +190,7 @@ fn explain_open_error(error: &OpenError, data: &Path, nodes: usize) -> String {
              nodes do not form a majority. If there are more members than --peers lists, use \
              --heal --join ADDR. Run `raftq doctor --data {}` for details. {}",
             data.display(),
-            advice_without_majority(data)
+            recovery_advice_without_majority(data)
         ),
         Some(advice) => format!("{error}. {advice}"),
         None => error.to_string(),
@@ -224,7 +228,7 @@ fn load_snapshot_checking_memory(
         _ => Ok(()),
     };
 
-    load(&storage.snapshots(), storage.log_first(), data, &mut look)
+    load_newest(&storage.snapshots(), storage.log_first(), data, &mut look)
 }
 
 fn log_startup_state(id: NodeId, boot: &Boot) {
@@ -263,10 +267,10 @@ fn start_replica(
     };
     let mut replica = Replica::new(replica_config, boot, machine, turn);
     replica
-        .set_commands_are_admins(config.slots > 0 && command_user_if_different(config).is_none());
+        .set_commands_run_as_admin(config.slots > 0 && command_user_if_different(config).is_none());
     let [former_bytes, _newest] = storage.snapshots().two_newest_sizes();
-    replica.record_previous_snapshot(former_bytes);
-    if let Some(disk) = memory::measure_disk(&config.data) {
+    replica.set_previous_snapshot_bytes(former_bytes);
+    if let Some(disk) = memory::measure_disk_space(&config.data) {
         replica.set_lack_of_inodes(disk.lacks_inodes);
         disk.space.into_iter().for_each(|space| replica.look_at_disk(space));
     }
@@ -309,15 +313,15 @@ impl Node {
         let (events, storage_events) = bounded(STORAGE_EVENTS_MAX);
         let Opened { storage, recovered } =
             hung_paths::run_and_warn_if_slow("--data", &config.data, || {
-                open_disk(&config, &options, events)
+                open_data_dir(&config, &options, events)
             })?;
         let (snapshot, machine) = load_snapshot_checking_memory(&storage, &lookout, &config.data)?;
         let (dir, keeper) = (recovered.dir, storage.keeper());
         let founders = if config.join.is_some() { Vec::new() } else { config.peers_sorted() };
-        let mut boot = boot_state(&founders, recovered, snapshot)?;
+        let mut boot = build_boot_state(&founders, recovered, snapshot)?;
         let is_stopped_within = &|pause| signals.stop_signals.recv_timeout(pause).is_ok();
         let finding = Joiner { keeper: &keeper, tls: connector.clone(), is_stopped_within };
-        let place = finding.resolve_addresses(&mut config, &mut boot)?;
+        let place = finding.join_if_needed_and_get_addrs(&mut config, &mut boot)?;
         log_startup_state(config.id, &boot);
         let view = initial_view(config.id, &boot);
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
@@ -348,17 +352,17 @@ impl Node {
             tls,
         });
         let net = start_net(net_config(&config, &place, dir, connections_max), &shared, &lookout)?;
-        config.backups.start(net.ctx())?;
+        config.backups.start_backup_thread(net.ctx())?;
         site.start_sampling(net.ctx());
         let (control, control_out) = bounded(8);
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let (name, shares_disk) =
-            (WorkerId::built_in(config.id), equipment.shares_disk_with(&config.data));
+            (WorkerId::built_in(config.id), equipment.output_shares_disk_with(&config.data));
         let equipment = equipment.build_worker_setup(
             &name,
             true,
             Some(&config.data),
-            memory::process_tree_limit_bytes(),
+            memory::process_tree_memory_limit_bytes(),
         )?;
         let raft_thread = RaftThread {
             output_files: shares_disk.then(|| equipment.files.clone()),
@@ -380,7 +384,7 @@ impl Node {
         let files = equipment.files.clone();
         let janitor = Janitor::start(files.clone(), host.new_client(), name);
         let outputs = NodeOutputs::new(live.clone(), files, &place.addrs, connector)?;
-        full_output::enable(net.ctx(), Arc::new(outputs));
+        full_output::enable_full_output_reads(net.ctx(), Arc::new(outputs));
         let equipment = WorkerSetup { owner_group, ..equipment };
         let worker = start_worker(&config, &place.addrs, host, notices_out, live, equipment)?;
         let socket = open_data_dir_socket(&config.data, &net);
@@ -411,16 +415,16 @@ impl Node {
         let (verdicts, mut retired) = (self.net.verdicts(), None);
         loop {
             crossbeam_channel::select! {
-                recv(self.ended) -> result => return fatal_exit_code(result.ok()),
+                recv(self.ended) -> result => return report_fatal_error(result.ok()),
                 recv(verdicts) -> verdict => match verdict {
                     Ok(Verdict::Retired(reason)) => {
-                        retired = Some(self.retire(&reason));
+                        retired = Some(self.retire_and_stop_listening(&reason));
                         break;
                     }
-                    Ok(Verdict::Emptied) => self.log_identity_error(self.keeper.forbid_founding()),
+                    Ok(Verdict::Emptied) => self.warn_if_identity_unsaved(self.keeper.forbid_founding()),
                     Err(_closed) => unreachable!("the network layer holds the sender"),
                 },
-                recv(polls) -> _ => certificates.poll(),
+                recv(polls) -> _ => certificates.reload_if_changed(),
                 recv(self.signals.reload_signals) -> _ => {
                     log::info!("SIGHUP: only certificates are reloaded; settings need a restart");
                     certificates.reload();
@@ -435,19 +439,19 @@ impl Node {
         let (code, data) = (self.shut_down(), self.config.data.clone());
         // This deletes the socket.
         hung_paths::run_and_warn_if_slow("--data", &data, || drop(self));
-        retired.map_or(code, |why| fatal_exit_code(Some(Err(why))))
+        retired.map_or(code, |why| report_fatal_error(Some(Err(why))))
     }
 
     /// Handles this node's removal: stops accepting clients, but lets running commands finish.
-    fn retire(&self, reason: &str) -> Stop {
+    fn retire_and_stop_listening(&self, reason: &str) -> Stop {
         log::warn!("{reason}: stopping gracefully");
         self.is_retired.store(true, Ordering::Relaxed);
         self.net.stop_listening();
-        self.log_identity_error(self.keeper.retire());
+        self.warn_if_identity_unsaved(self.keeper.retire());
         Stop::Retired(format!("{reason}. {} can be deleted", self.config.data.display()))
     }
 
-    fn log_identity_error(&self, outcome: std::io::Result<()>) {
+    fn warn_if_identity_unsaved(&self, outcome: std::io::Result<()>) {
         if let Err(error) = outcome {
             log::warn!("cannot update the identity in {}: {error}", self.config.data.display());
         }
@@ -461,25 +465,26 @@ impl Node {
         let (repairs, is_retired) =
             (Arc::clone(&self.repairs), self.is_retired.load(Ordering::Relaxed));
         let data = self.config.data.clone();
-        let finish_repairs =
-            move || hung_paths::run_and_warn_if_slow("--data", &data, || repairs.finish());
+        let finish_repairs = move || {
+            hung_paths::run_and_warn_if_slow("--data", &data, || repairs.repair_before_shutdown())
+        };
         tasks::spawn(async move {
             if let Some(worker) = worker {
                 let report = worker.stop().await;
                 log::info!("the built-in worker stopped after {} jobs", report.finished);
             }
-            let is_intact = is_retired || tasks::URGENT.run(finish_repairs).await;
+            let is_intact = is_retired || tasks::URGENT.spawn(finish_repairs).await;
             let _is_aborted = done.send(is_intact).is_err();
         });
         let is_intact = crossbeam_channel::select! {
             recv(stopped) -> is_intact => is_intact == Ok(true),
-            recv(self.ended) -> result => return fatal_exit_code(result.ok()),
+            recv(self.ended) -> result => return report_fatal_error(result.ok()),
             recv(self.signals.stop_signals) -> _ => {
                 log::warn!("received a second signal: exiting immediately");
                 return 1;
             }
         };
-        self.transfer_leadership();
+        self.stop_work_and_await_new_leader();
         block_on(async {
             let closing = self.net.close();
             if async_std::future::timeout(CLOSE_TIMEOUT, closing).await.is_err() {
@@ -495,13 +500,13 @@ impl Node {
                 log::info!("node {} has stopped", self.config.id);
                 i32::from(!is_intact)
             }
-            Ok(Err(why)) => fatal_exit_code(Some(Err(why))),
-            Err(RecvTimeoutError::Disconnected) => fatal_exit_code(None),
+            Ok(Err(why)) => report_fatal_error(Some(Err(why))),
+            Err(RecvTimeoutError::Disconnected) => report_fatal_error(None),
         }
     }
 
     /// Stops accepting work and, on the leader, waits for a successor.
-    fn transfer_leadership(&self) {
+    fn stop_work_and_await_new_leader(&self) {
         let was_leader = self.shared.view.load().leads;
         self.send_control(Control::Stop);
         if !was_leader || self.shared.view.load().configuration.voters.len() == 1 {
@@ -540,14 +545,14 @@ fn build_liveness_probe(metrics: Arc<Metrics>) -> Probe {
             while metrics.turns.count() == turns {
                 tasks::sleep(PROBE_PAUSE).await;
             }
-            executors::probe().await;
+            executors::wait_until_responsive().await;
         }
         .boxed()
     })
 }
 
 /// Logs a fatal error or an unexpected exit of the Raft thread, and returns the exit code.
-fn fatal_exit_code(result: Option<Result<(), Stop>>) -> i32 {
+fn report_fatal_error(result: Option<Result<(), Stop>>) -> i32 {
     let why = match result {
         Some(Err(why)) => why,
         Some(Ok(())) | None => Stop::Fault("the Raft thread exited unexpectedly".into()),
@@ -558,7 +563,7 @@ fn fatal_exit_code(result: Option<Result<(), Stop>>) -> i32 {
 
 fn spawn_raft(raft_thread: RaftThread) -> Result<Receiver<Result<(), Stop>>, String> {
     let (sender, ended) = bounded(1);
-    spawn("raft", move || {
+    spawn_essential_thread("raft", move || {
         let outcome = raft_thread.run();
         if sender.send(outcome).is_err() {
             log::debug!("the Raft thread's result was not received");
@@ -585,7 +590,10 @@ fn start_worker(
         end_survivors(&config.data);
         return Ok(None);
     }
-    working_directory::check(&config.commands, command_user_if_different(config));
+    working_directory::warn_if_command_dir_unwritable(
+        &config.commands,
+        command_user_if_different(config),
+    );
     let worker = WorkerId::built_in(config.id);
     let guard = std::env::current_exe().map_err(|error| format!("cannot find raftq: {error}"))?;
     let mut guard_args = vec!["guard".into(), "--addrs".into(), addrs.join(",")];
@@ -593,7 +601,7 @@ fn start_worker(
         guard_args.extend(["--run-as".into(), user.uid().to_string()]);
     }
     if let Some(dir) = config.tls.as_ref().filter(|_| equipment.owner_group.is_some()) {
-        guard_args.extend(owner_accounts::public_ca_flag(&dir.join(CA)));
+        guard_args.extend(owner_accounts::ca_flag_if_world_readable(&dir.join(CA)));
     }
     guard_args.extend(config.commands.flags());
     if let Some(files) = file_limit::original_limit() {

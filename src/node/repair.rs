@@ -20,11 +20,13 @@ use async_std::channel::{self, Sender};
 use crossbeam_channel::RecvTimeoutError;
 
 use crate::clock;
-use crate::net::bulk::repair::{fetch, is_supported, report_damage};
+use crate::net::bulk::repair::{
+    cluster_supports_repair, fetch_payload_or_output, run_damage_reporter,
+};
 use crate::net::metrics::storage_status::StorageStatus;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
-use crate::node::fatal_errors::spawn;
+use crate::node::fatal_errors::spawn_essential_thread;
 use crate::queue::job::Job;
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
@@ -113,19 +115,19 @@ impl Repairs {
             log: storage.log_scrubber(),
             fetched: None,
         };
-        spawn("repair", move || {
+        spawn_essential_thread("repair", move || {
             lower_priority();
             repairer.run();
         })?;
-        tasks::spawn(report_damage(Arc::clone(ctx), found));
+        tasks::spawn(run_damage_reporter(Arc::clone(ctx), found));
         Ok(repairs)
     }
 
     /// Checks the files of a stopping node, and waits for their repair, because the node may hold
     /// the only copy of their data. Returns `false` if damage remains.
-    pub(super) fn finish(&self) -> bool {
+    pub(super) fn repair_before_shutdown(&self) -> bool {
         let deadline = clock::monotonic() + STOP_TIMEOUT;
-        let checked = self.storage.check_files();
+        let checked = self.storage.request_file_check();
         // A hung disk delays the stop by only one timeout.
         let mut check = checked.recv_timeout(STEP_TIMEOUT);
         while check == Err(RecvTimeoutError::Timeout)
@@ -160,8 +162,8 @@ impl Repairs {
     }
 
     /// Synchronizes the repair state with the replica. It does not block.
-    pub(super) fn synchronize<W>(&self, replica: &mut Replica<W>) {
-        let mut damaged = self.status.damaged_peers(clock::ticks());
+    pub(super) fn exchange_state_with_replica<W>(&self, replica: &mut Replica<W>) {
+        let mut damaged = self.status.prune_and_list_damaged_peers(clock::ticks());
         let (restored, is_damaged) =
             (self.damage.take_restored_count(), self.damage.is_damaged_or_unverified());
         damaged.extend(is_damaged.then(|| replica.raft().id()));
@@ -170,10 +172,10 @@ impl Repairs {
         if is_damaged {
             let _already_woken = self.reporter.try_send(()).is_err();
         }
-        self.status.files_damaged.set(self.damage.damaged_files_found());
+        self.status.files_damaged.set(self.damage.damaged_files_found_count());
         self.status.files_repaired.add(restored);
         if self.wants_snapshot.load(Ordering::SeqCst) {
-            replica.request_snapshot(self.damage.take_abandoned_snapshot());
+            replica.request_snapshot(self.damage.take_abandoned_snapshot_flag());
             self.wants_snapshot.store(false, Ordering::SeqCst);
         }
         self.is_writing_snapshot.store(replica.is_writing_snapshot(), Ordering::Relaxed);
@@ -216,12 +218,10 @@ impl Repairer {
         let mut scrub_at = clock::monotonic() + SCRUB_PAUSE_MIN;
         let mut uncached_at = clock::monotonic() + UNCACHED_SCRUB_INTERVAL;
         while !self.is_stopping() {
-            if self
-                .shared
-                .damage
-                .wait(scrub_at.saturating_sub(clock::monotonic()).min(STOP_POLL_INTERVAL))
-            {
-                self.repair();
+            if self.shared.damage.wait_for_damage(
+                scrub_at.saturating_sub(clock::monotonic()).min(STOP_POLL_INTERVAL),
+            ) {
+                self.repair_until_intact();
                 scrub_at = clock::monotonic();
                 continue;
             }
@@ -232,7 +232,7 @@ impl Repairer {
                     log::warn!("this scrub reads the page cache instead of the disk: {error}");
                 }
             }
-            if began >= scrub_at && self.scrub() {
+            if began >= scrub_at && self.scrub_until_damage() {
                 self.shared.status.scrubs.raise();
                 let now = clock::monotonic();
                 scrub_at = now + ((now - began) * SCRUB_PAUSE_FACTOR).max(SCRUB_PAUSE_MIN);
@@ -246,7 +246,7 @@ impl Repairer {
 
     /// Verifies all snapshot files and segments. Returns `false` if the scrub was interrupted by
     /// damage.
-    fn scrub(&self) -> bool {
+    fn scrub_until_damage(&self) -> bool {
         let may_continue = || !self.shared.damage.is_damaged() && !self.is_stopping();
         let rate =
             if self.shared.damage.is_damaged_or_unverified() { SEARCH_RATE } else { SCRUB_RATE };
@@ -258,14 +258,14 @@ impl Repairer {
             may_continue()
         };
         let snapshots = self.shared.storage.snapshots();
-        for file in snapshots.all().into_iter().rev().take_while(|_| may_continue()) {
+        for file in snapshots.all_files().into_iter().rev().take_while(|_| may_continue()) {
             if let Err(error) = snapshots.verify(file.id, &mut progress) {
                 log::debug!("a snapshot was not verified: {error}");
                 is_complete = false;
             }
         }
-        for segment in self.log.segments().into_iter().take_while(|_| may_continue()) {
-            if let Err(error) = self.log.verify(segment, &mut progress) {
+        for segment in self.log.segment_numbers().into_iter().take_while(|_| may_continue()) {
+            if let Err(error) = self.log.verify_segment(segment, &mut progress) {
                 log::warn!("{} was not verified: {error}", segment_name(segment));
                 is_complete = false;
             }
@@ -277,7 +277,7 @@ impl Repairer {
     }
 
     /// Retries until no damage is left or the node stops.
-    fn repair(&mut self) {
+    fn repair_until_intact(&mut self) {
         let mut pause = RETRY_PAUSE_MIN;
         while self.shared.damage.is_damaged() && !self.is_stopping() {
             let began = clock::monotonic();
@@ -315,20 +315,22 @@ impl Repairer {
             if self.is_stopping() {
                 return Err("the node is stopping".into());
             }
-            throttle.record_bytes_and_pace(stored.bytes() as u64);
-            if job.read_part(part).is_some() {
+            throttle.record_bytes_and_pace(stored.byte_len() as u64);
+            if job.read_payload_or_output(part).is_some() {
                 continue;
             }
             // Since the image was taken, the job may have been purged and its segment may have been
             // released.
             let current = self.clone_state_machine()?.job(job.id).cloned();
-            let Some(job) = current.filter(|job| job.read_part(part).is_none()) else { continue };
+            let Some(job) = current.filter(|job| job.read_payload_or_output(part).is_none()) else {
+                continue;
+            };
             if !self.fetch_payload(&job, part, &mut unreachable)? {
                 missing.get_or_insert((job.id, part, 0)).2 += 1;
             }
         }
         let Some((first, part, count)) = missing else { return Ok(()) };
-        let advice = match is_supported(&self.ctx) {
+        let advice = match cluster_supports_repair(&self.ctx) {
             true => {
                 "no reachable node has a copy. Do not restart this node. Start a node that has a \
                  copy, or run `raftq cancel` and `raftq dead purge --cancelled` on the job"
@@ -362,15 +364,15 @@ impl Repairer {
         unreachable: &mut BTreeSet<NodeId>,
     ) -> Result<bool, String> {
         let Some(payload) = job.stored_part(part) else { return Ok(true) };
-        if !is_supported(&self.ctx) {
+        if !cluster_supports_repair(&self.ctx) {
             return Ok(false);
         }
         for (peer, addr) in self.ctx.nodes() {
             if peer == self.ctx.config.node || unreachable.contains(&peer) {
                 continue;
             }
-            let copy =
-                block_on(fetch(&self.ctx, peer, &addr, job.id, part)).unwrap_or_else(|error| {
+            let copy = block_on(fetch_payload_or_output(&self.ctx, peer, &addr, job.id, part))
+                .unwrap_or_else(|error| {
                     log::warn!("cannot fetch a payload from node {peer}: {error}");
                     unreachable.insert(peer);
                     None
@@ -388,7 +390,10 @@ impl Repairer {
                     .create_fetched_payloads_file()
                     .map_err(failed)?,
             };
-            self.fetched.insert(fetched).replace(payload, &copy).map_err(failed)?;
+            self.fetched
+                .insert(fetched)
+                .store_copy_and_redirect_reads(payload, &copy)
+                .map_err(failed)?;
             self.shared.status.payloads_fetched.raise();
             log::warn!("fetched the damaged {} of job {} from node {peer}", part.as_str(), job.id);
             return Ok(true);
@@ -399,19 +404,19 @@ impl Repairer {
     /// Requests a snapshot, and then removes the damaged files that have become obsolete.
     fn snapshot_and_remove_damaged(&self) -> Result<(), String> {
         let Repairs { damage, wants_snapshot, .. } = &*self.shared;
-        let mut files = damage.files();
-        self.remove_obsolete(&mut files)?;
+        let mut files = damage.damaged_files();
+        self.remove_obsolete_files(&mut files)?;
         if files.is_empty() && !damage.has_abandoned_snapshot() {
             return Ok(());
         }
         for file in &files {
             let DataFile::Segment(segment) = *file else { continue };
-            self.shared.storage.retire_segment(segment);
+            self.shared.storage.retire_damaged_segment(segment);
             self.wait_until("the entries in a damaged segment have not been applied", || {
                 let applied = self.ctx.metrics().applied_index.value();
                 Ok(self
                     .log
-                    .snapshot_index_for_release(segment)
+                    .min_snapshot_index_to_release_segment(segment)
                     .is_some_and(|index| index.0 <= applied))
             })?;
         }
@@ -423,27 +428,27 @@ impl Repairer {
             if damage.has_abandoned_snapshot() {
                 return Err("another damaged payload was found while writing the snapshot".into());
             }
-            self.remove_obsolete(&mut files)?;
+            self.remove_obsolete_files(&mut files)?;
             Ok(files.is_empty())
         })
     }
 
     /// Removes obsolete files from the disk and from `files`.
-    fn remove_obsolete(&self, files: &mut BTreeSet<DataFile>) -> Result<(), String> {
+    fn remove_obsolete_files(&self, files: &mut BTreeSet<DataFile>) -> Result<(), String> {
         for file in files.clone() {
             let (name, is_gone) = match &file {
                 DataFile::Segment(segment) => {
                     (segment_name(*segment), !self.log.has_segment(*segment))
                 }
                 DataFile::Snapshot(name) => {
-                    let discarded = self.shared.storage.snapshots().discard(name);
+                    let discarded = self.shared.storage.snapshots().remove_unless_newest(name);
                     (name.clone(), discarded.map_err(|error| error.to_string())?)
                 }
             };
             if is_gone {
                 log::warn!("the damage in {name} is repaired, and the file is no longer used");
                 self.shared.status.files_repaired.raise();
-                self.shared.damage.resolve(&file);
+                self.shared.damage.forget_file(&file);
                 files.remove(&file);
             }
         }

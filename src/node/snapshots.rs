@@ -73,7 +73,7 @@ impl SnapshotFiles for Files {
     fn finish(&self, id: [u8; 16]) -> Result<(SnapshotMeta, Box<Machine>), String> {
         let snapshots = self.snapshots.clone();
         // Decoding millions of jobs takes seconds of CPU time, which other threads need.
-        block_on(BACKGROUND.run(move || receive(&snapshots, id)))
+        block_on(BACKGROUND.spawn(move || finish_transfer(&snapshots, id)))
     }
 
     fn verify(&self, id: [u8; 16]) -> Result<(), String> {
@@ -98,7 +98,7 @@ impl SnapshotFiles for Files {
 }
 
 /// Completes a transfer: verifies the file, makes it durable, and restores its state machine.
-pub(crate) fn receive<D: Disk>(
+pub(crate) fn finish_transfer<D: Disk>(
     snapshots: &Snapshots<D>,
     id: [u8; 16],
 ) -> Result<(SnapshotMeta, Box<Machine>), String> {
@@ -113,7 +113,7 @@ pub(crate) fn receive<D: Disk>(
 /// Loads the newest snapshot that connects to the log without a gap. The log starts at `log_first`.
 /// Returns an empty state machine if there is no snapshot. The load periodically calls `look` with
 /// the number of bytes loaded. `look` can abort the load. After an error, the node must not start.
-pub(crate) fn load<D: Disk>(
+pub(crate) fn load_newest<D: Disk>(
     snapshots: &Snapshots<D>,
     log_first: Index,
     data: &Path,

@@ -54,7 +54,7 @@ impl Notifier {
         let name = notify_socket_from_env();
         let log_error =
             |error| log::warn!("cannot notify the service manager: NOTIFY_SOCKET: {error}");
-        Self(name.and_then(|name| Link::open(&name).map_err(log_error).ok()))
+        Self(name.and_then(|name| Link::start_notifying(&name).map_err(log_error).ok()))
     }
 
     /// Returns whether a manager is listening, which then waits for as long as a shutdown takes.
@@ -116,7 +116,7 @@ impl Link {
     }
 
     /// Sends the first message, and starts the notification thread.
-    fn open(name: &OsStr) -> io::Result<Arc<Self>> {
+    fn start_notifying(name: &OsStr) -> io::Result<Arc<Self>> {
         let link = Arc::new(Self::new(name)?);
         link.notify(&format!("{EXTEND_START_TIMEOUT}\nSTATUS=starting"));
         let reporter = Arc::clone(&link);
@@ -135,7 +135,7 @@ impl Link {
             match self.probe.get() {
                 None => self.notify(EXTEND_START_TIMEOUT),
                 Some(probe) => {
-                    self.notify_if_probe_completed(probe, &mut probing, interval.is_some())
+                    self.poll_probe_and_feed_watchdog(probe, &mut probing, interval.is_some())
                 }
             }
         }
@@ -143,7 +143,7 @@ impl Link {
 
     /// If the last probe has completed, reports that and starts the next. A probe runs on
     /// async-std's executor, so it also checks the socket threads.
-    fn notify_if_probe_completed(
+    fn poll_probe_and_feed_watchdog(
         &self,
         probe: &Probe,
         probing: &mut Option<JoinHandle<()>>,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn p3_watchdog_ping_and_stop_extension_wait_for_a_probe() {
+    fn p3_watchdog_ping_and_stop_timeout_extension_wait_for_a_health_probe() {
         let (link, inbox) = link_pair();
         link.is_stopping.store(true, Ordering::Relaxed);
         let (pass, passes) = async_std::channel::unbounded();
@@ -216,7 +216,7 @@ mod tests {
         });
         let mut probing = None;
         let mut report = || {
-            link.notify_if_probe_completed(&probe, &mut probing, true);
+            link.poll_probe_and_feed_watchdog(&probe, &mut probing, true);
             let next = || {
                 let mut bytes = [0; 64];
                 let count = inbox.recv(&mut bytes).ok()?;

@@ -34,8 +34,8 @@ impl NodeHost {
         let client = Client::builder()
             .seeds(addrs.iter().cloned())
             .name(format!("{WORKER_AGENT}{}", env!("CARGO_PKG_VERSION")))
-            .encryption(tls)
-            .local_auth(true)
+            .tls_connector(tls)
+            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         Ok(Self {
@@ -53,7 +53,7 @@ impl NodeHost {
 
     /// Notifies the replica when the worker registers a new incarnation. Returns whether the
     /// request may be sent.
-    fn announce_registration(&self, request: &Request) -> bool {
+    fn notify_replica_if_registration(&self, request: &Request) -> bool {
         let (Request::RegisterWorker(new) | Request::RegisterProcess(new, _)) = request else {
             return true;
         };
@@ -72,12 +72,12 @@ impl Host for NodeHost {
             && self.is_retired.load(Ordering::Relaxed);
         if matches!(request, Request::Heartbeat { .. }) {
             // The client would otherwise wait for a silent leader that the node has already left.
-            self.client.set_leader_hint(self.shared.view.load().leader.as_ref());
+            self.client.set_leader_hint_or_dial_all(self.shared.view.load().leader.as_ref());
         }
         let must_wait =
             requires_ready_node(&request) && !winds_down && !self.shared.view.load().ready;
-        if must_wait || !self.announce_registration(&request) {
-            return ready(Err(not_ready(&request))).boxed();
+        if must_wait || !self.notify_replica_if_registration(&request) {
+            return ready(Err(not_ready_error(&request))).boxed();
         }
         let client =
             if request.needs_separate_connection() { &self.bulk_client } else { &self.client }
@@ -96,7 +96,7 @@ pub(crate) fn requires_ready_node(request: &Request) -> bool {
 }
 
 /// Returns the error for a request that arrives before the node is ready.
-pub(crate) fn not_ready(request: &Request) -> Error {
+pub(crate) fn not_ready_error(request: &Request) -> Error {
     let last = "this node has no leader, or has not caught up with it".into();
     Error::NoLeader(Box::new(Story { what: request.name().into(), last, ..Story::default() }))
 }

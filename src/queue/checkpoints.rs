@@ -115,7 +115,7 @@ impl Job {
     }
 
     /// Wraps some of the job's checkpoints for a response.
-    pub(crate) fn to_listing(&self, checkpoints: Vec<Checkpoint>) -> Box<JobCheckpoints> {
+    pub(crate) fn checkpoint_listing(&self, checkpoints: Vec<Checkpoint>) -> Box<JobCheckpoints> {
         Box::new(JobCheckpoints {
             id: self.id,
             queue: self.queue.clone(),

@@ -39,14 +39,14 @@ pub fn encode(stamped: &Stamped) -> Bytes {
 }
 
 fn encode_with_serde(stamped: &Stamped) -> Bytes {
-    let mut bytes = Vec::with_capacity(64 + bodies_bytes(&stamped.command));
+    let mut bytes = Vec::with_capacity(64 + estimate_body_bytes(&stamped.command));
     let mut serializer = rmp_serde::Serializer::new(&mut bytes);
     StampedForm(stamped).serialize(&mut serializer).expect("a command fits MessagePack");
     Bytes::from(bytes)
 }
 
 /// Estimates the size of a command's bodies, so that the buffer is allocated once.
-fn bodies_bytes(command: &Command) -> usize {
+fn estimate_body_bytes(command: &Command) -> usize {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other commands have no bodies")]
     match command {
         Command::SubmitJob(jobs)
@@ -58,7 +58,7 @@ fn bodies_bytes(command: &Command) -> usize {
         Command::UpdateJobStatus(update) => update.verdict.output.len(),
         Command::AssignJob(pairs) => pairs.len() * 40,
         Command::AddCron(add) => add.cron.body.len(),
-        Command::By(_, command) => bodies_bytes(command),
+        Command::By(_, command) => estimate_body_bytes(command),
         _ => 0,
     }
 }
@@ -116,7 +116,7 @@ fn write_command<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(
         Command::SubmitElements(jobs, env) => form.serialize_element(&(NewJobs(jobs), env)),
         Command::ChangeWorker(worker, intake) => form.serialize_element(&(worker, intake.code())),
         Command::By(by, command) => form.serialize_element(&OnBehalf(by, command)),
-        _ => command.write(form),
+        _ => command.serialize_argument(form),
     }
 }
 
@@ -189,10 +189,10 @@ impl StampedSeed<'_> {
             SUBMIT_ELEMENTS => seq.next_element_seed(ElementsSeed(self.bytes))?,
             CHANGE_WORKER => {
                 let (worker, intake) = next_element(seq)?;
-                let intake = Intake::from_code(intake).ok_or_else(missing_intake_error)?;
+                let intake = Intake::from_code(intake).ok_or_else(unknown_intake_error)?;
                 Some(Command::ChangeWorker(worker, intake))
             }
-            _ => Command::read(code, seq)?,
+            _ => Command::deserialize_by_code(code, seq)?,
         };
         command.ok_or_else(missing_element_error)
     }
@@ -271,7 +271,7 @@ fn next_element<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(seq: &mut A) -> Res
     seq.next_element()?.ok_or_else(missing_element_error)
 }
 
-fn missing_intake_error<E: serde::de::Error>() -> E {
+fn unknown_intake_error<E: serde::de::Error>() -> E {
     E::custom("unknown worker intake mode")
 }
 
@@ -392,7 +392,7 @@ mod tests {
             };
             let options = match kind {
                 1 => Some(Options { retries: 3, ..Options::default() }),
-                2..10 => Some(Options::of_group(format!("g{}", kind % 2).parse().unwrap())),
+                2..10 => Some(Options::for_group(format!("g{}", kind % 2).parse().unwrap())),
                 _ => None,
             };
             let options = options.map(Arc::new);

@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::jobs::command::{Command, Pair, Stamped, StatusUpdate};
-use crate::jobs::groups::decode_group_option;
+use crate::jobs::groups::decode_group_only_options;
 use crate::jobs::job::{Body, NewJob, Verdict};
 use crate::jobs::output_layout::Layout;
 use crate::msgpack::unpack::bears;
@@ -57,13 +57,13 @@ pub(super) fn encode(stamped: &Stamped) -> Option<Bytes> {
 /// `bytes`. Consecutive jobs in the same queue share the queue name.
 pub(super) fn decode(bytes: &Bytes) -> Option<Stamped> {
     let mut reader = Reader::new(bytes);
-    expect_fields(&mut reader, 3)?;
+    expect_field_count(&mut reader, 3)?;
     let now = Millis(reader.unsigned().ok()?);
     let command = match reader.unsigned().ok()? {
         SUBMIT => {
             Command::SubmitJob(decode_list(reader, |reader, jobs| decode_job(reader, jobs, bytes))?)
         }
-        ASSIGN => Command::AssignJob(decode_list(reader, decode_pair)?),
+        ASSIGN => Command::AssignJob(decode_list(reader, decode_assignment)?),
         REPORT_BATCH => {
             Command::BatchUpdateJobStatus(decode_list(reader, |reader, _| decode_report(reader))?)
         }
@@ -86,7 +86,7 @@ fn decode_list<T>(
 }
 
 /// Reads the header of a struct that has exactly `count` fields.
-fn expect_fields(reader: &mut Reader<'_>, count: usize) -> Option<()> {
+fn expect_field_count(reader: &mut Reader<'_>, count: usize) -> Option<()> {
     (reader.array_head().ok()? == count).then_some(())
 }
 
@@ -102,14 +102,14 @@ fn decode_job(reader: &mut Reader<'_>, previous: &[NewJob], entry: &Bytes) -> Op
     let mut options = None;
     if fields == 4 {
         let former = former.and_then(|job| job.options.as_ref());
-        let (group, rest) = decode_group_option(reader.rest(), former)?;
+        let (group, rest) = decode_group_only_options(reader.rest(), former)?;
         (options, *reader) = (Some(group), Reader::new(rest));
     }
     Some(NewJob { id, queue, body: Body::Payload(payload), options })
 }
 
-fn decode_pair(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair> {
-    expect_fields(reader, 3)?;
+fn decode_assignment(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair> {
+    expect_field_count(reader, 3)?;
     let (job, name) = (decode_id(reader)?, reader.str().ok()?);
     let mut recent = previous.iter().rev().take(RECENT_PAIRS).map(|pair| &pair.worker);
     let worker = match recent.find(|worker| worker.as_str() == name) {
@@ -120,9 +120,9 @@ fn decode_pair(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair> {
 }
 
 fn decode_report(reader: &mut Reader<'_>) -> Option<StatusUpdate> {
-    expect_fields(reader, 3)?;
+    expect_field_count(reader, 3)?;
     let (job, fence) = (decode_id(reader)?, Fence(reader.unsigned().ok()?));
-    expect_fields(reader, 5)?;
+    expect_field_count(reader, 5)?;
     let completed = reader.boolean().ok()?;
     let exit_code = match reader.nil().ok()? {
         true => None,

@@ -177,31 +177,31 @@ impl Job {
     }
 
     /// See [`LineFlags::awaits_array_place`].
-    pub(crate) fn awaits_array_place(&self) -> bool {
+    pub(crate) fn is_held_by_array_limit(&self) -> bool {
         let constraints = self.extra.as_ref().and_then(|extra| extra.constraints.as_ref());
         constraints.is_some_and(|it| it.line.awaits_array_place)
     }
 
     /// Sets [`LineFlags::is_shared`] on a pending job that is new or has changed.
-    pub(in crate::queue) fn update_shared_line_flag(&mut self, level: Level) {
+    pub(in crate::queue) fn update_uses_size_class_flag(&mut self, level: Level) {
         if self.extra.is_some() && self.status == Status::Pending && level >= Level::PLACEMENT {
-            let is_shared = !self.size().is_one_slot_without_needs();
+            let is_shared = !self.slots_and_needs().is_one_slot_without_needs();
             self.modify_constraints(|it| it.line.is_shared = is_shared);
         }
     }
 
     /// See [`Lane::size`](crate::queue::index::ready_lines::Lane::size).
     pub(in crate::queue) fn scheduling_size_class(&self) -> Size {
-        let size = self.size();
+        let size = self.slots_and_needs();
         if !size.is_one_slot_without_needs() && self.constraints().line.is_shared {
-            size.rounded_down()
+            size.rounded_down_to_size_class()
         } else {
             size
         }
     }
 
     /// Drops the constraints that do not apply to the job's status.
-    pub(in crate::queue) fn drop_stale_constraints(&mut self) {
+    pub(in crate::queue) fn drop_inapplicable_constraints(&mut self) {
         if self.extra.as_ref().is_none_or(|extra| extra.constraints.is_none()) {
             return;
         }
@@ -223,14 +223,14 @@ impl Job {
     }
 
     /// Returns the time after which the leader fails the running attempt.
-    pub(in crate::queue) fn deadline_ms(&self) -> Option<Millis> {
+    pub(in crate::queue) fn attempt_deadline_ms(&self) -> Option<Millis> {
         let constraints = self.extra.as_ref()?.constraints.as_deref()?;
         let deadline = constraints.deadline_ms.filter(|_| self.status == Status::Running)?;
         Some(Millis(deadline.0.saturating_add(constraints.extension_ms)))
     }
 
     /// Returns the earliest start time that the submit requested, unless `run-now` skipped it.
-    pub(crate) fn start_ms(&self) -> Option<Millis> {
+    pub(crate) fn effective_start_ms(&self) -> Option<Millis> {
         self.requested_start_ms().filter(|_| !self.constraints().skips_start_time)
     }
 }

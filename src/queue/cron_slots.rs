@@ -56,8 +56,8 @@ pub fn following(spec: &Spec, zone: &TimeZone, slot: Millis, after: Millis) -> O
         Spec::Fields(fields) => {
             let after = Timestamp::from_millisecond(i64::try_from(after.0).ok()?).ok()?;
             let next = match fields.each_hour {
-                true => next_by_elapsed_time(fields, zone, after),
-                false => next_by_wall_clock(fields, zone, after),
+                true => next_match_including_dst_repeats(fields, zone, after),
+                false => next_match_once_per_local_time(fields, zone, after),
             };
             u64::try_from(next?.as_millisecond()).ok().map(Millis)
         }
@@ -65,14 +65,18 @@ pub fn following(spec: &Spec, zone: &TimeZone, slot: Millis, after: Millis) -> O
 }
 
 /// Maps each matching local time to one instant.
-fn next_by_wall_clock(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+fn next_match_once_per_local_time(
+    fields: &Fields,
+    zone: &TimeZone,
+    after: Timestamp,
+) -> Option<Timestamp> {
     // Skip matches before `after`. Such matches occur just after the clock is set back. Just after
     // the clock was set back, some matching local times map to instants before `after`, so they are
     // skipped.
     let mut shown = zone.to_datetime(after);
     for _ in 0..REPEATED_MAX {
-        shown = next_local_time(fields, shown)?;
-        let at = to_instant(zone, shown)?;
+        shown = next_matching_local_time(fields, shown)?;
+        let at = local_time_to_timestamp(zone, shown)?;
         if at > after {
             return Some(at);
         }
@@ -82,7 +86,7 @@ fn next_by_wall_clock(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Opt
 
 /// Converts a local time to an instant. A repeated time gives the earlier instant, and a skipped
 /// time gives the first instant after the gap.
-fn to_instant(zone: &TimeZone, shown: DateTime) -> Option<Timestamp> {
+fn local_time_to_timestamp(zone: &TimeZone, shown: DateTime) -> Option<Timestamp> {
     match zone.to_ambiguous_timestamp(shown).offset() {
         AmbiguousOffset::Unambiguous { offset } => offset.to_timestamp(shown).ok(),
         AmbiguousOffset::Fold { before, .. } => before.to_timestamp(shown).ok(),
@@ -95,13 +99,18 @@ fn to_instant(zone: &TimeZone, shown: DateTime) -> Option<Timestamp> {
 }
 
 /// Finds the next instant whose local time matches, even if that local time is repeated.
-fn next_by_elapsed_time(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+fn next_match_including_dst_repeats(
+    fields: &Fields,
+    zone: &TimeZone,
+    after: Timestamp,
+) -> Option<Timestamp> {
     let mut from = after;
     let mut shown = zone.to_datetime(after);
     for _ in 0..CHANGES_MAX {
         let offset = zone.to_offset(from);
         let change = zone.following(from).next().map(|change| change.timestamp());
-        let next = next_local_time(fields, shown).and_then(|at| offset.to_timestamp(at).ok());
+        let next =
+            next_matching_local_time(fields, shown).and_then(|at| offset.to_timestamp(at).ok());
         match (next, change) {
             (Some(next), Some(change)) if next >= change => {
                 // The UTC offset changes before the match, so continue from the local time after
@@ -116,7 +125,7 @@ fn next_by_elapsed_time(fields: &Fields, zone: &TimeZone, after: Timestamp) -> O
 }
 
 /// Returns the first matching time after `shown`, ignoring time zones.
-fn next_local_time(fields: &Fields, shown: DateTime) -> Option<DateTime> {
+fn next_matching_local_time(fields: &Fields, shown: DateTime) -> Option<DateTime> {
     let today = shown.date();
     if date_matches_fields(fields, today)
         && let Some(time) = next_time_of_day(fields, Some(shown.time()))
@@ -207,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn successive_slots_match_the_schedule() {
+    fn successive_fire_times_match_the_cron_schedule() {
         let after = "2026-11-27T09:30:00Z";
         let of =
             |spec: &str, count| slots(spec, "UTC", after, count).join(", ").replace("+0000", "");
@@ -228,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn day_fields_are_ored_unless_one_is_a_star() {
+    fn either_day_of_month_or_weekday_suffices_unless_one_starts_with_a_star() {
         let after = "2026-11-27T00:00:00Z"; // a Friday
         let of = |spec: &str| slots(spec, "UTC", after, 4).join(", ").replace(" 00:00:00+0000", "");
         assert_eq!(of("0 0 13,30 * fri"), "11-30, 12-04, 12-11, 12-13");

@@ -18,7 +18,7 @@ pub(crate) struct FinishEvent {
     pub(crate) what: What,
     /// The log time since the assignment, if the job was running.
     pub(crate) duration_ms: Option<u64>,
-    /// See [`Job::ended_while_waiting`].
+    /// See [`Job::ended_waiting_for_inputs`].
     pub(crate) was_waiting: bool,
 }
 
@@ -38,14 +38,14 @@ impl FinishEvent {
                 queue: job.queue.clone(),
                 meta: job.options().meta.clone(),
                 what: change.what,
-                duration_ms: run.map(|run| now.since(calendar.started_at(run))),
-                was_waiting: job.ended_while_waiting(),
+                duration_ms: run.map(|run| now.since(calendar.attempt_start_log_time(run))),
+                was_waiting: job.ended_waiting_for_inputs(),
             }
         })
     }
 
     /// Returns the job's task, which is empty if it has none.
-    pub(crate) fn task(&self) -> &str {
+    pub(crate) fn task_name(&self) -> &str {
         self.meta.get("task").unwrap_or_default()
     }
 }

@@ -242,9 +242,9 @@ pub fn job_content(
     let mut fold = Fold::new(b'b');
     fold.bytes(queue.as_str().as_bytes()).u8(kind.code()).bytes(body);
     match options {
-        Some(options) if options.has_non_identity_options() => {
+        Some(options) if options.has_options_ignored_by_dedup() => {
             // A job that has only annotations is identical to a job without options.
-            let identity = options.identity_options().to_bytes();
+            let identity = options.options_for_dedup().to_bytes();
             if !identity.is_empty() {
                 fold.bytes(&identity);
             }
@@ -258,7 +258,7 @@ pub fn job_content(
 }
 
 /// Returns the output without copying it.
-fn output_of(ending: &Arc<Ending>) -> Bytes {
+fn shared_output_bytes(ending: &Arc<Ending>) -> Bytes {
     struct Output(Arc<Ending>);
     impl AsRef<[u8]> for Output {
         fn as_ref(&self) -> &[u8] {
@@ -299,14 +299,14 @@ impl Job {
     /// Like [`Job::whole`], but returns the body as it was submitted.
     #[must_use]
     pub fn unpacked(&self) -> Option<Body> {
-        self.whole().map(|whole| self.unpack(whole))
+        self.whole().map(|whole| self.unpack_body(whole))
     }
 
     /// Unpacks a body. A payload is shared, not copied.
     ///
     /// # Panics
     /// Panics if a command is not UTF-8. Every submitted command is UTF-8.
-    fn unpack(&self, whole: Whole<'_>) -> Body {
+    fn unpack_body(&self, whole: Whole<'_>) -> Body {
         match self.kind {
             Kind::Command => {
                 let words = std::str::from_utf8(&whole).expect("a command is valid UTF-8");
@@ -357,17 +357,17 @@ impl Job {
     pub fn lane(&self) -> Lane {
         let (queue, is_suspect, size) =
             (self.queue.clone(), self.is_suspect(), self.scheduling_size_class());
-        Lane { queue, rank: self.rank(), class: self.class(), is_suspect, size }
+        Lane { queue, rank: self.priority_rank(), class: self.class(), is_suspect, size }
     }
 
     /// See [`Lane::rank`].
-    pub(in crate::queue) fn rank(&self) -> u8 {
+    pub(in crate::queue) fn priority_rank(&self) -> u8 {
         PRIORITY_MAX.saturating_sub(self.options().priority)
     }
 
     #[must_use]
     pub fn group(&self) -> Option<&GroupName> {
-        self.asked()?.group_or_owner()
+        self.asked()?.scheduling_group()
     }
 
     /// Returns a key that sorts by descending priority, then in commit order.
@@ -379,18 +379,18 @@ impl Job {
     /// Returns the first position that a job of this priority can have.
     #[must_use]
     pub fn first_place(&self) -> u64 {
-        u64::from(self.rank()) << PRIORITY_SHIFT
+        u64::from(self.priority_rank()) << PRIORITY_SHIFT
     }
 
     /// Returns whether the job is waiting for a start time or for other jobs. Such a job is in no
     /// ready line.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.extra.is_some() && (self.has_start_condition() || self.awaits_array_place())
+        self.extra.is_some() && (self.has_unmet_start_condition() || self.is_held_by_array_limit())
     }
 
     /// Returns whether anything other than its array's limit holds the job.
-    pub(crate) fn has_start_condition(&self) -> bool {
+    pub(crate) fn has_unmet_start_condition(&self) -> bool {
         let is_held = |extra: &Arc<Extra>| {
             extra.held_ms.is_some()
                 || extra.is_tied_up()
@@ -430,7 +430,7 @@ impl Job {
     }
 
     /// Returns whether the job is a callback that is still counting its members.
-    pub(in crate::queue) fn is_counting_members(&self) -> bool {
+    pub(in crate::queue) fn is_callback_counting_members(&self) -> bool {
         self.members().is_some_and(|it| !it.released || self.constraints().counts_members)
     }
 
@@ -461,7 +461,7 @@ impl Job {
     pub fn wakes_ms(&self) -> Option<Millis> {
         let extra = self.extra.as_ref()?;
         match self.status {
-            Status::Pending if self.held_until_date().is_some() => extra.blocked_until_ms(),
+            Status::Pending if self.held_until_wall_time().is_some() => extra.blocked_until_ms(),
             Status::Pending => [extra.held_ms, extra.expires_ms, extra.blocked_until_ms()]
                 .into_iter()
                 .flatten()
@@ -541,7 +541,7 @@ impl Job {
             worker: self.worker().cloned(),
             fence: self.fence(),
             exit_code: ending.and_then(|ending| ending.exit_code),
-            output: self.ending.as_ref().map_or_else(Bytes::new, output_of),
+            output: self.ending.as_ref().map_or_else(Bytes::new, shared_output_bytes),
             output_cut: ending.is_some_and(|ending| ending.output_cut),
             error: ending.and_then(|ending| ending.error.as_deref()).map(String::from),
             created_ms: self.created_ms,
@@ -556,7 +556,7 @@ impl Job {
             waits_for: self.waits().count_ones(),
             members: self.members().copied(),
             interrupted: self.extra.as_ref().map_or(0, |extra| extra.interrupted),
-            past: self.attempt_views(whole),
+            past: self.past_attempt_views(whole),
             preview: None,
             body: None,
             layout: ending.map_or(Layout::NONE, Ending::layout),
@@ -570,7 +570,7 @@ impl Job {
         past.any(|past| past.fence == fence && past.reported)
     }
 
-    fn attempt_views(&self, whole: bool) -> Vec<AttemptView> {
+    fn past_attempt_views(&self, whole: bool) -> Vec<AttemptView> {
         let past = self.extra.iter().filter(|_| whole).flat_map(|extra| &extra.past);
         past.map(Past::view).collect()
     }
@@ -586,7 +586,7 @@ impl Job {
         resources: Resources,
     ) -> Attempt {
         let is_hidden = is_planted(Bug::AssignmentHidesSteps) && self.attempt == 1;
-        let has_checkpoints = (self.has_checkpoints() || self.has_signals()) && !is_hidden;
+        let has_checkpoints = (self.has_checkpoints() || self.has_waits_or_signals()) && !is_hidden;
         let options = self.options();
         let details = match self.asked() {
             Some(_) => {
@@ -603,7 +603,7 @@ impl Job {
             setup: options.setup_with_full_env(),
             clean: clean && self.kind == Kind::Command,
             details: JobDetails { lease_ms, has_checkpoints, ..details },
-            body: self.unpack(whole),
+            body: self.unpack_body(whole),
         }
     }
 
@@ -655,7 +655,7 @@ impl Job {
 pub fn weight(new: &NewJob) -> u64 {
     let key = new.options.as_deref().map_or(0, |it| unique_keys::weight_of_new(&new.queue, it));
     // The job may be the first of its group.
-    let group = new.options.as_ref().and_then(|it| it.group_or_owner());
+    let group = new.options.as_ref().and_then(|it| it.scheduling_group());
     let group = group.map_or(0, |name| GROUP_BYTES + name.as_str().len() as u64);
     JOB_OVERHEAD_BYTES
         + new.body.len() as u64

@@ -188,11 +188,11 @@ impl Extra {
     #[must_use]
     pub fn record(&self) -> Content {
         static EMPTY_HASH: LazyLock<Content> = LazyLock::new(|| Extra::default().hash());
-        if self.has_only_plain_options() { *EMPTY_HASH } else { self.hash() }
+        if self.has_only_identity_options() { *EMPTY_HASH } else { self.hash() }
     }
 
     /// Returns whether the only field is options without annotations, which is the usual case.
-    fn has_only_plain_options(&self) -> bool {
+    fn has_only_identity_options(&self) -> bool {
         let Self {
             options,
             held_ms: None,
@@ -218,7 +218,7 @@ impl Extra {
         };
         past.is_empty()
             && usage.is_empty()
-            && !options.as_ref().is_some_and(|options| options.has_non_identity_options())
+            && !options.as_ref().is_some_and(|options| options.has_options_ignored_by_dedup())
     }
 
     fn hash(&self) -> Content {
@@ -268,9 +268,10 @@ impl Extra {
         if let Some(constraints) = constraints {
             constraints.add_to_digest(&mut fold);
         }
-        if let Some(options) = options.as_ref().filter(|options| options.has_non_identity_options())
+        if let Some(options) =
+            options.as_ref().filter(|options| options.has_options_ignored_by_dedup())
         {
-            hash_annotations(options, &mut fold);
+            hash_non_identity_options(options, &mut fold);
         }
         if let Some(output) = output {
             output.add_output_to_digest(&mut fold);
@@ -303,15 +304,15 @@ impl Extra {
 
 /// Hashes the options that an update can change.
 fn hash_updatable_options(options: &Options, fold: &mut Fold) {
-    let size = options.size();
+    let size = options.slots_and_needs();
     fold.u8(b'S').u8(options.priority).u64(options.timeout_ms.unwrap_or_default());
-    fold.bytes(options.tags.joined().as_bytes());
+    fold.bytes(options.tags.to_comma_separated().as_bytes());
     fold.u64(u64::from(size.slots())).bytes(size.needs.as_str().as_bytes());
 }
 
 /// Hashes the options that are not part of a job's identity.
-pub(in crate::queue) fn hash_annotations(options: &Options, fold: &mut Fold) {
-    fold.u8(b'a').bytes(options.after.order()).u64(options.meta.as_map().len() as u64);
+pub(in crate::queue) fn hash_non_identity_options(options: &Options, fold: &mut Fold) {
+    fold.u8(b'a').bytes(options.after.original_order()).u64(options.meta.as_map().len() as u64);
     for (name, value) in options.meta.iter() {
         fold.bytes(name.as_bytes()).bytes(value.as_bytes());
     }
@@ -326,7 +327,9 @@ pub(in crate::queue) fn hash_annotations(options: &Options, fold: &mut Fold) {
         fold.u8(b'%').u64(limit.into());
     }
     if let Some(owner) = options.owner() {
-        fold.u8(b'o').bytes(owner.as_str().as_bytes()).u8(options.owner_account().is_some().into());
+        fold.u8(b'o')
+            .bytes(owner.as_str().as_bytes())
+            .u8(options.owner_unix_account().is_some().into());
     }
 }
 

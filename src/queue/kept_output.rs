@@ -101,7 +101,7 @@ impl Job {
 
     /// Returns the length of the output if reading it may need the disk, and otherwise 0.
     pub(crate) fn on_disk_output_len(&self) -> usize {
-        self.stored_part(StoredPart::Output).map_or(0, |stored| stored.bytes())
+        self.stored_part(StoredPart::Output).map_or(0, |stored| stored.byte_len())
     }
 
     /// Adds the kept output to a view, and may block on a disk read. Returns `None` if the output
@@ -125,7 +125,7 @@ impl Job {
     }
 
     /// Reads a part of the job. Returns `None` if the part is missing or unreadable.
-    pub(crate) fn read_part(&self, part: StoredPart) -> Option<Bytes> {
+    pub(crate) fn read_payload_or_output(&self, part: StoredPart) -> Option<Bytes> {
         match part {
             StoredPart::Payload => self.whole().map(Whole::into_bytes),
             StoredPart::Output => self.kept_output()?.read(),
@@ -145,7 +145,7 @@ impl Job {
 
 impl Machine {
     pub(crate) fn has_kept_outputs(&self) -> bool {
-        self.indexes.results().outputs().next().is_some()
+        self.indexes.retained_results().jobs_with_kept_output().next().is_some()
     }
 
     /// Iterates over the payloads and outputs that are stored on disk.

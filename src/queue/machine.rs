@@ -96,7 +96,7 @@ pub struct Machine {
     pub(in crate::queue) digests: OrdMap<Index, Digest>,
     /// The changes made by the current entry. Empty between entries.
     pub(in crate::queue) changes: Vec<Change>,
-    /// See [`Machine::postponed_jobs`].
+    /// See [`Machine::jobs_postponed_by_last_entry`].
     pub(in crate::queue) postponed: Memo<BTreeSet<JobId>>,
     /// See [`Machine::drain_finish_events`].
     pub(in crate::queue) ended_work: Memo<Vec<FinishEvent>>,
@@ -230,43 +230,43 @@ impl Machine {
             self.fire_timers(&mut events);
         }
         let outcome = if let Command::By(by, command) = &command.command {
-            self.on_behalf_of(Some(by.clone()), |machine| {
+            self.apply_as_caller(Some(by.clone()), |machine| {
                 match command
-                    .changed_jobs()
+                    .targeted_jobs()
                     .iter()
-                    .find(|id| machine.is_command_denied_to_caller(**id))
+                    .find(|id| machine.is_command_job_denied_to_caller(**id))
                 {
                     Some(id) => Outcome::CommandDenied(*id),
                     None => machine.execute_for_permitted_jobs(command, &mut events),
                 }
             })
         } else {
-            self.execute(&command.command, &mut events)
+            self.execute_command(&command.command, &mut events)
         };
         self.dependencies.drop_search_cache();
-        let is_mid_operation = self.advance_bulk(&mut events);
+        let is_mid_operation = self.advance_bulk_operation(&mut events);
         if !is_mid_operation {
-            self.process_notifications(&mut events);
+            self.notify_due_dependents_and_callbacks(&mut events);
         }
         self.record_cron_outcomes(&mut events);
-        self.balance_arrays();
-        self.sweep_groups();
+        self.enforce_array_limits();
+        self.propagate_group_rules();
         self.enforce_retention(
             events.iter().filter(|it| matches!(it, Event::Ended { .. })).count(),
         );
-        self.record_digest();
-        self.assert_invariants();
+        self.record_periodic_digest();
+        self.assert_cheap_invariants();
         Applied { outcome, events, changes: self.take_changes() }
     }
 
     /// Returns the jobs whose attempts asked for a free retry or a wait in the last command.
     /// Their changes look like those of failed attempts. This is only for statistics.
-    pub(crate) fn postponed_jobs(&self) -> &BTreeSet<JobId> {
+    pub(crate) fn jobs_postponed_by_last_entry(&self) -> &BTreeSet<JobId> {
         &self.postponed.0
     }
 
     /// Makes a change with a caller's access, and attributes its events to that caller.
-    pub(in crate::queue) fn on_behalf_of<T>(
+    pub(in crate::queue) fn apply_as_caller<T>(
         &mut self,
         by: Option<By>,
         change: impl FnOnce(&mut Self) -> T,
@@ -282,7 +282,7 @@ impl Machine {
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm per command")]
-    pub(in crate::queue) fn execute(
+    pub(in crate::queue) fn execute_command(
         &mut self,
         command: &Command,
         events: &mut Vec<Event>,
@@ -296,13 +296,13 @@ impl Machine {
                 Outcome::SubmittedAtomic(self.submit_atomic(jobs, events))
             }
             Command::SubmitElements(jobs, env) => self.submit_elements(jobs, env, events),
-            Command::AssignJob(pairs) => Outcome::Assigned(self.assign(pairs, events)),
+            Command::AssignJob(pairs) => Outcome::Assigned(self.assign_jobs(pairs, events)),
             Command::RegisterWorker(registration) => {
-                Outcome::Registered(self.register(registration, None, events))
+                Outcome::Registered(self.register_worker(registration, None, events))
             }
             Command::RegisterProcess(new, claim) => self.register_with_leases(new, claim, events),
             Command::GrowLeases(leases) => {
-                leases.iter().for_each(|&(job, fence, ms)| self.grant_lease(job, fence, ms));
+                leases.iter().for_each(|&(job, fence, ms)| self.extend_lease(job, fence, ms));
                 Outcome::Ticked
             }
             Command::ExpireLeases(attempts) => {
@@ -310,7 +310,7 @@ impl Machine {
                 Outcome::Ticked
             }
             Command::ForgetWorker(worker) => {
-                Outcome::WorkerForgotten(self.forget_worker(worker, events))
+                Outcome::WorkerForgotten(self.end_dead_worker_attempts(worker, events))
             }
             Command::UpdateJobStatus(update) => {
                 Outcome::Updated(vec![self.apply_report(update, NextStep::Usual, events)])
@@ -329,7 +329,7 @@ impl Machine {
             }
             Command::NoteAttempt(note) => Outcome::ProgressNoted(self.apply_attempt_note(note)),
             Command::RunNow(ids) => {
-                Outcome::JobsChanged(ids.iter().map(|id| self.run_now(*id)).collect())
+                Outcome::JobsChanged(ids.iter().map(|id| self.skip_start_delay(*id)).collect())
             }
             Command::ChangeGroupRules(name, change) => {
                 Outcome::QueueChanged(self.change_group_rules(name, *change))
@@ -337,11 +337,13 @@ impl Machine {
             Command::CancelJob(ids) => {
                 Outcome::Cancelled(ids.iter().map(|id| self.cancel(*id, events)).collect())
             }
-            Command::ReleaseJob(release) => Outcome::Released(self.release(release, events)),
+            Command::ReleaseJob(release) => {
+                Outcome::Released(self.requeue_released_jobs(release, events))
+            }
             Command::WorkerLost(starts) => Outcome::Lost(
                 starts
                     .iter()
-                    .filter(|(worker, start)| self.mark_lost(worker, *start, events))
+                    .filter(|(worker, start)| self.mark_worker_lost(worker, *start, events))
                     .count(),
             ),
             Command::SetLimits(limits) => {
@@ -350,7 +352,7 @@ impl Machine {
             }
             Command::Tick => Outcome::Ticked,
             Command::ChangeClock(change) => {
-                self.change_clock(*change);
+                self.apply_clock_change(*change);
                 Outcome::Ticked
             }
             Command::MoveCrons(moves) => {
@@ -358,18 +360,18 @@ impl Machine {
                 Outcome::Ticked
             }
             Command::ChangeQueue(name, change) => {
-                Outcome::QueueChanged(self.change_queue(name, *change))
+                Outcome::QueueChanged(self.change_queue_rules(name, *change))
             }
             Command::RetryJob(ids) => {
-                self.retry_unless_elements_omitted(ids, RetryMode::default(), events)
+                self.retry_unless_array_elements_omitted(ids, RetryMode::default(), events)
             }
             Command::RetryJobIgnoringAfter(ids) => {
                 let mode = RetryMode { ignores_after: true, restarts: false };
-                self.retry_unless_elements_omitted(ids, mode, events)
+                self.retry_unless_array_elements_omitted(ids, mode, events)
             }
             &Command::RestartJob(ref ids, ignores_after) => {
                 let mode = RetryMode { ignores_after, restarts: true };
-                self.retry_unless_elements_omitted(ids, mode, events)
+                self.retry_unless_array_elements_omitted(ids, mode, events)
             }
             Command::UpdateJobs(ids, correction, for_retry) => Outcome::JobsChanged(
                 ids.iter().map(|id| self.update_job(*id, correction, *for_retry)).collect(),
@@ -378,10 +380,10 @@ impl Machine {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
             }
             Command::WaitForSignal(request) => {
-                Outcome::WaitState(self.wait_for_signal(request, events).map(Box::new))
+                Outcome::WaitState(self.start_or_resolve_wait(request, events).map(Box::new))
             }
             Command::SendSignal(signal) => Outcome::SignalSent(self.send_signal(signal)),
-            Command::SetOwners(enabled) => Outcome::KeysChanged(self.set_owners(*enabled)),
+            Command::SetOwners(enabled) => Outcome::KeysChanged(self.set_owner_tracking(*enabled)),
             Command::ChangeGroupException(queue, group, change) => {
                 Outcome::QueueChanged(self.change_group_exception(queue, group, *change))
             }
@@ -399,7 +401,7 @@ impl Machine {
             }
             Command::MarkDraining(workers) => {
                 for (worker, incarnation, is_draining) in workers {
-                    self.mark_draining(worker, *incarnation, *is_draining);
+                    self.set_worker_draining(worker, *incarnation, *is_draining);
                 }
                 Outcome::Ticked
             }
@@ -426,7 +428,7 @@ impl Machine {
             Command::CloseBatch(callback) => Outcome::BatchClosed(self.close_batch(*callback)),
             Command::ChangeKeys(change) => Outcome::KeysChanged(self.change_tokens(change)),
             Command::StageJobs(part) => Outcome::Bulk(self.stage_bulk_ids(part)),
-            Command::RunStaged(run) => Outcome::Bulk(self.run_staged(*run)),
+            Command::RunStaged(run) => Outcome::Bulk(self.start_or_poll_bulk_operation(*run)),
             Command::By(..) => unreachable!("`Command::By` cannot be nested"),
         }
     }
@@ -437,7 +439,7 @@ impl Machine {
     /// Panics if the level decreases or `index` does not follow the last applied index.
     pub fn apply_level(&mut self, index: Index, level: Level) {
         assert!(level >= self.level, "the level falls from {} to {level} at {index}", self.level);
-        self.upgrade_tokens(level);
+        self.update_tokens_for_level(level);
         self.starts_clean |= self.level == Level::FIRST && level >= Level::COMMANDS;
         // The level of a running cluster rises one step at a time, so this is a new cluster.
         if self.level == Level::FIRST && level >= Level::RESILIENCE {
@@ -458,7 +460,7 @@ impl Machine {
     /// Panics if `index` does not follow the last applied index.
     pub fn apply_noop(&mut self, index: Index) {
         self.advance_applied_index(index);
-        self.record_digest();
+        self.record_periodic_digest();
     }
 
     fn advance_applied_index(&mut self, index: Index) {
@@ -466,7 +468,7 @@ impl Machine {
         self.applied = index;
     }
 
-    fn record_digest(&mut self) {
+    fn record_periodic_digest(&mut self) {
         if !self.applied.0.is_multiple_of(DIGEST_EVERY) {
             return;
         }
@@ -480,10 +482,10 @@ impl Machine {
     }
 
     /// Checks the cheap invariants. [`Machine::assert_consistent`] checks the rest.
-    fn assert_invariants(&self) {
+    fn assert_cheap_invariants(&self) {
         let totals = self.indexes.totals();
         assert_eq!(totals.total(), self.jobs.len() as u64, "every job is counted once");
-        let retained = self.indexes.results().retained_len();
+        let retained = self.indexes.retained_results().retained_job_count();
         let ended = self.indexes.finished().len() + self.indexes.dead().len() + retained;
         assert_eq!(totals.finished(), ended as u64, "every finished job is indexed");
         let places = self.registry.slots_live() + self.leases.detached_count() as u64;
@@ -516,7 +518,7 @@ impl Machine {
     /// Returns a job's view, including its body.
     #[must_use]
     pub fn view(&self, id: JobId) -> Option<JobView> {
-        self.jobs.get(&id).map(|job| self.view_of(job, true))
+        self.jobs.get(&id).map(|job| self.job_view_in_wall_time(job, true))
     }
 
     /// Returns whether the id belongs to an existing job or a remembered purged job.
@@ -557,13 +559,13 @@ impl Machine {
     /// excludes payloads on disk. Spares never count, because they yield their space.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
-        match self.limit_excludes_disk_bytes() {
-            true => self.memory_bytes() - self.indexes.results().retained_element_bytes(),
+        match self.resident_limit_excludes_disk() {
+            true => self.memory_bytes() - self.indexes.retained_results().retained_element_bytes(),
             false => self.bytes(),
         }
     }
 
-    fn limit_excludes_disk_bytes(&self) -> bool {
+    fn resident_limit_excludes_disk(&self) -> bool {
         self.level >= Level::STORED
     }
 
@@ -586,23 +588,24 @@ impl Machine {
             + self.uniques.bytes()
             + self.dependencies.bytes()
             + self.forgotten.len() * crate::queue::index::purged_ids::FORGOTTEN_BYTES
-            + self.stopping.bytes()
-            + self.leases.bytes()
-            + self.allocations.bytes()
-            + self.bulk.bytes()
+            + self.stopping.accounted_bytes()
+            + self.leases.accounted_bytes()
+            + self.allocations.accounted_bytes()
+            + self.bulk.accounted_bytes()
             + self.crons.bytes()
-            + self.keys.bytes()
+            + self.keys.accounted_bytes()
     }
 
     /// Returns whether submitting this job now would fail for lack of capacity.
     #[must_use]
     pub fn has_no_room(&self, new: &NewJob) -> bool {
-        self.is_full_for(new) && self.is_new(new)
+        self.would_exceed_resident_limit(new) && self.is_new(new)
     }
 
     /// Returns whether adding this job would exceed the resident limit.
-    pub(in crate::queue) fn is_full_for(&self, new: &NewJob) -> bool {
-        let stored = if self.limit_excludes_disk_bytes() { job::stored_bytes_of(new) } else { 0 };
+    pub(in crate::queue) fn would_exceed_resident_limit(&self, new: &NewJob) -> bool {
+        let stored =
+            if self.resident_limit_excludes_disk() { job::stored_bytes_of(new) } else { 0 };
         let weight = job::weight(new) - stored;
         self.resident_bytes().saturating_add(weight) > self.limits.resident_bytes_max
     }
@@ -713,7 +716,7 @@ impl Machine {
     }
 
     /// Changes a job and updates the indexes and the registry. Only this method and
-    /// [`Machine::insert`] change jobs, so no command can miss an index.
+    /// [`Machine::insert_job`] change jobs, so no command can miss an index.
     ///
     /// # Panics
     /// If the job does not exist.
@@ -733,8 +736,8 @@ impl Machine {
         }
         let job = Arc::make_mut(slot);
         change(job);
-        job.drop_stale_constraints();
-        job.update_shared_line_flag(self.level);
+        job.drop_inapplicable_constraints();
+        job.update_uses_size_class_flag(self.level);
         self.indexes.enter(job);
         self.indexes.update_group_membership(job, member, self.now);
         if job.status == Status::Running
@@ -756,7 +759,7 @@ impl Machine {
         if waited != job.waits() {
             self.dependencies.update_edges(job, waited, job.waits());
         }
-        if let Some(change) = before.diff(job) {
+        if let Some(change) = before.change_event(job) {
             self.ended_work.0.extend(FinishEvent::from_change(
                 &change,
                 job,
@@ -767,7 +770,7 @@ impl Machine {
         }
         let (now, sequence) = (DependentState::from_job(job), job.sequence);
         if was != now {
-            self.relations.update_dependent(job);
+            self.relations.reindex_dependent(job);
             self.on_dependent_state_change(id, was, now);
         }
         self.cache_minimal_job_sizes(id, sequence);
@@ -777,7 +780,7 @@ impl Machine {
     ///
     /// # Panics
     /// Panics if a job with this id exists.
-    pub(in crate::queue) fn insert(&mut self, job: Job) {
+    pub(in crate::queue) fn insert_job(&mut self, job: Job) {
         self.indexes.enter(&job);
         self.indexes.update_group_membership(&job, None, self.now);
         if job.ending.is_some() {
@@ -822,7 +825,7 @@ impl Machine {
             self.ended_cron_jobs.push(EndedCronJob::new(id));
         }
         self.unlock_key_of_finished_job(id);
-        self.schedule_notification(id, status, order, batch);
+        self.enqueue_notification_and_update_batch(id, status, order, batch);
         events.push(Event::Ended { job: id, status });
     }
 }

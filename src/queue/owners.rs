@@ -21,9 +21,9 @@ impl Job {
 }
 
 impl Machine {
-    pub(in crate::queue) fn set_owners(&mut self, enabled: bool) -> KeyOutcome {
-        if self.keys.records_owners() != enabled {
-            Arc::make_mut(&mut self.keys).set_owners(enabled);
+    pub(in crate::queue) fn set_owner_tracking(&mut self, enabled: bool) -> KeyOutcome {
+        if self.keys.is_recording_owners() != enabled {
+            Arc::make_mut(&mut self.keys).set_owner_recording(enabled);
             let error = Some(if enabled { "owners on" } else { "owners off" }.into());
             self.record_change(Change { error, ..Change::new(What::KeysChanged) });
         }
@@ -31,7 +31,7 @@ impl Machine {
     }
 
     /// Returns whether the current entry's caller can see a job, but is not its owner or an admin.
-    pub(in crate::queue) fn belongs_to_other_owner(&self, id: JobId) -> bool {
+    pub(in crate::queue) fn is_change_denied_by_ownership(&self, id: JobId) -> bool {
         let Some(token) = self.by.as_ref().and_then(|by| by.token) else { return false };
         let Some(owner) = self.jobs.get(&id).and_then(|job| job.owner()) else { return false };
         let token = self.keys.get(&token).map(|token| &token.new);
@@ -41,7 +41,7 @@ impl Machine {
     }
 
     /// Returns another owner's job whose id, batch or unique key a new job names.
-    pub(in crate::queue) fn other_owners_job_named_by(&self, new: &NewJob) -> Option<JobId> {
+    pub(in crate::queue) fn find_ownership_conflict(&self, new: &NewJob) -> Option<JobId> {
         self.by.as_ref()?;
         // A repeated submit changes nothing, even if another job has its key by now.
         let options = new.options.as_deref().filter(|_| !self.is_known(new.id));
@@ -52,7 +52,7 @@ impl Machine {
             key.as_ref().and_then(|key| self.uniques.holder(key, self.now)),
             key.as_ref().and_then(|key| self.uniques.job_that_released_key(key)),
         ];
-        named.into_iter().flatten().find(|id| self.belongs_to_other_owner(*id))
+        named.into_iter().flatten().find(|id| self.is_change_denied_by_ownership(*id))
     }
 
     /// Executes a command for those of its jobs that the caller may change.
@@ -61,12 +61,15 @@ impl Machine {
         command: &Command,
         events: &mut Vec<Event>,
     ) -> Outcome {
-        let jobs = command.changed_jobs().iter().copied().enumerate();
-        let denied: Vec<_> = jobs.filter(|(_, id)| self.belongs_to_other_owner(*id)).collect();
-        let Some(&(_, first)) = denied.first() else { return self.execute(command, events) };
+        let jobs = command.targeted_jobs().iter().copied().enumerate();
+        let denied: Vec<_> =
+            jobs.filter(|(_, id)| self.is_change_denied_by_ownership(*id)).collect();
+        let Some(&(_, first)) = denied.first() else {
+            return self.execute_command(command, events);
+        };
         let mut rest = command.clone();
-        let Some(ids) = rest.changed_job_list_mut() else { return Outcome::OtherOwner(first) };
-        ids.retain(|id| !self.belongs_to_other_owner(*id));
-        Outcome::PartlyDenied { denied, rest: Box::new(self.execute(&rest, events)) }
+        let Some(ids) = rest.targeted_job_list_mut() else { return Outcome::OtherOwner(first) };
+        ids.retain(|id| !self.is_change_denied_by_ownership(*id));
+        Outcome::PartlyDenied { denied, rest: Box::new(self.execute_command(&rest, events)) }
     }
 }

@@ -122,7 +122,7 @@ impl Move {
     /// Moves the payload back to its previous location. Does nothing if the payload is no longer in
     /// `shelf`.
     pub fn undo(self, shelf: &Arc<dyn Shelf>) {
-        let mut place = self.payload.location();
+        let mut place = self.payload.lock_location();
         if matches!(&*place, Location::Shelf(current, _) if Arc::ptr_eq(current, shelf)) {
             *place = self.from;
         }
@@ -141,31 +141,32 @@ impl Stored {
         Self { len: payload.len(), prefix: Box::from(start), location: Mutex::new(place) }
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn byte_len(&self) -> usize {
         self.len
     }
 
-    fn location(&self) -> MutexGuard<'_, Location> {
+    fn lock_location(&self) -> MutexGuard<'_, Location> {
         self.location.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn move_to(&self, shelf: &Arc<dyn Shelf>, at: u64) {
         let new = Location::Shelf(Arc::clone(shelf), at);
-        let old = std::mem::replace(&mut *self.location(), new);
+        let old = std::mem::replace(&mut *self.lock_location(), new);
         drop(old);
     }
 
     /// Like [`Stored::move_to`], but for a file that may still be abandoned.
     #[must_use]
     pub fn move_tentatively(self: Arc<Self>, shelf: &Arc<dyn Shelf>, at: u64) -> Move {
-        let from = std::mem::replace(&mut *self.location(), Location::Shelf(Arc::clone(shelf), at));
+        let from =
+            std::mem::replace(&mut *self.lock_location(), Location::Shelf(Arc::clone(shelf), at));
         Move { payload: self, from }
     }
 
     /// Replaces the in-memory copy with a disk location. A payload that is already on disk keeps
     /// its location, because a snapshot may outlive the log.
     pub fn let_go(&self, shelf: &Arc<dyn Shelf>, at: u64) {
-        let mut place = self.location();
+        let mut place = self.lock_location();
         if matches!(*place, Location::Memory(_)) {
             let old = std::mem::replace(&mut *place, Location::Shelf(Arc::clone(shelf), at));
             drop(place);
@@ -174,14 +175,14 @@ impl Stored {
     }
 
     pub(in crate::queue) fn payload_file(&self) -> Option<Arc<dyn Shelf>> {
-        match &*self.location() {
+        match &*self.lock_location() {
             Location::Memory(_) => None,
             Location::Shelf(shelf, _) => Some(Arc::clone(shelf)),
         }
     }
 
-    fn in_memory(&self) -> Option<Bytes> {
-        match &*self.location() {
+    fn bytes_if_in_memory(&self) -> Option<Bytes> {
+        match &*self.lock_location() {
             Location::Memory(bytes) => Some(bytes.clone()),
             Location::Shelf(..) => None,
         }
@@ -191,7 +192,7 @@ impl Stored {
     fn read(&self, is_right: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
         let mut former: Option<(Arc<dyn Shelf>, u64)> = None;
         loop {
-            let (shelf, at) = match self.location().clone() {
+            let (shelf, at) = match self.lock_location().clone() {
                 Location::Memory(bytes) => return Some(bytes),
                 Location::Shelf(shelf, at) => (shelf, at),
             };
@@ -281,7 +282,7 @@ impl Kept {
 
     /// Returns whether the payload's file was released. The file is released only after the job is
     /// purged.
-    pub(crate) fn is_released(&self) -> bool {
+    pub(crate) fn is_file_released(&self) -> bool {
         matches!(
             self,
             Self::Stored(stored) if stored.payload_file().is_some_and(|it| it.is_released())
@@ -293,7 +294,7 @@ impl Kept {
     pub fn here(&self) -> Option<Whole<'_>> {
         match self {
             Self::Here(bytes) => Some(Whole::Lent(bytes)),
-            Self::Stored(stored) => stored.in_memory().map(Whole::Read),
+            Self::Stored(stored) => stored.bytes_if_in_memory().map(Whole::Read),
         }
     }
 

@@ -35,12 +35,12 @@ pub struct QueueCounts {
 
 impl QueueCounts {
     pub fn add(&mut self, job: &Job) {
-        *self.count_mut(job) += 1;
+        *self.status_counter_mut(job) += 1;
         self.held += u64::from(job.is_held());
     }
 
     pub fn take(&mut self, job: &Job) {
-        *self.count_mut(job) -= 1;
+        *self.status_counter_mut(job) -= 1;
         self.held -= u64::from(job.is_held());
     }
 
@@ -50,7 +50,7 @@ impl QueueCounts {
         (self.pending_commands + self.pending_payloads).saturating_sub(self.held)
     }
 
-    fn count_mut(&mut self, job: &Job) -> &mut u64 {
+    fn status_counter_mut(&mut self, job: &Job) -> &mut u64 {
         match (job.status, job.kind) {
             (Status::Pending, Kind::Command) => &mut self.pending_commands,
             (Status::Pending, Kind::Payload) => &mut self.pending_payloads,
@@ -262,7 +262,7 @@ impl Queue {
 
     /// Returns the running count that clients see. For a draining queue, clients wait until the
     /// count is 0, so the count includes stopping attempts.
-    pub(crate) fn reported_running(&self) -> u64 {
+    pub(crate) fn reported_running_count(&self) -> u64 {
         let is_draining = self.rules.as_ref().is_some_and(|rules| rules.draining_ms.is_some());
         self.counts.running + if is_draining { self.stopping } else { 0 }
     }
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_above_the_clock_resolution_is_honoured() {
+    fn rate_limit_of_several_jobs_per_millisecond_is_honoured() {
         let rate = Some(Rate { count: 5000, per_ms: 1000 });
         let mut rules = Rules { rate, ..Rules::default() };
         let mut started = 0;
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_and_pause_block_starts() {
+    fn concurrency_limit_and_pause_block_job_starts() {
         let rules = Rules { limit: Some(2), ..Rules::default() };
         assert_eq!([0, 1, 2, 3].map(|running| rules.room(running, Millis(0))), [2, 1, 0, 0]);
         let paused = Rules { paused_ms: Some(Millis(1)), ..rules };

@@ -139,7 +139,7 @@ impl Job {
     }
 
     /// Returns whether the job has any wait or signal.
-    pub(crate) fn has_signals(&self) -> bool {
+    pub(crate) fn has_waits_or_signals(&self) -> bool {
         self.signals().is_some()
     }
 
@@ -153,30 +153,30 @@ impl Job {
 
     /// Like [`Job::worker_under`], but also knows the latest attempts that ended in a wait.
     pub(crate) fn worker_with_output_of(&self, fence: Fence) -> Option<&WorkerId> {
-        self.worker_under(fence).or_else(|| Some(self.sealed_attempt(fence)?.1))
+        self.worker_under(fence).or_else(|| Some(self.attempt_ended_by_wait(fence)?.1))
     }
 
     /// Returns the number and the worker of a recent attempt that found a wait open.
-    pub(crate) fn sealed_attempt(&self, fence: Fence) -> Option<(u32, &WorkerId)> {
+    pub(crate) fn attempt_ended_by_wait(&self, fence: Fence) -> Option<(u32, &WorkerId)> {
         let (_, number, worker) =
             self.signals()?.latest.attempts.iter().find(|it| it.0 == fence)?;
         Some((*number, worker))
     }
 
     /// Returns the wait that sealed the attempt with this fence.
-    pub(in crate::queue) fn wait_that_sealed(&self, fence: Fence) -> Option<&SignalRecord> {
+    pub(in crate::queue) fn wait_that_ended_attempt(&self, fence: Fence) -> Option<&SignalRecord> {
         let (_, name) = self.signals()?.latest.sealed.as_ref().filter(|it| it.0 == fence)?;
         self.signal_record(name)
     }
 
     /// Returns the wait in which a pending job's last attempt ended.
     pub(in crate::queue) fn suspending_wait(&self) -> Option<&SignalRecord> {
-        self.wait_that_sealed(self.fence().filter(|_| self.status == Status::Pending)?)
+        self.wait_that_ended_attempt(self.fence().filter(|_| self.status == Status::Pending)?)
     }
 
     /// Returns whether the last attempt found a wait open.
-    pub(crate) fn is_sealed(&self) -> bool {
-        self.fence().is_some_and(|fence| self.wait_that_sealed(fence).is_some())
+    pub(crate) fn last_attempt_reached_unresolved_wait(&self) -> bool {
+        self.fence().is_some_and(|fence| self.wait_that_ended_attempt(fence).is_some())
     }
 
     /// Returns whether the job is pending because of a wait, which may be over by now.
@@ -185,7 +185,7 @@ impl Job {
     }
 
     /// Returns the name of the wait that holds the job, and whether it is a sleep.
-    pub(crate) fn awaited_signal(&self) -> Option<(&str, bool)> {
+    pub(crate) fn awaited_signal_or_sleep(&self) -> Option<(&str, bool)> {
         let record = self.held_ms().and(self.suspending_wait())?;
         Some((&record.name, record.wait?.is_sleep))
     }
@@ -205,23 +205,23 @@ impl Machine {
     }
 
     /// Returns the wait or sleep that holds a pending job.
-    pub(crate) fn open_wait(&self, job: &Job) -> Option<Signal> {
+    pub(crate) fn current_wait(&self, job: &Job) -> Option<Signal> {
         job.held_ms().and(job.suspending_wait()).map(|record| self.signal_view(record))
     }
 
     /// Returns the status with which a worker learns of a withdrawal. A worker kills an attempt at
     /// once if its job is pending, but one that stops for a wait gets the time of a cancelled one.
-    pub(crate) fn withdrawal_status(&self, id: JobId, fence: Fence) -> Option<Status> {
+    pub(crate) fn status_for_withdrawn_attempt(&self, id: JobId, fence: Fence) -> Option<Status> {
         let job = self.jobs.get(&id)?;
         let is_stopping = self.stopping.get(id).is_some_and(|attempt| attempt.fence == fence);
         Some(if is_stopping && job.is_suspended() { Status::Cancelled } else { job.status })
     }
 
     /// Returns the wall time at which a suspended job's wait ended.
-    pub(crate) fn woke_at(&self, job: &Job) -> Option<Millis> {
+    pub(crate) fn wait_ended_at(&self, job: &Job) -> Option<Millis> {
         let record = job.suspending_wait().filter(|_| job.held_ms().is_none())?;
         // After `run-now`, the deadline is still ahead.
-        let deadline_ms = self.calendar.to_wall(record.wait?.deadline_ms.min(self.now));
+        let deadline_ms = self.calendar.to_wall_time(record.wait?.deadline_ms.min(self.now));
         Some(record.sent.as_ref().map_or(deadline_ms, |sent| sent.sent_ms))
     }
 
@@ -239,7 +239,7 @@ impl Machine {
             value: sent.map(|sent| sent.value.clone()),
             sender: sent.and_then(|sent| sent.sender.as_deref()).map(String::from),
             sent_ms: sent.map(|sent| sent.sent_ms),
-            until_ms: wait.map(|wait| self.calendar.to_wall(wait.deadline_ms)),
+            until_ms: wait.map(|wait| self.calendar.to_wall_time(wait.deadline_ms)),
         }
     }
 }

@@ -14,6 +14,6 @@ pub(in crate::queue) fn count_one_step() {
 }
 
 /// Returns the steps that this thread has counted so far.
-pub(crate) fn total() -> u64 {
+pub(crate) fn total_steps() -> u64 {
     STEPS.get()
 }

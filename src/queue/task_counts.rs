@@ -21,7 +21,7 @@ pub(in crate::queue) struct TaskCounts(Ordered<Arc<str>, StoredJobs>);
 
 impl TaskCounts {
     pub(in crate::queue) fn add(&mut self, job: &Job) {
-        let Some(task) = job.task() else { return };
+        let Some(task) = job.task_name() else { return };
         let add = |stored: &mut StoredJobs| {
             *stored.counts.count_mut(job.status) += 1;
             stored.retrying += u64::from(job.is_backing_off());
@@ -36,7 +36,7 @@ impl TaskCounts {
     }
 
     pub(in crate::queue) fn remove(&mut self, job: &Job) {
-        let Some(task) = job.task() else { return };
+        let Some(task) = job.task_name() else { return };
         let stored = self.0.get_mut(task).expect("a job's task is indexed");
         *stored.counts.count_mut(job.status) -= 1;
         stored.retrying -= u64::from(job.is_backing_off());
@@ -48,7 +48,7 @@ impl TaskCounts {
 
 impl Job {
     /// An array has the metadata of its elements, but only they count as jobs of the task.
-    pub(crate) fn task(&self) -> Option<&str> {
+    pub(crate) fn task_name(&self) -> Option<&str> {
         self.asked()?.meta.get("task").filter(|name| !name.is_empty() && !self.is_array())
     }
 
@@ -66,15 +66,15 @@ impl Job {
 
 impl Machine {
     /// Iterates by name over the tasks that have stored jobs.
-    pub(crate) fn tasks(&self) -> impl Iterator<Item = (&str, StoredJobs)> {
-        self.indexes.tasks().0.iter().map(|(name, stored)| (&**name, *stored))
+    pub(crate) fn job_counts_by_task(&self) -> impl Iterator<Item = (&str, StoredJobs)> {
+        self.indexes.task_counts().0.iter().map(|(name, stored)| (&**name, *stored))
     }
 
     pub(crate) fn has_tasks(&self) -> bool {
-        !self.indexes.tasks().0.is_empty()
+        !self.indexes.task_counts().0.is_empty()
     }
 
-    pub(crate) fn stored_jobs_of(&self, task: &str) -> StoredJobs {
-        self.indexes.tasks().0.get(task).copied().unwrap_or_default()
+    pub(crate) fn job_counts_for_task(&self, task: &str) -> StoredJobs {
+        self.indexes.task_counts().0.get(task).copied().unwrap_or_default()
     }
 }

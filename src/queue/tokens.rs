@@ -57,7 +57,7 @@ impl Token {
     }
 
     /// Returns whether the token is valid for a queue.
-    pub(crate) fn allows(&self, queue: &QueueName) -> bool {
+    pub(crate) fn allows_queue(&self, queue: &QueueName) -> bool {
         self.new.queues.is_empty() || self.new.queues.iter().any(|pattern| pattern.means(queue))
     }
 }
@@ -82,7 +82,7 @@ impl Revocations {
 
     /// Records revoked certificates. Returns `false` if the limit is reached, because a certificate
     /// revocation is never evicted.
-    fn add_certificate(&mut self, id: TokenId) -> bool {
+    fn try_add_certificate(&mut self, id: TokenId) -> bool {
         let others = self.ids.iter().filter(|other| other.is_certificate() && **other != id);
         let has_room = others.count() < REVOKED_MAX;
         self.ids.extend(has_room.then_some(id));
@@ -204,7 +204,7 @@ impl Keys {
                 tokens.insert(new.id, Token { new: (**new).clone(), created_ms: now });
             }
             KeyChange::Revoke(id) if id.is_certificate() => {
-                if !revocations.add_certificate(*id) {
+                if !revocations.try_add_certificate(*id) {
                     return Err(KeyOutcome::Invalid(format!(
                         "cannot revoke more than {REVOKED_MAX} certificate names: rotate the CA instead"
                     )));
@@ -223,16 +223,16 @@ impl Keys {
     }
 
     /// Returns whether new commands get an owner.
-    pub(crate) fn records_owners(&self) -> bool {
+    pub(crate) fn is_recording_owners(&self) -> bool {
         self.owners == Some(true)
     }
 
     /// Returns whether any job can have an owner.
-    pub(crate) fn has_recorded_owners(&self) -> bool {
+    pub(crate) fn was_owner_recording_ever_set(&self) -> bool {
         self.owners.is_some()
     }
 
-    pub(in crate::queue) fn set_owners(&mut self, enabled: bool) {
+    pub(in crate::queue) fn set_owner_recording(&mut self, enabled: bool) {
         self.owners = Some(enabled);
     }
 
@@ -267,14 +267,14 @@ impl Keys {
         self.sum.wrapping_add(owners)
     }
 
-    pub(in crate::queue) fn bytes(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         self.bytes
     }
 }
 
 impl Machine {
     /// Updates the token state for a new level of the cluster.
-    pub(in crate::queue) fn upgrade_tokens(&mut self, level: Level) {
+    pub(in crate::queue) fn update_tokens_for_level(&mut self, level: Level) {
         if level != self.level {
             self.keys = self.keys.after_level_change(self.level, level).into();
         }
@@ -284,32 +284,37 @@ impl Machine {
     /// treated as if it did not exist.
     pub(in crate::queue) fn is_hidden_from_caller(&self, id: JobId) -> bool {
         let Some(token) = self.by.as_ref().and_then(|by| by.token) else { return false };
-        let is_allowed = |queue| self.keys.get(&token).is_some_and(|token| token.allows(queue));
+        let is_allowed =
+            |queue| self.keys.get(&token).is_some_and(|token| token.allows_queue(queue));
         self.level >= Level::ACCESS && self.jobs.get(&id).is_some_and(|job| !is_allowed(&job.queue))
     }
 
     /// Returns whether a job is a command that the current entry's token can see but not change.
-    pub(in crate::queue) fn is_command_denied_to_caller(&self, id: JobId) -> bool {
+    pub(in crate::queue) fn is_command_job_denied_to_caller(&self, id: JobId) -> bool {
         let token = self.by.as_ref().and_then(|by| self.keys.get(&by.token?));
         self.level >= Level::RESILIENCE
-            && token.is_some_and(|token| self.is_command_denied_to(token, id))
+            && token.is_some_and(|token| self.is_command_job_denied_to(token, id))
     }
 
     /// Returns whether a job is a command that a token can see but not change. Any change could
     /// make a command run: even a cancel releases the jobs that wait behind the cancelled one.
-    pub(crate) fn is_command_denied_to(&self, token: &Token, id: JobId) -> bool {
-        let job = self.jobs.get(&id).filter(|job| token.allows(&job.queue));
+    pub(crate) fn is_command_job_denied_to(&self, token: &Token, id: JobId) -> bool {
+        let job = self.jobs.get(&id).filter(|job| token.allows_queue(&job.queue));
         !token.allows_commands() && job.is_some_and(|job| job.kind == Kind::Command)
     }
 
     /// Returns the command that a new job would replace, if `token` may not change that command.
-    pub(crate) fn denied_replacement_target(&self, token: &Token, new: &NewJob) -> Option<JobId> {
+    pub(crate) fn find_forbidden_replace_target(
+        &self,
+        token: &Token,
+        new: &NewJob,
+    ) -> Option<JobId> {
         let options = new.options.as_ref().filter(|it| it.replace && !self.is_known(new.id))?;
         self.jobs_to_replace(new, options)
             .ok()?
             .into_iter()
             .flatten()
-            .find(|old| self.is_command_denied_to(token, *old))
+            .find(|old| self.is_command_job_denied_to(token, *old))
     }
 
     pub(in crate::queue) fn change_tokens(&mut self, change: &KeyChange) -> KeyOutcome {
@@ -360,9 +365,9 @@ mod tests {
         assert_eq!((revocations.ids.len(), revocations.is_complete), (REVOKED_MAX, false));
         let certificate = |number: usize| TokenId::for_certificate(&number.to_string());
         revocations.ids.extend((1..REVOKED_MAX).map(certificate));
-        assert!(revocations.add_certificate(certificate(0)));
-        assert!(revocations.add_certificate(certificate(1)), "it is revoked already");
-        assert!(!revocations.add_certificate(certificate(REVOKED_MAX)));
+        assert!(revocations.try_add_certificate(certificate(0)));
+        assert!(revocations.try_add_certificate(certificate(1)), "it is revoked already");
+        assert!(!revocations.try_add_certificate(certificate(REVOKED_MAX)));
         assert!(!Keys::new(true, BTreeMap::new(), revocations).was_never_issued(id(REVOKED_MAX)));
     }
 }

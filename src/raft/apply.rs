@@ -23,7 +23,7 @@ pub(super) struct ApplyState {
 impl ApplyState {
     /// Takes loaded entries up to index `to`. Stops at `bytes_max` bytes, but always allows one
     /// entry.
-    fn take(&mut self, to: Index, bytes_max: usize) -> Vec<Entry> {
+    fn take_loaded_entries(&mut self, to: Index, bytes_max: usize) -> Vec<Entry> {
         let mut bytes = 0;
         let fits = self.loaded.iter().take_while(|entry| {
             bytes += entry.weight();
@@ -44,7 +44,7 @@ impl Raft {
     /// Returns the highest index that may be applied. An entry must be both committed and locally
     /// durable. Applying it earlier would be safe for the cluster, but a restart could then lose an
     /// applied entry.
-    pub(super) fn applicable_index(&self) -> Index {
+    pub(super) fn highest_applicable_index(&self) -> Index {
         self.commit_index.min(self.disk.durable_index())
     }
 
@@ -56,22 +56,25 @@ impl Raft {
 
     /// Returns the next entry to apply, if its body is in memory.
     pub(super) fn next_to_apply(&self) -> Option<&Entry> {
-        self.apply_state.loaded.front().or_else(|| self.log.get(self.applied_index.next()))
+        self.apply_state
+            .loaded
+            .front()
+            .or_else(|| self.log.get_in_memory(self.applied_index.next()))
     }
 
     /// Emits a bounded number of committed entries, from the last disk read or from memory. If the
-    /// next entry is not loaded, [`Raft::trim_window`] starts a disk read.
-    pub(super) fn emit_committed(&mut self) {
+    /// next entry is not loaded, [`Raft::evict_and_reload_entries`] starts a disk read.
+    pub(super) fn emit_entries_to_apply(&mut self) {
         let next = self.applied_index.next();
         let most = Index(self.applied_index.0.saturating_add(self.config.apply_entries_max as u64));
-        let to = self.applicable_index().min(most);
+        let to = self.highest_applicable_index().min(most);
         if to < next {
             return;
         }
         let bytes_max = self.config.apply_bytes_max;
         let entries = match self.apply_state.loaded.is_empty() {
-            true => self.log.slice(next, to, bytes_max).unwrap_or_default(),
-            false => self.apply_state.take(to, bytes_max),
+            true => self.log.copy_in_memory_entries(next, to, bytes_max).unwrap_or_default(),
+            false => self.apply_state.take_loaded_entries(to, bytes_max),
         };
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert_eq!(first.index, next, "gap in the entries to apply");
@@ -79,7 +82,7 @@ impl Raft {
         self.out.apply = entries;
     }
 
-    fn request_unapplied_entries(&mut self, applicable: Index) {
+    fn request_unapplied_from_disk(&mut self, applicable: Index) {
         if self.apply_state.read.is_some() {
             return;
         }
@@ -116,11 +119,12 @@ impl Raft {
 
     /// Evicts entry bodies from memory. An unapplied entry is evicted only if the state machine is
     /// already reading from disk or the window exceeds its byte limit.
-    pub(super) fn trim_window(&mut self) {
+    pub(super) fn evict_and_reload_entries(&mut self) {
         let fed_from_disk = self.applied_index.next() < self.log.first_in_memory_index();
-        let overfull = self.log.window_bytes() > self.config.window_bytes_max;
-        let applied = self.applicable_index().min(self.applied_index);
-        let droppable = if fed_from_disk || overfull { self.applicable_index() } else { applied };
+        let overfull = self.log.in_memory_bytes() > self.config.window_bytes_max;
+        let applied = self.highest_applicable_index().min(self.applied_index);
+        let droppable =
+            if fed_from_disk || overfull { self.highest_applicable_index() } else { applied };
         self.log.evict_entry_bodies(
             droppable,
             self.config.window_entries_max,
@@ -131,8 +135,8 @@ impl Raft {
             self.config.window_entries_max,
             WINDOW_APPLIED_BYTES_MAX,
         );
-        if self.applied_index < self.applicable_index() && self.next_to_apply().is_none() {
-            self.request_unapplied_entries(self.applicable_index());
+        if self.applied_index < self.highest_applicable_index() && self.next_to_apply().is_none() {
+            self.request_unapplied_from_disk(self.highest_applicable_index());
         }
     }
 }

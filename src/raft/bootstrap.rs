@@ -35,16 +35,16 @@ impl Raft {
         if (self.peer(id).is_none() && !is_veto) || self.log_has_cluster_id() {
             return;
         }
-        let had_to_wait = !self.may_bootstrap();
+        let had_to_wait = !self.has_cluster_or_may_bootstrap();
         self.bootstrap_peers.0.insert(id, knows_cluster);
-        match (self.role, self.may_bootstrap()) {
+        match (self.role, self.has_cluster_or_may_bootstrap()) {
             (Role::PreCandidate | Role::Candidate, false) => {
                 self.become_follower(self.hard.term, None);
             }
             // The election timer was restarted while this node waited. No node can be leader yet,
             // so the first election need not wait for a full timeout.
             (Role::Follower, true) if had_to_wait && self.leader.is_none() => {
-                let soon = self.now + self.rng.between(0, self.config.election_ticks_min);
+                let soon = self.now + self.rng.random_between(0, self.config.election_ticks_min);
                 self.election_deadline = self.election_deadline.min(soon);
             }
             (Role::Follower | Role::PreCandidate | Role::Candidate | Role::Leader, _) => {}
@@ -77,7 +77,7 @@ impl Raft {
     }
 
     /// Returns whether this node already has a cluster, or may help to bootstrap one.
-    pub(super) fn may_bootstrap(&self) -> bool {
+    pub(super) fn has_cluster_or_may_bootstrap(&self) -> bool {
         let is_free = |founding: &FoundingStatus| {
             founding.members.is_empty() && (founding.unheard.is_empty() || founding.ticks_left == 0)
         };
@@ -87,6 +87,6 @@ impl Raft {
     /// Returns whether the bootstrap rule allows voting for a candidate whose log ends at
     /// `last_index`.
     pub(super) fn bootstrap_allows_vote(&self, last_index: Index) -> bool {
-        last_index > Index(0) || self.may_bootstrap()
+        last_index > Index(0) || self.has_cluster_or_may_bootstrap()
     }
 }

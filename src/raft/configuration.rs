@@ -109,7 +109,7 @@ impl Configuration {
         let Some(Member { dir, .. }) = self.member(id) else { return };
         self.voters.retain(|voter| voter.id != id);
         self.learners.retain(|learner| learner.id != id);
-        self.retire(Retired { id, dir, is_replaced: false });
+        self.record_retired_member(Retired { id, dir, is_replaced: false });
     }
 
     /// Sets a member's directory, and retires its old one.
@@ -118,7 +118,7 @@ impl Configuration {
         self.voters.iter_mut().filter(|it| it.id == id).for_each(|it| it.dir = Some(new));
         self.learners.iter_mut().filter(|it| it.id == id).for_each(|it| it.dir = new);
         if dir.is_some_and(|old| old != new) {
-            self.retire(Retired { id, dir, is_replaced: true });
+            self.record_retired_member(Retired { id, dir, is_replaced: true });
         }
     }
 
@@ -127,7 +127,7 @@ impl Configuration {
         self.learners.iter_mut().filter(|it| it.id == id).for_each(|it| it.addr = addr.into());
     }
 
-    fn retire(&mut self, gone: Retired) {
+    fn record_retired_member(&mut self, gone: Retired) {
         self.retired.push(gone);
         if self.retired.len() > RETIRED_MAX {
             let oldest = self.retired.remove(0);
@@ -222,7 +222,7 @@ impl Configurations {
         self.0.back().expect("the list is never empty").0
     }
 
-    pub(super) fn at(&self, index: Index) -> Option<&Configuration> {
+    pub(super) fn active_at(&self, index: Index) -> Option<&Configuration> {
         self.0.iter().rev().find(|(from, _)| *from <= index).map(|(_, configuration)| configuration)
     }
 
@@ -251,7 +251,7 @@ impl Configurations {
         }
     }
 
-    pub(super) fn reset(&mut self, meta: &SnapshotMeta) {
+    pub(super) fn reset_to_snapshot(&mut self, meta: &SnapshotMeta) {
         *self = Self::new(meta.index, meta.configuration.clone());
     }
 }

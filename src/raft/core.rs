@@ -101,7 +101,7 @@ impl Raft {
     #[must_use]
     pub fn new(config: Config, boot: Boot, seed: u64) -> Self {
         let log = Log::new(&boot);
-        let configurations = boot_configurations(&boot);
+        let configurations = recover_configurations(&boot);
         let snapshot_index = boot.snapshot.as_ref().map_or(Index(0), |meta| meta.index);
         assert!(
             boot.applied_index >= snapshot_index,
@@ -133,8 +133,10 @@ impl Raft {
             peers: Vec::new(),
             leader_state: LeaderState::default(),
             flow: WriteWindow::default(),
-            reads: Reads::new(rng.between(0, READ_TOKEN_FIRST_MAX)),
-            healing: boot.healing.then(|| Healing::new(rng.between(0, READ_TOKEN_FIRST_MAX))),
+            reads: Reads::new(rng.random_between(0, READ_TOKEN_FIRST_MAX)),
+            healing: boot
+                .healing
+                .then(|| Healing::new(rng.random_between(0, READ_TOKEN_FIRST_MAX))),
             bootstrap_peers: BootstrapPeers::default(),
             rng,
             apply_state: ApplyState::default(),
@@ -145,7 +147,7 @@ impl Raft {
             log,
             configurations,
         };
-        raft.apply_configuration();
+        raft.update_peers_from_config();
         if let Some(meta) = &boot.snapshot {
             raft.reconcile_log_with_snapshot(meta);
         }
@@ -166,7 +168,7 @@ impl Raft {
                 self.applied_index, meta.index,
                 "the state machine has applied entries from a log that conflicts with the snapshot"
             );
-            self.reset_log(meta);
+            self.reset_to_snapshot(meta);
         }
     }
 
@@ -178,15 +180,15 @@ impl Raft {
             Role::Follower | Role::PreCandidate | Role::Candidate => self.tick_election(),
         }
         self.tick_healing();
-        self.tick_reads();
+        self.expire_and_retry_reads();
     }
 
     /// Returns how many ticks may pass before [`Raft::tick`] must be called, from 1 to
     /// [`TICK_ELAPSED_MAX`]. Timeouts of a second or more may be noticed that much later.
     #[cfg(feature = "server")]
-    pub(crate) fn ticks_until_due(&self) -> u64 {
+    pub(crate) fn ticks_until_next_timer(&self) -> u64 {
         let due = match self.role {
-            Role::Leader => self.next_heartbeat_at(),
+            Role::Leader => self.next_heartbeat_if_idle(),
             Role::Follower if self.leader.is_some() && !self.is_healing() => {
                 Some(self.election_deadline)
             }
@@ -204,11 +206,11 @@ impl Raft {
         }
         match message {
             Message::PreVote { term, last_index, last_term } => {
-                self.on_pre_vote(from, term, last_index, last_term);
+                self.on_pre_vote_request(from, term, last_index, last_term);
             }
             Message::PreVoteReply { term, granted } => self.on_pre_vote_reply(from, term, granted),
             Message::Vote { term, last_index, last_term, transfer } => {
-                self.on_vote(from, term, last_index, last_term, transfer);
+                self.on_vote_request(from, term, last_index, last_term, transfer);
             }
             Message::VoteReply { term, granted } => self.on_vote_reply(from, term, granted),
             Message::AppendEntries {
@@ -277,28 +279,28 @@ impl Raft {
 
     /// Like `effects`, but returns `None` if there are none.
     pub fn effects_to_apply(&mut self) -> Option<Effects> {
-        self.emit_committed();
-        self.trim_window();
+        self.emit_entries_to_apply();
+        self.evict_and_reload_entries();
         self.effects_unapplied()
     }
 
     /// Like `effects_to_apply`, but emits no further entries to apply. Use this method when the
     /// current turn has already spent its apply budget.
     pub fn effects_unapplied(&mut self) -> Option<Effects> {
-        self.issue_reads();
+        self.start_read_batch();
         if self.role == Role::Leader {
             self.respond_to_healing_nodes();
             self.replicate();
         }
-        self.acknowledge();
-        self.write_batch();
+        self.send_ack_if_needed();
+        self.emit_write_batch();
         (!self.out.is_empty()).then(|| mem::take(&mut self.out))
     }
 
     /// Returns whether more entries can be applied now, by calling [`Raft::effects`] again.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        self.applied_index < self.applicable_index() && self.next_to_apply().is_some()
+        self.applied_index < self.highest_applicable_index() && self.next_to_apply().is_some()
     }
 
     /// Returns whether a leader has room for more submits. Submits may use only seven eighths of
@@ -307,7 +309,7 @@ impl Raft {
     #[must_use]
     pub fn has_room(&self) -> bool {
         let most = |bound: usize| bound - bound / 8;
-        self.uncommitted_entries() < most(self.config.uncommitted_entries_max)
+        self.uncommitted_entry_count() < most(self.config.uncommitted_entries_max)
             && self.leader_state.uncommitted_bytes < most(self.config.uncommitted_bytes_max)
     }
 
@@ -315,7 +317,7 @@ impl Raft {
     /// to wait, so the caller should batch proposals.
     #[must_use]
     pub fn has_company(&self) -> bool {
-        self.is_writing() && self.uncommitted_entries() > 0
+        self.is_writing() && self.uncommitted_entry_count() > 0
     }
 
     /// Returns whether a disk batch is outstanding.
@@ -343,10 +345,10 @@ impl Raft {
             last_index: self.log.last_index(),
             first_index: self.log.first_index(),
             window_first_index: self.log.first_in_memory_index(),
-            window_entries: self.log.window_entries(),
-            window_bytes: self.log.window_bytes(),
+            window_entries: self.log.in_memory_entry_count(),
+            window_bytes: self.log.in_memory_bytes(),
             snapshot_index: self.snapshot_index,
-            uncommitted_entries: self.uncommitted_entries(),
+            uncommitted_entries: self.uncommitted_entry_count(),
             uncommitted_bytes: self.leader_state.uncommitted_bytes,
             transferring: self.leader_state.transfer.map(|transfer| transfer.to),
             own_term_committed: self.own_term_committed(),
@@ -428,13 +430,13 @@ impl Raft {
     /// Returns the newest committed configuration.
     #[must_use]
     pub fn committed_configuration(&self) -> &Configuration {
-        self.configurations.at(self.commit_index).expect("a committed configuration exists")
+        self.configurations.active_at(self.commit_index).expect("a committed configuration exists")
     }
 
     /// Returns the configuration that was active at `index`, unless that index was compacted.
     #[must_use]
     pub fn configuration_at(&self, index: Index) -> Option<&Configuration> {
-        self.configurations.at(index)
+        self.configurations.active_at(index)
     }
 
     /// Returns `None` if the entry is not in the log.
@@ -447,7 +449,7 @@ impl Raft {
     /// Returns `None` if the first entry is not in memory.
     #[must_use]
     pub fn entries(&self, from: Index, to: Index, bytes_max: usize) -> Option<Vec<Entry>> {
-        self.log.slice(from, to, bytes_max)
+        self.log.copy_in_memory_entries(from, to, bytes_max)
     }
 
     /// Returns the metadata for a snapshot at `index`, or `None` if that entry is unapplied or
@@ -459,7 +461,7 @@ impl Raft {
         }
         let known = self.log.term_at(index)?;
         let term = if is_planted(Bug::SnapshotWithoutTerm) { Term(0) } else { known };
-        let configuration = self.configurations.at(index)?.clone();
+        let configuration = self.configurations.active_at(index)?.clone();
         Some(SnapshotMeta { index, term, configuration })
     }
 
@@ -517,24 +519,24 @@ impl Raft {
     /// Panics if a configuration entry is invalid. Entries come only from this node or from a
     /// leader over a verified stream. An invalid entry therefore means that some node writes
     /// entries that this version cannot use.
-    pub(super) fn append(&mut self, entry: Entry) {
-        self.adopt_configuration(&entry);
+    pub(super) fn append_entry(&mut self, entry: Entry) {
+        self.activate_if_configuration(&entry);
         self.log.append(entry);
     }
 
     /// Like `append`, for several entries.
-    pub(super) fn extend(&mut self, entries: Vec<Entry>) {
-        entries.iter().for_each(|entry| self.adopt_configuration(entry));
+    pub(super) fn append_entries(&mut self, entries: Vec<Entry>) {
+        entries.iter().for_each(|entry| self.activate_if_configuration(entry));
         self.log.extend(entries);
     }
 
-    fn adopt_configuration(&mut self, entry: &Entry) {
+    fn activate_if_configuration(&mut self, entry: &Entry) {
         match entry.kind {
             EntryKind::Noop | EntryKind::Command => {}
             EntryKind::Configuration => match configuration::decode(&entry.data) {
                 Ok(configuration) => {
                     self.configurations.append(entry.index, configuration);
-                    self.apply_configuration();
+                    self.update_peers_from_config();
                 }
                 Err(error) => panic!("invalid configuration entry {}: {error}", entry.index),
             },
@@ -545,7 +547,7 @@ impl Raft {
     pub(super) fn commit_to(&mut self, index: Index) {
         assert!(index <= self.log.last_index(), "commit index {index} is past the end of the log");
         if index > self.commit_index {
-            self.record_committed(index);
+            self.update_flow_control_on_commit(index);
             self.commit_index = index;
         }
     }
@@ -553,7 +555,7 @@ impl Raft {
 
 /// Rebuilds the configurations from the whole log. Unapplied entries count too, because a
 /// configuration is active as soon as it is appended.
-fn boot_configurations(boot: &Boot) -> Configurations {
+fn recover_configurations(boot: &Boot) -> Configurations {
     let mut configurations = match &boot.snapshot {
         Some(meta) => Configurations::new(meta.index, meta.configuration.clone()),
         None => Configurations::new(Index(0), initial_configuration(boot)),

@@ -100,7 +100,7 @@ impl Disk {
 
     /// Records that a snapshot has replaced the log in memory. Until the replacement is durable, no
     /// entry is considered durable. Underestimating the durable index is always safe.
-    fn reset(&mut self, meta: &SnapshotMeta) {
+    fn reset_to_snapshot(&mut self, meta: &SnapshotMeta) {
         self.truncate_from(Index(1));
         self.unwritten = meta.index.next();
         self.reset = Some(meta.clone());
@@ -157,7 +157,7 @@ impl Raft {
             self.finish_healing();
         }
         if self.is_hard_state_durable() {
-            self.flush_deferred();
+            self.flush_deferred_output();
         }
         let sync_ticks = self.now - batch.since;
         self.disk.recent_ticks.rotate_left(1);
@@ -179,7 +179,7 @@ impl Raft {
     }
 
     /// Returns how long the current write has been outstanding, or 0.
-    pub(crate) fn current_write_ticks(&self) -> u64 {
+    pub(crate) fn pending_write_age_ticks(&self) -> u64 {
         self.disk.outstanding.as_ref().map_or(0, |batch| self.now - batch.since)
     }
 
@@ -191,7 +191,7 @@ impl Raft {
     /// Returns whether the disk has hung. A node with a hung disk must not lead, because its
     /// heartbeats would hide the failure.
     pub(super) fn is_disk_hung(&self) -> bool {
-        self.current_write_ticks() > self.config.disk_hung_ticks
+        self.pending_write_age_ticks() > self.config.disk_hung_ticks
     }
 
     /// Sends a message as soon as the current term and vote are durable. Held messages are dropped
@@ -205,7 +205,7 @@ impl Raft {
     }
 
     /// Responds to a snapshot offer as soon as the current term and vote are durable.
-    pub(super) fn respond_to_offer(&mut self, to: NodeId, index: Index, offer: Offer) {
+    pub(super) fn respond_to_snapshot_offer(&mut self, to: NodeId, index: Index, offer: Offer) {
         if self.is_hard_state_durable() {
             self.out.offers.push((to, index, offer));
         } else if self.held.len() < HELD_MAX {
@@ -213,7 +213,7 @@ impl Raft {
         }
     }
 
-    fn flush_deferred(&mut self) {
+    fn flush_deferred_output(&mut self) {
         for held in self.held.drain(..) {
             match held {
                 DeferredOutput::Message(to, message) => self.out.send.push((to, message)),
@@ -223,11 +223,11 @@ impl Raft {
     }
 
     /// Replaces the log and the state machine with a snapshot. The next batch makes this durable.
-    pub(super) fn reset_log(&mut self, meta: &SnapshotMeta) {
-        self.disk.reset(meta);
-        self.log.reset(meta);
-        self.configurations.reset(meta);
-        self.apply_configuration();
+    pub(super) fn reset_to_snapshot(&mut self, meta: &SnapshotMeta) {
+        self.disk.reset_to_snapshot(meta);
+        self.log.reset_to_snapshot(meta);
+        self.configurations.reset_to_snapshot(meta);
+        self.update_peers_from_config();
         self.apply_state = crate::raft::apply::ApplyState::default();
         self.commit_index = meta.index;
         self.applied_index = meta.index;
@@ -235,8 +235,8 @@ impl Raft {
     }
 
     /// Emits one bounded batch of pending writes, unless a batch is outstanding.
-    pub(super) fn write_batch(&mut self) {
-        let healed = self.has_healed();
+    pub(super) fn emit_write_batch(&mut self) {
+        let healed = self.has_reached_healing_target();
         let disk = &mut self.disk;
         let last_index = self.log.last_index();
         let hard = (disk.written_hard != self.hard).then_some(self.hard);
@@ -249,7 +249,8 @@ impl Raft {
         if disk.unwritten <= last_index {
             let count_max = self.config.persist_entries_max as u64;
             let to = last_index.min(Index(disk.unwritten.0 + count_max - 1));
-            let slice = self.log.slice(disk.unwritten, to, self.config.persist_bytes_max);
+            let slice =
+                self.log.copy_in_memory_entries(disk.unwritten, to, self.config.persist_bytes_max);
             entries = slice.expect("entries stay in memory until they are durable");
         }
         disk.unwritten = entries.last().map_or(disk.unwritten, |entry| entry.index.next());

@@ -12,7 +12,7 @@ use crate::types::{Index, NodeId, Term};
 impl Raft {
     /// Advances time for a node that is not the leader.
     pub(super) fn tick_election(&mut self) {
-        if self.now >= self.election_deadline && !self.are_votes_syncing() {
+        if self.now >= self.election_deadline && !self.is_awaiting_vote_syncs() {
             self.campaign();
         }
         // A voter forgets a dead leader by starting an election. A learner never campaigns, so it
@@ -36,13 +36,13 @@ impl Raft {
         let last_index = self.log.last_index();
         let last_term = self.log.last_term();
         let term = self.hard.term.next();
-        self.broadcast(&Message::PreVote { term, last_index, last_term });
+        self.broadcast_to_voters(&Message::PreVote { term, last_index, last_term });
         self.count_pre_vote(self.config.id, true);
     }
 
     /// Returns whether this term's election still waits for disks. A new term would not help,
     /// because its votes would wait for the same disks.
-    fn are_votes_syncing(&self) -> bool {
+    fn is_awaiting_vote_syncs(&self) -> bool {
         let is_own_syncing = self.hard.vote.is_some() && !self.is_hard_state_durable();
         (is_own_syncing || self.now < self.votes_due) && !is_planted(Bug::ElectionIgnoresSyncs)
     }
@@ -69,29 +69,29 @@ impl Raft {
             && !self.is_healing()
             && !self.is_disk_hung()
             && !self.disk.has_pending_reset()
-            && self.may_bootstrap()
+            && self.has_cluster_or_may_bootstrap()
     }
 
     pub(super) fn reset_election_timer(&mut self) {
         let (min, max) = (self.config.election_ticks_min, self.config.election_ticks_max);
         self.election_deadline =
-            self.now + self.rng.between(min, max) + self.campaign_delay_ticks();
+            self.now + self.rng.random_between(min, max) + self.campaign_delay_ticks();
     }
 
     /// Sends a message to the other voters.
-    pub(super) fn broadcast(&mut self, message: &Message) {
+    pub(super) fn broadcast_to_voters(&mut self, message: &Message) {
         let others: Vec<NodeId> = self.voting_peers().map(|peer| peer.id).collect();
         others.into_iter().for_each(|to| self.send_when_durable(to, message.clone()));
     }
 
     /// Requests votes in a new term. The requests are sent once the term and vote are durable.
-    fn begin_election(&mut self, transfer: bool) {
+    fn start_election(&mut self, transfer: bool) {
         let id = self.config.id;
         self.enter_term(self.hard.term.next());
         self.hard.vote = Some(id);
         self.role = Role::Candidate;
         self.reset_election_timer();
-        self.broadcast(&Message::Vote {
+        self.broadcast_to_voters(&Message::Vote {
             term: self.hard.term,
             last_index: self.log.last_index(),
             last_term: self.log.last_term(),
@@ -101,8 +101,8 @@ impl Raft {
 
     fn count_pre_vote(&mut self, from: NodeId, granted: bool) {
         self.pre_votes.entry(from).or_insert(granted);
-        match self.tally(&self.pre_votes) {
-            Tally::Won => self.begin_election(false),
+        match self.tally_votes(&self.pre_votes) {
+            Tally::Won => self.start_election(false),
             Tally::Lost => self.role = Role::Follower,
             Tally::Open => {}
         }
@@ -112,7 +112,7 @@ impl Raft {
     /// in the same term and has followed no leader since.
     fn count_vote(&mut self, from: NodeId, granted: bool) {
         self.votes.entry(from).or_insert(granted);
-        match self.tally(&self.votes) {
+        match self.tally_votes(&self.votes) {
             Tally::Won => self.become_leader(),
             Tally::Lost if self.role == Role::Candidate => {
                 self.become_follower(self.hard.term, None);
@@ -121,14 +121,14 @@ impl Raft {
         }
     }
 
-    fn tally(&self, votes: &BTreeMap<NodeId, bool>) -> Tally {
+    fn tally_votes(&self, votes: &BTreeMap<NodeId, bool>) -> Tally {
         let counted = votes.iter().filter(|(id, _)| self.peer(**id).is_none_or(|it| it.is_voter));
         let yes = counted.clone().filter(|(_, granted)| **granted).count();
         tally(self.voting_peers().count() + 1, yes, counted.count() - yes)
     }
 
     /// Responds to a pre-vote, without changing the vote, term or timer (Ongaro thesis §9.6).
-    pub(super) fn on_pre_vote(
+    pub(super) fn on_pre_vote_request(
         &mut self,
         from: NodeId,
         term: Term,
@@ -141,9 +141,9 @@ impl Raft {
             return;
         }
         let granted = term > self.hard.term
-            && self.is_up_to_date(last_index, last_term)
+            && self.is_candidate_log_up_to_date(last_index, last_term)
             && !self.has_live_leader()
-            && !self.are_votes_syncing()
+            && !self.is_awaiting_vote_syncs()
             && self.bootstrap_allows_vote(last_index)
             // A node whose disk has hung would be unable to cast the real vote.
             && !self.is_disk_hung();
@@ -154,7 +154,7 @@ impl Raft {
     /// Handles a pre-vote response. If a denial has a later term, this node adopts that term.
     /// Otherwise, its pre-votes would be denied forever.
     pub(super) fn on_pre_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {
-        self.record_intact_node(from);
+        self.record_non_healing_peer(from);
         if !granted && term > self.hard.term {
             self.become_follower(term, None);
         } else if self.role == Role::PreCandidate && (!granted || term == self.hard.term.next()) {
@@ -165,7 +165,7 @@ impl Raft {
     /// Handles `RequestVote` (Raft paper, Figure 2). A voter with a live leader ignores the request
     /// and its term, so that a disconnected node cannot depose that leader (Raft paper §6). The
     /// exception is an election that the leader itself requested.
-    pub(super) fn on_vote(
+    pub(super) fn on_vote_request(
         &mut self,
         from: NodeId,
         term: Term,
@@ -189,7 +189,7 @@ impl Raft {
         let is_current = term == self.hard.term;
         let granted = is_current
             && is_free
-            && self.is_up_to_date(last_index, last_term)
+            && self.is_candidate_log_up_to_date(last_index, last_term)
             && self.bootstrap_allows_vote(last_index);
         if granted {
             self.hard.vote = Some(from);
@@ -217,16 +217,16 @@ impl Raft {
         }
         if term > self.hard.term {
             self.become_follower(term, Some(from));
-            self.record_leader_while_healing(from);
+            self.vote_for_leader_if_healing(from);
         }
         if self.role == Role::Follower && self.leader == Some(from) && self.may_campaign() {
-            self.begin_election(true);
+            self.start_election(true);
         }
     }
 
     /// Returns whether a log with this last entry is at least as up-to-date as this node's log
     /// (Raft paper §5.4.1).
-    pub(super) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
+    pub(super) fn is_candidate_log_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
         (last_term, last_index) >= (self.log.last_term(), self.log.last_index())
     }
 
@@ -274,7 +274,7 @@ impl Raft {
         self.votes.clear();
         self.role = Role::Leader;
         self.leader = Some(self.config.id);
-        self.begin_leading();
+        self.start_leading();
     }
 
     /// Enters a later term, and discards the state of the previous one.

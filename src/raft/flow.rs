@@ -44,18 +44,18 @@ impl Default for WriteWindow {
 
 impl WriteWindow {
     pub(super) fn record_commit(&mut self, bytes: usize, now: u64) {
-        self.recent_bytes = self.recent_bytes(now) + bytes as u64;
+        self.recent_bytes = self.recently_committed_bytes(now) + bytes as u64;
         self.committed_at = now;
         self.committed.add(bytes as u64, now);
     }
 
-    fn recent_bytes(&self, now: u64) -> u64 {
+    fn recently_committed_bytes(&self, now: u64) -> u64 {
         self.recent_bytes * WINDOW_TICKS.saturating_sub(now - self.committed_at) / WINDOW_TICKS
     }
 
     /// Returns whether a message to this peer may have to wait for entries. One small entry is
     /// enough if the link cannot carry it.
-    pub(super) fn is_backed_up(&self, peer: &Peer) -> bool {
+    pub(super) fn is_link_congested(&self, peer: &Peer) -> bool {
         let is_large = peer.inflight_bytes * BACKED_UP_DIVISOR >= self.window_bytes_min;
         let is_overdue = peer.inflight_bytes > 0 && peer.lag.ticks >= LAGGING_TICKS;
         (is_large || is_overdue) && !is_planted(Bug::HeartbeatsQueue)
@@ -75,7 +75,7 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    pub(super) fn measure(&mut self, match_index: Index, last_index: Index, now: u64) {
+    pub(super) fn update_lag_ticks(&mut self, match_index: Index, last_index: Index, now: u64) {
         if std::mem::replace(&mut self.stored, match_index) < match_index {
             self.advanced_at = now;
         }
@@ -94,8 +94,9 @@ impl Lag {
 impl Raft {
     /// Returns whether large writes should wait, because the links or disks are still busy with
     /// earlier ones. `drafted_bytes` are about to be proposed.
-    pub(crate) fn is_congested(&self, drafted_bytes: usize) -> bool {
-        let window = self.flow.recent_bytes(self.now).max(self.flow.window_bytes_min as u64);
+    pub(crate) fn should_delay_large_writes(&self, drafted_bytes: usize) -> bool {
+        let window =
+            self.flow.recently_committed_bytes(self.now).max(self.flow.window_bytes_min as u64);
         (self.leader_state.uncommitted_bytes + drafted_bytes) as u64 >= window
     }
 
@@ -142,7 +143,7 @@ impl Raft {
         let may_overtake = matches!(message, Message::ReadIndexReply { .. })
             || matches!(message, Message::AppendEntries { prev_index: Index(0), entries, .. }
                 if entries.is_empty());
-        may_overtake && self.peer(to).is_some_and(|peer| self.flow.is_backed_up(peer))
+        may_overtake && self.peer(to).is_some_and(|peer| self.flow.is_link_congested(peer))
     }
 
     /// On a leader, returns how long ago it appended the oldest entry that a member lacks. The
@@ -180,7 +181,7 @@ impl Raft {
     }
 
     /// Stops or resumes sending entries to a follower. The setting ends with the term.
-    pub(crate) fn pause_replication(&mut self, id: NodeId, is_paused: bool) {
+    pub(crate) fn set_replication_paused(&mut self, id: NodeId, is_paused: bool) {
         self.peer_mut(id).into_iter().for_each(|peer| peer.is_paused = is_paused);
     }
 
@@ -192,7 +193,7 @@ impl Raft {
             return false;
         };
         if peer.mode == ReplicationMode::Replicate {
-            peer.await_snapshot(session);
+            peer.enter_snapshot_mode(session);
         }
         true
     }
@@ -207,19 +208,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn window_follows_the_commit_rate() {
+    fn write_window_tracks_recently_committed_bytes() {
         let mut flow = WriteWindow::default();
         (1..=1000).for_each(|tick| flow.record_commit(10_000, tick));
         let expected = 10_000 * WINDOW_TICKS;
-        assert!((expected - 100..=expected).contains(&flow.recent_bytes(1000)));
-        assert_eq!(flow.recent_bytes(1000 + WINDOW_TICKS), 0);
+        assert!((expected - 100..=expected).contains(&flow.recently_committed_bytes(1000)));
+        assert_eq!(flow.recently_committed_bytes(1000 + WINDOW_TICKS), 0);
     }
 
     #[test]
     fn lag_grows_while_a_follower_is_stuck_and_resets_when_caught_up() {
         let mut lag = Lag::default();
         let mut measure = |stored, last, now| {
-            lag.measure(Index(stored), Index(last), now);
+            lag.update_lag_ticks(Index(stored), Index(last), now);
             lag.ticks
         };
         assert_eq!(measure(5, 5, 1000), 0);

@@ -92,7 +92,7 @@ impl FollowerState {
     }
 
     /// Schedules an acknowledgement, even if nothing new is durable.
-    pub(super) fn require_ack(&mut self) {
+    pub(super) fn schedule_ack(&mut self) {
         self.must_ack = true;
     }
 }
@@ -109,10 +109,10 @@ impl Raft {
             // round. The sender may have restarted and won the current term, and would then reuse
             // those numbers.
             let append = Append { session: 0, round: 0, ..append };
-            self.reject(from, &append, Index(0), Term(0));
+            self.reject_append(from, &append, Index(0), Term(0));
             return;
         }
-        if !self.accept_leader(from, append.term) {
+        if !self.try_accept_leader(from, append.term) {
             return;
         }
         // Up to the commit index, this log matches the log of every leader (Leader Completeness). A
@@ -120,13 +120,13 @@ impl Raft {
         let here = self.log.term_at(append.prev_index);
         let is_committed = append.prev_index <= self.commit_index;
         if here == Some(append.prev_term) || (is_committed && here.is_none()) {
-            self.accept(append);
+            self.accept_append(append);
         } else if is_committed {
             // A valid leader never conflicts with a committed entry.
             self.count_invalid_message();
         } else {
             let (hint_index, hint_term) = self.conflict_hint(append.prev_index, append.prev_term);
-            self.reject(from, &append, hint_index, hint_term);
+            self.reject_append(from, &append, hint_index, hint_term);
         }
     }
 
@@ -134,7 +134,7 @@ impl Raft {
     /// drop the heartbeats themselves. `at` and `now` are on the caller's clock, and `now` is the
     /// time of the last tick.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node has links"))]
-    pub(crate) fn record_partial_message(&mut self, from: NodeId, at: Ticks, now: Ticks) {
+    pub(crate) fn count_partial_message_as_contact(&mut self, from: NodeId, at: Ticks, now: Ticks) {
         let at =
             (self.now + at.0).saturating_sub(now.0).min(self.leader_seen_at + ARRIVAL_TICKS_MAX);
         if self.role == Role::Follower
@@ -153,14 +153,14 @@ impl Raft {
 
     /// Accepts `from` as the leader of the current or a later term. Returns false if that term
     /// already has another leader.
-    fn accept_leader(&mut self, from: NodeId, term: Term) -> bool {
+    fn try_accept_leader(&mut self, from: NodeId, term: Term) -> bool {
         let another = self.leader.is_some_and(|leader| leader != from);
         if term == self.hard.term && another {
             self.count_invalid_message();
             return false;
         }
         self.become_follower(term, Some(from));
-        self.record_leader_while_healing(from);
+        self.vote_for_leader_if_healing(from);
         (self.leader_seen_at, self.follower_state.arrived_at) = (self.now, 0);
         self.reset_election_timer();
         let now = self.now;
@@ -171,9 +171,9 @@ impl Raft {
     }
 
     /// Accepts a message whose `prev_index` and `prev_term` match this log.
-    fn accept(&mut self, append: Append) {
+    fn accept_append(&mut self, append: Append) {
         let (is_heartbeat, last_index) = (append.entries.is_empty(), append.last_index());
-        if !self.merge(append.entries) {
+        if !self.try_merge_entries(append.entries) {
             self.count_invalid_message();
             return;
         }
@@ -212,7 +212,7 @@ impl Raft {
     /// Drops conflicting entries from the log, and appends the missing entries. The log is
     /// truncated only at a conflict, so that a stale message cannot remove what a newer message
     /// added. Returns false, and changes nothing, if a committed entry conflicts.
-    fn merge(&mut self, mut entries: Vec<Entry>) -> bool {
+    fn try_merge_entries(&mut self, mut entries: Vec<Entry>) -> bool {
         if is_planted(Bug::TruncateWithoutConflict)
             && let Some(first) = entries.first().map(|entry| entry.index)
             && (self.commit_index.next()..=self.log.last_index()).contains(&first)
@@ -234,7 +234,7 @@ impl Raft {
             }
             self.truncate_from(first);
         }
-        self.extend(entries);
+        self.append_entries(entries);
         true
     }
 
@@ -249,7 +249,7 @@ impl Raft {
         self.log.truncate_from(from);
         self.disk.truncate_from(from);
         self.configurations.truncate_from(from);
-        self.apply_configuration();
+        self.update_peers_from_config();
     }
 
     /// Returns the highest index at which this log could match the leader's log. The leader has
@@ -262,7 +262,7 @@ impl Raft {
         found.or_else(committed).expect("the term of the committed entry is known")
     }
 
-    fn reject(&mut self, to: NodeId, append: &Append, hint_index: Index, hint_term: Term) {
+    fn reject_append(&mut self, to: NodeId, append: &Append, hint_index: Index, hint_term: Term) {
         let prev_index = append.prev_index;
         let outcome = AppendOutcome::Rejected { prev_index, hint_index, hint_term };
         let (session, round) = (append.session, append.round);
@@ -273,7 +273,7 @@ impl Raft {
     /// Acknowledges all new messages with a single response, if one is needed. The response covers
     /// only durable entries. The follower responds again when more entries become durable. It also
     /// acknowledges heartbeats in the meantime, so that a slow disk does not look like a dead node.
-    pub(super) fn acknowledge(&mut self) {
+    pub(super) fn send_ack_if_needed(&mut self) {
         let Some(leader) = self.leader.filter(|_| self.role == Role::Follower) else { return };
         let match_index = self.follower_state.verified_index.min(self.disk.durable_index());
         let is_due = self.follower_state.must_ack || match_index > self.follower_state.sent_match;
@@ -303,18 +303,18 @@ impl Raft {
             return;
         }
         if term < self.hard.term {
-            self.respond_to_offer(from, meta.index, Offer::Stale(self.hard.term));
+            self.respond_to_snapshot_offer(from, meta.index, Offer::Stale(self.hard.term));
             return;
         }
-        if !self.accept_leader(from, term) {
+        if !self.try_accept_leader(from, term) {
             return;
         }
         let is_held = meta.index <= self.commit_index || self.has_snapshot_last_entry(meta);
         if is_held {
-            self.skip_snapshot(meta);
+            self.on_redundant_snapshot(meta);
         }
         let offer = if is_held { Offer::Held } else { Offer::Wanted };
-        self.respond_to_offer(from, meta.index, offer);
+        self.respond_to_snapshot_offer(from, meta.index, offer);
     }
 
     /// Handles a received snapshot whose file is durable and verified. A snapshot beyond the commit
@@ -335,11 +335,11 @@ impl Raft {
             return;
         }
         if meta.index <= self.commit_index || self.has_snapshot_last_entry(meta) {
-            self.skip_snapshot(meta);
+            self.on_redundant_snapshot(meta);
             return;
         }
         self.become_follower(self.hard.term, self.leader);
-        self.reset_log(meta);
+        self.reset_to_snapshot(meta);
         self.follower_state.verified_index = meta.index;
         self.out.install = Some(meta.clone());
     }
@@ -359,7 +359,7 @@ impl Raft {
 
     /// Handles a snapshot that this node does not need. The snapshot still proves that the entries
     /// in it are committed.
-    fn skip_snapshot(&mut self, meta: &SnapshotMeta) {
+    fn on_redundant_snapshot(&mut self, meta: &SnapshotMeta) {
         self.commit_to(meta.index.max(self.commit_index));
         let verified = self.follower_state.verified_index.max(meta.index);
         self.follower_state.verified_index = verified.max(self.commit_index);
@@ -381,7 +381,7 @@ mod tests {
         let cluster = ClusterId([1; 16]);
         let boot = Boot::empty(Configuration { cluster, voters, ..Configuration::default() });
         let mut raft = Raft::new(Config::new(NodeId(2)), boot, 1);
-        assert!(raft.accept_leader(NodeId(1), Term(1)));
+        assert!(raft.try_accept_leader(NodeId(1), Term(1)));
         raft
     }
 
@@ -389,7 +389,11 @@ mod tests {
     fn ticks_until_leader_lost(from: NodeId, until: u64) -> u64 {
         let mut raft = follower();
         while raft.leader().is_some() {
-            raft.record_partial_message(from, Ticks(until.min(raft.now + 1)), Ticks(raft.now));
+            raft.count_partial_message_as_contact(
+                from,
+                Ticks(until.min(raft.now + 1)),
+                Ticks(raft.now),
+            );
             raft.tick(Ticks(1));
         }
         raft.now

@@ -131,7 +131,7 @@ impl Healing {
     }
 
     /// Returns how many intact nodes responded in the last `ticks`.
-    fn recent_intact_node_count(&self, now: u64, ticks: u64) -> usize {
+    fn recent_non_healing_peer_count(&self, now: u64, ticks: u64) -> usize {
         self.intact_nodes.values().filter(|last_contact| now - **last_contact <= ticks).count()
     }
 }
@@ -178,7 +178,7 @@ impl Raft {
         let healing = self.healing.as_ref()?;
         Some(HealingStatus {
             others: self.voting_peers().count(),
-            whole: healing.recent_intact_node_count(self.now, self.config.liveness_ticks),
+            whole: healing.recent_non_healing_peer_count(self.now, self.config.liveness_ticks),
             needed: majority(self.configuration().voters.len()),
             goal: healing.target_index,
             is_hopeless: self.now - healing.last_progress_at >= HEALING_PATIENCE_TICKS,
@@ -191,7 +191,7 @@ impl Raft {
         let now = self.now;
         let needed = majority(self.configuration().voters.len());
         let Some(healing) = &mut self.healing else { return };
-        if healing.recent_intact_node_count(now, self.config.liveness_ticks) >= needed {
+        if healing.recent_non_healing_peer_count(now, self.config.liveness_ticks) >= needed {
             healing.last_progress_at = now;
         }
         if healing.polled_at.is_none_or(|at| now >= at + HEALING_POLL_TICKS) {
@@ -199,12 +199,12 @@ impl Raft {
             // A pre-vote for term 0 changes nothing and is never granted. An intact node responds
             // with its term. If that term is later, this node adopts it.
             let poll = Message::PreVote { term: Term(0), last_index: Index(0), last_term: Term(0) };
-            self.broadcast(&poll);
+            self.broadcast_to_voters(&poll);
         }
-        self.request_target_index();
+        self.request_healing_target_index_if_due();
     }
 
-    fn request_target_index(&mut self) {
+    fn request_healing_target_index_if_due(&mut self) {
         let (now, term) = (self.now, self.hard.term);
         let (Role::Follower, Some(leader)) = (self.role, self.leader) else { return };
         let Some(healing) = &mut self.healing else { return };
@@ -219,7 +219,7 @@ impl Raft {
     }
 
     /// Records a response from an intact node.
-    pub(super) fn record_intact_node(&mut self, from: NodeId) {
+    pub(super) fn record_non_healing_peer(&mut self, from: NodeId) {
         let now = self.now;
         if let Some(healing) = &mut self.healing {
             healing.intact_nodes.insert(from, now);
@@ -228,7 +228,7 @@ impl Raft {
 
     /// Records contact with a leader, and records a vote for that leader. This node may have voted
     /// in this term before it lost its data, so it must not vote again.
-    pub(super) fn record_leader_while_healing(&mut self, leader: NodeId) {
+    pub(super) fn vote_for_leader_if_healing(&mut self, leader: NodeId) {
         let now = self.now;
         if let Some(healing) = &mut self.healing {
             healing.last_progress_at = now;
@@ -238,7 +238,7 @@ impl Raft {
 
     /// Handles the current leader's response to the healing request. Returns false if the token
     /// belongs to another request.
-    pub(super) fn on_target_index_response(&mut self, token: u64, index: Option<Index>) -> bool {
+    pub(super) fn try_accept_healing_target(&mut self, token: u64, index: Option<Index>) -> bool {
         match &mut self.healing {
             Some(healing) if healing.token == token => {
                 healing.target_index = healing.target_index.or(index);
@@ -249,7 +249,7 @@ impl Raft {
     }
 
     /// Returns whether the goal is reached, so that the next batch may clear the healing mark.
-    pub(super) fn has_healed(&self) -> bool {
+    pub(super) fn has_reached_healing_target(&self) -> bool {
         let goal = self.healing.as_ref().and_then(|healing| healing.target_index);
         goal.is_some_and(|goal| {
             self.applied_index >= goal
@@ -261,7 +261,7 @@ impl Raft {
     /// Ends healing, once the mark is durably cleared.
     pub(super) fn finish_healing(&mut self) {
         self.healing = None;
-        self.follower_state.require_ack();
+        self.follower_state.schedule_ack();
         self.reset_election_timer();
     }
 

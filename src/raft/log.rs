@@ -110,11 +110,11 @@ impl Log {
         Index(self.last_index.0 + 1 - self.window.len() as u64)
     }
 
-    pub(super) fn window_entries(&self) -> usize {
+    pub(super) fn in_memory_entry_count(&self) -> usize {
         self.window.len()
     }
 
-    pub(super) fn window_bytes(&self) -> usize {
+    pub(super) fn in_memory_bytes(&self) -> usize {
         self.window_bytes
     }
 
@@ -158,17 +158,22 @@ impl Log {
     }
 
     /// Returns an entry if its body is in memory.
-    pub(super) fn get(&self, index: Index) -> Option<&Entry> {
+    pub(super) fn get_in_memory(&self, index: Index) -> Option<&Entry> {
         let offset = index.0.checked_sub(self.first_in_memory_index().0)?;
         self.window.get(usize::try_from(offset).ok()?)
     }
 
     /// Returns the entries `from..=to`, up to `bytes_max` bytes but at least one entry. Returns
     /// `None` if the first entry is not in memory.
-    pub(super) fn slice(&self, from: Index, to: Index, bytes_max: usize) -> Option<Vec<Entry>> {
-        self.get(from)?;
-        let offset = self.offset(from);
-        let end = self.offset(to.next()).max(offset);
+    pub(super) fn copy_in_memory_entries(
+        &self,
+        from: Index,
+        to: Index,
+        bytes_max: usize,
+    ) -> Option<Vec<Entry>> {
+        self.get_in_memory(from)?;
+        let offset = self.window_offset(from);
+        let end = self.window_offset(to.next()).max(offset);
         let mut count = end - offset;
         // Usually the whole window is below the limit, so the entries need not be summed.
         if self.window_bytes > bytes_max {
@@ -183,29 +188,29 @@ impl Log {
     }
 
     /// Returns the total size of the in-memory entries in `from..=to`.
-    pub(super) fn bytes_between(&self, from: Index, to: Index) -> usize {
-        let (offset, end) = (self.offset(from), self.offset(to.next()));
+    pub(super) fn in_memory_bytes_between(&self, from: Index, to: Index) -> usize {
+        let (offset, end) = (self.window_offset(from), self.window_offset(to.next()));
         self.window.range(offset..end.max(offset)).map(Entry::weight).sum()
     }
 
     /// Returns an entry's position in the window, clamped to its ends.
-    fn offset(&self, index: Index) -> usize {
+    fn window_offset(&self, index: Index) -> usize {
         let offset = index.0.saturating_sub(self.first_in_memory_index().0);
         usize::try_from(offset).unwrap_or(usize::MAX).min(self.window.len())
     }
 
     pub(super) fn append(&mut self, entry: Entry) {
-        self.track_entry(&entry);
+        self.account_for_new_entry(&entry);
         self.window.push_back(entry);
     }
 
     pub(super) fn extend(&mut self, entries: Vec<Entry>) {
-        entries.iter().for_each(|entry| self.track_entry(entry));
+        entries.iter().for_each(|entry| self.account_for_new_entry(entry));
         self.window.extend(entries);
     }
 
     /// Updates the last index, terms and size for an entry that is about to be appended.
-    fn track_entry(&mut self, entry: &Entry) {
+    fn account_for_new_entry(&mut self, entry: &Entry) {
         assert_eq!(entry.index, self.last_index.next(), "gap in the log");
         let last_term = self.last_term();
         assert!(entry.term >= last_term, "term decreased from {last_term} to {}", entry.term);
@@ -239,7 +244,7 @@ impl Log {
     }
 
     /// Discards the log, and restarts it after a snapshot.
-    pub(super) fn reset(&mut self, meta: &SnapshotMeta) {
+    pub(super) fn reset_to_snapshot(&mut self, meta: &SnapshotMeta) {
         *self = Self {
             first_index: meta.index.next(),
             last_index: meta.index,
@@ -267,7 +272,7 @@ impl Log {
         }
         self.first_index = first;
         while self.first_in_memory_index() < first {
-            self.pop_front();
+            self.evict_oldest_body();
         }
     }
 
@@ -284,11 +289,11 @@ impl Log {
             if held <= entries_max as u64 && self.window_bytes <= bytes_max {
                 break;
             }
-            self.pop_front();
+            self.evict_oldest_body();
         }
     }
 
-    fn pop_front(&mut self) {
+    fn evict_oldest_body(&mut self) {
         if let Some(entry) = self.window.pop_front() {
             self.window_bytes -= entry.weight();
         }

@@ -63,7 +63,7 @@ impl Raft {
         let is_wanted = match message {
             Message::PreVote { last_index, last_term, .. }
             | Message::Vote { last_index, last_term, .. } => {
-                last_index.0 > 0 && self.is_up_to_date(*last_index, *last_term)
+                last_index.0 > 0 && self.is_candidate_log_up_to_date(*last_index, *last_term)
             }
             Message::AppendEntries { .. }
             | Message::InstallSnapshot { .. }
@@ -115,7 +115,7 @@ impl Raft {
     /// Like [`Self::is_rolled_back`], but not for the few rejections that can arrive out of order.
     /// An operator is told to replace such a member.
     #[cfg(feature = "server")]
-    pub(crate) fn is_persistently_rolled_back(&self, id: NodeId) -> bool {
+    pub(crate) fn keeps_rejecting_acked_entries(&self, id: NodeId) -> bool {
         const ROLLBACK_SIGNS_MIN: u8 = 5;
         self.peer(id).is_some_and(|peer| peer.rollback_signs >= ROLLBACK_SIGNS_MIN)
     }
@@ -127,7 +127,7 @@ impl Raft {
 
     /// Returns the highest value that a majority has reached, given this leader's `own` value. The
     /// value of a healing node is treated as 0.
-    pub(super) fn quorum_value(&self, own: u64, reached: impl Fn(&Peer) -> u64) -> u64 {
+    pub(super) fn value_reached_by_quorum(&self, own: u64, reached: impl Fn(&Peer) -> u64) -> u64 {
         let counted = |peer: &Peer| if peer.healing.is_some() { 0 } else { reached(peer) };
         reached_by_majority(self.voting_peers().map(counted).chain([own]))
     }
@@ -158,7 +158,7 @@ impl Raft {
     /// Updates the peers and this node's voting right from the active configuration. The core calls
     /// this method at startup and after every possible change: an append, a truncation or a
     /// snapshot. The configuration is therefore the only source of membership.
-    pub(super) fn apply_configuration(&mut self) {
+    pub(super) fn update_peers_from_config(&mut self) {
         let known = self.configuration().clone();
         let (me, own_dir) = (self.config.id, self.config.dir);
         self.is_voter = known.voter(me).is_some_and(|voter| may_be_same_dir(voter.dir, own_dir));
@@ -188,7 +188,7 @@ impl Raft {
         let mut peer = Peer::new(id);
         if self.role == Role::Leader {
             let session = self.next_unique_number();
-            peer.begin_term(self.now, self.log.last_index().next(), session);
+            peer.reset_for_new_term(self.now, self.log.last_index().next(), session);
         }
         peer
     }

@@ -30,7 +30,7 @@ impl RateMeter {
     }
 
     #[cfg(feature = "server")]
-    pub(crate) fn is_empty(mut self, now: u64) -> bool {
+    pub(crate) fn has_no_recent_bytes(mut self, now: u64) -> bool {
         self.add(0, now);
         self.bytes == [0; SLOTS + 1]
     }

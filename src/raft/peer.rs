@@ -124,13 +124,18 @@ impl Peer {
     }
 
     /// Resets the state for a new term. A new leader probes from the end of its own log.
-    pub(super) fn begin_term(&mut self, now: u64, next_index: Index, session: u64) {
+    pub(super) fn reset_for_new_term(&mut self, now: u64, next_index: Index, session: u64) {
         *self = Self { responded_at: now, ..self.with_reset_state() };
         self.start_probing(next_index, session);
     }
 
     /// Forgets everything that the peer acknowledged in this term, because it has lost that data.
-    pub(super) fn begin_healing(&mut self, healing: Option<u64>, next_index: Index, session: u64) {
+    pub(super) fn reset_after_data_loss(
+        &mut self,
+        healing: Option<u64>,
+        next_index: Index,
+        session: u64,
+    ) {
         *self = Self { responded_at: self.responded_at, healing, ..self.with_reset_state() };
         self.start_probing(next_index, session);
     }
@@ -147,7 +152,7 @@ impl Peer {
 
     /// Starts a probing session at `next_index`, but never at or before `match_index`.
     pub(super) fn start_probing(&mut self, next_index: Index, session: u64) {
-        self.begin_session(ReplicationMode::Probe { is_sent: false }, session);
+        self.start_session(ReplicationMode::Probe { is_sent: false }, session);
         self.next_index = next_index.max(self.match_index.next());
     }
 
@@ -160,24 +165,24 @@ impl Peer {
     }
 
     /// Starts a session that waits for the peer to install a snapshot.
-    pub(super) fn await_snapshot(&mut self, session: u64) {
-        self.begin_session(ReplicationMode::Snapshot(Transfer::Due), session);
+    pub(super) fn enter_snapshot_mode(&mut self, session: u64) {
+        self.start_session(ReplicationMode::Snapshot(Transfer::Due), session);
     }
 
     /// Starts a session that streams from `next_index`. The probe showed that the previous entry
     /// matches, even if it is not yet durable on the peer.
     pub(super) fn start_streaming(&mut self, session: u64) {
-        self.begin_session(ReplicationMode::Replicate, session);
+        self.start_session(ReplicationMode::Replicate, session);
     }
 
     /// Starts a session that streams the entries after `match_index`.
-    pub(super) fn stream_after_match(&mut self, session: u64) {
-        self.begin_session(ReplicationMode::Replicate, session);
+    pub(super) fn stream_from_match_index(&mut self, session: u64) {
+        self.start_session(ReplicationMode::Replicate, session);
         self.next_index = self.match_index.next();
         self.failed_transfers = 0;
     }
 
-    fn begin_session(&mut self, feed: ReplicationMode, session: u64) {
+    fn start_session(&mut self, feed: ReplicationMode, session: u64) {
         self.mode = feed;
         self.session = session;
         self.inflight.clear();
@@ -207,12 +212,12 @@ impl Peer {
             self.inflight_bytes -= bytes;
         }
         if is_news {
-            self.progress.record_stored(inflight_bytes - self.inflight_bytes, now);
+            self.progress.record_stored_bytes(inflight_bytes - self.inflight_bytes, now);
         }
     }
 
     /// Returns whether the limit on data in flight is reached.
-    pub(super) fn is_throttled(&self, entries_max: usize, bytes_max: usize) -> bool {
+    pub(super) fn is_inflight_full(&self, entries_max: usize, bytes_max: usize) -> bool {
         let entries = self.next_index.0 - 1 - self.match_index.0;
         !self.inflight.is_empty()
             && (entries >= entries_max as u64 || self.inflight_bytes >= bytes_max)

@@ -48,11 +48,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn record_stored(&mut self, bytes: usize, now: u64) {
+    pub(super) fn record_stored_bytes(&mut self, bytes: usize, now: u64) {
         let counted_bytes = self.counted_bytes.min(bytes as u64);
         self.counted_bytes -= counted_bytes;
         self.stored.add(bytes as u64 - counted_bytes, now);
-        self.restart();
+        self.reset_stall_timer();
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -64,15 +64,15 @@ impl Progress {
     }
 
     /// Runs the timer for as long as the follower should be receiving data.
-    pub(super) fn tick(&mut self, should_receive: bool, now: u64) {
+    pub(super) fn update_stall_timer(&mut self, should_receive: bool, now: u64) {
         if should_receive {
             self.waiting_since.get_or_insert(now);
         } else {
-            self.restart();
+            self.reset_stall_timer();
         }
     }
 
-    fn restart(&mut self) {
+    fn reset_stall_timer(&mut self) {
         (self.waiting_since, self.is_stalled, self.furthest) = (None, false, (Index(0), 0));
     }
 
@@ -97,7 +97,7 @@ impl Progress {
 
 impl Peer {
     /// Returns whether the leader is sending data that this follower lacks.
-    pub(super) fn awaits_data(&self, last_index: Index) -> bool {
+    pub(super) fn is_being_sent_missing_data(&self, last_index: Index) -> bool {
         let is_sent = match self.mode {
             ReplicationMode::Probe { .. } | ReplicationMode::Replicate => {
                 !self.is_paused && self.rollback_signs == 0
@@ -132,14 +132,14 @@ impl Raft {
     }
 
     /// On a leader, returns whether a follower responds but receives none of the data it lacks.
-    pub(crate) fn is_stalled(&self, id: NodeId) -> bool {
+    pub(crate) fn is_follower_stalled(&self, id: NodeId) -> bool {
         self.role == Role::Leader && self.peer(id).is_some_and(|peer| peer.progress.is_stalled)
     }
 
     /// Steps down if stalled followers leave this leader without a majority, and returns whether it
     /// did. The other nodes may still reach each other.
-    pub(crate) fn resign_if_stalled(&mut self) -> bool {
-        if !self.voting_peers().any(|peer| self.is_stalled(peer.id))
+    pub(crate) fn step_down_if_quorum_stalled(&mut self) -> bool {
+        if !self.voting_peers().any(|peer| self.is_follower_stalled(peer.id))
             || is_planted(Bug::StalledLeaderStays)
         {
             return false;

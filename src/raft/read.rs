@@ -128,19 +128,19 @@ impl Raft {
 
     /// Batches all waiting reads. A leader starts one confirmation round, and a follower sends one
     /// request to its leader.
-    pub(super) fn issue_reads(&mut self) {
+    pub(super) fn start_read_batch(&mut self) {
         if self.reads.waiting.is_empty() || self.reads.batches.len() >= READ_ROUNDS_MAX {
             return;
         }
         match self.role {
-            Role::Leader => self.begin_read_confirmation(),
+            Role::Leader => self.start_read_confirmation(),
             Role::Follower => self.request_read_index(),
             // All pending reads already failed when the node entered this role.
             Role::PreCandidate | Role::Candidate => {}
         }
     }
 
-    fn begin_read_confirmation(&mut self) {
+    fn start_read_confirmation(&mut self) {
         // A new leader does not know the commit index until it commits an entry of its own term.
         if !self.own_term_committed() {
             return;
@@ -157,7 +157,7 @@ impl Raft {
             reads,
         });
         // A single voter is its own majority.
-        self.confirm_reads();
+        self.complete_confirmed_reads();
     }
 
     fn request_read_index(&mut self) {
@@ -176,11 +176,12 @@ impl Raft {
     /// Completes the rounds that a majority has confirmed. A voter confirms a round by
     /// acknowledging a message of that round or a later round. Such a message was sent after the
     /// read arrived.
-    pub(super) fn confirm_reads(&mut self) {
+    pub(super) fn complete_confirmed_reads(&mut self) {
         if self.reads.batches.is_empty() {
             return;
         }
-        let confirmed = self.quorum_value(self.leader_state.round, |peer| peer.acked_round);
+        let confirmed =
+            self.value_reached_by_quorum(self.leader_state.round, |peer| peer.acked_round);
         while let Some(batch) = self.reads.batches.pop_front_if(|b| b.number <= confirmed) {
             self.complete_reads(batch.reads, Some(batch.index));
         }
@@ -214,7 +215,7 @@ impl Raft {
         if term < self.hard.term || self.role != Role::Follower || self.leader != Some(from) {
             return;
         }
-        if self.on_target_index_response(token, index) {
+        if self.try_accept_healing_target(token, index) {
             return;
         }
         let position = self.reads.batches.iter().position(|batch| batch.number == token);
@@ -233,7 +234,7 @@ impl Raft {
     }
 
     /// Fails the reads that have timed out, and retries requests that have had no response.
-    pub(super) fn tick_reads(&mut self) {
+    pub(super) fn expire_and_retry_reads(&mut self) {
         let now = self.now;
         let is_late = |reads: &[Read]| {
             reads.first().is_some_and(|oldest| now >= oldest.since + READ_TICKS_MAX)
@@ -246,13 +247,13 @@ impl Raft {
             self.complete_reads(late, None);
         }
         if let (Role::Follower, Some(leader)) = (self.role, self.leader) {
-            self.retry_requests(leader);
+            self.retry_read_requests(leader);
         }
     }
 
     /// Retries requests, because a request or its response may be lost. The response to any copy of
     /// a request is valid, because every copy was sent after the reads arrived.
-    fn retry_requests(&mut self, leader: NodeId) {
+    fn retry_read_requests(&mut self, leader: NodeId) {
         let (now, term) = (self.now, self.hard.term);
         let pause = self.config.election_ticks_min;
         let mut tokens = Vec::new();

@@ -74,7 +74,7 @@ impl LeaderState {
 impl Raft {
     /// Starts a term as leader: probes every follower and appends a no-op. Without an entry of this
     /// term, entries of earlier terms could not be committed (Raft paper §5.4.2, §8).
-    pub(super) fn begin_leading(&mut self) {
+    pub(super) fn start_leading(&mut self) {
         let next_index = self.log.last_index().next();
         self.leader_state = LeaderState {
             first_index: next_index,
@@ -83,10 +83,15 @@ impl Raft {
         };
         let session = self.next_unique_number();
         for peer in &mut self.peers {
-            peer.begin_term(self.now, next_index, session);
+            peer.reset_for_new_term(self.now, next_index, session);
         }
         let term = self.hard.term;
-        self.append(Entry { index: next_index, term, kind: EntryKind::Noop, data: Bytes::new() });
+        self.append_entry(Entry {
+            index: next_index,
+            term,
+            kind: EntryKind::Noop,
+            data: Bytes::new(),
+        });
     }
 
     /// Clears the leader's state. Entries stay in the log, because the next leader may commit them.
@@ -105,12 +110,15 @@ impl Raft {
             self.become_follower(self.hard.term, None);
             return;
         }
-        self.tick_transfer();
+        self.abort_transfer_if_timed_out();
         self.announce_commit();
         for peer in &mut self.peers {
-            peer.lag.measure(peer.match_index, self.log.last_index(), self.now);
+            peer.lag.update_lag_ticks(peer.match_index, self.log.last_index(), self.now);
             let responds = self.now - peer.responded_at <= self.config.check_quorum_ticks;
-            peer.progress.tick(responds && peer.awaits_data(self.log.last_index()), self.now);
+            peer.progress.update_stall_timer(
+                responds && peer.is_being_sent_missing_data(self.log.last_index()),
+                self.now,
+            );
             let is_due = match peer.mode {
                 // A follower that is down gets no further offers.
                 ReplicationMode::Snapshot(Transfer::Paused { until }) => {
@@ -135,7 +143,7 @@ impl Raft {
 
     /// Returns the time of the next heartbeat, or `None` if the leader needs every tick.
     #[cfg(feature = "server")]
-    pub(super) fn next_heartbeat_at(&self) -> Option<u64> {
+    pub(super) fn next_heartbeat_if_idle(&self) -> Option<u64> {
         let is_announced = self.leader_state.announce_up_to >= self.log.last_index();
         (is_announced && self.leader_state.transfer.is_none())
             .then_some(self.leader_state.heartbeat_due)
@@ -163,7 +171,7 @@ impl Raft {
     /// Returns whether a majority has responded recently. Without a majority, this leader cannot
     /// commit and may already have a successor.
     fn has_quorum_contact(&self) -> bool {
-        let since = self.quorum_value(self.now, |peer| peer.responded_at);
+        let since = self.value_reached_by_quorum(self.now, |peer| peer.responded_at);
         self.now - since <= self.config.check_quorum_ticks
     }
 
@@ -182,12 +190,12 @@ impl Raft {
         }
         let more: usize = data.iter().map(|data| data.len() + ENTRY_OVERHEAD_BYTES).sum();
         let bytes = self.leader_state.uncommitted_bytes + more;
-        let entries = self.uncommitted_entries() + data.len();
+        let entries = self.uncommitted_entry_count() + data.len();
         let is_over = entries > self.config.uncommitted_entries_max
             || bytes > self.config.uncommitted_bytes_max;
         // An oversized proposal is accepted when nothing else is uncommitted. Otherwise it would be
         // rejected forever.
-        if is_over && self.uncommitted_entries() > 0 {
+        if is_over && self.uncommitted_entry_count() > 0 {
             return Err(ProposeError::Overfull);
         }
         Ok(())
@@ -198,11 +206,11 @@ impl Raft {
         let index = self.log.last_index().next();
         let entry = Entry { index, term: self.hard.term, kind, data };
         self.leader_state.uncommitted_bytes += entry.weight();
-        self.append(entry);
+        self.append_entry(entry);
     }
 
     /// Returns how many proposals of this term are not committed.
-    pub(super) fn uncommitted_entries(&self) -> usize {
+    pub(super) fn uncommitted_entry_count(&self) -> usize {
         if self.role != Role::Leader {
             return 0;
         }
@@ -212,7 +220,7 @@ impl Raft {
     }
 
     /// Accounts for entries that become committed, before the commit index moves.
-    pub(super) fn record_committed(&mut self, index: Index) {
+    pub(super) fn update_flow_control_on_commit(&mut self, index: Index) {
         if self.role != Role::Leader {
             return;
         }
@@ -222,7 +230,7 @@ impl Raft {
                 next >= self.log.first_in_memory_index(),
                 "uncommitted entries must be in memory"
             );
-            let bytes = self.log.bytes_between(next, index);
+            let bytes = self.log.in_memory_bytes_between(next, index);
             self.leader_state.uncommitted_bytes -= bytes;
             self.flow.record_commit(bytes, self.now);
         }
@@ -233,8 +241,9 @@ impl Raft {
     /// replicas. Those entries commit together with an entry of this term (Raft paper §5.4.2,
     /// Figure 8).
     pub(super) fn advance_commit(&mut self) {
-        let reached =
-            Index(self.quorum_value(self.disk.durable_index().0, |peer| peer.match_index.0));
+        let reached = Index(
+            self.value_reached_by_quorum(self.disk.durable_index().0, |peer| peer.match_index.0),
+        );
         let is_own = self.log.term_at(reached) == Some(self.hard.term);
         if reached > self.commit_index && (is_own || is_planted(Bug::OldTermCommit)) {
             self.commit_to(reached);
@@ -248,7 +257,7 @@ impl Raft {
             self.replicate_to(peer);
         }
         self.peers = peers;
-        self.drive_transfer();
+        self.send_timeout_now_if_ready();
     }
 
     fn replicate_to(&mut self, peer: &mut Peer) {
@@ -256,12 +265,12 @@ impl Raft {
         if is_fed_by_log && self.log.term_at(peer.next_index.prev()).is_none() {
             // The previous entry was compacted, so the follower could not check any append.
             let session = self.next_unique_number();
-            peer.await_snapshot(session);
+            peer.enter_snapshot_mode(session);
         }
         // This copy overtakes the entries in flight, so it refers to index 0, where all logs match.
         // The ordinary heartbeat still follows them, and detects their loss.
-        if peer.heartbeat && self.flow.is_backed_up(peer) {
-            self.out.send.push((peer.id, self.append_message(peer, Index(0), Vec::new())));
+        if peer.heartbeat && self.flow.is_link_congested(peer) {
+            self.out.send.push((peer.id, self.build_append_message(peer, Index(0), Vec::new())));
         }
         let is_asking = match peer.mode {
             ReplicationMode::Probe { is_sent } => !is_sent,
@@ -298,16 +307,16 @@ impl Raft {
         while peer.next_index <= last_index
             && peer.read.is_none()
             && !peer.is_paused
-            && !peer.is_throttled(entries_max, bytes_max)
+            && !peer.is_inflight_full(entries_max, bytes_max)
         {
-            match self.log.slice(peer.next_index, last_index, append_bytes_max) {
+            match self.log.copy_in_memory_entries(peer.next_index, last_index, append_bytes_max) {
                 Some(entries) => self.send_append(peer, entries),
-                None => self.read_entries_for(peer),
+                None => self.request_log_read_for(peer),
             }
         }
     }
 
-    fn read_entries_for(&mut self, peer: &mut Peer) {
+    fn request_log_read_for(&mut self, peer: &mut Peer) {
         let (token, from) = (self.next_unique_number(), peer.next_index);
         let to = self.log.first_in_memory_index().prev();
         peer.read = Some(DiskRead { token, from });
@@ -333,10 +342,10 @@ impl Raft {
         peer.heartbeat = false;
         peer.sent_commit = self.commit_index;
         peer.sent_round = self.leader_state.round;
-        self.out.send.push((peer.id, self.append_message(peer, prev_index, entries)));
+        self.out.send.push((peer.id, self.build_append_message(peer, prev_index, entries)));
     }
 
-    fn append_message(&self, peer: &Peer, prev_index: Index, entries: Vec<Entry>) -> Message {
+    fn build_append_message(&self, peer: &Peer, prev_index: Index, entries: Vec<Entry>) -> Message {
         let prev_term = if prev_index == Index(0) {
             Term(0)
         } else {
@@ -383,12 +392,12 @@ impl Raft {
             peer.acked_round = peer.acked_round.max(round);
         }
         match outcome {
-            AppendOutcome::Accepted { match_index } => self.on_accepted(from, match_index),
+            AppendOutcome::Accepted { match_index } => self.on_append_accepted(from, match_index),
             AppendOutcome::Rejected { prev_index, hint_index, hint_term } => {
-                self.on_rejected(from, prev_index, hint_index, hint_term);
+                self.on_append_rejected(from, prev_index, hint_index, hint_term);
             }
         }
-        self.confirm_reads();
+        self.complete_confirmed_reads();
     }
 
     /// Handles a follower that has lost acknowledged data. A new session invalidates its earlier
@@ -397,13 +406,13 @@ impl Raft {
         let (session, next_index) = (self.next_unique_number(), self.log.last_index().next());
         let Some(peer) = self.peer_mut(from) else { return };
         let was_sending = peer.mode == ReplicationMode::Snapshot(Transfer::Running);
-        peer.begin_healing(healing, next_index, session);
+        peer.reset_after_data_loss(healing, next_index, session);
         if was_sending {
             self.out.abort_snapshots.push(from);
         }
     }
 
-    fn on_accepted(&mut self, from: NodeId, match_index: Index) {
+    fn on_append_accepted(&mut self, from: NodeId, match_index: Index) {
         if match_index > self.log.last_index() {
             self.count_invalid_message();
             return;
@@ -422,7 +431,7 @@ impl Raft {
                     if transfer == Transfer::Running {
                         self.out.abort_snapshots.push(from);
                     }
-                    peer.stream_after_match(session);
+                    peer.stream_from_match_index(session);
                 } else if let Transfer::Sent { index, .. } = transfer
                     && peer.match_index >= index
                 {
@@ -439,7 +448,13 @@ impl Raft {
 
     /// Backs up to where the follower's log could match (Raft paper §5.3, fast backtracking). The
     /// session number distinguishes this rejection from stale rejections.
-    fn on_rejected(&mut self, from: NodeId, prev_index: Index, hint_index: Index, hint_term: Term) {
+    fn on_append_rejected(
+        &mut self,
+        from: NodeId,
+        prev_index: Index,
+        hint_index: Index,
+        hint_term: Term,
+    ) {
         let session = self.next_unique_number();
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else { return };
         let is_expected = match peer.mode {
@@ -460,7 +475,7 @@ impl Raft {
         let hint_index = hint_index.min(prev_index.prev());
         match self.log.last_with_term_at_most(hint_index, hint_term) {
             Some((agreed, _)) => peer.start_probing(agreed.next(), session),
-            None => peer.await_snapshot(session),
+            None => peer.enter_snapshot_mode(session),
         }
     }
 

@@ -10,7 +10,7 @@ impl Rng {
     }
 
     /// Returns a number in `min..=max`. Modulo bias does not matter for timeouts.
-    pub(super) fn between(&mut self, min: u64, max: u64) -> u64 {
+    pub(super) fn random_between(&mut self, min: u64, max: u64) -> u64 {
         assert!(min <= max, "empty range {min}..={max}");
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

@@ -62,7 +62,7 @@ impl Raft {
 
     /// Sends `TimeoutNow` once the target has the whole log, and the log is committed or durable on
     /// this node too. The message may be lost, so the leader resends it at each heartbeat.
-    pub(super) fn drive_transfer(&mut self) {
+    pub(super) fn send_timeout_now_if_ready(&mut self) {
         let Some(mut handover) = self.leader_state.transfer else { return };
         let last_index = self.log.last_index();
         let has_all = self.peer(handover.to).is_some_and(|peer| peer.match_index == last_index);
@@ -75,7 +75,7 @@ impl Raft {
     }
 
     /// Abandons a transfer that has timed out.
-    pub(super) fn tick_transfer(&mut self) {
+    pub(super) fn abort_transfer_if_timed_out(&mut self) {
         if self.leader_state.transfer.is_some_and(|transfer| self.now >= transfer.deadline) {
             self.leader_state.transfer = None;
         }

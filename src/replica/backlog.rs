@@ -45,7 +45,7 @@ impl<W> Backlog<W> {
         self.reports.is_empty() && self.proposals.is_empty()
     }
 
-    fn queue(&mut self, is_proposal: bool) -> &mut VecDeque<Input<W>> {
+    fn queue_mut(&mut self, is_proposal: bool) -> &mut VecDeque<Input<W>> {
         if is_proposal { &mut self.proposals } else { &mut self.reports }
     }
 }
@@ -53,33 +53,33 @@ impl<W> Backlog<W> {
 impl<W> Replica<W> {
     /// Serves a request or a group of submits now, unless it has to wait.
     pub(super) fn serve_or_enqueue(&mut self, input: Input<W>) {
-        let is_proposal = is_proposal(&input);
+        let is_proposal = is_in_proposals_lane(&input);
         let is_behind_others =
-            !self.backlog.queue(is_proposal).is_empty() && self.needs_replication_window(&input);
-        if !is_behind_others && !self.must_wait(&input) {
-            self.serve(input);
-        } else if self.backlog.queue(is_proposal).len() < REQUESTS_MAX {
-            self.backlog.queue(is_proposal).push_back(input);
+            !self.backlog.queue_mut(is_proposal).is_empty() && self.is_flow_controlled(&input);
+        if !is_behind_others && !self.must_wait_in_backlog(&input) {
+            self.serve_admitted_input(input);
+        } else if self.backlog.queue_mut(is_proposal).len() < REQUESTS_MAX {
+            self.backlog.queue_mut(is_proposal).push_back(input);
         } else {
             self.reject_backlogged(input);
         }
     }
 
     /// Serves the waiting requests that may go, and rejects those that have waited too long.
-    pub(super) fn process_backlog(&mut self) {
+    pub(super) fn serve_or_expire_backlog(&mut self) {
         for is_proposal in [false, true] {
-            while let Some(input) = self.backlog.queue(is_proposal).pop_front() {
+            while let Some(input) = self.backlog.queue_mut(is_proposal).pop_front() {
                 let waited = self.now.0.saturating_sub(arrival_time(&input).0);
-                if waited >= LONG_WAIT_TICKS && !self.clock.may_miss_downtime() {
-                    self.backlog.saturation = Some((self.now, self.throttling_voter()));
+                if waited >= LONG_WAIT_TICKS && !self.clock.is_downtime_unknown() {
+                    self.backlog.saturation = Some((self.now, self.voter_blocking_writes()));
                 }
-                if !self.must_wait(&input) {
+                if !self.must_wait_in_backlog(&input) {
                     self.step.has_new_work = true;
-                    self.serve(input);
+                    self.serve_admitted_input(input);
                 } else if waited >= WAIT_TICKS_MAX {
                     self.reject_backlogged(input);
                 } else {
-                    self.backlog.queue(is_proposal).push_front(input);
+                    self.backlog.queue_mut(is_proposal).push_front(input);
                     break;
                 }
             }
@@ -87,35 +87,34 @@ impl<W> Replica<W> {
     }
 
     /// After a restart of the whole cluster, every change also waits for a valid timestamp.
-    fn must_wait(&mut self, input: &Input<W>) -> bool {
+    fn must_wait_in_backlog(&mut self, input: &Input<W>) -> bool {
         if self.raft.role() != Role::Leader {
             return false;
         }
-        if self.clock.may_miss_downtime() {
+        if self.clock.is_downtime_unknown() {
             self.update_clock_offset();
         }
         let is_change = || !matches!(input, Input::Request { request, .. } if !request.is_change());
-        let is_full =
-            self.raft.is_congested(self.drafts.bytes()) || self.throttling_voter().is_some();
-        self.clock.may_miss_downtime() && is_change()
-            || is_full && self.needs_replication_window(input)
+        let is_full = self.raft.should_delay_large_writes(self.drafts.bytes())
+            || self.voter_blocking_writes().is_some();
+        self.clock.is_downtime_unknown() && is_change() || is_full && self.is_flow_controlled(input)
     }
 
-    fn throttling_voter(&self) -> Option<NodeId> {
-        self.leader.as_ref()?.throttle.blocking_voter()
+    fn voter_blocking_writes(&self) -> Option<NodeId> {
+        self.leader.as_ref()?.throttle.voter_blocking_writes()
     }
 
-    fn needs_replication_window(&self, input: &Input<W>) -> bool {
+    fn is_flow_controlled(&self, input: &Input<W>) -> bool {
         let is_large = |bytes| bytes >= self.raft.large_write_threshold_bytes();
-        is_proposal(input)
-            || matches!(input, Input::Request { request, .. } if is_large(request.output_bytes()))
+        is_in_proposals_lane(input)
+            || matches!(input, Input::Request { request, .. } if is_large(request.output_and_checkpoint_bytes()))
     }
 
-    fn serve(&mut self, input: Input<W>) {
+    fn serve_admitted_input(&mut self, input: Input<W>) {
         let pending_bytes = |it: &Self| it.raft.uncommitted_bytes() + it.drafts.bytes();
-        let before = self.needs_replication_window(&input).then(|| pending_bytes(self));
+        let before = self.is_flow_controlled(&input).then(|| pending_bytes(self));
         if let Input::Submits { jobs, arrived } = input {
-            self.submit_coalesced(jobs, arrived);
+            self.submit_coalesced_jobs(jobs, arrived);
         } else if let Input::Request { request, waiter, arrived } = input {
             self.handle_if_authorized(request, waiter, arrived);
         }
@@ -126,7 +125,7 @@ impl<W> Replica<W> {
     }
 
     fn reject_backlogged(&mut self, input: Input<W>) {
-        let refusal = match self.clock.may_miss_downtime() {
+        let refusal = match self.clock.is_downtime_unknown() {
             true => Refusal::unavailable("this leader has not caught up with its log yet; retry"),
             false => Refusal::exhausted(
                 "the links or disks of the nodes are busy with earlier writes; retry with backoff",
@@ -141,7 +140,7 @@ impl<W> Replica<W> {
     }
 }
 
-fn is_proposal<W>(input: &Input<W>) -> bool {
+fn is_in_proposals_lane<W>(input: &Input<W>) -> bool {
     !matches!(input, Input::Request { request, .. } if request.call().lane != Lane::Proposals)
 }
 

@@ -94,13 +94,13 @@ impl Compaction {
         self.log_bytes += entry_bytes as u64;
     }
 
-    pub(super) fn record_written(&mut self, file_bytes: u64) {
+    pub(super) fn record_snapshot_written(&mut self, file_bytes: u64) {
         self.is_writing = false;
         self.former_file_bytes = std::mem::replace(&mut self.file_bytes, file_bytes);
     }
 
     /// Continues from a peer's snapshot. Returns the image that is now obsolete.
-    pub(super) fn record_installed(
+    pub(super) fn record_snapshot_installed(
         &mut self,
         machine: &Machine,
         file_bytes: u64,
@@ -118,7 +118,7 @@ impl Compaction {
         machine.applied_index().0 - index.0
     }
 
-    fn bytes_in_files(&self) -> u64 {
+    fn snapshot_files_bytes(&self) -> u64 {
         self.file_bytes.saturating_add(self.former_file_bytes)
     }
 }
@@ -138,12 +138,12 @@ fn estimate_file_bytes(machine: &Machine) -> u64 {
 }
 
 /// Lowers a threshold by one sixteenth per step.
-fn lower_threshold(threshold: u64, steps: u64) -> u64 {
+fn stagger_threshold_down(threshold: u64, steps: u64) -> u64 {
     threshold - threshold / (2 * STAGGER_STEPS) * steps
 }
 
 /// Raises a threshold by one sixteenth per step.
-fn raise_threshold(threshold: u64, steps: u64) -> u64 {
+fn stagger_threshold_up(threshold: u64, steps: u64) -> u64 {
     threshold + threshold / (2 * STAGGER_STEPS) * steps
 }
 
@@ -161,7 +161,7 @@ impl<W> Replica<W> {
     }
 
     /// Records the size of an older snapshot file that was found at startup.
-    pub(crate) fn record_previous_snapshot(&mut self, bytes: u64) {
+    pub(crate) fn set_previous_snapshot_bytes(&mut self, bytes: u64) {
         self.compaction.former_file_bytes = bytes;
     }
 
@@ -180,7 +180,7 @@ impl<W> Replica<W> {
 
     /// Returns the last entry that may be deleted. Entries stay for a follower that is catching up,
     /// unless the disk is short. The follower would otherwise need one snapshot after another.
-    pub(super) fn releasable_index(&self) -> Index {
+    pub(super) fn last_deletable_log_index(&self) -> Index {
         let covered = self.raft.snapshot_index();
         self.raft
             .log_retention_index()
@@ -189,8 +189,8 @@ impl<W> Replica<W> {
     }
 
     /// Lets storage delete the entries that have become releasable.
-    pub(super) fn release_entries(&mut self) {
-        let index = self.releasable_index();
+    pub(super) fn release_log_entries(&mut self) {
+        let index = self.last_deletable_log_index();
         // The log may not reflect an installed snapshot yet.
         if index > self.compaction.released_index && index <= self.raft.durable_index() {
             (self.compaction.released_index, self.out.release) = (index, Some(index));
@@ -212,33 +212,33 @@ impl<W> Replica<W> {
     }
 
     /// Returns the latest image of the queue that can be rolled forward to `index`.
-    pub(super) fn image_before(&self, index: Index) -> Option<&Machine> {
+    pub(super) fn image_at_or_before(&self, index: Index) -> Option<&Machine> {
         let snapshot = self.compaction.snapshot.iter().filter(|it| it.applied_index() <= index);
-        let past = self.reads.past.image_before(index)?;
+        let past = self.reads.past.image_at_or_before(index)?;
         snapshot.chain([past]).max_by_key(|image| image.applied_index())
     }
 
     /// Takes a snapshot and starts writing a snapshot file, each only if needed.
-    pub(super) fn compact(&mut self) {
+    pub(super) fn snapshot_if_needed(&mut self) {
         let entries_max = WINDOW_ENTRIES_MAX as u64;
         let index = self.machine.applied_index();
         if Compaction::entries_since(&self.machine, self.compaction.snapshot_index) > entries_max {
             self.compaction.snapshot_index = index;
             self.out.discard.extend(self.compaction.snapshot.replace(self.machine.clone()));
         }
-        self.begin_snapshot_file();
+        self.start_snapshot_file_if_due();
         // The images for point-in-time reads have a size limit. Drop the snapshot once one of those
         // images supersedes it.
         let is_superseded = |snapshot: &mut Machine| {
             self.reads
                 .past
-                .image_before(index)
+                .image_at_or_before(index)
                 .is_some_and(|it| it.applied_index() >= snapshot.applied_index())
         };
         self.out.discard.extend(self.compaction.snapshot.take_if(is_superseded));
     }
 
-    fn begin_snapshot_file(&mut self) {
+    fn start_snapshot_file_if_due(&mut self) {
         let knows_members = !self.applied.configuration.voters.is_empty();
         if self.compaction.is_writing || !knows_members || self.now < self.compaction.retry_at {
             return;
@@ -250,7 +250,7 @@ impl<W> Replica<W> {
         let is_due = self.compaction.is_requested
             || has_shrunk
             || self.has_log_outgrown_snapshot(estimate, steps)
-            || self.is_snapshot_worthwhile(estimate, replaced.saturating_sub(estimate));
+            || self.should_snapshot_for_space(estimate, replaced.saturating_sub(estimate));
         if !is_due || !self.snapshot_fits_on_disk() {
             return;
         }
@@ -285,20 +285,22 @@ impl<W> Replica<W> {
     /// Returns whether the log is long enough to be replaced by a file of about `estimate` bytes.
     fn has_log_outgrown_snapshot(&self, estimate: u64, steps: u64) -> bool {
         let Compaction { file_index, log_bytes, file_bytes, .. } = self.compaction;
-        let entries_max = lower_threshold(WINDOW_ENTRIES_MAX as u64, steps);
+        let entries_max = stagger_threshold_down(WINDOW_ENTRIES_MAX as u64, steps);
         let has_many_entries = Compaction::entries_since(&self.machine, file_index) > entries_max
             && self.config.snapshot_bytes_min <= SNAPSHOT_BYTES_DEFAULT;
         // If the queue only grows, the log never becomes larger than the estimate. The log is
         // therefore also compared with the last file.
-        let bytes_max = lower_threshold(self.config.snapshot_bytes_min.max(file_bytes), steps);
+        let bytes_max =
+            stagger_threshold_down(self.config.snapshot_bytes_min.max(file_bytes), steps);
         // An earlier file would be larger than the log that it replaces.
-        let is_worthwhile = log_bytes >= raise_threshold(estimate, steps);
+        let is_worthwhile = log_bytes >= stagger_threshold_up(estimate, steps);
         has_many_entries && is_worthwhile || log_bytes > bytes_max
     }
 
     /// Returns whether the files are much larger than the queue.
     fn are_snapshots_oversized(&self, steps: u64) -> bool {
-        let queue_bytes = lower_threshold(self.machine.bytes(), steps).max(RECLAIM_BYTES_MIN);
-        self.compaction.bytes_in_files() / RECLAIM_RATIO > queue_bytes
+        let queue_bytes =
+            stagger_threshold_down(self.machine.bytes(), steps).max(RECLAIM_BYTES_MIN);
+        self.compaction.snapshot_files_bytes() / RECLAIM_RATIO > queue_bytes
     }
 }

@@ -204,15 +204,15 @@ impl<W> Replica<W> {
     /// Panics if an invariant of the replica is broken.
     pub fn turn(&mut self, turn: Turn, inputs: impl IntoIterator<Item = Input<W>>) -> Output<W> {
         let before = self.progress_marker();
-        let elapsed = self.begin_turn(turn);
+        let elapsed = self.start_turn(turn);
         self.process_inputs_and_ticks(inputs, elapsed);
-        self.propose_requests();
+        self.flush_pending_requests();
         self.replicate_and_apply();
         if self.out.unknown.is_some() {
             // The log has an entry that this version cannot apply, so stop responding.
             return std::mem::take(&mut self.out);
         }
-        self.sync_leader_state();
+        self.update_state_for_role();
         self.acknowledge_heartbeats();
         // Most turns only record the progress of the disk or of a peer. Such turns skip most of the
         // remaining phases.
@@ -222,29 +222,29 @@ impl<W> Replica<W> {
             || self.progress_marker() != before;
         if has_news && self.leader.is_some() && !self.step.defers_apply {
             self.run_leader_tasks();
-            self.flush_effects();
+            self.execute_effects_without_applying();
         }
         self.serve_reads();
         if has_news {
-            self.maintain();
+            self.run_turn_housekeeping();
         }
         self.finish_turn()
     }
 
     /// Advances the clocks, and returns the time since the last turn.
-    fn begin_turn(&mut self, turn: Turn) -> Ticks {
+    fn start_turn(&mut self, turn: Turn) -> Ticks {
         let elapsed = Ticks(turn.now.0.saturating_sub(self.now.0));
         self.step.has_new_work = !self.is_caught_up();
         self.step.cycle_searches = CycleSearchBudget::default();
         self.now = self.now.max(turn.now);
         self.wall = turn.wall;
-        let lease_now = self.lease_clock();
+        let lease_now = self.lease_clock_now();
         // A leader that was paused could not receive heartbeats.
         if let Some(leader) = self.leader.as_mut().filter(|_| elapsed.0 > STOOD_STILL_TICKS) {
             leader.liveness.fresh_window(&self.machine, lease_now);
         }
         if let Some(leader) = &mut self.leader {
-            leader.throttle.update(&self.raft, self.now);
+            leader.throttle.update_rate_limit(&self.raft, self.now);
         }
         elapsed
     }
@@ -259,27 +259,27 @@ impl<W> Replica<W> {
         elapsed: Ticks,
     ) {
         let elapsed = elapsed.0.min(TICK_ELAPSED_MAX);
-        let idle = elapsed.min(self.raft.ticks_until_due() - 1);
+        let idle = elapsed.min(self.raft.ticks_until_next_timer() - 1);
         if idle > 0 {
             self.raft.tick(Ticks(idle));
         }
-        self.process_backlog();
+        self.serve_or_expire_backlog();
         for input in inputs {
             self.handle_input(input);
         }
         self.step.is_raft_due = elapsed > idle;
         if self.step.is_raft_due {
             self.raft.tick(Ticks(elapsed - idle));
-            self.resign_if_stalled();
+            self.step_down_if_quorum_stalled();
         }
-        self.sync_leader_state();
+        self.update_state_for_role();
     }
 
-    fn propose_requests(&mut self) {
-        self.process_backlog();
+    fn flush_pending_requests(&mut self) {
+        self.serve_or_expire_backlog();
         self.propose_buffered();
-        self.refill_slots();
-        self.transfer_before_shutdown();
+        self.assign_freed_slots();
+        self.transfer_leadership_if_stopping();
         self.request_read_index();
     }
 
@@ -304,19 +304,19 @@ impl<W> Replica<W> {
     }
 
     /// Serves long polls, expires requests, compacts the log and publishes the view.
-    fn maintain(&mut self) {
+    fn run_turn_housekeeping(&mut self) {
         self.serve_long_polls();
         self.expire_requests();
-        self.compact();
-        self.check_health();
-        self.check_readiness();
+        self.snapshot_if_needed();
+        self.run_periodic_health_check();
+        self.start_readiness_check_if_due();
         self.log_bootstrap_state();
-        self.purge_log.flush(self.now, self.stopping);
+        self.purge_log.log_counts_if_due(self.now, self.stopping);
         if !self.reads.arriving.is_empty() {
             self.request_read_index();
-            self.flush_effects();
+            self.execute_effects_without_applying();
         }
-        self.publish_view();
+        self.publish_view_if_changed();
     }
 
     fn finish_turn(&mut self) -> Output<W> {
@@ -342,12 +342,12 @@ impl<W> Replica<W> {
 
     /// Returns when the next turn must run if no input arrives. An idle node needs a turn only for
     /// each heartbeat.
-    pub(crate) fn wake_at(&self) -> Ticks {
-        let ticks = self.raft.ticks_until_due();
+    pub(crate) fn next_wake_time(&self) -> Ticks {
+        let ticks = self.raft.ticks_until_next_timer();
         let is_busy = !self.is_caught_up()
             || self.stopping
             || !self.backlog.is_empty()
-            || self.leader.is_some() && self.has_timer_within(ticks);
+            || self.leader.is_some() && self.is_timer_or_cron_due_within(ticks);
         let at = Ticks(self.now.0 + if is_busy { 1 } else { ticks });
         let next_tick = Ticks(self.now.0 + 1);
         self.reads.parked.next_deadline().map_or(at, |deadline| deadline.clamp(next_tick, at))
@@ -383,23 +383,23 @@ impl<W> Replica<W> {
             Input::LogRead { token, result } => self.on_log_read(token, result),
             Input::Released { first_index } => {
                 self.raft.log_released(first_index);
-                self.out.discard.extend(self.reads.past.release_before(first_index));
+                self.out.discard.extend(self.reads.past.remove_images_before(first_index));
             }
             Input::SnapshotWritten { meta, bytes } => {
-                self.compaction.record_written(bytes);
+                self.compaction.record_snapshot_written(bytes);
                 self.raft.snapshot_written(&meta);
-                self.out.release = Some(self.releasable_index().min(meta.index));
+                self.out.release = Some(self.last_deletable_log_index().min(meta.index));
                 self.record_snapshot_written();
             }
             Input::Peer { from, dir, message } => self.on_peer_message(from, dir, message),
-            Input::Met { who, met } => self.record_peer(who, met),
+            Input::Met { who, met } => self.record_peer_handshake(who, met),
             Input::PeerLost(id) => {
-                self.clear_peer_level(id);
+                self.forget_peer_feature_level(id);
                 self.raft.peer_lost(id);
             }
             Input::SnapshotOffered { from, dir, term, meta } => {
                 let offer = Message::InstallSnapshot { term, meta };
-                if self.accepts_message(from, dir, &offer) {
+                if self.admit_and_record_sender(from, dir, &offer) {
                     self.raft.step(from, offer);
                 }
             }
@@ -421,7 +421,7 @@ impl<W> Replica<W> {
                 self.local_worker = Some((worker, incarnation));
                 self.resend_local_assignments();
             }
-            Input::Memory(memory) => self.observe_memory(memory),
+            Input::Memory(memory) => self.record_memory_sample(memory),
             Input::Disk(space) => self.look_at_disk(space),
             Input::PeerShort(id) | Input::PeerDiskShort(id) if !self.is_voter(id) => {}
             Input::PeerShort(id) => self.capacity.memory.peers.record_shortage(id, self.now),
@@ -438,7 +438,7 @@ impl<W> Replica<W> {
 
     /// Carries out the effects of the later phases of a turn. This method applies no entries,
     /// because [`Replica::replicate_and_apply`] has already reached the limit for this turn.
-    fn flush_effects(&mut self) {
+    fn execute_effects_without_applying(&mut self) {
         let effects = self.raft.effects_unapplied();
         self.execute_effects(effects);
     }
@@ -467,14 +467,14 @@ impl<W> Replica<W> {
         }
         for entry in apply {
             if self.out.unknown.is_none() {
-                self.apply(&entry);
+                self.apply_entry(&entry);
             }
         }
         let is_bulk = self.machine.bulk_operations().has_running();
         let entries_max = if is_bulk { BULK_ENTRIES_PER_TURN_MAX } else { usize::MAX };
         self.raft.set_apply_entries_max(entries_max.min(self.config.raft.apply_entries_max));
         for (to, message) in send {
-            let envelope = self.wrap_message(to, message);
+            let envelope = self.build_peer_message(to, message);
             self.out.send.push((to, envelope));
         }
         self.out.read_log.append(&mut read_log);
@@ -501,7 +501,7 @@ impl<W> Replica<W> {
         self.applied.term = meta.term;
         self.applied.configuration = meta.configuration.clone();
         self.clock.observe(self.machine.now(), self.now);
-        self.out.discard.extend(self.compaction.record_installed(&self.machine, bytes));
+        self.out.discard.extend(self.compaction.record_snapshot_installed(&self.machine, bytes));
         if let Some(leader) = &mut self.leader {
             leader.assignments = PendingAssignments::default();
         }
@@ -517,7 +517,7 @@ impl<W> Replica<W> {
         self.recheck_long_polls();
     }
 
-    fn apply(&mut self, entry: &Entry) {
+    fn apply_entry(&mut self, entry: &Entry) {
         assert_eq!(
             entry.index,
             self.machine.applied_index().next(),
@@ -551,7 +551,7 @@ impl<W> Replica<W> {
                 if self.readiness.is_ready()
                     || self.leader.is_some() && entry.term == self.raft.term()
                 {
-                    self.purge_log.record(&self.machine, &applied, dropped, self.now);
+                    self.purge_log.count_purges(&self.machine, &applied, dropped, self.now);
                 }
                 self.out.payloads.append(&mut payloads::brought(entry, &stamped, &self.machine));
                 if !applied.events.is_empty() {
@@ -562,15 +562,19 @@ impl<W> Replica<W> {
                 changed = applied.changes.len();
                 self.step.has_changed_jobs |= changed > 0;
                 let wall = self.machine.applied_wall_time();
-                self.rates.reset_after_clock_step(wall);
+                self.rates.reset_if_clock_stepped_back(wall);
                 self.rates.record_applied(&self.machine, &applied.changes);
-                self.rates.record_finished(&mut self.machine, entry.term, self.now);
+                self.rates.record_finished_jobs_and_attempts(
+                    &mut self.machine,
+                    entry.term,
+                    self.now,
+                );
                 self.rates.note_stale(count_stale_reports(&applied.outcome));
                 self.reads.history.push(entry.index, wall, applied.changes);
                 for event in applied.events {
-                    self.handle_event(event);
+                    self.on_machine_event(event);
                 }
-                closed_batch = stamped.command.closed_batch();
+                closed_batch = stamped.command.batch_to_close();
                 Some(applied.outcome)
             }
         };
@@ -585,7 +589,7 @@ impl<W> Replica<W> {
         }
         while let Some(waiting) = self.waiters.take(entry.index) {
             if waiting.term == entry.term {
-                self.respond_to_entry(waiting.waits, outcome.as_ref(), closed_batch);
+                self.respond_to_entry_waiters(waiting.waits, outcome.as_ref(), closed_batch);
                 continue;
             }
             // Another entry was committed at this index, so the proposal will never be committed.
@@ -608,7 +612,7 @@ impl<W> Replica<W> {
         ));
     }
 
-    fn handle_event(&mut self, event: Event) {
+    fn on_machine_event(&mut self, event: Event) {
         match event {
             Event::Assigned { worker, incarnation, job, fence } => {
                 if self.is_local_worker(&worker, incarnation) {
@@ -626,11 +630,14 @@ impl<W> Replica<W> {
             }
             Event::Withdrawn { worker, incarnation, job, fence } => {
                 // A later incarnation may have adopted the attempt.
-                let stopping = self.machine.stopping().get(job).filter(|it| it.fence == fence);
+                let stopping =
+                    self.machine.stopping_attempts().get(job).filter(|it| it.fence == fence);
                 let incarnation = stopping.map_or(incarnation, |attempt| attempt.incarnation);
                 if self.is_local_worker(&worker, incarnation) {
-                    let waits_again =
-                        self.machine.withdrawal_status(job, fence).is_some_and(|it| !it.is_final());
+                    let waits_again = self
+                        .machine
+                        .status_for_withdrawn_attempt(job, fence)
+                        .is_some_and(|it| !it.is_final());
                     self.out.notices.push(Notice::End { incarnation, job, fence, waits_again });
                 }
             }
@@ -657,7 +664,7 @@ impl<W> Replica<W> {
         arrived: Ticks,
         waits: Waits<W>,
     ) -> Option<Index> {
-        match self.initialize_cluster().and_then(|()| self.append_command(command)) {
+        match self.initialize_cluster_if_new().and_then(|()| self.append_command(command)) {
             Ok(index) => {
                 if !matches!(waits, Waits::Nobody) {
                     self.waiters.add(index, self.raft.term(), arrived, waits);
@@ -687,9 +694,9 @@ impl<W> Replica<W> {
         let data = codec::encode(&stamped);
         let bytes = data.len();
         let index = self.raft.propose(EntryKind::Command, vec![data])?;
-        self.record_revocation(index, &stamped.command);
+        self.record_pending_revocation(index, &stamped.command);
         if let Some(leader) = &mut self.leader {
-            leader.refills.record_proposed(index, &stamped.command);
+            leader.refills.record_effect_on_job_order(index, &stamped.command);
         }
         // A large payload must be a slice of the entry. Such a command is therefore decoded again
         // instead of being cached.
@@ -714,7 +721,7 @@ impl<W> Replica<W> {
         if std::mem::take(&mut self.step.has_changed_jobs) {
             for (waiter, parked, deadline) in self.reads.parked.changed() {
                 if let Parked::Changes(watch) = parked {
-                    self.watch(waiter, watch, deadline);
+                    self.serve_or_park_watch(waiter, watch, deadline);
                 }
             }
         }
@@ -722,7 +729,7 @@ impl<W> Replica<W> {
 
     /// Transfers leadership before shutdown. This is called in every turn. A transfer that is in
     /// progress continues. If a transfer has failed, another follower may now be ready.
-    fn transfer_before_shutdown(&mut self) {
+    fn transfer_leadership_if_stopping(&mut self) {
         if self.stopping
             && self.leader.is_some()
             && let Ok(to) = self.raft.transfer(self.pick_transfer_target())

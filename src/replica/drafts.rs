@@ -81,11 +81,11 @@ impl<W> Replica<W> {
     ) {
         self.drafts.jobs.requests.push(request);
         for job in jobs {
-            let bytes = job_bytes(&job);
+            let bytes = estimate_job_bytes(&job);
             self.drafts.jobs.add(job, bytes, arrived);
         }
         if self.drafts.jobs.is_full() {
-            self.propose_jobs();
+            self.propose_buffered_jobs();
         }
     }
 
@@ -100,7 +100,7 @@ impl<W> Replica<W> {
             self.respond(waiter, Reply::Updated(Vec::new()));
             return;
         }
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         if let Some(refusal) = updates.iter().find_map(|it| self.oversized_output_error(&it.update))
         {
             return self.reject(waiter, refusal);
@@ -124,23 +124,23 @@ impl<W> Replica<W> {
             self.drafts.updates.add(report, bytes, arrived);
         }
         if self.drafts.updates.is_full() {
-            self.propose_updates();
+            self.propose_buffered_reports();
         }
     }
 
     /// Adds a checkpoint to the next entry.
     pub(super) fn buffer_checkpoint(&mut self, write: CheckpointWrite, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         let bytes = write.name.len() + write.value.len() + ITEM_OVERHEAD_BYTES;
         let refusal = write.validation_error().map(Refusal::invalid);
-        let refusal = refusal.or_else(|| self.level_rejection(Level::RESILIENCE));
+        let refusal = refusal.or_else(|| self.level_too_low_rejection(Level::RESILIENCE));
         if let Some(refusal) = refusal.or_else(|| self.checkpoint_disk_rejection(bytes)) {
             return self.reject(waiter, refusal);
         }
         self.drafts.checkpoints.requests.push(Report { waiter, count: 1 });
         self.drafts.checkpoints.add(write, bytes, arrived);
         if self.drafts.checkpoints.is_full() {
-            self.propose_checkpoints();
+            self.propose_buffered_checkpoints();
         }
     }
 
@@ -169,18 +169,23 @@ impl<W> Replica<W> {
     /// Proposes this turn's drafts. Submits go last, because the others drain the queue and there
     /// may be room for only one entry. A checkpoint must precede its attempt's report.
     pub(super) fn propose_buffered(&mut self) {
-        self.propose_updates();
-        self.propose_jobs();
+        self.propose_buffered_reports();
+        self.propose_buffered_jobs();
     }
 
     /// Proposes the drafts first and the command second. The requests of one connection thus start
     /// in order (see `wire-spec.md`).
-    pub(super) fn flush_and_propose(&mut self, command: Command, arrived: Ticks, waits: Waits<W>) {
+    pub(super) fn flush_buffered_then_propose(
+        &mut self,
+        command: Command,
+        arrived: Ticks,
+        waits: Waits<W>,
+    ) {
         self.propose_buffered();
         self.propose(command, arrived, waits);
     }
 
-    fn propose_jobs(&mut self) {
+    fn propose_buffered_jobs(&mut self) {
         if let Some(arrived) = self.drafts.jobs.arrived {
             let draft = std::mem::take(&mut self.drafts.jobs);
             let pairs = self.preassign_new_jobs(&draft.items);
@@ -191,7 +196,7 @@ impl<W> Replica<W> {
         }
     }
 
-    fn propose_checkpoints(&mut self) {
+    fn propose_buffered_checkpoints(&mut self) {
         if let Some(arrived) = self.drafts.checkpoints.arrived {
             let draft = std::mem::take(&mut self.drafts.checkpoints);
             let waits = Waits::Reports(draft.requests);
@@ -199,13 +204,13 @@ impl<W> Replica<W> {
         }
     }
 
-    fn propose_updates(&mut self) {
-        self.propose_checkpoints();
+    fn propose_buffered_reports(&mut self) {
+        self.propose_buffered_checkpoints();
         if let Some(arrived) = self.drafts.updates.arrived {
             let draft = std::mem::take(&mut self.drafts.updates);
             let waits = Waits::Reports(draft.requests);
             let summaries = UnappliedEntries::summarize_for_scheduling(&draft.items);
-            if let Some(index) = self.propose(report_command(draft.items), arrived, waits)
+            if let Some(index) = self.propose(command_for_reports(draft.items), arrived, waits)
                 && let Some(leader) = &mut self.leader
             {
                 leader.refills.add_reports(index, summaries);
@@ -215,8 +220,8 @@ impl<W> Replica<W> {
 }
 
 /// Returns the oldest command that can carry these reports.
-fn report_command(reports: Vec<AttemptReport>) -> Command {
-    if !reports.iter().all(AttemptReport::is_plain) {
+fn command_for_reports(reports: Vec<AttemptReport>) -> Command {
+    if !reports.iter().all(AttemptReport::is_status_only) {
         return Command::ReportAttempts(reports);
     }
     let updates: Vec<_> = reports.into_iter().map(|report| report.update).collect();
@@ -228,7 +233,7 @@ fn report_command(reports: Vec<AttemptReport>) -> Command {
 
 const ITEM_OVERHEAD_BYTES: usize = 64;
 
-fn job_bytes(job: &NewJob) -> usize {
+fn estimate_job_bytes(job: &NewJob) -> usize {
     let words = match &job.body {
         Body::Command(words) => words.len(),
         Body::Payload(_) => 0,

@@ -85,25 +85,30 @@ impl LogClock {
     }
 
     /// Returns whether a timestamp issued now could lack the cluster's downtime.
-    pub(super) fn may_miss_downtime(&self) -> bool {
+    pub(super) fn is_downtime_unknown(&self) -> bool {
         self.offset == Offset::Unknown && self.anchor.is_none()
     }
 
     /// Returns the timestamp for an entry proposed now, in a cluster with `voters` voters.
     pub fn stamp(&mut self, wall: Millis, now: Ticks, voters: usize) -> Millis {
-        let steady = extrapolate((self.stamp, self.at), now);
-        (self.stamp, self.half_ms) = self.next_timestamp(wall, now, voters);
+        let steady = extrapolate_reading((self.stamp, self.at), now);
+        (self.stamp, self.half_ms) = self.compute_next_timestamp(wall, now, voters);
         self.at = now;
         self.has_skipped_downtime |= self.stamp.since(steady) >= LONG_DOWNTIME_MS;
         if self.anchor.is_none() {
-            self.remember_time_if_agreed(wall, now, voters);
+            self.remember_log_time_if_clocks_agree(wall, now, voters);
         }
         self.stamp
     }
 
     /// Remembers the current log time, if a majority of the wall clocks agree with each other.
-    pub(super) fn remember_time_if_agreed(&mut self, wall: Millis, now: Ticks, voters: usize) {
-        let range = self.majority_range(wall, now, voters);
+    pub(super) fn remember_log_time_if_clocks_agree(
+        &mut self,
+        wall: Millis,
+        now: Ticks,
+        voters: usize,
+    ) {
+        let range = self.majority_time_range(wall, now, voters);
         let is_agreed = range.is_some_and(|(low, high)| high.since(low) <= TOLERANCE_MS);
         if is_agreed && self.offset != Offset::Unknown {
             self.anchor = Some((self.peek(wall, now, voters), now));
@@ -118,36 +123,43 @@ impl LogClock {
     /// Returns the timestamp that an entry proposed now would get.
     #[must_use]
     pub fn peek(&self, wall: Millis, now: Ticks, voters: usize) -> Millis {
-        self.next_timestamp(wall, now, voters).0
+        self.compute_next_timestamp(wall, now, voters).0
     }
 
     /// Returns how far `time` is ahead of a majority of the wall clocks. The result is negative if
     /// it is behind them, and 0 if it is within [`TOLERANCE_MS`] or no majority says either.
-    pub(super) fn error_ms(&self, time: Millis, wall: Millis, now: Ticks, voters: usize) -> i64 {
-        let Some((low, high)) = self.majority_range(wall, now, voters) else { return 0 };
+    pub(super) fn skew_from_majority_ms(
+        &self,
+        time: Millis,
+        wall: Millis,
+        now: Ticks,
+        voters: usize,
+    ) -> i64 {
+        let Some((low, high)) = self.majority_time_range(wall, now, voters) else { return 0 };
         let error_ms = time.0.wrapping_sub(time.clamp(low, high).0).cast_signed();
         if error_ms.unsigned_abs() <= TOLERANCE_MS { 0 } else { error_ms }
     }
 
     /// Returns how far the clocks disagree if no majority of them agrees, and otherwise about 0.
     pub(super) fn disagreement_ms(&self, wall: Millis, now: Ticks, voters: usize) -> u64 {
-        self.majority_range(wall, now, voters).map_or(0, |(low, high)| high.since(low))
+        self.majority_time_range(wall, now, voters).map_or(0, |(low, high)| high.since(low))
     }
 
     /// Returns a peer's wall clock, if it was read recently.
     pub(super) fn peer_clock(&self, peer: NodeId, now: Ticks) -> Option<Millis> {
         let (_, reading) = self.readings.iter().find(|(id, _)| *id == peer)?;
-        (now.0.saturating_sub(reading.1.0) <= READING_AGE_MAX).then(|| extrapolate(*reading, now))
+        (now.0.saturating_sub(reading.1.0) <= READING_AGE_MAX)
+            .then(|| extrapolate_reading(*reading, now))
     }
 
     /// Computes the next timestamp and the new value of `half_ms`.
-    fn next_timestamp(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
-        let steady = extrapolate((self.stamp, self.at), now);
-        let median = match (self.median(wall, now, voters), self.offset) {
+    fn compute_next_timestamp(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
+        let steady = extrapolate_reading((self.stamp, self.at), now);
+        let median = match (self.median_clock(wall, now, voters), self.offset) {
             (None, _) => return (steady, self.half_ms),
             (Some(_), Offset::Unknown) => {
                 return (
-                    self.anchor.map_or(steady, |it| extrapolate(it, now).max(steady)),
+                    self.anchor.map_or(steady, |it| extrapolate_reading(it, now).max(steady)),
                     self.half_ms,
                 );
             }
@@ -156,7 +168,8 @@ impl LogClock {
                 let median = Millis(median.0.saturating_add_signed(offset_ms.saturating_neg()));
                 if median.0.abs_diff(steady.0) > TOLERANCE_MS {
                     let anchor = self.anchor.filter(|_| !is_planted(Bug::DurationsFollowJumps));
-                    let elapsed = anchor.map_or(median, |it| extrapolate(it, now).min(median));
+                    let elapsed =
+                        anchor.map_or(median, |it| extrapolate_reading(it, now).min(median));
                     return (elapsed.max(steady), self.half_ms);
                 }
                 median
@@ -173,22 +186,27 @@ impl LogClock {
     /// Returns the lower median of the known clocks. The lower median is safer when only two of
     /// three clocks are known. A fast clock would make the log time jump, but a slow clock only
     /// delays the log time.
-    fn median(&self, wall: Millis, now: Ticks, voters: usize) -> Option<Millis> {
-        let (clocks, count) = self.sorted_clocks(wall, now, voters)?;
+    fn median_clock(&self, wall: Millis, now: Ticks, voters: usize) -> Option<Millis> {
+        let (clocks, count) = self.sorted_clocks_if_majority_known(wall, now, voters)?;
         clocks.get((count - 1) / 2).copied()
     }
 
     /// Returns the latest time that a majority has reached, and the earliest time that a majority
     /// has not passed. Both are the median if all clocks of an odd number of voters are known.
-    fn majority_range(&self, wall: Millis, now: Ticks, voters: usize) -> Option<(Millis, Millis)> {
-        let (clocks, count) = self.sorted_clocks(wall, now, voters)?;
+    fn majority_time_range(
+        &self,
+        wall: Millis,
+        now: Ticks,
+        voters: usize,
+    ) -> Option<(Millis, Millis)> {
+        let (clocks, count) = self.sorted_clocks_if_majority_known(wall, now, voters)?;
         let needed = majority(voters);
         let (one, other) = (*clocks.get(count - needed)?, *clocks.get(needed - 1)?);
         Some((one.min(other), one.max(other)))
     }
 
     /// Returns the known clocks and their number, unless they are fewer than a majority.
-    fn sorted_clocks(
+    fn sorted_clocks_if_majority_known(
         &self,
         wall: Millis,
         now: Ticks,
@@ -199,7 +217,7 @@ impl LogClock {
             if now.0.saturating_sub(at.0) <= READING_AGE_MAX
                 && let Some(place) = clocks.get_mut(count)
             {
-                *place = extrapolate((shown, at), now);
+                *place = extrapolate_reading((shown, at), now);
                 count += 1;
             }
         }
@@ -209,7 +227,7 @@ impl LogClock {
 }
 
 /// Returns what a clock shows now, given what it showed earlier.
-fn extrapolate((shown, at): (Millis, Ticks), now: Ticks) -> Millis {
+fn extrapolate_reading((shown, at): (Millis, Ticks), now: Ticks) -> Millis {
     Millis(shown.0.saturating_add(now.0.saturating_sub(at.0) * TICK_MS))
 }
 
@@ -257,7 +275,7 @@ mod tests {
     fn downtime_advances_log_time_but_a_later_clock_jump_does_not() {
         let mut clock = LogClock::new(Millis(HOUR), Ticks(0));
         clock.set_offset(Offset::Unknown);
-        assert!(clock.may_miss_downtime());
+        assert!(clock.is_downtime_unknown());
         assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(HOUR));
         clock.set_offset(Offset::Known(HOUR.cast_signed()));
         assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(8 * HOUR));
@@ -270,7 +288,7 @@ mod tests {
     #[test]
     fn clock_skew_is_reported_only_with_a_majority_of_readings() {
         let error = |readings: &[u64], own| {
-            clock_with(readings).error_ms(Millis(5 * HOUR), Millis(own), Ticks(0), 3)
+            clock_with(readings).skew_from_majority_ms(Millis(5 * HOUR), Millis(own), Ticks(0), 3)
         };
         assert_eq!(clock_with(&[5 * HOUR]).disagreement_ms(Millis(HOUR), Ticks(0), 3), 4 * HOUR);
         assert_eq!(clock_with(&[5 * HOUR, HOUR]).disagreement_ms(Millis(HOUR), Ticks(0), 3), 0);

@@ -29,10 +29,10 @@ pub(super) const RETRY_AFTER_MS: u64 = 50;
 
 /// Returns the response for an entry that belongs to one request. Returns `None` for outcomes that
 /// are handled elsewhere, and for the leader's own commands.
-pub(super) fn outcome_reply(outcome: &Outcome) -> Option<Reply> {
+pub(super) fn reply_for_outcome(outcome: &Outcome) -> Option<Reply> {
     Some(match outcome {
         Outcome::Cancelled(results) => {
-            Reply::Cancelled(results.iter().map(cancel_result).collect())
+            Reply::Cancelled(results.iter().map(result_of_cancel).collect())
         }
         Outcome::WorkerForgotten(ForgetOutcome::NotFound) => {
             worker_change_reply(WorkerOutcome::NotFound)
@@ -47,27 +47,31 @@ pub(super) fn outcome_reply(outcome: &Outcome) -> Option<Reply> {
             Reply::Released { count: u32::try_from(*count).unwrap_or(u32::MAX) }
         }
         Outcome::QueueChanged(result) => queue_change_reply(result),
-        Outcome::Retried(results) => Reply::Retried(results.iter().map(retry_result).collect()),
+        Outcome::Retried(results) => Reply::Retried(results.iter().map(result_of_retry).collect()),
         Outcome::JobsChanged(results) => {
-            Reply::Retried(results.iter().map(change_result).collect())
+            Reply::Retried(results.iter().map(result_of_job_change).collect())
         }
-        Outcome::Purged(results) => Reply::Purged(results.iter().map(purge_result).collect()),
+        Outcome::Purged(results) => Reply::Purged(results.iter().map(result_of_purge).collect()),
         Outcome::WorkerChanged(result) => worker_change_reply(*result),
-        Outcome::ProgressNoted(result) => match report_result(result) {
+        Outcome::ProgressNoted(result) => match result_of_report(result) {
             Ok(()) => Reply::ProgressNoted,
             Err(refusal) => Reply::Refused(refusal),
         },
         Outcome::LimitsChanged(limits) => Reply::Limits(limits.clone()),
         Outcome::CronAdded(result) => add_cron_reply(result),
         Outcome::KeysChanged(result) => token_change_reply(result),
-        Outcome::Bulk(result) => bulk_state(result).map_or_else(Reply::Refused, Reply::BulkState),
+        Outcome::Bulk(result) => {
+            result_of_bulk_operation(result).map_or_else(Reply::Refused, Reply::BulkState)
+        }
         Outcome::CommandDenied(id) => Reply::Refused(command_denied_error(*id)),
         Outcome::OtherOwner(id) => Reply::Refused(other_owner_error(*id)),
-        Outcome::PartlyDenied { denied, rest } => with_denied_jobs(outcome_reply(rest)?, denied),
+        Outcome::PartlyDenied { denied, rest } => {
+            insert_denied_results(reply_for_outcome(rest)?, denied)
+        }
         Outcome::WaitState(Ok(signal)) => Reply::WaitState(signal.clone()),
         Outcome::SignalSent(Ok(receipt)) => Reply::SignalSent(*receipt),
         Outcome::WaitState(Err(error)) | Outcome::SignalSent(Err(error)) => {
-            Reply::Refused(signal_refusal(error))
+            Reply::Refused(signal_rejection(error))
         }
         Outcome::Submitted(_)
         | Outcome::BatchClosed(_)
@@ -93,7 +97,7 @@ pub(super) fn queue_full_error() -> Refusal {
     Refusal::exhausted(message, 1000)
 }
 
-pub(super) fn submit_result(id: JobId, outcome: &SubmitOutcome) -> Result<Submitted, Refusal> {
+pub(super) fn result_of_submit(id: JobId, outcome: &SubmitOutcome) -> Result<Submitted, Refusal> {
     match outcome {
         SubmitOutcome::Created => Ok(submitted(id, true)),
         SubmitOutcome::Known => Ok(submitted(id, false)),
@@ -107,11 +111,11 @@ pub(super) fn submit_result(id: JobId, outcome: &SubmitOutcome) -> Result<Submit
             "the queue is being drained and accepts no new jobs; `queue resume` reopens it",
         )),
         SubmitOutcome::Invalid(fault) => Err(Refusal::invalid(fault.clone())),
-        SubmitOutcome::Untied(why) => Err(dependency_rejection(*why)),
+        SubmitOutcome::Untied(why) => Err(job_reference_rejection(*why)),
     }
 }
 
-pub(super) fn dependency_rejection(why: Untied) -> Refusal {
+pub(super) fn job_reference_rejection(why: Untied) -> Refusal {
     match why {
         Untied::NoPrerequisite(other) => Refusal::not_found(format!(
             "this job depends on job {other}, which was not found; omit the dependency if that \
@@ -168,7 +172,7 @@ fn other_owner_error(id: JobId) -> Refusal {
 }
 
 /// Inserts the results of other owners' jobs at their positions in the request, which ascend.
-fn with_denied_jobs(mut reply: Reply, denied: &[(usize, JobId)]) -> Reply {
+fn insert_denied_results(mut reply: Reply, denied: &[(usize, JobId)]) -> Reply {
     for &(at, id) in denied {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other request is denied in part")]
         match &mut reply {
@@ -180,7 +184,7 @@ fn with_denied_jobs(mut reply: Reply, denied: &[(usize, JobId)]) -> Reply {
     reply
 }
 
-fn signal_refusal(error: &SignalError) -> Refusal {
+fn signal_rejection(error: &SignalError) -> Refusal {
     match error {
         SignalError::NotFound => Refusal::not_found("no such job (any more)"),
         SignalError::StaleFence => {
@@ -219,12 +223,12 @@ pub(super) fn atomic_submit_reply(ids: &[JobId], outcome: &AtomicOutcome, index:
             let each = ids.iter().zip(created).map(|(id, created)| at(submitted(*id, *created)));
             Reply::SubmittedBatch(each.collect())
         }
-        Err(not_taken) => Reply::Refused(atomic_rejection(ids, not_taken)),
+        Err(not_taken) => Reply::Refused(atomic_submit_rejection(ids, not_taken)),
     }
 }
 
 /// Builds the rejection of an atomic submit. The rejection identifies the job at fault.
-pub(super) fn atomic_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
+pub(super) fn atomic_submit_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
     let NotTaken { position, outcome } = not_taken;
     let id = ids.get(*position).copied().unwrap_or_default();
     let refusal = if let SubmitOutcome::Taken(holder) = outcome {
@@ -232,7 +236,7 @@ pub(super) fn atomic_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
             "job {holder}{KEY_TAKEN}: wait for that job to finish, or cancel it"
         ))
     } else {
-        submit_result(id, outcome)
+        result_of_submit(id, outcome)
             .err()
             .unwrap_or_else(|| Refusal::internal("this job was accepted, but the others were not"))
     };
@@ -245,7 +249,7 @@ pub(super) fn atomic_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
     Refusal { message, item: u32::try_from(*position).ok(), ..refusal }
 }
 
-pub(super) fn report_result(outcome: &UpdateOutcome) -> Result<(), Refusal> {
+pub(super) fn result_of_report(outcome: &UpdateOutcome) -> Result<(), Refusal> {
     match outcome {
         UpdateOutcome::Applied => Ok(()),
         UpdateOutcome::StaleFence { status, fence, worker } => {
@@ -278,7 +282,7 @@ pub(super) fn checkpoint_reply(outcome: &CheckpointOutcome) -> Reply {
     })
 }
 
-pub(super) fn cancel_result(outcome: &CancelOutcome) -> Result<Status, Refusal> {
+pub(super) fn result_of_cancel(outcome: &CancelOutcome) -> Result<Status, Refusal> {
     match outcome {
         CancelOutcome::Cancelled => Ok(Status::Cancelled),
         CancelOutcome::Ended(Status::Pending) => Err(Refusal::failed_precondition(format!(
@@ -317,7 +321,7 @@ pub(super) fn queue_change_reply(outcome: &QueueOutcome) -> Reply {
     }
 }
 
-pub(super) fn retry_result(outcome: &RetryOutcome) -> Result<(), Refusal> {
+pub(super) fn result_of_retry(outcome: &RetryOutcome) -> Result<(), Refusal> {
     match outcome {
         RetryOutcome::Retried => Ok(()),
         RetryOutcome::Refused(status @ (Status::Failed | Status::Cancelled)) => {
@@ -343,7 +347,7 @@ pub(super) fn retry_result(outcome: &RetryOutcome) -> Result<(), Refusal> {
     }
 }
 
-fn change_result(outcome: &Result<(), ChangeError>) -> Result<(), Refusal> {
+fn result_of_job_change(outcome: &Result<(), ChangeError>) -> Result<(), Refusal> {
     match outcome {
         Ok(()) => Ok(()),
         Err(ChangeError::Rejected(reason)) => Err(Refusal::failed_precondition(reason.clone())),
@@ -351,7 +355,7 @@ fn change_result(outcome: &Result<(), ChangeError>) -> Result<(), Refusal> {
     }
 }
 
-pub(super) fn purge_result(outcome: &PurgeOutcome) -> Result<(), Refusal> {
+pub(super) fn result_of_purge(outcome: &PurgeOutcome) -> Result<(), Refusal> {
     match outcome {
         PurgeOutcome::Purged => Ok(()),
         PurgeOutcome::Open(status) => Err(Refusal::failed_precondition(format!(
@@ -362,12 +366,12 @@ pub(super) fn purge_result(outcome: &PurgeOutcome) -> Result<(), Refusal> {
     }
 }
 
-fn bulk_state(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
+fn result_of_bulk_operation(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
     match outcome {
         BulkOutcome::Unfinished => Ok(BulkState::default()),
         BulkOutcome::Finished { action, rejected, more } => {
             let refused = rejected.iter().filter_map(|(item, why)| {
-                Some(Refusal { item: Some(*item), ..bulk_job_result(*action, *why).err()? })
+                Some(Refusal { item: Some(*item), ..result_of_bulk_job(*action, *why).err()? })
             });
             Ok(BulkState { done: !more, refused: refused.collect() })
         }
@@ -385,20 +389,20 @@ fn bulk_state(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
 }
 
 /// Returns the error that a job would get from the action's own request.
-fn bulk_job_result(action: Action, why: Rejection) -> Result<(), Refusal> {
+fn result_of_bulk_job(action: Action, why: Rejection) -> Result<(), Refusal> {
     match why {
-        Rejection::NotFound => retry_result(&RetryOutcome::NotFound),
+        Rejection::NotFound => result_of_retry(&RetryOutcome::NotFound),
         Rejection::Denied(id) => Err(command_denied_error(id)),
         Rejection::OtherOwner(id) => Err(other_owner_error(id)),
-        Rejection::Taken(other) => retry_result(&RetryOutcome::Taken(other)),
-        Rejection::Cycle(other) => retry_result(&RetryOutcome::Cycle(other)),
+        Rejection::Taken(other) => result_of_retry(&RetryOutcome::Taken(other)),
+        Rejection::Cycle(other) => result_of_retry(&RetryOutcome::Cycle(other)),
         Rejection::Status(status) => match action {
-            Action::Cancel => cancel_result(&CancelOutcome::Ended(status)).map(drop),
+            Action::Cancel => result_of_cancel(&CancelOutcome::Ended(status)).map(drop),
             Action::Retry
             | Action::RetryIgnoringAfter
             | Action::Restart
-            | Action::RestartIgnoringAfter => retry_result(&RetryOutcome::Refused(status)),
-            Action::Purge => purge_result(&PurgeOutcome::Open(status)),
+            | Action::RestartIgnoringAfter => result_of_retry(&RetryOutcome::Refused(status)),
+            Action::Purge => result_of_purge(&PurgeOutcome::Open(status)),
             Action::RunNow => Err(Refusal::failed_precondition(format!(
                 "{WRONG_STATUS}{}: only a pending job has a delay to skip",
                 status.as_str()

@@ -47,11 +47,15 @@ pub fn brought(entry: &Entry, stamped: &Stamped, machine: &Machine) -> Vec<InEnt
         let at = offset_in(&entry.data, &whole)?;
         Some(InEntry { index: entry.index, term: entry.term, at, body: Arc::clone(body) })
     });
-    jobs.chain(large_outputs(entry, &stamped.command, machine)).collect()
+    jobs.chain(locate_large_outputs_in_entry(entry, &stamped.command, machine)).collect()
 }
 
 /// Returns the large outputs that the state shares with an entry's reports.
-fn large_outputs(entry: &Entry, command: &Command, machine: &Machine) -> Vec<InEntry> {
+fn locate_large_outputs_in_entry(
+    entry: &Entry,
+    command: &Command,
+    machine: &Machine,
+) -> Vec<InEntry> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only reports contain outputs")]
     let updates: Vec<&StatusUpdate> = match command {
         _ if entry.data.len() <= OUTPUT_BYTES_MAX || !machine.has_kept_outputs() => Vec::new(),
@@ -89,15 +93,15 @@ fn encoded_outputs<'a>(data: &'a [u8], command: &Command) -> Result<Vec<&'a [u8]
     // The time and the command's code.
     (0..2).try_for_each(|_| reader.skip())?;
     let count = if is_list { reader.array_head()? } else { 1 };
-    (0..count).map(|_| bytes_at(&mut reader, path)).collect()
+    (0..count).map(|_| read_bytes_at_path(&mut reader, path)).collect()
 }
 
 /// Consumes one value, and returns the binary at `path` in its nested arrays.
-fn bytes_at<'a>(reader: &mut Reader<'a>, path: &[usize]) -> Result<&'a [u8], PackError> {
+fn read_bytes_at_path<'a>(reader: &mut Reader<'a>, path: &[usize]) -> Result<&'a [u8], PackError> {
     let Some((position, rest)) = path.split_first() else { return reader.bytes() };
     let fields = reader.array_head()?;
     (0..*position).try_for_each(|_| reader.skip())?;
-    let bytes = bytes_at(reader, rest)?;
+    let bytes = read_bytes_at_path(reader, rest)?;
     (position + 1..fields).try_for_each(|_| reader.skip())?;
     Ok(bytes)
 }

@@ -32,7 +32,7 @@ pub(super) struct PeerInfo {
 
 impl<W> Replica<W> {
     pub(super) fn on_peer_message(&mut self, from: NodeId, dir: DirId, message: PeerMessage) {
-        if message.group != 0 || !self.accepts_message(from, dir, &message.message) {
+        if message.group != 0 || !self.admit_and_record_sender(from, dir, &message.message) {
             return;
         }
         // An append may have waited behind entries, so its reading is unreliable.
@@ -50,7 +50,12 @@ impl<W> Replica<W> {
 
     /// Returns whether Raft accepts a message. If Raft accepts the message, later responses for
     /// that node id go to the sender's data directory.
-    pub(super) fn accepts_message(&mut self, from: NodeId, dir: DirId, message: &Message) -> bool {
+    pub(super) fn admit_and_record_sender(
+        &mut self,
+        from: NodeId,
+        dir: DirId,
+        message: &Message,
+    ) -> bool {
         let listens = self.raft.admits(from, Some(dir), message);
         if listens {
             self.record_sender_dir(from, dir);
@@ -65,7 +70,7 @@ impl<W> Replica<W> {
     }
 
     /// Adds this node's clock, applied index and digests to a message.
-    pub(super) fn wrap_message(&mut self, to: NodeId, message: Message) -> PeerMessage {
+    pub(super) fn build_peer_message(&mut self, to: NodeId, message: Message) -> PeerMessage {
         let facts = self.cluster.peers.entry(to).or_default();
         let tells = matches!(message, Message::AppendReply { .. })
             && self.now.0.saturating_sub(facts.digests_sent.0) >= DIGEST_TICKS;

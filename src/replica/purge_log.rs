@@ -24,7 +24,7 @@ pub(super) struct PurgeLog {
 
 impl PurgeLog {
     /// Counts the purges of an entry. `dropped_before` is the total of dropped jobs before it.
-    pub(super) fn record(
+    pub(super) fn count_purges(
         &mut self,
         machine: &Machine,
         applied: &Applied,
@@ -48,7 +48,7 @@ impl PurgeLog {
     }
 
     /// Logs the counts if they are due, or if the node is about to stop.
-    pub(super) fn flush(&mut self, now: Ticks, is_stopping: bool) {
+    pub(super) fn log_counts_if_due(&mut self, now: Ticks, is_stopping: bool) {
         let Some((first, last)) = self.period else { return };
         if !is_stopping && now.0 < (last.0 + PAUSE_TICKS).min(first.0 + INTERVAL_TICKS) {
             return;

@@ -64,7 +64,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    fn count(&mut self, what: What) {
+    fn increment(&mut self, what: What) {
         let count = match what {
             What::Submitted => &mut self.submitted,
             What::Assigned => &mut self.started,
@@ -117,7 +117,7 @@ impl Ring {
         Self { step, newest: 0, counts: vec![Counts::default(); step.count()] }
     }
 
-    fn counts_mut(&mut self, number: u64) -> Option<&mut Counts> {
+    fn bucket_mut(&mut self, number: u64) -> Option<&mut Counts> {
         let place = number % (self.counts.len() as u64);
         self.counts.get_mut(usize::try_from(place).ok()?)
     }
@@ -127,18 +127,18 @@ impl Ring {
         let number = now.0 / self.step.ms();
         let behind = (self.counts.len() as u64).min(number.saturating_sub(self.newest));
         for over in 0..behind {
-            if let Some(counts) = self.counts_mut(number - over) {
+            if let Some(counts) = self.bucket_mut(number - over) {
                 *counts = Counts::default();
             }
         }
         self.newest = self.newest.max(number);
-        if let Some(counts) = self.counts_mut(number) {
+        if let Some(counts) = self.bucket_mut(number) {
             counts.add(more);
         }
     }
 
     /// Returns the last `count` steps, oldest first. The last step is the step that contains `now`.
-    fn last(&self, count: usize, now: Millis) -> Vec<Counts> {
+    fn latest_counts(&self, count: usize, now: Millis) -> Vec<Counts> {
         let len = self.counts.len() as u64;
         let last = now.0 / self.step.ms();
         let first = (last + 1).saturating_sub(count as u64);
@@ -174,7 +174,7 @@ impl Series {
     #[must_use]
     pub fn last(&self, step: Step, count: usize, now: Millis) -> Vec<Counts> {
         let ring = self.rings.iter().find(|ring| ring.step == step);
-        ring.map(|ring| ring.last(count.min(step.count()), now)).unwrap_or_default()
+        ring.map(|ring| ring.latest_counts(count.min(step.count()), now)).unwrap_or_default()
     }
 }
 
@@ -199,29 +199,38 @@ impl Rates {
 
     /// Counts the changes of the entry that `machine` has just applied, and its submits by task.
     pub(super) fn record_applied(&mut self, machine: &Machine, changes: &[Change]) {
-        self.record_queue_changes(machine.applied_wall_time(), changes, machine.postponed_jobs());
+        self.record_queue_changes(
+            machine.applied_wall_time(),
+            changes,
+            machine.jobs_postponed_by_last_entry(),
+        );
         self.tasks.record_submits(machine, machine.applied_wall_time(), changes);
     }
 
     /// Counts by task the jobs and attempts that the last entry ended. `term` is that entry's.
-    pub(super) fn record_finished(&mut self, machine: &mut Machine, term: Term, now: Ticks) {
+    pub(super) fn record_finished_jobs_and_attempts(
+        &mut self,
+        machine: &mut Machine,
+        term: Term,
+        now: Ticks,
+    ) {
         let wall = machine.applied_wall_time();
         for work in machine.drain_finish_events() {
             self.tasks.record_finished(&work, wall);
-            self.totals.record(&work, term, now);
+            self.totals.record_finished_if_own_term(&work, term, now);
         }
     }
 
     /// Records that this process leads in `term`.
-    pub(super) fn begin_own_term(&mut self, term: Term) {
-        self.totals.begin_own_term(term);
+    pub(super) fn record_leader_term(&mut self, term: Term) {
+        self.totals.record_leader_term(term);
     }
 
     pub(crate) fn totals(&self) -> &TaskTotals {
         &self.totals
     }
 
-    pub(crate) fn tasks(&self) -> &TaskRates {
+    pub(crate) fn task_rates(&self) -> &TaskRates {
         &self.tasks
     }
 
@@ -237,13 +246,13 @@ impl Rates {
         let mut total = Counts::default();
         for run in changes.chunk_by(|one, next| one.queue == next.queue) {
             let mut counts = Counts::default();
-            run.iter().filter(|it| !is_postponed(it)).for_each(|it| counts.count(it.what));
+            run.iter().filter(|it| !is_postponed(it)).for_each(|it| counts.increment(it.what));
             if counts == Counts::default() {
                 continue;
             }
             total.add(counts);
             let queue = run.first().and_then(|change| change.queue.as_ref());
-            if let Some(series) = queue.and_then(|queue| self.series(queue, now)) {
+            if let Some(series) = queue.and_then(|queue| self.get_or_create_series(queue, now)) {
                 series.add(now, counts);
             }
         }
@@ -253,7 +262,7 @@ impl Rates {
     }
 
     /// Drops the series if their newest step is well after `now`, because time was set back.
-    pub(super) fn reset_after_clock_step(&mut self, now: Millis) {
+    pub(super) fn reset_if_clock_stepped_back(&mut self, now: Millis) {
         if self.all.last.since(now) > STEP_BACK_MS_MAX {
             (self.all, self.queues, self.tasks, self.next_eviction) = Default::default();
         }
@@ -264,7 +273,7 @@ impl Rates {
         self.stale_reports += count as u64;
     }
 
-    fn series(&mut self, queue: &QueueName, now: Millis) -> Option<&mut Series> {
+    fn get_or_create_series(&mut self, queue: &QueueName, now: Millis) -> Option<&mut Series> {
         if !self.queues.contains_key(queue) {
             if self.queues.len() >= QUEUES_MAX {
                 if now < self.next_eviction {

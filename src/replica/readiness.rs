@@ -25,7 +25,11 @@ pub(super) struct Readiness {
 
 impl Readiness {
     /// Updates the leader and the time. Returns whether to start a check now.
-    pub(super) fn should_check(&mut self, leader: Option<(NodeId, Term)>, now: Ticks) -> bool {
+    pub(super) fn start_check_if_due(
+        &mut self,
+        leader: Option<(NodeId, Term)>,
+        now: Ticks,
+    ) -> bool {
         if leader.is_none() || leader != self.leader {
             *self = Self { leader, check_started_at: None, ready_at: None };
         }
@@ -61,15 +65,15 @@ impl Readiness {
 
 impl<W> Replica<W> {
     /// Periodically requests a read index from the leader.
-    pub(super) fn check_readiness(&mut self) {
+    pub(super) fn start_readiness_check_if_due(&mut self) {
         let leader = self.raft.leader().map(|id| (id, self.raft.term()));
-        if self.readiness.should_check(leader, self.now) {
+        if self.readiness.start_check_if_due(leader, self.now) {
             self.reads.arriving.push(Read::Ready);
         }
     }
 
     /// Records that this node has caught up with the commit index from the start of the check.
-    pub(super) fn on_ready_confirmed(&mut self) {
+    pub(super) fn on_readiness_confirmed(&mut self) {
         self.readiness.on_confirmed();
         if !self.cluster.are_limits_compared && !self.raft.configuration().cluster.is_unknown() {
             self.cluster.are_limits_compared = true;
@@ -83,7 +87,7 @@ impl<W> Replica<W> {
     }
 
     /// Records a failed check. The next turn starts a new check.
-    pub(super) fn on_ready_check_failed(&mut self) {
+    pub(super) fn on_readiness_check_failed(&mut self) {
         self.readiness.on_failed();
     }
 }
@@ -97,21 +101,21 @@ mod tests {
     #[test]
     fn readiness_is_renewed_and_expires_without_a_response() {
         let mut readiness = Readiness::default();
-        assert!(!readiness.should_check(None, Ticks(5)));
-        assert!(readiness.should_check(LEADER, Ticks(10)));
-        assert!(!readiness.should_check(LEADER, Ticks(20)), "one question at a time");
+        assert!(!readiness.start_check_if_due(None, Ticks(5)));
+        assert!(readiness.start_check_if_due(LEADER, Ticks(10)));
+        assert!(!readiness.start_check_if_due(LEADER, Ticks(20)), "one question at a time");
         assert!(!readiness.is_ready());
         readiness.on_confirmed();
         assert!(readiness.is_ready());
-        assert!(!readiness.should_check(LEADER, Ticks(109)));
-        assert!(readiness.should_check(LEADER, Ticks(110)));
+        assert!(!readiness.start_check_if_due(LEADER, Ticks(109)));
+        assert!(readiness.start_check_if_due(LEADER, Ticks(110)));
         // The disk hangs: what the leader has committed is not applied here.
-        assert!(!readiness.should_check(LEADER, Ticks(309)));
+        assert!(!readiness.start_check_if_due(LEADER, Ticks(309)));
         assert!(readiness.is_ready());
-        assert!(!readiness.should_check(LEADER, Ticks(310)));
+        assert!(!readiness.start_check_if_due(LEADER, Ticks(310)));
         assert!(!readiness.is_ready());
         readiness.on_failed();
-        assert!(readiness.should_check(LEADER, Ticks(600)));
+        assert!(readiness.start_check_if_due(LEADER, Ticks(600)));
         readiness.on_confirmed();
         assert!(readiness.is_ready());
     }
@@ -119,14 +123,14 @@ mod tests {
     #[test]
     fn leader_change_resets_readiness() {
         let mut readiness = Readiness::default();
-        assert!(readiness.should_check(LEADER, Ticks(10)));
+        assert!(readiness.start_check_if_due(LEADER, Ticks(10)));
         readiness.on_confirmed();
         assert!(
-            readiness.should_check(Some((NodeId(1), Term(2))), Ticks(11)),
+            readiness.start_check_if_due(Some((NodeId(1), Term(2))), Ticks(11)),
             "the same node, elected again"
         );
         assert!(!readiness.is_ready());
-        assert!(!readiness.should_check(None, Ticks(12)));
+        assert!(!readiness.start_check_if_due(None, Ticks(12)));
         readiness.on_confirmed();
         assert!(!readiness.is_ready());
     }
@@ -134,10 +138,10 @@ mod tests {
     #[test]
     fn readiness_expires_sooner_after_a_slow_confirmation() {
         let mut readiness = Readiness::default();
-        assert!(readiness.should_check(LEADER, Ticks(10)));
-        assert!(!readiness.should_check(LEADER, Ticks(400)));
+        assert!(readiness.start_check_if_due(LEADER, Ticks(10)));
+        assert!(!readiness.start_check_if_due(LEADER, Ticks(400)));
         readiness.on_confirmed();
-        assert!(readiness.should_check(LEADER, Ticks(400)), "it was asked long ago");
+        assert!(readiness.start_check_if_due(LEADER, Ticks(400)), "it was asked long ago");
         assert!(!readiness.is_ready());
     }
 }

@@ -8,9 +8,9 @@ use crate::jobs::job::signals::NewSignal;
 use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::raft::core::Role;
-use crate::replica::capacity::cycle_searches::cycle_search_rejection;
+use crate::replica::capacity::cycle_searches::too_many_batches_rejection;
 use crate::replica::core::Replica;
-use crate::replica::reads::serving::deadline;
+use crate::replica::reads::serving::long_poll_deadline;
 use crate::replica::reads::{Parked, Read};
 use crate::replica::waiters::{PROPOSAL_TICKS_MAX, Report, Waits};
 use crate::types::{JobId, Level, NodeId, Ticks};
@@ -29,13 +29,13 @@ impl<W> Replica<W> {
                 self.register_worker(new, Some(process), waiter, arrived);
             }
             Request::ForgetWorker { worker } => {
-                self.propose_single(Command::ForgetWorker(worker), waiter, arrived);
+                self.propose_for_request(Command::ForgetWorker(worker), waiter, arrived);
             }
             Request::Heartbeat { worker, incarnation, draining, held } => {
-                if let Some(waiter) = self.admit_or_reject(waiter, arrived) {
+                if let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) {
                     if held.is_empty()
                         && !draining
-                        && self.is_routine_heartbeat(&worker, incarnation)
+                        && self.may_delay_heartbeat(&worker, incarnation)
                     {
                         self.reads.routine_count += 1;
                     }
@@ -55,77 +55,89 @@ impl<W> Replica<W> {
             Request::BatchUpdateJobStatus(updates) => {
                 self.buffer_reports(updates.into_iter().map(Into::into).collect(), waiter, arrived);
             }
-            Request::ReportAttempts(reports) => self.report_attempts(reports, waiter, arrived),
+            Request::ReportAttempts(reports) => {
+                self.propose_attempt_reports(reports, waiter, arrived)
+            }
             Request::NoteAttempt(note) => {
-                self.propose_single(Command::NoteAttempt(note), waiter, arrived)
+                self.propose_for_request(Command::NoteAttempt(note), waiter, arrived)
             }
             Request::WriteCheckpoint(write) => self.buffer_checkpoint(*write, waiter, arrived),
             Request::WaitForSignal(wait) => {
-                self.propose_single(Command::WaitForSignal(wait), waiter, arrived);
+                self.propose_for_request(Command::WaitForSignal(wait), waiter, arrived);
             }
             Request::SendSignal { id, name, value, json } => {
                 match NewSignal::new(id, &name, value, json) {
-                    Ok(it) => self.propose_single(Command::SendSignal(it.into()), waiter, arrived),
+                    Ok(it) => {
+                        self.propose_for_request(Command::SendSignal(it.into()), waiter, arrived)
+                    }
                     Err(fault) => self.reject(waiter, Refusal::invalid(fault)),
                 }
             }
             Request::SetOwners { enabled } => {
-                self.propose_single(Command::SetOwners(enabled), waiter, arrived);
+                self.propose_for_request(Command::SetOwners(enabled), waiter, arrived);
             }
             Request::ChangeGroupException { queue, group, change } => {
                 let command = Command::ChangeGroupException(queue, group, change);
-                self.propose_single(command, waiter, arrived);
+                self.propose_for_request(command, waiter, arrived);
             }
-            Request::RunNow { ids } => self.propose_single(Command::RunNow(ids), waiter, arrived),
+            Request::RunNow { ids } => {
+                self.propose_for_request(Command::RunNow(ids), waiter, arrived)
+            }
             Request::ChangeGroupRules { queue, change } => {
-                self.propose_single(Command::ChangeGroupRules(queue, change), waiter, arrived);
+                self.propose_for_request(Command::ChangeGroupRules(queue, change), waiter, arrived);
             }
             Request::ReleaseJobs(release) => {
-                self.propose_single(Command::ReleaseJob(release), waiter, arrived);
+                self.propose_for_request(Command::ReleaseJob(release), waiter, arrived);
             }
             Request::CancelJobs { ids } => {
-                self.propose_single(Command::CancelJob(ids), waiter, arrived);
+                self.propose_for_request(Command::CancelJob(ids), waiter, arrived);
             }
             Request::RetryJobs { ids } => self.retry_jobs(ids, Command::RetryJob, waiter, arrived),
             Request::RestartJobs { ids, ignore_after: false } => {
                 self.retry_jobs(ids, |ids| Command::RestartJob(ids, false), waiter, arrived);
             }
             Request::RestartJobs { ids, ignore_after: true } => {
-                self.propose_single(Command::RestartJob(ids, true), waiter, arrived);
+                self.propose_for_request(Command::RestartJob(ids, true), waiter, arrived);
             }
             Request::RetryJobsIgnoringAfter { ids } => {
-                self.propose_single(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
+                self.propose_for_request(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
             }
             Request::UpdateJobs { ids, options, for_retry } => {
-                self.propose_single(Command::UpdateJobs(ids, options, for_retry), waiter, arrived);
+                self.propose_for_request(
+                    Command::UpdateJobs(ids, options, for_retry),
+                    waiter,
+                    arrived,
+                );
             }
             Request::ExtendAttempt(extension) => {
-                self.propose_single(Command::ExtendAttempt(extension), waiter, arrived);
+                self.propose_for_request(Command::ExtendAttempt(extension), waiter, arrived);
             }
             Request::ChangeLimits(change) => {
-                self.propose_single(Command::ChangeLimits(change), waiter, arrived);
+                self.propose_for_request(Command::ChangeLimits(change), waiter, arrived);
             }
             Request::PurgeJobs { ids } => {
-                self.propose_single(Command::PurgeJob(ids), waiter, arrived);
+                self.propose_for_request(Command::PurgeJob(ids), waiter, arrived);
             }
             Request::StageJobs { operation, action, offset, ids } => {
                 let part = Stage { operation, action, offset, ids };
-                self.propose_single(Command::StageJobs(part), waiter, arrived);
+                self.propose_for_request(Command::StageJobs(part), waiter, arrived);
             }
             Request::RunStaged { operation, count, from } => {
                 let run = RunStaged { operation, count, from };
-                self.propose_single(Command::RunStaged(run), waiter, arrived);
+                self.propose_for_request(Command::RunStaged(run), waiter, arrived);
             }
             Request::ChangeQueue { queue, change } => {
-                self.propose_single(Command::ChangeQueue(queue, change), waiter, arrived);
+                self.propose_for_request(Command::ChangeQueue(queue, change), waiter, arrived);
             }
             Request::ChangeWorker { worker, intake } => {
-                self.propose_single(Command::ChangeWorker(worker, intake), waiter, arrived);
+                self.propose_for_request(Command::ChangeWorker(worker, intake), waiter, arrived);
             }
             Request::CloseBatch { id } => {
-                self.propose_single(Command::CloseBatch(id), waiter, arrived);
+                self.propose_for_request(Command::CloseBatch(id), waiter, arrived);
             }
-            Request::ReportProgress(report) => self.report_progress(report, waiter, arrived),
+            Request::ReportProgress(report) => {
+                self.propose_progress_report(report, waiter, arrived)
+            }
             Request::AddCron(cron, placing) => self.add_cron(*cron, placing, waiter, arrived),
             Request::ChangeCron { name, change } => {
                 self.change_cron(name, change, waiter, arrived);
@@ -133,7 +145,7 @@ impl<W> Replica<W> {
             Request::Reserve { worker, incarnation, after, max, wait_ms } => {
                 let max = usize::try_from(max).unwrap_or(RESERVE_JOBS_MAX).min(RESERVE_JOBS_MAX);
                 let parked = Parked::Worker { worker, incarnation, after, max };
-                self.serve_assignment_poll(waiter, parked, deadline(arrived, wait_ms));
+                self.serve_assignment_poll(waiter, parked, long_poll_deadline(arrived, wait_ms));
             }
             Request::GetJob { .. }
             | Request::GetJobRecord { .. }
@@ -163,21 +175,21 @@ impl<W> Replica<W> {
                 self.read_with_consistency(consistency, request, waiter, arrived);
             }
             Request::GetClusterStatus { local } => {
-                self.respond_with_view(local, waiter, |replica| {
+                self.respond_with_node_view(local, waiter, |replica| {
                     Reply::ClusterStatus(Box::new(replica.cluster_status()))
                 })
             }
-            Request::GetHealth { local } => self.respond_with_view(local, waiter, |replica| {
+            Request::GetHealth { local } => self.respond_with_node_view(local, waiter, |replica| {
                 let health = replica.cluster_health();
                 Reply::Health { status: Box::new(health.status), findings: health.findings }
             }),
-            Request::ListLog { from, limit } => self.list_log(from, limit, waiter),
-            Request::TransferLeadership { to } => self.request_transfer(to, waiter, arrived),
+            Request::ListLog { from, limit } => self.serve_log_listing(from, limit, waiter),
+            Request::TransferLeadership { to } => self.request_leader_transfer(to, waiter, arrived),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
-            Request::HoldLevel { hold } => self.hold_level(hold, waiter, arrived),
+            Request::HoldLevel { hold } => self.set_level_hold(hold, waiter, arrived),
             Request::ChangeKeys(change) => self.change_tokens(change, waiter, arrived),
             Request::By { .. } => self.handle_if_authorized(request, waiter, arrived),
-            Request::Watch(asked) => self.begin_watch(asked, waiter, arrived),
+            Request::Watch(asked) => self.start_watch(asked, waiter, arrived),
             // The session handles these requests itself.
             Request::ReadOutput(_)
             | Request::ReadOutputAtLeader(_)
@@ -191,7 +203,7 @@ impl<W> Replica<W> {
     }
 
     /// Responds with this node's view, which must be the leader's unless `local` is set.
-    fn respond_with_view(&mut self, local: bool, waiter: W, view: fn(&Self) -> Reply) {
+    fn respond_with_node_view(&mut self, local: bool, waiter: W, view: fn(&Self) -> Reply) {
         if local || self.raft.role() == Role::Leader {
             self.respond(waiter, view(self));
         } else {
@@ -202,20 +214,21 @@ impl<W> Replica<W> {
 
     /// A progress report may overtake this turn's submits and reports, so there is no need to
     /// propose the drafts first.
-    fn report_progress(&mut self, report: ProgressReport, waiter: W, arrived: Ticks) {
-        if let Some(waiter) = self.admit_or_reject(waiter, arrived) {
+    fn propose_progress_report(&mut self, report: ProgressReport, waiter: W, arrived: Ticks) {
+        if let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) {
             self.propose(Command::ReportProgress(report), arrived, Waits::Whole { waiter });
         }
     }
 
     /// Reports that say what happens next get their own entry, which suspends refills until it is
     /// applied. A refill therefore never overlooks a hold on a group.
-    fn report_attempts(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
+    fn propose_attempt_reports(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
         if reports.iter().all(|report| report.next == NextStep::Usual) {
             return self.buffer_reports(reports, waiter, arrived);
         }
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        if let Some(refusal) = self.level_rejection(AttemptReport::required_level(&reports)) {
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        if let Some(refusal) = self.level_too_low_rejection(AttemptReport::required_level(&reports))
+        {
             return self.reject(waiter, refusal);
         }
         if let Some(refusal) = reports.iter().find_map(|it| self.oversized_output_error(&it.update))
@@ -223,13 +236,13 @@ impl<W> Replica<W> {
             return self.reject(waiter, refusal);
         }
         let waits = Waits::Reports(vec![Report { waiter, count: reports.len() }]);
-        self.flush_and_propose(Command::ReportAttempts(reports), arrived, waits);
+        self.flush_buffered_then_propose(Command::ReportAttempts(reports), arrived, waits);
     }
 
     fn change_tokens(&mut self, change: KeyChange, waiter: W, arrived: Ticks) {
-        match self.level_rejection(change.level()) {
+        match self.level_too_low_rejection(change.level()) {
             Some(refusal) => self.reject(waiter, refusal),
-            None => self.propose_single(Command::ChangeKeys(change), waiter, arrived),
+            None => self.propose_for_request(Command::ChangeKeys(change), waiter, arrived),
         }
     }
 
@@ -240,21 +253,21 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         if process.as_ref().is_some_and(|it| !it.selection.is_empty())
-            && let Some(refusal) = self.level_rejection(Level::PLACEMENT)
+            && let Some(refusal) = self.level_too_low_rejection(Level::PLACEMENT)
         {
             return self.reject(waiter, refusal);
         }
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
-        let process = process.filter(|_| self.level_rejection(Level::RESILIENCE).is_none());
+        let process = process.filter(|_| self.level_too_low_rejection(Level::RESILIENCE).is_none());
         let process = process.map(ProcessClaim::from);
         if let Some(refusal) = self.name_conflict_rejection(&new, process.as_ref().map(|it| it.id))
         {
             return self.reject(waiter, refusal);
         }
         self.propose_buffered();
-        self.release_non_suspects_on_restart(
+        self.release_non_suspects_if_worker_crashed(
             &new,
             process.as_ref().is_some_and(|it| !it.kept.is_empty()),
         );
@@ -267,7 +280,7 @@ impl<W> Replica<W> {
         if let Some(index) = self.propose(command, arrived, waits).filter(|_| is_successor)
             && let Some(leader) = &mut self.leader
         {
-            leader.leases.record_successor(worker, incarnation, index);
+            leader.leases.record_new_incarnation(worker, incarnation, index);
         }
     }
 
@@ -280,23 +293,27 @@ impl<W> Replica<W> {
     ) {
         let joined = self.machine.batches_for_cycle_search(ids.iter().copied());
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
-            return self.reject(waiter, cycle_search_rejection(joined));
+            return self.reject(waiter, too_many_batches_rejection(joined));
         }
-        self.propose_single(command(ids), waiter, arrived);
+        self.propose_for_request(command(ids), waiter, arrived);
     }
 
     /// Proposes a command that belongs to one request, unless the cluster's level is too low.
-    fn propose_single(&mut self, command: Command, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        match self.level_rejection(command.level()) {
+    fn propose_for_request(&mut self, command: Command, waiter: W, arrived: Ticks) {
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        match self.level_too_low_rejection(command.level()) {
             Some(refusal) => self.reject(waiter, refusal),
-            None => self.flush_and_propose(command, arrived, Waits::Whole { waiter }),
+            None => self.flush_buffered_then_propose(command, arrived, Waits::Whole { waiter }),
         }
     }
 
     /// Returns the waiter if this node is the leader and the request has not timed out. Otherwise
     /// rejects the request.
-    pub(super) fn admit_or_reject(&mut self, waiter: W, arrived: Ticks) -> Option<W> {
+    pub(super) fn reject_if_not_leader_or_timed_out(
+        &mut self,
+        waiter: W,
+        arrived: Ticks,
+    ) -> Option<W> {
         if self.raft.role() != Role::Leader {
             let refusal = self.not_leader_error();
             self.reject(waiter, refusal);
@@ -312,8 +329,8 @@ impl<W> Replica<W> {
         Some(waiter)
     }
 
-    fn request_transfer(&mut self, to: Option<NodeId>, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+    fn request_leader_transfer(&mut self, to: Option<NodeId>, waiter: W, arrived: Ticks) {
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         match self.raft.transfer(to.or_else(|| self.pick_transfer_target())) {
             Ok(to) => self.respond(waiter, Reply::Transferred { to }),
             Err(error) => {

@@ -8,7 +8,7 @@ use crate::replica::core::Replica;
 use crate::replica::leader::crons;
 use crate::replica::outcomes;
 use crate::replica::outcomes::{
-    RETRY_AFTER_MS, atomic_submit_reply, empty_watch_reply, report_result, submit_result,
+    RETRY_AFTER_MS, atomic_submit_reply, empty_watch_reply, result_of_report, result_of_submit,
 };
 use crate::replica::reads::from_image;
 use crate::replica::reads::{Parked, Read};
@@ -71,7 +71,7 @@ impl<W> Replica<W> {
     ///
     /// # Panics
     /// Panics if the outcome does not match the proposed command.
-    pub(super) fn respond_to_entry(
+    pub(super) fn respond_to_entry_waiters(
         &mut self,
         waits: Waits<W>,
         outcome: Option<&Outcome>,
@@ -114,7 +114,8 @@ impl<W> Replica<W> {
                 Waits::Registration { waiter, worker, incarnation },
                 Some(Outcome::ProcessRegistered(lost)),
             ) => {
-                let withdrawn = lost.iter().map(|lost| withdrawal(&self.machine, lost)).collect();
+                let withdrawn =
+                    lost.iter().map(|lost| withdrawal_notice(&self.machine, lost)).collect();
                 let (result, reply) =
                     (RegisterOutcome::Registered, Reply::ProcessRegistered { withdrawn });
                 self.respond_to_registration(waiter, &worker, incarnation, result, reply);
@@ -133,7 +134,7 @@ impl<W> Replica<W> {
                 self.respond(waiter, outcomes::close_batch_reply(*result, status));
             }
             (Waits::Whole { waiter }, Some(whole)) => {
-                let reply = outcomes::outcome_reply(whole);
+                let reply = outcomes::reply_for_outcome(whole);
                 self.respond(waiter, reply.expect("only client commands have waiters"));
             }
             (_, outcome) => panic!("the outcome does not match the proposal: {outcome:?}"),
@@ -147,14 +148,14 @@ impl<W> Replica<W> {
         let mut next = || results.next().expect("each job in an entry has an outcome");
         for submit in submits {
             let (waiter, reply) = match submit {
-                Submit::Job { waiter, id } => match submit_result(id, next()) {
+                Submit::Job { waiter, id } => match result_of_submit(id, next()) {
                     Ok(submitted) => (waiter, Reply::Submitted(at(submitted))),
                     Err(refusal) => (waiter, Reply::Refused(refusal)),
                 },
                 Submit::Batch { waiter, ids, refused } => {
                     let results = ids.into_iter().zip(refused).map(|(id, refused)| match refused {
                         Some(refusal) => Err(refusal),
-                        None => submit_result(id, next()).map(at),
+                        None => result_of_submit(id, next()).map(at),
                     });
                     (waiter, Reply::SubmittedBatch(results.collect()))
                 }
@@ -170,7 +171,7 @@ impl<W> Replica<W> {
                 panic!("{} results for {count} reports", rest.len())
             };
             rest = others;
-            self.respond(waiter, Reply::Updated(own.iter().map(report_result).collect()));
+            self.respond(waiter, Reply::Updated(own.iter().map(result_of_report).collect()));
         }
     }
 
@@ -190,7 +191,7 @@ impl<W> Replica<W> {
             RegisterOutcome::Registered
                 if self.raft.role() != Role::Leader
                     || self.raft.term() != self.applied.term
-                    || self.is_being_expired(worker, incarnation) =>
+                    || self.has_proposed_end_of_incarnation(worker, incarnation) =>
             {
                 let text = format!(
                     "{worker} was registered, but may have been declared lost since then; retry"
@@ -200,7 +201,7 @@ impl<W> Replica<W> {
                 self.reject(waiter, Refusal { retry_after_ms, ..refusal });
             }
             RegisterOutcome::Registered => {
-                let now = self.lease_clock();
+                let now = self.lease_clock_now();
                 if let Some(leader) = &mut self.leader {
                     leader.liveness.hear(worker, incarnation, false, now);
                 }
@@ -223,21 +224,25 @@ impl<W> Replica<W> {
                     "this incarnation of {worker} has ended or was superseded: use a higher \
                      incarnation number"
                 );
-                self.reject_incarnation(waiter, worker, text);
+                self.reject_stale_incarnation(waiter, worker, text);
             }
         }
     }
 
     /// Returns whether this leader has proposed an entry that ends this incarnation.
-    fn is_being_expired(&self, worker: &WorkerId, incarnation: Incarnation) -> bool {
+    fn has_proposed_end_of_incarnation(&self, worker: &WorkerId, incarnation: Incarnation) -> bool {
         self.leader.as_ref().is_some_and(|leader| {
             leader.liveness.is_judged(worker, incarnation)
-                || leader.leases.has_successor(worker, incarnation, self.machine.applied_index())
+                || leader.leases.has_newer_incarnation(
+                    worker,
+                    incarnation,
+                    self.machine.applied_index(),
+                )
         })
     }
 
     /// Rejects an old incarnation, and reports the current incarnation.
-    fn reject_incarnation(&mut self, waiter: W, worker: &WorkerId, text: String) {
+    fn reject_stale_incarnation(&mut self, waiter: W, worker: &WorkerId, text: String) {
         let incarnation = self.machine.worker(worker).map(|known| known.incarnation);
         let refusal = Refusal::new(Code::FailedPrecondition, text);
         self.reject(waiter, Refusal { incarnation, ..refusal });
@@ -263,19 +268,19 @@ impl<W> Replica<W> {
             .filter(|known| known.incarnation == incarnation && known.state == WorkerState::Live);
         let Some(known) = known else {
             let text = format!("{worker} was declared lost or has re-registered: register again");
-            return self.reject_incarnation(waiter, worker, text);
+            return self.reject_stale_incarnation(waiter, worker, text);
         };
         let intake = known.intake;
         let withdrawn = withdrawn_attempts(&self.machine, known, held);
-        let (leases, growing) = self.committed_and_growing_leases(known, held);
-        if self.is_being_expired(worker, incarnation) {
+        let (leases, growing) = self.long_leases_and_due_extensions(known, held);
+        if self.has_proposed_end_of_incarnation(worker, incarnation) {
             // The proposal cannot be withdrawn, and an acknowledgement would contradict it.
             let text = format!("{worker} is being declared lost; retry in a moment");
             let refusal = Refusal::unavailable(text);
             let retry_after_ms = Some(RETRY_AFTER_MS);
             return self.reject(waiter, Refusal { retry_after_ms, ..refusal });
         }
-        let now = self.lease_clock();
+        let now = self.lease_clock_now();
         if let Some(leader) = &mut self.leader {
             if leader.liveness.takes_jobs(worker, incarnation, now) == draining {
                 leader.idle_at = None;
@@ -283,7 +288,7 @@ impl<W> Replica<W> {
             leader.liveness.hear(worker, incarnation, draining, now);
             leader.has_new_heartbeat = true;
         }
-        self.plan_lease_growth(growing);
+        self.queue_lease_extensions(growing);
         self.respond(waiter, Reply::heartbeat_ack(self.raft.term(), intake, withdrawn, leases));
     }
 
@@ -315,7 +320,7 @@ impl<W> Replica<W> {
                 worker @ Parked::Worker { .. } => {
                     self.serve_assignment_poll(waiter, worker, deadline)
                 }
-                Parked::Changes(watch) => self.watch(waiter, watch, deadline),
+                Parked::Changes(watch) => self.serve_or_park_watch(waiter, watch, deadline),
             }
         }
     }
@@ -370,7 +375,7 @@ impl<W> Replica<W> {
                 let refusal = self.not_leader_error();
                 self.reject(waiter, refusal);
             }
-            Read::Ready => self.on_ready_check_failed(),
+            Read::Ready => self.on_readiness_check_failed(),
         }
     }
 }
@@ -386,9 +391,9 @@ fn withdrawn_attempts(
     let over = held.iter().filter(|(_, fence)| {
         fence.0 / ASSIGNMENTS_PER_ENTRY_MAX <= applied && !worker.running.contains_key(fence)
     });
-    over.map(|lost| withdrawal(machine, lost)).collect()
+    over.map(|lost| withdrawal_notice(machine, lost)).collect()
 }
 
-fn withdrawal(machine: &Machine, &(job, fence): &(JobId, Fence)) -> Withdrawn {
-    Withdrawn { fence, status: machine.withdrawal_status(job, fence) }
+fn withdrawal_notice(machine: &Machine, &(job, fence): &(JobId, Fence)) -> Withdrawn {
+    Withdrawn { fence, status: machine.status_for_withdrawn_attempt(job, fence) }
 }

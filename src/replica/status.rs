@@ -36,7 +36,7 @@ impl<W> Replica<W> {
                 NodeStatus {
                     id: member.id,
                     addr: member.addr.to_owned(),
-                    role: self.role_of(member, &status).into(),
+                    role: self.role_label_of(member, &status).into(),
                     is_alive: is_alive(member.id),
                     match_index: if member.id == own {
                         status.durable_index
@@ -69,8 +69,8 @@ impl<W> Replica<W> {
             nodes,
             level: configuration.level,
             level_max: self.config.level_max,
-            level_is_held: self.is_level_held(),
-            level_waits_for: self.level_blockers(),
+            level_is_held: self.is_level_upgrade_on_hold(),
+            level_waits_for: self.nodes_blocking_next_level(),
             learners: configuration.learners.iter().map(|learner| learner.id).collect(),
             in_sync: self.voters_in_sync().collect(),
             committed_voters: committed
@@ -87,7 +87,7 @@ impl<W> Replica<W> {
         self.cluster.damaged = nodes;
     }
 
-    fn role_of(&self, member: Member<'_>, status: &Status) -> &'static str {
+    fn role_label_of(&self, member: Member<'_>, status: &Status) -> &'static str {
         let is_own = member.id == status.id;
         let heals = match is_own {
             true => status.healing.is_some(),
@@ -95,7 +95,7 @@ impl<W> Replica<W> {
         };
         match status.role {
             _ if heals => "healing",
-            _ if self.raft.is_persistently_rolled_back(member.id) => "rolled-back",
+            _ if self.raft.keeps_rejecting_acked_entries(member.id) => "rolled-back",
             _ if self.cluster.damaged.contains(&member.id) => "damaged",
             _ if status.leader == Some(member.id) => "leader",
             _ if member.is_observer => "observer",

@@ -4,20 +4,20 @@ use crate::jobs::command::{NotTaken, SubmitOutcome};
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
 use crate::replica::capacity::cycle_searches::{
-    batch_needing_cycle_search, cycle_search_rejection,
+    batch_needing_cycle_search, too_many_batches_rejection,
 };
 use crate::replica::core::Replica;
-use crate::replica::outcomes::{atomic_rejection, queue_full_error};
+use crate::replica::outcomes::{atomic_submit_rejection, queue_full_error};
 use crate::replica::waiters::{Submit, Waits};
 use crate::types::{JobId, Ticks};
 use crate::wire::message::{Refusal, Reply, Request};
 
 impl<W> Replica<W> {
-    pub(super) fn submit_coalesced(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
+    pub(super) fn submit_coalesced_jobs(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
         let is_short = self.capacity_rejection().is_some();
         for (job, waiter) in jobs {
             match self.callers.credential_of(&waiter) {
-                None => self.submit_one(job, waiter, arrived, is_short),
+                None => self.admit_and_buffer_job(job, waiter, arrived, is_short),
                 Some(_) => self.handle_if_authorized(Request::SubmitJob(job), waiter, arrived),
             }
         }
@@ -32,7 +32,7 @@ impl<W> Replica<W> {
         if let Some(refusal) = self.job_rejection(job, is_short) {
             return Err(refusal);
         }
-        if self.machine.has_no_room(job) && !self.capacity.admit_one_submit_per_tick(self.now) {
+        if self.machine.has_no_room(job) && !self.capacity.try_admit_one_submit_per_tick(self.now) {
             return Err(queue_full_error());
         }
         self.charge_cycle_search_budget(job).map_or(Ok(()), Err)
@@ -41,33 +41,36 @@ impl<W> Replica<W> {
     /// Runs the checks that concern this job alone. They ignore the request's other jobs and this
     /// turn's budget.
     fn job_rejection(&self, job: &NewJob, is_short: bool) -> Option<Refusal> {
-        self.level_rejection(job.level())
-            .or_else(|| self.hidden_reference_error(job))
+        self.level_too_low_rejection(job.level())
+            .or_else(|| self.forbidden_reference_error(job))
             .or_else(|| is_short.then(|| self.capacity_rejection_for(job))?)
-            .or_else(|| self.early_start_rejection(job))
+            .or_else(|| self.clock_ahead_rejection(job))
     }
 
     pub(super) fn submit(&mut self, job: NewJob, waiter: W, arrived: Ticks) {
-        self.submit_one(job, waiter, arrived, self.capacity_rejection().is_some());
+        self.admit_and_buffer_job(job, waiter, arrived, self.capacity_rejection().is_some());
     }
 
-    fn submit_one(&mut self, mut job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        match self.record_owner(&mut job, &waiter).and_then(|()| self.admit_job(&job, is_short)) {
+    fn admit_and_buffer_job(&mut self, mut job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        match self
+            .set_or_check_owner(&mut job, &waiter)
+            .and_then(|()| self.admit_job(&job, is_short))
+        {
             Ok(()) => self.buffer_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
             Err(refusal) => self.reject(waiter, refusal),
         }
     }
 
     pub(super) fn submit_batch(&mut self, jobs: Vec<NewJob>, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         let ids = jobs.iter().map(|job| job.id).collect();
         let (mut accepted, mut refused) = (jobs, Vec::new());
         refused.reserve_exact(accepted.len());
         let mut rejected = RejectedGroups::<Refusal>::new();
         let is_short = self.capacity_rejection().is_some();
         accepted.retain_mut(|job| {
-            let denial = self.record_owner(job, &waiter).err();
+            let denial = self.set_or_check_owner(job, &waiter).err();
             let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
             let refusal = denial.or(earlier).or_else(|| self.admit_job(job, is_short).err());
             if let Some(refusal) = refusal.as_ref().filter(|it| it.is_retryable()) {
@@ -85,18 +88,19 @@ impl<W> Replica<W> {
 
     /// Proposes an atomic submit in its own entry. The jobs are accepted or rejected together.
     pub(super) fn submit_atomic(&mut self, mut jobs: Vec<NewJob>, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
         if ids.is_empty() {
             return self.respond(waiter, Reply::SubmittedBatch(Vec::new()));
         }
         let recorded = jobs.iter_mut().zip(0..).try_for_each(|(job, at)| {
-            self.record_owner(job, &waiter).map_err(|refusal| Refusal { item: Some(at), ..refusal })
+            self.set_or_check_owner(job, &waiter)
+                .map_err(|refusal| Refusal { item: Some(at), ..refusal })
         });
         match recorded.and_then(|()| self.admit_atomic_submit(&jobs, &ids)) {
             Ok(()) => {
                 let command = self.machine.atomic_submit_command(jobs);
-                self.flush_and_propose(command, arrived, Waits::Atomic { waiter, ids });
+                self.flush_buffered_then_propose(command, arrived, Waits::Atomic { waiter, ids });
             }
             Err(refusal) => self.reject(waiter, refusal),
         }
@@ -106,13 +110,13 @@ impl<W> Replica<W> {
     /// the queue is full, and has its own budget for cycle searches.
     fn admit_atomic_submit(&mut self, jobs: &[NewJob], ids: &[JobId]) -> Result<(), Refusal> {
         let reject =
-            |position, outcome| Err(atomic_rejection(ids, &NotTaken { position, outcome }));
+            |position, outcome| Err(atomic_submit_rejection(ids, &NotTaken { position, outcome }));
         let mut faults = jobs.iter().map(NewJob::fault).enumerate();
         if let Some((position, fault)) = faults.find_map(|(at, fault)| Some((at, fault?))) {
             return reject(position, SubmitOutcome::Invalid(fault));
         }
         if let Some(position) = jobs.iter().position(|job| self.machine.has_no_room(job))
-            && !self.capacity.admit_one_submit_per_tick(self.now)
+            && !self.capacity.try_admit_one_submit_per_tick(self.now)
         {
             return reject(position, SubmitOutcome::Exhausted);
         }
@@ -122,7 +126,7 @@ impl<W> Replica<W> {
         }
         let joined: Vec<JobId> = jobs.iter().filter_map(batch_needing_cycle_search).collect();
         if self.machine.is_too_much_to_join(&joined) {
-            return Err(cycle_search_rejection(joined));
+            return Err(too_many_batches_rejection(joined));
         }
         Ok(())
     }

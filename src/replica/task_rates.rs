@@ -48,7 +48,7 @@ impl Period {
     }
 
     /// Returns the start of the first bucket. The last bucket contains `now`.
-    pub(crate) fn start(self, now: Millis) -> Millis {
+    pub(crate) fn start_time(self, now: Millis) -> Millis {
         Millis((now.0 / self.bucket_ms + 1).saturating_sub(self.buckets) * self.bucket_ms)
     }
 }
@@ -122,7 +122,7 @@ impl TaskSeries {
     /// Returns the events of each bucket of a period, oldest first.
     pub(crate) fn buckets(&self, period: Period, now: Millis) -> Vec<TaskEvents> {
         let mut all: Vec<TaskEvents> = (0..period.buckets).map(|_| TaskEvents::default()).collect();
-        let first = period.start(now);
+        let first = period.start_time(now);
         let kept = Period::ALL.iter().zip(&self.periods).filter(|(it, _)| **it == period);
         for (start, events) in kept.flat_map(|(_, buckets)| buckets).filter(|it| it.0 >= first) {
             let place = (start.since(first) / period.bucket_ms).min(period.buckets - 1);
@@ -170,8 +170,8 @@ impl TaskRates {
         for change in changes {
             if change.what == What::Submitted
                 && let Some(job) = change.job.and_then(|id| machine.job(id))
-                && let Some(task) = job.task()
-                && let Some(series) = self.series_mut(task, now)
+                && let Some(task) = job.task_name()
+                && let Some(series) = self.get_or_create_series(task, now)
             {
                 series.add(now, &job.queue, TaskEvents { submitted: 1, ..TaskEvents::default() });
             }
@@ -179,18 +179,18 @@ impl TaskRates {
     }
 
     pub(super) fn record_finished(&mut self, work: &FinishEvent, now: Millis) {
-        let task = work.task();
+        let task = work.task_name();
         if matches!(work.what, What::Completed | What::Failed)
             && !task.is_empty()
-            && let Some(series) = self.series_mut(task, now)
+            && let Some(series) = self.get_or_create_series(task, now)
         {
             series.add_finished(now, work);
         }
     }
 
-    fn series_mut(&mut self, task: &str, now: Millis) -> Option<&mut TaskSeries> {
+    fn get_or_create_series(&mut self, task: &str, now: Millis) -> Option<&mut TaskSeries> {
         if !self.series.contains_key(task) {
-            if self.series.len() >= TASKS_MAX && !self.evict(now) {
+            if self.series.len() >= TASKS_MAX && !self.evict_idle_series(now) {
                 self.last_loss = Some(now);
                 return None;
             }
@@ -200,7 +200,7 @@ impl TaskRates {
     }
 
     /// Drops the series that have been idle longest, and returns whether there is room now.
-    fn evict(&mut self, now: Millis) -> bool {
+    fn evict_idle_series(&mut self, now: Millis) -> bool {
         if now < self.next_eviction {
             return false;
         }
@@ -219,7 +219,7 @@ impl TaskRates {
         self.series.get(task).map(|series| &**series)
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn task_names(&self) -> impl Iterator<Item = &str> {
         self.series.keys().map(|name| &**name)
     }
 
@@ -266,12 +266,12 @@ mod tests {
         assert_eq!(totals(at(199)), [5, 60, 200, 200]);
         assert_eq!(totals(at(300)), [0, 0, 200, 200]);
         assert!(series.periods.iter().all(|buckets| buckets.len() <= 60));
-        assert_eq!(machine.stored_jobs_of("resize").counts.pending, 200);
+        assert_eq!(machine.job_counts_for_task("resize").counts.pending, 200);
         machine.assert_consistent();
     }
 
     #[test]
-    fn new_tasks_displace_only_idle_ones_and_the_loss_is_reported() {
+    fn full_task_table_evicts_only_idle_tasks_and_reports_gaps() {
         let (mut machine, mut rates) = (new_machine(), TaskRates::default());
         (0..TASKS_MAX).for_each(|n| submit(&mut machine, &mut rates, START, &n.to_string()));
         assert!(!rates.has_gaps_since(START));
@@ -281,11 +281,11 @@ mod tests {
         submit(&mut machine, &mut rates, later, "0");
         submit(&mut machine, &mut rates, later, "late");
         assert!(rates.get("late").is_some() && rates.get("0").is_some());
-        assert!(rates.names().count() <= TASKS_MAX && !rates.has_gaps_since(later));
+        assert!(rates.task_names().count() <= TASKS_MAX && !rates.has_gaps_since(later));
     }
 
     #[test]
-    fn percentiles_are_observed_durations() {
+    fn duration_percentiles_use_the_nearest_rank() {
         let durations_ms = (1..=20).map(|ms| (Millis(ms), ms)).collect();
         let series = TaskSeries { durations_ms, ..TaskSeries::default() };
         let since = |ms| [50, 95].map(|percent| series.duration_percentile_ms(Millis(ms), percent));

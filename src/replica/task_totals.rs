@@ -81,7 +81,7 @@ impl TotalSeries {
         (self.queue.as_str(), &self.task)
     }
 
-    pub(crate) fn number(&self) -> u64 {
+    pub(crate) fn serial_number(&self) -> u64 {
         self.number
     }
 
@@ -93,7 +93,7 @@ impl TotalSeries {
     ///
     /// `rate()` ignores the value with which a series appears, so it would miss a task's first
     /// burst of failures. If an old series started at zero, its history would look like a burst.
-    pub(crate) fn scrape(&self, now: Ticks, shows_task: bool) -> Totals {
+    pub(crate) fn totals_for_scrape(&self, now: Ticks, shows_task: bool) -> Totals {
         let is_scraped = if shows_task { &self.is_scraped.0 } else { &self.is_scraped.1 };
         let is_first = !is_scraped.swap(true, Ordering::Relaxed);
         let is_new = now.0.saturating_sub(self.created.0) < NEW_TICKS;
@@ -115,21 +115,26 @@ pub(crate) struct TaskTotals {
 }
 
 impl TaskTotals {
-    pub(super) fn begin_own_term(&mut self, term: Term) {
+    pub(super) fn record_leader_term(&mut self, term: Term) {
         self.own_terms.truncate(OWN_TERMS_MAX - 1);
         self.own_terms.push_front(term);
     }
 
     /// Counts work that an entry of `term` ended, if this process proposed that entry.
-    pub(super) fn record(&mut self, work: &FinishEvent, term: Term, now: Ticks) {
+    pub(super) fn record_finished_if_own_term(
+        &mut self,
+        work: &FinishEvent,
+        term: Term,
+        now: Ticks,
+    ) {
         if !self.own_terms.contains(&term) {
             return;
         }
-        let task = work.task();
+        let task = work.task_name();
         let task = task.get(..task.floor_char_boundary(TASK_BYTES_MAX)).unwrap_or(task);
         let labels = (work.queue.as_str(), task);
         let known = self.series.binary_search_by(|it| it.labels().cmp(&labels)).ok();
-        let place = known.or_else(|| self.insert(&work.queue, task, now));
+        let place = known.or_else(|| self.try_insert_series(&work.queue, task, now));
         match place.and_then(|place| Arc::make_mut(&mut self.series).get_mut(place)) {
             Some(series) => {
                 series.updated = now;
@@ -140,7 +145,7 @@ impl TaskTotals {
     }
 
     /// Adds a series if there is room, and returns its position.
-    fn insert(&mut self, queue: &QueueName, task: &str, now: Ticks) -> Option<usize> {
+    fn try_insert_series(&mut self, queue: &QueueName, task: &str, now: Ticks) -> Option<usize> {
         if self.series.len() >= TASKS_MAX && now >= self.next_eviction {
             self.next_eviction = Ticks(now.0 + EVICTION_INTERVAL_TICKS);
             Arc::make_mut(&mut self.series).retain(|it| now.0 < it.updated.0 + IDLE_TICKS);
@@ -168,7 +173,7 @@ impl TaskTotals {
     }
 
     /// Returns the totals of the work that found no room for a series.
-    pub(crate) fn overflow(&self) -> Totals {
+    pub(crate) fn overflow_totals(&self) -> Totals {
         self.overflow
     }
 }
@@ -193,16 +198,20 @@ mod tests {
 
     fn leader() -> TaskTotals {
         let mut totals = TaskTotals::default();
-        totals.begin_own_term(OWN);
+        totals.record_leader_term(OWN);
         totals
     }
 
     #[test]
     fn only_entries_from_terms_led_by_this_node_count() {
         let mut totals = leader();
-        totals.begin_own_term(Term(5));
+        totals.record_leader_term(Term(5));
         (1..8).for_each(|term| {
-            totals.record(&completed_work(&term.to_string(), 1), Term(term), Ticks(0))
+            totals.record_finished_if_own_term(
+                &completed_work(&term.to_string(), 1),
+                Term(term),
+                Ticks(0),
+            )
         });
         assert!(totals.series().iter().map(|it| it.labels().1).eq(["3", "5"]));
     }
@@ -219,22 +228,25 @@ mod tests {
     #[test]
     fn new_metric_series_evict_only_idle_ones() {
         let mut totals = leader();
-        let mut note = |task: &str, now| totals.record(&completed_work(task, 1), OWN, Ticks(now));
+        let mut note = |task: &str, now| {
+            totals.record_finished_if_own_term(&completed_work(task, 1), OWN, Ticks(now))
+        };
         (0..TASKS_MAX).for_each(|n| note(&n.to_string(), 0));
         note("7", 1);
         note("early", IDLE_TICKS - EVICTION_INTERVAL_TICKS);
         note("late", IDLE_TICKS);
         let kept = totals.series().iter().map(|it| (it.labels().1, it.totals().completed));
         assert!(kept.eq([("7", 2), ("late", 1)]));
-        assert_eq!(totals.overflow().completed, 1);
+        assert_eq!(totals.overflow_totals().completed, 1);
     }
 
     #[test]
     fn first_scrape_is_zero_only_for_a_new_series() {
         for (age, first) in [(NEW_TICKS - 1, 0), (NEW_TICKS, 1)] {
             let mut totals = leader();
-            totals.record(&completed_work("charge", 1), OWN, Ticks(0));
-            let scrape = || totals.series().first().unwrap().scrape(Ticks(age), true).completed;
+            totals.record_finished_if_own_term(&completed_work("charge", 1), OWN, Ticks(0));
+            let scrape =
+                || totals.series().first().unwrap().totals_for_scrape(Ticks(age), true).completed;
             assert_eq!([scrape(), scrape()], [first, 1]);
         }
     }

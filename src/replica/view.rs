@@ -129,7 +129,7 @@ pub enum Notice {
 
 impl<W> Replica<W> {
     /// Publishes the view if it changed.
-    pub(super) fn publish_view(&mut self) {
+    pub(super) fn publish_view_if_changed(&mut self) {
         let leads = self.raft.role() == Role::Leader && !self.stopping;
         let term = self.raft.term();
         let leader = self.raft.leader();
@@ -160,7 +160,7 @@ impl<W> Replica<W> {
             term,
             leader: self.leader_hint(),
             configuration: published(configuration, committed),
-            routes: self.routes(),
+            routes: self.prune_and_list_routes(),
             last_index: self.raft.last_index(),
             ready,
             healing,
@@ -172,6 +172,6 @@ impl<W> Replica<W> {
 
     pub(super) fn leader_hint(&self) -> Option<LeaderHint> {
         let id = self.raft.leader()?;
-        Some(LeaderHint { id, addr: self.route(id)?.addr, term: self.raft.term() })
+        Some(LeaderHint { id, addr: self.route_to(id)?.addr, term: self.raft.term() })
     }
 }

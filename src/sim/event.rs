@@ -177,7 +177,7 @@ impl Queue {
         self.events.pop_first().map(|((at, _), what)| (at, what))
     }
 
-    pub(super) fn next_at(&self) -> Option<u64> {
+    pub(super) fn next_event_at(&self) -> Option<u64> {
         self.events.first_key_value().map(|((at, _), _)| *at)
     }
 

@@ -23,7 +23,7 @@ struct Shutdown {
 impl World {
     /// Schedules a node's start, replacing any earlier schedule.
     pub(super) fn schedule_node_start(&mut self, id: NodeId, at: u64) {
-        let Some(node) = self.node(id) else { return };
+        let Some(node) = self.node_mut(id) else { return };
         node.starts_at = at;
         self.queue.schedule(at, EventKind::Start(id));
     }
@@ -33,27 +33,27 @@ impl World {
         let heals = self.durable.get(node_index(id)).is_some_and(|disk| disk.healing);
         if heals && self.healed_at.is_none() && self.node_if_alive(id, life).is_some() {
             let down_ms = self.rng.u64(20..2000);
-            self.shut_down(id, Shutdown { power: true, torn: true, down_ms });
+            self.shut_down_node(id, Shutdown { power: true, torn: true, down_ms });
         }
     }
 
     /// Makes a gracefully stopping node transfer its leadership, and schedules its exit.
-    pub(super) fn transfer_leadership(&mut self, id: NodeId) -> Result<(), Violation> {
-        let Some(life) = self.node(id).map(|node| node.life) else { return Ok(()) };
+    pub(super) fn start_graceful_stop(&mut self, id: NodeId) -> Result<(), Violation> {
+        let Some(life) = self.node_mut(id).map(|node| node.life) else { return Ok(()) };
         let after = self.rng.u64(1..300);
         self.schedule_after(after, EventKind::Exit { node: id, life });
         self.deliver_input(id, Input::Stop)
     }
 
     /// Stops a node on request or after a disk failure, and schedules its restart.
-    pub(super) fn stop(&mut self, id: NodeId, _why: &str) {
+    pub(super) fn stop_and_schedule_restart(&mut self, id: NodeId, _why: &str) {
         let down_ms = self.rng.u64(50..3000);
-        self.shut_down(id, Shutdown { power: false, torn: false, down_ms });
+        self.shut_down_node(id, Shutdown { power: false, torn: false, down_ms });
     }
 
-    fn shut_down(&mut self, id: NodeId, ending: Shutdown) {
+    fn shut_down_node(&mut self, id: NodeId, ending: Shutdown) {
         let now = self.now;
-        let Some(node) = self.node(id) else { return };
+        let Some(node) = self.node_mut(id) else { return };
         if node.replica.take().is_none() {
             if ending.power {
                 node.disk.cut(&mut node.rng, ending.torn);
@@ -63,7 +63,7 @@ impl World {
         node.waiting.clear();
         node.disk.mend();
         self.actors.ended(id, now, &mut self.checks);
-        let Some(node) = self.node(id) else { return };
+        let Some(node) = self.node_mut(id) else { return };
         if let Some(store) = node.store.take() {
             (node.in_flight_batch, node.last_record) = store.crash(&mut node.rng);
         }
@@ -84,7 +84,7 @@ impl World {
                     let after = self.network.random_latency_ms(now);
                     self.schedule_after(
                         after,
-                        EventKind::PeerLost { node: peer, lost: self.node_id_of(id) },
+                        EventKind::PeerLost { node: peer, lost: self.node_id_on_host(id) },
                     );
                 }
             }
@@ -94,11 +94,11 @@ impl World {
     /// Stops a node for a disk change, and restarts it soon.
     pub(super) fn stop_for_disk_change(&mut self, id: NodeId) {
         let down_ms = self.rng.u64(20..500);
-        self.shut_down(id, Shutdown { power: true, torn: false, down_ms });
+        self.shut_down_node(id, Shutdown { power: true, torn: false, down_ms });
         self.schedule_node_start(id, self.now + down_ms);
     }
 
-    fn victims(&self, who: Victim) -> Vec<NodeId> {
+    fn resolve_victims(&self, who: Victim) -> Vec<NodeId> {
         match who {
             Victim::Leader => self.leader().into_iter().collect(),
             Victim::Of(nodes) => {
@@ -108,8 +108,8 @@ impl World {
     }
 
     fn for_each_victim(&mut self, who: Victim, mut change: impl FnMut(&mut Node)) {
-        for id in self.victims(who) {
-            if let Some(node) = self.node(id) {
+        for id in self.resolve_victims(who) {
+            if let Some(node) = self.node_mut(id) {
                 change(node);
             }
         }
@@ -121,22 +121,22 @@ impl World {
         self.report.faults += 1;
         match what {
             FaultAction::Crash { who, power, torn, down_ms, again } => {
-                for id in self.victims(who) {
-                    self.shut_down(id, Shutdown { power, torn, down_ms });
-                    if let Some(node) = self.node(id) {
+                for id in self.resolve_victims(who) {
+                    self.shut_down_node(id, Shutdown { power, torn, down_ms });
+                    if let Some(node) = self.node_mut(id) {
                         node.cut_at_start = again;
                     }
                 }
             }
             FaultAction::Cut { from, to, both, flap_ms, for_ms } => {
-                self.network.partition(now, from, to, both, flap_ms, for_ms);
+                self.network.add_partition(now, from, to, both, flap_ms, for_ms);
             }
             FaultAction::LeaderAlone { leave, reach, for_ms } => {
                 self.isolate_leader(leave, reach, for_ms)
             }
             FaultAction::Asleep { for_ms, isolated_ms } => {
                 self.isolate_leader(true, true, for_ms + isolated_ms);
-                self.pause(Victim::Leader, for_ms);
+                self.pause_nodes(Victim::Leader, for_ms);
             }
             FaultAction::Lose { percent, for_ms } => {
                 self.network.loss_percent = Expiring::new(percent, now + for_ms)
@@ -150,7 +150,7 @@ impl World {
             FaultAction::BreakTransfers { percent, for_ms } => {
                 self.network.misrouted = Expiring::new(percent, now + for_ms);
             }
-            FaultAction::Pause { who, for_ms } => self.pause(who, for_ms),
+            FaultAction::Pause { who, for_ms } => self.pause_nodes(who, for_ms),
             FaultAction::Starve { who, every_ms, for_ms } => {
                 self.for_each_victim(who, |node| {
                     node.starved = Expiring::new(every_ms, now + for_ms)
@@ -177,10 +177,14 @@ impl World {
                 node.disk.set_full(true);
             }),
             FaultAction::Rot { node, seed, down_ms, heal_after_ms } => {
-                self.corrupt_disk(node, PendingDamage { seed, heal_after_ms }, down_ms);
+                self.corrupt_disk_if_majority_intact(
+                    node,
+                    PendingDamage { seed, heal_after_ms },
+                    down_ms,
+                );
             }
             FaultAction::NewDisks { who, for_ms } => self.swap_in_empty_disks(who, for_ms),
-            FaultAction::Program { node, is_older } => self.change_version(node, is_older),
+            FaultAction::Program { node, is_older } => self.restart_with_version(node, is_older),
             FaultAction::Members { task, seed } => {
                 self.start_membership_change(task, &mut Rng::with_seed(seed))
             }
@@ -189,13 +193,13 @@ impl World {
                 self.actors.trouble_a_worker(now, &mut rng, &mut self.checks);
             }
             FaultAction::Disconnect { seed, for_ms } => {
-                self.actors.disconnect_a_worker(now, for_ms, &mut Rng::with_seed(seed));
+                self.actors.disconnect_random_worker(now, for_ms, &mut Rng::with_seed(seed));
             }
             FaultAction::Guard { seed } => {
                 self.actors.trouble_a_guard(now, &mut Rng::with_seed(seed))
             }
             FaultAction::Stop { who, signals_all } => {
-                for id in self.victims(who) {
+                for id in self.resolve_victims(who) {
                     if !self.actors.stop(id, signals_all, now) {
                         self.schedule_after(0, EventKind::HandOver(id));
                     }
@@ -211,15 +215,15 @@ impl World {
         let it = NodeSet(1 << node_index(leader));
         let others = NodeSet(!it.0);
         if leave {
-            self.network.partition(now, it, others, false, 0, for_ms);
+            self.network.add_partition(now, it, others, false, 0, for_ms);
         }
         if reach {
-            self.network.partition(now, others, it, false, 0, for_ms);
+            self.network.add_partition(now, others, it, false, 0, for_ms);
         }
     }
 
     /// Pauses nodes and their built-in workers.
-    fn pause(&mut self, who: Victim, for_ms: u64) {
+    fn pause_nodes(&mut self, who: Victim, for_ms: u64) {
         let now = self.now;
         self.for_each_victim(who, |node| node.paused_until = node.paused_until.max(now + for_ms));
         let paused = self.nodes.iter().filter(|node| node.paused_until > now);
@@ -230,7 +234,7 @@ impl World {
 
     /// Damages a node's disk, if a majority stays intact. Healing nodes and nodes with a new disk
     /// do not count as intact. Before bootstrap, a damaged node would have no cluster to heal from.
-    fn corrupt_disk(&mut self, id: NodeId, rot: PendingDamage, down_ms: u64) {
+    fn corrupt_disk_if_majority_intact(&mut self, id: NodeId, rot: PendingDamage, down_ms: u64) {
         let knows = |node: &Node| {
             let replica = node.replica.as_ref();
             replica.is_some_and(|it| !it.raft().committed_configuration().cluster.is_unknown())
@@ -245,22 +249,22 @@ impl World {
         let spared = self.nodes.get(node_index(id)).is_none_or(is_hurt);
         let is_off = self.nodes.get(node_index(id)).is_none_or(|node| node.down_reason.is_some());
         let heals = self.durable.get(node_index(id)).is_some_and(|disk| disk.healing);
-        if self.has_operator()
-            && (is_off || heals || !self.can_lose_member(Some(self.node_id_of(id)), None))
+        if self.has_membership_changes()
+            && (is_off || heals || !self.can_lose_member(Some(self.node_id_on_host(id)), None))
         {
             return;
         }
         if spared || (rotted + 1) * 2 >= self.nodes.len() {
             return;
         }
-        self.shut_down(id, Shutdown { power: true, torn: true, down_ms });
-        if let Some(node) = self.node(id) {
+        self.shut_down_node(id, Shutdown { power: true, torn: true, down_ms });
+        if let Some(node) = self.node_mut(id) {
             node.pending_damage = Some(rot);
         }
     }
 
     /// Ends all faults. From now on the world must converge.
-    pub(super) fn heal_all(&mut self) {
+    pub(super) fn end_all_faults(&mut self) {
         let now = self.now;
         // Healing does not speed up operations already pending on a hung disk or a paused node.
         let hung_until = self.nodes.iter().map(|node| node.hung_until.max(node.paused_until)).max();
@@ -268,10 +272,10 @@ impl World {
         self.network.heal();
         self.actors.keep_nodes();
         self.actors.reconnect_workers();
-        self.actors.allow_long_attempts(false);
-        self.return_old_disks();
+        self.actors.set_long_attempts_allowed(false);
+        self.restore_old_disks();
         for id in (1..=self.plan.nodes).map(NodeId) {
-            let Some(node) = self.node(id) else { continue };
+            let Some(node) = self.node_mut(id) else { continue };
             node.starved = Expiring::default();
             node.slow = Expiring::default();
             node.hung_until = 0;

@@ -330,7 +330,7 @@ const VERSION_INTERVAL_MS_MAX: u64 = 10_000;
 /// Maximum interval between `Asleep` faults.
 const ASLEEP_INTERVAL_MS_MAX: u64 = 20_000;
 
-/// Maximum interval between the faults of [`with_outages`].
+/// Maximum interval between the faults of [`with_lease_testing_faults`].
 const OUTAGE_INTERVAL_MS_MAX: u64 = 8000;
 
 /// Generates a world's faults. `rounds` holds the length of each fault phase in ms. `Asleep` faults
@@ -381,7 +381,7 @@ pub(super) fn generate_faults(
         }));
     }
     if groups != Groups::NONE && sleep.u32(0..3) == 0 {
-        faults.extend(version_changes(nodes, rounds, sleep));
+        faults.extend(version_change_faults(nodes, rounds, sleep));
     }
     sort_and_assign_ids(faults)
 }
@@ -423,7 +423,7 @@ pub(super) fn with_member_changes(
 
 /// Adds the faults that test leases. Some outages outlast each lease except the longest automatic
 /// one. The log's clock jumps only if most wall clocks do, so all of them jump together.
-pub(super) fn with_outages(
+pub(super) fn with_lease_testing_faults(
     mut faults: Vec<Fault>,
     groups: Groups,
     nodes: u64,
@@ -454,7 +454,7 @@ fn sort_and_assign_ids(mut faults: Vec<Fault>) -> Vec<Fault> {
 }
 
 /// Upgrades the nodes in turn, and occasionally downgrades a node. Some nodes are upgraded twice.
-fn version_changes(nodes: u64, rounds: &[u64], rng: &mut Rng) -> Vec<Fault> {
+fn version_change_faults(nodes: u64, rounds: &[u64], rng: &mut Rng) -> Vec<Fault> {
     let mut next = rng.u64(..);
     recurring_faults(rounds, VERSION_INTERVAL_MS_MAX, rng, |rng| {
         let is_older = rng.u32(0..5) == 0;

@@ -55,11 +55,11 @@ impl Setup {
     /// Runs the worlds until the first violation. Before each world, calls `each` with the world's
     /// number and the running totals.
     pub fn run(&self, each: &mut dyn FnMut(u64, &Report)) -> Result<Report, Failure> {
-        self.run_counting_leases(each).map(|(report, _)| report)
+        self.run_with_lease_counts(each).map(|(report, _)| report)
     }
 
     /// Like [`Setup::run`], but also returns what happened to leases.
-    pub(crate) fn run_counting_leases(
+    pub(crate) fn run_with_lease_counts(
         &self,
         each: &mut dyn FnMut(u64, &Report),
     ) -> Result<(Report, LeaseCounts), Failure> {
@@ -115,11 +115,11 @@ fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut restores = Restores::new(&world);
         while world.step()? {
-            restores.save_if_due(&world);
+            restores.back_up_random_node_if_due(&world);
         }
-        restores.run_restored(&mut world)?;
+        restores.run_restored_clusters(&mut world)?;
         hosts.as_mut().map_or(Ok(()), HostFaultTrial::run)?;
-        Ok((scenarios::run(&plan)?, links::run(&plan)?))
+        Ok((scenarios::run_all_scenarios(&plan)?, links::run_random_trial(&plan)?))
     }));
     match outcome {
         Ok(Ok(((trace, mut counts), on_bad_links))) => {

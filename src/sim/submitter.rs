@@ -32,7 +32,7 @@ pub(super) struct Submitter {
 }
 
 impl Submitter {
-    pub(super) fn accepted(&self) -> u64 {
+    pub(super) fn accepted_count(&self) -> u64 {
         self.accepted
     }
 
@@ -45,7 +45,7 @@ impl Submitter {
     }
 
     /// Takes the responses, and submits a job with about this many bytes to the leader.
-    pub(super) fn step(&mut self, world: &mut World, job_bytes: usize, rng: &mut Rng) {
+    pub(super) fn poll_and_submit(&mut self, world: &mut World, job_bytes: usize, rng: &mut Rng) {
         let now = world.now;
         for (corr, reply) in std::mem::take(&mut world.submitter_replies) {
             self.in_flight.remove(&corr);

@@ -14,28 +14,30 @@ use crate::sim::{hosts, links, scenarios};
 pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Violation>> {
     Some(match name {
         "lease-coverage" => check_lease_coverage(),
-        "bulk-coverage" => check_bulk_coverage(),
+        "bulk-coverage" => check_bulk_and_release_coverage(),
         "token-coverage" => check_token_coverage(),
-        "bulk-scenario" => scenarios::check_bulk_comparisons(),
-        "host-conditions" => hosts::run_every_condition(),
-        "link-states" => matrix::run_every_combination(),
-        "random-links" => links::run_random(seed, minutes),
-        "random-scenarios" => scenarios::run_random(seed, minutes),
-        "slow-link" => links::run_seeds(4, &bandwidth::run_very_slow_links),
-        "full-uplink" => links::run_seeds(6, &bandwidth::restart_on_shared_uplink),
-        "slow-follower" => links::run_seeds(10, &bandwidth::run_slow_follower),
+        "bulk-scenario" => scenarios::check_every_bulk_action_is_compared(),
+        "host-conditions" => hosts::run_every_host_fault(),
+        "link-states" => matrix::run_every_fault_combination(),
+        "random-links" => links::run_random_trials_for(seed, minutes),
+        "random-scenarios" => scenarios::run_random_scenarios(seed, minutes),
+        "slow-link" => links::run_trial_for_each_seed(4, &bandwidth::run_very_slow_links),
+        "full-uplink" => {
+            links::run_trial_for_each_seed(6, &bandwidth::run_restart_on_shared_uplink)
+        }
+        "slow-follower" => links::run_trial_for_each_seed(10, &bandwidth::run_slow_follower),
         _ => return None,
     })
 }
 
-fn plan(seed: u64) -> Plan {
+fn three_node_plan(seed: u64) -> Plan {
     Plan { seed, nodes: 3, groups: Groups::ALL, only: None }
 }
 
 /// Checks that the lease workload reaches every case.
 fn check_lease_coverage() -> Result<(), Violation> {
     let mut counts = LeaseCounts::default();
-    let worlds = (0..200).map(|seed| World::new(plan(seed)));
+    let worlds = (0..200).map(|seed| World::new(three_node_plan(seed)));
     for mut world in worlds.filter(|world| world.has_long_attempts) {
         while world.round == 0 && world.step()? {}
         counts.add(world.lease_counts());
@@ -50,10 +52,10 @@ fn check_lease_coverage() -> Result<(), Violation> {
 }
 
 /// Checks that bulk operations are compared, and releases checked, under faults.
-fn check_bulk_coverage() -> Result<(), Violation> {
+fn check_bulk_and_release_coverage() -> Result<(), Violation> {
     let mut counts = LeaseCounts::default();
     for seed in 0..20 {
-        let mut world = World::new(plan(seed));
+        let mut world = World::new(three_node_plan(seed));
         while world.round == 0 && world.step()? {}
         counts.add(world.lease_counts());
         if counts.bulk_comparisons > 0 && counts.releases_checked > 0 {
@@ -66,7 +68,7 @@ fn check_bulk_coverage() -> Result<(), Violation> {
 /// Checks that the token workload reaches every case.
 fn check_token_coverage() -> Result<(), Violation> {
     let mut reached = [false; 7];
-    for mut world in (0..60).map(|seed| World::new(plan(seed))) {
+    for mut world in (0..60).map(|seed| World::new(three_node_plan(seed))) {
         while let Some(Access { user, checker, .. }) = &world.access {
             let counts = [
                 user.coverage.direct_writes,

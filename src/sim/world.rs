@@ -26,7 +26,9 @@ use crate::sim::cluster::snapshot_transfers::Transfers;
 use crate::sim::cluster::storage::{DurableState, Store};
 use crate::sim::cluster::uplinks::Uplinks;
 use crate::sim::event::{Caller, EventKind, Queue, Requester};
-use crate::sim::faults::{Fault, Groups, generate_faults, with_member_changes, with_outages};
+use crate::sim::faults::{
+    Fault, Groups, generate_faults, with_lease_testing_faults, with_member_changes,
+};
 use crate::sim::settings::random_limits;
 use crate::sim::violation::Violation;
 use crate::types::{Level, NodeId};
@@ -239,7 +241,7 @@ impl World {
             faults = with_member_changes(faults, &rounds, &mut chores);
         }
         if has_long_attempts && plan.groups.net {
-            faults = with_outages(faults, plan.groups, nodes, &rounds, &mut outages);
+            faults = with_lease_testing_faults(faults, plan.groups, nodes, &rounds, &mut outages);
         }
         if let Some(only) = &plan.only {
             faults.retain(|fault| only.contains(&fault.id));
@@ -280,23 +282,23 @@ impl World {
             rng,
         };
         if mix(CHECKPOINTS_SALT, world.plan.seed).is_multiple_of(4) {
-            world.actors.use_checkpoints();
+            world.actors.enable_checkpoints();
         }
         world.start_on_old_version();
         world.init_spares_and_operator();
         for id in 1..=nodes {
             world.schedule_node_start(NodeId(id), BEGIN_MS);
         }
-        world.begin_round();
+        world.start_round();
         world
     }
 
     /// Creates a healed world with production settings, in which the ordinary clients rest. The
     /// plan must have no faults.
-    pub(super) fn quiescent(plan: Plan) -> Self {
+    pub(super) fn without_workload(plan: Plan) -> Self {
         let mut world = Self::new(plan);
         (world.queue, world.healed_at, world.is_scaled) = (Queue::default(), Some(BEGIN_MS), true);
-        world.actors.allow_long_attempts(false);
+        world.actors.set_long_attempts_allowed(false);
         world.nodes.iter_mut().for_each(|node| node.wall_ahead_ms = 0);
         (1..=world.plan.nodes).for_each(|id| world.schedule_node_start(NodeId(id), BEGIN_MS));
         world
@@ -320,7 +322,7 @@ impl World {
     }
 
     pub(super) fn lease_counts(&self) -> LeaseCounts {
-        self.checks.lease_counts()
+        self.checks.coverage_counts()
     }
 
     /// Adds the current time to a violation.
@@ -338,14 +340,14 @@ impl World {
         if matches!(what, EventKind::Settle) {
             return self.end_round_if_settled();
         }
-        self.handle_event(what)?;
+        self.handle_or_defer_event(what)?;
         Ok(true)
     }
 
     /// Runs the events of the next `ms` milliseconds.
     pub(super) fn run_for(&mut self, ms: u64) -> Result<(), Violation> {
         let end = self.now + ms;
-        while self.queue.next_at().is_some_and(|at| at <= end) && self.step()? {}
+        while self.queue.next_event_at().is_some_and(|at| at <= end) && self.step()? {}
         self.now = end;
         Ok(())
     }
@@ -363,13 +365,13 @@ impl World {
         self.report.trace = mix(self.report.trace, value);
     }
 
-    pub(super) fn node(&mut self, id: NodeId) -> Option<&mut Node> {
+    pub(super) fn node_mut(&mut self, id: NodeId) -> Option<&mut Node> {
         self.nodes.get_mut(node_index(id))
     }
 
     /// Returns a node if it is still running with the given `life`.
     pub(super) fn node_if_alive(&mut self, id: NodeId, life: u64) -> Option<&mut Node> {
-        self.node(id).filter(|node| node.life == life && node.replica.is_some())
+        self.node_mut(id).filter(|node| node.life == life && node.replica.is_some())
     }
 
     /// Returns a node's replica if the node is running.
@@ -378,7 +380,7 @@ impl World {
     }
 
     /// Returns a node's storage if the node has not restarted since `life`.
-    pub(super) fn store(&mut self, id: NodeId, life: u64) -> Option<&mut Store> {
+    pub(super) fn store_if_alive(&mut self, id: NodeId, life: u64) -> Option<&mut Store> {
         self.node_if_alive(id, life)?.store.as_mut()
     }
 
@@ -395,11 +397,11 @@ impl World {
         Some(self.replica(self.leader()?)?.machine())
     }
 
-    pub(super) fn begin_round(&mut self) {
+    pub(super) fn start_round(&mut self) {
         self.round_started_at = self.now;
         self.healed_at = None;
         self.operator = Operator::default();
-        self.actors.allow_long_attempts(self.has_long_attempts);
+        self.actors.set_long_attempts_allowed(self.has_long_attempts);
         for (number, fault) in self.faults.iter().enumerate() {
             if fault.round == self.round {
                 self.queue.schedule(self.now + fault.at_ms, EventKind::Fault(number));
@@ -410,15 +412,17 @@ impl World {
         self.schedule_actor_run();
     }
 
-    fn handle_event(&mut self, what: EventKind) -> Result<(), Violation> {
-        if let Some(awake) = self.paused_recipient_wake_at(&what) {
+    fn handle_or_defer_event(&mut self, what: EventKind) -> Result<(), Violation> {
+        if let Some(awake) = self.event_node_paused_until(&what) {
             // A paused node receives its disk's completions when it wakes.
             self.queue.schedule(awake, what);
             return Ok(());
         }
         match what {
-            EventKind::Tick { node, life } => self.tick(node, life),
-            EventKind::Dial { from, life, to, pause_ms } => self.dial(from, life, to, pause_ms),
+            EventKind::Tick { node, life } => self.tick_node(node, life),
+            EventKind::Dial { from, life, to, pause_ms } => {
+                self.dial_with_retry(from, life, to, pause_ms)
+            }
             EventKind::Message { from, name, dir, to, to_dir, message } => {
                 let is_wiped = |node: &Node| node.has_joined && node.dir != to_dir;
                 if !self.can_nodes_connect(from, to)
@@ -429,18 +433,18 @@ impl World {
                 }
                 if let Some(replica) = self.replica(to) {
                     let last = replica.raft().last_index();
-                    self.healing_requests.record_incoming(from, to, &message.message, last);
+                    self.healing_requests.record_incoming_message(from, to, &message.message, last);
                 }
                 self.deliver_input(to, Input::Peer { from: name, dir, message: *message })
             }
             EventKind::Condition { name, dir, to, condition } => {
-                if let Some(node) = self.node(to).filter(|node| node.replica.is_some()) {
+                if let Some(node) = self.node_mut(to).filter(|node| node.replica.is_some()) {
                     node.conditions.insert(name, (dir, *condition));
                 }
                 Ok(())
             }
             EventKind::Transmit => {
-                self.step_uplinks();
+                self.transmit_queued_data();
                 Ok(())
             }
             EventKind::Clean { node, life, cleanup } => {
@@ -448,38 +452,40 @@ impl World {
             }
             EventKind::PeerLost { node, lost } => self.deliver_input(node, Input::PeerLost(lost)),
             EventKind::Synced { node, life, seq } => self.complete_sync(node, life, seq),
-            EventKind::Read { node, life, read } => self.complete_read(node, life, &read),
-            EventKind::SnapshotWritten { node, life } => self.complete_snapshot(node, life),
+            EventKind::Read { node, life, read } => self.complete_log_read(node, life, &read),
+            EventKind::SnapshotWritten { node, life } => self.complete_snapshot_write(node, life),
             EventKind::Release { node, life, up_to } => self.release_old_segment(node, life, up_to),
             EventKind::Prepare { node, life } => {
-                if let Some(store) = self.store(node, life) {
+                if let Some(store) = self.store_if_alive(node, life) {
                     store.prepare_next_segment();
                 }
                 Ok(())
             }
-            EventKind::Bulk { from, to, token, step } => self.step_transfer(from, to, token, step),
+            EventKind::Bulk { from, to, token, step } => {
+                self.run_transfer_step(from, to, token, step)
+            }
             EventKind::SnapshotEnded { from, life, to, outcome } => {
                 self.report_transfer_outcome(from, life, to, outcome)
             }
             EventKind::Request { to, request, requester } => {
                 let now = self.now;
-                let Some(node) = self.node(to) else { return Ok(()) };
-                let arrived = node.ticks(now);
+                let Some(node) = self.node_mut(to) else { return Ok(()) };
+                let arrived = node.uptime_ticks(now);
                 self.deliver_input(
                     to,
                     Input::Request { request: *request, waiter: requester, arrived },
                 )
             }
             EventKind::Response { requester, reply } => {
-                self.deliver(requester, *reply);
+                self.deliver_reply(requester, *reply);
                 Ok(())
             }
             EventKind::Actors => self.run_actors(),
-            EventKind::Operator => self.run_operator(),
+            EventKind::Operator => self.send_operator_requests(),
             EventKind::Start(id) => self.start_node(id),
             EventKind::OldDisks(number) => {
                 if number == self.report.new_disks {
-                    self.return_old_disks();
+                    self.restore_old_disks();
                 }
                 Ok(())
             }
@@ -487,10 +493,10 @@ impl World {
                 self.cut_power_if_healing(node, life);
                 Ok(())
             }
-            EventKind::HandOver(node) => self.transfer_leadership(node),
+            EventKind::HandOver(node) => self.start_graceful_stop(node),
             EventKind::Exit { node, life } => {
                 if self.node_if_alive(node, life).is_some() {
-                    self.stop(node, "it was asked to stop");
+                    self.stop_and_schedule_restart(node, "it was asked to stop");
                 }
                 Ok(())
             }
@@ -503,7 +509,7 @@ impl World {
                 Ok(())
             }
             EventKind::Heal => {
-                self.heal_all();
+                self.end_all_faults();
                 self.healed_at = Some(self.now);
                 self.schedule_after(SETTLE_MS, EventKind::Settle);
                 Ok(())
@@ -512,7 +518,7 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, Requester { caller, corr }: Requester, reply: Reply) {
+    fn deliver_reply(&mut self, Requester { caller, corr }: Requester, reply: Reply) {
         match (caller, &mut self.access) {
             (Caller::Actor(actor), _) => self.actors.answered(actor, corr, reply, self.now),
             (Caller::TokenUser(_), Some(access)) => {
@@ -527,7 +533,7 @@ impl World {
     }
 
     /// Returns the wake time of a disk event's recipient, if the recipient is paused.
-    fn paused_recipient_wake_at(&self, what: &EventKind) -> Option<u64> {
+    fn event_node_paused_until(&self, what: &EventKind) -> Option<u64> {
         let node = match what {
             EventKind::Synced { node, .. }
             | EventKind::Read { node, .. }
@@ -583,10 +589,10 @@ impl World {
         let mut sendings: Vec<_> =
             sendings.map(|(by, sending)| (Caller::Actor(by), sending)).collect();
         if let Some(Access { user, checker, .. }) = &mut self.access {
-            let level = self.oracle.members().level;
-            let sent = user.step(now, more, &up, level, checker);
+            let level = self.oracle.committed_configuration().level;
+            let sent = user.poll_requests(now, more, &up, level, checker);
             for (sending, credential) in
-                sent.map_err(|why| format!("{why}\n{}", self.describe()))?
+                sent.map_err(|why| format!("{why}\n{}", self.describe_nodes()))?
             {
                 sendings.push((Caller::TokenUser(credential), sending));
             }
@@ -595,7 +601,7 @@ impl World {
             self.deliver_input(node, Input::LocalWorker { worker, incarnation })?;
         }
         for node in self.actors.stopped() {
-            self.transfer_leadership(node)?;
+            self.start_graceful_stop(node)?;
         }
         for (caller, sending) in sendings {
             if !self.network.should_drop(now) {
@@ -614,7 +620,7 @@ impl World {
 
     /// Ends the round if the healed world has settled. Returns `false` after the last round.
     fn end_round_if_settled(&mut self) -> Result<bool, Violation> {
-        self.start_joined_members();
+        self.sync_hosts_with_membership();
         let replica = self.leader().and_then(|id| self.nodes.get(node_index(id))?.replica.as_ref());
         // With the smallest limits, a leader takes seconds to apply its log. No cron fires during
         // that time.
@@ -625,20 +631,21 @@ impl World {
         let healed_at = self.healed_at.unwrap_or(self.now);
         if replica.is_some_and(|it| it.machine().leases().detached_count() > 0) {
             self.detached_at = self.now;
-            let check = |id| self.expiries.check(id, healed_at + LEADER_MS_MAX, self.now);
+            let check =
+                |id| self.expiries.check_no_overdue_expiry(id, healed_at + LEADER_MS_MAX, self.now);
             self.leader().map_or(Ok(()), check)?;
         }
         let since = self.now - healed_at;
-        if let Some(why) = self.describe_unsettled() {
+        if let Some(why) = self.unsettled_reason() {
             if self.now - healed_at.max(self.detached_at) > FAULT_FREE_MS_MAX {
-                let (state, jobs) = (self.describe(), self.describe_unfinished());
+                let (state, jobs) = (self.describe_nodes(), self.describe_unfinished_jobs());
                 return Err(format!(
                     "{why}, {since} ms after the last fault ended; expected the cluster to \
                      settle\n{state}{jobs}"
                 ));
             }
             if since > LEADER_MS_MAX && self.leader().is_none() {
-                let state = self.describe();
+                let state = self.describe_nodes();
                 return Err(format!(
                     "there is no leader {since} ms after the last fault ended; expected one \
                      within {LEADER_MS_MAX} ms\n{state}"
@@ -654,17 +661,17 @@ impl World {
         self.actors.end_round(&mut self.checks);
         self.checks
             .end_of_round(&machine, self.now)
-            .map_err(|why| format!("{why}\n{}", self.describe()))?;
+            .map_err(|why| format!("{why}\n{}", self.describe_nodes()))?;
         self.round += 1;
         if self.round >= self.rounds.len() {
             return Ok(false);
         }
-        self.begin_round();
+        self.start_round();
         Ok(true)
     }
 
     /// Describes what a healed world is still waiting for.
-    fn describe_unsettled(&self) -> Option<String> {
+    fn unsettled_reason(&self) -> Option<String> {
         if !self.actors.is_idle()
             || self.access.as_ref().is_some_and(|it| !it.user.calls.is_empty())
         {
@@ -702,27 +709,28 @@ impl World {
     }
 
     /// Explains the leader's first few unfinished jobs, one per line.
-    pub(super) fn describe_unfinished(&self) -> String {
+    pub(super) fn describe_unfinished_jobs(&self) -> String {
         let Some(machine) = self.leader_machine() else { return String::new() };
         let list = |status| {
             machine.list(&Filter { status: Some(status), limit: 8, ..Filter::default() }).0
         };
         let jobs = [Status::Running, Status::Pending].into_iter().flat_map(list);
-        let explained = jobs.filter_map(|job| machine.explain(job.id)).map(|why| {
-            let sentences: Vec<String> = why.reasons.iter().map(|it| why.sentence(it)).collect();
+        let explained = jobs.filter_map(|job| machine.explain_job(job.id)).map(|why| {
+            let sentences: Vec<String> =
+                why.reasons.iter().map(|it| why.format_reason(it)).collect();
             format!("  job {}: {}\n", why.id, sentences.join(" "))
         });
         explained.collect()
     }
 
     /// Describes each node in one line, for a violation report.
-    pub(super) fn describe(&self) -> String {
+    pub(super) fn describe_nodes(&self) -> String {
         let line = |node: &Node| match (&node.replica, &node.down_reason) {
             (Some(replica), _) => {
                 let raft = replica.raft();
                 let healing = if raft.is_healing() { " (healing)" } else { "" };
                 let voters = NodeId::list(raft.configuration().voters.iter().map(|voter| voter.id));
-                let of = if self.has_operator() {
+                let of = if self.has_membership_changes() {
                     format!(" (id {}; voters {voters})", node.name)
                 } else {
                     String::new()

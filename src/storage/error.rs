@@ -140,12 +140,12 @@ pub fn advice(data: &Path) -> String {
          as long as they are a majority. To heal this node from them, start it once with --heal \
          (raftq node ... --heal). The damaged files are set aside, and nothing is deleted. {}",
         data.display(),
-        advice_without_majority(data)
+        recovery_advice_without_majority(data)
     )
 }
 
 /// Returns advice for a damaged node that cannot heal from other nodes.
-pub(crate) fn advice_without_majority(data: &Path) -> String {
+pub(crate) fn recovery_advice_without_majority(data: &Path) -> String {
     format!(
         "Without an intact majority, put the files back or use `raftq backup restore`. To give up \
          the end of the log instead, move away all log-* files from the first damaged or missing \

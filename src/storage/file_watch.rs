@@ -25,7 +25,7 @@ use crate::storage::identity::{self, Keeper, LOCK};
 use crate::storage::log::next_segment::SegmentPreallocator;
 use crate::storage::log::{Log, OPEN_MAX, lock, segment_name};
 use crate::storage::permissions::restrict_data_directory;
-use crate::storage::snapshot::{Snapshots, name_of};
+use crate::storage::snapshot::{Snapshots, snapshot_file_name};
 
 /// A periodic check covers the open segments and this many others, because appends wait for it.
 const OLD_SEGMENTS_MAX: usize = 256;
@@ -69,17 +69,19 @@ pub(super) struct FileWatch {
 
 impl FileChecker<Directory> for FileWatch {
     fn is_attached(&self, log: &Log<Directory>) -> bool {
-        self.is_file_at_name(&log.file, &segment_name(log.segment())).unwrap_or(false)
+        self.is_same_file_as_path(&log.file, &segment_name(log.segment())).unwrap_or(false)
     }
 
     fn check(&mut self, mut watched: CheckContext<'_, Directory>) -> io::Result<()> {
         for retry in 0..RETRIES_MAX {
-            match self.check_once(&mut watched) {
+            match self.check_and_restore_files(&mut watched) {
                 // The operator may move the original back, so the copy must not get more records.
                 Ok(()) if self.restored == Some(watched.log.segment()) => {
                     watched.log.start_segment(watched.background)?;
                     self.keeper.persist_newest_segment(watched.log.segment())?;
-                    watched.background.prepare(watched.log.segment() + 1, watched.log.parked());
+                    watched
+                        .background
+                        .request_segment(watched.log.segment() + 1, watched.log.parked());
                 }
                 Ok(()) => {
                     self.alarm.damage().finish_restoring();
@@ -87,7 +89,7 @@ impl FileChecker<Directory> for FileWatch {
                 }
                 Err(error) if is_transient(&error) => {
                     if is_out_of_space(&error) {
-                        self.reclaim_space(&mut watched)?;
+                        self.delete_spare_and_recyclable_files(&mut watched)?;
                     }
                     if (retry + 1).is_power_of_two() {
                         log::error!(
@@ -111,20 +113,26 @@ impl FileWatch {
     }
 
     /// The identity precedes the segments, so that a start after a crash reports what is missing.
-    fn check_once(&mut self, watched: &mut CheckContext<'_, Directory>) -> io::Result<()> {
-        self.check_directory()?;
-        self.check_lock(watched.lock)?;
-        self.check_identity()?;
-        self.check_segments(watched.log, watched.is_complete)?;
-        self.check_spare_segment(watched.log, watched.background)?;
-        self.check_snapshots()
+    fn check_and_restore_files(
+        &mut self,
+        watched: &mut CheckContext<'_, Directory>,
+    ) -> io::Result<()> {
+        self.recreate_dir_if_deleted()?;
+        self.restore_lock_if_lost(watched.lock)?;
+        self.restore_identity_if_lost()?;
+        self.restore_or_report_lost_segments(watched.log, watched.is_complete)?;
+        self.replace_spare_segment_if_lost(watched.log, watched.background)?;
+        self.report_lost_snapshots()
     }
 
     /// Drops the files that hold no data. One segment's space is enough for a restore, because each
     /// copy frees its original.
-    fn reclaim_space(&self, watched: &mut CheckContext<'_, Directory>) -> io::Result<()> {
+    fn delete_spare_and_recyclable_files(
+        &self,
+        watched: &mut CheckContext<'_, Directory>,
+    ) -> io::Result<()> {
         while watched.log.remove_recyclable_file()? {}
-        if watched.background.spare().is_some() {
+        if watched.background.poll_spare().is_some() {
             remove_if_present(&self.disk, &segment_name(watched.log.segment() + 1))?;
             watched.background.discard_spare();
         }
@@ -133,9 +141,9 @@ impl FileWatch {
 
     /// Recreates a deleted directory. A moved directory still has all data, and a second copy would
     /// give two directories the same identity.
-    fn check_directory(&self) -> io::Result<()> {
-        let (path, handle) = (self.disk.path(), self.disk.handle()?);
-        if self.is_file_at_name(&handle, "")? {
+    fn recreate_dir_if_deleted(&self) -> io::Result<()> {
+        let (path, handle) = (self.disk.path(), self.disk.dir_handle()?);
+        if self.is_same_file_as_path(&handle, "")? {
             return Ok(());
         }
         let shown = path.display();
@@ -157,24 +165,24 @@ impl FileWatch {
         if metadata_if_exists(identity::parent_of(path))?.is_none() {
             return Err(lost("so was its parent"));
         }
-        self.restore("the data directory", || {
+        self.run_logged_restore("the data directory", || {
             self.disk.recreate()?;
             restrict_data_directory(path);
             identity::sync_parent(identity::parent_of(path))
         })
     }
 
-    fn check_lock(&mut self, first_lock: Option<&File>) -> io::Result<()> {
+    fn restore_lock_if_lost(&mut self, first_lock: Option<&File>) -> io::Result<()> {
         let Some(held) = self.new_lock.as_ref().or(first_lock) else { return Ok(()) };
-        if self.is_file_at_name(held, LOCK)? {
+        if self.is_same_file_as_path(held, LOCK)? {
             return Ok(());
         }
         // The first file may have been moved back, and this process still holds its lock.
-        if first_lock.map_or(Ok(false), |first| self.is_file_at_name(first, LOCK))? {
+        if first_lock.map_or(Ok(false), |first| self.is_same_file_as_path(first, LOCK))? {
             self.new_lock = None;
             return Ok(());
         }
-        self.new_lock = Some(self.restore(LOCK, || {
+        self.new_lock = Some(self.run_logged_restore(LOCK, || {
             let file = self.disk.create(LOCK)?;
             match file.try_lock() {
                 Ok(()) => Ok(file),
@@ -187,7 +195,7 @@ impl FileWatch {
         Ok(())
     }
 
-    fn check_identity(&self) -> io::Result<()> {
+    fn restore_identity_if_lost(&self) -> io::Result<()> {
         // This read must not use up the reserved descriptors, or wait for a free one.
         let is_intact = match self.keeper.is_stored_on(&ReadOnly::new(self.disk.path())) {
             Err(OpenError::Io { error, .. }) => {
@@ -195,10 +203,18 @@ impl FileWatch {
             }
             stored => stored.unwrap_or(false),
         };
-        if is_intact { Ok(()) } else { self.restore(identity::NAME, || self.keeper.rewrite()) }
+        if is_intact {
+            Ok(())
+        } else {
+            self.run_logged_restore(identity::NAME, || self.keeper.rewrite_file())
+        }
     }
 
-    fn check_segments(&mut self, log: &mut Log<Directory>, is_complete: bool) -> io::Result<()> {
+    fn restore_or_report_lost_segments(
+        &mut self,
+        log: &mut Log<Directory>,
+        is_complete: bool,
+    ) -> io::Result<()> {
         let (from, count) =
             if is_complete { (0, usize::MAX) } else { (self.cursor, OLD_SEGMENTS_MAX) };
         let catalogue = lock(&log.shared);
@@ -210,17 +226,17 @@ impl FileWatch {
         let segments: Vec<_> = open.chain(old).map(|(number, it)| (*number, it.clone())).collect();
         drop(catalogue);
         for (number, (file, bytes)) in segments {
-            self.check_segment(log, number, file, bytes)?;
+            self.restore_or_report_lost_segment(log, number, file, bytes)?;
         }
         if !log.is_last_record_on_disk() {
             let what = format!("{} has lost its last record", segment_name(log.segment()));
-            self.alarm.report_damage(DataFile::Segment(log.segment()), what);
+            self.alarm.report_for_repair_or_raise_alarm(DataFile::Segment(log.segment()), what);
         }
         Ok(())
     }
 
     /// Consumes `file`, so that a deleted segment frees its space before the next one is copied.
-    fn check_segment(
+    fn restore_or_report_lost_segment(
         &mut self,
         log: &mut Log<Directory>,
         number: u64,
@@ -229,53 +245,57 @@ impl FileWatch {
     ) -> io::Result<()> {
         let name = segment_name(number);
         if let Some(file) = file
-            && !self.is_file_at_name(&file, &name)?
+            && !self.is_same_file_as_path(&file, &name)?
         {
-            self.restore(&name, || log.restore_segment(number, &file))?;
+            self.run_logged_restore(&name, || log.restore_segment(number, &file))?;
             self.restored = self.restored.max(Some(number));
         }
-        if let Some(what) = self.describe_loss(&name, bytes)? {
-            self.alarm.report_damage(DataFile::Segment(number), what);
+        if let Some(what) = self.describe_if_missing_or_truncated(&name, bytes)? {
+            self.alarm.report_for_repair_or_raise_alarm(DataFile::Segment(number), what);
         }
         Ok(())
     }
 
     /// The next segment has no data yet. The log can extend a short one, but a starting node
     /// rejects a segment without a header.
-    fn check_spare_segment(
+    fn replace_spare_segment_if_lost(
         &self,
         log: &Log<Directory>,
         background: &mut SegmentPreallocator<File>,
     ) -> io::Result<()> {
         let (number, name) = (log.segment() + 1, segment_name(log.segment() + 1));
-        let Some(spare) = background.spare() else { return Ok(()) };
-        if self.is_file_at_name(spare, &name)? && spare.size()? >= HEADER_BYTES as u64 {
+        let Some(spare) = background.poll_spare() else { return Ok(()) };
+        if self.is_same_file_as_path(spare, &name)? && spare.size()? >= HEADER_BYTES as u64 {
             return Ok(());
         }
-        self.restore(&name, || {
+        self.run_logged_restore(&name, || {
             remove_if_present(&self.disk, &name)?;
             background.discard_spare();
-            background.prepare(number, &mut Vec::new());
+            background.request_segment(number, &mut Vec::new());
             Ok(())
         })
     }
 
-    fn check_snapshots(&self) -> io::Result<()> {
-        for file in self.snapshots.all() {
-            let name = name_of(&file);
+    fn report_lost_snapshots(&self) -> io::Result<()> {
+        for file in self.snapshots.all_files() {
+            let name = snapshot_file_name(&file);
             // Another thread may have removed an obsolete snapshot meanwhile.
-            if let Some(what) = self.describe_loss(&name, file.bytes)?
-                && self.snapshots.all().contains(&file)
+            if let Some(what) = self.describe_if_missing_or_truncated(&name, file.bytes)?
+                && self.snapshots.all_files().contains(&file)
             {
-                self.alarm.report_damage(DataFile::Snapshot(name), what);
+                self.alarm.report_for_repair_or_raise_alarm(DataFile::Snapshot(name), what);
             }
         }
         Ok(())
     }
 
     /// Runs `work`, and reports it in the log and the metrics.
-    fn restore<T>(&self, name: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        if self.alarm.damage().start_restoring() {
+    fn run_logged_restore<T>(
+        &self,
+        name: &str,
+        work: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        if self.alarm.damage().try_start_restoring() {
             log::error!(
                 "stored data is damaged and will be repaired: {name} was deleted, moved or \
                  changed. The files in {} hold the jobs: do not remove them",
@@ -290,7 +310,7 @@ impl FileWatch {
         Ok(value)
     }
 
-    fn is_file_at_name(&self, file: &File, name: &str) -> io::Result<bool> {
+    fn is_same_file_as_path(&self, file: &File, name: &str) -> io::Result<bool> {
         let path = self.disk.path().join(name);
         // Ask only for the inode. Since Linux 6.13, reading a file's timestamps makes the next
         // write update them, which can slow down its sync.
@@ -306,7 +326,11 @@ impl FileWatch {
     }
 
     /// Describes the loss if a file is missing or shorter than `bytes`.
-    fn describe_loss(&self, name: &str, bytes: u64) -> io::Result<Option<String>> {
+    fn describe_if_missing_or_truncated(
+        &self,
+        name: &str,
+        bytes: u64,
+    ) -> io::Result<Option<String>> {
         Ok(match metadata_if_exists(&self.disk.path().join(name))? {
             None => Some(format!("{name} was deleted or moved")),
             Some(found) => (found.len() < bytes).then(|| format!("{name} was truncated")),

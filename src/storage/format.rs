@@ -3,7 +3,8 @@
 //! A record is a header of 32 bytes and a payload, all numbers little-endian:
 //!
 //! ```text
-//! magic u32 | payload length u32 | payload CRC-32 u32 | group u32 | sequence u64 | header check u64 | payload: items
+//! magic u32 | payload length u32 | payload CRC-32 u32 | group u32 | sequence u64 | header check
+//! u64 | payload: items
 //! ```
 //!
 //! The header check is the XXH3 of the preceding header bytes and the segment number. The hash is
@@ -88,8 +89,8 @@ impl RecordBuilder {
         match item {
             Item::HardState(hard) => {
                 self.buffer.push(HARD_STATE);
-                self.u64(hard.term.0);
-                self.u64(hard.vote.map_or(0, |id| id.0));
+                self.write_u64(hard.term.0);
+                self.write_u64(hard.vote.map_or(0, |id| id.0));
             }
             Item::Reset(meta) => {
                 let bytes =
@@ -100,11 +101,11 @@ impl RecordBuilder {
             Item::Entry(entry) => self.add_entry(entry),
             Item::Commit(index) => {
                 self.buffer.push(COMMIT);
-                self.u64(index.0);
+                self.write_u64(index.0);
             }
             Item::Base(index) => {
                 self.buffer.push(BASE);
-                self.u64(index.0);
+                self.write_u64(index.0);
             }
         }
     }
@@ -112,8 +113,8 @@ impl RecordBuilder {
     /// Adds an entry without an intermediate copy.
     pub fn add_entry(&mut self, entry: &Entry) {
         self.buffer.push(ENTRY);
-        self.u64(entry.index.0);
-        self.u64(entry.term.0);
+        self.write_u64(entry.index.0);
+        self.write_u64(entry.term.0);
         self.buffer.push(match entry.kind {
             EntryKind::Noop => 0,
             EntryKind::Configuration => 1,
@@ -144,7 +145,7 @@ impl RecordBuilder {
         &self.buffer
     }
 
-    fn u64(&mut self, value: u64) {
+    fn write_u64(&mut self, value: u64) {
         self.buffer.extend_from_slice(&value.to_le_bytes());
     }
 
@@ -276,11 +277,11 @@ impl Header {
         if reader.take(4)? != MAGIC {
             return None;
         }
-        let length = usize::try_from(reader.u32()?).ok()?;
-        let crc = reader.u32()?;
-        let group = reader.u32()?;
-        let seq = reader.u64()?;
-        let is_whole = header_checksum(place, bytes.get(..CHECKED_BYTES)?) == reader.u64()?;
+        let length = usize::try_from(reader.read_u32()?).ok()?;
+        let crc = reader.read_u32()?;
+        let group = reader.read_u32()?;
+        let seq = reader.read_u64()?;
+        let is_whole = header_checksum(place, bytes.get(..CHECKED_BYTES)?) == reader.read_u64()?;
         let is_possible = length <= PAYLOAD_BYTES_MAX && group == GROUP && seq <= NUMBER_MAX;
         (is_whole && is_possible).then_some(Self { length, crc, seq })
     }
@@ -344,7 +345,7 @@ pub fn items(payload: &[u8], mut each: impl FnMut(Item)) -> Result<(), Unreadabl
 pub fn items_to(payload: &[u8], mut each: impl FnMut(Item, usize)) -> Result<(), Unreadable> {
     let mut reader = Reader(payload);
     while !reader.0.is_empty() {
-        let item = reader.item()?;
+        let item = reader.read_item()?;
         each(item, payload.len() - reader.0.len());
     }
     Ok(())
@@ -359,39 +360,39 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    fn u8(&mut self) -> Option<u8> {
+    fn read_u8(&mut self) -> Option<u8> {
         self.take(1)?.first().copied()
     }
 
-    fn u32(&mut self) -> Option<u32> {
+    fn read_u32(&mut self) -> Option<u32> {
         Some(u32::from_le_bytes(self.take(4)?.try_into().ok()?))
     }
 
-    fn u64(&mut self) -> Option<u64> {
+    fn read_u64(&mut self) -> Option<u64> {
         Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
     }
 
-    fn bytes(&mut self) -> Option<&'a [u8]> {
-        let length = usize::try_from(self.u32()?).ok()?;
+    fn read_length_prefixed(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.read_u32()?).ok()?;
         self.take(length)
     }
 
     /// Reads an index or a term.
-    fn number(&mut self) -> Result<u64, &'static str> {
-        let number = self.u64().ok_or("a truncated item")?;
+    fn read_index_or_term(&mut self) -> Result<u64, &'static str> {
+        let number = self.read_u64().ok_or("a truncated item")?;
         if number > NUMBER_MAX { Err("an invalid index or term") } else { Ok(number) }
     }
 
-    fn item(&mut self) -> Result<Item, Unreadable> {
+    fn read_item(&mut self) -> Result<Item, Unreadable> {
         let cut = "a truncated item";
-        match self.u8().ok_or(cut)? {
+        match self.read_u8().ok_or(cut)? {
             HARD_STATE => {
-                let term = Term(self.number()?);
-                let vote = self.u64().ok_or(cut)?;
+                let term = Term(self.read_index_or_term()?);
+                let vote = self.read_u64().ok_or(cut)?;
                 let vote = (vote > 0).then_some(NodeId(vote));
                 Ok(Item::HardState(HardState { term, vote }))
             }
-            RESET => unpack(self.bytes().ok_or(cut)?, Structs::Either)
+            RESET => unpack(self.read_length_prefixed().ok_or(cut)?, Structs::Either)
                 .map_err(|_unreadable| "unreadable snapshot metadata")
                 .and_then(|meta: SnapshotMeta| {
                     let is_possible = meta.index.0.max(meta.term.0) <= NUMBER_MAX;
@@ -399,19 +400,19 @@ impl<'a> Reader<'a> {
                 })
                 .map_err(Unreadable::Damaged),
             ENTRY => {
-                let index = Index(self.number()?);
-                let term = Term(self.number()?);
-                let kind = match self.u8().ok_or(cut)? {
+                let index = Index(self.read_index_or_term()?);
+                let term = Term(self.read_index_or_term()?);
+                let kind = match self.read_u8().ok_or(cut)? {
                     0 => EntryKind::Noop,
                     1 => EntryKind::Configuration,
                     2 => EntryKind::Command,
                     _ => return Err(Unreadable::Unknown("it has an entry of an unknown kind")),
                 };
-                let data = Bytes::copy_from_slice(self.bytes().ok_or(cut)?);
+                let data = Bytes::copy_from_slice(self.read_length_prefixed().ok_or(cut)?);
                 Ok(Item::Entry(Entry { index, term, kind, data }))
             }
-            COMMIT => Ok(Item::Commit(Index(self.number()?))),
-            BASE => Ok(Item::Base(Index(self.number()?))),
+            COMMIT => Ok(Item::Commit(Index(self.read_index_or_term()?))),
+            BASE => Ok(Item::Base(Index(self.read_index_or_term()?))),
             _ => Err(Unreadable::Unknown("it has an item of an unknown kind")),
         }
     }
@@ -424,7 +425,7 @@ mod tests {
     const PLACE: Place = Place { salt: 7, segment: 3 };
 
     #[test]
-    fn implausible_numbers_are_corruption() {
+    fn out_of_range_numbers_are_reported_as_corruption() {
         for number in [NUMBER_MAX + 1, u64::MAX] {
             let bytes = [&[COMMIT][..], &number.to_le_bytes()].concat();
             let impossible = Err(Unreadable::Damaged("an invalid index or term"));

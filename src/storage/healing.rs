@@ -86,7 +86,7 @@ pub fn set_aside<D: Disk>(
 pub fn find_damage<D: Disk>(disk: &D, identity: Identity) -> Result<Option<String>, OpenError> {
     let snapshots = match Snapshots::open(disk) {
         Ok(snapshots) => snapshots,
-        Err(error) => return describe_unusable(error).map(Some),
+        Err(error) => return describe_snapshot_damage(error).map(Some),
     };
     let survey = Survey::of(disk, identity.salt)
         .and_then(|survey| check(&survey, identity, snapshots.reach()).map(|()| survey));
@@ -100,12 +100,12 @@ pub fn find_damage<D: Disk>(disk: &D, identity: Identity) -> Result<Option<Strin
     };
     match snapshots.load(log_first, &mut |_record| Ok(())) {
         Ok(_) => Ok(None),
-        Err(error) => describe_unusable(error).map(Some),
+        Err(error) => describe_snapshot_damage(error).map(Some),
     }
 }
 
 /// Describes a snapshot's damage. Any other kind of error is returned unchanged.
-fn describe_unusable(error: SnapshotError) -> Result<String, OpenError> {
+fn describe_snapshot_damage(error: SnapshotError) -> Result<String, OpenError> {
     match error {
         SnapshotError::Io(error) if is_unreadable(&error) => {
             Ok(describe_unreadable("a snapshot", &error))

@@ -127,34 +127,34 @@ impl<D: Disk> Keeper<D> {
         Self { disk, identity: Arc::new(Mutex::new(identity)) }
     }
 
-    fn identity(&self) -> MutexGuard<'_, Identity> {
+    fn lock_identity(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Durably raises the directory's level before data of that level is written. An older version
     /// then refuses to start on the directory.
     pub fn rise(&self, level: Level) -> io::Result<()> {
-        self.update(|identity| identity.level = identity.level.max(level))
+        self.update_and_persist(|identity| identity.level = identity.level.max(level))
     }
 
     #[must_use]
     pub fn now(&self) -> Identity {
-        *self.identity()
+        *self.lock_identity()
     }
 
     /// Durably records the node id that the cluster assigned.
     pub fn name(&self, node: NodeId) -> io::Result<()> {
-        self.update(|identity| identity.node = node)
+        self.update_and_persist(|identity| identity.node = node)
     }
 
     /// Durably records that this directory has left its cluster permanently.
     pub fn retire(&self) -> io::Result<()> {
-        self.update(|identity| identity.is_retired = true)
+        self.update_and_persist(|identity| identity.is_retired = true)
     }
 
     /// Durably records that this directory replaces a lost directory, and must not bootstrap.
     pub fn forbid_founding(&self) -> io::Result<()> {
-        self.update(|identity| identity.never_founds = true)
+        self.update_and_persist(|identity| identity.never_founds = true)
     }
 
     /// Durably records that the log has reached a segment. Call it after the segment's first record
@@ -163,13 +163,13 @@ impl<D: Disk> Keeper<D> {
     /// On a full disk, a later call records the segment. The node must keep running on its
     /// preallocated segments, so that it can drain its backlog.
     pub(crate) fn persist_newest_segment(&self, number: u64) -> io::Result<()> {
-        let mut identity = self.identity();
+        let mut identity = self.lock_identity();
         if number <= identity.newest_segment() {
             return Ok(());
         }
         let changed = Identity { newest_segment: Some(number), ..*identity };
         match write_temporary(&self.disk, &changed) {
-            Ok(file) => install(&self.disk, &file).map(|()| *identity = changed),
+            Ok(file) => rename_into_place(&self.disk, &file).map(|()| *identity = changed),
             Err(error) if is_out_of_space(&error) => Ok(()),
             Err(error) => Err(error),
         }
@@ -177,7 +177,7 @@ impl<D: Disk> Keeper<D> {
 
     /// Durably records that the log has synced the record with this number.
     pub(super) fn persist_last_record_seq(&self, seq: u64) -> io::Result<()> {
-        self.update(|identity| identity.last_record = Some(seq))
+        self.update_and_persist(|identity| identity.last_record = Some(seq))
     }
 
     pub(super) fn disk(&self) -> &D {
@@ -186,22 +186,22 @@ impl<D: Disk> Keeper<D> {
 
     /// Returns whether the file holds the current identity.
     pub(super) fn is_stored_on(&self, disk: &impl Disk) -> Result<bool, OpenError> {
-        let identity = self.identity();
+        let identity = self.lock_identity();
         Ok(load(disk)? == *identity)
     }
 
     /// Durably replaces a lost or damaged file.
-    pub(super) fn rewrite(&self) -> io::Result<()> {
-        write(&self.disk, &self.identity())
+    pub(super) fn rewrite_file(&self) -> io::Result<()> {
+        write_atomically(&self.disk, &self.lock_identity())
     }
 
-    fn update(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
-        let mut identity = self.identity();
+    fn update_and_persist(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+        let mut identity = self.lock_identity();
         let mut changed = *identity;
         change(&mut changed);
         if changed != *identity {
             changed = changed.with_lowest_safe_format();
-            write(&self.disk, &changed)?;
+            write_atomically(&self.disk, &changed)?;
             *identity = changed;
         }
         Ok(())
@@ -209,7 +209,7 @@ impl<D: Disk> Keeper<D> {
 
     /// Changes the mark, as [`mark`] does.
     pub fn mark(&self, to: Mark) -> Result<(), OpenError> {
-        let mut identity = self.identity();
+        let mut identity = self.lock_identity();
         *identity = mark(&self.disk, *identity, to)?;
         Ok(())
     }
@@ -299,14 +299,14 @@ pub fn make<D: Disk>(disk: &D, node: NodeId) -> Result<Identity, OpenError> {
         newest_segment: None,
         last_record: None,
     };
-    write(disk, &identity).map_err(OpenError::io(NAME))?;
+    write_atomically(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)
 }
 
 /// Durably records that the log was started.
 pub fn begin<D: Disk>(disk: &D, identity: Identity) -> Result<Identity, OpenError> {
     let identity = Identity { begun: true, ..identity };
-    write(disk, &identity).map_err(OpenError::io(NAME))?;
+    write_atomically(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)
 }
 
@@ -327,12 +327,12 @@ pub fn mark<D: Disk>(disk: &D, identity: Identity, mark: Mark) -> Result<Identit
         }
     };
     let identity = identity.with_lowest_safe_format();
-    write(disk, &identity).map_err(OpenError::io(NAME))?;
+    write_atomically(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)
 }
 
-fn write<D: Disk>(disk: &D, identity: &Identity) -> io::Result<()> {
-    install(disk, &write_temporary(disk, identity)?)
+fn write_atomically<D: Disk>(disk: &D, identity: &Identity) -> io::Result<()> {
+    rename_into_place(disk, &write_temporary(disk, identity)?)
 }
 
 fn write_temporary<D: Disk>(disk: &D, identity: &Identity) -> io::Result<D::File> {
@@ -344,7 +344,7 @@ fn write_temporary<D: Disk>(disk: &D, identity: &Identity) -> io::Result<D::File
     Ok(file)
 }
 
-fn install<D: Disk>(disk: &D, file: &D::File) -> io::Result<()> {
+fn rename_into_place<D: Disk>(disk: &D, file: &D::File) -> io::Result<()> {
     file.sync()?;
     disk.rename(TEMPORARY_NAME, NAME)?;
     disk.sync_dir()
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_postpones_recording_a_segment() {
+    fn full_disk_postpones_the_identity_update_without_an_error() {
         let disk = Memory::default();
         let keeper = Keeper::new(disk.clone(), make(&disk, NodeId(1)).unwrap());
         for (full_from, recorded) in [(0, 0), (u64::MAX, 3)] {

@@ -10,7 +10,7 @@ use crate::storage::disk::{Alarm, DiskFile};
 use crate::storage::log::{Catalogue, lock, segment_name};
 
 /// Reads durable bytes, and reports any failure through `report_damage`.
-fn read<F: DiskFile>(
+fn read_or_report_damage<F: DiskFile>(
     file: &F,
     at: u64,
     bytes: usize,
@@ -55,14 +55,14 @@ impl<F: DiskFile> Segment<F> {
         let Some(catalogue) = self.catalogue.upgrade() else { return };
         let alarm = lock(&catalogue).alarm.clone();
         let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
-        alarm.report_damage(DataFile::Segment(self.number), what);
+        alarm.report_for_repair_or_raise_alarm(DataFile::Segment(self.number), what);
     }
 }
 
 impl<F: DiskFile> Shelf for Segment<F> {
     fn read(&self, at: u64, bytes: usize) -> Option<Vec<u8>> {
         if let Some(file) = self.pinned.get().and_then(Weak::upgrade) {
-            return read(&*file, at, bytes, |what| self.report_damage(at, what));
+            return read_or_report_damage(&*file, at, bytes, |what| self.report_damage(at, what));
         }
         let (file, opener, old) = {
             let catalogue = self.catalogue.upgrade()?;
@@ -82,7 +82,7 @@ impl<F: DiskFile> Shelf for Segment<F> {
                 return None;
             }
         };
-        read(&*file, at, bytes, |what| self.report_damage(at, what))
+        read_or_report_damage(&*file, at, bytes, |what| self.report_damage(at, what))
     }
 
     fn is_released(&self) -> bool {
@@ -129,13 +129,13 @@ impl<F: DiskFile> Snapshot<F> {
 
     fn report_damage(&self, at: u64, what: &str) {
         let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
-        self.alarm.report_damage(DataFile::Snapshot(self.name.clone()), what);
+        self.alarm.report_for_repair_or_raise_alarm(DataFile::Snapshot(self.name.clone()), what);
     }
 }
 
 impl<F: DiskFile> Shelf for Snapshot<F> {
     fn read(&self, at: u64, bytes: usize) -> Option<Vec<u8>> {
-        read(&*self.file, at, bytes, |what| self.report_damage(at, what))
+        read_or_report_damage(&*self.file, at, bytes, |what| self.report_damage(at, what))
     }
 
     fn accuse(&self, at: u64) {

@@ -29,21 +29,21 @@ const SUBDIRECTORIES: [&str; 2] = ["damaged-", "before-recovery-"];
 /// logged, because some file systems have no modes, and a volume's root often has another owner.
 pub(crate) fn restrict_data_directory(path: &Path) {
     let mut bits = GROUP | OTHERS;
-    for name in names(path) {
+    for name in list_file_names(path) {
         let entry = path.join(&name);
         if is_data_file(&name) {
-            restrict_entry(&entry);
+            remove_group_and_other_access(&entry);
         } else if has_prefix(&name, &SUBDIRECTORIES) && !entry.is_symlink() {
-            restrict_entry(&entry);
-            let files = names(&entry).filter(|name| is_data_file(name));
-            files.for_each(|name| restrict_entry(&entry.join(name)));
+            remove_group_and_other_access(&entry);
+            let files = list_file_names(&entry).filter(|name| is_data_file(name));
+            files.for_each(|name| remove_group_and_other_access(&entry.join(name)));
         } else if !["lost+found", "raftq.sock"].contains(&name.as_str()) {
             // Commands of another user may need this entry, for example as their working directory.
             bits &= !SEARCH;
         }
     }
     let shown = path.display();
-    match File::open(path).and_then(|directory| clear_bits(&directory, bits)) {
+    match File::open(path).and_then(|directory| clear_mode_bits(&directory, bits)) {
         Ok(true) => log::info!("removed other users' access to {shown}"),
         Ok(false) => {}
         Err(error) => log::info!("cannot restrict {shown} itself, only the files in it: {error}"),
@@ -52,13 +52,14 @@ pub(crate) fn restrict_data_directory(path: &Path) {
 
 /// Removes other users' access to a worker's files. The directory may have other uses.
 pub(crate) fn restrict_worker_files(path: &Path) {
-    WORKER_FILES.iter().for_each(|name| restrict_entry(&path.join(name)));
+    WORKER_FILES.iter().for_each(|name| remove_group_and_other_access(&path.join(name)));
 }
 
 /// Returns whether the modes of a directory and of a data file let every user read that file.
 pub(crate) fn is_data_world_readable(path: &Path) -> bool {
     let allows = |path: &Path, bit: u32| fs::metadata(path).is_ok_and(|it| it.mode() & bit != 0);
-    allows(path, 0o001) && names(path).any(|it| is_data_file(&it) && allows(&path.join(it), 0o004))
+    allows(path, 0o001)
+        && list_file_names(path).any(|it| is_data_file(&it) && allows(&path.join(it), 0o004))
 }
 
 /// Returns advice if `error` says that this process may not write to the data directory `path`.
@@ -79,7 +80,7 @@ pub(crate) fn unwritable_dir_advice(error: &io::Error, path: &Path) -> Option<St
 }
 
 /// Lists a directory. If it is unreadable, the caller's next access reports that.
-fn names(path: &Path) -> impl Iterator<Item = String> {
+fn list_file_names(path: &Path) -> impl Iterator<Item = String> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned())
 }
@@ -93,13 +94,13 @@ fn is_data_file(name: &str) -> bool {
 }
 
 /// Does not follow a symbolic link, because another user may have created it.
-fn restrict_entry(path: &Path) {
+fn remove_group_and_other_access(path: &Path) {
     if !fs::metadata(path).is_ok_and(|it| it.mode() & (GROUP | OTHERS) != 0) {
         return;
     }
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
-    if let Err(error) = opened.and_then(|file| clear_bits(&file, GROUP | OTHERS)) {
+    if let Err(error) = opened.and_then(|file| clear_mode_bits(&file, GROUP | OTHERS)) {
         log::warn!("cannot make {} private: {error}. Run `chmod go=` on it", path.display());
     }
 }
@@ -108,7 +109,7 @@ fn restrict_entry(path: &Path) {
 ///
 /// The group keeps its access to another owner's file, because this process may depend on it. It
 /// also keeps its access to a setgid directory, by which Kubernetes recognizes an `fsGroup` volume.
-fn clear_bits(file: &File, bits: u32) -> io::Result<bool> {
+fn clear_mode_bits(file: &File, bits: u32) -> io::Result<bool> {
     let metadata = file.metadata()?;
     let needs_group = metadata.uid() != geteuid().as_raw() || metadata.mode() & SETGID != 0;
     let bits = metadata.mode() & if needs_group { bits & OTHERS } else { bits };

@@ -120,10 +120,10 @@ pub fn check<D: Disk>(
     if identity.begun && survey.is_blank() {
         return Err(OpenError::NoLog);
     }
-    if let Some(what) = survey.missing_tail(identity) {
+    if let Some(what) = survey.describe_missing_tail(identity) {
         return Err(OpenError::Contradiction(what));
     }
-    survey.check_snapshot_covers_start(reach)
+    survey.check_no_gap_after_snapshot(reach)
 }
 
 /// The result of a read-only scan of all segments.
@@ -141,7 +141,7 @@ impl<D: Disk> Survey<D> {
         let mut scan = ScanState::default();
         let mut segments: Files<D::File> = BTreeMap::new();
         let mut ends: BTreeMap<u64, SegmentEnd> = BTreeMap::new();
-        let Listing { numbers, unfinished, strays } = list(disk)?;
+        let Listing { numbers, unfinished, strays } = list_log_files(disk)?;
         for number in numbers {
             let name = segment_name(number);
             if let Some((last, _)) = segments.last_key_value()
@@ -178,11 +178,11 @@ impl<D: Disk> Survey<D> {
     }
 
     /// Describes the loss if the log is shorter than it is known to have been.
-    pub(super) fn missing_tail(&self, identity: Identity) -> Option<String> {
+    pub(super) fn describe_missing_tail(&self, identity: Identity) -> Option<String> {
         let Some((last, at, length)) = self.scan.last else {
             return identity.begun.then(|| "the whole log is missing".into());
         };
-        let proof = match self.missing_segment(identity) {
+        let proof = match self.find_missing_segment(identity) {
             Some(number) => format!("had reached {}", segment_name(number)),
             None if self.scan.seq < identity.last_record_seq() => format!(
                 "continued after byte {} when the node last stopped (`raftq recover` can use the \
@@ -199,7 +199,7 @@ impl<D: Disk> Survey<D> {
     }
 
     /// Returns a segment after the last record that is known to have had records.
-    pub(super) fn missing_segment(&self, identity: Identity) -> Option<u64> {
+    pub(super) fn find_missing_segment(&self, identity: Identity) -> Option<u64> {
         let (last, ..) = self.scan.last?;
         // Earlier versions do not record the newest segment. A renamed file is evidence too,
         // because a segment is created only after its predecessor has a record.
@@ -211,7 +211,7 @@ impl<D: Disk> Survey<D> {
     }
 
     /// Checks that a snapshot at `reach` covers the entries before the log.
-    pub(super) fn check_snapshot_covers_start(&self, reach: Index) -> Result<(), OpenError> {
+    pub(super) fn check_no_gap_after_snapshot(&self, reach: Index) -> Result<(), OpenError> {
         let first = self.first_index();
         if first > reach.next() { Err(OpenError::Gap { first }) } else { Ok(()) }
     }
@@ -250,7 +250,7 @@ impl<D: Disk> Survey<D> {
         let (file, bytes) = newest
             .and_then(|(file, bytes)| Some((file?, bytes)))
             .ok_or_else(|| OpenError::Contradiction(format!("{} is gone", segment_name(number))))?;
-        self.seal_last_record(file.as_ref(), number, from, length)?;
+        self.resync_last_record_and_clear_tail(file.as_ref(), number, from, length)?;
         disk.sync_dir().map_err(OpenError::io("the data directory"))?;
         let Self { scan, segments, .. } = self;
         let shared = build_shared_log_state(disk, scan.blocks.clone(), scan.payloads, segments);
@@ -287,7 +287,7 @@ impl<D: Disk> Survey<D> {
     /// in that segment. The header must be cleared before the next batch is written.
     fn take_spare_segment(&mut self, number: u64) -> Result<Option<D::File>, OpenError> {
         let Some((Some(file), _)) = self.segments.remove(&number) else { return Ok(None) };
-        self.seal_last_record(file.as_ref(), number, 0, 0)?;
+        self.resync_last_record_and_clear_tail(file.as_ref(), number, 0, 0)?;
         Ok(Arc::into_inner(file))
     }
 
@@ -297,7 +297,7 @@ impl<D: Disk> Survey<D> {
     /// The last sync may have failed, or the process may have died before completing it. The record
     /// is then readable but may not be on disk. The record must be durable, because Raft will
     /// acknowledge it. A sync alone is not enough, because the kernel may consider the pages clean.
-    fn seal_last_record(
+    fn resync_last_record_and_clear_tail(
         &self,
         file: &D::File,
         number: u64,
@@ -348,7 +348,7 @@ struct Listing {
     strays: Vec<String>,
 }
 
-fn list<D: Disk>(disk: &D) -> Result<Listing, OpenError> {
+fn list_log_files<D: Disk>(disk: &D) -> Result<Listing, OpenError> {
     let mut listing = Listing::default();
     for name in disk.list().map_err(OpenError::io("the data directory"))? {
         if name.starts_with("log.tmp-") {
@@ -558,12 +558,12 @@ fn read_tail<D: Disk>(log: &Log<D>, blocks: &Blocks) -> Result<Vec<Entry>, OpenE
 pub fn resume<D: Disk>(disk: &D, identity: Identity) -> Result<Identity, OpenError> {
     let Mark::SettingAside(number) = identity.mark else { return Ok(identity) };
     let into = format!("{ASIDE}{number}");
-    move_aside(disk, &into).map_err(OpenError::io(into))?;
+    move_data_files_aside(disk, &into).map_err(OpenError::io(into))?;
     identity::mark(disk, identity, Mark::Healing)
 }
 
 /// Durably moves the log and snapshots into a subdirectory.
-pub(super) fn move_aside<D: Disk>(disk: &D, into: &str) -> io::Result<()> {
+pub(super) fn move_data_files_aside<D: Disk>(disk: &D, into: &str) -> io::Result<()> {
     disk.make_dir(into)?;
     disk.sync_dir()?;
     for name in disk.list()? {

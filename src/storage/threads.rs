@@ -22,7 +22,7 @@ use crate::storage::file_watch::{CheckContext, FileChecker, FileWatch};
 use crate::storage::identity::{self, Identity, Keeper, Mark};
 use crate::storage::log::next_segment::SegmentPreallocator;
 use crate::storage::log::scrub::LogScrubber;
-use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_in};
+use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_tracking_segment};
 use crate::storage::recover::{Recovery, open_log, resume};
 use crate::storage::snapshot::{SnapshotError, Snapshots, Source};
 use crate::tasks::Pool;
@@ -283,7 +283,7 @@ pub fn open_on<D: Disk>(
         stats,
     };
     let life = ThreadGuard { lock: Arc::new(directory_lock), _alarm_callback: hears, events };
-    let storage = start(parts, &life).map_err(OpenError::io("a disk thread"))?;
+    let storage = start_storage_threads(parts, &life).map_err(OpenError::io("a disk thread"))?;
     Ok(Opened { storage, recovered })
 }
 
@@ -326,7 +326,10 @@ impl Drop for ThreadGuard {
     }
 }
 
-fn start<D: Disk>(parts: StorageParts<D>, life: &ThreadGuard) -> io::Result<Storage<D>> {
+fn start_storage_threads<D: Disk>(
+    parts: StorageParts<D>,
+    life: &ThreadGuard,
+) -> io::Result<Storage<D>> {
     let (log, log_tasks) = channel::bounded(LOG_WAITING_MAX);
     let (reads, read_tasks) = bounded(READS_WAITING_MAX);
     let (images, image_tasks) = bounded(SNAPSHOTS_WAITING_MAX);
@@ -349,12 +352,14 @@ fn start<D: Disk>(parts: StorageParts<D>, life: &ThreadGuard) -> io::Result<Stor
     D::spawn("disk-log", move || writer.run())?;
     let alive = life.clone();
     let catalogue = Arc::clone(&shared);
-    D::spawn("disk-read", move || read_thread(&shared, salt, &read_tasks, &alive))?;
+    D::spawn("disk-read", move || run_read_thread(&shared, salt, &read_tasks, &alive))?;
     let (alive, files) = (life.clone(), parts.snapshots.clone());
     let damage = Arc::clone(lock(&catalogue).alarm.damage());
     let lacked_space = Arc::<AtomicBool>::default();
     let lack = Arc::clone(&lacked_space);
-    D::spawn("disk-snapshot", move || snapshot_thread(files, &damage, &lack, image_tasks, &alive))?;
+    D::spawn("disk-snapshot", move || {
+        run_snapshot_thread(files, &damage, &lack, image_tasks, &alive)
+    })?;
     Ok(Storage {
         log,
         reads,
@@ -431,12 +436,12 @@ impl<D: Disk> Storage<D> {
 
     /// Reads old entries, then sends [`Event::LogRead`].
     pub fn read_log(&self, read: ReadLog) {
-        self.read_entries(read, false);
+        self.request_log_read(read, false);
     }
 
     /// If an optional read finds damage, the segment is reported for repair and the result is
     /// empty.
-    pub(crate) fn read_entries(&self, read: ReadLog, is_optional: bool) {
+    pub(crate) fn request_log_read(&self, read: ReadLog, is_optional: bool) {
         let sent = self.reads.try_send(Read { read, is_optional });
         if let Err(TrySendError::Full(Read { read, .. })) = sent {
             let event = Event::LogRead { token: read.token, result: Ok(Vec::new()) };
@@ -462,7 +467,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Deletes the entries up to `up_to` and all spare files, then sends [`Event::Released`].
-    pub(crate) fn reclaim_disk_space(&self, up_to: Index, closes_sent_files: bool) {
+    pub(crate) fn request_disk_cleanup(&self, up_to: Index, closes_sent_files: bool) {
         // The request is repeated, and must not take the place of a batch.
         let is_idle = self.log.len() < LOG_WAITING_MAX / 2;
         if !is_idle || self.log.try_send(LogTask::Clean(up_to, closes_sent_files)).is_err() {
@@ -476,7 +481,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Lets the next release remove a damaged segment, regardless of `log_keep_bytes`.
-    pub(crate) fn retire_segment(&self, number: u64) {
+    pub(crate) fn retire_damaged_segment(&self, number: u64) {
         if self.log.try_send(LogTask::Retire(number)).is_err() {
             log::debug!("the log thread is busy; the repair will be retried");
         }
@@ -537,7 +542,7 @@ impl Storage {
 
     /// Requests a check of all files. The channel gets a message once every lost file is restored
     /// or reported as damaged. It closes without a message if the check fails.
-    pub(crate) fn check_files(&self) -> Receiver<()> {
+    pub(crate) fn request_file_check(&self) -> Receiver<()> {
         let (done, checked) = bounded(1);
         if self.log.try_send(LogTask::Check(done)).is_err() {
             log::debug!("the log thread did not accept a check of its files");
@@ -572,14 +577,14 @@ struct LogThread<D: Disk> {
 
 impl<D: Disk> LogThread<D> {
     fn run(mut self) {
-        if let Err(what) = self.serve() {
+        if let Err(what) = self.run_task_loop() {
             self.guard.send_event(Event::Failed { what });
         }
     }
 
     /// Runs until the node stops. Segments are released one at a time between batches. Thousands of
     /// segments may be ready, but a batch should wait for at most one release.
-    fn serve(&mut self) -> Result<(), String> {
+    fn run_task_loop(&mut self) -> Result<(), String> {
         let (mut releasing, mut is_trimming) = (None, false);
         // A release that is waiting for a reader. The release resumes with the first task after the
         // reader finishes.
@@ -602,7 +607,7 @@ impl<D: Disk> LogThread<D> {
                     received => received.ok(),
                 }
             } else {
-                match self.next_task()? {
+                match self.recv_task_and_seal_log_if_idle()? {
                     Some(task) => Some(task),
                     None => return Ok(()),
                 }
@@ -614,7 +619,7 @@ impl<D: Disk> LogThread<D> {
                         // reset.
                         (releasing, deferred, cleaning) = (None, None, None);
                     }
-                    self.persist(batch)
+                    self.persist_or_defer_batch(batch)
                         .map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
                 Some(LogTask::Release { up_to, trims }) => {
@@ -625,14 +630,14 @@ impl<D: Disk> LogThread<D> {
                 Some(LogTask::Retire(number)) => {
                     let retired = self
                         .log
-                        .retire(number, &mut self.background)
+                        .stop_writing_damaged_segment(number, &mut self.background)
                         .and_then(|()| self.persist_current_segment_number());
                     retired.map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
                 Some(LogTask::Watch(watch)) => self.watch = Some(watch),
                 Some(LogTask::Check(done)) => {
-                    self.check_files(true).map_err(file_check_error_message)?;
+                    self.check_and_restore_files(true).map_err(file_check_error_message)?;
                     let _caller_is_gone = done.try_send(()).is_err();
                 }
                 Some(LogTask::RecordEnd(done)) => {
@@ -642,15 +647,15 @@ impl<D: Disk> LogThread<D> {
                 None => {}
             }
             if let Some((up_to, closes_sent_files)) = cleaning {
-                if !self.release_one_file(|log| log.delete_oldest(up_to))? {
+                if !self.release_one_old_log_file(|log| log.delete_oldest_file(up_to))? {
                     cleaning = None;
-                    self.finish_release(SnapshotTask::Clean(closes_sent_files));
+                    self.finish_segment_release(SnapshotTask::Clean(closes_sent_files));
                 }
             } else if let Some(up_to) = releasing
-                && !self.release_one_file(|log| log.release_oldest(up_to))?
+                && !self.release_one_old_log_file(|log| log.release_oldest(up_to))?
             {
                 deferred = releasing.take().filter(|_| self.log.is_oldest_segment_pinned());
-                self.finish_release(SnapshotTask::Forget(self.log.first_index()));
+                self.finish_segment_release(SnapshotTask::Forget(self.log.first_index()));
             } else if is_trimming && releasing.is_none() {
                 let removed = self.log.remove_recyclable_file();
                 is_trimming =
@@ -660,13 +665,13 @@ impl<D: Disk> LogThread<D> {
     }
 
     /// Waits for a task, and seals the log when idle. `None` once the node has stopped.
-    fn next_task(&mut self) -> Result<Option<LogTask<D>>, String> {
+    fn recv_task_and_seal_log_if_idle(&mut self) -> Result<Option<LogTask<D>>, String> {
         match self.tasks.recv_timeout(SEAL_AFTER) {
             Ok(task) => return Ok(Some(task)),
             Err(RecvTimeoutError::Disconnected) => return Ok(None),
             Err(RecvTimeoutError::Timeout) => {}
         }
-        self.check_last_record().map_err(file_check_error_message)?;
+        self.check_files_if_overwritten().map_err(file_check_error_message)?;
         self.log.seal().map_err(|error| format!("the log cannot be sealed: {error}"))?;
         while self.watch.is_some() {
             match self.tasks.recv_timeout(self.check_at.saturating_duration_since(now())) {
@@ -681,11 +686,11 @@ impl<D: Disk> LogThread<D> {
         if now() < self.check_at {
             Ok(())
         } else {
-            self.check_files(false).map_err(file_check_error_message)
+            self.check_and_restore_files(false).map_err(file_check_error_message)
         }
     }
 
-    fn check_files(&mut self, is_complete: bool) -> io::Result<()> {
+    fn check_and_restore_files(&mut self, is_complete: bool) -> io::Result<()> {
         let Self { watch: Some(watch), log, background, guard, .. } = self else { return Ok(()) };
         watch.check(CheckContext {
             log,
@@ -697,18 +702,18 @@ impl<D: Disk> LogThread<D> {
         Ok(())
     }
 
-    fn finish_release(&mut self, removal: SnapshotTask) {
+    fn finish_segment_release(&mut self, removal: SnapshotTask) {
         // One place in the queue stays free for a snapshot.
         let is_idle = self.snapshots.len() < SNAPSHOTS_WAITING_MAX - 1;
         if !is_idle || self.snapshots.try_send(removal).is_err() {
             log::debug!("the removal of old snapshots is postponed");
         }
-        self.background.clear_failure();
+        self.background.clear_no_space_error();
         self.guard.send_event(Event::Released { first_index: self.log.first_index() });
     }
 
     /// Releases one file. Returns whether more may be ready for release.
-    fn release_one_file(
+    fn release_one_old_log_file(
         &mut self,
         step: impl Fn(&mut Log<D>) -> io::Result<bool>,
     ) -> Result<bool, String> {
@@ -719,9 +724,9 @@ impl<D: Disk> LogThread<D> {
     }
 
     /// Notices an overwritten segment before the next record hides the gap from the checks.
-    fn check_last_record(&mut self) -> io::Result<()> {
+    fn check_files_if_overwritten(&mut self) -> io::Result<()> {
         match self.watch.is_some() && !self.log.is_last_record_on_disk() {
-            true => self.check_files(true),
+            true => self.check_and_restore_files(true),
             false => Ok(()),
         }
     }
@@ -729,15 +734,15 @@ impl<D: Disk> LogThread<D> {
     /// Ensures that a restart either finds the last record or reports its loss.
     fn persist_current_segment_number(&mut self) -> io::Result<()> {
         if self.watch.as_ref().is_some_and(|watch| !watch.is_attached(&self.log)) {
-            self.check_files(true)?;
+            self.check_and_restore_files(true)?;
         }
         self.keeper.persist_newest_segment(self.log.segment())
     }
 
     /// Writes a batch. On a full disk, a running node's batch waits while this thread deletes what
     /// it can. Without a node, no space would be freed, so the write fails.
-    fn persist(&mut self, batch: Persist) -> io::Result<()> {
-        self.check_last_record()?;
+    fn persist_or_defer_batch(&mut self, batch: Persist) -> io::Result<()> {
+        self.check_files_if_overwritten()?;
         let risen = self.keeper.rise(batch.level());
         let cost = match risen.and_then(|()| self.log.append(&batch, &mut self.background)) {
             Err(error) if is_out_of_space(&error) && self.watch.is_some() => {
@@ -757,7 +762,7 @@ impl<D: Disk> LogThread<D> {
         self.stats.written_bytes.fetch_add(cost.bytes, Ordering::Relaxed);
         self.stats.log_bytes.store(self.log.used_bytes(), Ordering::Relaxed);
         self.background.record_append(cost.bytes, self.log.filled());
-        self.background.prepare(self.log.segment() + 1, self.log.parked());
+        self.background.request_segment(self.log.segment() + 1, self.log.parked());
         let persisted = Event::Persisted { seq: batch.seq, sync: cost.sync };
         let left = match &self.inline {
             Some(handler) => handler(persisted),
@@ -774,7 +779,7 @@ fn file_check_error_message(error: io::Error) -> String {
     format!("the data files cannot be checked or restored: {error}")
 }
 
-fn read_thread<F: DiskFile>(
+fn run_read_thread<F: DiskFile>(
     shared: &Shared<F>,
     salt: u64,
     tasks: &Receiver<Read>,
@@ -782,12 +787,13 @@ fn read_thread<F: DiskFile>(
 ) {
     for Read { read, is_optional } in tasks {
         let mut segment = None;
-        let result = match read_entries_in(shared, salt, &read, &mut segment) {
+        let result = match read_entries_tracking_segment(shared, salt, &read, &mut segment) {
             Ok(result) => result,
             Err(error) => {
                 let what = format!("synced entries cannot be read: {error}");
                 let alarm = lock(shared).alarm.clone();
-                let report = |number| alarm.damage().report(DataFile::Segment(number), &what);
+                let report =
+                    |number| alarm.damage().try_report_for_repair(DataFile::Segment(number), &what);
                 if !is_optional || !segment.is_some_and(report) {
                     return life.send_event(Event::Failed { what });
                 }
@@ -832,7 +838,7 @@ pub fn in_background<T: Send + 'static>(
     working.join().map_err(|_panic| io::Error::other(format!("the thread {name} panicked")))
 }
 
-fn snapshot_thread<D: Disk>(
+fn run_snapshot_thread<D: Disk>(
     snapshots: Snapshots<D>,
     damage: &Damage,
     lacked_space: &AtomicBool,
@@ -856,8 +862,8 @@ fn snapshot_thread<D: Disk>(
                         lacked_space.store(true, Ordering::Relaxed);
                     }
                     Err(error)
-                        if (error.is_abandoned() || error.is_missing())
-                            && damage.record_abandoned_snapshot() =>
+                        if (error.is_write_abandoned() || error.is_missing())
+                            && damage.try_report_abandoned_snapshot() =>
                     {
                         log::warn!(
                             "the snapshot at {index} is postponed until damage is repaired: {error}"

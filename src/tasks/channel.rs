@@ -51,18 +51,18 @@ impl<T> Sender<T> {
 
 impl<T> Receiver<T> {
     pub(crate) fn recv(&self) -> Result<T, RecvError> {
-        self.count_received(self.channel.recv())
+        self.decrement_len_if_ok(self.channel.recv())
     }
 
     pub(crate) fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        self.count_received(self.channel.recv_timeout(timeout))
+        self.decrement_len_if_ok(self.channel.recv_timeout(timeout))
     }
 
     pub(crate) fn try_recv(&self) -> Result<T, TryRecvError> {
-        self.count_received(self.channel.try_recv())
+        self.decrement_len_if_ok(self.channel.try_recv())
     }
 
-    fn count_received<E>(&self, received: Result<T, E>) -> Result<T, E> {
+    fn decrement_len_if_ok<E>(&self, received: Result<T, E>) -> Result<T, E> {
         received.inspect(|_| _ = self.len.fetch_sub(1, Ordering::Relaxed))
     }
 }

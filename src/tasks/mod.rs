@@ -31,9 +31,9 @@ pub(crate) static URGENT: Pool = Pool::new("urgent");
 /// Starts the threads with which a node or a worker can do all its blocking work.
 #[cfg(feature = "server")]
 pub(crate) fn reserve_threads(blocking: usize) -> std::io::Result<()> {
-    BLOCKING.reserve(blocking)?;
-    LOOKUPS.reserve(1)?;
-    URGENT.reserve(1)
+    BLOCKING.reserve_threads(blocking)?;
+    LOOKUPS.reserve_threads(1)?;
+    URGENT.reserve_threads(1)
 }
 
 /// Returns a future that completes once some part of the process has shown that it is working.
@@ -57,7 +57,7 @@ pub(crate) fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> J
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BlockingTask<T> {
-    BLOCKING.run(work)
+    BLOCKING.spawn(work)
 }
 
 /// Runs a future on the calling thread.

@@ -77,12 +77,12 @@ impl Pool {
 
     /// Ensures that the pool has at least `count` threads for the rest of the process.
     #[cfg(feature = "server")]
-    pub(crate) fn reserve(&'static self, count: usize) -> io::Result<()> {
+    pub(crate) fn reserve_threads(&'static self, count: usize) -> io::Result<()> {
         let mut state = self.lock();
         while state.reserved < count {
-            (self.start)(self.name, Box::new(move || self.serve(true))).map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot start a thread: {error}"))
-            })?;
+            (self.start)(self.name, Box::new(move || self.run_task_loop(true))).map_err(
+                |error| io::Error::new(error.kind(), format!("cannot start a thread: {error}")),
+            )?;
             state.reserved += 1;
             state.threads += 1;
         }
@@ -91,7 +91,7 @@ impl Pool {
 
     /// Starts `work` on a thread of the pool. If the pool has no thread and cannot start one, the
     /// caller does the work.
-    pub(crate) fn run<T: Send + 'static>(
+    pub(crate) fn spawn<T: Send + 'static>(
         &'static self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> BlockingTask<T> {
@@ -108,7 +108,9 @@ impl Pool {
         state.threads += usize::from(grows);
         drop(state);
         self.queued.notify_one();
-        if grows && let Err(error) = (self.start)(self.name, Box::new(move || self.serve(false))) {
+        if grows
+            && let Err(error) = (self.start)(self.name, Box::new(move || self.run_task_loop(false)))
+        {
             self.handle_thread_start_failure(&error);
         }
     }
@@ -131,7 +133,7 @@ impl Pool {
         stranded.into_iter().for_each(|task| run_task(task, || ()));
     }
 
-    fn serve(&self, is_reserved: bool) {
+    fn run_task_loop(&self, is_reserved: bool) {
         while let Some(task) = self.next_task(is_reserved) {
             run_task(task, || self.lock().busy -= 1);
         }
@@ -203,15 +205,15 @@ mod tests {
                 0 => thread::Builder::new().name(name.into()).spawn(serve).map(drop),
                 _ => Err(io::ErrorKind::WouldBlock.into()),
             });
-        POOL.reserve(1).unwrap();
-        assert!(POOL.reserve(2).is_err());
+        POOL.reserve_threads(1).unwrap();
+        assert!(POOL.reserve_threads(2).is_err());
         let gate = Arc::new(Barrier::new(2));
-        let first = POOL.run({
+        let first = POOL.spawn({
             let gate = Arc::clone(&gate);
             move || gate.wait()
         });
         let name = || thread::current().name().map(String::from);
-        let queued: Vec<_> = (0..50).map(|_| POOL.run(name)).collect();
+        let queued: Vec<_> = (0..50).map(|_| POOL.spawn(name)).collect();
         gate.wait();
         block_on(first);
         assert_eq!(block_on(join_all(queued)), vec![Some("only".to_owned()); 50]);
@@ -219,18 +221,18 @@ mod tests {
     }
 
     #[test]
-    fn caller_does_the_work_of_a_pool_without_threads() {
+    fn pool_without_threads_runs_work_on_the_calling_thread() {
         static POOL: Pool =
             Pool::with_spawner("none", |_, _| Err(io::ErrorKind::WouldBlock.into()));
-        assert_eq!(block_on(POOL.run(|| thread::current().id())), thread::current().id());
+        assert_eq!(block_on(POOL.spawn(|| thread::current().id())), thread::current().id());
     }
 
     #[test]
     fn slow_work_delays_no_other_work_while_threads_can_start() {
         static POOL: Pool = Pool::new("growing");
-        POOL.reserve(1).unwrap();
+        POOL.reserve_threads(1).unwrap();
         let gate = Arc::new(Barrier::new(8));
-        let meet = |gate: Arc<Barrier>| POOL.run(move || gate.wait().is_leader());
+        let meet = |gate: Arc<Barrier>| POOL.spawn(move || gate.wait().is_leader());
         let leaders = block_on(join_all(vec![gate; 8].into_iter().map(meet)));
         assert_eq!(leaders.into_iter().filter(|is_leader| *is_leader).count(), 1);
     }

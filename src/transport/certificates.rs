@@ -43,7 +43,7 @@ fn new_key() -> Result<KeyPair, String> {
 
 /// Returns certificate parameters. Validity starts yesterday, to allow for clock skew. It ends no
 /// later than `until` (Unix seconds).
-fn base_params(
+fn base_certificate_params(
     names: Vec<String>,
     common: &str,
     now: Millis,
@@ -80,14 +80,14 @@ pub fn new_authority(now: Millis) -> Result<Pair, String> {
     let digest = Sha256::digest(key.public_key_raw());
     let suffix: String = digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     let name = format!("raftq cluster CA {suffix}");
-    let mut params = base_params(Vec::new(), &name, now, AUTHORITY_YEARS, i64::MAX)?;
+    let mut params = base_certificate_params(Vec::new(), &name, now, AUTHORITY_YEARS, i64::MAX)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key).map_err(|error| describe_error(&error))?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-fn node_params(
+fn node_certificate_params(
     id: NodeId,
     host: &str,
     now: Millis,
@@ -98,7 +98,7 @@ fn node_params(
     if !names.iter().any(|name| name == host) {
         names.push(host.into());
     }
-    let mut params = base_params(names, &format!("node {id}"), now, LEAF_YEARS, until)?;
+    let mut params = base_certificate_params(names, &format!("node {id}"), now, LEAF_YEARS, until)?;
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     Ok(params)
@@ -127,7 +127,7 @@ impl Authority {
         Ok(Self { issuer: issuer.map_err(|error| describe_error(&error))?, until })
     }
 
-    fn sign(&self, params: &CertificateParams) -> Result<Pair, String> {
+    fn issue_certificate(&self, params: &CertificateParams) -> Result<Pair, String> {
         let key = new_key()?;
         let certificate =
             params.signed_by(&key, &self.issuer).map_err(|error| describe_error(&error))?;
@@ -136,14 +136,15 @@ impl Authority {
 
     /// Issues a certificate for the node at `host`.
     pub fn node(&self, id: NodeId, host: &str, now: Millis) -> Result<Pair, String> {
-        self.sign(&node_params(id, host, now, self.until)?)
+        self.issue_certificate(&node_certificate_params(id, host, now, self.until)?)
     }
 
     /// Issues a client certificate, which has admin rights.
     pub fn client(&self, name: &str, now: Millis) -> Result<Pair, String> {
-        let mut params = base_params(vec![client_name(name)], name, now, LEAF_YEARS, self.until)?;
+        let mut params =
+            base_certificate_params(vec![client_name(name)], name, now, LEAF_YEARS, self.until)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(&params)
+        self.issue_certificate(&params)
     }
 
     /// Issues a node certificate for a signing request, so that the private key stays on its host.
@@ -157,8 +158,8 @@ impl Authority {
         let asked = CertificateSigningRequestParams::from_pem(request)
             .map_err(|error| describe_error(&error))?;
         // Only the request's public key is used.
-        let certificate =
-            node_params(id, host, now, self.until)?.signed_by(&asked.public_key, &self.issuer);
+        let certificate = node_certificate_params(id, host, now, self.until)?
+            .signed_by(&asked.public_key, &self.issuer);
         Ok(certificate.map_err(|error| describe_error(&error))?.pem())
     }
 }

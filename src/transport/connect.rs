@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn unresponsive_address_yields_to_a_working_one() {
+    fn unresponsive_address_falls_back_to_a_working_one() {
         let names = names(4);
         assert_eq!(connect_to_mock_addrs(&names, 1).unwrap(), addr(4));
         assert_eq!(names.addrs(NAME), [addr(4), addr(1), addr(2), addr(3)]);

@@ -77,26 +77,26 @@ impl Names {
         }))
     }
 
-    fn cache(&self) -> MutexGuard<'_, BTreeMap<String, CacheEntry>> {
+    fn lock_cache(&self) -> MutexGuard<'_, BTreeMap<String, CacheEntry>> {
         self.0.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the cached addresses, which are empty until the first lookup finishes.
     #[must_use]
     pub fn addrs(&self, name: &str) -> Vec<SocketAddr> {
-        self.cache().get(name).map(|known| known.addrs.clone()).unwrap_or_default()
+        self.lock_cache().get(name).map(|known| known.addrs.clone()).unwrap_or_default()
     }
 
     /// Returns whether any lookup is running.
     #[must_use]
     pub fn are_looked_up(&self) -> bool {
-        self.cache().values().any(|known| known.in_flight.is_some())
+        self.lock_cache().values().any(|known| known.in_flight.is_some())
     }
 
     /// Returns whether a name has a lookup running and no cached address.
     #[must_use]
     pub fn is_unanswered(&self, name: &str) -> bool {
-        let all = self.cache();
+        let all = self.lock_cache();
         all.get(name).is_some_and(|known| known.addrs.is_empty() && known.in_flight.is_some())
     }
 
@@ -105,7 +105,7 @@ impl Names {
     /// lookup continues after a timeout, and later calls wait for that same lookup.
     pub async fn find(&self, name: &str, patience: Duration) -> io::Result<Vec<SocketAddr>> {
         let is_known = !self.addrs(name).is_empty();
-        let answer = self.start_lookup(name)?;
+        let answer = self.start_or_join_lookup(name)?;
         let ended = timeout(if is_known { HEAD_START } else { patience }, answer).await;
         let addrs = self.addrs(name);
         if !addrs.is_empty() {
@@ -123,8 +123,8 @@ impl Names {
     }
 
     /// Starts a lookup, unless one is running for that name.
-    fn start_lookup(&self, name: &str) -> io::Result<Lookup> {
-        let mut all = self.cache();
+    fn start_or_join_lookup(&self, name: &str) -> io::Result<Lookup> {
+        let mut all = self.lock_cache();
         if !all.contains_key(name) && all.len() >= NAMES_MAX {
             let idle = all.iter().find(|(_, known)| known.in_flight.is_none());
             let idle = idle.map(|(name, _)| name.clone());
@@ -142,7 +142,7 @@ impl Names {
         known.in_flight = Some(answer.clone());
         drop(all);
         let (names, name) = (self.clone(), name.to_owned());
-        tasks::LOOKUPS.run(move || {
+        tasks::LOOKUPS.spawn(move || {
             let found = (names.0.look_up)(&name);
             let _nobody_waits = done.send(names.store_result(&name, found)).is_err();
         });
@@ -152,7 +152,7 @@ impl Names {
     /// Stores a lookup's result. Known addresses keep their order. A failed lookup leaves the
     /// cached addresses unchanged.
     fn store_result(&self, name: &str, found: io::Result<Vec<SocketAddr>>) -> Result<(), Arc<str>> {
-        let mut all = self.cache();
+        let mut all = self.lock_cache();
         let Some(known) = all.get_mut(name) else { return Ok(()) };
         known.in_flight = None;
         let found = found.map_err(|error| Arc::from(error.to_string()))?;
@@ -170,17 +170,17 @@ impl Names {
 
     /// Moves an address that responded to the front.
     pub fn answered(&self, name: &str, addr: SocketAddr) {
-        self.move_to_back(name, |known| *known != addr);
+        self.deprioritize_addrs(name, |known| *known != addr);
     }
 
     /// Moves an address that failed to the back.
     pub fn failed(&self, name: &str, addr: SocketAddr) {
-        self.move_to_back(name, |known| *known == addr);
+        self.deprioritize_addrs(name, |known| *known == addr);
     }
 
     /// Moves the matching addresses to the back, with a stable sort.
-    fn move_to_back(&self, name: &str, is_last: impl Fn(&SocketAddr) -> bool) {
-        if let Some(known) = self.cache().get_mut(name) {
+    fn deprioritize_addrs(&self, name: &str, is_last: impl Fn(&SocketAddr) -> bool) {
+        if let Some(known) = self.lock_cache().get_mut(name) {
             collections::sort_by_key(&mut known.addrs, is_last);
         }
     }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn timed_out_lookup_is_reused() {
+    fn retry_after_a_timeout_joins_the_lookup_in_progress() {
         let (names, say, begun) = scripted_names();
         for _ in 0..3 {
             let error = find(&names, Duration::from_millis(5)).unwrap_err();
@@ -263,12 +263,18 @@ mod tests {
     fn concurrent_lookups_are_bounded_by_the_cache_size() {
         let (names, say, _) = scripted_names();
         for number in 0..NAMES_MAX {
-            drop(names.start_lookup(&format!("n{number}:1")).unwrap());
+            drop(names.start_or_join_lookup(&format!("n{number}:1")).unwrap());
         }
-        assert!(names.start_lookup("n1:1").is_ok() && names.start_lookup("another:1").is_err());
+        assert!(
+            names.start_or_join_lookup("n1:1").is_ok()
+                && names.start_or_join_lookup("another:1").is_err()
+        );
         drop(say);
         wait_for_lookups(&names);
-        assert!(names.start_lookup("another:1").is_ok(), "it takes the place of one that is known");
-        assert_eq!(names.cache().len(), NAMES_MAX);
+        assert!(
+            names.start_or_join_lookup("another:1").is_ok(),
+            "it takes the place of one that is known"
+        );
+        assert_eq!(names.lock_cache().len(), NAMES_MAX);
     }
 }

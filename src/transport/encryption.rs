@@ -83,7 +83,7 @@ impl Session {
         Self { state: Mutex::new(State { stream, peeked: None }), verified_names }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -94,17 +94,23 @@ impl Session {
     /// Returns the other end's certificate chain, starting with the leaf.
     #[cfg(feature = "server")]
     pub(in crate::transport) fn peer_chain(&self) -> Vec<CertificateDer<'static>> {
-        self.state().stream.get_ref().1.peer_certificates().map(<[_]>::to_vec).unwrap_or_default()
+        self.lock_state()
+            .stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .map(<[_]>::to_vec)
+            .unwrap_or_default()
     }
 
     /// Returns whether this end opened the connection.
     #[cfg(feature = "server")]
     pub(in crate::transport) fn is_client(&self) -> bool {
-        matches!(self.state().stream, TlsStream::Client(_))
+        matches!(self.lock_state().stream, TlsStream::Client(_))
     }
 
-    pub(in crate::transport) fn unread_byte(&self, byte: Option<u8>) {
-        self.state().peeked = byte;
+    pub(in crate::transport) fn set_peeked_byte(&self, byte: Option<u8>) {
+        self.lock_state().peeked = byte;
     }
 
     pub(in crate::transport) fn poll_read(
@@ -112,7 +118,7 @@ impl Session {
         cx: &mut Context<'_>,
         into: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if let (Some(byte), Some(first)) = (state.peeked, into.first_mut()) {
             *first = byte;
             state.peeked = None;
@@ -126,15 +132,15 @@ impl Session {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.state().stream).poll_write(cx, bytes)
+        Pin::new(&mut self.lock_state().stream).poll_write(cx, bytes)
     }
 
     pub(in crate::transport) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.state().stream).poll_flush(cx)
+        Pin::new(&mut self.lock_state().stream).poll_flush(cx)
     }
 
     pub(in crate::transport) fn poll_close(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.state().stream).poll_close(cx)
+        Pin::new(&mut self.lock_state().stream).poll_close(cx)
     }
 }
 
@@ -179,13 +185,13 @@ pub fn end_of(certificate: &[u8]) -> Result<i64, String> {
 
 /// Returns the `ring` provider. The post-quantum provider needs a far larger C build.
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but is otherwise sound")]
-pub(in crate::transport) fn provider() -> Arc<CryptoProvider> {
+pub(in crate::transport) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-pub(in crate::transport) fn root_store(pem: &[u8]) -> Result<Arc<RootCertStore>, String> {
+pub(in crate::transport) fn parse_root_store(pem: &[u8]) -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
-    for certificate in pem::certificates(pem)? {
+    for certificate in pem::parse_certificates(pem)? {
         roots.add(certificate).map_err(|error| error.to_string())?;
     }
     if roots.is_empty() { Err("it contains no certificate".into()) } else { Ok(Arc::new(roots)) }
@@ -194,17 +200,18 @@ pub(in crate::transport) fn root_store(pem: &[u8]) -> Result<Arc<RootCertStore>,
 /// A certificate chain and its private key.
 type OwnCertificate = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn own_certificate(certificate: &[u8], key: &[u8]) -> Result<OwnCertificate, String> {
-    let chain = pem::certificates(certificate).map_err(|why| format!("the certificate: {why}"))?;
-    let key = pem::private_key(key).map_err(|why| format!("the key: {why}"))?;
+fn parse_chain_and_key(certificate: &[u8], key: &[u8]) -> Result<OwnCertificate, String> {
+    let chain =
+        pem::parse_certificates(certificate).map_err(|why| format!("the certificate: {why}"))?;
+    let key = pem::parse_private_key(key).map_err(|why| format!("the key: {why}"))?;
     Ok((chain, key))
 }
 
 /// Starts a client configuration that trusts these issuers.
-fn client_builder(
+fn client_config_builder(
     trusted: TrustedIssuers,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
-    let provider = provider();
+    let provider = crypto_provider();
     let verifier = Verifier { trusted, provider: Arc::clone(&provider) };
     let config =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -229,13 +236,15 @@ impl Connector {
     /// Creates a connector that trusts the CAs in `ca`. `shown` is the client's certificate and
     /// private key. All inputs are PEM.
     pub fn new(ca: &[u8], shown: Option<(&[u8], &[u8])>) -> Result<Self, String> {
-        let roots = root_store(ca).map_err(|why| format!("the CA file: {why}"))?;
-        let config =
-            client_builder(TrustedIssuers::Authority(server_verifier(roots, &provider())?))?;
+        let roots = parse_root_store(ca).map_err(|why| format!("the CA file: {why}"))?;
+        let config = client_config_builder(TrustedIssuers::Authority(server_verifier(
+            roots,
+            &crypto_provider(),
+        )?))?;
         let config = match shown {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
-                let (chain, key) = own_certificate(certificate, key)?;
+                let (chain, key) = parse_chain_and_key(certificate, key)?;
                 config.with_client_auth_cert(chain, key).map_err(|error| error.to_string())?
             }
         };
@@ -244,7 +253,7 @@ impl Connector {
 
     /// Trusts the CA with this SHA-256 hash. The peer must include that CA in its chain.
     pub fn pinned(authority: &[u8]) -> Result<Self, String> {
-        let config = client_builder(TrustedIssuers::Hash(authority.to_vec()))?;
+        let config = client_config_builder(TrustedIssuers::Hash(authority.to_vec()))?;
         Ok(Self::from_config(config.with_no_client_auth(), OrPlain::Never))
     }
 
@@ -253,7 +262,7 @@ impl Connector {
     #[cfg(feature = "server")]
     pub(in crate::transport) fn unverified() -> Result<Self, String> {
         Ok(Self::from_config(
-            client_builder(TrustedIssuers::Any)?.with_no_client_auth(),
+            client_config_builder(TrustedIssuers::Any)?.with_no_client_auth(),
             OrPlain::Never,
         ))
     }
@@ -315,13 +324,13 @@ impl std::fmt::Debug for Acceptor {
 impl Acceptor {
     /// Presents a certificate and verifies clients against `ca`. A client certificate is optional.
     pub fn new(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, String> {
-        let provider = provider();
-        let roots = root_store(ca).map_err(|why| format!("the CA file: {why}"))?;
+        let provider = crypto_provider();
+        let roots = parse_root_store(ca).map_err(|why| format!("the CA file: {why}"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .allow_unauthenticated()
             .build()
             .map_err(|error| error.to_string())?;
-        let (chain, key) = own_certificate(certificate, key)?;
+        let (chain, key) = parse_chain_and_key(certificate, key)?;
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?

@@ -27,7 +27,7 @@ impl Validity {
         self.not_after.saturating_sub(self.not_before)
     }
 
-    pub(crate) fn state(self, now: Millis) -> State {
+    pub(crate) fn expiry_state(self, now: Millis) -> State {
         match self.seconds_left(now) {
             ..0 => State::Expired,
             left if left < self.lifetime_seconds() / WARNING_DIVISOR => State::Expiring,
@@ -64,28 +64,28 @@ pub(crate) struct Warning {
 
 impl Expiry {
     /// Returns the validity of the certificate that expires first.
-    pub(crate) fn earliest(&self) -> Validity {
+    pub(crate) fn earliest_expiring_validity(&self) -> Validity {
         self.ca.filter(|ca| ca.not_after <= self.node.not_after).unwrap_or(self.node)
     }
 
     /// Returns the states of the node's certificate and CA, in that order.
-    pub(crate) fn states(&self, now: Millis) -> (State, State) {
-        (self.node.state(now), self.ca.map_or(State::Valid, |ca| ca.state(now)))
+    pub(crate) fn node_and_ca_states(&self, now: Millis) -> (State, State) {
+        (self.node.expiry_state(now), self.ca.map_or(State::Valid, |ca| ca.expiry_state(now)))
     }
 
     pub(crate) fn warnings(&self, now: Millis) -> Vec<Warning> {
-        let node = warning(self.node, now, "certificate", "renew it");
-        let ca = self.ca.and_then(|ca| warning(ca, now, "CA certificate", "rotate the CA"));
+        let node = expiry_warning(self.node, now, "certificate", "renew it");
+        let ca = self.ca.and_then(|ca| expiry_warning(ca, now, "CA certificate", "rotate the CA"));
         node.into_iter().chain(ca).collect()
     }
 }
 
-fn warning(validity: Validity, now: Millis, what: &str, remedy: &str) -> Option<Warning> {
-    let (state, at) = (validity.state(now), format_timestamp(validity.not_after));
+fn expiry_warning(validity: Validity, now: Millis, what: &str, remedy: &str) -> Option<Warning> {
+    let (state, at) = (validity.expiry_state(now), format_timestamp(validity.not_after));
     let when = match state {
         State::Valid => return None,
         State::Expiring => {
-            format!("expires in {}, at {at}", format_span(validity.seconds_left(now)))
+            format!("expires in {}, at {at}", format_duration(validity.seconds_left(now)))
         }
         State::Expired => format!("has expired, at {at}"),
     };
@@ -93,7 +93,7 @@ fn warning(validity: Validity, now: Millis, what: &str, remedy: &str) -> Option<
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice.
-fn format_span(seconds: i64) -> String {
+fn format_duration(seconds: i64) -> String {
     let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
     match units.into_iter().find(|(unit, _)| seconds >= 2 * unit) {
         Some((unit, name)) => format!("{} {name}", seconds / unit),
@@ -108,8 +108,8 @@ mod tests {
     #[test]
     fn warning_starts_below_one_fifth_of_the_lifetime() {
         let validity = Validity { not_before: 1000, not_after: 2000 };
-        let states =
-            [1800, 1801, 2000, 2001].map(|seconds: u64| validity.state(Millis(seconds * 1000)));
+        let states = [1800, 1801, 2000, 2001]
+            .map(|seconds: u64| validity.expiry_state(Millis(seconds * 1000)));
         assert_eq!(states, [State::Valid, State::Expiring, State::Expiring, State::Expired]);
     }
 }

@@ -31,7 +31,7 @@ fn socket_name(client: SocketAddr, node: SocketAddr) -> String {
 /// Creates a proof for the connection from `client` to `node`. Returns `None` if the node is on
 /// another host or the socket cannot be created. The node then requires another credential.
 #[cfg(target_os = "linux")]
-pub(crate) fn prove(client: SocketAddr, node: SocketAddr) -> Option<Proof> {
+pub(crate) fn create_uid_proof(client: SocketAddr, node: SocketAddr) -> Option<Proof> {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net;
 
@@ -48,7 +48,7 @@ pub(crate) fn prove(client: SocketAddr, node: SocketAddr) -> Option<Proof> {
 
 /// Abstract Unix sockets exist only on Linux.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn prove(_client: SocketAddr, _node: SocketAddr) -> Option<Proof> {
+pub(crate) fn create_uid_proof(_client: SocketAddr, _node: SocketAddr) -> Option<Proof> {
     None
 }
 
@@ -77,7 +77,7 @@ mod tests {
         let node = listener.local_addr().unwrap();
         let streams = [(); 2].map(|()| TcpStream::connect(node).unwrap());
         let [client, relay] = streams.each_ref().map(|stream| stream.local_addr().unwrap());
-        let proof = prove(client, node).unwrap();
+        let proof = create_uid_proof(client, node).unwrap();
         assert_eq!(proven_uid(client, node), Some(rustix::process::geteuid().as_raw()));
         assert_eq!(proven_uid(relay, node), None);
         drop(proof);
@@ -85,8 +85,8 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_to_another_host_gets_no_proof() {
+    fn connection_to_another_host_gets_no_local_auth_proof() {
         let (client, node) = ("192.0.2.1:40000".parse(), "192.0.2.2:7101".parse());
-        assert!(prove(client.unwrap(), node.unwrap()).is_none());
+        assert!(create_uid_proof(client.unwrap(), node.unwrap()).is_none());
     }
 }

@@ -21,7 +21,7 @@ impl Session {
         match *self {}
     }
 
-    pub(in crate::transport) fn unread_byte(&self, _byte: Option<u8>) {
+    pub(in crate::transport) fn set_peeked_byte(&self, _byte: Option<u8>) {
         match *self {}
     }
 

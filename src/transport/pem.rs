@@ -14,19 +14,19 @@ const DER_OID_TAG: u8 = 6;
 const LABEL_CHARS_MAX: usize = 40;
 
 /// Returns the certificates in a file.
-pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    check_blocks(pem)?;
+pub(super) fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    validate_pem_blocks(pem)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     all.map_err(|error| format!("it is not a PEM certificate: {error}"))
 }
 
 /// Returns the first private key in a file.
-pub(super) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    check_blocks(pem)?;
+pub(super) fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    validate_pem_blocks(pem)?;
     PrivateKeyDer::from_pem_slice(pem).map_err(|error| error.to_string())
 }
 
-fn check_blocks(pem: &[u8]) -> Result<(), String> {
+fn validate_pem_blocks(pem: &[u8]) -> Result<(), String> {
     if pem.contains(&DER_OID_TAG) {
         return Err("it contains binary data: use only certificates and keys in PEM format".into());
     }

@@ -60,7 +60,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     if metadata.is_dir() {
         return Err(SecretFileError::Io(io::ErrorKind::IsADirectory.into()));
     }
-    check(&metadata)?;
+    check_permissions(&metadata)?;
     let mut bytes = Vec::new();
     if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
         return Err(SecretFileError::Io(io::ErrorKind::FileTooLarge.into()));
@@ -70,21 +70,25 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, SecretFileError> {
 
 /// Checks the permissions of a secret file.
 #[cfg(unix)]
-pub(crate) fn check(metadata: &Metadata) -> Result<(), SecretFileError> {
+pub(crate) fn check_permissions(metadata: &Metadata) -> Result<(), SecretFileError> {
     use std::os::unix::fs::MetadataExt;
 
     let mode = metadata.mode() & 0o7777;
-    if is_private(metadata.uid(), mode) { Ok(()) } else { Err(SecretFileError::Exposed { mode }) }
+    if is_safe_secret_mode(metadata.uid(), mode) {
+        Ok(())
+    } else {
+        Err(SecretFileError::Exposed { mode })
+    }
 }
 
 /// Other systems have no permission bits to check.
 #[cfg(not(unix))]
-pub(crate) fn check(_metadata: &Metadata) -> Result<(), SecretFileError> {
+pub(crate) fn check_permissions(_metadata: &Metadata) -> Result<(), SecretFileError> {
     Ok(())
 }
 
 #[cfg(unix)]
-fn is_private(owner: u32, mode: u32) -> bool {
+fn is_safe_secret_mode(owner: u32, mode: u32) -> bool {
     let forbidden = if owner == 0 { 0o037 } else { 0o077 };
     mode & forbidden == 0
 }
@@ -94,15 +98,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_may_read_only_a_file_that_root_owns() {
+    fn group_readable_secret_file_must_be_owned_by_root() {
         for mode in [0o400, 0o600, 0o700] {
-            assert!(is_private(0, mode) && is_private(1000, mode), "{mode:o}");
+            assert!(is_safe_secret_mode(0, mode) && is_safe_secret_mode(1000, mode), "{mode:o}");
         }
         for mode in [0o440, 0o640] {
-            assert!(is_private(0, mode) && !is_private(1000, mode), "{mode:o}");
+            assert!(is_safe_secret_mode(0, mode) && !is_safe_secret_mode(1000, mode), "{mode:o}");
         }
         for mode in [0o660, 0o650, 0o644, 0o604, 0o602, 0o601] {
-            assert!(!is_private(0, mode) && !is_private(1000, mode), "{mode:o}");
+            assert!(!is_safe_secret_mode(0, mode) && !is_safe_secret_mode(1000, mode), "{mode:o}");
         }
     }
 }

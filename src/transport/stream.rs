@@ -77,7 +77,7 @@ impl Stream {
 
     /// Returns the TLS session, or `None` if the connection is plain text.
     #[cfg(feature = "server")]
-    pub(crate) fn session(&self) -> Option<&Arc<Session>> {
+    pub(crate) fn tls_session(&self) -> Option<&Arc<Session>> {
         self.tls.as_ref()
     }
 
@@ -88,7 +88,7 @@ impl Stream {
             None => self.socket.peek(&mut first).await?,
             Some(tls) => {
                 let count = (&mut &*self).read(&mut first).await?;
-                tls.unread_byte(first.first().copied().filter(|_| count > 0));
+                tls.set_peeked_byte(first.first().copied().filter(|_| count > 0));
                 count
             }
         };

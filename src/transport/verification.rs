@@ -14,10 +14,11 @@ use rustls::{CertificateError, Error};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use crate::transport::encryption::{
-    Connector, Session, client_in, dns_names, node_in, provider, root_store, server_verifier,
+    Connector, Session, client_in, crypto_provider, dns_names, node_in, parse_root_store,
+    server_verifier,
 };
 use crate::transport::expiry::{Expiry, Validity, format_timestamp};
-use crate::transport::pem::certificates;
+use crate::transport::pem::parse_certificates;
 
 /// Maximum number of issuers above a certificate; webpki accepts six intermediates and a root.
 const ISSUERS_MAX: usize = 7;
@@ -35,23 +36,23 @@ pub(crate) struct CaBundle {
 
 impl CaBundle {
     pub(crate) fn new(pem: &[u8]) -> Result<Self, String> {
-        let (roots, provider) = (root_store(pem)?, provider());
+        let (roots, provider) = (parse_root_store(pem)?, crypto_provider());
         let servers = server_verifier(Arc::clone(&roots), &provider)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         let clients = clients.map_err(|error| error.to_string())?;
-        Ok(Self { certificates: certificates(pem)?, servers, clients })
+        Ok(Self { certificates: parse_certificates(pem)?, servers, clients })
     }
 
     /// Verifies a node's certificate chain as its peers do: as a server and as a client.
     pub(crate) fn verify_node(&self, pem: &[u8]) -> Result<(), String> {
-        let chain = certificates(pem)?;
+        let chain = parse_certificates(pem)?;
         self.verify_as_server(&chain)?;
         self.verify_as_client(&chain)
     }
 
     /// Verifies a client's certificate chain.
     pub(crate) fn verify_client(&self, pem: &[u8]) -> Result<(), String> {
-        self.verify_as_client(&certificates(pem)?)
+        self.verify_as_client(&parse_certificates(pem)?)
     }
 
     /// Verifies the certificate that the other end of an open connection presented, if any.
@@ -69,13 +70,13 @@ impl CaBundle {
         let name = name.and_then(|name| ServerName::try_from(name).ok());
         let name = name.ok_or("it has no subject alternative name N.node.raftq")?;
         let verified = self.servers.verify_server_cert(leaf, issuers, &name, &[], UnixTime::now());
-        verified.map(drop).map_err(|error| describe(&error, "serverAuth"))
+        verified.map(drop).map_err(|error| describe_verify_error(&error, "serverAuth"))
     }
 
     fn verify_as_client(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         let (leaf, issuers) = chain.split_first().ok_or("it contains no certificate")?;
         let verified = self.clients.verify_client_cert(leaf, issuers, UnixTime::now());
-        verified.map(drop).map_err(|error| describe(&error, "clientAuth"))
+        verified.map(drop).map_err(|error| describe_verify_error(&error, "clientAuth"))
     }
 
     /// Appends the issuing CA to a chain if the CA is missing. Returns the chain and its expiry.
@@ -83,10 +84,10 @@ impl CaBundle {
     /// A node always presents its CA, for two reasons. A ticket holder knows only the CA's hash,
     /// and `cluster status` reads the CA's expiry from the handshake.
     pub(crate) fn chain_with_issuing_ca(&self, pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
-        let chain = certificates(pem)?;
+        let chain = parse_certificates(pem)?;
         let leaf = chain.first().ok_or("it contains no certificate")?;
         let issuers = issuer_path_to_trusted_ca(leaf, &chain, &self.certificates);
-        let expiry = expiry(leaf, &issuers).ok_or("it is not a valid X.509 certificate")?;
+        let expiry = chain_expiry(leaf, &issuers).ok_or("it is not a valid X.509 certificate")?;
         let missing = issuers.iter().copied().filter(|issuer| !chain.contains(issuer));
         let pem: String = chain.iter().chain(missing).map(|der| to_pem(der)).collect();
         Ok((pem.into_bytes(), expiry))
@@ -96,12 +97,12 @@ impl CaBundle {
 /// Splits a file into certificates. Each is converted to canonical PEM, so that duplicates compare
 /// equal.
 pub(crate) fn split_certificates(pem: &[u8]) -> Result<Vec<String>, String> {
-    Ok(certificates(pem)?.iter().map(|der| to_pem(der)).collect())
+    Ok(parse_certificates(pem)?.iter().map(|der| to_pem(der)).collect())
 }
 
 /// Returns the client name in the first certificate of a file.
 pub(crate) fn client_name_in(pem: &[u8]) -> Option<String> {
-    dns_names(certificates(pem).ok()?.first()?)
+    dns_names(parse_certificates(pem).ok()?.first()?)
         .iter()
         .find_map(|name| client_in(name).map(str::to_owned))
 }
@@ -117,7 +118,7 @@ fn to_pem(der: &[u8]) -> String {
 
 /// Explains a verification error. The text omits the current time, so that a retry produces the
 /// same message.
-fn describe(error: &Error, usage: &str) -> String {
+fn describe_verify_error(error: &Error, usage: &str) -> String {
     let at = |time: &UnixTime| format_timestamp(i64::try_from(time.as_secs()).unwrap_or(i64::MAX));
     let Error::InvalidCertificate(fault) = error else { return error.to_string() };
     #[expect(clippy::wildcard_enum_match_arm, reason = "rustls describes the rare errors")]
@@ -151,7 +152,7 @@ fn parse_x509_der<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>
     X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
 }
 
-fn validity(der: &CertificateDer<'_>) -> Option<Validity> {
+fn parse_validity(der: &CertificateDer<'_>) -> Option<Validity> {
     let parsed = parse_x509_der(der)?;
     let (start, end) = (parsed.validity().not_before, parsed.validity().not_after);
     Some(Validity { not_before: start.timestamp(), not_after: end.timestamp() })
@@ -159,7 +160,7 @@ fn validity(der: &CertificateDer<'_>) -> Option<Validity> {
 
 /// Compares names and key identifiers. Signatures are not checked, because the result only selects
 /// which dates to report.
-fn is_issued_by(child: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
+fn matches_issuer_name_and_key_id(child: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let (Some(child), Some(issuer)) = (parse_x509_der(child), parse_x509_der(issuer)) else {
         return false;
     };
@@ -190,8 +191,9 @@ fn issuer_path_to_trusted_ca<'a>(
     while path.len() < ISSUERS_MAX {
         let child = path.last().copied().unwrap_or(leaf);
         let find = |candidates: &'a [CertificateDer<'static>]| {
-            let matching = candidates.iter().filter(|issuer| is_issued_by(child, issuer));
-            matching.max_by_key(|issuer| validity(issuer).map(|it| it.not_after))
+            let matching =
+                candidates.iter().filter(|issuer| matches_issuer_name_and_key_id(child, issuer));
+            matching.max_by_key(|issuer| parse_validity(issuer).map(|it| it.not_after))
         };
         if let Some(anchor) = find(trusted) {
             path.push(anchor);
@@ -205,9 +207,10 @@ fn issuer_path_to_trusted_ca<'a>(
     path
 }
 
-fn expiry(leaf: &CertificateDer<'_>, issuers: &[&CertificateDer<'_>]) -> Option<Expiry> {
-    let ca = issuers.iter().filter_map(|issuer| validity(issuer)).min_by_key(|it| it.not_after);
-    Some(Expiry { node: validity(leaf)?, ca })
+fn chain_expiry(leaf: &CertificateDer<'_>, issuers: &[&CertificateDer<'_>]) -> Option<Expiry> {
+    let ca =
+        issuers.iter().filter_map(|issuer| parse_validity(issuer)).min_by_key(|it| it.not_after);
+    Some(Expiry { node: parse_validity(leaf)?, ca })
 }
 
 /// Reads the dates of the certificates that a node presents, even if they have expired.
@@ -216,7 +219,8 @@ fn expiry(leaf: &CertificateDer<'_>, issuers: &[&CertificateDer<'_>]) -> Option<
 pub(crate) async fn fetch_certificate_expiry(socket: TcpStream) -> io::Result<Expiry> {
     let connector = Connector::unverified().map_err(io::Error::other)?;
     let chain = connector.connect("localhost", socket).await?.peer_chain();
-    let found =
-        chain.first().and_then(|leaf| expiry(leaf, &issuer_path_to_trusted_ca(leaf, &chain, &[])));
+    let found = chain
+        .first()
+        .and_then(|leaf| chain_expiry(leaf, &issuer_path_to_trusted_ca(leaf, &chain, &[])));
     found.ok_or_else(|| io::Error::other("the node presented no valid certificate"))
 }

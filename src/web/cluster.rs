@@ -28,11 +28,15 @@ impl Cluster {
     /// Returns the leader's view of the cluster. Falls back to this node's view if no leader
     /// responds in time.
     pub async fn status(&self, client: &Client, ctx: &Ctx) -> Result<ClusterStatus, Refusal> {
-        Ok(self.health(client, ctx).await?.status)
+        Ok(self.cached_or_fetched_health(client, ctx).await?.status)
     }
 
     /// Like [`Cluster::status`], with the findings.
-    pub(super) async fn health(&self, client: &Client, ctx: &Ctx) -> Result<Health, Refusal> {
+    pub(super) async fn cached_or_fetched_health(
+        &self,
+        client: &Client,
+        ctx: &Ctx,
+    ) -> Result<Health, Refusal> {
         let mut last = self.0.lock().await;
         if let Some((at, health)) = &*last
             && clock::monotonic().saturating_sub(*at) < CACHE_TTL

@@ -22,7 +22,7 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 
 const NO_TICKET: &str = "this ticket is invalid, expired or already used\n";
 
-pub(super) async fn respond(ctx: &Ctx, request: Request) -> Response {
+pub(super) async fn handle_join_request(ctx: &Ctx, request: Request) -> Response {
     let Some(tls) = &ctx.shared.tls else {
         return text(StatusCode::NOT_FOUND, "this node has no certificates\n");
     };
@@ -38,7 +38,7 @@ pub(super) async fn respond(ctx: &Ctx, request: Request) -> Response {
         return text(StatusCode::BAD_REQUEST, "invalid certificate request\n");
     };
     let (dir, now) = (tls.dir().to_owned(), (ctx.shared.wall)());
-    match spawn_blocking(move || issue_certificate(&dir, &asked, now)).await {
+    match spawn_blocking(move || redeem_ticket_for_certificate(&dir, &asked, now)).await {
         Ok(given) => response::json(StatusCode::OK, &given),
         Err(why) => {
             log::warn!("rejected a certificate request: {}", why.trim());
@@ -47,7 +47,7 @@ pub(super) async fn respond(ctx: &Ctx, request: Request) -> Response {
     }
 }
 
-fn issue_certificate(dir: &Path, asked: &Asked, now: Millis) -> Result<Given, String> {
+fn redeem_ticket_for_certificate(dir: &Path, asked: &Asked, now: Millis) -> Result<Given, String> {
     let secret = from_digits(&asked.secret).filter(|secret| secret.len() >= 16).ok_or(NO_TICKET)?;
     let path = dir.join(INVITATIONS).join(file_name(&secret));
     let written = fs::read(&path).map_err(|error| {

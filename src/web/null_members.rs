@@ -14,11 +14,12 @@ pub(super) fn blank_null_members(json: &[u8]) -> Vec<u8> {
             b',' => comma = Some(start),
             b'"' => {
                 rest = skip_string(rest);
-                let Some(behind) = strip_token(rest, b":").and_then(|it| strip_token(it, b"null"))
+                let Some(behind) = strip_whitespace_and_prefix(rest, b":")
+                    .and_then(|it| strip_whitespace_and_prefix(it, b"null"))
                 else {
                     continue;
                 };
-                let next_member = strip_token(behind, b",");
+                let next_member = strip_whitespace_and_prefix(behind, b",");
                 let from = comma.filter(|_| next_member.is_none()).unwrap_or(start);
                 rest = next_member.unwrap_or(behind);
                 let member = blanked.get_mut(from..json.len() - rest.len()).unwrap_or_default();
@@ -30,7 +31,7 @@ pub(super) fn blank_null_members(json: &[u8]) -> Vec<u8> {
     blanked
 }
 
-fn strip_token<'a>(json: &'a [u8], token: &[u8]) -> Option<&'a [u8]> {
+fn strip_whitespace_and_prefix<'a>(json: &'a [u8], token: &[u8]) -> Option<&'a [u8]> {
     json.trim_ascii_start().strip_prefix(token)
 }
 

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn cross_site_reads_and_writes_are_rejected() {
+    fn cross_site_requests_are_rejected_except_for_link_navigation() {
         let host = format!("Host: {OWN}");
         let own = format!("Origin: http://{OWN}");
         for (headers, read, change) in [

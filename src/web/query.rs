@@ -136,7 +136,7 @@ impl Query {
             [] => "this path has none".into(),
             names => format!("known: `{}`", names.join("`, `")),
         };
-        Err(Refusal::invalid(format!("{} ({known})", UNKNOWN_PARAMETER.with([&shown]))))
+        Err(Refusal::invalid(format!("{} ({known})", UNKNOWN_PARAMETER.format_with([&shown]))))
     }
 }
 

@@ -73,7 +73,7 @@ const FREE_PARSED_BYTES: usize = 64 << 10;
 /// Returns how much of the budget may be in use with a request for `path`. Workers get more than
 /// other callers, because their requests keep leases and drain the queue. The rest is for frames,
 /// which include the requests that are forwarded to this node, and must fit the largest one.
-fn budget_share_for(budget: &Budget, path: &str) -> usize {
+fn memory_limit_for_path(budget: &Budget, path: &str) -> usize {
     let (whole, eighth) = (budget.bytes_max(), budget.bytes_max() / 8);
     let for_workers = whole.saturating_sub(eighth.max(crate::wire::frame::BODY_BYTES_MAX));
     let is_worker = path.starts_with("/api/v1/workers/") || path == "/api/v1/jobs:save-checkpoints";
@@ -92,7 +92,7 @@ fn reserve_parsed_body_memory(
         return Err(Refusal::invalid(text));
     }
     let counted = if bytes > FREE_PARSED_BYTES { bytes.min(share / 2 + 1) } else { 0 };
-    budget.reserve_within_limit(counted, share).ok_or_else(busy_error)
+    budget.reserve_with_limit_override(counted, share).ok_or_else(busy_error)
 }
 
 /// A permit to parse a large body.
@@ -139,8 +139,8 @@ impl Call {
         replica_queries::reply(&self.ctx, rights::signed(&self.pass, request), wait).await
     }
 
-    fn budget_share(&self) -> usize {
-        budget_share_for(&self.ctx.bytes_partial, &self.path)
+    fn memory_limit(&self) -> usize {
+        memory_limit_for_path(&self.ctx.bytes_partial, &self.path)
     }
 
     /// Reads the body. The frame timeout and the shared budget for partial requests both apply.
@@ -152,7 +152,7 @@ impl Call {
             return Err(too_long());
         }
         let declared = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let share = self.budget_share();
+        let share = self.memory_limit();
         let (budget, holds, mut whole) = (&self.ctx.bytes_partial, &mut self.holds, Vec::new());
         let read = async move {
             while let Some(frame) = body.frame().await {
@@ -166,7 +166,11 @@ impl Call {
                 if needed > whole.capacity() {
                     let capacity = (2 * needed).min(declared.unwrap_or(BODY_BYTES_MAX)).max(needed);
                     let counted = capacity.saturating_sub(whole.capacity().max(FREE_BODY_BYTES));
-                    holds.push(budget.reserve_within_limit(counted, share).ok_or_else(busy_error)?);
+                    holds.push(
+                        budget
+                            .reserve_with_limit_override(counted, share)
+                            .ok_or_else(busy_error)?,
+                    );
                     whole.reserve_exact(capacity - whole.len());
                 }
                 whole.extend_from_slice(&data);
@@ -178,8 +182,8 @@ impl Call {
     }
 
     /// Reserves memory for what was built from the body, until the response.
-    pub(in crate::web) fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let (budget, share) = (&self.ctx.bytes_partial, self.budget_share());
+    pub(in crate::web) fn reserve_memory(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let (budget, share) = (&self.ctx.bytes_partial, self.memory_limit());
         // A request must fit once it is the only one.
         let left = share.saturating_sub(self.holds.iter().map(Hold::bytes).sum());
         self.holds.push(reserve_parsed_body_memory(budget, share, bytes.min(left))?);
@@ -188,7 +192,7 @@ impl Call {
 
     /// Parses the body as a JSON object. An empty body counts as `{}`.
     pub async fn object<T: DeserializeOwned + Send + 'static>(&mut self) -> Result<T, Refusal> {
-        self.parse_object_with(parse_json).await
+        self.parse_object_with(parse_json_ignoring_nulls).await
     }
 
     /// Like [`Call::object`], with another parser.
@@ -196,15 +200,16 @@ impl Call {
         &mut self,
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
-        let (budget, share) = (self.ctx.bytes_partial.clone(), self.budget_share());
-        let parsed = self.parse(move |body| {
+        let (budget, share) = (self.ctx.bytes_partial.clone(), self.memory_limit());
+        let parsed = self.read_and_parse_body(move |body| {
             let invalid = |why: String| Refusal::invalid(format!("invalid body: {why}"));
             // serde would assign the items of a list to the fields of a struct.
             if body.trim_ascii_start().starts_with(b"[") {
                 return Err(invalid("expected a JSON object, not a list".into()));
             }
-            let values =
-                input_limits::check_streamed_json(body).map_err(invalid)?.min(body.len() / 2);
+            let values = input_limits::check_streamed_json_limits(body)
+                .map_err(invalid)?
+                .min(body.len() / 2);
             let hold = reserve_parsed_body_memory(&budget, share, values * VALUE_BYTES)?;
             let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
             Ok((parser(body).map_err(|error| invalid(error.to_string()))?, hold))
@@ -215,7 +220,7 @@ impl Call {
     }
 
     /// Reads the body, and parses it without delaying other requests.
-    pub(in crate::web) async fn parse<T: Send + 'static>(
+    pub(in crate::web) async fn read_and_parse_body<T: Send + 'static>(
         &mut self,
         parser: impl FnOnce(&[u8]) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
@@ -231,9 +236,11 @@ impl Call {
 }
 
 /// Parses JSON. Unless `T` gives every `null` a meaning, such keys count as missing.
-pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+pub(in crate::web) fn parse_json_ignoring_nulls<T: DeserializeOwned>(
+    body: &[u8],
+) -> serde_json::Result<T> {
     parse_json_with_error_path(body).or_else(|error| {
-        if !is_null_error(&error) {
+        if !is_unexpected_null_error(&error) {
             return Err(error);
         }
         serde_json::from_slice::<serde::de::IgnoredAny>(body)?;
@@ -241,7 +248,7 @@ pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json
     })
 }
 
-pub(in crate::web) fn is_null_error(error: &serde_json::Error) -> bool {
+pub(in crate::web) fn is_unexpected_null_error(error: &serde_json::Error) -> bool {
     error.to_string().contains("invalid type: null")
 }
 
@@ -306,17 +313,17 @@ mod tests {
     }
 
     #[test]
-    fn worker_routes_get_a_larger_budget_share() {
+    fn worker_routes_get_a_larger_share_of_the_memory_budget() {
         let shares = |mib: usize| {
             let budget = Budget::new(mib << 20);
             ["/api/v1/jobs", "/api/v1/workers/a:report"]
-                .map(|path| budget_share_for(&budget, path) >> 20)
+                .map(|path| memory_limit_for_path(&budget, path) >> 20)
         };
         assert_eq!([shares(24), shares(128)], [[18, 20], [96, 112]]);
     }
 
     #[test]
-    fn exhausted_http_budget_still_admits_small_requests_and_frames() {
+    fn exhausted_http_memory_budget_still_admits_small_requests_and_binary_frames() {
         let budget = Budget::new(24 << 20);
         let share = 18 << 20;
         let _bodies = budget.hold(share).unwrap();

@@ -6,7 +6,7 @@ use hyper::{StatusCode, header};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::format::input_limits::abridge;
+use crate::format::input_limits::truncate_middle;
 use crate::format::number::Number;
 use crate::net::http::messages::{Response, whole};
 use crate::phrases::SLOW_BODY;
@@ -85,7 +85,7 @@ impl RefusalShape {
         let retry_after_ms = retry_after_ms.or(is_later.then_some(RETRY_DELAY_MS));
         Self {
             code: code.as_str(),
-            message: abridge(message).into_owned(),
+            message: truncate_middle(message).into_owned(),
             unknown: *unknown,
             retry_after_ms: retry_after_ms.map(Number),
             item: *item,
@@ -106,7 +106,9 @@ pub fn status(refusal: &Refusal) -> StatusCode {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::FailedPrecondition | Code::StaleFence => StatusCode::CONFLICT,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::DeadlineExceeded if SLOW_BODY.is_in(&refusal.message) => StatusCode::REQUEST_TIMEOUT,
+        Code::DeadlineExceeded if SLOW_BODY.occurs_in(&refusal.message) => {
+            StatusCode::REQUEST_TIMEOUT
+        }
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable | Code::NotLeader if refusal.unknown => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable | Code::NotLeader => StatusCode::SERVICE_UNAVAILABLE,

@@ -81,8 +81,8 @@ impl Pages {
         let client = Client::builder()
             .seeds(peers)
             .name(concat!("raftq http/", env!("CARGO_PKG_VERSION")))
-            .encryption(tls)
-            .local_auth(true)
+            .tls_connector(tls)
+            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         let site = Arc::new(Inner {
@@ -97,17 +97,18 @@ impl Pages {
 
     /// Samples the backlog for the charts until the node stops.
     pub(crate) fn start_sampling(&self, ctx: &Arc<Ctx>) {
-        self.backlog.start(ctx);
+        self.backlog.start_sampling(ctx);
     }
 }
 
 impl Site for Pages {
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response> {
         let is_api = request.uri().path().starts_with(API);
-        let (pages, is_read, budget) = (self.clone(), is_read(&request), ctx.bytes_listed.clone());
+        let (pages, is_read, budget) =
+            (self.clone(), is_read_only(&request), ctx.bytes_listed.clone());
         async move {
             let answer = unsent::charge_to_budget(
-                serve(ctx, pages, request, is_api).await,
+                serve_request(ctx, pages, request, is_api).await,
                 &budget,
                 is_read,
             );
@@ -131,12 +132,12 @@ impl Site for Pages {
 /// A write is not forwarded, or forwarded again, after a stall.
 impl RelayCheck for StallEpoch {
     fn refusal(&self) -> Option<Refusal> {
-        self.check().err()
+        self.ensure_no_stall_since().err()
     }
 }
 
 /// Returns whether a request changes nothing, so that its response may be discarded.
-fn is_read(request: &Request) -> bool {
+fn is_read_only(request: &Request) -> bool {
     request.method().is_safe() || request.uri().path().ends_with(":wait")
 }
 
@@ -155,15 +156,15 @@ fn add_security_headers(answer: &mut Response) {
     }
 }
 
-async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> Response {
+async fn serve_request(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> Response {
     let Pages { site, backlog } = pages;
     let epoch = request.extensions().get().copied().unwrap_or_else(StallEpoch::current);
-    if let Err(refusal) = epoch.check() {
+    if let Err(refusal) = epoch.ensure_no_stall_since() {
         return response::with_connection_close(response::refused(&refusal));
     }
     #[cfg(feature = "tls")]
     if request.uri().path() == "/join" && request.method() == Method::POST {
-        return join::respond(&ctx, request).await;
+        return join::handle_join_request(&ctx, request).await;
     }
     let (head, body) = request.into_parts();
     let mut allowed = origin_check::check(&head.method, &head.uri, &head.headers, &site.hosts);
@@ -213,9 +214,9 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
     match call.path.strip_prefix(API) {
         Some(path) => {
             let path = path.to_owned();
-            api::routes::respond(call, &path).await
+            api::routes::dispatch_request(call, &path).await
         }
-        None => pages::route::respond(call, backlog).await,
+        None => pages::route::serve_ui_request(call, backlog).await,
     }
 }
 
@@ -227,13 +228,13 @@ async fn authorize_job_token_route(
     method: &Method,
     path: &str,
 ) -> Result<JobId, Refusal> {
-    let id = job_token_route_target(attempt.job, method, path)
+    let id = job_id_if_job_token_allows_route(attempt.job, method, path)
         .ok_or_else(login::job_token_scope_error)?;
     login::check_job_token_can_read(ctx, attempt, vec![id]).await.map(|()| id)
 }
 
 /// Returns the job that a route accesses, if the command of job `own` may use that route.
-fn job_token_route_target(own: JobId, method: &Method, path: &str) -> Option<JobId> {
+fn job_id_if_job_token_allows_route(own: JobId, method: &Method, path: &str) -> Option<JobId> {
     let path = path.strip_prefix(API)?.strip_prefix("jobs/")?;
     let (id, action) = path.split_at(path.find(['/', ':']).unwrap_or(path.len()));
     let id: JobId = id.parse().ok()?;

@@ -26,7 +26,7 @@ impl Inner {
     }
 
     /// Like [`Inner::status`], with the findings.
-    pub(crate) async fn health(&self, ctx: &Ctx) -> Result<Health, Refusal> {
-        self.cluster.health(&self.client, ctx).await
+    pub(crate) async fn cached_or_fetched_health(&self, ctx: &Ctx) -> Result<Health, Refusal> {
+        self.cluster.cached_or_fetched_health(&self.client, ctx).await
     }
 }

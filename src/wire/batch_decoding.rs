@@ -26,14 +26,17 @@ const SLICE_BYTES_MIN: usize = 4 << 10;
 const SLICE_DIVISOR: usize = 2;
 
 /// Returns the jobs and the `atomic` flag. Does not check the jobs' limits.
-pub(super) fn read(name: &'static str, body: &Bytes) -> Result<(Vec<NewJob>, bool), WireError> {
+pub(super) fn decode_batch(
+    name: &'static str,
+    body: &Bytes,
+) -> Result<(Vec<NewJob>, bool), WireError> {
     let (mut jobs, atomic) = match fast_path::decode_submit_batch(body) {
         Some(jobs) => (jobs, false),
         None => decode_batch_slow_path(name, body)?,
     };
-    let payloads: usize = jobs.iter_mut().filter_map(payload).map(|bytes| bytes.len()).sum();
+    let payloads: usize = jobs.iter_mut().filter_map(payload_mut).map(|bytes| bytes.len()).sum();
     if body.len() < SLICE_BYTES_MIN || payloads < body.len() / SLICE_DIVISOR {
-        for bytes in jobs.iter_mut().filter_map(payload) {
+        for bytes in jobs.iter_mut().filter_map(payload_mut) {
             *bytes = Bytes::copy_from_slice(bytes);
         }
     }
@@ -48,7 +51,7 @@ pub(super) fn decode_batch_slow_path(
     named::decode_seed(name, body, Jobs(body))
 }
 
-fn payload(job: &mut NewJob) -> Option<&mut Bytes> {
+fn payload_mut(job: &mut NewJob) -> Option<&mut Bytes> {
     match &mut job.body {
         Body::Payload(bytes) => Some(bytes),
         Body::Command(_) => None,

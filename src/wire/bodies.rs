@@ -47,7 +47,7 @@ impl Request {
     #[must_use]
     pub fn to_frame(&self, corr: u32) -> Frame {
         let mut body = BytesMut::new();
-        self.write(&mut body);
+        self.write_body(&mut body);
         Frame::new(self.kind(), corr, body.freeze())
     }
 
@@ -59,11 +59,11 @@ impl Request {
         out: &mut BytesMut,
     ) -> Result<(), FrameError> {
         let head = Frame::new(self.kind(), corr, Bytes::new());
-        codec.encode_with(&head, out, |body| self.write(body))
+        codec.encode_with(&head, out, |body| self.write_body(body))
     }
 
     /// Like [`Request::encode`] for a `SubmitBatch`, but borrows the jobs.
-    pub(crate) fn encode_batch(
+    pub(crate) fn encode_submit_batch(
         jobs: &[&NewJob],
         corr: u32,
         codec: &FrameCodec,
@@ -73,26 +73,26 @@ impl Request {
         codec.encode_with(&head, out, |body| fast_path::write_batch(jobs.iter().copied(), body))
     }
 
-    fn write(&self, out: &mut BytesMut) {
+    fn write_body(&self, out: &mut BytesMut) {
         match self {
             Self::Ping
             | Self::ListWorkers
             | Self::ListTokens
             | Self::GetOwners
             | Self::GetLimits => {}
-            Self::ChangeLimits(limits) => named::append(&LimitsBody { limits: *limits }, out),
-            Self::ExtendAttempt(extension) => named::append(extension, out),
+            Self::ChangeLimits(limits) => named::encode_into(&LimitsBody { limits: *limits }, out),
+            Self::ExtendAttempt(extension) => named::encode_into(extension, out),
             Self::RetryJobs { ids } => {
-                named::append(&RetryBody { ids: ids.clone(), ignore_after: false }, out)
+                named::encode_into(&RetryBody { ids: ids.clone(), ignore_after: false }, out)
             }
             Self::RetryJobsIgnoringAfter { ids } => {
-                named::append(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
+                named::encode_into(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
             }
             Self::SubmitJob(job) => fast_path::write_job(job, out),
             Self::SubmitBatch(jobs) => fast_path::write_batch(jobs.iter(), out),
-            Self::SubmitAtomic(jobs) => named::append(&JobsOut { jobs, atomic: true }, out),
+            Self::SubmitAtomic(jobs) => named::encode_into(&JobsOut { jobs, atomic: true }, out),
             Self::RegisterWorker(registration) => {
-                named::append(&RegisterBody::from(registration), out);
+                named::encode_into(&RegisterBody::from(registration), out);
             }
             Self::RegisterProcess(registration, Process { secret, kept, resources, selection }) => {
                 let kept = kept.iter().map(|&(job, fence)| Held { job, fence }).collect();
@@ -101,7 +101,7 @@ impl Request {
                 if !selection.is_empty() {
                     body.serves = ServesBody::SelectedCommands(selection.clone());
                 }
-                named::append(&body, out);
+                named::encode_into(&body, out);
             }
             Self::Heartbeat { worker, incarnation, draining, held } => {
                 let body = HeartbeatBody {
@@ -113,54 +113,62 @@ impl Request {
                         .map(|(job, fence)| Held { job: *job, fence: *fence })
                         .collect(),
                 };
-                named::append(&body, out);
+                named::encode_into(&body, out);
             }
-            Self::UpdateJobStatus(update) => named::append(&UpdateBody::from(update), out),
+            Self::UpdateJobStatus(update) => named::encode_into(&UpdateBody::from(update), out),
             Self::BatchUpdateJobStatus(updates) => {
                 let updates = updates.iter().map(UpdateBody::from).collect();
-                named::append(&UpdatesBody { updates }, out);
+                named::encode_into(&UpdatesBody { updates }, out);
             }
             Self::ReportAttempts(reports) => {
                 let updates = reports.iter().map(UpdateBody::from).collect();
-                named::append(&UpdatesBody { updates }, out);
+                named::encode_into(&UpdatesBody { updates }, out);
             }
-            Self::WriteCheckpoint(write) => named::append(write, out),
-            Self::WaitForSignal(wait) => named::append(wait, out),
-            Self::NoteAttempt(note) => named::append(&NoteBody::from(note), out),
-            Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
-            Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
+            Self::WriteCheckpoint(write) => named::encode_into(write, out),
+            Self::WaitForSignal(wait) => named::encode_into(wait, out),
+            Self::NoteAttempt(note) => named::encode_into(&NoteBody::from(note), out),
+            Self::ReleaseJobs(release) => named::encode_into(&ReleaseBody::from(release), out),
+            Self::ReadAt { consistency, read } => {
+                reads::append_with_consistency(*consistency, read, out)
+            }
             &Self::GetJob { id } => {
-                named::append(&GetBody { id, record: false, checkpoints: false }, out)
+                named::encode_into(&GetBody { id, record: false, checkpoints: false }, out)
             }
             &Self::GetJobRecord { id, checkpoints } => {
-                named::append(&GetBody { id, record: true, checkpoints }, out)
+                named::encode_into(&GetBody { id, record: true, checkpoints }, out)
             }
-            Self::ListJobs(filter) => named::append(filter, out),
+            Self::ListJobs(filter) => named::encode_into(filter, out),
             Self::ListJobsBySubmission(filter) => {
                 let key = named::encode(&ListOrder { by_submission: Some(true) });
                 reads::merge_encoded_maps(&named::encode(filter), &key, out);
             }
-            Self::ListQueues(filter) => named::append(filter, out),
+            Self::ListQueues(filter) => named::encode_into(filter, out),
             Self::ReportProgress(report) => {
                 let ProgressReport { job, fence, percent, note } = report.clone();
                 let percent = u32::from(percent);
-                named::append(&ProgressBody { job, fence, percent, note }, out);
+                named::encode_into(&ProgressBody { job, fence, percent, note }, out);
             }
-            Self::AddCron(cron, placing) if placing.is_plain() => named::append(&**cron, out),
-            Self::AddCron(cron, placing) => named::append(&PlacedCron { cron, placing }, out),
-            Self::ListCrons(filter) => named::append(filter, out),
-            Self::ChangeMembers(change) => named::append(&ChangeMembersBody::from(change), out),
-            Self::HoldLevel { hold } => named::append(&HoldBody { hold: *hold }, out),
-            Self::ChangeKeys(change) => named::append(&KeysBody { change: change.clone() }, out),
-            Self::By { by, request } => rights::append(by, request, out),
-            Self::Watch(watch) => named::append(watch, out),
-            Self::ReadOutput(asked) => named::append(asked, out),
+            Self::AddCron(cron, placing) if placing.is_plain() => named::encode_into(&**cron, out),
+            Self::AddCron(cron, placing) => named::encode_into(&PlacedCron { cron, placing }, out),
+            Self::ListCrons(filter) => named::encode_into(filter, out),
+            Self::ChangeMembers(change) => {
+                named::encode_into(&ChangeMembersBody::from(change), out)
+            }
+            Self::HoldLevel { hold } => named::encode_into(&HoldBody { hold: *hold }, out),
+            Self::ChangeKeys(change) => {
+                named::encode_into(&KeysBody { change: change.clone() }, out)
+            }
+            Self::By { by, request } => rights::encode_request_with_caller(by, request, out),
+            Self::Watch(watch) => named::encode_into(watch, out),
+            Self::ReadOutput(asked) => named::encode_into(asked, out),
             Self::ReadOutputAtLeader(asked) => {
                 let key = named::encode(&AtLeader { at_leader: Some(true) });
                 reads::merge_encoded_maps(&named::encode(asked), &key, out);
             }
-            Self::ReadInputs(asked) => named::append(asked, out),
-            &Self::GetHealth { local } => named::append(&StatusBody { local, findings: true }, out),
+            Self::ReadInputs(asked) => named::encode_into(asked, out),
+            &Self::GetHealth { local } => {
+                named::encode_into(&StatusBody { local, findings: true }, out)
+            }
             derived_request!() => self.write_macro_derived_body(out),
         }
     }
@@ -176,14 +184,14 @@ impl Request {
         {
             return Ok(Self::SubmitJob(job));
         }
-        let request = Self::read(name, frame)?;
+        let request = Self::read_body(name, frame)?;
         match reads::is_read(frame.kind) {
-            true => reads::wrap_if_has_consistency(name, &frame.body, request),
-            false => rights::wrap_if_has_caller_field(name, &frame.body, request),
+            true => reads::with_requested_consistency(name, &frame.body, request),
+            false => rights::wrap_if_sent_on_behalf(name, &frame.body, request),
         }
     }
 
-    fn read(name: &'static str, frame: &Frame) -> Result<Self, WireError> {
+    fn read_body(name: &'static str, frame: &Frame) -> Result<Self, WireError> {
         let body = &frame.body;
         match frame.kind {
             kind::PING => named::decode(name, body).map(|Nothing {}| Self::Ping),
@@ -196,10 +204,10 @@ impl Request {
             kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
             kind::CHANGE_LIMITS => read_change_limits(name, body),
             kind::LIST_QUEUES => read_list_queues(name, body),
-            kind::WRITE_CHECKPOINT => read_write_checkpoint(name, body),
+            kind::WRITE_CHECKPOINT => read_checkpoint_write(name, body),
             kind::WAIT_FOR_SIGNAL => read_wait_for_signal(name, body),
             kind::GET_OWNERS => named::decode(name, body).map(|Nothing {}| Self::GetOwners),
-            kind::NOTE_ATTEMPT => read_note_attempt(name, body),
+            kind::NOTE_ATTEMPT => read_attempt_note(name, body),
             kind::ADD_CRON => read_add_cron(name, body),
             kind::LIST_CRONS => read_list_crons(name, body),
             kind::LIST_WORKERS => named::decode(name, body).map(|Nothing {}| Self::ListWorkers),
@@ -207,7 +215,7 @@ impl Request {
             kind::HOLD_LEVEL => {
                 named::decode(name, body).map(|HoldBody { hold }| Self::HoldLevel { hold })
             }
-            kind::CHANGE_KEYS => read_change_keys(name, body),
+            kind::CHANGE_KEYS => read_token_change(name, body),
             kind::LIST_TOKENS => named::decode(name, body).map(|Nothing {}| Self::ListTokens),
             kind::REGISTER_WORKER => read_register(name, body),
             kind::HEARTBEAT => {
@@ -219,15 +227,15 @@ impl Request {
             }
             kind::UPDATE_JOB_STATUS => {
                 let update: UpdateBody = named::decode(name, body)?;
-                Ok(match update.validate(name)? {
-                    report if report.is_plain() => Self::UpdateJobStatus(report.update),
+                Ok(match update.into_validated_report(name)? {
+                    report if report.is_status_only() => Self::UpdateJobStatus(report.update),
                     report => Self::ReportAttempts(vec![report]),
                 })
             }
-            kind::BATCH_UPDATE_JOB_STATUS => read_batch_update(name, body),
+            kind::BATCH_UPDATE_JOB_STATUS => read_report_batch(name, body),
             kind::GET_CLUSTER_STATUS => named::decode(name, body).map(StatusBody::into_request),
             kind::WATCH => read_watch(name, body),
-            kind::READ_OUTPUT => read_output(name, body),
+            kind::READ_OUTPUT => read_output_request(name, body),
             kind::READ_INPUTS => named::decode(name, body).map(Self::ReadInputs),
             kind::RELEASE_JOBS => {
                 let release: ReleaseBody = named::decode(name, body)?;
@@ -262,7 +270,7 @@ fn read_submit(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
 
 fn read_submit_batch(name: &'static str, body: &Bytes) -> Result<Request, WireError> {
     check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
-    let (jobs, atomic) = batch_decoding::read(name, body)?;
+    let (jobs, atomic) = batch_decoding::decode_batch(name, body)?;
     if atomic {
         check_count(name, "jobs", jobs.len(), ATOMIC_JOBS_MAX)?;
         return Ok(Request::SubmitAtomic(jobs));
@@ -327,7 +335,7 @@ fn read_list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireErro
     Ok(Request::ListQueues(QueueFilter { limit, ..filter }))
 }
 
-fn read_write_checkpoint(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_checkpoint_write(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let write: CheckpointWrite = named::decode(name, body)?;
     reject_if_invalid(name, write.validation_error())?;
     Ok(Request::WriteCheckpoint(Box::new(write)))
@@ -339,7 +347,7 @@ fn read_wait_for_signal(name: &'static str, body: &[u8]) -> Result<Request, Wire
     Ok(Request::WaitForSignal(Box::new(wait)))
 }
 
-fn read_note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_attempt_note(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let NoteBody { job, fence, awaits, is_final, retry_after_ms, hold_group } =
         named::decode(name, body)?;
     let invalid = |reason| WireError::Invalid { name, reason };
@@ -413,11 +421,11 @@ fn read_register(name: &'static str, body: &[u8]) -> Result<Request, WireError> 
     }
 }
 
-fn read_batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_report_batch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
     let UpdatesBody { updates } = named::decode(name, body)?;
     check_count(name, "reports", updates.len(), BATCH_UPDATES_MAX)?;
-    let updates = updates.into_iter().map(|update| update.validate(name));
+    let updates = updates.into_iter().map(|update| update.into_validated_report(name));
     Ok(Request::reporting(updates.collect::<Result<_, _>>()?))
 }
 
@@ -570,11 +578,11 @@ impl From<&AttemptReport> for UpdateBody {
 impl UpdateBody {
     /// Rejects oversized output and conflicting keys, truncates a long error, and drops an invalid
     /// layout.
-    fn validate(self, name: &'static str) -> Result<AttemptReport, WireError> {
+    fn into_validated_report(self, name: &'static str) -> Result<AttemptReport, WireError> {
         check_count(name, "bytes of output", self.output.len(), KEEP_OUTPUT_BYTES_MAX)?;
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
-            .and_then(|next| next.with_counts_as_retry(self.counts))
-            .and_then(|next| next.with_release_flags(self.interrupted, self.unstarted))
+            .and_then(|next| next.with_delay_counted_as_retry(self.counts))
+            .and_then(|next| next.with_interrupted_or_unstarted(self.interrupted, self.unstarted))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;
@@ -675,7 +683,7 @@ struct KeysBody {
     change: KeyChange,
 }
 
-fn read_change_keys(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_token_change(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let KeysBody { change } = named::decode(name, body)?;
     if let KeyChange::Add(new) = &change {
         reject_if_invalid(name, new.fault())?;
@@ -707,7 +715,7 @@ struct AtLeader {
     at_leader: Option<bool>,
 }
 
-fn read_output(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_output_request(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let asked: ReadOutput = named::decode(name, body)?;
     if asked.fence.is_none() && (asked.over || asked.from > 0) {
         let reason = "the `from` and `over` fields require the `fence` field".into();

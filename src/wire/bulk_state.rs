@@ -20,7 +20,7 @@ pub struct BulkState {
 
 impl Action {
     /// Returns the request that applies this action in one log entry.
-    pub(crate) fn request(self, ids: Vec<JobId>) -> Request {
+    pub(crate) fn to_request(self, ids: Vec<JobId>) -> Request {
         match self {
             Self::Cancel => Request::CancelJobs { ids },
             Self::Retry => Request::RetryJobs { ids },

@@ -54,7 +54,7 @@ pub struct Call {
     pub words: &'static str,
 }
 
-pub(super) const fn row(
+pub(super) const fn define_call(
     (kind, reply): (u8, u8),
     answered_by: AnsweredBy,
     lane: Lane,

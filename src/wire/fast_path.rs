@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::jobs::groups::decode_group_option;
+use crate::jobs::groups::decode_group_only_options;
 use crate::jobs::job::{BODY_BYTES_MAX, Body, NewJob};
 use crate::jobs::options::Options;
 use crate::msgpack::unpack::bears;
@@ -90,7 +90,7 @@ fn decode_leading_job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<De
     let mut reader = Reader::new(reader.rest().strip_prefix(PAYLOAD)?);
     let payload = reader.bytes().ok()?;
     let (options, rest) = if has_options {
-        let (options, rest) = decode_group_option(
+        let (options, rest) = decode_group_only_options(
             reader.rest().strip_prefix(b"\xa7options")?,
             former.and_then(|it| it.options.as_ref()),
         )?;
@@ -104,7 +104,7 @@ fn decode_leading_job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<De
 /// Encodes any job.
 pub(super) fn write_job(job: &NewJob, out: &mut BytesMut) {
     let NewJob { id, queue, body: Body::Payload(payload), options: None } = job else {
-        return named::append(job, out);
+        return named::encode_into(job, out);
     };
     put::map(out, 3);
     out.extend_from_slice(ID);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     fn grouped_job(payload: usize, group: &str) -> NewJob {
-        let options = Some(Arc::new(Options::of_group(group.parse().unwrap())));
+        let options = Some(Arc::new(Options::for_group(group.parse().unwrap())));
         NewJob { options, ..job(payload) }
     }
 
@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(decode_submit(&named::encode(&grouped_job(1, "a"))), Some(grouped_job(1, "a")));
 
         let options =
-            Options { keep_output: Some(1024), ..Options::of_group("a".parse().unwrap()) };
+            Options { keep_output: Some(1024), ..Options::for_group("a".parse().unwrap()) };
         let job = NewJob { options: Some(Arc::new(options)), ..job(1) };
         assert_eq!(decode_submit(&named::encode(&job)), None);
     }

@@ -16,7 +16,7 @@ struct Forward {
 }
 
 /// Appends the frame of `request` with `forward: true`. Appends nothing if the frame is too large.
-pub(crate) fn encode(
+pub(crate) fn encode_forwarded(
     request: &Request,
     corr: u32,
     codec: &FrameCodec,
@@ -60,7 +60,7 @@ mod tests {
         ];
         for request in requests {
             let (mut codec, mut out) = (FrameCodec::new(BODY_BYTES_MAX), BytesMut::new());
-            encode(&request, 1, &codec, &mut out).unwrap();
+            encode_forwarded(&request, 1, &codec, &mut out).unwrap();
             let frame = codec.decode(&mut out).unwrap().unwrap();
             assert!(is_forwarded(&frame.body), "{request:?}");
             assert!(!is_forwarded(&request.to_frame(1).body), "{request:?}");
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn forward_key_must_be_true() {
+    fn request_is_forwarded_only_if_its_forward_key_is_true() {
         assert!(is_forwarded(b"\x81\xa7forward\xc3"));
         for body in [&b"\x81\xa7forward\xc2"[..], b"\x81\xa7forward\x01", b"\x81\xa7forw", b""] {
             assert!(!is_forwarded(body), "{body:?}");

@@ -193,14 +193,14 @@ impl FrameCodec {
         body(buffer);
         let frame = buffer.get_mut(former..).and_then(<[u8]>::split_first_chunk_mut);
         let header = frame.map(|(place, body)| {
-            *place = self.header(head, body)?;
+            *place = self.build_header(head, body)?;
             Ok(())
         });
         header.unwrap_or(Ok(())).inspect_err(|_too_large| buffer.truncate(former))
     }
 
     /// Builds the header for `body`, ignoring `frame.body`.
-    fn header(&self, frame: &Frame, body: &[u8]) -> Result<[u8; HEADER_BYTES], FrameError> {
+    fn build_header(&self, frame: &Frame, body: &[u8]) -> Result<[u8; HEADER_BYTES], FrameError> {
         let bytes = body.len();
         self.check_length(bytes)?;
         let max = self.body_bytes_max;
@@ -224,7 +224,7 @@ impl Encoder<&Frame> for FrameCodec {
     type Error = FrameError;
 
     fn encode(&mut self, frame: &Frame, buffer: &mut BytesMut) -> Result<(), FrameError> {
-        let head = self.header(frame, &frame.body)?;
+        let head = self.build_header(frame, &frame.body)?;
         buffer.reserve(frame.wire_bytes());
         buffer.put_slice(&head);
         buffer.put_slice(&frame.body);

@@ -315,13 +315,13 @@ kinds! {
 pub const REPLY_BIT: u8 = 0x80;
 
 /// A lookup table, because every incoming frame needs its name.
-static NAMES: [Option<&str>; 256] = names();
+static NAMES: [Option<&str>; 256] = build_name_table();
 
 #[expect(
     clippy::indexing_slicing,
     reason = "it is evaluated at compile time, and every kind is in range"
 )]
-const fn names() -> [Option<&'static str>; 256] {
+const fn build_name_table() -> [Option<&'static str>; 256] {
     let mut names = [None; 256];
     let mut at = 0;
     while at < ALL.len() {
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_belong_to_one_family_each() {
+    fn each_frame_kind_belongs_to_exactly_one_category() {
         for (kind, name) in ALL {
             let families = [
                 is_request(kind),

@@ -25,11 +25,11 @@ const EMPTY_MAP: &[u8] = &[0x80];
 /// Encodes a body. Pass only the plain structs of `wire/`, because encoding them cannot fail.
 pub(crate) fn encode<T: Serialize>(body: &T) -> Bytes {
     let mut out = BytesMut::new();
-    append(body, &mut out);
+    encode_into(body, &mut out);
     out.freeze()
 }
 
-pub(crate) fn append<T: Serialize>(body: &T, out: &mut BytesMut) {
+pub(crate) fn encode_into<T: Serialize>(body: &T, out: &mut BytesMut) {
     msgpack::encode_named(body, out).expect("plain structs always have a MessagePack form");
 }
 

@@ -18,94 +18,99 @@ pub(crate) struct BodyWriter<'a>(&'a mut BytesMut);
 
 impl<'a> BodyWriter<'a> {
     /// Starts an array of `count` elements, and reserves `bytes`.
-    pub(crate) fn array(out: &'a mut BytesMut, count: usize, bytes: usize) -> Self {
+    pub(crate) fn start_array(out: &'a mut BytesMut, count: usize, bytes: usize) -> Self {
         out.reserve(bytes);
         let mut body = Self(out);
-        body.nested(count);
+        body.write_array_header(count);
         body
     }
 
     /// Starts a nested array.
-    pub(crate) fn nested(&mut self, count: usize) {
+    pub(crate) fn write_array_header(&mut self, count: usize) {
         put::array(self.0, count);
     }
 
-    pub(crate) fn uint(&mut self, number: u64) {
+    pub(crate) fn write_uint(&mut self, number: u64) {
         put::uint(self.0, number);
     }
 
-    pub(crate) fn uints(&mut self, numbers: &[u64]) {
+    pub(crate) fn write_uints(&mut self, numbers: &[u64]) {
         put::uints(self.0, numbers);
     }
 
-    pub(crate) fn bool(&mut self, flag: bool) {
+    pub(crate) fn write_bool(&mut self, flag: bool) {
         put::boolean(self.0, flag);
     }
 
-    pub(crate) fn nil(&mut self) {
+    pub(crate) fn write_nil(&mut self) {
         put::nil(self.0);
     }
 
-    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn write_bytes(&mut self, bytes: &[u8]) {
         put::bytes(self.0, bytes);
     }
 
-    pub(crate) fn text(&mut self, text: &str) {
+    pub(crate) fn write_text(&mut self, text: &str) {
         put::text(self.0, text);
     }
 
-    pub(crate) fn meta(&mut self, meta: &SnapshotMeta) {
+    pub(crate) fn write_snapshot_meta(&mut self, meta: &SnapshotMeta) {
         let Configuration { cluster, voters, level, is_held, learners, retired, id_floor } =
             &meta.configuration;
         // Level 1 omits the optional fields, because older nodes must still be able to decode the
         // configuration. The snapshot file records whether the level is on hold.
         let has_risen = !level.is_first();
         let has_changed = has_risen && !(learners.is_empty() && retired.is_empty());
-        self.nested(4 + usize::from(has_risen) + usize::from(has_changed));
-        self.uint(meta.index.0);
-        self.uint(meta.term.0);
-        self.bytes(&cluster.0);
-        self.nested(voters.len());
+        self.write_array_header(4 + usize::from(has_risen) + usize::from(has_changed));
+        self.write_uint(meta.index.0);
+        self.write_uint(meta.term.0);
+        self.write_bytes(&cluster.0);
+        self.write_array_header(voters.len());
         for voter in voters {
-            self.nested(3);
-            self.uint(voter.id.0);
-            self.text(&voter.addr);
-            self.dir(voter.dir);
+            self.write_array_header(3);
+            self.write_uint(voter.id.0);
+            self.write_text(&voter.addr);
+            self.write_dir_id(voter.dir);
         }
         if has_risen {
-            self.nested(2);
-            self.uint(u64::from(level.0));
-            self.bool(*is_held);
+            self.write_array_header(2);
+            self.write_uint(u64::from(level.0));
+            self.write_bool(*is_held);
         }
         if has_changed {
-            self.non_voters(learners, retired, *id_floor);
+            self.write_non_voters(learners, retired, *id_floor);
         }
     }
 
-    fn non_voters(&mut self, learners: &[Learner], retired: &[Retired], id_floor: Option<NodeId>) {
-        self.nested(3);
-        self.nested(learners.len());
+    fn write_non_voters(
+        &mut self,
+        learners: &[Learner],
+        retired: &[Retired],
+        id_floor: Option<NodeId>,
+    ) {
+        self.write_array_header(3);
+        self.write_array_header(learners.len());
         for Learner { id, addr, dir, is_observer } in learners {
-            self.nested(4);
-            self.uint(id.0);
-            self.text(addr);
-            self.bytes(&dir.0);
-            self.bool(*is_observer);
+            self.write_array_header(4);
+            self.write_uint(id.0);
+            self.write_text(addr);
+            self.write_bytes(&dir.0);
+            self.write_bool(*is_observer);
         }
-        self.nested(retired.len());
+        self.write_array_header(retired.len());
         for Retired { id, dir, is_replaced } in retired {
-            self.nested(3);
-            self.uint(id.0);
-            self.dir(*dir);
-            self.bool(*is_replaced);
+            self.write_array_header(3);
+            self.write_uint(id.0);
+            self.write_dir_id(*dir);
+            self.write_bool(*is_replaced);
         }
-        self.uint(id_floor.unwrap_or_default().0);
+        self.write_uint(id_floor.unwrap_or_default().0);
     }
 
-    fn dir(&mut self, dir: Option<DirId>) {
+    fn write_dir_id(&mut self, dir: Option<DirId>) {
         match dir {
-            Some(dir) => self.bytes(&dir.0),
-            None => self.nil(),
+            Some(dir) => self.write_bytes(&dir.0),
+            None => self.write_nil(),
         }
     }
 }
@@ -119,7 +124,7 @@ pub(crate) fn expect_array(reader: &mut Reader<'_>, count: usize) -> Result<(), 
     Err(PackError::Mismatch(format!("expected an array of {count} elements, found {found}")))
 }
 
-pub(crate) fn read_index(reader: &mut Reader<'_>) -> Result<Index, PackError> {
+pub(crate) fn read_log_index(reader: &mut Reader<'_>) -> Result<Index, PackError> {
     reader.unsigned().map(Index)
 }
 
@@ -133,12 +138,12 @@ pub(crate) fn read_bytes16(reader: &mut Reader<'_>) -> Result<[u8; 16], PackErro
         .map_err(|_length| PackError::Mismatch(format!("expected 16 bytes, got {}", bytes.len())))
 }
 
-pub(crate) fn read_meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackError> {
+pub(crate) fn read_snapshot_meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackError> {
     let fields = reader.array_head()?;
     if !(4..=6).contains(&fields) {
         return Err(PackError::Mismatch(format!("invalid snapshot metadata: {fields} fields")));
     }
-    let (index, term) = (read_index(reader)?, read_term(reader)?);
+    let (index, term) = (read_log_index(reader)?, read_term(reader)?);
     let cluster = ClusterId(read_bytes16(reader)?);
     let count = reader.array_head()?;
     if !(1..=VOTERS_MAX).contains(&count) {
@@ -158,8 +163,8 @@ pub(crate) fn read_meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackErr
         Configuration { cluster, voters, level, is_held, ..Configuration::default() };
     if fields == 6 {
         expect_array(reader, 3)?;
-        configuration.learners = list(reader, LEARNERS_MAX, read_learner)?;
-        configuration.retired = list(reader, RETIRED_MAX, read_retired)?;
+        configuration.learners = read_bounded_list(reader, LEARNERS_MAX, read_learner)?;
+        configuration.retired = read_bounded_list(reader, RETIRED_MAX, read_retired_node)?;
         configuration.id_floor = Some(NodeId(reader.unsigned()?)).filter(|id| id.0 > 0);
         if configuration.retired.is_empty() && configuration.id_floor.is_some() {
             return Err(PackError::Mismatch("`id_floor` is set without former members".into()));
@@ -168,7 +173,7 @@ pub(crate) fn read_meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackErr
     Ok(SnapshotMeta { index, term, configuration })
 }
 
-fn list<T>(
+fn read_bounded_list<T>(
     reader: &mut Reader<'_>,
     max: usize,
     item: fn(&mut Reader<'_>) -> Result<T, PackError>,
@@ -186,7 +191,7 @@ fn read_learner(reader: &mut Reader<'_>) -> Result<Learner, PackError> {
     Ok(Learner { id, addr, dir: DirId(read_bytes16(reader)?), is_observer: reader.boolean()? })
 }
 
-fn read_retired(reader: &mut Reader<'_>) -> Result<Retired, PackError> {
+fn read_retired_node(reader: &mut Reader<'_>) -> Result<Retired, PackError> {
     expect_array(reader, 3)?;
     Ok(Retired {
         id: NodeId(reader.unsigned()?),

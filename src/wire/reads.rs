@@ -45,7 +45,11 @@ struct Where {
 }
 
 /// Appends the body of `read` with `consistency` added.
-pub(in crate::wire) fn append(consistency: Consistency, read: &Request, out: &mut BytesMut) {
+pub(in crate::wire) fn append_with_consistency(
+    consistency: Consistency,
+    read: &Request,
+    out: &mut BytesMut,
+) {
     let body = read.to_frame(0).body;
     merge_encoded_maps(&body, &named::encode(&How { consistency: Some(consistency) }), out);
 }
@@ -58,7 +62,7 @@ pub(in crate::wire) fn body_with_index_field(index: Index, body: &[u8]) -> Bytes
 }
 
 /// Wraps `read` in `ReadAt` if its body has `consistency`.
-pub(in crate::wire) fn wrap_if_has_consistency(
+pub(in crate::wire) fn with_requested_consistency(
     name: &'static str,
     body: &[u8],
     read: Request,
@@ -71,7 +75,7 @@ pub(in crate::wire) fn wrap_if_has_consistency(
 }
 
 /// Wraps `reply` in `ReadAt` if its body has `index`.
-pub(in crate::wire) fn wrap_if_has_index(
+pub(in crate::wire) fn wrap_in_read_at_if_body_has_index(
     name: &'static str,
     body: &[u8],
     reply: Reply,
@@ -107,15 +111,15 @@ pub fn told_index(reply: Reply) -> (Reply, Option<Index>) {
 /// Merges the maps `body` and `more` into one map, in that order. An empty body is treated as an
 /// empty map.
 pub(in crate::wire) fn merge_encoded_maps(body: &[u8], more: &[u8], out: &mut BytesMut) {
-    let (count, pairs) = map_entries(body);
-    let (added, last) = map_entries(more);
+    let (count, pairs) = split_map_header(body);
+    let (added, last) = split_map_header(more);
     put::map(out, count + added);
     out.put_slice(pairs);
     out.put_slice(last);
 }
 
 /// Returns the number of entries and their bytes. Our own bodies have at most 64 entries.
-fn map_entries(map: &[u8]) -> (usize, &[u8]) {
+fn split_map_header(map: &[u8]) -> (usize, &[u8]) {
     match map {
         [] => (0, &[]),
         [head @ 0x80..=0x8f, pairs @ ..] => (usize::from(head & 0x0f), pairs),
@@ -158,7 +162,10 @@ mod tests {
             }
             let whole = body_with_index_field(Index(7), &body);
             let Where { index } = named::decode("JOB", &whole).unwrap();
-            assert_eq!((index, map_entries(&whole).0), (Some(Index(7)), usize::from(count) + 1));
+            assert_eq!(
+                (index, split_map_header(&whole).0),
+                (Some(Index(7)), usize::from(count) + 1)
+            );
         }
         let Where { index } =
             named::decode("JOB", &body_with_index_field(Index(1 << 40), b"")).unwrap();

@@ -30,13 +30,13 @@ struct Body {
     reasons: Vec<ReasonKeys>,
 }
 
-pub(in crate::wire) fn write(why: &DetailedExplanation) -> Bytes {
+pub(in crate::wire) fn encode_explanation(why: &DetailedExplanation) -> Bytes {
     let DetailedExplanation { id, ref queue, status, now_ms, index, reasons: _ } = *why;
-    let reasons = why.keys().collect();
+    let reasons = why.wire_reasons().collect();
     named::encode(&Body { id, queue: queue.clone(), status, now_ms, index, reasons })
 }
 
-pub(in crate::wire) fn read(
+pub(in crate::wire) fn decode_explanation(
     name: &'static str,
     body: &[u8],
 ) -> Result<DetailedExplanation, WireError> {

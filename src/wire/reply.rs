@@ -29,7 +29,7 @@ use crate::wire::message::{
 };
 use crate::wire::output::full::UnusedBody;
 use crate::wire::reasons::{self, REASON_BYTES_MAX};
-use crate::wire::request::body_bytes_max;
+use crate::wire::request::encoded_body_bytes_upper_bound;
 use crate::wire::{fast_path, kind, named, reads};
 
 /// Upper bound on the fixed part of a list item: its keys, names and numbers.
@@ -129,7 +129,7 @@ impl Reply {
         )]
         match self {
             Self::Jobs { mut jobs, more, after } => {
-                let fit = count_fitting(jobs.iter().map(job_bytes_max));
+                let fit = count_fitting_in_response(jobs.iter().map(job_bytes_max));
                 if fit == jobs.len() {
                     return Self::Jobs { jobs, more, after };
                 }
@@ -142,16 +142,16 @@ impl Reply {
             }
             Self::Reserved(mut jobs) => {
                 jobs.sort_by_key(|job| job.fence);
-                jobs.truncate(count_fitting(jobs.iter().map(assignment_bytes_max)));
+                jobs.truncate(count_fitting_in_response(jobs.iter().map(assignment_bytes_max)));
                 Self::Reserved(jobs)
             }
             Self::Log(mut lines) => {
-                lines.truncate(count_fitting(lines.iter().map(line_bytes_max)));
+                lines.truncate(count_fitting_in_response(lines.iter().map(log_line_bytes_max)));
                 Self::Log(lines)
             }
-            Self::Waited(results) => Self::Waited(fit_wait_results(&results)),
+            Self::Waited(results) => Self::Waited(fit_wait_results_in_response(&results)),
             Self::Crons { mut crons, more } => {
-                let fit = count_fitting(crons.iter().map(cron_bytes_max));
+                let fit = count_fitting_in_response(crons.iter().map(cron_bytes_max));
                 let more = more || fit < crons.len();
                 crons.truncate(fit);
                 Self::Crons { crons, more }
@@ -173,7 +173,7 @@ impl Reply {
             Self::JobRecord(record) => record_bytes_max(record),
             Self::Jobs { jobs, .. } => jobs.iter().map(job_bytes_max).sum(),
             Self::Reserved(jobs) => jobs.iter().map(assignment_bytes_max).sum(),
-            Self::Log(lines) => lines.iter().map(line_bytes_max).sum(),
+            Self::Log(lines) => lines.iter().map(log_line_bytes_max).sum(),
             Self::Waited(results) => results.iter().flatten().map(job_bytes_max).sum(),
             Self::Workers(workers) => workers.len().saturating_mul(ITEM_OVERHEAD_BYTES),
             Self::SubmittedBatch(results) => results.len().saturating_mul(RESULT_BYTES),
@@ -217,8 +217,8 @@ impl Reply {
                 .iter()
                 .map(|it| {
                     (1 + it.holders.len()) * ITEM_OVERHEAD_BYTES
-                        + 2 * it.offered.memory_bytes()
-                        + it.selection().memory_bytes()
+                        + 2 * it.offered.footprint_bytes_max()
+                        + it.job_selection().memory_bytes()
                 })
                 .sum(),
             Self::NeedsChecked(why) => ITEM_OVERHEAD_BYTES + why.as_ref().map_or(0, String::len),
@@ -229,7 +229,7 @@ impl Reply {
             }
             Self::UnusedOutputFiles(attempts) => (1 + attempts.len()) * RESULT_BYTES,
             Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),
-            Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.bytes_max(),
+            Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.encoded_bytes_max(),
             Self::ReadAt { reply, .. } => reply.bytes_max(),
             _ => ITEM_OVERHEAD_BYTES,
         };
@@ -240,7 +240,11 @@ impl Reply {
     /// shrunk is replaced by `RESOURCE_EXHAUSTED`. For a write, that error has an unknown outcome.
     #[must_use]
     pub fn to_frame(&self, corr: u32) -> Frame {
-        let body = if self.fits() { self.body() } else { self.clone().fitting().body() };
+        let body = if self.needs_no_truncation() {
+            self.encode_body()
+        } else {
+            self.clone().fitting().encode_body()
+        };
         if body.len() > BODY_BYTES_MAX {
             return Self::Refused(self.too_large_error(body.len())).to_frame(corr);
         }
@@ -265,31 +269,31 @@ impl Reply {
 
     /// Like [`Reply::to_frame`], as a node sends it: `RESERVED` also has the key `marks_limits`.
     #[cfg(feature = "server")]
-    pub(crate) fn to_frame_as_node(&self, corr: u32) -> Frame {
+    pub(crate) fn to_frame_marking_interruption_limits(&self, corr: u32) -> Frame {
         let Self::Reserved(jobs) = self else { return self.to_frame(corr) };
-        if !self.fits() {
-            return self.clone().fitting().to_frame_as_node(corr);
+        if !self.needs_no_truncation() {
+            return self.clone().fitting().to_frame_marking_interruption_limits(corr);
         }
         Frame::new(kind::RESERVED, corr, named::encode(&ReservedOut { jobs, marks_limits: true }))
     }
 
-    /// Like [`Reply::encode`], for the frame of [`Reply::to_frame_as_node`].
+    /// Like [`Reply::encode`], for the frame of [`Reply::to_frame_marking_interruption_limits`].
     #[cfg(feature = "server")]
-    pub(crate) fn encode_as_node(
+    pub(crate) fn encode_marking_interruption_limits(
         &self,
         corr: u32,
         codec: &mut FrameCodec,
         out: &mut BytesMut,
     ) -> Result<(), FrameError> {
         if matches!(self, Self::Reserved(_)) {
-            return codec.encode(self.to_frame_as_node(corr), out);
+            return codec.encode(self.to_frame_marking_interruption_limits(corr), out);
         }
         self.encode(corr, codec, out)
     }
 
     /// Like [`Reply::decode`], but assumes that every assignment from an older node has an
     /// interruption limit, because such a node does not mark the jobs that have one.
-    pub(crate) fn decode_with_limits_fallback(frame: &Frame) -> Result<Self, WireError> {
+    pub(crate) fn decode_assuming_interruption_limits(frame: &Frame) -> Result<Self, WireError> {
         if frame.kind != kind::RESERVED {
             return Self::decode(frame);
         }
@@ -299,21 +303,21 @@ impl Reply {
         if marks_limits {
             return Ok(Self::Reserved(jobs));
         }
-        Ok(Self::Reserved(jobs.into_iter().map(Assignment::with_interruption_limit).collect()))
+        Ok(Self::Reserved(jobs.into_iter().map(Assignment::mark_has_interruption_limit).collect()))
     }
 
     /// Decodes a response with all of its keys.
     pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
         let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
         check_header(frame)?;
-        let reply = Self::read(name, frame)?;
+        let reply = Self::read_body(name, frame)?;
         match reads::tells_index(frame.kind) {
-            true => reads::wrap_if_has_index(name, &frame.body, reply),
+            true => reads::wrap_in_read_at_if_body_has_index(name, &frame.body, reply),
             false => Ok(reply),
         }
     }
 
-    fn read(name: &'static str, frame: &Frame) -> Result<Self, WireError> {
+    fn read_body(name: &'static str, frame: &Frame) -> Result<Self, WireError> {
         let body = &frame.body;
         match frame.kind {
             kind::PONG => named::decode(name, body).map(|Nothing {}| Self::Pong),
@@ -402,7 +406,9 @@ impl Reply {
             kind::ATTEMPT_READ => named::decode(name, body)
                 .map(|FrameBody { kind, body }| Self::AttemptRead { kind, body }),
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
-            kind::EXPLAINED => reasons::read(name, body).map(Box::new).map(Self::ExplainedInDetail),
+            kind::EXPLAINED => {
+                reasons::decode_explanation(name, body).map(Box::new).map(Self::ExplainedInDetail)
+            }
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
             _ => Err(unexpected_kind("a reply", frame)),
         }
@@ -410,26 +416,30 @@ impl Reply {
 
     /// Returns whether [`Reply::fitting`] is unnecessary. A `Waited` response is shrunk during
     /// encoding.
-    fn fits(&self) -> bool {
+    fn needs_no_truncation(&self) -> bool {
         #[expect(
             clippy::wildcard_enum_match_arm,
             reason = "other responses are small and need no truncation"
         )]
         match self {
-            Self::Jobs { jobs, .. } => count_fitting(jobs.iter().map(job_bytes_max)) == jobs.len(),
+            Self::Jobs { jobs, .. } => {
+                count_fitting_in_response(jobs.iter().map(job_bytes_max)) == jobs.len()
+            }
             Self::Reserved(jobs) => {
-                count_fitting(jobs.iter().map(assignment_bytes_max)) == jobs.len()
+                count_fitting_in_response(jobs.iter().map(assignment_bytes_max)) == jobs.len()
             }
-            Self::Log(lines) => count_fitting(lines.iter().map(line_bytes_max)) == lines.len(),
+            Self::Log(lines) => {
+                count_fitting_in_response(lines.iter().map(log_line_bytes_max)) == lines.len()
+            }
             Self::Crons { crons, .. } => {
-                count_fitting(crons.iter().map(cron_bytes_max)) == crons.len()
+                count_fitting_in_response(crons.iter().map(cron_bytes_max)) == crons.len()
             }
-            Self::ReadAt { reply, .. } => reply.fits(),
+            Self::ReadAt { reply, .. } => reply.needs_no_truncation(),
             _ => true,
         }
     }
 
-    fn body(&self) -> Bytes {
+    fn encode_body(&self) -> Bytes {
         match self {
             Self::Pong | Self::Registered | Self::ProgressNoted | Self::KeysChanged => Bytes::new(),
             Self::Tokens { required, tokens } => {
@@ -468,12 +478,12 @@ impl Reply {
             Self::Released { count } => named::encode(&CountBody { count: *count }),
             Self::Reserved(jobs) => named::encode(&List { key: "jobs", items: jobs }),
             Self::Job(job) => named::encode(job),
-            Self::JobRecord(record) => encode_record(record),
+            Self::JobRecord(record) => encode_job_record(record),
             Self::Jobs { jobs, more, after } => {
                 named::encode(&JobsOut { jobs, more: *more, after: *after })
             }
             Self::Waited(results) => {
-                let fitting = fit_wait_results(results);
+                let fitting = fit_wait_results_in_response(results);
                 encode_results(&fitting, |job| job)
             }
             Self::Cancelled(results) => {
@@ -498,8 +508,8 @@ impl Reply {
             }
             Self::WorkerChanged { running } => named::encode(&RunningBody { running: *running }),
             Self::Refused(refusal) => named::encode(refusal),
-            Self::Explained(why) => reasons::write(&why.to_detailed()),
-            Self::ExplainedInDetail(why) => reasons::write(why),
+            Self::Explained(why) => reasons::encode_explanation(&why.to_detailed()),
+            Self::ExplainedInDetail(why) => reasons::encode_explanation(why),
             Self::Output(output) => named::encode(&**output),
             Self::OutputWanted(wanted) => named::encode(wanted),
             Self::Checkpoints(listing) => named::encode(listing),
@@ -516,7 +526,9 @@ impl Reply {
                 named::encode(&FrameBody { kind: *kind, body: body.clone() })
             }
             Self::Inputs(page) => named::encode(&**page),
-            Self::ReadAt { index, reply } => reads::body_with_index_field(*index, &reply.body()),
+            Self::ReadAt { index, reply } => {
+                reads::body_with_index_field(*index, &reply.encode_body())
+            }
         }
     }
 
@@ -577,7 +589,7 @@ struct RecordBody {
     wait: Option<Signal>,
 }
 
-fn encode_record(record: &JobRecord) -> Bytes {
+fn encode_job_record(record: &JobRecord) -> Bytes {
     let JobRecord { job, lease, usage, checkpoints, stale_inputs, signals, wait } = record;
     let added = RecordBody {
         lease: *lease,
@@ -644,7 +656,7 @@ impl PurgePreviewBody {
 }
 
 /// Returns how many items, counted from the start, fit in one response.
-fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
+fn count_fitting_in_response(sizes: impl Iterator<Item = usize>) -> usize {
     let mut left = LIST_BYTES_MAX;
     sizes.map_while(|size| left.checked_sub(size).map(|rest| left = rest)).count()
 }
@@ -657,7 +669,11 @@ fn job_bytes_max(job: &JobView) -> usize {
     let past: usize = job.past.iter().map(|past| ITEM_OVERHEAD_BYTES + past.error.len()).sum();
     let texts =
         texts + job.preview.as_ref().map_or(0, |preview| preview.len() + "preview".len() + 4);
-    ITEM_OVERHEAD_BYTES + texts + options + past + job.body.as_ref().map_or(0, body_bytes_max)
+    ITEM_OVERHEAD_BYTES
+        + texts
+        + options
+        + past
+        + job.body.as_ref().map_or(0, encoded_body_bytes_upper_bound)
 }
 
 fn record_bytes_max(record: &JobRecord) -> usize {
@@ -671,7 +687,7 @@ fn signal_bytes_max(signal: &Signal) -> usize {
 }
 
 fn usage_bytes_max(usage: &JobUsage) -> usize {
-    (1 + usage.attempts.len()) * ITEM_OVERHEAD_BYTES + usage.resources.memory_bytes()
+    (1 + usage.attempts.len()) * ITEM_OVERHEAD_BYTES + usage.resources.footprint_bytes_max()
 }
 
 fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
@@ -682,15 +698,18 @@ fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
 fn assignment_bytes_max(job: &Assignment) -> usize {
     let setup = job.setup.as_ref().map_or(0, |it| it.memory() + it.job.meta.encoded_bytes_max());
     let names = job.details().group.iter().chain(&job.details().run_as_owner).count();
-    ITEM_OVERHEAD_BYTES + setup + names * GroupName::BYTES_MAX + body_bytes_max(&job.body)
+    ITEM_OVERHEAD_BYTES
+        + setup
+        + names * GroupName::BYTES_MAX
+        + encoded_body_bytes_upper_bound(&job.body)
 }
 
-fn line_bytes_max(line: &LogLine) -> usize {
+fn log_line_bytes_max(line: &LogLine) -> usize {
     ITEM_OVERHEAD_BYTES + line.kind.len() + line.summary.len()
 }
 
 /// Returns the result for an awaited job that a response has no room for.
-pub(crate) fn did_not_fit_error() -> Refusal {
+pub(crate) fn job_omitted_for_size_error() -> Refusal {
     Refusal::exhausted("this job did not fit in the response: request it again", REMAINDER_RETRY_MS)
 }
 
@@ -708,17 +727,19 @@ pub(crate) fn wait_response_bytes_remaining(results: &[Result<JobView, Refusal>]
 }
 
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
-fn fit_wait_results(results: &[Result<JobView, Refusal>]) -> Vec<Result<JobView, Refusal>> {
+fn fit_wait_results_in_response(
+    results: &[Result<JobView, Refusal>],
+) -> Vec<Result<JobView, Refusal>> {
     let mut left = wait_response_bytes_max(results.len());
     let fitted = results.iter().map(|result| {
-        let job = without_body(result.as_ref().map_err(Clone::clone)?);
-        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(did_not_fit_error)?;
+        let job = without_body_and_past_attempts(result.as_ref().map_err(Clone::clone)?);
+        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(job_omitted_for_size_error)?;
         Ok(job)
     });
     fitted.collect()
 }
 
-fn without_body(job: &JobView) -> JobView {
+fn without_body_and_past_attempts(job: &JobView) -> JobView {
     JobView {
         id: job.id,
         queue: job.queue.clone(),
@@ -958,5 +979,5 @@ struct CronsBody {
 
 fn cron_bytes_max(cron: &CronView) -> usize {
     let options = cron.options.as_ref().map_or(0, |options| options.encoded_bytes_max());
-    CRON_BYTES + options + cron.body.as_ref().map_or(0, body_bytes_max)
+    CRON_BYTES + options + cron.body.as_ref().map_or(0, encoded_body_bytes_upper_bound)
 }

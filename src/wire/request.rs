@@ -7,7 +7,7 @@ use crate::jobs::access::{By, KeyChange, Right};
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::change::Position;
 use crate::jobs::checkpoints::CheckpointWrite;
-use crate::jobs::checkpoints::limits::name_error;
+use crate::jobs::checkpoints::limits::invalid_name_error;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::inputs::ReadInputs;
@@ -29,7 +29,7 @@ use crate::types::{
     WorkerId,
 };
 use crate::wire::calls::{
-    AnsweredBy, Call, IS_WRITE, Lane, NOT_IDEMPOTENT, RECORDS_CALLER, STARTS_WORK, row,
+    AnsweredBy, Call, IS_WRITE, Lane, NOT_IDEMPOTENT, RECORDS_CALLER, STARTS_WORK, define_call,
 };
 use crate::wire::consistency::Consistency;
 use crate::wire::crons::CronFilter;
@@ -122,7 +122,7 @@ macro_rules! requests {
             pub(super) fn write_macro_derived_body(&self, out: &mut BytesMut) {
                 match self {
                     $(Self::$name { $($field),+ } => {
-                        named::append(&derived::$name { $($field: Clone::clone($field)),+ }, out);
+                        named::encode_into(&derived::$name { $($field: Clone::clone($field)),+ }, out);
                     })*
                     _ => unreachable!("{} is a `custom` request", self.name()),
                 }
@@ -139,7 +139,7 @@ macro_rules! requests {
                     })*
                     _ => return Err(unexpected_kind("a request", frame)),
                 };
-                request.enforce_limits(name)?;
+                request.reject_or_clamp_excessive_values(name)?;
                 Ok(request)
             }
         }
@@ -535,7 +535,7 @@ impl Request {
     /// says what happens next, and a higher level if one has usage.
     #[must_use]
     pub fn reporting(reports: Vec<AttemptReport>) -> Self {
-        match reports.iter().all(AttemptReport::is_plain) {
+        match reports.iter().all(AttemptReport::is_status_only) {
             true => Self::BatchUpdateJobStatus(reports.into_iter().map(|it| it.update).collect()),
             false => Self::ReportAttempts(reports),
         }
@@ -544,16 +544,19 @@ impl Request {
     /// Builds the request that checks a job's needs, unless the job needs only one slot.
     #[cfg(feature = "server")]
     pub(crate) fn resource_check_for_job(job: &NewJob) -> Option<Self> {
-        let options =
-            job.options.as_ref().filter(|options| !options.size().is_one_slot_without_needs())?;
-        let (queue, tags, size) = (job.queue.clone(), options.tags.clone(), options.size());
+        let options = job
+            .options
+            .as_ref()
+            .filter(|options| !options.slots_and_needs().is_one_slot_without_needs())?;
+        let (queue, tags, size) =
+            (job.queue.clone(), options.tags.clone(), options.slots_and_needs());
         let command = matches!(job.body, Body::Command(_));
         Some(Self::CheckNeeds { queue, command, tags, slots: Some(size.slots()), need: size.needs })
     }
 
     /// Returns the total size of the outputs and values that this request stores.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests store neither")]
-    pub(crate) fn output_bytes(&self) -> usize {
+    pub(crate) fn output_and_checkpoint_bytes(&self) -> usize {
         let bytes = |update: &StatusUpdate| update.verdict.output.len();
         match self.plain() {
             Self::UpdateJobStatus(update) => bytes(update),
@@ -567,7 +570,8 @@ impl Request {
     /// Returns whether this request or its response may occupy a slow link for long. A worker sends
     /// such requests on their own connection, so that they cannot delay its heartbeats.
     pub(crate) fn needs_separate_connection(&self) -> bool {
-        matches!(self, Self::Reserve { .. }) || self.output_bytes() >= BULKY_BYTES_MIN
+        matches!(self, Self::Reserve { .. })
+            || self.output_and_checkpoint_bytes() >= BULKY_BYTES_MIN
     }
 
     #[must_use]
@@ -579,97 +583,97 @@ impl Request {
         use kind as k;
         match self {
             // Writes.
-            Self::SubmitJob(_) => const { &row((k::SUBMIT_JOB, k::SUBMITTED), Leader, Proposals, Submit, IS_WRITE | STARTS_WORK, "submit") },
-            Self::SubmitBatch(_) | Self::SubmitAtomic(_) => const { &row((k::SUBMIT_BATCH, k::SUBMITTED_BATCH), Leader, Proposals, Submit, IS_WRITE | STARTS_WORK, "submit") },
-            Self::CloseBatch { .. } => const { &row((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, IS_WRITE | RECORDS_CALLER, "close the batch of") },
-            Self::CancelJobs { .. } => const { &row((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "cancel") },
+            Self::SubmitJob(_) => const { &define_call((k::SUBMIT_JOB, k::SUBMITTED), Leader, Proposals, Submit, IS_WRITE | STARTS_WORK, "submit") },
+            Self::SubmitBatch(_) | Self::SubmitAtomic(_) => const { &define_call((k::SUBMIT_BATCH, k::SUBMITTED_BATCH), Leader, Proposals, Submit, IS_WRITE | STARTS_WORK, "submit") },
+            Self::CloseBatch { .. } => const { &define_call((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, IS_WRITE | RECORDS_CALLER, "close the batch of") },
+            Self::CancelJobs { .. } => const { &define_call((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "cancel") },
             // Repeating the request would retry a job that has failed again in the meantime.
-            Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
-            Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry").with_min_feature_level(Level::ORDERING) },
-            Self::RestartJobs { .. } => const { &row((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart").with_min_feature_level(Level::RESILIENCE) },
+            Self::RetryJobs { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
+            Self::RetryJobsIgnoringAfter { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry").with_min_feature_level(Level::ORDERING) },
+            Self::RestartJobs { .. } => const { &define_call((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart").with_min_feature_level(Level::RESILIENCE) },
             // Repeating the request could skip the job's next backoff too.
-            Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").with_min_feature_level(Level::GROUPS) },
+            Self::RunNow { .. } => const { &define_call((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").with_min_feature_level(Level::GROUPS) },
             // A repeat would be rejected if the update has let the job start.
-            Self::UpdateJobs { .. } => const { &row((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").with_min_feature_level(Level::PLACEMENT) },
-            Self::SendSignal { .. } => const { &row((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to").with_min_feature_level(Level::WAITS) },
-            Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
-            Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").with_min_feature_level(Level::RESILIENCE) },
-            Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change").with_min_feature_level(Level::RESILIENCE) },
-            Self::RunStaged { .. } => const { &row((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs").with_min_feature_level(Level::RESILIENCE) },
-            Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
-            Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::GROUPS) },
-            Self::ChangeGroupException { .. } => const { &row((k::CHANGE_GROUP_EXCEPTION, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::OWNERS) },
-            Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change worker") },
+            Self::UpdateJobs { .. } => const { &define_call((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").with_min_feature_level(Level::PLACEMENT) },
+            Self::SendSignal { .. } => const { &define_call((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to").with_min_feature_level(Level::WAITS) },
+            Self::PurgeJobs { .. } => const { &define_call((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
+            Self::StageJobs { action: Action::Purge, .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").with_min_feature_level(Level::RESILIENCE) },
+            Self::StageJobs { .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change").with_min_feature_level(Level::RESILIENCE) },
+            Self::RunStaged { .. } => const { &define_call((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs").with_min_feature_level(Level::RESILIENCE) },
+            Self::ChangeQueue { .. } => const { &define_call((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
+            Self::ChangeGroupRules { .. } => const { &define_call((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::GROUPS) },
+            Self::ChangeGroupException { .. } => const { &define_call((k::CHANGE_GROUP_EXCEPTION, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::OWNERS) },
+            Self::ChangeWorker { .. } => const { &define_call((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change worker") },
             // A repeat could end the lease of a worker that has returned and was lost again.
-            Self::ForgetWorker { .. } => const { &row((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker").with_min_feature_level(Level::RESILIENCE) },
-            Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, IS_WRITE | RECORDS_CALLER, "add cron") },
-            Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change cron") },
-            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the limits").with_min_feature_level(Level::ORDERING) },
+            Self::ForgetWorker { .. } => const { &define_call((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker").with_min_feature_level(Level::RESILIENCE) },
+            Self::AddCron(..) => const { &define_call((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, IS_WRITE | RECORDS_CALLER, "add cron") },
+            Self::ChangeCron { .. } => const { &define_call((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change cron") },
+            Self::ChangeLimits(_) => const { &define_call((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the limits").with_min_feature_level(Level::ORDERING) },
             // Reads.
-            Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").with_min_feature_level(Level::ORDERING) },
-            Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").with_min_feature_level(Level::RESILIENCE) },
-            Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
-            Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
-            Self::ListOwnedJobs { .. } => const { &row((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs").with_min_feature_level(Level::OWNERS) },
-            Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
-            Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
-            Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
-            Self::ListLeases { .. } => const { &row((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").with_min_feature_level(Level::RESILIENCE) },
-            Self::GetUsage { .. } => const { &row((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of").with_min_feature_level(Level::RESILIENCE) },
-            Self::ListResources { .. } => const { &row((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources").with_min_feature_level(Level::RESILIENCE) },
-            Self::CheckNeeds { .. } => const { &row((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs").with_min_feature_level(Level::RESILIENCE) },
-            Self::ReadFullOutput { .. } => const { &row((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, STARTS_WORK, "read the full output of").with_min_feature_level(Level::RESILIENCE) },
-            Self::ListQueues(_) => const { &row((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
-            Self::ListGroups { .. } => const { &row((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").with_min_feature_level(Level::GROUPS) },
-            Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
-            Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, STARTS_WORK, "watch") },
-            Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, STARTS_WORK, "read the output of") },
-            Self::ReadOutputAtLeader(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, STARTS_WORK, "read the output of") },
-            Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").with_min_feature_level(Level::RESULTS) },
-            Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").with_min_feature_level(Level::RESULTS) },
-            Self::ReadCheckpoints { fence: None, .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of").with_min_feature_level(Level::RESILIENCE) },
-            Self::ReadCheckpoints { fence: Some(_), .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Work, 0, "read the checkpoints of an attempt of").with_min_feature_level(Level::RESILIENCE) },
-            Self::GetWorkflow { .. } => const { &row((k::GET_WORKFLOW, k::WORKFLOW), Follower, Reads, Read, 0, "read the workflow of").with_min_feature_level(Level::RESILIENCE) },
+            Self::GetLimits => const { &define_call((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").with_min_feature_level(Level::ORDERING) },
+            Self::PreviewPurge { .. } => const { &define_call((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").with_min_feature_level(Level::RESILIENCE) },
+            Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &define_call((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
+            Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &define_call((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
+            Self::ListOwnedJobs { .. } => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs").with_min_feature_level(Level::OWNERS) },
+            Self::WaitJobs { .. } => const { &define_call((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
+            Self::WhyJob { .. } => const { &define_call((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
+            Self::ListWorkers => const { &define_call((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
+            Self::ListLeases { .. } => const { &define_call((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").with_min_feature_level(Level::RESILIENCE) },
+            Self::GetUsage { .. } => const { &define_call((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of").with_min_feature_level(Level::RESILIENCE) },
+            Self::ListResources { .. } => const { &define_call((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources").with_min_feature_level(Level::RESILIENCE) },
+            Self::CheckNeeds { .. } => const { &define_call((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs").with_min_feature_level(Level::RESILIENCE) },
+            Self::ReadFullOutput { .. } => const { &define_call((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, STARTS_WORK, "read the full output of").with_min_feature_level(Level::RESILIENCE) },
+            Self::ListQueues(_) => const { &define_call((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
+            Self::ListGroups { .. } => const { &define_call((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").with_min_feature_level(Level::GROUPS) },
+            Self::ListCrons(_) => const { &define_call((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
+            Self::Watch(_) => const { &define_call((k::WATCH, k::WATCHED), Anybody, Reads, Read, STARTS_WORK, "watch") },
+            Self::ReadOutput(_) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, STARTS_WORK, "read the output of") },
+            Self::ReadOutputAtLeader(_) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, STARTS_WORK, "read the output of") },
+            Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").with_min_feature_level(Level::RESULTS) },
+            Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").with_min_feature_level(Level::RESULTS) },
+            Self::ReadCheckpoints { fence: None, .. } => const { &define_call((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of").with_min_feature_level(Level::RESILIENCE) },
+            Self::ReadCheckpoints { fence: Some(_), .. } => const { &define_call((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Work, 0, "read the checkpoints of an attempt of").with_min_feature_level(Level::RESILIENCE) },
+            Self::GetWorkflow { .. } => const { &define_call((k::GET_WORKFLOW, k::WORKFLOW), Follower, Reads, Read, 0, "read the workflow of").with_min_feature_level(Level::RESILIENCE) },
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
-            Self::RegisterWorker(_) | Self::RegisterProcess(..) => const { &row((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, IS_WRITE | STARTS_WORK, "register worker") },
-            Self::Heartbeat { .. } => const { &row((k::HEARTBEAT, k::HEARTBEAT_ACK), Leader, Reports, Work, 0, "send a heartbeat for") },
-            Self::Reserve { .. } => const { &row((k::RESERVE, k::RESERVED), Anybody, Reads, Work, STARTS_WORK, "reserve jobs for") },
-            Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
-            Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
-            Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").with_min_feature_level(Level::GROUPS) },
-            Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").with_min_feature_level(Level::GROUPS) },
-            Self::WriteCheckpoint(_) => const { &row((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").with_min_feature_level(Level::RESILIENCE) },
-            Self::WaitForSignal(_) => const { &row((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::WAITS) },
-            Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
-            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").with_min_feature_level(Level::ORDERING) },
-            Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
-            Self::ServeOutput { .. } => const { &row((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, STARTS_WORK, "serve live output").with_min_feature_level(Level::RESILIENCE) },
-            Self::ReadAsAttempt { .. } => const { &row((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, STARTS_WORK, "read with the token of").with_min_feature_level(Level::RESILIENCE) },
-            Self::CheckOutputFiles { .. } => const { &row((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files").with_min_feature_level(Level::RESILIENCE) },
+            Self::RegisterWorker(_) | Self::RegisterProcess(..) => const { &define_call((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, IS_WRITE | STARTS_WORK, "register worker") },
+            Self::Heartbeat { .. } => const { &define_call((k::HEARTBEAT, k::HEARTBEAT_ACK), Leader, Reports, Work, 0, "send a heartbeat for") },
+            Self::Reserve { .. } => const { &define_call((k::RESERVE, k::RESERVED), Anybody, Reads, Work, STARTS_WORK, "reserve jobs for") },
+            Self::UpdateJobStatus(_) => const { &define_call((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
+            Self::BatchUpdateJobStatus(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
+            Self::ReportAttempts(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").with_min_feature_level(Level::GROUPS) },
+            Self::NoteAttempt(_) => const { &define_call((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").with_min_feature_level(Level::GROUPS) },
+            Self::WriteCheckpoint(_) => const { &define_call((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").with_min_feature_level(Level::RESILIENCE) },
+            Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::WAITS) },
+            Self::ReportProgress(_) => const { &define_call((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
+            Self::ExtendAttempt(_) => const { &define_call((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").with_min_feature_level(Level::ORDERING) },
+            Self::ReleaseJobs(_) => const { &define_call((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
+            Self::ServeOutput { .. } => const { &define_call((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, STARTS_WORK, "serve live output").with_min_feature_level(Level::RESILIENCE) },
+            Self::ReadAsAttempt { .. } => const { &define_call((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, STARTS_WORK, "read with the token of").with_min_feature_level(Level::RESILIENCE) },
+            Self::CheckOutputFiles { .. } => const { &define_call((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files").with_min_feature_level(Level::RESILIENCE) },
             // Tokens.
-            Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the tokens") },
-            Self::SetOwners { .. } => const { &row((k::SET_OWNERS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "turn owners on or off").with_min_feature_level(Level::OWNERS) },
-            Self::GetOwners => const { &row((k::GET_OWNERS, k::OWNERS), Follower, Reads, Read, 0, "read the switch for owners").with_min_feature_level(Level::OWNERS) },
-            Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").with_min_feature_level(Level::KEYS) },
+            Self::ChangeKeys(_) => const { &define_call((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the tokens") },
+            Self::SetOwners { .. } => const { &define_call((k::SET_OWNERS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "turn owners on or off").with_min_feature_level(Level::OWNERS) },
+            Self::GetOwners => const { &define_call((k::GET_OWNERS, k::OWNERS), Follower, Reads, Read, 0, "read the switch for owners").with_min_feature_level(Level::OWNERS) },
+            Self::ListTokens => const { &define_call((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").with_min_feature_level(Level::KEYS) },
             // Nodes.
-            Self::Ping => const { &row((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
-            Self::GetClusterStatus { local: false } | Self::GetHealth { local: false } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
-            Self::GetClusterStatus { local: true } | Self::GetHealth { local: true } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
-            Self::ListLog { .. } => const { &row((k::LIST_LOG, k::LOG), Anybody, Reads, Read, 0, "list the log") },
-            Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "transfer leadership to node") },
+            Self::Ping => const { &define_call((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
+            Self::GetClusterStatus { local: false } | Self::GetHealth { local: false } => const { &define_call((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
+            Self::GetClusterStatus { local: true } | Self::GetHealth { local: true } => const { &define_call((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
+            Self::ListLog { .. } => const { &define_call((k::LIST_LOG, k::LOG), Anybody, Reads, Read, 0, "list the log") },
+            Self::TransferLeadership { to: Some(_) } => const { &define_call((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "transfer leadership to node") },
             // A repeated request would reach the new leader and move leadership again.
-            Self::TransferLeadership { to: None } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT, "transfer leadership") },
-            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "change the members").with_min_feature_level(Level::MEMBERS) },
-            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "hold the cluster's level").with_min_feature_level(Level::INTERRUPTIONS) },
-            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "let the cluster's level rise").with_min_feature_level(Level::INTERRUPTIONS) },
+            Self::TransferLeadership { to: None } => const { &define_call((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT, "transfer leadership") },
+            Self::ChangeMembers(_) => const { &define_call((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "change the members").with_min_feature_level(Level::MEMBERS) },
+            Self::HoldLevel { hold: true } => const { &define_call((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "hold the cluster's level").with_min_feature_level(Level::INTERRUPTIONS) },
+            Self::HoldLevel { hold: false } => const { &define_call((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "let the cluster's level rise").with_min_feature_level(Level::INTERRUPTIONS) },
         }
     }
 
     /// Rejects or caps the excessive values of a `derived` request (`wire-spec.md` §3).
     #[expect(clippy::too_many_lines, reason = "one arm per request")]
-    fn enforce_limits(&mut self, name: &'static str) -> Result<(), WireError> {
+    fn reject_or_clamp_excessive_values(&mut self, name: &'static str) -> Result<(), WireError> {
         let cap = |value: u32, max: usize| value.min(u32::try_from(max).unwrap_or(u32::MAX));
         match self {
             Self::CancelJobs { ids }
@@ -711,7 +715,7 @@ impl Request {
                 check_count(name, "attempts", attempts.len(), CHECKED_MAX)?;
             }
             Self::ReadCheckpoints { name: wanted, .. } => {
-                reject_if_invalid(name, wanted.as_deref().and_then(name_error))?;
+                reject_if_invalid(name, wanted.as_deref().and_then(invalid_name_error))?;
             }
             Self::SendSignal { name: signal, value, .. } => {
                 reject_if_invalid(name, invalid_signal_error(signal, value.len()))?;
@@ -882,7 +886,7 @@ impl Request {
     }
 
     /// Returns whether this request submits a command, whose owner the leader may record.
-    pub(crate) fn submits_command(&self) -> bool {
+    pub(crate) fn submits_command_job(&self) -> bool {
         self.new_jobs().iter().any(|job| matches!(job.body, Body::Command(_)))
     }
 
@@ -1101,11 +1105,11 @@ const JOB_OVERHEAD_BYTES: usize = 160;
 #[must_use]
 pub fn job_bytes_max(job: &NewJob) -> usize {
     let options = job.options.as_ref().map_or(0, |options| options.encoded_bytes_max());
-    JOB_OVERHEAD_BYTES + body_bytes_max(&job.body) + options
+    JOB_OVERHEAD_BYTES + encoded_body_bytes_upper_bound(&job.body) + options
 }
 
 /// Returns an upper bound on a body's encoded size, including string headers.
-pub(crate) fn body_bytes_max(body: &Body) -> usize {
+pub(crate) fn encoded_body_bytes_upper_bound(body: &Body) -> usize {
     match body {
         Body::Command(words) => body.len() + 5 * (words.len() + 1),
         Body::Payload(bytes) => bytes.len() + 5,

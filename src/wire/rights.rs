@@ -38,7 +38,7 @@ struct WireBy {
 }
 
 /// Appends the body of `request` with `by` added.
-pub(in crate::wire) fn append(by: &By, request: &Request, out: &mut BytesMut) {
+pub(in crate::wire) fn encode_request_with_caller(by: &By, request: &Request, out: &mut BytesMut) {
     let body = request.to_frame(0).body;
     let by = WireBy {
         name: truncate(&by.name, TOKEN_NAME_BYTES_MAX).into(),
@@ -49,7 +49,7 @@ pub(in crate::wire) fn append(by: &By, request: &Request, out: &mut BytesMut) {
 }
 
 /// Wraps `request` in `By` if its body has that key.
-pub(in crate::wire) fn wrap_if_has_caller_field(
+pub(in crate::wire) fn wrap_if_sent_on_behalf(
     name: &'static str,
     body: &[u8],
     request: Request,
@@ -185,9 +185,9 @@ pub fn check_queue(pass: &Pass, queue: Option<&QueueName>) -> Result<(), Refusal
 pub fn signed(pass: &Pass, request: Request) -> Request {
     let request = attach_caller_if_needed(pass, request);
     let is_named = matches!(request, Request::By { .. });
-    let may_become_owner = !pass.name.is_empty() && request.submits_command();
+    let may_become_owner = !pass.name.is_empty() && request.submits_command_job();
     if !is_named && (request.is_change() && pass.token.is_some() || may_become_owner) {
-        return on_behalf_of(pass, request);
+        return wrap_with_caller(pass, request);
     }
     request
 }
@@ -205,10 +205,10 @@ pub(crate) fn attach_caller_if_needed(pass: &Pass, request: Request) -> Request 
     if !is_checked && (pass.name.is_empty() || !call.is_signed()) {
         return request;
     }
-    on_behalf_of(pass, request)
+    wrap_with_caller(pass, request)
 }
 
-fn on_behalf_of(pass: &Pass, request: Request) -> Request {
+fn wrap_with_caller(pass: &Pass, request: Request) -> Request {
     let by = By { name: Arc::clone(&pass.name), token: pass.token };
     Request::By { by, request: Box::new(request) }
 }

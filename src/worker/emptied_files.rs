@@ -11,7 +11,7 @@ use crate::phrases::FILE_EMPTIED;
 pub(super) const RESUMES: &str = "RAFTQ_RESUMES";
 
 /// Returns the line for a file that had content.
-pub(super) fn file_truncated_notice(stream: Stream, path: &str) -> String {
+pub(super) fn file_emptied_notice(stream: Stream, path: &str) -> String {
     let (name, path) = (stream.as_str(), path.escape_debug());
     let append = if stream == Stream::Stdout { ">>" } else { "2>>" };
     format!(
@@ -21,7 +21,7 @@ pub(super) fn file_truncated_notice(stream: Stream, path: &str) -> String {
 }
 
 /// Returns the notices at the start of a log.
-pub(crate) fn leading_truncation_notices(log: &[u8]) -> impl Iterator<Item = &str> {
+pub(crate) fn leading_file_emptied_notices(log: &[u8]) -> impl Iterator<Item = &str> {
     let lines = log.split(|byte| *byte == b'\n');
     lines
         .take_while(|it| FILE_EMPTIED.strip_from_log_start(it).is_some())

@@ -47,7 +47,7 @@ pub struct EquipmentArgs {
     pub(crate) output_dir: Option<PathBuf>,
 
     /// Disk space for full output. 0 keeps none.
-    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = parse_keep_bytes)]
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = parse_output_retention_bytes)]
     output_keep: u64,
 
     /// Restart this host's jobs at once after a reboot, instead of waiting for their leases.
@@ -65,7 +65,7 @@ impl Default for EquipmentArgs {
     }
 }
 
-fn parse_keep_bytes(text: &str) -> Result<u64, String> {
+fn parse_output_retention_bytes(text: &str) -> Result<u64, String> {
     match values::size(text)? {
         1..KEEP_BYTES_MIN => Err("expected at least 1MiB, or 0 to keep no files".into()),
         bytes => Ok(bytes),
@@ -82,7 +82,7 @@ pub(crate) fn parse_slots(text: &str) -> Result<u32, String> {
 }
 
 /// Returns the part of this process's memory limit that `mem=auto` offers, in whole MiB.
-fn offered_memory(limit_bytes: u64) -> String {
+fn auto_memory_amount(limit_bytes: u64) -> String {
     let spare = (limit_bytes / SPARE_DIVISOR).max(SPARE_BYTES_MIN).min(limit_bytes / 2);
     format!("{}MiB", (limit_bytes - spare) >> 20)
 }
@@ -99,7 +99,7 @@ impl EquipmentArgs {
             match flag.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
                 Some((MEMORY, AUTO)) => {
                     let bytes = memory_bytes.ok_or("mem=auto cannot read /proc/meminfo")?;
-                    flags.push(format!("{MEMORY}={}", offered_memory(bytes)));
+                    flags.push(format!("{MEMORY}={}", auto_memory_amount(bytes)));
                 }
                 Some((GPU, AUTO)) => {
                     let devices = Some(find_gpus()).filter(|it| !it.is_empty());
@@ -143,7 +143,7 @@ impl EquipmentArgs {
     }
 
     /// Returns whether the output files are on the disk of this directory.
-    pub(crate) fn shares_disk_with(&self, data: &Path) -> bool {
+    pub(crate) fn output_shares_disk_with(&self, data: &Path) -> bool {
         let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
         self.output_dir.is_none()
             || self.run_on_output_dir_with_timeout(device) == Some(device(data))
@@ -179,7 +179,7 @@ impl EquipmentArgs {
             let suspended = files.clone();
             let created = self.run_on_output_dir_with_timeout(move |_parent| {
                 let created = dir.create();
-                suspended.resume();
+                suspended.resume_cleanup();
                 created
                     .map_err(|error| format!("cannot create {}: {error}", dir.path().display()))
                     // The start may have continued without this result.
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn auto_memory_resource_leaves_headroom_below_the_limit() {
-        let offered = [100 << 20, 512 << 20, 10 << 30].map(offered_memory);
+        let offered = [100 << 20, 512 << 20, 10 << 30].map(auto_memory_amount);
         assert_eq!(offered, ["50MiB", "384MiB", "9216MiB"]);
     }
 

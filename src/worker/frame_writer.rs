@@ -73,14 +73,14 @@ impl FrameWriter {
             return Ok(false);
         }
         queue.push(frame)?;
-        self.write(&mut queue);
+        self.write_unless_stalled(&mut queue);
         Ok(true)
     }
 
     /// Sends a frame, blocking while the queue is full.
     pub(super) fn send(&self, value: &impl Serialize, queued_max: usize) -> io::Result<()> {
         let mut queue = self.enqueue(value, queued_max)?;
-        self.write(&mut queue);
+        self.write_unless_stalled(&mut queue);
         Ok(())
     }
 
@@ -93,14 +93,14 @@ impl FrameWriter {
     ) -> io::Result<()> {
         let mut queue = self.enqueue(value, queued_max)?;
         if queue.frames.len() >= BATCH_MAX.min(queued_max) {
-            self.write(&mut queue);
+            self.write_unless_stalled(&mut queue);
         }
         Ok(())
     }
 
     /// Sends the deferred frames.
     pub(super) fn flush(&self) {
-        self.write(&mut self.lock());
+        self.write_unless_stalled(&mut self.lock());
     }
 
     /// Waits until the pipe has taken all frames. Returns `false` on timeout.
@@ -127,11 +127,11 @@ impl FrameWriter {
         Ok(queue)
     }
 
-    fn write(&self, queue: &mut Queue) {
+    fn write_unless_stalled(&self, queue: &mut Queue) {
         if queue.is_stalled {
             return;
         }
-        queue.write();
+        queue.write_until_pipe_full();
         if queue.is_stalled || queue.pipe.is_none() {
             self.0.changed.notify_all();
         }
@@ -141,7 +141,7 @@ impl FrameWriter {
     fn write_in_background(&self, pipe: &File) {
         while self.wait_while(|queue| queue.pipe.is_some() && !queue.is_stalled).is_stalled {
             match retry_on_intr(|| poll(&mut [PollFd::new(pipe, PollFlags::OUT)], None)) {
-                Ok(_) => self.lock().write(),
+                Ok(_) => self.lock().write_until_pipe_full(),
                 Err(error) => {
                     log::error!("cannot wait for the pipe between a node and its guard: {error}");
                     self.lock().close();
@@ -170,7 +170,7 @@ impl Queue {
     }
 
     /// Writes until the queue is empty or the pipe is full.
-    fn write(&mut self) {
+    fn write_until_pipe_full(&mut self) {
         while let Some(mut pipe) = self.pipe.as_deref().filter(|_| !self.frames.is_empty()) {
             let mut slices: Vec<_> =
                 self.frames.iter().take(BATCH_MAX).map(|frame| IoSlice::new(frame)).collect();

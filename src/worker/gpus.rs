@@ -14,9 +14,9 @@ const MISSPELLINGS: [(&str, &str); 3] = [("gpus", GPU), ("memory", MEMORY), ("ra
 
 /// Returns the devices for `gpu=auto`. A host without any still runs other jobs.
 pub(super) fn detect() -> Vec<String> {
-    let (devices, why_none) = match inherited_devices() {
+    let (devices, why_none) = match cuda_visible_devices() {
         Some(devices) => (devices, format!("{CUDA} names no device")),
-        None => match system_tool::output(NVIDIA_SMI, &["-L"]) {
+        None => match system_tool::run_for_stdout(NVIDIA_SMI, &["-L"]) {
             // Its exit code is not 0 if one GPU of several is lost, so only its output counts.
             Ok(list) => {
                 let first = list.trim().lines().next().unwrap_or_default();
@@ -35,16 +35,22 @@ pub(super) fn detect() -> Vec<String> {
 }
 
 /// Returns the devices to which this process is confined. CUDA stops at the first invalid one.
-fn inherited_devices() -> Option<Vec<String>> {
+fn cuda_visible_devices() -> Option<Vec<String>> {
     let list = env::var(CUDA).ok()?;
-    Some(list.split(',').map(str::trim).take_while(|it| is_valid(it)).map(Into::into).collect())
+    Some(
+        list.split(',')
+            .map(str::trim)
+            .take_while(|it| is_gpu_index_or_uuid(it))
+            .map(Into::into)
+            .collect(),
+    )
 }
 
-fn is_valid(device: &str) -> bool {
-    is_index(device) || device.starts_with("GPU-") || device.starts_with("MIG-")
+fn is_gpu_index_or_uuid(device: &str) -> bool {
+    is_numeric_device_id(device) || device.starts_with("GPU-") || device.starts_with("MIG-")
 }
 
-fn is_index(device: &str) -> bool {
+fn is_numeric_device_id(device: &str) -> bool {
     device.parse::<u32>().is_ok()
 }
 
@@ -55,7 +61,7 @@ fn parse_device_list(list: &str) -> Vec<String> {
     for line in list.lines().map(str::trim) {
         let uuid = line.split_once("(UUID: ").map_or("", |(_, it)| it.trim_end_matches(')'));
         if let Some((index, _)) = line.strip_prefix("GPU ").and_then(|it| it.split_once(':')) {
-            devices.extend(is_index(index).then_some((index, uuid)));
+            devices.extend(is_numeric_device_id(index).then_some((index, uuid)));
         } else if line.starts_with("MIG ") {
             devices.pop_if(|(index, _)| !index.is_empty());
             devices.push(("", uuid));
@@ -66,8 +72,8 @@ fn parse_device_list(list: &str) -> Vec<String> {
 }
 
 /// Logs a warning for each declaration that is accepted, but would not work as its author expects.
-pub(super) fn warn_about_mistakes(resources: &Resources) {
-    for slip in misconfiguration_warnings(resources, inherited_devices().as_deref()) {
+pub(super) fn warn_if_misconfigured(resources: &Resources) {
+    for slip in misconfiguration_warnings(resources, cuda_visible_devices().as_deref()) {
         log::warn!("--resource {slip}");
     }
 }
@@ -88,27 +94,27 @@ fn misconfiguration_warnings(resources: &Resources, inherited: Option<&[String]>
 fn gpu_declaration_warning(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
     let devices = gpus.devices();
     if devices.is_empty() {
-        let right =
-            inherited.map_or_else(|| format_devices(&indexes(gpus.amount())), format_devices);
+        let right = inherited
+            .map_or_else(|| suggest_gpu_flag(&example_indexes(gpus.amount())), suggest_gpu_flag);
         return Some(format!(
             "gpu={gpus} is only a count, so jobs get no {CUDA}: list the devices instead, as in \
              {right}"
         ));
     }
-    if !devices.iter().all(|it| is_valid(it)) {
+    if !devices.iter().all(|it| is_gpu_index_or_uuid(it)) {
         return Some(format!(
             "gpu={gpus} is not valid in {CUDA}, which takes indexes or UUIDs, so jobs will find no \
              GPU: write {}",
-            format_devices(&guess_intended_gpu_indexes(devices).unwrap_or_default())
+            suggest_gpu_flag(&guess_intended_gpu_indexes(devices).unwrap_or_default())
         ));
     }
     let allowed = inherited?;
-    let is_outside = |device: &String| is_index(device) && !allowed.contains(device);
-    (allowed.iter().all(|it| is_index(it)) && devices.iter().any(is_outside)).then(|| {
+    let is_outside = |device: &String| is_numeric_device_id(device) && !allowed.contains(device);
+    (allowed.iter().all(|it| is_numeric_device_id(it)) && devices.iter().any(is_outside)).then(|| {
         format!(
             "gpu={gpus} gives jobs devices outside this process's {CUDA}, because indexes count \
              all GPUs of the host: write {}",
-            format_devices(allowed)
+            suggest_gpu_flag(allowed)
         )
     })
 }
@@ -118,19 +124,19 @@ fn guess_intended_gpu_indexes(devices: &[String]) -> Option<Vec<String>> {
     let index = |device: &String| {
         let prefixes = ["cuda:", "gpu:", "gpu", "/dev/nvidia", "nvidia", ""];
         let rest = prefixes.into_iter().find_map(|it| device.strip_prefix(it))?;
-        is_index(rest).then(|| rest.to_owned())
+        is_numeric_device_id(rest).then(|| rest.to_owned())
     };
     let count = |device: &String| device.rsplit_once(':')?.1.parse::<u16>().ok().map(u64::from);
     let named: Option<Vec<String>> = devices.iter().map(index).collect();
-    named.or_else(|| devices.iter().map(count).sum::<Option<u64>>().map(indexes))
+    named.or_else(|| devices.iter().map(count).sum::<Option<u64>>().map(example_indexes))
 }
 
 /// Returns the first indexes, or none if there are too many to list in a message.
-fn indexes(count: u64) -> Vec<String> {
+fn example_indexes(count: u64) -> Vec<String> {
     (0..count).take_while(|_| count <= 16).map(|it| it.to_string()).collect()
 }
 
-fn format_devices(devices: &[String]) -> String {
+fn suggest_gpu_flag(devices: &[String]) -> String {
     match devices {
         [] => "gpu=auto, or indexes such as gpu=0,1".into(),
         [one] => format!("gpu={one}, (with the comma) or gpu=auto"),

@@ -17,7 +17,7 @@ use crate::types::Fence;
 use crate::worker::frame_writer::FrameWriter;
 use crate::worker::guard::piped_variables;
 use crate::worker::guard_protocol::{
-    Configure, Event, Look, Measurement, Order, Prolong, Settings, read_event,
+    Configure, Event, Look, Measurement, Order, Prolong, Settings, read_event_or_measurement,
 };
 use crate::worker::huge_pages;
 use crate::worker::orphans::{Orphans, end_survivors, kill_commands, record_guard_name};
@@ -61,7 +61,7 @@ pub struct Link {
 
 /// Returns `PATH` with the binary's directory appended, so that commands can run `raftq progress`.
 /// Returns `None` if `PATH` is unset or already contains that directory.
-fn search_path(program: &Path) -> Option<OsString> {
+fn path_with_program_dir(program: &Path) -> Option<OsString> {
     let own = program.parent().filter(|dir| dir.is_absolute())?;
     let path = env::var_os("PATH").filter(|path| !path.is_empty())?;
     if env::split_paths(&path).any(|dir| dir == own) {
@@ -95,11 +95,13 @@ impl Link {
         notes: Option<&Path>,
         deliver: impl Fn(FromGuard) + Send + 'static,
     ) -> io::Result<Self> {
-        Self::open_with_usage_callback(program, arguments, slots, adopts, notes, deliver, drop)
+        Self::spawn_guard_with_usage_callback(
+            program, arguments, slots, adopts, notes, deliver, drop,
+        )
     }
 
     /// Like [`Link::open`]. Once the guard has settings, `measured` receives its measurements.
-    pub(super) fn open_with_usage_callback(
+    pub(super) fn spawn_guard_with_usage_callback(
         program: &Path,
         arguments: &[String],
         slots: usize,
@@ -114,7 +116,7 @@ impl Link {
             record_guard_name(notes, &name);
         }
         let mut command = Command::new(executable_path(program));
-        let variables = piped_variables::extract_variables(arguments, &mut command);
+        let variables = piped_variables::add_args_and_split_off_variables(arguments, &mut command);
         // Remove the job variables, in case this node itself runs as a job.
         command
             .arg0(program)
@@ -123,7 +125,7 @@ impl Link {
             .env_remove(ENV_ATTEMPT)
             .env_remove(ENV_FENCE)
             .env_remove(ENV_QUEUE)
-            .envs(search_path(program).map(|path| ("PATH", path)))
+            .envs(path_with_program_dir(program).map(|path| ("PATH", path)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let mut child = huge_pages::with_original_thp_setting(|| command.spawn())?;
@@ -139,7 +141,7 @@ impl Link {
         // did not start, this function must reap the guard.
         let reader = thread::Builder::new().name("guard-reader".into()).spawn(move || {
             read_events(output, &deliver, &measured);
-            let how = kill_guard(&reading, &orphans);
+            let how = kill_guard_and_orphans(&reading, &orphans);
             deliver(FromGuard::Gone { how });
         });
         if let Err(error) = reader {
@@ -165,20 +167,20 @@ impl Link {
     /// Sends an order. If the order cannot be queued, the guard is killed and [`FromGuard::Gone`]
     /// follows.
     pub fn order(&self, order: Order) {
-        self.send(&order);
+        self.send_or_kill_guard(&order);
     }
 
     /// Like [`Link::order`].
     pub(super) fn extend_lease(&self, prolong: Prolong) {
-        self.send(&prolong);
+        self.send_or_kill_guard(&prolong);
     }
 
     /// Like [`Link::order`].
     pub(super) fn configure(&self, settings: Settings) {
-        self.send(&Configure::Settings(settings));
+        self.send_or_kill_guard(&Configure::Settings(settings));
     }
 
-    fn send(&self, order: &impl Serialize) {
+    fn send_or_kill_guard(&self, order: &impl Serialize) {
         let why = match self.orders.try_send(order, self.orders_max) {
             Ok(true) => return,
             Ok(false) => "its queue is full".into(),
@@ -202,7 +204,7 @@ impl Link {
 
     /// Returns a blocking function that kills commands without the guard's help. Each command has
     /// its pid, if that is known. The function returns the commands' fences.
-    pub(super) fn direct_kill_closure(
+    pub(super) fn prepare_direct_kill(
         &self,
         commands: Vec<(Fence, Option<u32>)>,
     ) -> impl FnOnce() -> Vec<Fence> + use<> {
@@ -244,7 +246,7 @@ fn forward_output_requests(looking: &Receiver<Look>, orders: &FrameWriter) {
 fn read_events(pipe: ChildStdout, deliver: &impl Fn(FromGuard), measured: &impl Fn(Measurement)) {
     let mut pipe = BufReader::new(pipe);
     loop {
-        match read_event(&mut pipe) {
+        match read_event_or_measurement(&mut pipe) {
             Ok(Some(Ok(event))) => deliver(FromGuard::Event(event)),
             Ok(Some(Err(measurement))) => measured(measurement),
             Ok(None) => return,
@@ -257,7 +259,7 @@ fn read_events(pipe: ChildStdout, deliver: &impl Fn(FromGuard), measured: &impl 
 }
 
 /// Kills the guard and all its processes after the guard's pipe has closed. Returns how it exited.
-fn kill_guard(child: &Mutex<Child>, remains: &Orphans) -> String {
+fn kill_guard_and_orphans(child: &Mutex<Child>, remains: &Orphans) -> String {
     if let Err(error) = lock(child).kill() {
         log::debug!("cannot kill the guard: {error}");
     }

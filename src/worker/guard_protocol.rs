@@ -96,8 +96,10 @@ pub(super) enum Measurement {
 }
 
 /// Reads a frame of the event pipe, like [`read_frame`].
-pub(super) fn read_event(pipe: &mut impl Read) -> io::Result<Option<Result<Event, Measurement>>> {
-    read_with(pipe, |body| match decode(body) {
+pub(super) fn read_event_or_measurement(
+    pipe: &mut impl Read,
+) -> io::Result<Option<Result<Event, Measurement>>> {
+    read_frame_with(pipe, |body| match decode(body) {
         Ok(event) => Ok(Ok(event)),
         Err(error) => decode(body).map(Err).or(Err(error)),
     })
@@ -179,7 +181,8 @@ impl Start {
             }
             (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
         };
-        let mut variables = job_variables::for_job(&details.meta, details.cron.as_deref());
+        let mut variables =
+            job_variables::metadata_and_cron_variables(&details.meta, details.cron.as_deref());
         variables.extend(job_variables::for_granted_resources(details.slots, &details.resources));
         let credentials = job_variables::CREDENTIALS.map(|name| setup.env.remove_entry(name));
         variables.extend(credentials.into_iter().flatten());
@@ -263,10 +266,13 @@ pub(super) fn encode_frame<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
 /// Reads one frame, blocking. Returns `None` at end of file. A malformed frame fails with
 /// `InvalidData`, and a partial frame with `UnexpectedEof`.
 pub fn read_frame<T: DeserializeOwned>(pipe: &mut impl Read) -> io::Result<Option<T>> {
-    read_with(pipe, decode)
+    read_frame_with(pipe, decode)
 }
 
-fn read_with<T>(pipe: &mut impl Read, decode: fn(&[u8]) -> io::Result<T>) -> io::Result<Option<T>> {
+fn read_frame_with<T>(
+    pipe: &mut impl Read,
+    decode: fn(&[u8]) -> io::Result<T>,
+) -> io::Result<Option<T>> {
     let mut length = [0; LENGTH_BYTES];
     let Some((first, rest)) = length.split_first_mut() else { return Ok(None) };
     if pipe.read(std::slice::from_mut(first))? == 0 {
@@ -292,12 +298,12 @@ impl Frames {
 
     /// Returns the next complete frame, if any. After `InvalidData` the pipe is unusable.
     pub fn take<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
-        self.take_with(decode)
+        self.decode_next_frame_with(decode)
     }
 
     /// Like [`Frames::take`], for the order pipe.
     pub(super) fn take_request(&mut self) -> io::Result<Option<GuardRequest>> {
-        self.take_with(|body| match decode(body) {
+        self.decode_next_frame_with(|body| match decode(body) {
             Ok(order) => Ok(GuardRequest::Order(order)),
             Err(error) => decode(body)
                 .map(GuardRequest::Prolong)
@@ -306,7 +312,10 @@ impl Frames {
         })
     }
 
-    fn take_with<T>(&mut self, decode: fn(&[u8]) -> io::Result<T>) -> io::Result<Option<T>> {
+    fn decode_next_frame_with<T>(
+        &mut self,
+        decode: fn(&[u8]) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
         let Some((length, rest)) = self.bytes.split_first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };

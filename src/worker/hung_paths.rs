@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn optional_work_that_hangs_finishes_in_the_background() {
+    fn hung_path_operation_times_out_and_continues_in_the_background() {
         let barrier = Arc::new(Barrier::new(2));
         let other_side = Arc::clone(&barrier);
         let work = move || other_side.wait().is_leader();

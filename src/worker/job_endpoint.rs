@@ -71,24 +71,24 @@ struct Grant {
 }
 
 impl Tokens {
-    fn grants(&self) -> MutexGuard<'_, BTreeMap<Fence, Grant>> {
+    fn lock_grants(&self) -> MutexGuard<'_, BTreeMap<Fence, Grant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn grant(&self, job: JobId, fence: Fence, token: &Secret) {
-        self.grants().insert(fence, Grant { job, digest: token_format::digest(token) });
+        self.lock_grants().insert(fence, Grant { job, digest: token_format::digest(token) });
     }
 
     pub(crate) fn revoke(&self, fence: Fence) {
-        self.grants().remove(&fence);
+        self.lock_grants().remove(&fence);
     }
 
     pub(crate) fn revoke_all(&self) {
-        self.grants().clear();
+        self.lock_grants().clear();
     }
 
     fn attempt_of(&self, token: &Secret) -> Option<(JobId, Fence)> {
-        let (digest, grants) = (token_format::digest(token), self.grants());
+        let (digest, grants) = (token_format::digest(token), self.lock_grants());
         let found = grants.iter().find(|(_, it)| token_format::is_same(&it.digest, &digest));
         found.map(|(fence, grant)| (grant.job, *fence))
     }
@@ -96,11 +96,11 @@ impl Tokens {
 
 impl JobEndpoint {
     /// Listens on a free port. `client` has the worker's credentials.
-    pub(crate) fn open(client: Client) -> io::Result<Self> {
+    pub(crate) fn listen(client: Client) -> io::Result<Self> {
         let listener = tasks::block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
         let (addr, tokens) = (listener.local_addr()?, Tokens::default());
         let server = Arc::new(Server { client, tokens: tokens.clone() });
-        let (run, task) = server.accept(listener).remote_handle();
+        let (run, task) = server.accept_loop(listener).remote_handle();
         tasks::spawn(run);
         Ok(Self { addr, tokens, _task: task })
     }
@@ -121,14 +121,14 @@ struct Server {
 }
 
 impl Server {
-    async fn accept(self: Arc<Self>, listener: TcpListener) -> Infallible {
+    async fn accept_loop(self: Arc<Self>, listener: TcpListener) -> Infallible {
         loop {
             match listener.accept().await {
                 Ok(_) if Arc::strong_count(&self) > CONNECTIONS_MAX => {}
                 Ok((stream, _)) => {
                     let server = Arc::clone(&self);
                     tasks::spawn(async move {
-                        if let Err(error) = server.serve(stream).await {
+                        if let Err(error) = server.serve_connection(stream).await {
                             log::debug!("a command's connection failed: {error}");
                         }
                     });
@@ -142,7 +142,7 @@ impl Server {
     }
 
     /// Serves requests one at a time until the command disconnects.
-    async fn serve(&self, stream: TcpStream) -> Result<(), FrameError> {
+    async fn serve_connection(&self, stream: TcpStream) -> Result<(), FrameError> {
         let greeted = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)).await;
         let Some((mut frames, attempt)) = greeted.map_err(io::Error::other)?? else {
             return Ok(());
@@ -151,7 +151,7 @@ impl Server {
             // A command that pipelines requests must not delay the worker's heartbeats.
             async_std::task::yield_now().await;
             let response = match Request::decode(&frame) {
-                Ok(request) => self.respond(attempt, request).await,
+                Ok(request) => self.authorize_and_respond(attempt, request).await,
                 Err(error) if error.is_skippable() => continue,
                 Err(error) => Err(error.into()),
             };
@@ -183,29 +183,39 @@ impl Server {
         let token = Hello::from_frame(&hello).ok().and_then(|hello| hello.token);
         frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
         let Some(attempt) = token.and_then(|token| self.tokens.attempt_of(&token)) else {
-            let Refusal { code, message, .. } = invalid_token();
+            let Refusal { code, message, .. } = invalid_token_error();
             frames.send(Reject::new(code, message).to_frame(0)).await?;
             return Ok(None);
         };
-        frames.send(welcome().to_frame(hello.corr)).await?;
+        frames.send(welcome_message().to_frame(hello.corr)).await?;
         frames.codec_mut().set_body_bytes_max(BODY_BYTES_MAX);
         Ok(Some((frames, attempt)))
     }
 
-    async fn respond(&self, own: (JobId, Fence), request: Request) -> Result<Frame, Refusal> {
-        if !self.tokens.grants().contains_key(&own.1) {
-            return Err(invalid_token());
+    async fn authorize_and_respond(
+        &self,
+        own: (JobId, Fence),
+        request: Request,
+    ) -> Result<Frame, Refusal> {
+        if !self.tokens.lock_grants().contains_key(&own.1) {
+            return Err(invalid_token_error());
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
         let reply = match &request {
             Request::Ping => Reply::Pong,
-            _ if request.job_token_write_target() == Some(own) => self.call(request).await?,
+            _ if request.job_token_write_target() == Some(own) => {
+                self.forward_to_cluster(request).await?
+            }
             Request::ReadCheckpoints { id, name, .. } if *id == own.0 => {
                 let (fence, name) = (Some(own.1), name.clone());
-                self.call(Request::ReadCheckpoints { id: *id, fence, name }).await?
+                self.forward_to_cluster(Request::ReadCheckpoints { id: *id, fence, name }).await?
             }
             Request::ReadInputs(read) if read.id == own.0 => {
-                self.call(Request::ReadInputs(ReadInputs { fence: Some(own.1), ..*read })).await?
+                self.forward_to_cluster(Request::ReadInputs(ReadInputs {
+                    fence: Some(own.1),
+                    ..*read
+                }))
+                .await?
             }
             Request::GetJob { .. }
             | Request::GetJobRecord { .. }
@@ -213,7 +223,7 @@ impl Server {
             | Request::ReadInputs(_)
             | Request::ReadOutput(_)
             | Request::ReadFullOutput { .. }
-            | Request::ReadAt { .. } => return self.read(own, &request).await,
+            | Request::ReadAt { .. } => return self.forward_read(own, &request).await,
             _ => {
                 let text = "a job token allows a command only to report progress, save \
                             checkpoints, read its own job, and read the results of that job's \
@@ -225,9 +235,16 @@ impl Server {
     }
 
     /// Sends a read that a worker's role does not allow. The node applies the rules of job tokens.
-    async fn read(&self, (job, fence): (JobId, Fence), read: &Request) -> Result<Frame, Refusal> {
+    async fn forward_read(
+        &self,
+        (job, fence): (JobId, Fence),
+        read: &Request,
+    ) -> Result<Frame, Refusal> {
         let (Frame { kind, body, .. }, wait_ms) = (read.to_frame(0), read.wait_ms().unwrap_or(0));
-        match self.call(Request::ReadAsAttempt { job, fence, kind, body, wait_ms }).await {
+        match self
+            .forward_to_cluster(Request::ReadAsAttempt { job, fence, kind, body, wait_ms })
+            .await
+        {
             Ok(Reply::AttemptRead { kind, body }) => Ok(Frame::new(kind, 0, body)),
             Ok(_) => Err(Refusal::internal("unexpected response from the cluster")),
             // The node is too old. After a denial, clients try their other credentials.
@@ -241,21 +258,21 @@ impl Server {
         }
     }
 
-    async fn call(&self, request: Request) -> Result<Reply, Refusal> {
+    async fn forward_to_cluster(&self, request: Request) -> Result<Reply, Refusal> {
         let wait = Duration::from_millis(request.wait_ms().unwrap_or(0));
         let reply = self.client.call(request, CallOptions::timeout(wait + CALL_TIMEOUT)).await;
         reply.map_err(|error| Refusal::from(&error))
     }
 }
 
-fn invalid_token() -> Refusal {
+fn invalid_token_error() -> Refusal {
     let text = "this address accepts only the job token of a command that is still running";
     Refusal::new(Code::Unauthenticated, text)
 }
 
 /// Lists no nodes, because none of them accepts the token. The levels are this program's, because
 /// the worker's client rejects a request that the cluster is too old for.
-fn welcome() -> Welcome {
+fn welcome_message() -> Welcome {
     Welcome {
         version: VERSION,
         cluster: ClusterId::default(),

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 
 use crate::format::times;
 use crate::jobs::cron::CronOrigin;
-use crate::jobs::metadata::{Metadata, variable_suffix};
+use crate::jobs::metadata::{Metadata, env_var_suffix};
 use crate::jobs::resources::{GPU, Resources};
 
 /// Metadata that also sets the variables that OpenTelemetry reads (W3C Trace Context, Baggage).
@@ -28,10 +28,13 @@ const FAILED_JOB: &str = "RAFTQ_FAILED_JOB";
 pub(super) const CREDENTIALS: [&str; 3] = ["RAFTQ_JOB_TOKEN", "RAFTQ_JOB_ADDR", "RAFTQ_LOCAL_AUTH"];
 
 /// Returns the variables of a job.
-pub(super) fn for_job(meta: &Metadata, cron: Option<&CronOrigin>) -> BTreeMap<String, String> {
+pub(super) fn metadata_and_cron_variables(
+    meta: &Metadata,
+    cron: Option<&CronOrigin>,
+) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
     for (name, value) in meta.iter() {
-        let suffix: String = variable_suffix(name).collect();
+        let suffix: String = env_var_suffix(name).collect();
         variables.insert(format!("{META_PREFIX}{suffix}"), value.to_owned());
         if TRACE_CONTEXT.contains(&suffix.as_str()) {
             variables.insert(suffix, value.to_owned());
@@ -105,15 +108,15 @@ mod tests {
             slot_ms: crate::types::Millis(0),
             failed_job: Some(crate::types::JobId([6; 16])),
         };
-        let variables = for_job(&meta, Some(&cron));
+        let variables = metadata_and_cron_variables(&meta, Some(&cron));
         assert_eq!(variables.len(), 4);
         assert!(variables.keys().all(|name| is_job_specific(OsStr::new(name))));
         assert!(!is_job_specific(OsStr::new("RAFTQ_SLOTS")));
     }
 
     #[test]
-    fn baggage_sets_the_variable_of_opentelemetry() {
+    fn baggage_metadata_sets_the_opentelemetry_variable() {
         let meta: Metadata = [("baggage", "tenant=ada")].into_iter().collect();
-        assert_eq!(for_job(&meta, None)["BAGGAGE"], "tenant=ada");
+        assert_eq!(metadata_and_cron_variables(&meta, None)["BAGGAGE"], "tenant=ada");
     }
 }

@@ -43,27 +43,27 @@ struct State {
 }
 
 impl Live {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends later reads to this guard.
-    pub(super) fn attach(&self, link: &Link) {
-        let mut state = self.state();
+    pub(super) fn attach_guard(&self, link: &Link) {
+        let mut state = self.lock_state();
         state.output_reads = Some(link.looks());
         state.waiting.clear();
     }
 
     /// Handles the guard's exit. Waiting readers get `Seen::Unknown`.
-    pub(super) fn detach(&self) {
-        let mut state = self.state();
+    pub(super) fn detach_guard(&self) {
+        let mut state = self.lock_state();
         state.output_reads = None;
         state.waiting.clear();
     }
 
     /// Passes the guard's response to its reader, if the reader is still waiting.
     pub(super) fn deliver_response(&self, ticket: u64, piece: Option<Piece>) {
-        let waiting = self.state().waiting.remove(&ticket);
+        let waiting = self.lock_state().waiting.remove(&ticket);
         if let Some(waiting) = waiting
             && waiting.try_send(piece).is_err()
         {
@@ -74,7 +74,7 @@ impl Live {
     /// Reads a command's output from offset `from`, waiting up to `wait` for the first byte.
     pub async fn look(&self, job: JobId, fence: Fence, from: u64, wait: Duration) -> Seen {
         let (ticket, answer) = {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             let Some(looks) = state.output_reads.clone() else { return Seen::Unknown };
             state.last_ticket += 1;
             let ticket = state.last_ticket;
@@ -110,6 +110,6 @@ struct ReadGuard<'a> {
 
 impl Drop for ReadGuard<'_> {
     fn drop(&mut self) {
-        self.live.state().waiting.remove(&self.ticket);
+        self.live.lock_state().waiting.remove(&self.ticket);
     }
 }

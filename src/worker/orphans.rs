@@ -53,11 +53,11 @@ pub(super) struct Orphans {
 impl Orphans {
     /// Kills the orphans and waits up to [`KILL_TIMEOUT`] for them to exit.
     pub(super) fn kill(&self) {
-        kill_matching_and_wait(|pid| self.contains(pid));
+        kill_matching_and_wait(|pid| self.check_live_orphan_or_reap_zombie(pid));
     }
 
     /// Returns whether `pid` is a live orphan. Reaps adopted zombies.
-    fn contains(&self, pid: Pid) -> bool {
+    fn check_live_orphan_or_reap_zombie(&self, pid: Pid) -> bool {
         if pid == self.guard {
             return false;
         }
@@ -70,7 +70,7 @@ impl Orphans {
             return false;
         }
         let in_session = stat.session == self.guard.as_raw_pid();
-        adopted || in_session || proc::descends_from(pid, &self.name)
+        adopted || in_session || proc::descends_from_guard(pid, &self.name)
     }
 }
 
@@ -119,7 +119,7 @@ fn kill_matching_before_deadline(deadline: Moment, has: impl Fn(Pid) -> bool) ->
             return Some(killed.len());
         }
         let (count, killed_before, mut last) = (found.len(), killed.len(), None);
-        for pid in parents_first(found) {
+        for pid in sort_parents_first(found) {
             // Open a pidfd and check again before the kill, in case the pid was reused.
             let process = pidfd_open(pid, PidfdFlags::empty());
             if process.as_ref().is_err_and(|error| !is_syscall_unavailable(*error)) || !has(pid) {
@@ -152,7 +152,7 @@ fn kill_matching_before_deadline(deadline: Moment, has: impl Fn(Pid) -> bool) ->
 
 /// Orders processes for killing. A shell that outlives its child runs its next line, which may be
 /// the one after `raftq wait-for`. The order of pids is not enough, because they wrap around.
-fn parents_first(mut pids: Vec<Pid>) -> Vec<Pid> {
+fn sort_parents_first(mut pids: Vec<Pid>) -> Vec<Pid> {
     let parents = pids
         .iter()
         .filter_map(|pid| Some((pid.as_raw_pid(), proc::stat(*pid)?.parent)))
@@ -175,7 +175,7 @@ fn parents_first(mut pids: Vec<Pid>) -> Vec<Pid> {
 pub fn end_survivors(notes: &Path) {
     remove_copied_guard_name_file(notes);
     if notes.join(NOTE).exists() && !kill_previous_guard_orphans(notes) {
-        secret_file::remove(notes);
+        secret_file::remove_secret_file(notes);
     }
 }
 
@@ -208,8 +208,9 @@ pub(super) fn kill_previous_guard_orphans(notes: &Path) -> bool {
     // This node may itself be a descendant of that guard.
     let own = getpid();
     let lives = |pid| proc::stat(pid).is_some_and(|stat| !stat.zombie);
-    let count =
-        kill_matching_and_wait(|pid| pid != own && proc::descends_from(pid, name) && lives(pid));
+    let count = kill_matching_and_wait(|pid| {
+        pid != own && proc::descends_from_guard(pid, name) && lives(pid)
+    });
     if let Some(count @ 1..) = count {
         log::warn!("killed {count} processes that were still running from the node's previous run");
     }
@@ -228,7 +229,7 @@ pub(super) fn record_guard_name(notes: &Path, name: &str) {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
     if let Err(error) = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes())) {
         log::warn!("cannot write {}: {error}", path.display());
-        secret_file::remove(notes);
+        secret_file::remove_secret_file(notes);
     }
 }
 
@@ -239,10 +240,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parents_are_killed_before_their_children() {
+    fn kill_order_puts_parents_before_their_children() {
         let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
         let (parent, pid) = (getpid(), Pid::from_child(&child));
-        let ordered = parents_first(vec![pid, parent]);
+        let ordered = sort_parents_first(vec![pid, parent]);
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(ordered, [parent, pid]);
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_and_foreign_records_are_ignored() {
+    fn truncated_or_malformed_guard_name_file_is_ignored() {
         assert_eq!(parse_guard_name_file("0123456789abcdef\n"), Some("0123456789abcdef"));
         for text in [
             "",

@@ -15,9 +15,9 @@ const STICKY_BIT: u32 = 0o1000;
 
 /// Finds the account of a job's owner. Nothing is cached, so that a removal from `group` applies
 /// to the next command.
-pub(super) fn find(owner: &str, group: &str) -> Result<(User, Credentials), String> {
+pub(super) fn find_account(owner: &str, group: &str) -> Result<(User, Credentials), String> {
     let failed = |error| format!("cannot look up the account: {error}. Check the user database");
-    let user = User::named(owner).map_err(failed)?.ok_or(
+    let user = User::find_by_name(owner).map_err(failed)?.ok_or(
         "this host has no account of that name. Create it, or use a token that is named after an \
          account",
     )?;
@@ -28,7 +28,8 @@ pub(super) fn find(owner: &str, group: &str) -> Result<(User, Credentials), Stri
             user.uid()
         ));
     }
-    let (credentials, gid) = (user.credentials_as_found().map_err(failed)?, group_id(group)?);
+    let (credentials, gid) =
+        (user.credentials_with_current_groups().map_err(failed)?, group_id(group)?);
     if credentials.groups.iter().all(|it| it.as_raw() != gid) {
         return Err(format!(
             "the account is not in the group {group} on this host. Ask an admin to add it"
@@ -46,7 +47,7 @@ fn group_id(name: &str) -> Result<u32, String> {
 }
 
 /// Checks `--run-as-owner` against `--run-as`. `dirs` are `--data` and `--output-dir`.
-pub(crate) fn check_options(
+pub(crate) fn check_run_as_owner(
     group: &str,
     run_as: Option<&User>,
     dirs: [Option<&Path>; 2],
@@ -85,7 +86,7 @@ fn ancestor_writable_by_others(data: &Path) -> Option<String> {
 
 /// Returns the guard's flag that gives commands the CA, if every user can read that file.
 /// Otherwise the variable would hide the copy in the owner's own settings.
-pub(crate) fn public_ca_flag(ca: &Path) -> Option<String> {
+pub(crate) fn ca_flag_if_world_readable(ca: &Path) -> Option<String> {
     let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
     let is_reachable = |path: &Path| path.ancestors().skip(1).all(|dir| allows(dir, 0o001));
     let ca = absolute(ca).ok()?;

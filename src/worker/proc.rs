@@ -113,7 +113,7 @@ pub(super) fn process_trees(roots: impl IntoIterator<Item = Pid>) -> Vec<(Pid, S
 /// guard set it. Otherwise uses the process's initial environment.
 pub(super) fn fence_of(pid: Pid) -> Option<Fence> {
     let marked = AncestryMarker::read(pid).filter(|mark| mark.guard == own_guard_rlimit_marker());
-    marked.map(|mark| mark.fence).or_else(|| parse_fence(&environ(pid)?))
+    marked.map(|mark| mark.fence).or_else(|| parse_fence(&read_environ(pid)?))
 }
 
 /// Returns the number of the current guard, which is this process or its ancestor.
@@ -122,11 +122,11 @@ pub(super) fn own_guard_rlimit_marker() -> u64 {
 }
 
 /// Returns whether a process descends from `guard`, according to its mark or environment.
-pub(super) fn descends_from(pid: Pid, guard: &str) -> bool {
+pub(super) fn descends_from_guard(pid: Pid, guard: &str) -> bool {
     AncestryMarker::read(pid)
         .is_some_and(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard))
-        || environ(pid)
-            .is_some_and(|environ| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
+        || read_environ(pid)
+            .is_some_and(|environ| find_env_value(&environ, ENV_GUARD) == Some(guard.as_bytes()))
 }
 
 /// Returns the fence of the command of `guard` that a process descends from.
@@ -134,8 +134,9 @@ pub(super) fn command_fence_under_guard(pid: Pid, guard: &str) -> Option<Fence> 
     let marked = AncestryMarker::read(pid)
         .filter(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard));
     marked.map(|mark| mark.fence).or_else(|| {
-        let environ = environ(pid)?;
-        parse_fence(&environ).filter(|_| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
+        let environ = read_environ(pid)?;
+        parse_fence(&environ)
+            .filter(|_| find_env_value(&environ, ENV_GUARD) == Some(guard.as_bytes()))
     })
 }
 
@@ -156,26 +157,26 @@ pub(crate) fn ignores_signal(pid: Pid, signal: i32) -> bool {
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
-fn environ(pid: Pid) -> Option<Vec<u8>> {
+fn read_environ(pid: Pid) -> Option<Vec<u8>> {
     let mut environ = Vec::new();
     let file = File::open(format!("/proc/{}/environ", pid.as_raw_pid())).ok()?;
     file.take(ENVIRON_BYTES_MAX).read_to_end(&mut environ).ok()?;
     Some(environ)
 }
 
-fn variable<'a>(environ: &'a [u8], name: &str) -> Option<&'a [u8]> {
+fn find_env_value<'a>(environ: &'a [u8], name: &str) -> Option<&'a [u8]> {
     environ
         .split(|byte| *byte == 0)
         .find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 fn parse_fence(environ: &[u8]) -> Option<Fence> {
-    str::from_utf8(variable(environ, ENV_FENCE)?).ok()?.parse().ok().map(Fence)
+    str::from_utf8(find_env_value(environ, ENV_FENCE)?).ok()?.parse().ok().map(Fence)
 }
 
 /// Returns this process's children, including adopted ones. The list can miss a child that is
 /// starting or exiting, so callers repeat the call.
-pub(crate) fn children() -> Vec<Pid> {
+pub(crate) fn own_children() -> Vec<Pid> {
     if !has_children() {
         return Vec::new();
     }
@@ -198,9 +199,9 @@ pub(super) fn has_children() -> bool {
     !matches!(waitid(WaitId::All, options), Err(Errno::CHILD))
 }
 
-/// Like [`children`], but may omit the children that other threads started. The cost then does not
-/// depend on the number of threads. The kernel gives all adopted children to the main thread.
-pub(super) fn adopted_and_thread_children() -> Vec<Pid> {
+/// Like [`own_children`], but may omit the children that other threads started. The cost then does
+/// not depend on the number of threads. The kernel gives all adopted children to the main thread.
+pub(super) fn children_of_main_and_current_thread() -> Vec<Pid> {
     let mut children = Vec::new();
     let read = [getpid(), gettid()].into_iter().try_for_each(|thread| {
         read_children(format!("/proc/self/task/{}/children", thread.as_raw_pid()), &mut children)
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_variable_needs_an_exact_name() {
+    fn fence_is_parsed_only_from_the_exact_variable_name() {
         assert_eq!(parse_fence(b"XRAFTQ_FENCE=1\0RAFTQ_FENCE=8193\0A=b\0"), Some(Fence(8193)));
         assert_eq!(parse_fence(b"RAFTQ_FENCES=1\0RAFTQ_FENCE=x\0"), None);
         assert_eq!(parse_fence(b""), None);

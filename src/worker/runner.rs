@@ -158,7 +158,7 @@ impl Runner {
         jobs: Jobs,
         host: impl Host,
     ) -> io::Result<Self> {
-        Self::start_with(config, equipment, AssignmentSource::Jobs(jobs), Box::new(host))
+        Self::start_with_source(config, equipment, AssignmentSource::Jobs(jobs), Box::new(host))
     }
 
     /// Like [`Runner::start`], for a worker that gets commands by long poll, outside a node.
@@ -168,7 +168,7 @@ impl Runner {
         prepare: Prepare,
         host: impl Host,
     ) -> io::Result<Self> {
-        Self::start_with(
+        Self::start_with_source(
             config,
             equipment,
             AssignmentSource::PolledCommands(prepare),
@@ -176,7 +176,7 @@ impl Runner {
         )
     }
 
-    fn start_with(
+    fn start_with_source(
         config: Config,
         equipment: WorkerSetup,
         feed: AssignmentSource,
@@ -192,16 +192,17 @@ impl Runner {
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
         let WorkerSetup { resources, selection, owner_group, files, is_never_cloned } = equipment;
-        let process = process_secret::obtain_secret(config.notes.as_deref(), is_never_cloned);
+        let process =
+            process_secret::inherit_or_create_secret(config.notes.as_deref(), is_never_cloned);
         if process.is_none() && !selection.is_empty() {
             return Err(io::Error::other("--queue and --dedicated need /dev/urandom"));
         }
-        gpus::warn_about_mistakes(&resources);
-        let cgroups = cgroup::prepare(config.slots, resources.get(MEMORY).is_some());
-        let link = open_link(&config, &files, 0, inbox.clone())?;
+        gpus::warn_if_misconfigured(&resources);
+        let cgroups = cgroup::prepare_parent_cgroup(config.slots, resources.get(MEMORY).is_some());
+        let link = spawn_guard(&config, &files, 0, inbox.clone())?;
         let (serves, source, exec, prepare) = match feed {
             AssignmentSource::Jobs(Jobs::Commands(notices)) => {
-                tasks::spawn(forward(notices, inbox.clone()));
+                tasks::spawn(forward_notices(notices, inbox.clone()));
                 (Serves::Commands, JobSource::Replica, None, None)
             }
             AssignmentSource::Jobs(Jobs::Payloads { queues, exec }) => {
@@ -225,7 +226,7 @@ impl Runner {
             resources,
             selection,
         };
-        let saved = config.notes.as_deref().and_then(saved_reports::read);
+        let saved = config.notes.as_deref().and_then(saved_reports::read_or_warn);
         let status = Arc::new(SharedStatus { incarnation: first.0.into(), running: 0.into() });
         let driver = Driver {
             supervisor: Supervisor::new(profile, exec, first, saved, seed, Moment::now()),
@@ -249,16 +250,16 @@ impl Runner {
 
     /// See [`Supervisor::set_shutdown_overrun_limit`].
     pub(crate) fn set_max_shutdown_overrun(&self, overrun: Duration) {
-        tasks::block_on(deliver(&self.inbox, Message::Overrun(overrun)));
+        tasks::block_on(send_to_inbox(&self.inbox, Message::Overrun(overrun)));
     }
 
     /// Returns a probe of the worker's task, which runs with or without a leader.
-    pub(crate) fn probe(&self) -> Probe {
+    pub(crate) fn liveness_probe(&self) -> Probe {
         let inbox = self.inbox.clone();
         Box::new(move || {
             let (inbox, (sender, dropped)) = (inbox.clone(), oneshot::channel());
             async move {
-                deliver(&inbox, Message::Probe(sender)).await;
+                send_to_inbox(&inbox, Message::Probe(sender)).await;
                 dropped.await.unwrap_or_default();
             }
             .boxed()
@@ -292,7 +293,7 @@ impl Runner {
         loop {
             futures::select_biased! {
                 report = task => return report.expect("the inbox is open while its owner waits"),
-                () = stop => deliver(&self.inbox, Message::Input(Input::Stop(self.grace))).await,
+                () = stop => send_to_inbox(&self.inbox, Message::Input(Input::Stop(self.grace))).await,
             }
         }
     }
@@ -350,9 +351,9 @@ impl Driver {
             waiting.take(INBOX_MAX).for_each(|message| self.handle_message(message));
             let actions = self.supervisor.step(Moment::now());
             status.incarnation.store(self.supervisor.incarnation().0, Ordering::Relaxed);
-            status.running.store(self.supervisor.occupied_slots(), Ordering::Relaxed);
+            status.running.store(self.supervisor.attempt_count(), Ordering::Relaxed);
             self.configure_guard();
-            actions.into_iter().for_each(|action| self.execute(action));
+            actions.into_iter().for_each(|action| self.execute_action(action));
             if let Some(report) = self.supervisor.stop_report() {
                 if let Some(pending_save) = self.pending_save.take() {
                     pending_save.await;
@@ -382,7 +383,7 @@ impl Driver {
         {
             let cgroups = self.cgroups.clone().map(PathBuf::into_os_string);
             link.configure(Settings {
-                output: self.files.dir(),
+                output: self.files.active_dir(),
                 cgroups,
                 slots: self.config.slots,
             });
@@ -420,7 +421,7 @@ impl Driver {
         self.supervisor.handle_input(input, Moment::now());
     }
 
-    fn execute(&mut self, action: Action) {
+    fn execute_action(&mut self, action: Action) {
         match action {
             Action::Call { tag, request, timeout } => {
                 let call = self.host.call(request, timeout);
@@ -447,7 +448,7 @@ impl Driver {
                     (self.config.clone(), self.generation, self.inbox.clone());
                 let files = self.files.clone();
                 self.deliver_when_ready(tasks::spawn_blocking(move || {
-                    Message::Started(of, open_link(&config, &files, of, inbox))
+                    Message::Started(of, spawn_guard(&config, &files, of, inbox))
                 }));
             }
             Action::ExtendLease(prolong) => {
@@ -455,26 +456,26 @@ impl Driver {
             }
             Action::KillCommands(commands) => {
                 if let Some(kill) =
-                    self.link.as_ref().map(|link| link.direct_kill_closure(commands))
+                    self.link.as_ref().map(|link| link.prepare_direct_kill(commands))
                 {
                     self.deliver_when_ready(
-                        tasks::URGENT.run(move || Message::Input(Input::CommandsKilled(kill()))),
+                        tasks::URGENT.spawn(move || Message::Input(Input::CommandsKilled(kill()))),
                     );
                 }
             }
             Action::KillGuard => self.link.iter().for_each(Link::kill),
-            Action::SaveReports(reports) => self.save_reports(reports),
+            Action::SaveReports(reports) => self.save_or_remove_reports(reports),
         }
     }
 
     /// Awaits `message` in a separate task and sends it to the inbox.
     fn deliver_when_ready(&self, message: impl Future<Output = Message> + Send + 'static) {
         let inbox = self.inbox.clone();
-        tasks::spawn(async move { deliver(&inbox, message.await).await });
+        tasks::spawn(async move { send_to_inbox(&inbox, message.await).await });
     }
 
     /// Writes or removes the saved reports in the background, after any earlier write.
-    fn save_reports(&mut self, reports: Option<SavedReports>) {
+    fn save_or_remove_reports(&mut self, reports: Option<SavedReports>) {
         let Some(dir) = self.config.notes.clone() else { return };
         let (before, saves) = (self.pending_save.take(), Arc::clone(&self.saves));
         let number = saves.fetch_add(1, Ordering::Relaxed) + 1;
@@ -498,7 +499,7 @@ impl Driver {
 }
 
 /// Starts a guard whose events go to the inbox.
-fn open_link(
+fn spawn_guard(
     config: &Config,
     files: &OutputFiles,
     generation: u64,
@@ -519,7 +520,7 @@ fn open_link(
             FromGuard::Event(Event::Seen { ticket, piece }) => {
                 return live.deliver_response(ticket, piece);
             }
-            FromGuard::Gone { .. } => live.detach(),
+            FromGuard::Gone { .. } => live.detach_guard(),
             FromGuard::Event(_) => {}
         }
         if inbox.send_blocking(Message::Guard(generation, from)).is_err() {
@@ -527,7 +528,7 @@ fn open_link(
         }
     };
     let notes = config.notes.as_deref();
-    let link = Link::open_with_usage_callback(
+    let link = Link::spawn_guard_with_usage_callback(
         &config.guard,
         &config.guard_args,
         slots,
@@ -536,18 +537,18 @@ fn open_link(
         deliver,
         measured,
     )?;
-    config.live.attach(&link);
+    config.live.attach_guard(&link);
     Ok(link)
 }
 
-async fn deliver(inbox: &Sender<Message>, message: Message) {
+async fn send_to_inbox(inbox: &Sender<Message>, message: Message) {
     if inbox.send(message).await.is_err() {
         log::debug!("a message arrived after the worker stopped");
     }
 }
 
 /// Forwards the replica's notices to the inbox, in order.
-async fn forward(notices: Receiver<Notice>, inbox: Sender<Message>) {
+async fn forward_notices(notices: Receiver<Notice>, inbox: Sender<Message>) {
     while let Ok(notice) = notices.recv().await {
         if inbox.send(Message::Input(Input::Notice(notice))).await.is_err() {
             return;

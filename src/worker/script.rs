@@ -16,7 +16,7 @@ pub(crate) struct Script(Vec<Pid>);
 impl Script {
     /// Uses each process's initial environment, which excludes the worker, and a shell in which a
     /// user has set the variables by hand. This process may lack them, as under `env -i`.
-    pub(crate) fn enclosing() -> Self {
+    pub(crate) fn from_ancestor_processes() -> Self {
         let attempt_of = |pid: Pid| {
             let variables = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero())).ok()?;
             let value = |name: &str| {

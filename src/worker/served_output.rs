@@ -23,7 +23,7 @@ pub(crate) struct ServedOutput {
 }
 
 impl ServedOutput {
-    async fn read_full(&self, read: &OutputRead) -> OutputAnswer {
+    async fn read_full_output(&self, read: &OutputRead) -> OutputAnswer {
         match self.files.read(&self.live, (read.job, read.fence), read.from).await {
             Ok(Chunk { from, bytes, layout }) => {
                 OutputAnswer { from, bytes, layout, ..read.empty_response(Found::Output) }
@@ -35,7 +35,7 @@ impl ServedOutput {
         }
     }
 
-    async fn read_live(&self, read: &OutputRead) -> OutputAnswer {
+    async fn read_live_output(&self, read: &OutputRead) -> OutputAnswer {
         let look = |wait| self.live.look(read.job, read.fence, read.from, wait);
         let seen = match look(Duration::from_millis(read.wait_ms.min(WAIT_MS_MAX))).await {
             Seen::Nothing => look(Duration::ZERO).await,
@@ -53,6 +53,10 @@ impl ServedOutput {
 
 impl OutputSource for ServedOutput {
     fn read<'a>(&'a self, read: &'a OutputRead) -> BoxFuture<'a, OutputAnswer> {
-        if read.full { self.read_full(read).boxed() } else { self.read_live(read).boxed() }
+        if read.full {
+            self.read_full_output(read).boxed()
+        } else {
+            self.read_live_output(read).boxed()
+        }
     }
 }

@@ -22,13 +22,13 @@ const INIT_DEBOUNCE: Duration = Duration::from_millis(500);
 pub(crate) fn listen(handle: impl FnMut(i32) + Send + 'static) -> Result<(), String> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let run = move || debounced(&mut signals).for_each(handle);
+    let run = move || debounced_signals(&mut signals).for_each(handle);
     let started = std::thread::Builder::new().name("signals".into()).spawn(run);
     started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
 
 /// Returns the signals as they arrive, without duplicates of the first stop signal.
-fn debounced(signals: &mut Signals) -> impl Iterator<Item = i32> {
+fn debounced_signals(signals: &mut Signals) -> impl Iterator<Item = i32> {
     let is_this_program = || fs::read_link("/proc/1/exe").ok() == std::env::current_exe().ok();
     let has_init = getppid().is_some_and(|parent| parent.is_init()) && is_this_program();
     let echo_time = if has_init { INIT_DEBOUNCE } else { DEBOUNCE };

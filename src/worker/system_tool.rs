@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the program's stdout, which must fit into a pipe.
-pub(super) fn output(program: &str, args: &[&str]) -> io::Result<String> {
+pub(super) fn run_for_stdout(program: &str, args: &[&str]) -> io::Result<String> {
     let mut command = Command::new(program);
     command.args(args).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::piped());
     let (mut child, deadline) = (command.spawn()?, Moment::now().after(TIMEOUT));

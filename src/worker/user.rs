@@ -51,13 +51,13 @@ impl User {
 
     /// Looks up a user by exact name, never by uid. Some directories also match other spellings,
     /// which would give two owners one account.
-    pub(super) fn named(name: &str) -> io::Result<Option<Self>> {
+    pub(super) fn find_by_name(name: &str) -> io::Result<Option<Self>> {
         Ok(Entry::from_name(name)?.filter(|entry| entry.name == name).map(Self::from_entry))
     }
 
     /// Returns this process's user. In some containers, the user has no passwd entry. The uid then
     /// serves as the name.
-    pub(super) fn own() -> Self {
+    pub(super) fn current() -> Self {
         let (uid, gid) = (Uid::effective().as_raw(), Gid::effective().as_raw());
         let name = uid.to_string();
         name.parse().unwrap_or(Self { name, uid, gid, home: "/".into() })
@@ -70,23 +70,27 @@ impl User {
 
     /// Returns the working directory for commands. This is the home directory, or `/` if the home
     /// directory is missing.
-    pub(super) fn home(&self) -> &Path {
+    pub(super) fn home_or_root_dir(&self) -> &Path {
         if self.home.is_dir() { &self.home } else { Path::new("/") }
     }
 
     /// Returns the variables that override the node's values in a command's environment.
     pub(super) fn environment(&self) -> [(&'static str, String); 3] {
-        let home = self.home().display().to_string();
+        let home = self.home_or_root_dir().display().to_string();
         [("HOME", home), ("USER", self.name.clone()), ("LOGNAME", self.name.clone())]
     }
 
     /// Looks up the user again, so that a change of groups applies to the next command.
-    pub(super) fn credentials(&self) -> io::Result<Credentials> {
-        self.uid.to_string().parse::<Self>().map_err(io::Error::other)?.credentials_as_found()
+    pub(super) fn reload_credentials(&self) -> io::Result<Credentials> {
+        self.uid
+            .to_string()
+            .parse::<Self>()
+            .map_err(io::Error::other)?
+            .credentials_with_current_groups()
     }
 
     /// Returns the ids of this entry, with its current groups.
-    pub(super) fn credentials_as_found(&self) -> io::Result<Credentials> {
+    pub(super) fn credentials_with_current_groups(&self) -> io::Result<Credentials> {
         let Self { ref name, uid, gid, .. } = *self;
         // To setresuid(2), -1 means "unchanged", so the command would stay root.
         if uid == u32::MAX || gid == u32::MAX {

@@ -11,23 +11,27 @@ use crate::worker::hung_paths;
 use crate::worker::user::User;
 
 /// Checks the directory of command jobs. `user` is set if commands run as another user.
-pub(crate) fn check(defaults: &CommandDefaults, user: Option<&User>) {
-    let own = User::own();
+pub(crate) fn warn_if_command_dir_unwritable(defaults: &CommandDefaults, user: Option<&User>) {
+    let own = User::current();
     let dir = match (&defaults.command_dir, user) {
         (Some(dir), _) => dir.as_path(),
-        (None, Some(user)) => user.home(),
+        (None, Some(user)) => user.home_or_root_dir(),
         (None, None) if defaults.inherit_env => Path::new("."),
-        (None, None) => own.home(),
+        (None, None) => own.home_or_root_dir(),
     };
-    check_dir_with_timeout(dir, user, "Set --command-dir to a writable directory");
+    warn_if_unwritable_with_timeout(dir, user, "Set --command-dir to a writable directory");
 }
 
 /// Checks the directory of the program of `worker --exec`.
-pub(crate) fn check_current_dir_writable() {
-    check_dir_with_timeout(Path::new("."), None, "Start the worker in a writable directory");
+pub(crate) fn warn_if_current_dir_unwritable() {
+    warn_if_unwritable_with_timeout(
+        Path::new("."),
+        None,
+        "Start the worker in a writable directory",
+    );
 }
 
-fn check_dir_with_timeout(dir: &Path, user: Option<&User>, remedy: &'static str) {
+fn warn_if_unwritable_with_timeout(dir: &Path, user: Option<&User>, remedy: &'static str) {
     let (owned, user) = (dir.to_owned(), user.cloned());
     let check = move || warn_if_unwritable(&owned, user.as_ref(), remedy);
     hung_paths::run_with_path_timeout("the working directory", dir, check);

@@ -2,8 +2,8 @@
 //!
 //! ```sh
 //! cargo run --example sqlite_fence -- 127.0.0.1:7101,127.0.0.1:7102 bank.db
-//! raftq submit --queue payments --payload 25       # an amount, and milliseconds of work if you like: '25 2000'
-//! sqlite3 bank.db 'SELECT sum(amount) FROM effects'
+//! raftq submit --queue payments --payload 25       # an amount, and milliseconds of work if you
+//! like: '25 2000' sqlite3 bank.db 'SELECT sum(amount) FROM effects'
 //! ```
 //!
 //! A job can run twice: on a worker that is frozen, partitioned or slow, and on the worker that

@@ -250,7 +250,7 @@ fn stopped_bench_cancels_jobs_and_stops_its_baseline() {
 
 /// A cluster keeps a limited number of finished jobs, and purges the oldest from any queue.
 #[test]
-fn bench_does_not_evict_other_results() {
+fn bench_does_not_evict_finished_jobs_of_other_queues() {
     let _part = exclusive::part();
     let cluster = Cluster::start("bench-keeps", 1, &["--slots", "1", "--finished-keep", "5000"]);
     let (dir, addrs) = (scratch("bench-keeps"), cluster.addrs());

@@ -179,7 +179,7 @@ fn cancel_and_retry() -> Result<(), String> {
 }
 
 #[test]
-fn each_id_gets_its_own_result() {
+fn bulk_retry_returns_a_separate_result_for_each_id() {
     let _part = exclusive::part();
     let (cluster, client) = start("bulk results", 1);
     submit(&cluster, 1500, |_| json!({}));
@@ -193,7 +193,7 @@ fn each_id_gets_its_own_result() {
 }
 
 #[test]
-fn retry_of_all_skips_jobs_that_would_block_a_group() {
+fn retry_all_skips_jobs_that_would_block_a_group() {
     let _part = exclusive::part();
     let (cluster, client) = start("blocked retries", 1);
     submit(&cluster, 45, |number| match number {

@@ -245,7 +245,7 @@ fn idle_connections_do_not_keep_the_memory_of_their_frames() {
 }
 
 #[test]
-fn unread_responses_share_a_budget() {
+fn unread_responses_share_a_memory_budget() {
     let _machine = exclusive::machine();
     let node = CappedNode::start();
     let job = json!({"payload": "\u{1}".repeat(1 << 20)}).to_string();
@@ -310,7 +310,7 @@ fn the_role_is_checked_before_the_body_is_read() {
 }
 
 #[test]
-fn batch_lines_are_bounded() {
+fn oversized_value_in_a_batch_file_is_rejected_with_a_short_error() {
     let _machine = exclusive::machine();
     let cluster = Cluster::start("long lines", 1, &["--slots", "0"]);
     let file = cluster.dir().join("batch");

@@ -1,4 +1,5 @@
-//! The rules for `src/` that `docs/design.md` describes: layers, determinism and the size of folders.
+//! The rules for `src/` that `docs/design.md` describes: layers, determinism and the size of
+//! folders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -100,7 +101,8 @@ impl Source {
         self.path.starts_with(QUEUE_TESTS)
     }
 
-    /// Returns the lines without comments, each with its location. A `//` in a string also ends a line.
+    /// Returns the lines without comments, each with its location. A `//` in a string also ends a
+    /// line.
     fn code(&self) -> impl Iterator<Item = (String, &str)> {
         self.text.lines().zip(1..).map(|(line, number)| {
             let code = line.split_once("//").map_or(line, |(code, _comment)| code);
@@ -265,7 +267,7 @@ fn queue_test_module_is_compiled_only_under_cfg_test() {
 }
 
 #[test]
-fn async_std_stays_in_few_modules() {
+fn async_std_is_used_only_in_allowed_modules() {
     assert_none(
         uses_of(&["async_std"], |it| !ASYNC.contains(&&*it.module)),
         "async-std is used here",
@@ -292,7 +294,7 @@ fn blocking_pool_of_async_std_is_not_used() {
 }
 
 #[test]
-fn threads_of_a_node_do_not_yield_the_core() {
+fn node_and_storage_code_never_calls_thread_yield() {
     let uses = uses_of(&["thread::yield_now", "sched_yield"], |it| {
         ["node", "storage"].contains(&&*it.module)
     });

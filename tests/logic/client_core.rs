@@ -121,7 +121,7 @@ fn hint_to_an_unknown_node_is_followed() {
 }
 
 #[test]
-fn hint_of_a_lower_term_is_not_followed() {
+fn leader_hint_from_an_older_term_is_ignored() {
     let mut world = World::new(submit(), 3);
     world.cluster.learn(&hint("b", 9));
     assert_eq!(world.sends_to(), "b");
@@ -133,7 +133,7 @@ fn hint_of_a_lower_term_is_not_followed() {
 }
 
 #[test]
-fn stale_hint_yields_to_a_known_newer_leader() {
+fn known_newer_leader_overrides_a_stale_hint() {
     let mut world = World::new(submit(), 3);
     assert_eq!(world.sends_to(), "a");
     // Meanwhile another call has learnt of the leader of term 9.
@@ -217,7 +217,7 @@ fn leaderless_node_is_skipped_after_a_pause() {
 }
 
 #[test]
-fn pauses_double_with_full_jitter_up_to_the_cap() {
+fn backoff_doubles_with_full_jitter_up_to_the_cap() {
     let full = Refusal::exhausted("full", 0);
     let none = Refusal::unavailable("an election is on");
     let late = 1000 + 3000;
@@ -267,7 +267,7 @@ fn same_seed_gives_the_same_decisions() {
 }
 
 #[test]
-fn lost_submit_has_an_unknown_outcome_at_the_deadline() {
+fn submit_on_a_lost_connection_has_an_unknown_outcome_at_the_deadline() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
     world.lose_connection(&addr, true);
@@ -338,7 +338,7 @@ fn submit_that_times_out_before_it_is_proposed_is_a_definite_failure() {
 }
 
 #[test]
-fn lost_read_is_a_plain_timeout() {
+fn unanswered_read_is_reported_as_a_timeout() {
     let mut world = World::new(Request::GetJob { id: JobId([7; 16]) }, 1);
     let addr = world.sends_to();
     world.lose_connection(&addr, true);
@@ -357,7 +357,7 @@ fn later_rejection_does_not_resolve_an_unknown_outcome() {
 }
 
 #[test]
-fn already_exists_resolves_an_unknown_outcome() {
+fn already_exists_after_a_lost_connection_is_a_definite_rejection() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
     world.lose_connection(&addr, true);
@@ -475,7 +475,7 @@ fn exhausted_retry_budget_delays_calls_without_failing_them() {
 }
 
 #[test]
-fn targeted_call_uses_only_its_node() {
+fn call_pinned_to_a_node_ignores_the_known_leader() {
     let mut cluster = Cluster::new(["a", "b"].map(Addr::from), 1);
     cluster.learn(&hint("b", 2));
     let only = Some(Addr::from("x"));

@@ -55,7 +55,7 @@ const WORDS_MAX: usize = 42_000;
 const GENERATED_PAGES: [&str; 2] = ["cli.md", "metrics.md"];
 
 #[test]
-fn manual_is_short() {
+fn manual_stays_within_its_word_limit() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let is_generated = |page: &Path| GENERATED_PAGES.iter().any(|name| page.ends_with(name));
     let mut words = 0;
@@ -131,7 +131,7 @@ fn manual_links_resolve() {
 }
 
 #[test]
-fn numbered_raft_tests_are_explained() {
+fn raft_rule_numbers_in_test_names_are_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let rules = fs::read_to_string(root.join("docs/raft-rules.md")).unwrap();
     let mut faults = Vec::new();
@@ -168,7 +168,8 @@ const AVOIDED: [(&str, &str); 9] = [
     ("whoever", "name the actor"),
 ];
 
-/// Returns the lines of the pages and the comments of `src/`, with their locations, without code blocks.
+/// Returns the lines of the pages and the comments of `src/`, with their locations, without code
+/// blocks.
 fn prose() -> Vec<(String, String)> {
     let pages = book_pages().into_iter().map(|path| (fs::read_to_string(&path).unwrap(), path, ""));
     let sources = sources().into_iter().map(|source| (source.text, source.path, "//"));
@@ -194,7 +195,7 @@ fn prose_is_wrapped() {
 }
 
 #[test]
-fn prose_uses_the_usual_terms() {
+fn manual_contains_no_discouraged_terms() {
     let mut uses = Vec::new();
     for (location, line) in prose() {
         let words = line.to_lowercase().replace(|c: char| !c.is_alphanumeric() && c != '_', " ");

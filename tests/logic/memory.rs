@@ -119,7 +119,7 @@ fn cgroup_v1_files_are_read() {
 }
 
 #[test]
-fn resource_limit_of_the_process_counts() {
+fn process_rlimit_caps_available_memory() {
     let limits = "Max data size             536870912            unlimited            bytes\n\
                   Max stack size            8388608              unlimited            bytes\n\
                   Max address space         unlimited            unlimited            bytes\n";

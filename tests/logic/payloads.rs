@@ -247,7 +247,7 @@ fn large_output_is_read_from_the_log_and_then_from_a_snapshot() {
 
 /// A backup reads such an image. Only the newest 32 segments are open.
 #[test]
-fn pinned_image_keeps_the_payloads_of_purged_jobs_in_a_long_log() {
+fn state_pinned_for_a_backup_can_read_payloads_of_purged_jobs() {
     let mut node = Node::new(3 * MIB);
     (1..46).for_each(|number| node.submit(number, 60 << 10));
     let image = node.replica.machine().clone();
@@ -267,7 +267,7 @@ fn pinned_image_keeps_the_payloads_of_purged_jobs_in_a_long_log() {
 
 /// Otherwise they would keep the unfinished file's disk space, which the repair needs.
 #[test]
-fn abandoned_snapshot_keeps_no_payloads() {
+fn payloads_are_still_read_from_the_log_after_a_failed_snapshot() {
     let mut node = Node::new(1 << 40);
     (1..=100).for_each(|number| node.submit(number, 60 << 10));
     let damage = |number: u8| {
@@ -309,7 +309,7 @@ fn memory_limit_does_not_purge_failed_jobs_with_payloads_on_disk() {
 
 /// At startup, large payloads stay in the newest snapshot file, and the log is applied on top.
 #[test]
-fn payload_is_found_again_after_a_restart() {
+fn large_payloads_stay_readable_on_disk_after_restart() {
     let node = filled(40 << 10);
     let written: Vec<Vec<u8>> = node.replica.machine().records().collect();
     let snapshots = Snapshots::open(&node.disk.after_power_cut()).unwrap();
@@ -401,7 +401,7 @@ fn submits_are_rejected_when_the_next_snapshot_would_not_fit() {
 
 /// Submits are rejected, so no new entries would trigger a snapshot that frees the space.
 #[test]
-fn emptied_queue_frees_disk_space() {
+fn low_disk_triggers_one_snapshot_after_jobs_are_purged() {
     let mut node = with_cancelled_jobs();
     let ids = (1..41).map(id).collect();
     assert!(matches!(node.ask(Request::PurgeJobs { ids }), Reply::Purged(_)));

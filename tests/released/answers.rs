@@ -138,7 +138,7 @@ pub(crate) fn keys() -> BTreeSet<String> {
 }
 
 #[test]
-fn responses_keep_every_key_of_43d448b() {
+fn responses_keep_every_field_of_release_43d448b() {
     let (then, now) = (text("answers.txt"), keys());
     assert!(then.lines().count() > 300);
     let missing: Vec<&str> = then.lines().filter(|key| !now.contains(*key)).collect();

@@ -148,7 +148,7 @@ pub(crate) fn restored<'a>(records: impl IntoIterator<Item = &'a Vec<u8>>) -> Ma
 }
 
 #[test]
-fn released_image_round_trips_unchanged() {
+fn released_state_machine_records_round_trip_unchanged() {
     let records: Vec<Vec<u8>> = packed_text("image.txt.gz").lines().map(unhex).collect();
     let mut kinds: Vec<u8> = records.iter().map(|record| record[1]).collect();
     kinds.dedup();

@@ -98,8 +98,8 @@ fn with_small_segments<'a>(flags: &[&'a str]) -> Vec<&'a str> {
 }
 
 impl Cluster {
-    /// Starts `count` nodes with extra flags and waits for a ready leader that sees all of them, and
-    /// for their workers, unless the flags give them no slots. The nodes have small log
+    /// Starts `count` nodes with extra flags and waits for a ready leader that sees all of them,
+    /// and for their workers, unless the flags give them no slots. The nodes have small log
     /// segments, unless the flags determine their size.
     pub fn start(name: &str, count: usize, flags: &[&str]) -> Self {
         Self::new(name, count, &with_small_segments(flags)).bootstrap(false)

@@ -56,7 +56,8 @@ impl Watchdog {
     }
 
     /// Asserts `condition`. `stall_min` is how long the host must stall to cause the failure. Only
-    /// after such a stall, a failure returns a reason for [`repeat`](super::repeat::repeat) instead.
+    /// after such a stall, a failure returns a reason for [`repeat`](super::repeat::repeat)
+    /// instead.
     #[track_caller]
     pub fn assert(self, condition: bool, stall_min: Duration, failure: &str) -> Result<(), String> {
         drop(self.alive);

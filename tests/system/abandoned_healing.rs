@@ -9,7 +9,7 @@ use crate::cluster::healing::{Damage, contents, files, fill, kill_with_snapshot,
 use crate::support::harness::Cluster;
 
 #[test]
-fn damaged_majority_stops_and_keeps_its_data() {
+fn damaged_majority_stays_unavailable_and_keeps_quarantined_files() {
     let mut cluster = small("majority damage", 3);
     let mut rng = fastrand::Rng::with_seed(3);
     fill(&cluster, 1500);

@@ -1,4 +1,5 @@
-//! `.cargo/test-runner` builds the binary under test, and hides the developer's cluster and settings.
+//! `.cargo/test-runner` builds the binary under test, and hides the developer's cluster and
+//! settings.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -38,7 +39,7 @@ fn cargo_starts_tests_through_the_isolating_test_runner() {
 }
 
 #[test]
-fn runner_removes_product_variables_from_the_environment() {
+fn test_runner_unsets_raftq_env_vars_except_test_only_ones() {
     // These are in `src/`, but only tests and seeded bugs read them.
     let is_for_tests = |name: &&str| {
         ["RAFTQ_TEST_", "RAFTQ_ENTRY_", "RAFTQ_BUG"].iter().any(|it| name.starts_with(it))
@@ -62,7 +63,7 @@ fn runner_removes_product_variables_from_the_environment() {
 }
 
 #[test]
-fn runner_hides_the_local_cluster_and_token() {
+fn test_runner_hides_the_developer_cluster_and_token_from_tests() {
     let folder = Folder::new("isolation");
     let node = TcpListener::bind("127.0.0.1:0").unwrap();
     node.set_nonblocking(true).unwrap();

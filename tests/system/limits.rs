@@ -440,7 +440,7 @@ fn every_limit_is_accepted_at_its_value_and_rejected_above() {
 }
 
 #[test]
-fn command_sees_128_variables_and_every_client_can_read_its_job() {
+fn command_gets_128_env_variables_and_old_clients_see_a_truncated_list() {
     let cluster = Cluster::start("many variables", 1, &[]);
     let flags = env_flags(&variables(128));
     let flags: Vec<&str> = flags.split(' ').collect();

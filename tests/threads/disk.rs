@@ -196,7 +196,7 @@ fn handle_inline(
 }
 
 #[test]
-fn inline_disk_reports_each_batch_once_in_any_interleaving() {
+fn each_persisted_batch_is_reported_once_by_callback_or_channel() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);

@@ -14,7 +14,7 @@ pub(crate) fn tests() -> Vec<Test> {
             group_may_read_the_key_only_if_root_owns_it,
         }
         [ROOT, BRIDGE] => {
-            rotation_and_renewal_under_load_in_network_namespaces,
+            ca_rotation_and_renewal_succeed_under_load_in_network_namespaces,
         }
     }
 }
@@ -36,6 +36,6 @@ fn group_may_read_the_key_only_if_root_owns_it() {
     exits(2, &check(0o640));
 }
 
-fn rotation_and_renewal_under_load_in_network_namespaces() {
+fn ca_rotation_and_renewal_succeed_under_load_in_network_namespaces() {
     rotate_and_renew_under_load(Hosts::in_namespaces());
 }

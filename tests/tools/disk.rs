@@ -12,9 +12,9 @@ use crate::support::probe::wait_listening;
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [MOUNT_NAMESPACE] => {
-            file_system_without_a_size_is_not_full,
+            file_system_reporting_zero_size_is_not_treated_as_full,
             inode_exhaustion_is_reported_and_recoverable,
-            doctor_counts_jobs_that_are_only_in_the_log,
+            doctor_reports_a_full_disk_if_a_snapshot_of_the_jobs_would_not_fit,
         }
     }
 }
@@ -65,7 +65,7 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-fn file_system_without_a_size_is_not_full() {
+fn file_system_reporting_zero_size_is_not_treated_as_full() {
     let node = OnTmpfs::start("no size", "size=0,nr_inodes=0");
     let id = node.cluster.ok(&["submit", "--", "seq", "20000"]);
     node.cluster.ok(&["wait", id.trim()]);
@@ -90,7 +90,7 @@ fn inode_exhaustion_is_reported_and_recoverable() {
     node.cluster.ok(&["get", id.trim()]);
 }
 
-fn doctor_counts_jobs_that_are_only_in_the_log() {
+fn doctor_reports_a_full_disk_if_a_snapshot_of_the_jobs_would_not_fit() {
     let node = OnTmpfs::start("no snapshot", "size=200m");
     let lines = format!("{{\"payload\":\"{}\"}}\n", "x".repeat(1_000_000)).repeat(8);
     assert!(node.cluster.raftq_in(&["submit", "--batch", "-"], lines.as_bytes()).status.success());

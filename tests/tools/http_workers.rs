@@ -15,7 +15,7 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [NODE_JS] => {
             worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill,
-            worker_in_node_js_reports_results_faithfully,
+            worker_in_node_js_reports_results_and_fails_jobs_with_bad_results,
             worker_in_node_js_gets_a_binary_payload,
             worker_in_node_js_obeys_timeouts_cancellation_and_sigterm,
             worker_in_node_js_exits_if_a_handler_ignores_its_timeout,
@@ -25,7 +25,7 @@ pub(crate) fn tests() -> Vec<Test> {
         [CURL, JQ] => {
             introductory_script_completes_a_job,
             worker_in_a_shell_skips_a_dead_first_node,
-            worker_in_a_shell_reports_results_faithfully,
+            worker_in_a_shell_reports_results_and_fails_jobs_with_bad_results,
             worker_in_a_shell_gets_a_binary_payload,
             worker_in_a_shell_kills_a_command_that_ignores_its_timeout,
             worker_in_a_shell_obeys_timeouts_cancellation_and_sigterm,
@@ -252,7 +252,7 @@ fn worker_in_a_shell_gets_a_binary_payload() {
     assert_eq!(result_of_binary_payload(&SHELL), b"\xff\0ABC");
 }
 
-fn worker_in_node_js_reports_results_faithfully() {
+fn worker_in_node_js_reports_results_and_fails_jobs_with_bad_results() {
     let (cluster, _worker) = NODE.start_scripted();
     assert_completes(&cluster, "({ sent: [1] })", r#"{"sent":[1]}"#);
     assert_completes(&cluster, "undefined", "");
@@ -265,7 +265,7 @@ fn worker_in_node_js_reports_results_faithfully() {
     assert_fails(&cluster, "'bad'", &[], "the report was rejected with 400");
 }
 
-fn worker_in_a_shell_reports_results_faithfully() {
+fn worker_in_a_shell_reports_results_and_fails_jobs_with_bad_results() {
     let (cluster, _worker) = SHELL.start_scripted();
     assert_completes(&cluster, "printf %16383s; echo", &format!("{}\n", " ".repeat(16383)));
     assert_fails(&cluster, "printf %16385s", &[], "the result has 16385 bytes");

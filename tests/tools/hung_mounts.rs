@@ -17,7 +17,7 @@ use crate::support::service::{Folder, Logged, Running, assert_exit};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [FUSE] => {
-            hung_path_is_named_and_blocks_only_what_needs_it,
+            hung_mount_is_reported_and_blocks_only_the_features_that_use_it,
         }
     }
 }
@@ -66,7 +66,7 @@ impl Host {
 }
 
 /// Each case waits for a timeout, so they run concurrently.
-fn hung_path_is_named_and_blocks_only_what_needs_it() {
+fn hung_mount_is_reported_and_blocks_only_the_features_that_use_it() {
     thread::scope(|scope| {
         for flag in ["--backup-dir", "--command-dir", "--output-dir"] {
             scope.spawn(move || node_serves_and_stops(flag));
@@ -81,8 +81,8 @@ fn hung_path_is_named_and_blocks_only_what_needs_it() {
         ] {
             scope.spawn(move || waits_until_stopped(is_node, flags, name));
         }
-        scope.spawn(output_files_begin_when_their_directory_returns);
-        scope.spawn(node_stops_while_its_certificates_hang);
+        scope.spawn(output_files_are_written_once_a_hung_directory_recovers);
+        scope.spawn(node_can_stop_while_reading_its_certificates_hangs);
     });
 }
 
@@ -109,7 +109,7 @@ fn waits_until_stopped(is_node: bool, flags: &str, name: &str) {
     assert_eq!(process.wait_exit().signal(), Some(Signal::TERM.as_raw()), "{line}");
 }
 
-fn output_files_begin_when_their_directory_returns() {
+fn output_files_are_written_once_a_hung_directory_recovers() {
     let host = Host::new();
     let mut node = host.start(&host.node("--data data --output-dir hung"));
     node.wait_for("listens on");
@@ -122,7 +122,7 @@ fn output_files_begin_when_their_directory_returns() {
     until("a file of full output", files).unwrap();
 }
 
-fn node_stops_while_its_certificates_hang() {
+fn node_can_stop_while_reading_its_certificates_hangs() {
     let host = Host::new();
     assert_exit(0, &mut host.raftq(&format!("cert init --peers 1={} tls", host.addr)));
     let mut node = host.start(&host.node("--data data --tls tls --slots 0"));

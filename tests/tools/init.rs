@@ -16,11 +16,11 @@ pub(crate) fn tests() -> Vec<Test> {
             node_reaps_an_orphan,
             worker_reaps_an_orphan_and_stops_gracefully,
             guard_death_kills_command_descendants_but_not_other_orphans,
-            guard_death_spares_processes_of_the_entry_point,
-            health_checks_the_worker_of_its_container,
+            guard_death_does_not_kill_container_entrypoint_processes,
+            health_subcommand_checks_the_worker_in_its_container,
             ctrl_c_is_delivered_once,
             second_ctrl_c_exits_immediately_with_the_node_exit_code,
-            signal_that_ends_the_child_is_in_the_exit_code,
+            exit_code_reports_the_signal_that_killed_the_child,
         }
     }
 }
@@ -191,14 +191,14 @@ fn guard_death_kills_command_descendants_but_not_other_orphans() {
     assert_eq!(find_descendant(container.first, "777"), Some(orphan));
 }
 
-fn guard_death_spares_processes_of_the_entry_point() {
+fn guard_death_does_not_kill_container_entrypoint_processes() {
     let container = Container::node(r#"sleep 777 & exec "$@""#);
     let helper = container.find("777");
     container.replace_guard();
     assert_eq!(find_descendant(container.first, "777"), Some(helper));
 }
 
-fn health_checks_the_worker_of_its_container() {
+fn health_subcommand_checks_the_worker_in_its_container() {
     let mut container = Container::worker();
     container.cluster.kill(1);
     let addrs = container.cluster.addrs();
@@ -234,7 +234,7 @@ fn second_ctrl_c_exits_immediately_with_the_node_exit_code() {
     assert_eq!(container.exit_code(), Some(1), "{}", container.log());
 }
 
-fn signal_that_ends_the_child_is_in_the_exit_code() {
+fn exit_code_reports_the_signal_that_killed_the_child() {
     let mut container = Container::worker();
     kill_process(container.find("--addrs"), Signal::KILL).unwrap();
     assert_eq!(container.exit_code(), Some(137), "{}", container.log());

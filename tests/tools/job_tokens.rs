@@ -16,11 +16,11 @@ use crate::support::service::Running;
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [ROOT] => {
-            a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else,
-            a_callback_reads_its_members,
-            a_job_reads_the_elements_of_its_array,
-            a_command_of_a_command_worker_needs_no_credential_but_its_job_token,
-            a_failure_handler_reads_the_failed_job,
+            job_token_allows_only_progress_reports_and_reading_prerequisites,
+            callback_job_token_can_read_the_batch_members,
+            job_token_can_read_array_elements,
+            job_on_a_command_worker_needs_only_its_job_token,
+            failure_handler_job_token_can_read_the_failed_job,
             a_job_token_needs_no_certificate_in_an_encrypted_cluster,
         }
         [ROOT, PYTHON] => {
@@ -118,7 +118,7 @@ fn check(mut cluster: Cluster) {
     });
 }
 
-fn a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else() {
+fn job_token_allows_only_progress_reports_and_reading_prerequisites() {
     check(Cluster::start("job token", 3, &["--run-as", "nobody"]));
 }
 
@@ -162,7 +162,7 @@ fn check_reads(cluster: &Cluster, job: &str, input: &str, other: &str, has_faile
     }
 }
 
-fn a_command_of_a_command_worker_needs_no_credential_but_its_job_token() {
+fn job_on_a_command_worker_needs_only_its_job_token() {
     let cluster = Cluster::start_encrypted("job token worker", 1, &["--slots", "0"]);
     fs::set_permissions(cluster.dir(), fs::Permissions::from_mode(0o755)).unwrap();
     let program = cluster.dir().join("raftq").display().to_string();
@@ -183,7 +183,7 @@ fn a_command_of_a_command_worker_needs_no_credential_but_its_job_token() {
     assert_eq!(printed, "nobody\nfirst\nfirst\n7\n");
 }
 
-fn a_callback_reads_its_members() {
+fn callback_job_token_can_read_the_batch_members() {
     let cluster = Cluster::start("job token batch", 1, &["--run-as", "nobody"]);
     let id = |args: &[&str]| cluster.ok(args).trim().to_owned();
     let [(batch, member), (_, other)] = [(); 2].map(|()| {
@@ -195,7 +195,7 @@ fn a_callback_reads_its_members() {
     check_reads(&cluster, &batch, &member, &other, false);
 }
 
-fn a_job_reads_the_elements_of_its_array() {
+fn job_token_can_read_array_elements() {
     let cluster = Cluster::start("job token array", 1, &["--run-as", "nobody"]);
     let id = |args: &[&str]| cluster.ok(args).trim().to_owned();
     let [(array, element), (other, other_element)] = [(); 2].map(|()| {
@@ -214,7 +214,7 @@ fn a_job_reads_the_elements_of_its_array() {
     }
 }
 
-fn a_failure_handler_reads_the_failed_job() {
+fn failure_handler_job_token_can_read_the_failed_job() {
     let cluster = Cluster::start("job token cron", 1, &["--run-as", "nobody"]);
     let other = cluster.ok(&["submit", "--payload", "x"]);
     let fail = "echo first; exit 1 #hunter2";

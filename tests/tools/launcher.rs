@@ -17,24 +17,24 @@ const ENV_SIGNALS: Need = Need { what: "GNU env 8.31", probe: "env --block-signa
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [] => {
-            command_env_is_in_no_argument_list,
+            command_env_is_hidden_from_process_arguments,
             command_env_must_fit_the_kernel_limit,
-            backup_command_is_in_no_argument_list,
-            same_user_inherits_descriptors,
+            backup_command_is_hidden_from_process_arguments,
+            command_run_as_the_same_user_inherits_descriptors,
         }
         [ENV_SIGNALS] => {
             ignored_and_blocked_signals_are_reset,
         }
         [ROOT] => {
-            another_user_inherits_no_descriptor,
+            command_run_as_another_user_inherits_no_descriptor,
         }
         [ROOT, SETPRIV] => {
             run_as_needs_four_capabilities,
-            another_user_inherits_no_capability,
-            denied_kill_is_logged,
+            command_run_as_another_user_inherits_no_capability,
+            permission_error_when_killing_a_command_is_logged,
         }
         [NET_NAMESPACE] => {
-            run_as_needs_a_mapped_user,
+            run_as_rejects_a_user_unmapped_in_the_user_namespace,
         }
     }
 }
@@ -78,7 +78,7 @@ impl Node {
     }
 }
 
-fn command_env_is_in_no_argument_list() {
+fn command_env_is_hidden_from_process_arguments() {
     // The frame is larger than a pipe's buffer.
     let long = "x".repeat(100_000);
     let variables = format!("['A=first', 'A=hunter2 é=', 'B=first', 'B', 'LONG={long}']");
@@ -100,7 +100,7 @@ fn command_env_must_fit_the_kernel_limit() {
     assert_contains(&assert_exit(2, &mut folder.raftq("config check f.toml")), "A is too long");
 }
 
-fn backup_command_is_in_no_argument_list() {
+fn backup_command_is_hidden_from_process_arguments() {
     let script =
         r#"KEY=hunter2; { cat /proc/$$/cmdline; env; } >part; test -s "$1" && mv part seen"#;
     let settings = format!("backup-dir = 'b'\nbackup-every = '1s'\nbackup-then = '{script}'");
@@ -109,12 +109,12 @@ fn backup_command_is_in_no_argument_list() {
     assert!(seen.contains("backup-then") && !seen.contains("hunter2"));
 }
 
-fn same_user_inherits_descriptors() {
+fn command_run_as_the_same_user_inherits_descriptors() {
     assert!(Node::passes_descriptor(""));
     assert!(Node::passes_descriptor("inherit-env = true"));
 }
 
-fn another_user_inherits_no_descriptor() {
+fn command_run_as_another_user_inherits_no_descriptor() {
     assert!(!Node::passes_descriptor(&format!("{RUN_AS}inherit-env = true")));
 }
 
@@ -150,13 +150,13 @@ fn run_as_needs_four_capabilities() {
     assert!(!node.process.text().contains("cannot signal"));
 }
 
-fn another_user_inherits_no_capability() {
+fn command_run_as_another_user_inherits_no_capability() {
     let launcher = "setpriv --securebits=+no_setuid_fixup --inh-caps=+chown --ambient-caps=+chown";
     let script = "grep -E '^Cap(Inh|Prm|Eff|Amb)' /proc/self/status | cut -f2 | uniq";
     assert_eq!(Node::start(launcher, RUN_AS).run(script), "0000000000000000\n");
 }
 
-fn denied_kill_is_logged() {
+fn permission_error_when_killing_a_command_is_logged() {
     let mut node = Node::start("setpriv --inh-caps=-all --bounding-set=-kill", "");
     // The command changes its user, as `sudo` does. It ends when its output is closed.
     let script = "touch started; while echo; do sleep 0.1; done";
@@ -168,7 +168,7 @@ fn denied_kill_is_logged() {
     node.process.wait_for("cannot signal a command's process");
 }
 
-fn run_as_needs_a_mapped_user() {
+fn run_as_rejects_a_user_unmapped_in_the_user_namespace() {
     let folder = Folder::with(format!("{NODE}{RUN_AS}"));
     let error =
         assert_exit(2, &mut launched(&folder, "unshare --map-root-user", "config check f.toml"));

@@ -26,14 +26,14 @@ const NGINX_CONF: &str = "daemon off; master_process off; user root; pid nginx.p
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [] => {
-            every_recipe_has_a_test,
+            every_documented_proxy_configuration_has_a_test,
         }
         [ROOT, BRIDGE, CURL, NGINX] => {
             nginx_recipe_works_on_another_host,
             nginx_recipe_works_on_the_same_host,
         }
         [ROOT, BRIDGE, CURL] => {
-            require_token_overrides_insecure,
+            require_token_flag_overrides_the_insecure_flag,
         }
     }
 }
@@ -50,7 +50,7 @@ fn recipe(heading: &str) -> (String, String) {
     (config.into(), rest.split('`').nth(1).unwrap().into())
 }
 
-fn every_recipe_has_a_test() {
+fn every_documented_proxy_configuration_has_a_test() {
     let pages = fs::read_dir(docs()).unwrap().map(|entry| entry.unwrap().path());
     for page in pages.filter(|path| path.extension().is_some_and(|it| it == "md")) {
         let tested = if page.ends_with("proxies.md") { 2 } else { 0 };
@@ -183,7 +183,7 @@ fn nginx_recipe_works_on_the_same_host() {
     Client { hosts: &hosts, target }.check_site(&admin(&hosts), &origin);
 }
 
-fn require_token_overrides_insecure() {
+fn require_token_flag_overrides_the_insecure_flag() {
     let hosts = Hosts::in_namespaces();
     let flags = "--listen 10.77.0.1:7101 --insecure --require-token";
     let _node = start_node(&hosts, 1, &format!("{flags} --peers 1=10.77.0.1:7101"));

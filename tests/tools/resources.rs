@@ -8,10 +8,10 @@ use crate::support::harness::{Cluster, until};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            mapped_file_counts_neither_for_the_limit_nor_for_the_peak,
-            lazily_freed_memory_counts_neither_for_the_limit_nor_for_the_peak,
-            limit_applies_after_the_main_thread_has_exited,
-            short_peak_in_huge_pages_is_recorded,
+            mapped_file_is_excluded_from_the_memory_limit_and_peak,
+            lazily_freed_memory_is_excluded_from_the_memory_limit_and_peak,
+            memory_limit_applies_after_the_main_thread_has_exited,
+            brief_huge_page_allocation_counts_towards_peak_memory,
         }
     }
 }
@@ -31,7 +31,7 @@ fn run_limited(name: &str, limit_bytes: u64, program: &str) -> (Value, u64) {
     (job, peak)
 }
 
-fn mapped_file_counts_neither_for_the_limit_nor_for_the_peak() {
+fn mapped_file_is_excluded_from_the_memory_limit_and_peak() {
     // A mapped file of a tmpfs would count, so map the same installed file many times.
     let program = "
 import mmap, os, sys
@@ -47,7 +47,7 @@ while sum(map(len, maps)) < 300 << 20 and len(maps) < 900:
     assert!(job["status"] == "completed" && peak <= LIMIT_BYTES, "{job}");
 }
 
-fn lazily_freed_memory_counts_neither_for_the_limit_nor_for_the_peak() {
+fn lazily_freed_memory_is_excluded_from_the_memory_limit_and_peak() {
     let program = "
 import mmap, time
 maps = [mmap.mmap(-1, 10 << 20, flags=mmap.MAP_PRIVATE) for _ in range(12)]
@@ -60,7 +60,7 @@ time.sleep(0.5)
     assert!(job["status"] == "completed" && peak <= LIMIT_BYTES, "{job}");
 }
 
-fn limit_applies_after_the_main_thread_has_exited() {
+fn memory_limit_applies_after_the_main_thread_has_exited() {
     let program = "
 import ctypes, threading, time
 def take():
@@ -77,7 +77,7 @@ ctypes.CDLL(None).pthread_exit(None)
     assert!(job["error"].as_str().unwrap().contains(&advice), "{job}");
 }
 
-fn short_peak_in_huge_pages_is_recorded() {
+fn brief_huge_page_allocation_counts_towards_peak_memory() {
     // The memory exists for a few milliseconds, which a sample rarely sees.
     let program = "
 import contextlib, mmap, os

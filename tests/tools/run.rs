@@ -11,19 +11,19 @@ use crate::support::probe::add_token;
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            virtual_environment_stays_active,
+            run_preserves_the_active_python_virtual_environment,
         }
         [ROOT] => {
             output_paths_are_opened_as_the_commands_user,
-            maximum_variable_count_fits_beside_a_job_token,
+            job_token_does_not_count_towards_the_env_variable_limit,
         }
         [MOUNT_NAMESPACE, SETPRIV] => {
-            job_with_another_users_home_finds_its_own_token,
+            job_finds_its_users_token_even_if_home_belongs_to_another_user,
         }
     }
 }
 
-fn virtual_environment_stays_active() {
+fn run_preserves_the_active_python_virtual_environment() {
     let cluster = Cluster::start("run venv", 1, &[]);
     let venv = cluster.dir().join("venv");
     let created = Command::new(python()).args(["-m", "venv", "--without-pip"]).arg(&venv).status();
@@ -74,7 +74,7 @@ fn output_paths_are_opened_as_the_commands_user() {
     assert!(!cluster.dir().join("new").exists());
 }
 
-fn maximum_variable_count_fits_beside_a_job_token() {
+fn job_token_does_not_count_towards_the_env_variable_limit() {
     let cluster = Cluster::start("run-as variables", 1, &["--run-as", "nobody"]);
     let flags: Vec<String> = (0..1024).map(|number| format!("--env=V{number}=x")).collect();
     let mut args = vec!["submit", "--wait"];
@@ -95,7 +95,7 @@ const AS_SERVICE_USER: &str = r#"
             echo found || echo none
     done"#;
 
-fn job_with_another_users_home_finds_its_own_token() {
+fn job_finds_its_users_token_even_if_home_belongs_to_another_user() {
     let cluster = Cluster::start("nested token", 1, &[]);
     let job = format!("RAFTQ_JOB_ID={}", "1".repeat(32));
     let cases = [

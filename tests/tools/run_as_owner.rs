@@ -17,9 +17,9 @@ pub(crate) fn tests() -> Vec<Test> {
         [MOUNT_NAMESPACE] => {
             node_runs_commands_as_their_owners,
             worker_runs_commands_as_their_owners,
-            unsuitable_account_fails_the_attempt,
-            paths_are_used_with_the_rights_of_the_owner,
-            unsafe_options_are_rejected,
+            attempt_fails_if_its_owner_has_no_permitted_account,
+            job_paths_are_opened_with_the_permissions_of_the_owner,
+            unsafe_run_as_owner_configuration_is_rejected,
         }
     }
 }
@@ -167,7 +167,7 @@ fn worker_runs_commands_as_their_owners() {
     lab.check_accounts();
 }
 
-fn unsuitable_account_fails_the_attempt() {
+fn attempt_fails_if_its_owner_has_no_permitted_account() {
     let lab = Lab::with_worker();
     let fails = |name: &str, why: &str| {
         let error = lab.run(8, &lab.token(name), &["--", "true"]);
@@ -189,7 +189,7 @@ fn unsuitable_account_fails_the_attempt() {
     fails("bob", "no group \"raftq-users\"");
 }
 
-fn paths_are_used_with_the_rights_of_the_owner() {
+fn job_paths_are_opened_with_the_permissions_of_the_owner() {
     let lab = Lab::with_worker();
     let (host, alice) = (&lab.host, lab.token("alice"));
     lab.run(0, &alice, &["--stdout", "out", "--stderr", "err", "--", "touch", "made"]);
@@ -220,7 +220,7 @@ fn paths_are_used_with_the_rights_of_the_owner() {
     assert!(!host.path("bob/new").exists() && !host.path("data/new").exists());
 }
 
-fn unsafe_options_are_rejected() {
+fn unsafe_run_as_owner_configuration_is_rejected() {
     for (program, config) in
         [("node", NODE), ("worker", "commands = true\naddrs = '127.0.0.1:1'\n")]
     {

@@ -15,14 +15,14 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [NET_NAMESPACE] => {
             node_waits_for_the_name_server,
-            node_waits_for_its_address_and_tells_the_service_manager,
-            config_typos_fail_without_waiting,
-            jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned,
+            node_waits_for_its_listen_address_and_notifies_systemd,
+            invalid_node_settings_fail_startup_immediately,
+            reboot_ends_leases_early_only_with_never_cloned_flag_and_same_machine_id,
             unwritable_directories_are_explained,
             user_unit_gets_child_cgroups_only_if_delegated,
         }
         [NET_NAMESPACE, CGROUP2] => {
-            node_that_runs_commands_warns_of_a_group_oom_kill,
+            node_that_runs_commands_warns_if_memory_oom_group_is_set,
         }
     }
 }
@@ -44,7 +44,7 @@ fn own_resolver(folder: &Folder, sources: &str) -> &'static str {
     "mount --bind hosts /etc/hosts; mount --bind nsswitch.conf /etc/nsswitch.conf"
 }
 
-fn jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned() {
+fn reboot_ends_leases_early_only_with_never_cloned_flag_and_same_machine_id() {
     for (flag, machine, restarts) in
         [(" --never-cloned", 1, true), (" --never-cloned", 2, false), ("", 1, false)]
     {
@@ -106,7 +106,7 @@ fn node_waits_for_the_name_server() {
     node.wait_for("node 1 listens on");
 }
 
-fn node_waits_for_its_address_and_tells_the_service_manager() {
+fn node_waits_for_its_listen_address_and_notifies_systemd() {
     let folder = Folder::with(NODE);
     let line = "node --config f.toml --listen 192.0.2.1:1 --insecure";
     let mut node = isolated(&folder, "true", line);
@@ -125,7 +125,7 @@ fn node_waits_for_its_address_and_tells_the_service_manager() {
     manager.wait_for_message("READY=1");
 }
 
-fn config_typos_fail_without_waiting() {
+fn invalid_node_settings_fail_startup_immediately() {
     let folder = Folder::with(NODE);
     for (sources, flags, code, told) in [
         ("files", "--listen queue.test:1", 2, "--listen queue.test:1"),
@@ -143,7 +143,7 @@ fn config_typos_fail_without_waiting() {
     }
 }
 
-fn node_that_runs_commands_warns_of_a_group_oom_kill() {
+fn node_that_runs_commands_warns_if_memory_oom_group_is_set() {
     let folder = Folder::with(NODE);
     for (value, slots, warns) in [(1, 1, true), (1, 0, false), (0, 1, false)] {
         let setup = format!(

@@ -15,9 +15,9 @@ use crate::support::harness::{Cluster, until};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [ROOT] => {
-            only_other_users_need_a_token,
+            only_users_other_than_the_node_owner_need_a_token,
             requiring_tokens_does_not_lock_out_the_caller,
-            command_runs_as_the_run_as_user,
+            run_as_flag_switches_the_command_user_and_hides_the_node_files,
         }
     }
 }
@@ -74,7 +74,7 @@ fn send_text(addr: &str, words: &str) -> String {
     text(&answer)
 }
 
-fn only_other_users_need_a_token() {
+fn only_users_other_than_the_node_owner_need_a_token() {
     let cluster = Cluster::start("keys", 3, &[]);
     cluster.wait_connected();
     // The owner needs no token for the command line, text mode or HTTP.
@@ -134,7 +134,7 @@ fn requiring_tokens_does_not_lock_out_the_caller() {
 
 /// S8: commands that run as another user cannot read the node's files, and their output still
 /// works.
-fn command_runs_as_the_run_as_user() {
+fn run_as_flag_switches_the_command_user_and_hides_the_node_files() {
     let cluster = Cluster::start("run-as", 1, &["--run-as", "nobody"]);
     let said = cluster.raftq(&[
         "submit",

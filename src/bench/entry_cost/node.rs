@@ -27,25 +27,25 @@ const JOBS_PER_ENTRY: usize = 1_000;
 /// The wall time at which each queue is built.
 const BUILT_AT_MS: u64 = 1_000_000;
 
-pub(crate) fn id(number: u64) -> JobId {
+pub(crate) fn job_id(number: u64) -> JobId {
     JobId::new(Millis(number), 7)
 }
 
-pub(crate) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<JobId> {
-    numbers.into_iter().map(id).collect()
+pub(crate) fn job_ids(numbers: impl IntoIterator<Item = u64>) -> Vec<JobId> {
+    numbers.into_iter().map(job_id).collect()
 }
 
-pub(crate) fn tags(name: &str) -> Tags {
+pub(crate) fn single_tag(name: &str) -> Tags {
     Tags::new([Tag::new(name).unwrap()])
 }
 
-pub(crate) fn worker(number: u64) -> WorkerId {
+pub(crate) fn worker_id(number: u64) -> WorkerId {
     WorkerId::new(&format!("w{number}")).unwrap()
 }
 
-pub(crate) fn job(number: u64, queue: &str, options: Options) -> NewJob {
+pub(crate) fn command_job(number: u64, queue: &str, options: Options) -> NewJob {
     NewJob {
-        id: id(number),
+        id: job_id(number),
         queue: QueueName::new(queue).unwrap(),
         body: Body::Command(["true".to_owned()].into()),
         options: Options::shared(options),
@@ -53,12 +53,12 @@ pub(crate) fn job(number: u64, queue: &str, options: Options) -> NewJob {
 }
 
 pub(crate) fn options_depending_on(others: impl IntoIterator<Item = u64>) -> Options {
-    Options { after: JobIds::new(others.into_iter().map(id)), ..Options::default() }
+    Options { after: JobIds::new(others.into_iter().map(job_id)), ..Options::default() }
 }
 
-pub(crate) fn registration(number: u64, start: u64, slots: u32) -> Registration {
+pub(crate) fn worker_registration(number: u64, start: u64, slots: u32) -> Registration {
     Registration {
-        worker: worker(number),
+        worker: worker_id(number),
         incarnation: Incarnation(start),
         slots,
         serves: Serves::Commands,
@@ -97,20 +97,21 @@ impl Fixture {
     }
 
     /// Registers a worker and assigns jobs to it.
-    pub(crate) fn start_jobs(
+    pub(crate) fn register_and_assign(
         &mut self,
         number: u64,
         slots: u32,
         jobs: impl IntoIterator<Item = u64>,
     ) {
-        self.apply(Command::RegisterWorker(registration(number, 1, slots)));
-        let pair = |job| Pair { job: id(job), worker: worker(number), incarnation: Incarnation(1) };
+        self.apply(Command::RegisterWorker(worker_registration(number, 1, slots)));
+        let pair =
+            |job| Pair { job: job_id(job), worker: worker_id(number), incarnation: Incarnation(1) };
         let pairs: Vec<Pair> = jobs.into_iter().map(pair).collect();
         assert_eq!(self.apply(Command::AssignJob(pairs.clone())), Outcome::Assigned(pairs.len()));
     }
 
     pub(crate) fn cancel(&mut self, numbers: impl IntoIterator<Item = u64>) {
-        for some in ids(numbers).chunks(JOBS_PER_ENTRY) {
+        for some in job_ids(numbers).chunks(JOBS_PER_ENTRY) {
             self.apply(Command::CancelJob(some.to_vec()));
         }
     }
@@ -131,10 +132,10 @@ pub(crate) struct Cost {
 
 impl Cost {
     /// Runs one turn and updates the maximum cost.
-    pub(crate) fn measure<T>(&mut self, turn: impl FnOnce() -> T) -> T {
-        let (steps_before, cpu_before) = (step_counter::total(), thread_cpu_time());
+    pub(crate) fn run_and_record_max<T>(&mut self, turn: impl FnOnce() -> T) -> T {
+        let (steps_before, cpu_before) = (step_counter::total_steps(), thread_cpu_time());
         let result = turn();
-        self.steps = self.steps.max(step_counter::total() - steps_before);
+        self.steps = self.steps.max(step_counter::total_steps() - steps_before);
         self.cpu = self.cpu.max(thread_cpu_time() - cpu_before);
         result
     }
@@ -198,11 +199,11 @@ impl Node {
     }
 
     /// Runs turns until the replica is idle.
-    fn run_turns(&mut self, mut inputs: Vec<Input<u64>>) {
+    fn run_until_idle(&mut self, mut inputs: Vec<Input<u64>>) {
         loop {
             let wall = Millis(BUILT_AT_MS + self.now * 10);
             let turn = Turn { now: Ticks(self.now), wall };
-            let out = self.worst_turn.measure(|| self.replica.turn(turn, inputs));
+            let out = self.worst_turn.run_and_record_max(|| self.replica.turn(turn, inputs));
             for (_, answer) in out.answers {
                 if let Answer::Reply(reply) = answer {
                     self.replies.push(reply);
@@ -218,20 +219,20 @@ impl Node {
     pub(crate) fn advance_ticks(&mut self, ticks: u64) {
         for _ in 0..ticks {
             self.now += 1;
-            self.run_turns(Vec::new());
+            self.run_until_idle(Vec::new());
         }
     }
 
     pub(crate) fn request(&mut self, request: Request) -> Reply {
         self.replies.clear();
-        self.run_turns(vec![Input::Request { request, waiter: 1, arrived: Ticks(self.now) }]);
+        self.run_until_idle(vec![Input::Request { request, waiter: 1, arrived: Ticks(self.now) }]);
         assert_eq!(self.replies.len(), 1, "one request, one reply");
         self.replies.remove(0)
     }
 
     /// Sends a heartbeat, which assigns waiting jobs to the worker.
-    pub(crate) fn heartbeat(&mut self, number: u64) {
-        let (worker, incarnation) = (worker(number), Incarnation(1));
+    pub(crate) fn send_heartbeat(&mut self, number: u64) {
+        let (worker, incarnation) = (worker_id(number), Incarnation(1));
         self.request(Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() });
     }
 
@@ -245,5 +246,5 @@ impl Node {
 
 pub(crate) fn payload_job(number: u64, bytes: usize) -> NewJob {
     let body = Body::Payload(Bytes::from(vec![7; bytes]));
-    NewJob { body, ..job(number, "payloads", Options::default()) }
+    NewJob { body, ..command_job(number, "payloads", Options::default()) }
 }

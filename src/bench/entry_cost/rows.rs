@@ -18,8 +18,8 @@ use crate::types::{CronName, Incarnation, JobId, Level, QueueName, UniqueKey};
 use crate::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
 
 use super::node::{
-    Cost, Fixture, Node, id, ids, job, options_depending_on, payload_job, registration, tags,
-    worker,
+    Cost, Fixture, Node, command_job, job_id, job_ids, options_depending_on, payload_job,
+    single_tag, worker_id, worker_registration,
 };
 use super::sharing;
 
@@ -31,7 +31,7 @@ pub(crate) const ROWS: [Row; 50] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
-        submit_members_cost,
+        submit_batch_members_cost,
         15_000,
     ),
     ("SubmitJob", "each job depends on the next 64 jobs", submit_forward_references_cost, 650),
@@ -56,13 +56,13 @@ pub(crate) const ROWS: [Row; 50] = [
     (
         "SubmitAtomic",
         "one member per batch, and all jobs depend on the batches",
-        many_batches_cost,
+        submit_to_many_batches_cost,
         30_000,
     ),
     (
         "SubmitAtomic",
         "one member per batch; half the jobs depend on the batches, and the rest on those jobs",
-        batches_with_dependents_cost,
+        chained_batch_dependents_cost,
         36_000,
     ),
     (
@@ -82,47 +82,47 @@ pub(crate) const ROWS: [Row; 50] = [
     (
         "AssignJob",
         "assign and finish one job; the queue is at its limit and full of unmatched jobs",
-        report_at_limit_cost,
+        report_at_queue_limit_cost,
         50,
     ),
     ("RegisterWorker", "restart a fully occupied worker", worker_restart_cost, 19_000),
     (
         "RegisterWorker",
         "first worker with a tag that every queue needs",
-        first_tagged_worker_cost,
+        register_tagged_worker_cost,
         50,
     ),
     ("WorkerLost", "all workers at once, each fully occupied", lost_worker_cost, 11_000),
     (
         "BatchUpdateJobStatus",
         "one job per queue; each queue is at its limit and full of unmatched jobs",
-        report_cost,
+        report_results_cost,
         6_000,
     ),
     ("CancelJob", "unique jobs, at the retention limit", cancel_cost, 18_000),
-    ("ReleaseJob", "a fully occupied worker leaves", release_cost, 16_000),
+    ("ReleaseJob", "a fully occupied worker leaves", release_jobs_cost, 16_000),
     ("RunStaged", "cancel all jobs, which are unique", bulk_cancel_cost, 18_000),
     ("RetryJob", "batch members with a waiting prerequisite", retry_cost, 30_000),
     ("RetryJob", "the first half of a chain whose second half waits", retry_chain_cost, 28_000),
-    ("CancelJob", "all jobs of a fully occupied worker", confirmed_stop_cost, 7_800),
+    ("CancelJob", "all jobs of a fully occupied worker", cancel_running_jobs_cost, 7_800),
     (
         "ExpireAttempts",
         "all cancelled attempts of a fully occupied worker",
-        unconfirmed_stop_cost,
+        finish_stopping_jobs_cost,
         980,
     ),
     ("PurgeJob", "unique jobs", purge_cost, 12_000),
-    ("ChangeQueue", "pause and resume a queue full of unmatched jobs", pause_cost, 50),
+    ("ChangeQueue", "pause and resume a queue full of unmatched jobs", pause_and_resume_cost, 50),
     ("Tick", "jobs that were delayed", delayed_jobs_cost, 2_000),
     ("Tick", "expired jobs", expiry_cost, 3_600),
-    ("Tick", "all jobs depend on one job that finishes", resolve_dependents_cost, 4_600),
-    ("ChangeWorker", "drain a fully occupied worker", drain_cost, 50),
-    ("ReportProgress", "one report", progress_cost, 50),
+    ("Tick", "all jobs depend on one job that finishes", fail_dependents_cost, 4_600),
+    ("ChangeWorker", "drain a fully occupied worker", drain_worker_cost, 50),
+    ("ReportProgress", "one report", report_progress_cost, 50),
     ("AddCron", "one more cron", add_cron_cost, 50),
     ("ChangeCron", "trigger", trigger_cron_cost, 50),
     ("FireCron", "the maximum number of crons at once", fire_crons_cost, 810),
     ("CloseBatch", "a batch that contains all jobs", close_batch_cost, 50),
-    ("SetLimits", "retention of zero (applied alone)", change_limits_cost, 570),
+    ("SetLimits", "retention of zero (applied alone)", lower_retention_limit_cost, 570),
     (
         "SubmitJob",
         "one job, among groups that are at their limit",
@@ -135,17 +135,22 @@ pub(crate) const ROWS: [Row; 50] = [
         backlogged_group_report_cost,
         54,
     ),
-    ("ChangeGroupRules", "raise a limit that blocks all groups", unblock_groups_cost, 2_300),
-    ("ChangeGroupRules", "set a limit that blocks all groups", block_groups_cost, 2_300),
-    ("ReportAttempts", "each report holds another group", hold_groups_cost, 3_300),
+    ("ChangeGroupRules", "raise a limit that blocks all groups", raise_group_limit_cost, 2_300),
+    ("ChangeGroupRules", "set a limit that blocks all groups", lower_group_limit_cost, 2_300),
+    ("ReportAttempts", "each report holds another group", delay_groups_cost, 3_300),
     ("RunNow", "delayed jobs of different groups", run_now_cost, 31_000),
-    ("UpdateJobs", "ready jobs of different groups", update_cost, 1_800),
+    ("UpdateJobs", "ready jobs of different groups", update_jobs_cost, 1_800),
     ("WriteCheckpoints", "one step of a job in a flooded group", save_step_cost, 50),
-    ("WaitForSignal", "one element of a limited array", sharing::wait_cost, 77),
-    ("SendSignal", "wake one element of a limited array", sharing::signal_cost, 50),
+    ("WaitForSignal", "one element of a limited array", sharing::wait_for_signal_cost, 77),
+    ("SendSignal", "wake one element of a limited array", sharing::send_signal_cost, 50),
     ("SetOwners", "turn on", sharing::set_owners_cost, 50),
-    ("ChangeGroupException", "block and unblock a flooded group", sharing::exception_cost, 50),
-    ("UpdateJobs", "remove and add the limit of an array", sharing::array_limit_cost, 9_300),
+    (
+        "ChangeGroupException",
+        "block and unblock a flooded group",
+        sharing::change_group_exception_cost,
+        50,
+    ),
+    ("UpdateJobs", "remove and add the limit of an array", sharing::change_array_limit_cost, 9_300),
     ("AssignJob", "fill a large worker; 3 owners", sharing::assign_cost::<3>, 9_000),
     ("AssignJob", "fill a large worker; 500 owners", sharing::assign_cost::<500>, 20_000),
 ];
@@ -155,37 +160,42 @@ pub(crate) const ROWS: [Row; 50] = [
 const DEPENDENTS: u64 = 3_000;
 
 fn plain_job(number: u64) -> NewJob {
-    job(number, "default", Options::default())
+    command_job(number, "default", Options::default())
 }
 
 fn callback_job(number: u64) -> NewJob {
-    job(number, "default", Options { hold: true, ..Options::default() })
+    command_job(number, "default", Options { hold: true, ..Options::default() })
 }
 
-fn member_job(number: u64, batch: u64, others: impl IntoIterator<Item = u64>) -> NewJob {
-    job(number, "default", Options { batch: Some(id(batch)), ..options_depending_on(others) })
+fn batch_member_job(number: u64, batch: u64, others: impl IntoIterator<Item = u64>) -> NewJob {
+    command_job(
+        number,
+        "default",
+        Options { batch: Some(job_id(batch)), ..options_depending_on(others) },
+    )
 }
 
 /// A batch with many dependents, and unrelated jobs.
-fn batch_with_dependents(jobs: u64) -> Fixture {
+fn fixture_with_batch_dependents(jobs: u64) -> Fixture {
     let mut fixture = Fixture::with_jobs([
         callback_job(1),
         plain_job(2),
-        job(3, "default", options_depending_on([2])),
+        command_job(3, "default", options_depending_on([2])),
     ]);
     let waiting = DEPENDENTS.min(jobs);
-    fixture
-        .submit((0..waiting).map(|number| job(10 + number, "default", options_depending_on([1]))));
+    fixture.submit(
+        (0..waiting).map(|number| command_job(10 + number, "default", options_depending_on([1]))),
+    );
     fixture.submit((waiting..jobs).map(|number| plain_job(10 + number)));
     fixture
 }
 
 /// Alternately builds batch members and jobs that depend on the batch. Each member has a waiting
 /// prerequisite.
-fn interleaved_jobs(jobs: u64, count: usize) -> Vec<NewJob> {
+fn alternating_members_and_dependents(jobs: u64, count: usize) -> Vec<NewJob> {
     let new = |at| match at % 2 {
-        0 => member_job(100 + jobs + at, 1, [3]),
-        _ => job(100 + jobs + at, "default", options_depending_on([1])),
+        0 => batch_member_job(100 + jobs + at, 1, [3]),
+        _ => command_job(100 + jobs + at, "default", options_depending_on([1])),
     };
     (0..count as u64).map(new).collect()
 }
@@ -195,15 +205,15 @@ fn assert_all_accepted(reply: &Reply) {
     assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
-fn submit_members_cost(jobs: u64) -> Cost {
-    let mut node = Node::new(batch_with_dependents(jobs));
-    let new = interleaved_jobs(jobs, BATCH_JOBS_MAX);
+fn submit_batch_members_cost(jobs: u64) -> Cost {
+    let mut node = Node::new(fixture_with_batch_dependents(jobs));
+    let new = alternating_members_and_dependents(jobs, BATCH_JOBS_MAX);
     node.measure_worst_turn(|node| assert_all_accepted(&node.request(Request::SubmitBatch(new))))
 }
 
 fn submit_atomic_cost(jobs: u64) -> Cost {
-    let mut node = Node::new(batch_with_dependents(jobs));
-    let new = interleaved_jobs(jobs, ATOMIC_JOBS_MAX);
+    let mut node = Node::new(fixture_with_batch_dependents(jobs));
+    let new = alternating_members_and_dependents(jobs, ATOMIC_JOBS_MAX);
     node.measure_worst_turn(|node| assert_all_accepted(&node.request(Request::SubmitAtomic(new))))
 }
 
@@ -211,7 +221,11 @@ fn submit_forward_references_cost(jobs: u64) -> Cost {
     let mut node = Node::new(Fixture::with_jobs((0..jobs).map(plain_job)));
     let count = BATCH_JOBS_MAX as u64;
     let new = (0..count).map(|at| {
-        job(jobs + at, "default", options_depending_on((1..=64).map(|next| jobs + at + next)))
+        command_job(
+            jobs + at,
+            "default",
+            options_depending_on((1..=64).map(|next| jobs + at + next)),
+        )
     });
     let request = Request::SubmitBatch(new.collect());
     node.measure_worst_turn(|node| {
@@ -222,16 +236,17 @@ fn submit_forward_references_cost(jobs: u64) -> Cost {
 
 /// Fills an entry with jobs that each join a different batch, and submits the entry. `others`
 /// returns the prerequisites of each existing job. Callback numbers start at [`CALLBACK`].
-fn members_of_many_batches_cost(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Cost {
+fn submit_to_many_batches_cost_with(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Cost {
     let mut node = node_with_empty_batches(jobs, others);
     let mut first = WAITER + jobs;
     node.measure_worst_turn(|node| {
         // Halve the number of batches until their dependents fit in one entry's budget.
         let mut batches = BATCHES;
         loop {
-            let new = (0..BATCHES).map(|at| member_job(first + at, CALLBACK + at % batches, [3]));
+            let new =
+                (0..BATCHES).map(|at| batch_member_job(first + at, CALLBACK + at % batches, [3]));
             let reply = node.request(Request::SubmitAtomic(new.collect()));
-            if !matches!(&reply, Reply::Refused(no) if TOO_MANY_BATCHES.is_in(&no.message)) {
+            if !matches!(&reply, Reply::Refused(no) if TOO_MANY_BATCHES.occurs_in(&no.message)) {
                 return assert_all_accepted(&reply);
             }
             batches /= 2;
@@ -249,40 +264,42 @@ const WAITER: u64 = CALLBACK + BATCHES;
 /// Creates a node with empty batches and other jobs. `others` returns each job's prerequisites.
 fn node_with_empty_batches(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Node {
     let mut fixture =
-        Fixture::with_jobs([plain_job(2), job(3, "default", options_depending_on([2]))]);
+        Fixture::with_jobs([plain_job(2), command_job(3, "default", options_depending_on([2]))]);
     fixture.submit((0..BATCHES).map(|at| callback_job(CALLBACK + at)));
-    fixture
-        .submit((0..jobs).map(|at| job(WAITER + at, "default", options_depending_on(others(at)))));
+    fixture.submit(
+        (0..jobs).map(|at| command_job(WAITER + at, "default", options_depending_on(others(at)))),
+    );
     Node::new(fixture)
 }
 
-fn many_batches_cost(jobs: u64) -> Cost {
-    members_of_many_batches_cost(jobs, |at| vec![CALLBACK + at % BATCHES])
+fn submit_to_many_batches_cost(jobs: u64) -> Cost {
+    submit_to_many_batches_cost_with(jobs, |at| vec![CALLBACK + at % BATCHES])
 }
 
-fn batches_with_dependents_cost(jobs: u64) -> Cost {
-    members_of_many_batches_cost(jobs, |at| match at % 2 {
+fn chained_batch_dependents_cost(jobs: u64) -> Cost {
+    submit_to_many_batches_cost_with(jobs, |at| match at % 2 {
         0 => vec![CALLBACK + at / 2 % BATCHES],
         _ => vec![WAITER + at - 1],
     })
 }
 
 /// Returns prerequisites that give each batch many dependents.
-fn batch_prerequisites(jobs: u64) -> impl Fn(u64) -> Vec<u64> {
+fn dense_batch_prerequisites(jobs: u64) -> impl Fn(u64) -> Vec<u64> {
     // Stay within the search limit for one batch.
     let each = (4_000 * BATCHES / jobs).min(AFTER_MAX as u64);
     move |at| (0..each).map(|nth| CALLBACK + (at + nth * 23) % BATCHES).collect()
 }
 
 fn many_dependents_atomic_cost(jobs: u64) -> Cost {
-    members_of_many_batches_cost(jobs, batch_prerequisites(jobs))
+    submit_to_many_batches_cost_with(jobs, dense_batch_prerequisites(jobs))
 }
 
-/// Like `crowded`, but not atomic. Jobs that exceed the entry's budget get a retryable rejection.
+/// Like `many_dependents_atomic_cost`, but not atomic. Jobs that exceed the entry's budget get a
+/// retryable rejection.
 fn many_dependents_cost(jobs: u64) -> Cost {
-    let mut node = node_with_empty_batches(jobs, batch_prerequisites(jobs));
+    let mut node = node_with_empty_batches(jobs, dense_batch_prerequisites(jobs));
     let first = WAITER + jobs;
-    let new = (0..BATCH_JOBS_MAX as u64).map(|at| member_job(first + at, CALLBACK + at, [3]));
+    let new = (0..BATCH_JOBS_MAX as u64).map(|at| batch_member_job(first + at, CALLBACK + at, [3]));
     let request = Request::SubmitBatch(new.collect());
     node.measure_worst_turn(|node| {
         let Reply::SubmittedBatch(results) = node.request(request) else { panic!() };
@@ -297,19 +314,24 @@ fn large_payloads_cost(jobs: u64) -> Cost {
     node.measure_worst_turn(|node| assert_all_accepted(&node.request(Request::SubmitAtomic(new))))
 }
 
-fn tagged_job(number: u64, queue: &str) -> NewJob {
-    job(number, queue, Options { tags: tags(&format!("host=away{number}")), ..Options::default() })
+fn job_with_unmatched_tag(number: u64, queue: &str) -> NewJob {
+    command_job(
+        number,
+        queue,
+        Options { tags: single_tag(&format!("host=away{number}")), ..Options::default() },
+    )
 }
 
 fn submit_behind_blocked_jobs_cost(jobs: u64) -> Cost {
-    let mut fixture = Fixture::with_jobs((0..jobs).map(|number| tagged_job(number, "default")));
-    fixture.start_jobs(1, 4, []);
+    let mut fixture =
+        Fixture::with_jobs((0..jobs).map(|number| job_with_unmatched_tag(number, "default")));
+    fixture.register_and_assign(1, 4, []);
     let mut node = Node::new(fixture);
-    node.heartbeat(1);
+    node.send_heartbeat(1);
     let new = plain_job(jobs);
     node.measure_worst_turn(|node| {
         assert!(matches!(node.request(Request::SubmitJob(new)), Reply::Submitted(_)));
-        assert!(node.machine().job(id(jobs)).unwrap().run.is_some());
+        assert!(node.machine().job(job_id(jobs)).unwrap().run.is_some());
     })
 }
 
@@ -322,24 +344,26 @@ fn fixture_with_limited_queues(jobs: u64) -> (Fixture, u64) {
         let queue = QueueName::new(&format!("q{number}")).unwrap();
         fixture.apply(Command::ChangeQueue(queue, QueueChange::Limit(Some(1))));
     }
-    fixture.submit((0..jobs).map(|number| tagged_job(number, &format!("q{}", number % count))));
-    let free = |at: u64| job(jobs + at, &format!("q{}", at % count), Options::default());
+    fixture.submit(
+        (0..jobs).map(|number| job_with_unmatched_tag(number, &format!("q{}", number % count))),
+    );
+    let free = |at: u64| command_job(jobs + at, &format!("q{}", at % count), Options::default());
     fixture.submit((0..2 * count).map(free));
     (fixture, count)
 }
 
 fn assign_limited_queues_cost(jobs: u64) -> Cost {
     let (mut fixture, count) = fixture_with_limited_queues(jobs);
-    fixture.start_jobs(1, WORKER_SLOTS_MAX, []);
+    fixture.register_and_assign(1, WORKER_SLOTS_MAX, []);
     let mut node = Node::new(fixture);
     node.measure_worst_turn(|node| {
-        node.heartbeat(1);
+        node.send_heartbeat(1);
         assert_eq!(node.machine().counts().running, count);
     })
 }
 
 fn completion_report(node: &Node, number: u64) -> StatusUpdate {
-    let fence = node.machine().job(id(number)).unwrap().fence().unwrap();
+    let fence = node.machine().job(job_id(number)).unwrap().fence().unwrap();
     let verdict = Verdict {
         completed: true,
         exit_code: Some(0),
@@ -348,12 +372,12 @@ fn completion_report(node: &Node, number: u64) -> StatusUpdate {
         error: None,
         layout: Layout::NONE,
     };
-    StatusUpdate { job: id(number), fence, verdict }
+    StatusUpdate { job: job_id(number), fence, verdict }
 }
 
-fn report_cost(jobs: u64) -> Cost {
+fn report_results_cost(jobs: u64) -> Cost {
     let (mut fixture, count) = fixture_with_limited_queues(jobs);
-    fixture.start_jobs(1, WORKER_SLOTS_MAX, jobs..jobs + count);
+    fixture.register_and_assign(1, WORKER_SLOTS_MAX, jobs..jobs + count);
     let mut node = Node::new(fixture);
     let updates = (jobs..jobs + count).map(|number| completion_report(&node, number)).collect();
     node.measure_worst_turn(|node| {
@@ -364,18 +388,18 @@ fn report_cost(jobs: u64) -> Cost {
     })
 }
 
-fn report_at_limit_cost(jobs: u64) -> Cost {
+fn report_at_queue_limit_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::new();
     fixture.apply(Command::ChangeQueue(QueueName::default(), QueueChange::Limit(Some(1))));
-    fixture.submit((0..jobs).map(|number| tagged_job(number, "default")));
+    fixture.submit((0..jobs).map(|number| job_with_unmatched_tag(number, "default")));
     fixture.submit((0..2).map(|at| plain_job(jobs + at)));
-    fixture.start_jobs(1, 4, [jobs]);
+    fixture.register_and_assign(1, 4, [jobs]);
     let mut node = Node::new(fixture);
-    node.heartbeat(1);
+    node.send_heartbeat(1);
     let update = completion_report(&node, jobs);
     node.measure_worst_turn(|node| {
         node.request(Request::UpdateJobStatus(update));
-        assert!(node.machine().job(id(jobs + 1)).unwrap().run.is_some());
+        assert!(node.machine().job(job_id(jobs + 1)).unwrap().run.is_some());
     })
 }
 
@@ -385,7 +409,11 @@ fn fixture_with_busy_workers(jobs: u64, workers: u64) -> Fixture {
     let slots = u64::from(WORKER_SLOTS_MAX);
     for (number, first) in (0..jobs).step_by(WORKER_SLOTS_MAX as usize).enumerate() {
         if (number as u64) < workers {
-            fixture.start_jobs(number as u64, WORKER_SLOTS_MAX, first..jobs.min(first + slots));
+            fixture.register_and_assign(
+                number as u64,
+                WORKER_SLOTS_MAX,
+                first..jobs.min(first + slots),
+            );
         }
     }
     fixture
@@ -393,23 +421,23 @@ fn fixture_with_busy_workers(jobs: u64, workers: u64) -> Fixture {
 
 fn worker_restart_cost(jobs: u64) -> Cost {
     let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
-    let request = Request::RegisterWorker(registration(0, 2, WORKER_SLOTS_MAX));
+    let request = Request::RegisterWorker(worker_registration(0, 2, WORKER_SLOTS_MAX));
     node.measure_worst_turn(|node| {
         assert_eq!(node.request(request), Reply::Registered);
-        assert_eq!(node.machine().job(id(0)).unwrap().attempt, 2);
+        assert_eq!(node.machine().job(job_id(0)).unwrap().attempt, 2);
     })
 }
 
-fn first_tagged_worker_cost(jobs: u64) -> Cost {
-    let gpu = || Options { tags: tags("gpu"), ..Options::default() };
+fn register_tagged_worker_cost(jobs: u64) -> Cost {
+    let gpu = || Options { tags: single_tag("gpu"), ..Options::default() };
     let mut node = Node::new(Fixture::with_jobs(
-        (0..jobs).map(|number| job(number, &format!("q{number}"), gpu())),
+        (0..jobs).map(|number| command_job(number, &format!("q{number}"), gpu())),
     ));
-    let mut new = registration(1, 1, 4);
-    new.tags = tags("gpu");
+    let mut new = worker_registration(1, 1, 4);
+    new.tags = single_tag("gpu");
     node.measure_worst_turn(|node| {
         assert_eq!(node.request(Request::RegisterWorker(new)), Reply::Registered);
-        node.heartbeat(1);
+        node.send_heartbeat(1);
         assert_eq!(node.machine().counts().running, 4);
     })
 }
@@ -428,34 +456,39 @@ fn lost_worker_cost(jobs: u64) -> Cost {
     })
 }
 
-fn release_cost(jobs: u64) -> Cost {
+fn release_jobs_cost(jobs: u64) -> Cost {
     let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
-    let release =
-        Release { worker: worker(0), incarnation: Incarnation(1), jobs: Vec::new(), leaving: true };
+    let release = Release {
+        worker: worker_id(0),
+        incarnation: Incarnation(1),
+        jobs: Vec::new(),
+        leaving: true,
+    };
     node.measure_worst_turn(|node| {
         let running = u32::try_from(node.machine().counts().running).unwrap();
         assert_eq!(node.request(Request::ReleaseJobs(release)), Reply::Released { count: running });
     })
 }
 
-fn drain_cost(jobs: u64) -> Cost {
+fn drain_worker_cost(jobs: u64) -> Cost {
     let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
-    let request = Request::ChangeWorker { worker: worker(0), intake: Intake::Drain };
+    let request = Request::ChangeWorker { worker: worker_id(0), intake: Intake::Drain };
     node.measure_worst_turn(|node| drop(node.request(request)))
 }
 
-fn progress_cost(jobs: u64) -> Cost {
+fn report_progress_cost(jobs: u64) -> Cost {
     let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
-    let fence = node.machine().job(id(0)).unwrap().fence().unwrap();
-    let report = ProgressReport { job: id(0), fence, percent: 50, note: "half".into() };
+    let fence = node.machine().job(job_id(0)).unwrap().fence().unwrap();
+    let report = ProgressReport { job: job_id(0), fence, percent: 50, note: "half".into() };
     node.measure_worst_turn(|node| drop(node.request(Request::ReportProgress(report))))
 }
 
 /// Jobs with one unique key each.
 fn fixture_with_unique_jobs(jobs: u64) -> Fixture {
     let key = |number: u64| Some(UniqueKey::new(&format!("key{number}")).unwrap());
-    let new =
-        |number| job(number, "default", Options { unique: key(number), ..Options::default() });
+    let new = |number| {
+        command_job(number, "default", Options { unique: key(number), ..Options::default() })
+    };
     Fixture::with_jobs((0..jobs).map(new))
 }
 
@@ -465,7 +498,7 @@ fn cancel_cost(jobs: u64) -> Cost {
     fixture.submit((0..100_000).map(|number| plain_job(jobs + number)));
     fixture.cancel(jobs..jobs + 100_000);
     let mut node = Node::new(fixture);
-    let ids = ids(0..WAIT_JOBS_MAX as u64);
+    let ids = job_ids(0..WAIT_JOBS_MAX as u64);
     node.measure_worst_turn(|node| drop(node.request(Request::CancelJobs { ids })))
 }
 
@@ -473,7 +506,7 @@ fn bulk_cancel_cost(jobs: u64) -> Cost {
     let mut fixture = fixture_with_unique_jobs(jobs);
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::RESILIENCE);
     let (operation, action, mut count) = (OperationId(JobId::default()), Action::Cancel, 0);
-    for part in ids(0..jobs).chunks(WAIT_JOBS_MAX) {
+    for part in job_ids(0..jobs).chunks(WAIT_JOBS_MAX) {
         fixture.apply(Command::StageJobs(Stage {
             operation,
             action,
@@ -489,13 +522,13 @@ fn bulk_cancel_cost(jobs: u64) -> Cost {
 }
 
 fn retry_cost(jobs: u64) -> Cost {
-    let mut fixture = batch_with_dependents(jobs);
+    let mut fixture = fixture_with_batch_dependents(jobs);
     let count = WAIT_JOBS_MAX as u64;
     let first = 100 + jobs;
-    fixture.submit((0..count).map(|at| member_job(first + at, 1, [3])));
+    fixture.submit((0..count).map(|at| batch_member_job(first + at, 1, [3])));
     fixture.cancel(first..first + count);
     let mut node = Node::new(fixture);
-    let ids = ids(first..first + count);
+    let ids = job_ids(first..first + count);
     node.measure_worst_turn(|node| {
         let Reply::Retried(results) = node.request(Request::RetryJobs { ids }) else { panic!() };
         assert!(results.iter().all(Result::is_ok));
@@ -506,16 +539,18 @@ fn retry_chain_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::new();
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::ORDERING);
     fixture.submit(
-        (0..jobs).map(|number| job(number, "default", options_depending_on(number.checked_sub(1)))),
+        (0..jobs).map(|number| {
+            command_job(number, "default", options_depending_on(number.checked_sub(1)))
+        }),
     );
     fixture.cancel(0..jobs);
     while fixture.0.dependencies().is_due() {
         fixture.apply(Command::Tick);
     }
     let half = (jobs / 2).min(WAIT_JOBS_MAX as u64);
-    fixture.apply(Command::RetryJob(ids(half..jobs)));
+    fixture.apply(Command::RetryJob(job_ids(half..jobs)));
     let mut node = Node::new(fixture);
-    node.measure_worst_turn(|node| drop(node.request(Request::RetryJobs { ids: ids(0..half) })))
+    node.measure_worst_turn(|node| drop(node.request(Request::RetryJobs { ids: job_ids(0..half) })))
 }
 
 /// Returns a node with a fully occupied worker, and a request that cancels the worker's jobs.
@@ -523,26 +558,26 @@ fn busy_node_and_cancel_request(jobs: u64) -> (Node, Request) {
     let mut fixture = fixture_with_busy_workers(jobs, 1);
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::ORDERING);
     let count = jobs.min(WORKER_SLOTS_MAX.into()).min(WAIT_JOBS_MAX as u64);
-    (Node::new(fixture), Request::CancelJobs { ids: ids(0..count) })
+    (Node::new(fixture), Request::CancelJobs { ids: job_ids(0..count) })
 }
 
-fn confirmed_stop_cost(jobs: u64) -> Cost {
+fn cancel_running_jobs_cost(jobs: u64) -> Cost {
     let (mut node, cancel) = busy_node_and_cancel_request(jobs);
     node.measure_worst_turn(|node| {
         node.request(cancel);
-        assert!(!node.machine().stopping().is_empty());
+        assert!(!node.machine().stopping_attempts().is_empty());
     })
 }
 
-fn unconfirmed_stop_cost(jobs: u64) -> Cost {
+fn finish_stopping_jobs_cost(jobs: u64) -> Cost {
     let (mut node, cancel) = busy_node_and_cancel_request(jobs);
     node.request(cancel);
     node.measure_worst_turn(|node| {
         for _ in 0..20 {
-            node.heartbeat(0);
+            node.send_heartbeat(0);
             node.advance_ticks(50);
         }
-        assert!(node.machine().stopping().is_empty());
+        assert!(node.machine().stopping_attempts().is_empty());
     })
 }
 
@@ -550,13 +585,14 @@ fn purge_cost(jobs: u64) -> Cost {
     let mut fixture = fixture_with_unique_jobs(jobs);
     fixture.cancel(0..jobs);
     let mut node = Node::new(fixture);
-    let ids = ids(0..WAIT_JOBS_MAX as u64);
+    let ids = job_ids(0..WAIT_JOBS_MAX as u64);
     node.measure_worst_turn(|node| drop(node.request(Request::PurgeJobs { ids })))
 }
 
-fn pause_cost(jobs: u64) -> Cost {
-    let mut node =
-        Node::new(Fixture::with_jobs((0..jobs).map(|number| tagged_job(number, "default"))));
+fn pause_and_resume_cost(jobs: u64) -> Cost {
+    let mut node = Node::new(Fixture::with_jobs(
+        (0..jobs).map(|number| job_with_unmatched_tag(number, "default")),
+    ));
     node.measure_worst_turn(|node| {
         for change in [QueueChange::Pause, QueueChange::Resume] {
             let queue = QueueName::default();
@@ -570,8 +606,9 @@ fn pause_cost(jobs: u64) -> Cost {
 
 fn delayed_jobs_cost(jobs: u64) -> Cost {
     let options = || Options { delay_ms: Some(5_000), ..Options::default() };
-    let mut node =
-        Node::new(Fixture::with_jobs((0..jobs).map(|number| job(number, "default", options()))));
+    let mut node = Node::new(Fixture::with_jobs(
+        (0..jobs).map(|number| command_job(number, "default", options())),
+    ));
     node.measure_worst_turn(|node| {
         node.advance_ticks(700);
         assert_eq!(node.machine().counts().held, 0);
@@ -580,26 +617,27 @@ fn delayed_jobs_cost(jobs: u64) -> Cost {
 
 fn expiry_cost(jobs: u64) -> Cost {
     let options = || Options { ttl_ms: Some(5_000), ..Options::default() };
-    let mut node =
-        Node::new(Fixture::with_jobs((0..jobs).map(|number| job(number, "default", options()))));
+    let mut node = Node::new(Fixture::with_jobs(
+        (0..jobs).map(|number| command_job(number, "default", options())),
+    ));
     node.measure_worst_turn(|node| {
         node.advance_ticks(700);
         assert_eq!(node.machine().counts().failed, jobs);
     })
 }
 
-fn resolve_dependents_cost(jobs: u64) -> Cost {
+fn fail_dependents_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::with_jobs([plain_job(1)]);
-    fixture.submit((0..jobs).map(|at| job(2 + at, "default", options_depending_on([1]))));
+    fixture.submit((0..jobs).map(|at| command_job(2 + at, "default", options_depending_on([1]))));
     let mut node = Node::new(fixture);
     node.measure_worst_turn(|node| {
-        node.request(Request::CancelJobs { ids: ids([1]) });
+        node.request(Request::CancelJobs { ids: job_ids([1]) });
         node.advance_ticks(700);
         assert_eq!(node.machine().counts().failed, jobs);
     })
 }
 
-fn cron(number: u64) -> NewCron {
+fn every_minute_cron(number: u64) -> NewCron {
     NewCron {
         name: CronName::new(&format!("c{number}")).unwrap(),
         spec: "* * * * *".into(),
@@ -616,7 +654,7 @@ fn node_with_crons(jobs: u64, crons: u64) -> Node {
     let mut node = Node::new(Fixture::with_jobs((0..jobs).map(plain_job)));
     for number in 0..crons {
         assert!(matches!(
-            node.request(Request::AddCron(Box::new(cron(number)), Placing::default())),
+            node.request(Request::AddCron(Box::new(every_minute_cron(number)), Placing::default())),
             Reply::CronAdded { .. }
         ));
     }
@@ -626,13 +664,16 @@ fn node_with_crons(jobs: u64, crons: u64) -> Node {
 fn add_cron_cost(jobs: u64) -> Cost {
     let mut node = node_with_crons(jobs, jobs.min(9_999));
     node.measure_worst_turn(|node| {
-        drop(node.request(Request::AddCron(Box::new(cron(jobs.min(9_999))), Placing::default())))
+        drop(node.request(Request::AddCron(
+            Box::new(every_minute_cron(jobs.min(9_999))),
+            Placing::default(),
+        )))
     })
 }
 
 fn trigger_cron_cost(jobs: u64) -> Cost {
     let mut node = node_with_crons(jobs, 1);
-    let change = crate::jobs::cron::CronChange::Trigger(id(jobs));
+    let change = crate::jobs::cron::CronChange::Trigger(job_id(jobs));
     let name = CronName::new("c0").unwrap();
     node.measure_worst_turn(|node| drop(node.request(Request::ChangeCron { name, change })))
 }
@@ -648,44 +689,44 @@ fn fire_crons_cost(jobs: u64) -> Cost {
 
 fn close_batch_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::with_jobs([callback_job(1)]);
-    fixture.submit((0..jobs).map(|at| member_job(2 + at, 1, [])));
+    fixture.submit((0..jobs).map(|at| batch_member_job(2 + at, 1, [])));
     fixture.cancel(2..2 + jobs);
     let mut node = Node::new(fixture);
-    node.measure_worst_turn(|node| drop(node.request(Request::CloseBatch { id: id(1) })))
+    node.measure_worst_turn(|node| drop(node.request(Request::CloseBatch { id: job_id(1) })))
 }
 
-fn change_limits_cost(jobs: u64) -> Cost {
+fn lower_retention_limit_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::with_jobs((0..jobs).map(plain_job));
     fixture.cancel(0..jobs);
     let limits = crate::jobs::command::Limits { finished_count_max: 0, ..Default::default() };
     let mut longest = Cost::default();
     for _ in 0..3 {
         assert_eq!(
-            longest.measure(|| fixture.apply(Command::SetLimits(limits))),
+            longest.run_and_record_max(|| fixture.apply(Command::SetLimits(limits))),
             Outcome::LimitsSet
         );
     }
     longest
 }
 
-fn group_job(number: u64, group: u64, options: Options) -> NewJob {
-    job(number, "default", Options { group: format!("g{group}").parse().ok(), ..options })
+fn job_in_group(number: u64, group: u64, options: Options) -> NewJob {
+    command_job(number, "default", Options { group: format!("g{group}").parse().ok(), ..options })
 }
 
-fn fixture_at_level_7() -> Fixture {
+fn fixture_at_groups_level() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::GROUPS);
     fixture
 }
 
 /// Creates groups of two jobs on fully occupied workers. Job `n` runs in group `n`.
-fn half_running_groups(groups: u64, rule: GroupRuleChange) -> Fixture {
-    let mut fixture = fixture_at_level_7();
+fn fixture_with_busy_groups(groups: u64, rule: GroupRuleChange) -> Fixture {
+    let mut fixture = fixture_at_groups_level();
     fixture.apply(Command::ChangeGroupRules(QueueName::default(), rule));
-    fixture.submit((0..2 * groups).map(|at| group_job(at, at % groups, Options::default())));
+    fixture.submit((0..2 * groups).map(|at| job_in_group(at, at % groups, Options::default())));
     for first in (0..groups).step_by(WORKER_SLOTS_MAX as usize) {
         let slots = u32::try_from(groups - first).unwrap().min(WORKER_SLOTS_MAX);
-        fixture.start_jobs(first, slots, first..first + u64::from(slots));
+        fixture.register_and_assign(first, slots, first..first + u64::from(slots));
     }
     fixture
 }
@@ -694,20 +735,20 @@ fn half_running_groups(groups: u64, rule: GroupRuleChange) -> Fixture {
 /// further waiting jobs.
 fn node_with_full_groups(jobs: u64) -> Node {
     let groups = jobs / 2;
-    let mut fixture = half_running_groups(groups, GroupRuleChange::OrderedLimit(1));
-    fixture.submit((jobs..2 * jobs).map(|number| group_job(number, 0, Options::default())));
-    fixture.start_jobs(groups, 4, []);
+    let mut fixture = fixture_with_busy_groups(groups, GroupRuleChange::OrderedLimit(1));
+    fixture.submit((jobs..2 * jobs).map(|number| job_in_group(number, 0, Options::default())));
+    fixture.register_and_assign(groups, 4, []);
     let mut node = Node::new(fixture);
-    node.heartbeat(groups);
+    node.send_heartbeat(groups);
     assert_eq!(node.machine().counts().running, groups);
     node
 }
 
 fn submit_among_full_groups_cost(jobs: u64) -> Cost {
-    let new = group_job(2 * jobs, jobs, Options::default());
+    let new = job_in_group(2 * jobs, jobs, Options::default());
     node_with_full_groups(jobs).measure_worst_turn(|node| {
         node.request(Request::SubmitJob(new));
-        assert!(node.machine().job(id(2 * jobs)).unwrap().run.is_some());
+        assert!(node.machine().job(job_id(2 * jobs)).unwrap().run.is_some());
     })
 }
 
@@ -716,35 +757,35 @@ fn backlogged_group_report_cost(jobs: u64) -> Cost {
     let update = completion_report(&node, 0);
     node.measure_worst_turn(|node| {
         node.request(Request::UpdateJobStatus(update));
-        assert!(node.machine().job(id(jobs / 2)).unwrap().run.is_some());
+        assert!(node.machine().job(job_id(jobs / 2)).unwrap().run.is_some());
     })
 }
 
 /// Creates groups that each have one running job and one waiting job, and changes their limit.
 fn change_group_limit_cost(jobs: u64, before: u32, after: u32) -> Cost {
     let (groups, queue) = (jobs / 2, QueueName::default());
-    let mut fixture = half_running_groups(groups, GroupRuleChange::Limit(Some(before)));
-    fixture.start_jobs(groups, 4, []);
+    let mut fixture = fixture_with_busy_groups(groups, GroupRuleChange::Limit(Some(before)));
+    fixture.register_and_assign(groups, 4, []);
     Node::new(fixture).measure_worst_turn(|node| {
         node.request(Request::ChangeGroupRules {
             queue,
             change: GroupRuleChange::Limit(Some(after)),
         });
-        node.heartbeat(groups);
+        node.send_heartbeat(groups);
         node.advance_ticks(20);
         assert_eq!(node.machine().counts().running, groups + if after > 1 { 4 } else { 0 });
     })
 }
 
-fn unblock_groups_cost(jobs: u64) -> Cost {
+fn raise_group_limit_cost(jobs: u64) -> Cost {
     change_group_limit_cost(jobs, 1, 2)
 }
 
-fn block_groups_cost(jobs: u64) -> Cost {
+fn lower_group_limit_cost(jobs: u64) -> Cost {
     change_group_limit_cost(jobs, 2, 1)
 }
 
-fn hold_groups_cost(jobs: u64) -> Cost {
+fn delay_groups_cost(jobs: u64) -> Cost {
     let mut node = node_with_full_groups(jobs);
     let hold = |number| {
         let mut update = completion_report(&node, number);
@@ -759,29 +800,29 @@ fn hold_groups_cost(jobs: u64) -> Cost {
 }
 
 fn run_now_cost(jobs: u64) -> Cost {
-    let (mut fixture, count) = (fixture_at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
+    let (mut fixture, count) = (fixture_at_groups_level(), jobs.min(WAIT_JOBS_MAX as u64));
     let later = || Options { delay_ms: Some(3_600_000), ..Options::default() };
-    fixture.submit((0..jobs).map(|at| group_job(at, at, later())));
+    fixture.submit((0..jobs).map(|at| job_in_group(at, at, later())));
     Node::new(fixture).measure_worst_turn(|node| {
-        node.request(Request::RunNow { ids: ids(0..count) });
+        node.request(Request::RunNow { ids: job_ids(0..count) });
         assert_eq!(node.machine().counts().held, jobs - count);
     })
 }
 
-fn update_cost(jobs: u64) -> Cost {
-    let (mut fixture, count) = (fixture_at_level_7(), jobs.min(BATCH_JOBS_MAX as u64));
+fn update_jobs_cost(jobs: u64) -> Cost {
+    let (mut fixture, count) = (fixture_at_groups_level(), jobs.min(BATCH_JOBS_MAX as u64));
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::PLACEMENT);
-    fixture.submit((0..jobs).map(|at| group_job(at, at, Options::default())));
+    fixture.submit((0..jobs).map(|at| job_in_group(at, at, Options::default())));
     let options = Box::new(Correction { priority: Some(9), ..Correction::default() });
     Node::new(fixture).measure_worst_turn(|node| {
-        node.request(Request::UpdateJobs { ids: ids(0..count), options, for_retry: false });
-        assert_eq!(node.machine().job(id(0)).map(|job| job.options().priority), Some(9));
+        node.request(Request::UpdateJobs { ids: job_ids(0..count), options, for_retry: false });
+        assert_eq!(node.machine().job(job_id(0)).map(|job| job.options().priority), Some(9));
     })
 }
 
 fn save_step_cost(jobs: u64) -> Cost {
-    let mut fixture = half_running_groups(jobs / 2, GroupRuleChange::OrderedLimit(1));
-    fixture.submit((jobs..2 * jobs).map(|number| group_job(number, 0, Options::default())));
+    let mut fixture = fixture_with_busy_groups(jobs / 2, GroupRuleChange::OrderedLimit(1));
+    fixture.submit((jobs..2 * jobs).map(|number| job_in_group(number, 0, Options::default())));
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::RESILIENCE);
     let mut node = Node::new(fixture);
     let StatusUpdate { job, fence, .. } = completion_report(&node, 0);

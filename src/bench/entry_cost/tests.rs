@@ -6,7 +6,7 @@ use super::rows::ROWS;
 const JOBS: u64 = 2_000;
 
 #[test]
-fn every_worst_case_benchmark_entry_is_accepted() {
+fn worst_case_log_entries_stay_within_their_step_limits() {
     let jobs = std::env::var("RAFTQ_ENTRY_JOBS").map_or(JOBS, |it| it.parse().expect("a number"));
     let wanted = std::env::var("RAFTQ_ENTRY_ROWS").unwrap_or_default();
     println!("{:<22} {:>12} {:>9}  WORST ENTRY, WITH {jobs} JOBS", "COMMAND", "CPU", "STEPS");

@@ -72,14 +72,19 @@ impl Cluster {
         self.network.now.0 += 1;
         for node in &mut self.nodes {
             if node.wake_at <= self.network.now {
-                node.run(&mut self.network, None, Vec::new(), self.is_counting);
+                node.run_with_optional_counting(
+                    &mut self.network,
+                    None,
+                    Vec::new(),
+                    self.is_counting,
+                );
             }
         }
-        self.deliver();
+        self.deliver_messages();
     }
 
     /// Sends requests to the leader together, and returns all responses since the last call.
-    pub(super) fn send(&mut self, requests: &[Request]) -> Vec<Reply> {
+    pub(super) fn send_to_leader(&mut self, requests: &[Request]) -> Vec<Reply> {
         let encode = |request: &Request| {
             let (mut codec, mut bytes) = (FrameCodec::new(BODY_BYTES_MAX), BytesMut::new());
             codec.encode(request.to_frame(1), &mut bytes).expect("a request fits in a frame");
@@ -87,8 +92,8 @@ impl Cluster {
         };
         let frames = requests.iter().map(encode).collect();
         let leader = self.nodes.iter_mut().find(|node| node.is_leader()).expect("a node leads");
-        leader.run(&mut self.network, None, frames, self.is_counting);
-        self.deliver();
+        leader.run_with_optional_counting(&mut self.network, None, frames, self.is_counting);
+        self.deliver_messages();
         let reply = |(_, answer)| match answer {
             Answer::Reply(reply) if !matches!(reply, Reply::Refused(_)) => reply,
             Answer::Reply(_) | Answer::Image { .. } | Answer::Changes(_) | Answer::Look(_) => {
@@ -98,11 +103,16 @@ impl Cluster {
         self.network.responses.drain(..).map(reply).collect()
     }
 
-    fn deliver(&mut self) {
+    fn deliver_messages(&mut self) {
         while let Some((from, to, frame)) = self.network.messages.pop_front() {
             let node = self.nodes.iter_mut().find(|node| node.replica.raft().id() == to);
             let node = node.expect("messages go to members");
-            node.run(&mut self.network, Some((from, frame)), Vec::new(), self.is_counting);
+            node.run_with_optional_counting(
+                &mut self.network,
+                Some((from, frame)),
+                Vec::new(),
+                self.is_counting,
+            );
         }
     }
 }
@@ -153,37 +163,43 @@ impl Node {
         self.replica.raft().role() == Role::Leader
     }
 
-    fn run(&mut self, net: &mut Network, message: Received, requests: Vec<BytesMut>, counts: bool) {
+    fn run_with_optional_counting(
+        &mut self,
+        net: &mut Network,
+        message: Received,
+        requests: Vec<BytesMut>,
+        counts: bool,
+    ) {
         match (counts, self.is_leader()) {
             (true, true) => self.counted_leader(net, message, requests),
             (true, false) => self.counted_follower(net, message),
-            (false, _) => self.run_turns(net, message, requests),
+            (false, _) => self.run_until_idle(net, message, requests),
         }
     }
 
     /// `instructions.sh` finds this function and the next by name.
     #[inline(never)]
     fn counted_leader(&mut self, net: &mut Network, message: Received, requests: Vec<BytesMut>) {
-        self.run_turns(net, message, requests);
+        self.run_until_idle(net, message, requests);
         assert!(self.is_leader(), "a workload causes no election");
     }
 
     #[inline(never)]
     fn counted_follower(&mut self, net: &mut Network, message: Received) {
-        self.run_turns(net, message, Vec::new());
+        self.run_until_idle(net, message, Vec::new());
         assert!(!self.is_leader(), "a workload causes no election");
     }
 
     /// Does the work of a session and of the Raft thread, until the node would sleep.
-    fn run_turns(&mut self, net: &mut Network, message: Received, requests: Vec<BytesMut>) {
+    fn run_until_idle(&mut self, net: &mut Network, message: Received, requests: Vec<BytesMut>) {
         let (mut inputs, mut jobs, arrived) = (Vec::new(), Vec::new(), net.now);
         if let Some((from, bytes)) = message {
-            let message = PeerMessage::from_frame(&decode(bytes)).expect("a valid message");
+            let message = PeerMessage::from_frame(&decode_frame(bytes)).expect("a valid message");
             inputs.push(Input::Peer { from, dir: dir_id(from), message });
         }
         for bytes in requests {
             let waiter = ReplyTo::new(Arc::clone(&net.session), 1);
-            let request = Request::from_frame(&decode(bytes)).expect("a valid request");
+            let request = Request::from_frame(&decode_frame(bytes)).expect("a valid request");
             if let Request::SubmitJob(job) = request {
                 jobs.push((job, waiter));
             } else {
@@ -195,7 +211,7 @@ impl Node {
         }
         loop {
             let output = self.replica.turn(clock_reading_at(net.now), std::mem::take(&mut inputs));
-            self.credentials.poll(&self.replica);
+            self.credentials.poll_token_changes(&self.replica);
             inputs.extend(output.persist.map(|batch| Input::Persisted { seq: batch.seq }));
             for (to, message) in output.send {
                 let (codec, mut bytes) = (FrameCodec::new(BODY_BYTES_MAX), BytesMut::new());
@@ -204,7 +220,7 @@ impl Node {
             }
             net.responses.extend(output.answers);
             self.metrics.observe(self.replica.raft(), self.replica.machine());
-            self.wake_at = self.replica.wake_at();
+            self.wake_at = self.replica.next_wake_time();
             if inputs.is_empty() && !output.again {
                 return;
             }
@@ -212,7 +228,7 @@ impl Node {
     }
 }
 
-fn decode(mut bytes: BytesMut) -> Frame {
+fn decode_frame(mut bytes: BytesMut) -> Frame {
     FrameCodec::new(BODY_BYTES_MAX).decode(&mut bytes).ok().flatten().expect("a whole frame")
 }
 

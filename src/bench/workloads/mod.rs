@@ -52,8 +52,8 @@ impl Workload {
     /// Panics unless every replica ends with every job.
     pub(crate) fn run(self) -> u32 {
         let mut cluster = Cluster::start();
-        let other = |number| submit(Job::payload(format!("other-{number}"), "{}"), number);
-        cluster.send(&(0..OTHER_QUEUES).map(other).collect::<Vec<_>>());
+        let other = |number| submit_request(Job::payload(format!("other-{number}"), "{}"), number);
+        cluster.send_to_leader(&(0..OTHER_QUEUES).map(other).collect::<Vec<_>>());
         (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick());
         cluster.set_instruction_counting(true);
         let payload = Job::payload(QUEUE, vec![7; 256]);
@@ -64,8 +64,8 @@ impl Workload {
                 (0..u64::from(UNITS) * HEARTBEAT_TICKS).for_each(|_| cluster.tick());
                 (0, 0)
             }
-            Self::Submit => (submit_all(&mut cluster, &payload, 1), 0),
-            Self::Submits => (submit_all(&mut cluster, &payload, 64), 0),
+            Self::Submit => (submit_copies(&mut cluster, &payload, 1), 0),
+            Self::Submits => (submit_copies(&mut cluster, &payload, 64), 0),
             Self::Cycle => (0, submit_and_complete_all(&mut cluster, &payload, payloads, 64)),
             Self::Task => {
                 let task = payload.meta("task", "send_mail").keep_output(1 << 20).retries(3);
@@ -90,26 +90,31 @@ impl Workload {
     }
 }
 
-fn submit(job: Job, number: u32) -> Request {
+fn submit_request(job: Job, number: u32) -> Request {
     let job = job.id(JobId::new(Millis(1), u128::from(number)));
     Request::SubmitJob(job.into_new().expect("the job is valid"))
 }
 
 /// Submits copies of a job, `together` per turn, and returns their number.
-fn submit_all(cluster: &mut Cluster, job: &Job, together: u32) -> u32 {
-    let submits = |numbers: Range<u32>| numbers.map(|n| submit(job.clone(), OTHER_QUEUES + n));
+fn submit_copies(cluster: &mut Cluster, job: &Job, together: u32) -> u32 {
+    let submits =
+        |numbers: Range<u32>| numbers.map(|n| submit_request(job.clone(), OTHER_QUEUES + n));
     for turn in 0..UNITS / together {
         let requests: Vec<_> = submits(turn * together..(turn + 1) * together).collect();
-        assert_eq!(cluster.send(&requests).len(), requests.len(), "every submit gets a response");
+        assert_eq!(
+            cluster.send_to_leader(&requests).len(),
+            requests.len(),
+            "every submit gets a response"
+        );
     }
     UNITS
 }
 
 /// Submits a backlog, lets one worker complete it, and returns the number of jobs.
 fn submit_and_complete_all(cluster: &mut Cluster, job: &Job, serves: Serves, slots: u32) -> u32 {
-    let count = submit_all(cluster, job, 64);
+    let count = submit_copies(cluster, job, 64);
     let (worker, incarnation) = (WorkerId::new("worker").expect("a valid name"), Incarnation(1));
-    cluster.send(&[Request::RegisterWorker(Registration {
+    cluster.send_to_leader(&[Request::RegisterWorker(Registration {
         worker: worker.clone(),
         incarnation,
         slots,
@@ -122,14 +127,15 @@ fn submit_and_complete_all(cluster: &mut Cluster, job: &Job, serves: Serves, slo
         let worker = worker.clone();
         requests.push(Request::Reserve { worker, incarnation, after, max: slots, wait_ms: 20_000 });
         let assigned = |reply| if let Reply::Reserved(jobs) = reply { Some(jobs) } else { None };
-        let jobs = cluster.send(&requests).into_iter().find_map(assigned).unwrap_or_default();
+        let jobs =
+            cluster.send_to_leader(&requests).into_iter().find_map(assigned).unwrap_or_default();
         let Some(last) = jobs.last() else { return count };
         after = last.fence;
-        requests = vec![Request::BatchUpdateJobStatus(jobs.iter().map(success).collect())];
+        requests = vec![Request::BatchUpdateJobStatus(jobs.iter().map(success_report).collect())];
     }
 }
 
-fn success(job: &Assignment) -> StatusUpdate {
+fn success_report(job: &Assignment) -> StatusUpdate {
     let verdict = Verdict {
         completed: true,
         exit_code: None,

@@ -1,6 +1,6 @@
 //! Names the command to use where an array's id does not stand for its elements.
 
-use crate::cli::arrays::element_counts;
+use crate::cli::arrays::array_counts_and_size;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
 use crate::jobs::dependencies::workflow::{RELATED_MAX, Workflow};
@@ -12,14 +12,18 @@ use crate::types::JobId;
 const EXAMINED_MAX: usize = 128;
 
 /// Returns the arrays among the first of `ids`. This only serves advice, so errors are ignored.
-pub(in crate::cli) fn arrays_among(ids: &[JobId], session: &Session) -> Vec<JobView> {
-    let jobs = ids.chunks(EXAMINED_MAX).next().and_then(|ids| session.get_all(ids).ok());
-    jobs.into_iter().flatten().flatten().filter(|job| element_counts(job).is_some()).collect()
+pub(in crate::cli) fn fetch_arrays(ids: &[JobId], session: &Session) -> Vec<JobView> {
+    let jobs = ids.chunks(EXAMINED_MAX).next().and_then(|ids| session.get_jobs(ids).ok());
+    jobs.into_iter()
+        .flatten()
+        .flatten()
+        .filter(|job| array_counts_and_size(job).is_some())
+        .collect()
 }
 
 /// Says where the output and the results are, if the job is an array.
 pub(in crate::cli) fn print_elements_hint(job: &JobView, session: &Session) {
-    let Some((_, size)) = element_counts(job) else { return };
+    let Some((_, size)) = array_counts_and_size(job) else { return };
     let (id, program, size) =
         (job.id, session.program(), format_count(size, "element", "elements"));
     narrate(&format!("raftq: job {id} is an array of {size}, which have their own ids and output"));
@@ -34,7 +38,7 @@ pub(in crate::cli) fn print_element_command_hint(
     subcommand: &str,
     session: &Session,
 ) {
-    let Some((_, size)) = element_counts(job) else { return };
+    let Some((_, size)) = array_counts_and_size(job) else { return };
     let (id, program, status) = (job.id, session.program(), status.as_str());
     narrate(&format!(
         "raftq: job {id} is an array, and `{subcommand}` does not extend to its elements"
@@ -52,18 +56,27 @@ pub(super) fn suggest_retry(array: &JobView, session: &Session) {
         let flag = if array.status == Status::Cancelled { " --cancelled" } else { "" };
         return narrate(&format!("  To retry them: {program} dead retry{flag} {id}"));
     };
-    narrate(&format!("  To retry them: {program} {}", retry_command(&workflow, &[id])));
+    narrate(&format!(
+        "  To retry them: {program} {}",
+        workflow_or_dead_retry_command(&workflow, &[id])
+    ));
     let has_cancelled = array.members.is_some_and(|members| members.cancelled > 0);
     let cancelled = if has_cancelled { "the cancelled elements, and " } else { "" };
-    narrate(&format!("  That includes {cancelled}{}.", describe_related_jobs(&workflow)));
+    narrate(&format!(
+        "  That includes {cancelled}{}.",
+        describe_prerequisites_and_dependents(&workflow)
+    ));
 }
 
 /// Names what a retry of an array has left failed.
 pub(in crate::cli) fn report_jobs_left_failed(array: JobId, session: &Session) {
     if let Some(workflow) = workflow_needing_retry(array, session) {
-        let (program, jobs) = (session.program(), describe_related_jobs(&workflow));
+        let (program, jobs) = (session.program(), describe_prerequisites_and_dependents(&workflow));
         narrate(&format!("raftq: array {array}: the retry leaves out {jobs}"));
-        narrate(&format!("  To add that: {program} {}", retry_command(&workflow, &[])));
+        narrate(&format!(
+            "  To add that: {program} {}",
+            workflow_or_dead_retry_command(&workflow, &[])
+        ));
     }
 }
 
@@ -72,7 +85,7 @@ fn workflow_needing_retry(array: JobId, session: &Session) -> Option<Workflow> {
     session.client().workflow(array).ok().filter(|workflow| !workflow.related.is_empty())
 }
 
-fn describe_related_jobs(workflow: &Workflow) -> String {
+fn describe_prerequisites_and_dependents(workflow: &Workflow) -> String {
     let jobs = workflow.related.len();
     let more = if jobs == RELATED_MAX { " (`dead list` may show more)" } else { "" };
     format!(
@@ -82,7 +95,7 @@ fn describe_related_jobs(workflow: &Workflow) -> String {
 }
 
 /// A workflow's retry would also restart jobs that only share a prerequisite with the array.
-fn retry_command(workflow: &Workflow, with: &[JobId]) -> String {
+fn workflow_or_dead_retry_command(workflow: &Workflow, with: &[JobId]) -> String {
     if !workflow.has_unrelated && !workflow.too_large {
         return format!("workflow retry {}", workflow.id);
     }

@@ -29,12 +29,12 @@ const SUMMARIZED_MAX: u32 = 1000;
 const LISTED_MAX: usize = 10;
 
 /// Returns the counts and the size of an array.
-pub(super) fn element_counts(job: &JobView) -> Option<(Members, u64)> {
+pub(super) fn array_counts_and_size(job: &JobView) -> Option<(Members, u64)> {
     Some((job.members?, job.options.as_ref()?.array_size()?.into()))
 }
 
 /// Returns the arrays among `ids` whose progress a wait should show.
-pub(super) fn arrays_to_follow(
+pub(super) fn arrays_for_progress_display(
     ids: &[JobId],
     session: &Session,
     deadline: Deadline,
@@ -47,13 +47,13 @@ pub(super) fn arrays_to_follow(
     jobs.into_iter()
         .flatten()
         .flatten()
-        .filter(|job| element_counts(job).is_some())
+        .filter(|job| array_counts_and_size(job).is_some())
         .map(|it| it.id)
         .collect()
 }
 
 /// Shows an array's progress until it has finished. The caller reports the result and any error.
-pub(super) fn follow_progress(id: JobId, session: &Session, deadline: Deadline) {
+pub(super) fn show_progress_until_done(id: JobId, session: &Session, deadline: Deadline) {
     let (mut progress, mut first) = (Progress::default(), None);
     while !deadline.has_passed() {
         let (wait, limit) =
@@ -67,7 +67,7 @@ pub(super) fn follow_progress(id: JobId, session: &Session, deadline: Deadline) 
             }
             Err(_) => None,
         };
-        let Some((members, size)) = job.as_ref().and_then(element_counts) else { return };
+        let Some((members, size)) = job.as_ref().and_then(array_counts_and_size) else { return };
         let (now, finished) = (clock::monotonic(), members.submitted() - members.open);
         let (since, before) = *first.get_or_insert((now, finished));
         let pace = (finished.saturating_sub(before), now.saturating_sub(since));
@@ -96,7 +96,8 @@ fn describe_progress(members: &Members, size: u64, (count, took): (u64, Duration
 
 /// Prints on stderr how far an array has come, and why its elements have failed.
 pub(super) fn print_array_summary(job: &JobView, session: &Session) {
-    let Some((members, size)) = element_counts(job).filter(|_| job.status != Status::Completed)
+    let Some((members, size)) =
+        array_counts_and_size(job).filter(|_| job.status != Status::Completed)
     else {
         return;
     };
@@ -106,7 +107,7 @@ pub(super) fn print_array_summary(job: &JobView, session: &Session) {
     if members.failed == 0 || !job.status.is_final() {
         return;
     }
-    let failed = failed_elements(id, session);
+    let failed = fetch_failed_elements(id, session);
     if failed.is_empty() {
         return;
     }
@@ -135,7 +136,7 @@ pub(super) fn print_array_summary(job: &JobView, session: &Session) {
 
 /// Lists an array's first failed elements. A failed read only shortens the summary, because the
 /// counts are the result.
-fn failed_elements(id: JobId, session: &Session) -> Vec<JobView> {
+fn fetch_failed_elements(id: JobId, session: &Session) -> Vec<JobView> {
     let (batch, status) = (Some(id), Some(Status::Failed));
     let (mut failed, mut has_more) = (Vec::<JobView>::new(), true);
     while has_more && failed.len() < SUMMARIZED_MAX as usize {

@@ -89,13 +89,13 @@ pub fn run(
 ) -> Outcome {
     match &args.verb {
         BackupVerb::Save(args) => save::run(args, &open()?, out)?,
-        BackupVerb::Inspect { file } => inspect(file, json, out)?,
-        BackupVerb::Restore(args) => restore(args, json, out)?,
+        BackupVerb::Inspect { file } => run_inspect(file, json, out)?,
+        BackupVerb::Restore(args) => run_restore(args, json, out)?,
     }
     out.flush().map(|()| Exit::Ok)
 }
 
-fn load(path: &Path) -> Result<(Verified, Machine), Failure> {
+fn load_backup(path: &Path) -> Result<(Verified, Machine), Failure> {
     if path == Path::new("-") || fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(Failure::usage(format!("{}: a backup must be a regular file", path.display())));
     }
@@ -107,8 +107,8 @@ fn load(path: &Path) -> Result<(Verified, Machine), Failure> {
     })
 }
 
-fn inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
-    let (Verified { head, bytes }, machine) = load(path)?;
+fn run_inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
+    let (Verified { head, bytes }, machine) = load_backup(path)?;
     let counts = machine.counts();
     let members: Vec<_> = head.members.iter().map(|(id, addr)| format!("{id}={addr}")).collect();
     let numbers = [
@@ -149,11 +149,18 @@ fn inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
     lines.try_for_each(|(key, value)| out.line(&format!("{key:<11} {value}")))
 }
 
-fn restore(args: &RestoreArgs, json: bool, out: &mut Out) -> Result<(), Failure> {
+fn run_restore(args: &RestoreArgs, json: bool, out: &mut Out) -> Result<(), Failure> {
     // Check the directory before reading a large file, and create it only once the file is valid.
     DataDir::check_empty(&args.data)?;
-    let (Verified { head, .. }, machine) = load(&args.file)?;
-    let rebased = args.new.rebase(machine, head.taken_ms)?;
+    let (Verified { head, .. }, machine) = load_backup(&args.file)?;
+    let rebased = args.new.rebase_state_to_new_cluster(machine, head.taken_ms)?;
     let dir = DataDir::create(&args.data)?;
-    dir.bootstrap(&head, rebased, NodeId(args.id), args.new.advertise.as_deref(), json, out)
+    dir.bootstrap_and_report(
+        &head,
+        rebased,
+        NodeId(args.id),
+        args.new.advertise.as_deref(),
+        json,
+        out,
+    )
 }

@@ -51,7 +51,7 @@ pub struct NewClusterArgs {
 
 impl NewClusterArgs {
     /// Moves the state into a new cluster. `taken_ms` is the source's clock when it was saved.
-    pub(in crate::cli) fn rebase(
+    pub(in crate::cli) fn rebase_state_to_new_cluster(
         &self,
         machine: Machine,
         taken_ms: Millis,
@@ -82,7 +82,7 @@ impl DataDir {
                 .create_new(true)
                 .mode(FILE_MODE)
                 .open(path.join(LOCK))?;
-            inherit_owner(&path.join(LOCK)).map(|()| lock)
+            inherit_owner_if_root(&path.join(LOCK)).map(|()| lock)
         });
         let lock = lock.map_err(|error| Failure::at_path(path, error))?;
         match lock.try_lock() {
@@ -126,7 +126,7 @@ impl DataDir {
             let made = DirBuilder::new()
                 .mode(DIRECTORY_MODE)
                 .create(path)
-                .and_then(|()| inherit_owner(path));
+                .and_then(|()| inherit_owner_if_root(path));
             made.and_then(|()| File::open(parent_of(path))?.sync_all())
                 .map_err(|error| Failure::at_path(path, error))?;
         }
@@ -135,7 +135,7 @@ impl DataDir {
     }
 
     /// Bootstraps a new cluster in the directory, and prints the consequences and next steps.
-    pub(in crate::cli) fn bootstrap(
+    pub(in crate::cli) fn bootstrap_and_report(
         &self,
         origin: &Head,
         (machine, rebased): (Machine, Rebased),
@@ -168,7 +168,7 @@ impl DataDir {
         ));
         let kept = retired.map(|it| format!("The old files are in {}.", path.join(it).display()));
         notes.iter().chain(&kept).for_each(|note| narrate(&format!("  - {note}")));
-        narrate(&next_steps(path, addr));
+        narrate(&next_steps_text(path, addr));
         if !json {
             return Ok(());
         }
@@ -188,13 +188,13 @@ impl DataDir {
     fn set_owner_of_new_files(&self) -> io::Result<()> {
         let names = self.disk.list()?;
         let mut new = names.iter().filter(|it| it.starts_with(STAGED) || it.starts_with(RETIRED));
-        new.try_for_each(|name| inherit_owner(&self.disk.path().join(name)))
+        new.try_for_each(|name| inherit_owner_if_root(&self.disk.path().join(name)))
     }
 }
 
 /// When running as root, gives a file the same owner as its directory. The node may run as another
 /// user.
-fn inherit_owner(path: &Path) -> io::Result<()> {
+fn inherit_owner_if_root(path: &Path) -> io::Result<()> {
     let owner = fs::metadata(parent_of(path))?;
     if geteuid().is_root() { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
 }
@@ -225,7 +225,7 @@ fn post_restore_notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Ve
     notes
 }
 
-pub(in crate::cli) fn next_steps(path: &Path, addr: &str) -> String {
+pub(in crate::cli) fn next_steps_text(path: &Path, addr: &str) -> String {
     let (data, addr) = (quote_path(path), plain(addr));
     format!(
         "Next:\n  \

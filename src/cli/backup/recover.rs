@@ -12,7 +12,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::cli::backup::new_cluster::{
-    DataDir, NewClusterArgs, format_time_and_age, next_steps, quote_path,
+    DataDir, NewClusterArgs, format_time_and_age, next_steps_text, quote_path,
 };
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
@@ -90,40 +90,43 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
         .dirs
         .iter()
         .filter(|path| fs::canonicalize(path).ok().is_none_or(|it| seen.insert(it)));
-    let dirs = paths.map(|path| lock(path)).collect::<Result<Vec<_>, _>>()?;
+    let dirs = paths.map(|path| lock_data_dir(path)).collect::<Result<Vec<_>, _>>()?;
     for dir in &dirs {
         if has_interrupted_recovery(dir.disk.path())? {
-            return finish_interrupted(dir, args.dry_run);
+            return resume_recovery(dir, args.dry_run);
         }
     }
-    let mut all =
-        dirs.iter().map(|dir| inspect(dir, dirs.len() == 1)).collect::<Result<Vec<_>, _>>()?;
+    let mut all = dirs
+        .iter()
+        .map(|dir| summarize_dir(dir, dirs.len() == 1))
+        .collect::<Result<Vec<_>, _>>()?;
     // Prefer the log that would win an election (Raft paper §5.4.1).
     collections::sort_by_key(&mut all, |it| std::cmp::Reverse((it.last_term, it.head.index)));
     let best = all.first().ok_or_else(|| Failure::usage("specify a data directory"))?;
     check_same_cluster(best, &all)?;
     // JSON output contains either the survivors or the result, never both.
     if args.dry_run || !json {
-        show(&all, json, out)?;
+        print_dir_summaries(&all, json, out)?;
     }
     check_recovery_needed(best, &all)?;
     warn_about_risks(best, &all);
     if args.dry_run {
         return Ok(Exit::Ok);
     }
-    check_members_down(&best.head, &args.ignore_member)?;
-    confirm(best.head.cluster, args.confirm)?;
+    check_no_member_listens(&best.head, &args.ignore_member)?;
+    confirm_cluster_id(best.head.cluster, args.confirm)?;
     if args.confirm.is_none() {
         // A host may have come back up during the prompt.
-        check_members_down(&best.head, &args.ignore_member)?;
+        check_no_member_listens(&best.head, &args.ignore_member)?;
     }
     let survivor = match &best.survivor {
         Some(survivor) => survivor,
-        None => &read(best.dir)?,
+        None => &read_node_state(best.dir)?,
     };
-    let rebased = args.new.rebase(survivor.machine.clone(), best.head.taken_ms)?;
+    let rebased =
+        args.new.rebase_state_to_new_cluster(survivor.machine.clone(), best.head.taken_ms)?;
     let addr = args.new.advertise.as_deref().or(own_addr(&best.head));
-    best.dir.bootstrap(&best.head, rebased, best.head.node, addr, json, out)?;
+    best.dir.bootstrap_and_report(&best.head, rebased, best.head.node, addr, json, out)?;
     out.flush().map(|()| Exit::Ok)
 }
 
@@ -132,7 +135,7 @@ fn has_interrupted_recovery(path: &Path) -> Result<bool, Failure> {
         .map_err(|error| Failure::at_path(path, error))
 }
 
-fn lock(path: &Path) -> Result<DataDir, Failure> {
+fn lock_data_dir(path: &Path) -> Result<DataDir, Failure> {
     if has_interrupted_recovery(path)?
         || identity::is_known(&ReadOnly::new(path), path).is_ok_and(|it| it)
     {
@@ -141,7 +144,7 @@ fn lock(path: &Path) -> Result<DataDir, Failure> {
     Err(Failure::at_path(path, "it is not the data directory of a node: it has no identity file"))
 }
 
-fn read(dir: &DataDir) -> Result<Survivor<File>, Failure> {
+fn read_node_state(dir: &DataDir) -> Result<Survivor<File>, Failure> {
     let path = dir.disk.path();
     Survivor::read(&ReadOnly::new(path)).map_err(|why| {
         Failure::at_path(path, why)
@@ -150,8 +153,8 @@ fn read(dir: &DataDir) -> Result<Survivor<File>, Failure> {
     })
 }
 
-fn inspect(dir: &DataDir, keeps: bool) -> Result<DirSummary<'_>, Failure> {
-    let survivor = read(dir)?;
+fn summarize_dir(dir: &DataDir, keeps: bool) -> Result<DirSummary<'_>, Failure> {
+    let survivor = read_node_state(dir)?;
     let head = Head { taken_ms: survivor.machine.applied_wall_time(), ..survivor.head() };
     let can_vote = survivor.can_vote();
     if head.cluster.is_unknown() {
@@ -173,7 +176,7 @@ fn own_addr(head: &Head) -> Option<&str> {
 }
 
 /// Finishes an interrupted recovery. The user has already confirmed the recovery.
-fn finish_interrupted(dir: &DataDir, is_dry: bool) -> Outcome {
+fn resume_recovery(dir: &DataDir, is_dry: bool) -> Outcome {
     let path = dir.disk.path();
     if is_dry {
         return Err(Failure::at_path(
@@ -182,7 +185,7 @@ fn finish_interrupted(dir: &DataDir, is_dry: bool) -> Outcome {
         ));
     }
     new_cluster::finish(&dir.disk).map_err(|error| Failure::at_path(path, error))?;
-    let head = inspect(dir, false)?.head;
+    let head = summarize_dir(dir, false)?.head;
     narrate(&format!(
         "raftq: finished the interrupted step: {} is node {} of the new cluster {}, with {}",
         path.display(),
@@ -190,11 +193,11 @@ fn finish_interrupted(dir: &DataDir, is_dry: bool) -> Outcome {
         head.cluster,
         format_job_count(head.jobs)
     ));
-    narrate(&next_steps(path, own_addr(&head).unwrap_or("HOST:PORT")));
+    narrate(&next_steps_text(path, own_addr(&head).unwrap_or("HOST:PORT")));
     Ok(Exit::Ok)
 }
 
-fn show(all: &[DirSummary<'_>], json: bool, out: &mut Out) -> Result<(), Failure> {
+fn print_dir_summaries(all: &[DirSummary<'_>], json: bool, out: &mut Out) -> Result<(), Failure> {
     let numbers = ["NODE", "TERM", "INDEX", "COMMITTED", "JOBS"].map(Column::Right);
     let words = ["LAST ENTRY", "BEST", "DIRECTORY"].map(Column::Left);
     let mut table = Table::new(&[&numbers[..], &words].concat());
@@ -293,7 +296,7 @@ fn warn_about_risks(best: &DirSummary<'_>, all: &[DirSummary<'_>]) {
 ///
 /// The probe only opens a connection. It therefore detects a node even if the node is frozen or
 /// requires a certificate. The directory may be a copy, so its own node is probed too.
-fn check_members_down(head: &Head, ignored: &[u64]) -> Result<(), Failure> {
+fn check_no_member_listens(head: &Head, ignored: &[u64]) -> Result<(), Failure> {
     for (id, addr) in head.members.iter().filter(|(id, _)| !ignored.contains(&id.0)) {
         let mut found = addr.to_socket_addrs().into_iter().flatten();
         if found.any(|at| TcpStream::connect_timeout(&at, PROBE_TIMEOUT).is_ok()) {
@@ -308,7 +311,7 @@ fn check_members_down(head: &Head, ignored: &[u64]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn confirm(cluster: ClusterId, given: Option<ClusterId>) -> Result<(), Failure> {
+fn confirm_cluster_id(cluster: ClusterId, given: Option<ClusterId>) -> Result<(), Failure> {
     let given = given.or_else(|| {
         narrate("To continue, type the cluster's id:");
         let mut line = String::new();

@@ -69,7 +69,7 @@ pub(in crate::cli) fn run(
     let read_timeout = session.limit().unwrap_or(REQUEST_TIME);
     let fetch =
         BackupDownload { file, is_stale: args.stale, access: credentials::access()?, read_timeout };
-    let addrs = followers_first(session);
+    let addrs = addrs_with_followers_first(session);
     // Use a low priority, because backups often run on the same host as a node.
     let fetched = in_background("backup", move || fetch.fetch_from_any(&addrs));
     let Verified { head, bytes } =
@@ -95,7 +95,7 @@ pub(in crate::cli) fn run(
 }
 
 /// Sorts the given nodes: live followers first, then the leader, then the rest.
-fn followers_first(session: &Session) -> Vec<String> {
+fn addrs_with_followers_first(session: &Session) -> Vec<String> {
     let mut addrs = session.target().addrs.clone();
     if addrs.len() > 1
         && let Ok(status) = session.status_within(STATUS_TIMEOUT)
@@ -141,7 +141,7 @@ impl BackupDownload {
             failure.hints.extend(rejections);
             if clock::monotonic().saturating_sub(began) + RETRY_PAUSE >= self.read_timeout {
                 let hint = "If a node is running without a leader, --stale saves its local state";
-                let is_tls = failure.hints.iter().any(|why| TLS_FAILURE.is_in(why));
+                let is_tls = failure.hints.iter().any(|why| TLS_FAILURE.occurs_in(why));
                 return Err(if self.is_stale || is_tls { failure } else { failure.hint(hint) });
             }
             std::thread::sleep(RETRY_PAUSE);
@@ -151,15 +151,17 @@ impl BackupDownload {
     fn fetch_from(&self, addr: &str) -> Result<Verified, FetchError> {
         let Some(path) = &self.file else {
             // Output to a pipe cannot be undone, so there is no retry.
-            return backup::copy(&mut self.open(addr)?, &mut io::stdout().lock()).map_err(|why| {
-                let text =
-                    format!("the backup from {addr} is incomplete, so discard the output: {why}");
-                FetchError::Final(Failure::other(text))
-            });
+            return backup::copy(&mut self.request_backup(addr)?, &mut io::stdout().lock())
+                .map_err(|why| {
+                    let text = format!(
+                        "the backup from {addr} is incomplete, so discard the output: {why}"
+                    );
+                    FetchError::Final(Failure::other(text))
+                });
         };
         let mut file = BackupFile::create(path)
             .map_err(|error| FetchError::Final(Failure::at_path(path, error)))?;
-        match backup::copy(&mut self.open(addr)?, &mut file) {
+        match backup::copy(&mut self.request_backup(addr)?, &mut file) {
             Ok(_) => {
                 file.finish().map_err(|error| FetchError::Final(Failure::at_path(path, error)))
             }
@@ -168,7 +170,7 @@ impl BackupDownload {
         }
     }
 
-    fn open(&self, addr: &str) -> Result<impl Read + use<>, FetchError> {
+    fn request_backup(&self, addr: &str) -> Result<impl Read + use<>, FetchError> {
         let path =
             if self.is_stale { "/api/v1/backup?consistency=stale" } else { "/api/v1/backup" };
         let Access { token, tls } = &self.access;

@@ -80,7 +80,7 @@ pub fn measured(session: Option<&Session>, measure: impl FnOnce(&Run) -> Outcome
     let cleared = session.map_or(Ok(()), |session| run.cancel_jobs(session));
     let outcome = match run.stop.signal() {
         None => outcome.and_then(|exit| cleared.clone().map(|()| exit)),
-        Some(signal) => Err(signal_failure(signal)),
+        Some(signal) => Err(stopped_by_signal_error(signal)),
     };
     outcome.map_err(|failure| {
         let why = cleared.err().map(|cleared| cleared.message);
@@ -90,7 +90,7 @@ pub fn measured(session: Option<&Session>, measure: impl FnOnce(&Run) -> Outcome
     })
 }
 
-fn signal_failure(signal: i32) -> Failure {
+fn stopped_by_signal_error(signal: i32) -> Failure {
     match signal {
         SIGINT => Failure::new(Exit::Interrupted, "stopped by SIGINT"),
         _ => Failure::new(Exit::Terminated, "stopped by SIGTERM"),
@@ -140,7 +140,7 @@ fn listen_for_signals(run: &Run, program: String) -> Result<(), Failure> {
             }
             let failure = describe_leftovers(&traces, &program)
                 .into_iter()
-                .fold(signal_failure(first), Failure::hint);
+                .fold(stopped_by_signal_error(first), Failure::hint);
             failure.report();
             std::process::exit(failure.exit.code().into());
         }

@@ -118,7 +118,7 @@ pub struct FailoverArgs {
     pub dir: Option<PathBuf>,
 }
 
-fn failure(why: impl std::fmt::Display) -> Failure {
+fn to_failure(why: impl std::fmt::Display) -> Failure {
     Failure::other(why.to_string())
 }
 
@@ -140,13 +140,13 @@ impl Workers {
         handle: impl Fn(Bytes) + Clone + Send + Sync + 'static,
     ) -> Result<Self, Failure> {
         let builder = credentials::client()?.seeds(addrs.iter().cloned());
-        let client = builder.clone().build().map(Client::from).map_err(failure)?;
+        let client = builder.clone().build().map(Client::from).map_err(to_failure)?;
         let ended = Ended::default();
-        let sweeper = Sweeper::start_with_count_callback(client, ended.clone(), count_purged)
-            .map_err(failure)?;
+        let sweeper = Sweeper::start_with_purge_callback(client, ended.clone(), count_purged)
+            .map_err(to_failure)?;
         let (mut stops, mut threads) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let client = builder.clone().build().map_err(failure)?;
+            let client = builder.clone().build().map_err(to_failure)?;
             let (handle, ended) = (handle.clone(), ended.clone());
             let worker = Worker::new(&client).slots(slots).queue(QUEUE, move |context, payload| {
                 ended.add(context.id());
@@ -162,7 +162,7 @@ impl Workers {
                 run_worker(worker, asked).map(drop).map_err(|error| error.to_string())
             };
             let thread =
-                thread::Builder::new().name("worker".into()).spawn(run).map_err(failure)?;
+                thread::Builder::new().name("worker".into()).spawn(run).map_err(to_failure)?;
             stops.push(stop);
             threads.push(thread);
         }
@@ -173,8 +173,8 @@ impl Workers {
     fn stop(self) -> Result<(), Failure> {
         drop(self.stops);
         for thread in self.threads {
-            let ended = thread.join().map_err(|_panic| failure("a worker panicked"))?;
-            ended.map_err(failure)?;
+            let ended = thread.join().map_err(|_panic| to_failure("a worker panicked"))?;
+            ended.map_err(to_failure)?;
         }
         Ok(())
     }
@@ -184,11 +184,11 @@ fn wait_until(stop: &Stop, what: &str, mut holds: impl FnMut() -> bool) -> Resul
     let since = monotonic();
     while !holds() {
         if monotonic().saturating_sub(since) > LEADER_TIMEOUT {
-            return Err(failure(format!(
+            return Err(to_failure(format!(
                 "timed out after {LEADER_TIMEOUT:?} waiting until {what}"
             )));
         }
-        stop.sleep(POLL_INTERVAL).map_err(failure)?;
+        stop.sleep(POLL_INTERVAL).map_err(to_failure)?;
     }
     Ok(())
 }
@@ -201,15 +201,15 @@ fn quantile_ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
 pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> Outcome {
     let status = session.status()?;
     let leader = status.nodes.iter().find(|node| Some(node.id) == status.leader);
-    let leader = leader.ok_or_else(|| failure("the cluster has no leader at the moment"))?;
+    let leader = leader.ok_or_else(|| to_failure("the cluster has no leader at the moment"))?;
     let addrs: Vec<String> = status.nodes.iter().map(|node| node.addr.clone()).collect();
     let servers = Servers::at(&addrs);
     let pressure = Arc::new(Backpressure::new(args.in_flight.into()));
     let (of_sweeper, of_workers) = (Arc::clone(&pressure), Arc::clone(&pressure));
-    let count_purged = move |jobs| of_sweeper.count_purged(jobs);
+    let count_purged = move |jobs| of_sweeper.record_purged_jobs(jobs);
     let workers =
         Workers::start(&addrs, args.workers, args.slots, count_purged, move |_payload| {
-            of_workers.count_start();
+            of_workers.record_job_start();
         })?;
     let access = credentials::access()?;
     narrate(&format!("cycle: {} s with {} workers", args.secs, args.workers));
@@ -220,24 +220,24 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
             submits::connect(&leader.addr, submits, places, &access)
         })
         .collect::<Result<Vec<_>, _>>()
-        .map_err(failure)?;
+        .map_err(to_failure)?;
     let window = Window { warm_up: load::phase_duration(2), time: load::phase_duration(args.secs) };
     let mut marks = Vec::new();
     let ran = load::run(lines, window, Some(&pressure.gate), &run.stop, || {
         // Jobs finish immediately, so the start rate equals the completion rate.
-        marks.push((servers.read(), pressure.started()));
+        marks.push((servers.read(), pressure.started_count()));
     });
-    let done = || pressure.started();
+    let done = || pressure.started_count();
     // Let the workers finish first, so that fewer jobs have to be cancelled.
     let since = monotonic();
     while done() < run.traces.jobs_count() && monotonic().saturating_sub(since) < DRAIN_TIMEOUT {
         thread::sleep(POLL_INTERVAL);
     }
-    let measured = ran.map_err(failure)?;
+    let measured = ran.map_err(to_failure)?;
     wait_until(&run.stop, "the last jobs are done", || done() >= measured.done_ever)?;
     workers.stop()?;
     let [(before, done_before), (after, done_after)] = &marks[..] else {
-        return Err(failure("the measurement has no start or end"));
+        return Err(to_failure("the measurement has no start or end"));
     };
     let used = after.since(before);
     let jobs = done_after.saturating_sub(*done_before);
@@ -314,7 +314,7 @@ fn submit_at_rate<T: Send + 'static>(
                 }
                 made
             };
-            thread::Builder::new().name("submits".into()).spawn(run).map_err(failure)
+            thread::Builder::new().name("submits".into()).spawn(run).map_err(to_failure)
         })
         .collect()
 }
@@ -322,7 +322,7 @@ fn submit_at_rate<T: Send + 'static>(
 fn join_all<T>(threads: Vec<JoinHandle<Vec<T>>>) -> Result<Vec<T>, Failure> {
     let mut all = Vec::new();
     for thread in threads {
-        all.extend(thread.join().map_err(|_panic| failure("a submitter panicked"))?);
+        all.extend(thread.join().map_err(|_panic| to_failure("a submitter panicked"))?);
     }
     Ok(all)
 }
@@ -340,14 +340,14 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
         }
     })?;
     let client = credentials::client()?.seeds(addrs.iter().cloned()).build();
-    let client = client.map(Client::from).map_err(failure)?;
+    let client = client.map(Client::from).map_err(to_failure)?;
     narrate(&format!("latency: {} jobs/s for {} s", args.rate, args.secs));
     let counts_from = monotonic() + load::phase_duration(2);
     let ids = run.traces.block(LATENCY_BYTES);
     let submit = move |client: &Client, due: Duration| {
         let counts = due >= counts_from;
         // Jobs sent during warm-up carry no timestamp.
-        let stamp = if counts { nanos_since_start(due) } else { 0 };
+        let stamp = if counts { to_nonzero_nanos(due) } else { 0 };
         let mut payload = stamp.to_be_bytes().to_vec();
         payload.resize(LATENCY_BYTES, 7);
         let result = client.submit(Job::payload(QUEUE, payload).id(ids.make()));
@@ -358,7 +358,7 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
     let slept = run.stop.sleep(load::phase_duration(2) + load::phase_duration(args.secs));
     halt.store(true, Ordering::Relaxed);
     let outcomes: Vec<(Duration, bool)> = join_all(threads)?.into_iter().flatten().collect();
-    slept.map_err(failure)?;
+    slept.map_err(to_failure)?;
     let good = outcomes.iter().filter(|(_, is_good)| *is_good).count();
     let count = || delivered.lock().unwrap_or_else(PoisonError::into_inner).len();
     wait_until(&run.stop, "every job was delivered", || count() >= good as u64)?;
@@ -408,7 +408,7 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
     Ok(Exit::Ok)
 }
 
-fn nanos_since_start(moment: Duration) -> u64 {
+fn to_nonzero_nanos(moment: Duration) -> u64 {
     u64::try_from(moment.as_nanos()).unwrap_or(u64::MAX).max(1)
 }
 
@@ -417,11 +417,11 @@ fn nanos_since_start(moment: Duration) -> u64 {
 pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Outcome {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     warn_of_memory(&dir);
-    let mut own = Own::start(args.nodes.into(), &dir, &run.traces).map_err(failure)?;
+    let mut own = Own::start(args.nodes.into(), &dir, &run.traces).map_err(to_failure)?;
     let seeds = own.addrs().to_vec();
     let client = |time| {
         let builder = Client::builder().seeds(seeds.iter().cloned()).request_timeout(time);
-        builder.build().map_err(failure)
+        builder.build().map_err(to_failure)
     };
     let (client, looks) = (client(FAILOVER_TIMEOUT)?, client(STATUS_TIMEOUT)?);
     let submit = |client: &Client, due: Duration| -> (JobId, Duration, Duration, bool) {
@@ -434,22 +434,22 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     let mut threads = None;
     let mut kills = Vec::new();
     for number in 1..=args.kills {
-        wait_until(&run.stop, "all nodes have caught up", || is_healthy(&looks))?;
+        wait_until(&run.stop, "all nodes have caught up", || are_all_nodes_caught_up(&looks))?;
         if threads.is_none() {
             threads = Some(submit_at_rate(&client, args.rate, &halt, submit)?);
         }
-        run.stop.sleep(Duration::from_secs(2)).map_err(failure)?;
+        run.stop.sleep(Duration::from_secs(2)).map_err(to_failure)?;
         let mut found = None;
         wait_until(&run.stop, "there is a leader", || {
-            found = leader(&looks);
+            found = fetch_leader_addr(&looks);
             found.is_some()
         })?;
         let leader = found.unwrap_or_default();
         narrate(&format!("failover: kill {number} of {}: the leader at {leader}", args.kills));
         kills.push(monotonic());
-        own.kill(&leader).map_err(failure)?;
-        run.stop.sleep(Duration::from_secs(2)).map_err(failure)?;
-        own.restart(&leader).map_err(failure)?;
+        own.kill(&leader).map_err(to_failure)?;
+        run.stop.sleep(Duration::from_secs(2)).map_err(to_failure)?;
+        own.restart(&leader).map_err(to_failure)?;
     }
     halt.store(true, Ordering::Relaxed);
     let outcomes = join_all(threads.unwrap_or_default())?;
@@ -467,7 +467,7 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     let ends_in_outage =
         outcomes.iter().any(|(_, at, _, is_good)| !is_good && Some(at) > times.last());
     let mut gaps = gaps.filter(|_| !ends_in_outage).ok_or_else(|| {
-        failure(
+        to_failure(
             "cannot measure the failover: acknowledgements had not started before a kill, or did \
              not resume after it. Try again on a less busy machine",
         )
@@ -484,7 +484,7 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
         out.json(&json!({
             "what": "failover", "nodes": args.nodes, "rate": args.rate, "kills": args.kills,
             "gap_median_ms": median, "gap_worst_ms": worst, "gaps_ms": gaps,
-            "per_s": times.len() as f64 / time_span(&times), "errors": errors, "acknowledged": kept, "lost": 0,
+            "per_s": times.len() as f64 / time_span_secs(&times), "errors": errors, "acknowledged": kept, "lost": 0,
             "p50_ms": quantile_ms(&latency, 0.5), "p99_ms": quantile_ms(&latency, 0.99), "max_ms": quantile_ms(&latency, 1.0),
         }))?;
     } else {
@@ -511,19 +511,19 @@ fn longest_failover_gap(times: &[Duration], kill: Duration) -> Option<Duration> 
         .max()
 }
 
-fn time_span(times: &[Duration]) -> f64 {
+fn time_span_secs(times: &[Duration]) -> f64 {
     let ends = times.first().zip(times.last());
     ends.map_or(1.0, |(first, last)| {
         last.saturating_sub(*first).as_secs_f64().max(f64::MIN_POSITIVE)
     })
 }
 
-fn leader(client: &Client) -> Option<String> {
+fn fetch_leader_addr(client: &Client) -> Option<String> {
     let status = client.cluster_status().ok().filter(|status| status.from_leader)?;
     status.nodes.into_iter().find(|node| Some(node.id) == status.leader).map(|node| node.addr)
 }
 
-fn is_healthy(client: &Client) -> bool {
+fn are_all_nodes_caught_up(client: &Client) -> bool {
     client.cluster_status().is_ok_and(|status| {
         status.from_leader
             && status
@@ -541,9 +541,10 @@ fn cancel_to_verify_jobs_exist(
     let ids: Vec<JobId> =
         outcomes.iter().filter(|(.., is_good)| *is_good).map(|(id, ..)| *id).collect();
     for some in ids.chunks(1000) {
-        for (id, result) in some.iter().zip(client.cancel(some).map_err(failure)?) {
-            result
-                .map_err(|refusal| failure(format!("acknowledged job {id} is gone: {refusal}")))?;
+        for (id, result) in some.iter().zip(client.cancel(some).map_err(to_failure)?) {
+            result.map_err(|refusal| {
+                to_failure(format!("acknowledged job {id} is gone: {refusal}"))
+            })?;
         }
     }
     Ok(ids.len())

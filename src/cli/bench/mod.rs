@@ -63,19 +63,19 @@ pub fn run(
     out: &mut Out,
 ) -> Outcome {
     match &args.verb {
-        BenchVerb::Submit(load) => measure_with_session(&open()?, |session, run| {
+        BenchVerb::Submit(load) => run_benchmark_in_session(&open()?, |session, run| {
             measure_cluster("submit", load, 1, session, run, out)
         }),
         BenchVerb::Batch(args) => {
-            let jobs = jobs_per_request(args)?;
-            measure_with_session(&open()?, |session, run| {
+            let jobs = validated_jobs_per_request(args)?;
+            run_benchmark_in_session(&open()?, |session, run| {
                 measure_cluster("batch", &args.load, jobs, session, run, out)
             })
         }
-        BenchVerb::Cycle(args) => {
-            measure_with_session(&open()?, |session, run| job_loads::cycle(args, session, run, out))
-        }
-        BenchVerb::Latency(args) => measure_with_session(&open()?, |session, run| {
+        BenchVerb::Cycle(args) => run_benchmark_in_session(&open()?, |session, run| {
+            job_loads::cycle(args, session, run, out)
+        }),
+        BenchVerb::Latency(args) => run_benchmark_in_session(&open()?, |session, run| {
             job_loads::latency(args, session, run, out)
         }),
         BenchVerb::Failover(args) => {
@@ -87,7 +87,7 @@ pub fn run(
 }
 
 /// Returns the number of jobs per request. Fails if the request would be too large.
-fn jobs_per_request(args: &BatchArgs) -> Result<usize, Failure> {
+fn validated_jobs_per_request(args: &BatchArgs) -> Result<usize, Failure> {
     let (jobs, payload) = (usize::from(args.jobs), args.load.rounds.payload);
     let body = Body::Payload(vec![0; payload].into());
     let job = NewJob::plain(new_id(), QueueName::default(), body);
@@ -102,7 +102,7 @@ fn jobs_per_request(args: &BatchArgs) -> Result<usize, Failure> {
     Err(Failure::new(Exit::Usage, why))
 }
 
-fn measure_with_session(
+fn run_benchmark_in_session(
     session: &Session,
     measure: impl FnOnce(&Session, &Run) -> Outcome,
 ) -> Outcome {
@@ -124,7 +124,7 @@ struct BenchPlan<'a> {
 }
 
 impl BenchPlan<'_> {
-    fn connections(&self) -> usize {
+    fn connection_count(&self) -> usize {
         let enough = self.in_flight.div_ceil(IN_FLIGHT_PER_CONNECTION).min(CONNECTIONS_MAX);
         self.args.connections.map_or(enough, usize::from).min(self.in_flight)
     }
@@ -134,7 +134,7 @@ impl BenchPlan<'_> {
         &self,
         connect: impl Fn(usize) -> Result<Line, String>,
     ) -> Result<Vec<Line>, Failure> {
-        let count = self.connections();
+        let count = self.connection_count();
         (0..count)
             .map(|number| {
                 let more = usize::from(number < self.in_flight % count);
@@ -223,7 +223,7 @@ impl Medians {
         }
     }
 
-    fn json(&self) -> Value {
+    fn to_json(&self) -> Value {
         let [p50, p90, p99, p999, max] = self.ms;
         json!({
             "per_s": self.per_s, "p50_ms": p50, "p90_ms": p90, "p99_ms": p99, "p99_9_ms": p999, "max_ms": max,
@@ -235,7 +235,7 @@ impl Medians {
         })
     }
 
-    fn row(&self, name: &str) -> Vec<String> {
+    fn to_table_row(&self, name: &str) -> Vec<String> {
         let [p50, p90, p99, p999, _max] = self.ms.map(|ms| format!("{ms:.2}"));
         vec![
             name.into(),
@@ -254,7 +254,7 @@ impl Medians {
     }
 }
 
-fn table() -> Table {
+fn new_results_table() -> Table {
     Table::new(&[
         Column::Left(""),
         Column::Right("JOBS/S"),
@@ -303,20 +303,20 @@ fn measure_baseline(args: &FloorArgs, json: bool, run: &Run, out: &mut Out) -> O
     }
     let figures = Medians::from_rounds(&rounds);
     if json {
-        let mut object = figures.json();
-        add_plan_fields(&mut object, "floor", &plan, nodes);
+        let mut object = figures.to_json();
+        add_plan_to_json(&mut object, "floor", &plan, nodes);
         out.json(&object)?;
     } else {
-        out.line(&headline("floor", &plan, nodes))?;
-        let mut table = table();
-        table.row(figures.row("floor"));
+        out.line(&format_headline("floor", &plan, nodes))?;
+        let mut table = new_results_table();
+        table.row(figures.to_table_row("floor"));
         table.write(out, true)?;
     }
     out.flush()?;
     Ok(Exit::Ok)
 }
 
-fn headline(what: &str, plan: &BenchPlan<'_>, nodes: usize) -> String {
+fn format_headline(what: &str, plan: &BenchPlan<'_>, nodes: usize) -> String {
     let RoundArgs { payload, repeats, secs, .. } = plan.args;
     let jobs =
         if plan.batch == 1 { String::new() } else { format!("{} jobs a request, ", plan.batch) };
@@ -324,13 +324,13 @@ fn headline(what: &str, plan: &BenchPlan<'_>, nodes: usize) -> String {
         "{what}: {nodes} nodes, {jobs}{payload} B a job, {} in flight on {} connections, {repeats} \
          rounds of {secs} s",
         plan.in_flight,
-        plan.connections()
+        plan.connection_count()
     )
 }
 
-fn add_plan_fields(object: &mut Value, what: &str, plan: &BenchPlan<'_>, nodes: usize) {
+fn add_plan_to_json(object: &mut Value, what: &str, plan: &BenchPlan<'_>, nodes: usize) {
     let about = json!({
-        "what": what, "nodes": nodes, "in_flight": plan.in_flight, "connections": plan.connections(),
+        "what": what, "nodes": nodes, "in_flight": plan.in_flight, "connections": plan.connection_count(),
         "payload_bytes": plan.args.payload, "jobs_a_request": plan.batch,
         "secs": plan.args.secs, "repeats": plan.args.repeats,
     });
@@ -349,7 +349,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn find(session: &Session) -> Result<Self, Failure> {
+    fn discover(session: &Session) -> Result<Self, Failure> {
         let status = session.status()?;
         let leader = status.nodes.iter().find(|node| Some(node.id) == status.leader);
         let leader = leader.ok_or_else(|| {
@@ -374,7 +374,7 @@ fn measure_cluster(
     run: &Run,
     out: &mut Out,
 ) -> Outcome {
-    let cluster = Cluster::find(session)?;
+    let cluster = Cluster::discover(session)?;
     let is_beside = cluster.is_local || args.floor_dir.is_some();
     if !is_beside && !args.no_floor {
         narrate(
@@ -394,7 +394,7 @@ fn measure_cluster(
         let plan = BenchPlan { args: &args.rounds, batch, in_flight };
         let (ours, floors) =
             measure_against_baseline(what, &plan, &cluster, floor.as_ref(), session, run)?;
-        show(what, &plan, &cluster, (&ours, floors.as_ref()), session.json(), out)?;
+        print_comparison(what, &plan, &cluster, (&ours, floors.as_ref()), session.json(), out)?;
         if ours.requests == 0 {
             return Err(Failure::other("no request completed during the measurement"));
         }
@@ -450,7 +450,7 @@ fn measure_against_baseline(
     Ok((Medians::from_rounds(&ours), floors))
 }
 
-fn show(
+fn print_comparison(
     what: &str,
     plan: &BenchPlan<'_>,
     cluster: &Cluster,
@@ -463,21 +463,21 @@ fn show(
         ours.ms.first().zip(floor.ms.first()).map_or(f64::NAN, |(ours, floor)| ours / floor)
     });
     if json {
-        let mut object = ours.json();
-        add_plan_fields(&mut object, what, plan, cluster.nodes);
+        let mut object = ours.to_json();
+        add_plan_to_json(&mut object, what, plan, cluster.nodes);
         if let Some(object) = object.as_object_mut() {
-            object.insert("floor".into(), floor.map_or(Value::Null, Medians::json));
+            object.insert("floor".into(), floor.map_or(Value::Null, Medians::to_json));
             object.insert("share_of_floor".into(), json!(share));
             object.insert("p50_of_floor".into(), json!(p50));
         }
         out.json(&object)?;
         return out.flush();
     }
-    out.line(&headline(what, plan, cluster.nodes))?;
-    let mut table = table();
-    table.row(ours.row("raftq"));
+    out.line(&format_headline(what, plan, cluster.nodes))?;
+    let mut table = new_results_table();
+    table.row(ours.to_table_row("raftq"));
     if let Some(floor) = floor {
-        table.row(floor.row("floor"));
+        table.row(floor.to_table_row("floor"));
     }
     table.write(out, true)?;
     for (counts, which) in [(&ours.errors, "failed"), (&ours.refused, "refused, and tried again")] {

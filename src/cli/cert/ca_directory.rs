@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::cli::support::exit::{Failure, narrate};
-use crate::cli::support::owned_files::{FileAccess, make_dir, write};
-use crate::cli::support::user_settings::save_credentials;
+use crate::cli::support::owned_files::{FileAccess, create_private_dir, write_synced_files};
+use crate::cli::support::user_settings::save_credentials_or_warn;
 use crate::clock;
 use crate::collections;
 use crate::format::values;
@@ -33,9 +33,12 @@ pub(in crate::cli) struct CaDirectory<'a> {
 
 impl<'a> CaDirectory<'a> {
     pub(in crate::cli) fn open(dir: &'a Path) -> Result<Self, Failure> {
-        let pair = Pair { certificate: read(&dir.join(CA))?, key: read(&dir.join(CA_KEY))? };
+        let pair = Pair {
+            certificate: read_text_file(&dir.join(CA))?,
+            key: read_text_file(&dir.join(CA_KEY))?,
+        };
         let authority = Authority::new(&pair).map_err(|why| Failure::at_path(dir, why))?;
-        let signer = certificates_in(&dir.join(CA))?.swap_remove(0);
+        let signer = read_certificates(&dir.join(CA))?.swap_remove(0);
         Ok(Self { dir, authority, bundle: pair.certificate, signer })
     }
 
@@ -44,12 +47,17 @@ impl<'a> CaDirectory<'a> {
     }
 
     /// Creates and verifies a node's key and certificate, then writes both to `folder`.
-    pub(super) fn issue_node(&self, id: NodeId, addr: &str, folder: &Path) -> Result<(), Failure> {
+    pub(super) fn issue_node_cert(
+        &self,
+        id: NodeId,
+        addr: &str,
+        folder: &Path,
+    ) -> Result<(), Failure> {
         let made = self.authority.node(id, host_of(addr), clock::wall());
         let Pair { certificate, key } = made.map_err(|why| Failure::at_path(self.dir, why))?;
         // A joining node reads the CA from this chain, because its ticket has only the CA's hash.
         let chain = certificate + &self.signer;
-        install_node(folder, id, &self.bundle, &chain, &key)?;
+        install_node_cert(folder, id, &self.bundle, &chain, &key)?;
         let until = format_timestamp(good_until(chain.as_bytes()).unwrap_or_default());
         let folder = folder.display();
         narrate(&format!(
@@ -59,7 +67,7 @@ impl<'a> CaDirectory<'a> {
     }
 
     /// Returns a new, verified client certificate followed by its key.
-    pub(super) fn issue_client(&self, name: &str) -> Result<String, Failure> {
+    pub(super) fn issue_client_cert(&self, name: &str) -> Result<String, Failure> {
         let made = self.authority.client(name, clock::wall()).and_then(|made| {
             let ca = CaBundle::new(self.bundle.as_bytes())?;
             let verified = ca.verify_client(made.certificate.as_bytes());
@@ -70,27 +78,28 @@ impl<'a> CaDirectory<'a> {
     }
 
     /// Puts the CA and a new client certificate into this user's settings.
-    pub(super) fn issue_for_current_user(&self) -> Result<(), Failure> {
+    pub(super) fn install_user_credentials(&self) -> Result<(), Failure> {
         let user = peer_user::name_of(rustix::process::geteuid().as_raw());
-        let own = self.issue_client(&parse_name(&user).unwrap_or_else(|_| "operator".into()))?;
+        let own = self
+            .issue_client_cert(&parse_client_name(&user).unwrap_or_else(|_| "operator".into()))?;
         let dir = self.dir.display();
         let otherwise =
             format!("raftq cert client NAME {dir}, and RAFTQ_CA={dir}/{CA} RAFTQ_CERT=NAME.pem");
-        save_credentials(&self.bundle, &own, &otherwise);
+        save_credentials_or_warn(&self.bundle, &own, &otherwise);
         Ok(())
     }
 
     /// Replaces every node certificate in the directory, and this user's client certificate.
-    pub(super) fn reissue(&self) -> Result<(), Failure> {
-        for (id, addr, folder) in local_nodes(self.dir)? {
-            self.issue_node(id, &addr, &folder)?;
+    pub(super) fn reissue_local_certs(&self) -> Result<(), Failure> {
+        for (id, addr, folder) in find_node_certs(self.dir)? {
+            self.issue_node_cert(id, &addr, &folder)?;
         }
-        self.issue_for_current_user()
+        self.install_user_credentials()
     }
 }
 
 /// Verifies and writes a node's CA file, certificate and key.
-pub(in crate::cli) fn install_node(
+pub(in crate::cli) fn install_node_cert(
     dir: &Path,
     id: NodeId,
     ca: &str,
@@ -104,10 +113,10 @@ pub(in crate::cli) fn install_node(
             format!("no file was changed, because the new files are invalid: {why}"),
         )
     })?;
-    make_dir(dir)?;
+    create_private_dir(dir)?;
     // Write the certificate last, because `node --join` assumes that the other files exist if the
     // certificate exists.
-    write(
+    write_synced_files(
         dir,
         &[
             (CA, ca, FileAccess::All),
@@ -118,8 +127,8 @@ pub(in crate::cli) fn install_node(
 }
 
 /// Finds node certificates in `dir` and `dir/node-N`. Returns each node's id, address and folder.
-pub(super) fn local_nodes(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, Failure> {
-    let (nodes, own) = (all_nodes(dir)?, node_id_from_certificate(dir));
+pub(super) fn find_node_certs(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, Failure> {
+    let (nodes, own) = (read_initial_and_joined_nodes(dir)?, node_id_from_certificate(dir));
     if let Some(id) = own.filter(|own| !nodes.iter().any(|(id, _)| id == own)) {
         let text = format!(
             "this directory has a certificate for node {id}, but that node's \
@@ -142,15 +151,15 @@ pub(super) fn local_nodes(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, 
 }
 
 /// Returns all initial and invited nodes with their latest addresses.
-pub(in crate::cli) fn all_nodes(dir: &Path) -> Result<Nodes, Failure> {
-    let mut nodes = [joined_nodes(dir)?, initial_nodes(dir)?].concat();
+pub(in crate::cli) fn read_initial_and_joined_nodes(dir: &Path) -> Result<Nodes, Failure> {
+    let mut nodes = [read_joined_nodes(dir)?, read_initial_nodes(dir)?].concat();
     collections::sort_by_key(&mut nodes, |(id, _)| *id);
     nodes.dedup_by_key(|(id, _)| *id);
     Ok(nodes)
 }
 
 /// Returns the nodes in the file `peers`, which only `cert init` creates.
-pub(super) fn initial_nodes(dir: &Path) -> Result<Nodes, Failure> {
+pub(super) fn read_initial_nodes(dir: &Path) -> Result<Nodes, Failure> {
     let path = dir.join(PEERS);
     read_node_list(&path).map_err(|failure| match path.exists() {
         true => failure,
@@ -165,24 +174,24 @@ pub(super) fn initial_nodes(dir: &Path) -> Result<Nodes, Failure> {
 }
 
 /// Returns the nodes that joined or moved after bootstrap.
-pub(in crate::cli) fn joined_nodes(dir: &Path) -> Result<Nodes, Failure> {
+pub(in crate::cli) fn read_joined_nodes(dir: &Path) -> Result<Nodes, Failure> {
     let path = dir.join(JOINED);
     if path.exists() { read_node_list(&path) } else { Ok(Vec::new()) }
 }
 
 fn read_node_list(path: &Path) -> Result<Nodes, Failure> {
-    Ok(values::peers(&read(path)?).map_err(|why| Failure::at_path(path, why))?.0)
+    Ok(values::peers(&read_text_file(path)?).map_err(|why| Failure::at_path(path, why))?.0)
 }
 
 /// Returns the certificates in a file; there is at least one.
-pub(super) fn certificates_in(path: &Path) -> Result<Vec<String>, Failure> {
-    match split_certificates(read(path)?.as_bytes()) {
+pub(super) fn read_certificates(path: &Path) -> Result<Vec<String>, Failure> {
+    match split_certificates(read_text_file(path)?.as_bytes()) {
         Ok(all) if all.is_empty() => Err(Failure::at_path(path, "it contains no certificate")),
         split => split.map_err(|why| Failure::at_path(path, why)),
     }
 }
 
-pub(in crate::cli) fn read(path: &Path) -> Result<String, Failure> {
+pub(in crate::cli) fn read_text_file(path: &Path) -> Result<String, Failure> {
     fs::read_to_string(path).map_err(|error| Failure::at_path(path, error))
 }
 
@@ -191,7 +200,7 @@ pub(super) fn host_of(addr: &str) -> &str {
 }
 
 /// Parses the name of a client certificate, which must be a DNS label.
-pub(super) fn parse_name(text: &str) -> Result<String, String> {
+pub(super) fn parse_client_name(text: &str) -> Result<String, String> {
     let is_label = (1..=63).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         && !text.starts_with('-')

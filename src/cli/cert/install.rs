@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::cli::cert::ca_directory::read;
+use crate::cli::cert::ca_directory::read_text_file;
 use crate::cli::support::credentials::{KNOWN, OWN, setting};
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
-use crate::cli::support::owned_files::{FileAccess, make_dir, write};
+use crate::cli::support::owned_files::{FileAccess, create_private_dir, write_synced_files};
 use crate::cli::support::user_settings::settings_dir_if_same_cluster;
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::transport::tls::{CaBundle, Connector, split_certificates};
@@ -27,11 +27,11 @@ pub struct InstallArgs {
 }
 
 impl InstallArgs {
-    fn contents(&self) -> Result<String, Failure> {
-        if self.file == Path::new("-") { read_stdin() } else { read(&self.file) }
+    fn read_input(&self) -> Result<String, Failure> {
+        if self.file == Path::new("-") { read_stdin() } else { read_text_file(&self.file) }
     }
 
-    fn dir(&self) -> Result<PathBuf, Failure> {
+    fn target_dir(&self) -> Result<PathBuf, Failure> {
         let settings = || Some(setting(KNOWN)?.parent()?.to_owned());
         let dir = self.dir.clone().or_else(settings);
         dir.ok_or_else(|| Failure::usage("HOME is not set: specify the directory"))
@@ -44,12 +44,12 @@ pub(super) fn read_stdin() -> Result<String, Failure> {
 }
 
 pub(in crate::cli) fn install_ca(args: &InstallArgs) -> Outcome {
-    let contents = args.contents()?;
+    let contents = args.read_input()?;
     // Only certificates are copied, so a key in the input cannot become world-readable.
     let certificates = split_certificates(contents.as_bytes());
     let bundle = certificates.map_err(|why| Failure::at_path(&args.file, why))?.concat();
     CaBundle::new(bundle.as_bytes()).map_err(|why| Failure::at_path(&args.file, why))?;
-    replace_ca(&[args.dir()?], &bundle)?;
+    replace_ca(&[args.target_dir()?], &bundle)?;
     Ok(Exit::Ok)
 }
 
@@ -71,8 +71,8 @@ pub(super) fn replace_ca(dirs: &[PathBuf], bundle: &str) -> Result<(), Failure> 
 }
 
 fn write_ca(dir: &Path, bundle: &str) -> Result<(), Failure> {
-    make_dir(dir)?;
-    write(dir, &[(CA, bundle, FileAccess::All)])?;
+    create_private_dir(dir)?;
+    write_synced_files(dir, &[(CA, bundle, FileAccess::All)])?;
     narrate(&format!("raftq: updated {}", dir.join(CA).display()));
     Ok(())
 }
@@ -93,9 +93,9 @@ fn check_bundle_keeps_certs_valid(dir: &Path, bundle: &str) -> Result<(), Failur
     Ok(())
 }
 
-pub(in crate::cli) fn install_client(args: &InstallArgs) -> Outcome {
-    let (contents, dir) = (args.contents()?, args.dir()?);
-    let ca = read(&dir.join(CA))
+pub(in crate::cli) fn install_client_cert(args: &InstallArgs) -> Outcome {
+    let (contents, dir) = (args.read_input()?, args.target_dir()?);
+    let ca = read_text_file(&dir.join(CA))
         .map_err(|failure| failure.hint("Install the CA first: raftq cert install-ca --help"))?;
     let (ca, pem) = (ca.as_bytes(), contents.as_bytes());
     let verified = CaBundle::new(ca).and_then(|ca| ca.verify_client(pem));
@@ -108,7 +108,7 @@ pub(in crate::cli) fn install_client(args: &InstallArgs) -> Outcome {
             ),
         )
     })?;
-    write(&dir, &[(OWN, &contents, FileAccess::Owner)])?;
+    write_synced_files(&dir, &[(OWN, &contents, FileAccess::Owner)])?;
     narrate(&format!("raftq: updated {}", dir.join(OWN).display()));
     Ok(Exit::Ok)
 }

@@ -12,14 +12,16 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use sha2::{Digest, Sha256};
 
-use crate::cli::cert::ca_directory::{CaDirectory, certificates_in, host_of, parse_name, read};
+use crate::cli::cert::ca_directory::{
+    CaDirectory, host_of, parse_client_name, read_certificates, read_text_file,
+};
 use crate::cli::cert::install::InstallArgs;
 use crate::cli::cert::revoke::RevokeArgs;
 use crate::cli::cert::rotate::RotateStep;
 use crate::cli::node::join;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
-use crate::cli::support::owned_files::{FileAccess, make_dir, write};
+use crate::cli::support::owned_files::{FileAccess, create_private_dir, write_synced_files};
 use crate::clock;
 use crate::format::ticket::{GOOD_MS, Invitation, Ticket, file_name};
 use crate::format::values::{self, Peers};
@@ -83,7 +85,7 @@ pub enum CertVerb {
     /// Write NAME.pem, a client certificate with admin rights. To use it, set RAFTQ_CERT=NAME.pem.
     Client {
         /// The holder's name, which is recorded in the log.
-        #[arg(value_name = "NAME", value_parser = parse_name)]
+        #[arg(value_name = "NAME", value_parser = parse_client_name)]
         name: String,
         /// The CA directory, which contains ca.key.
         #[arg(value_name = "DIR")]
@@ -148,24 +150,26 @@ pub struct InviteArgs {
 
 pub fn run(args: &CertArgs, out: &mut Out) -> Outcome {
     match &args.verb {
-        CertVerb::Init(args) => init(args),
-        CertVerb::Reissue { dir } => CaDirectory::open(dir)?.reissue().map(|()| Exit::Ok),
-        CertVerb::Renew { ticket, dir } => renew(ticket, dir),
+        CertVerb::Init(args) => run_init(args),
+        CertVerb::Reissue { dir } => {
+            CaDirectory::open(dir)?.reissue_local_certs().map(|()| Exit::Ok)
+        }
+        CertVerb::Renew { ticket, dir } => run_renew(ticket, dir),
         CertVerb::Client { name, dir } => {
-            let pem = CaDirectory::open(dir)?.issue_client(name)?;
+            let pem = CaDirectory::open(dir)?.issue_client_cert(name)?;
             let file = format!("{name}.pem");
-            write(Path::new("."), &[(&file, &pem, FileAccess::Owner)])?;
+            write_synced_files(Path::new("."), &[(&file, &pem, FileAccess::Owner)])?;
             out.line(&file)?;
             out.flush().map(|()| Exit::Ok)
         }
         CertVerb::Revoke(args) => revoke::run(args),
         CertVerb::Rotate(step) => rotate::run(step),
         CertVerb::InstallCa(args) => install::install_ca(args),
-        CertVerb::InstallClient(args) => install::install_client(args),
+        CertVerb::InstallClient(args) => install::install_client_cert(args),
     }
 }
 
-fn init(args: &InitArgs) -> Outcome {
+fn run_init(args: &InitArgs) -> Outcome {
     let InitArgs { peers: Peers(peers), id, all, dir } = args;
     let first = peers.first().map(|(id, _)| *id).unwrap_or_default();
     let existing = node_id_from_certificate(dir).filter(|_| !all);
@@ -174,7 +178,7 @@ fn init(args: &InitArgs) -> Outcome {
         return Err(Failure::usage(format!("--id {own}: no such node in --peers"))
             .hint("To renew the certificate of a node that joined later: raftq cert reissue DIR"));
     }
-    make_dir(dir)?;
+    create_private_dir(dir)?;
     if !dir.join(CA_KEY).exists() {
         if dir.join(CA).exists() {
             let text = "there is a ca.crt but no ca.key: use the CA directory or a new directory";
@@ -183,32 +187,32 @@ fn init(args: &InitArgs) -> Outcome {
         let new = new_authority(clock::wall()).map_err(|why| Failure::at_path(dir, why))?;
         let files =
             [(CA_KEY, &*new.key, FileAccess::Owner), (CA, &new.certificate, FileAccess::All)];
-        write(dir, &files)?;
+        write_synced_files(dir, &files)?;
     }
     let ca = CaDirectory::open(dir)?;
-    write(dir, &[(PEERS, &peer_list(peers), FileAccess::All)])?;
+    write_synced_files(dir, &[(PEERS, &peer_list(peers), FileAccess::All)])?;
     for (id, addr) in peers.iter().filter(|(id, _)| *all || *id == own) {
         let folder = if *all { dir.join(format!("node-{id}")) } else { dir.clone() };
-        ca.issue_node(*id, addr, &folder)?;
+        ca.issue_node_cert(*id, addr, &folder)?;
     }
-    ca.issue_for_current_user().map(|()| Exit::Ok)
+    ca.install_user_credentials().map(|()| Exit::Ok)
 }
 
-fn renew(ticket: &str, dir: &Path) -> Outcome {
+fn run_renew(ticket: &str, dir: &Path) -> Outcome {
     let text = if ticket == "-" { install::read_stdin()? } else { ticket.to_owned() };
     let ticket = join::read_ticket(&text)?;
-    read(&dir.join(CERTIFICATE))?;
+    read_text_file(&dir.join(CERTIFICATE))?;
     if node_id_from_certificate(dir).is_some_and(|node| node != NodeId(ticket.node)) {
         let (node, dir) = (ticket.node, dir.display());
         let text = format!("the ticket is for node {node}, but {dir} belongs to another node");
         return Err(Failure::usage(text));
     }
-    if !certificates_in(&dir.join(CA))?.iter().any(|ca| fingerprint(ca) == ticket.authority) {
+    if !read_certificates(&dir.join(CA))?.iter().any(|ca| ca_fingerprint(ca) == ticket.authority) {
         let text = format!("the ticket is from a CA that is not in {}", dir.join(CA).display());
         return Err(Failure::usage(text)
             .hint("If this cluster has a new CA, install it first: raftq cert install-ca --help"));
     }
-    join::fetch_certificate(&ticket, dir).map(|()| Exit::Ok)
+    join::fetch_and_install_certificate(&ticket, dir).map(|()| Exit::Ok)
 }
 
 /// Runs `cluster invite`: records the invitation and prints its ticket.
@@ -219,7 +223,7 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     }
     let ca = CaDirectory::open(dir)?;
     // The invited node will connect to this directory's node, and will trust only the signing CA.
-    let chain = read(&dir.join(CERTIFICATE))?;
+    let chain = read_text_file(&dir.join(CERTIFICATE))?;
     let signer = CaBundle::new(ca.signer_certificate().as_bytes());
     signer.and_then(|signer| signer.verify_node(chain.as_bytes())).map_err(|why| {
         Failure::at_path(
@@ -231,7 +235,7 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
         )
         .hint(format!("Renew it first: raftq cert reissue {}", dir.display()))
     })?;
-    let peers = ca_directory::initial_nodes(dir)?;
+    let peers = ca_directory::read_initial_nodes(dir)?;
     // A file that was written by hand has white space, which must not get into an address.
     let list = peer_list(&peers);
     let joined = record_invited_node(args)?;
@@ -252,10 +256,10 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let invitation = Invitation::new(*node, host_of(addr), clock::wall());
     let text = serde_json::to_string(&invitation).map_err(|error| Failure::at_path(dir, error))?;
     let invitations = dir.join(INVITATIONS);
-    make_dir(&invitations)?;
-    remove_expired(&invitations);
-    write(&invitations, &[(&file_name(&secret), &text, FileAccess::Owner)])?;
-    let authority = fingerprint(ca.signer_certificate());
+    create_private_dir(&invitations)?;
+    remove_expired_invitations(&invitations);
+    write_synced_files(&invitations, &[(&file_name(&secret), &text, FileAccess::Owner)])?;
+    let authority = ca_fingerprint(ca.signer_certificate());
     let ticket = Ticket { node: args.node, peers: list, at, authority, secret, joins_at };
     let text = ticket.to_text().map_err(|why| Failure::at_path(dir, why))?;
     narrate(&format!(
@@ -287,17 +291,17 @@ fn cannot_invite_error(dir: &Path) -> Failure {
 
 /// Records the invited node's address. Returns the nodes that joined or moved after bootstrap.
 fn record_invited_node(args: &InviteArgs) -> Result<Vec<(NodeId, String)>, Failure> {
-    let mut joined = ca_directory::joined_nodes(&args.tls)?;
+    let mut joined = ca_directory::read_joined_nodes(&args.tls)?;
     if let Some(at) = &args.at {
         joined.retain(|(id, _)| id.0 != args.node);
         joined.push((NodeId(args.node), at.clone()));
-        write(&args.tls, &[(JOINED, &peer_list(&joined), FileAccess::All)])?;
+        write_synced_files(&args.tls, &[(JOINED, &peer_list(&joined), FileAccess::All)])?;
     }
     Ok(joined)
 }
 
 /// Deletes expired invitations.
-fn remove_expired(invitations: &Path) {
+fn remove_expired_invitations(invitations: &Path) {
     let files = fs::read_dir(invitations).into_iter().flatten().flatten();
     for path in files.map(|file| file.path()) {
         let invitation = fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
@@ -322,6 +326,6 @@ fn own_address(dir: &Path, peers: &[(NodeId, String)]) -> Result<String, Failure
 }
 
 /// Returns the hash by which a ticket identifies a CA.
-fn fingerprint(pem: &str) -> Vec<u8> {
+fn ca_fingerprint(pem: &str) -> Vec<u8> {
     Sha256::digest(first_certificate(pem.as_bytes()).unwrap_or_default()).to_vec()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::cert::ca_directory::{parse_name, read};
+use crate::cli::cert::ca_directory::{parse_client_name, read_text_file};
 use crate::cli::support::addresses::Target;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::session::Session;
@@ -30,7 +30,7 @@ pub struct RevokeArgs {
 }
 
 pub(in crate::cli) fn run(args: &RevokeArgs) -> Outcome {
-    let name = certificate_name(&args.certificate)?;
+    let name = resolve_certificate_name(&args.certificate)?;
     let target = Target::from_env(args.addrs.as_ref())?;
     let session = Session::open(target, args.timeout, false)?;
     session.change_keys(KeyChange::Revoke(TokenId::for_certificate(&name)))?;
@@ -38,12 +38,12 @@ pub(in crate::cli) fn run(args: &RevokeArgs) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn certificate_name(value: &str) -> Result<String, Failure> {
+fn resolve_certificate_name(value: &str) -> Result<String, Failure> {
     if !value.contains(['.', '/']) {
         let invalid = |why| Failure::usage(format!("invalid name `{value}`: expected {why}"));
-        return parse_name(value).map_err(invalid);
+        return parse_client_name(value).map_err(invalid);
     }
-    let pem = read(Path::new(value))?;
+    let pem = read_text_file(Path::new(value))?;
     // Check for a node name first. Connection authentication uses the same order.
     if let Some(node) = node_of(pem.as_bytes()) {
         return Err(Failure::usage(format!("{value} is the certificate of node {node}"))

@@ -15,11 +15,13 @@ use std::{fs, io};
 
 use clap::{Args, Subcommand};
 
-use crate::cli::cert::ca_directory::{CaDirectory, all_nodes, certificates_in, local_nodes, read};
+use crate::cli::cert::ca_directory::{
+    CaDirectory, find_node_certs, read_certificates, read_initial_and_joined_nodes, read_text_file,
+};
 use crate::cli::cert::install::replace_ca;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
-use crate::cli::support::owned_files::{FileAccess, write};
+use crate::cli::support::owned_files::{FileAccess, write_synced_files};
 use crate::client::http::one_request;
 use crate::clock;
 use crate::net::tls::{CA, CA_KEY, INVITATIONS};
@@ -81,24 +83,24 @@ pub struct CheckedStep {
 
 pub(in crate::cli) fn run(step: &RotateStep) -> Outcome {
     match step {
-        RotateStep::Start { dir } => start(dir),
-        RotateStep::Switch(args) => switch(args),
-        RotateStep::Finish(args) => finish(args),
+        RotateStep::Start { dir } => start_rotation(dir),
+        RotateStep::Switch(args) => switch_to_new_ca(args),
+        RotateStep::Finish(args) => finish_rotation(args),
     }
     .map(|()| Exit::Ok)
 }
 
 /// This step does not need the old key. It therefore works even if the old CA has expired or its
 /// key is lost.
-fn start(dir: &Path) -> Result<(), Failure> {
-    let mut bundle = certificates_in(&dir.join(CA))?;
+fn start_rotation(dir: &Path) -> Result<(), Failure> {
+    let mut bundle = read_certificates(&dir.join(CA))?;
     let folders = certificate_dirs(dir)?;
     if !dir.join(NEXT_CA).exists() {
         let new = new_authority(clock::wall()).map_err(|why| Failure::at_path(dir, why))?;
         let key = (NEXT_CA_KEY, &*new.key, FileAccess::Owner);
-        write(dir, &[key, (NEXT_CA, &new.certificate, FileAccess::All)])?;
+        write_synced_files(dir, &[key, (NEXT_CA, &new.certificate, FileAccess::All)])?;
     }
-    let next = certificates_in(&dir.join(NEXT_CA))?.swap_remove(0);
+    let next = read_certificates(&dir.join(NEXT_CA))?.swap_remove(0);
     if !bundle.contains(&next) {
         bundle.push(next);
     }
@@ -111,22 +113,22 @@ fn start(dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn switch(args: &CheckedStep) -> Result<(), Failure> {
+fn switch_to_new_ca(args: &CheckedStep) -> Result<(), Failure> {
     let dir = &args.dir;
     if !dir.join(NEXT_CA).exists() {
         return Err(Failure::at_path(dir, "there is no new CA to switch to")
             .hint("To begin a rotation: raftq cert rotate start DIR")
             .hint("To complete an interrupted switch: raftq cert reissue DIR"));
     }
-    let next = certificates_in(&dir.join(NEXT_CA))?.swap_remove(0);
-    let mut bundle = certificates_in(&dir.join(CA))?;
+    let next = read_certificates(&dir.join(NEXT_CA))?.swap_remove(0);
+    let mut bundle = read_certificates(&dir.join(CA))?;
     bundle.retain(|other| *other != next);
     bundle.insert(0, next);
-    let pair = Pair { certificate: bundle.concat(), key: read(&dir.join(NEXT_CA_KEY))? };
+    let pair = Pair { certificate: bundle.concat(), key: read_text_file(&dir.join(NEXT_CA_KEY))? };
     let probe = Authority::new(&pair).and_then(|ca| ca.client("ca-rotation", clock::wall()));
     let probe = probe.map_err(|why| Failure::at_path(&dir.join(NEXT_CA_KEY), why))?;
-    local_nodes(dir)?;
-    wait_for_nodes_with_ca(
+    find_node_certs(dir)?;
+    await_nodes_reachable_with_ca(
         args,
         &pair.certificate,
         Some(&probe),
@@ -139,7 +141,7 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
         )
     })?;
 
-    write(
+    write_synced_files(
         dir,
         &[(CA_KEY, &pair.key, FileAccess::Owner), (CA, &pair.certificate, FileAccess::All)],
     )?;
@@ -154,7 +156,7 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
         }
         Ok(()) | Err(_) => {}
     }
-    CaDirectory::open(dir)?.reissue()?;
+    CaDirectory::open(dir)?.reissue_local_certs()?;
     narrate(&format!(
         "raftq: the new CA now signs certificates. Replace the certificates of the other nodes and \
          of all clients, then run: raftq cert rotate finish {}",
@@ -163,14 +165,14 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
     Ok(())
 }
 
-fn finish(args: &CheckedStep) -> Result<(), Failure> {
+fn finish_rotation(args: &CheckedStep) -> Result<(), Failure> {
     let dir = &args.dir;
     if dir.join(NEXT_CA).exists() {
         return Err(Failure::at_path(dir, "the old CA still signs certificates")
             .hint("Switch to the new CA first: raftq cert rotate switch DIR"));
     }
     let ca = CaDirectory::open(dir)?;
-    wait_for_nodes_with_ca(
+    await_nodes_reachable_with_ca(
         args,
         ca.signer_certificate(),
         None,
@@ -193,12 +195,12 @@ fn finish(args: &CheckedStep) -> Result<(), Failure> {
 
 /// Returns `dir` and the `node-N` folders in it.
 fn certificate_dirs(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let nodes = local_nodes(dir)?.into_iter().map(|(.., folder)| folder);
+    let nodes = find_node_certs(dir)?.into_iter().map(|(.., folder)| folder);
     Ok(nodes.filter(|folder| folder != dir).chain([dir.to_owned()]).collect())
 }
 
 /// Waits until every node responds. The client trusts `ca` and uses `own` as its certificate.
-fn wait_for_nodes_with_ca(
+fn await_nodes_reachable_with_ca(
     args: &CheckedStep,
     ca: &str,
     own: Option<&Pair>,
@@ -211,7 +213,7 @@ fn wait_for_nodes_with_ca(
     let mut tls =
         Connector::new(ca.as_bytes(), own).map_err(|why| Failure::at_path(&args.dir, why))?;
     tls.allow_plain(OrPlain::Never);
-    let mut waiting = all_nodes(&args.dir)?;
+    let mut waiting = read_initial_and_joined_nodes(&args.dir)?;
     waiting.retain(|(id, _)| !args.skip.contains(&id.0));
     let deadline = Deadline::after(Some(CHECK_TIMEOUT));
     loop {

@@ -17,11 +17,13 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::{own_attempt, send_next_step_note};
+use crate::cli::support::own_attempt::{attempt_from_env, send_attempt_note_with_retries};
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::clock;
-use crate::jobs::checkpoints::limits::{VALUE_BYTES_MAX, name_error, oversized_value_error};
+use crate::jobs::checkpoints::limits::{
+    VALUE_BYTES_MAX, invalid_name_error, oversized_value_error,
+};
 use crate::jobs::checkpoints::{CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::phrases::STEP_FAILED;
@@ -95,19 +97,19 @@ pub struct CursorArgs {
 }
 
 fn parse_name(text: &str) -> Result<String, String> {
-    name_error(text).map_or_else(|| Ok(text.into()), Err)
+    invalid_name_error(text).map_or_else(|| Ok(text.into()), Err)
 }
 
 /// Runs `step`, and returns the exit code.
 pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<u8, Failure> {
-    let attempt = OwnAttempt { session, id: own_attempt("step")? };
+    let attempt = OwnAttempt { session, id: attempt_from_env("step")? };
     let claim = CheckpointWrite {
         call: fastrand::u64(1..),
         ..CheckpointWrite::new(attempt.id, Operation::ClaimStep, &args.name)
     };
     let send = |write: &CheckpointWrite| {
         let request = Request::WriteCheckpoint(Box::new(write.clone()));
-        attempt.retry_until_definite(|| session.async_client().request_checkpoints(request.clone()))
+        attempt.retry_through_outage(|| session.async_client().request_checkpoints(request.clone()))
     };
     if let Some(saved) = send(&claim)?.pop() {
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
@@ -115,7 +117,7 @@ pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Res
     }
     steps::mark_process_as_step();
     let started = clock::monotonic();
-    let CommandResult { code, output, output_bytes } = match run_command(args) {
+    let CommandResult { code, output, output_bytes } = match run_and_capture_stdout(args) {
         Ok(ran) => ran,
         Err(error) => {
             narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
@@ -133,25 +135,25 @@ pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Res
         send(&CheckpointWrite { operation, value: output.clone(), duration_ms, ..claim })?;
     } else {
         // The web UI looks for this line.
-        narrate(&STEP_FAILED.with([&format!("{:?}", args.name)]));
+        narrate(&STEP_FAILED.format_with([&format!("{:?}", args.name)]));
     }
     out.bytes(&output).and_then(|()| out.flush()).map(|()| code)
 }
 
 pub(super) fn run_cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Outcome {
-    let attempt = OwnAttempt { session, id: own_attempt("cursor")? };
+    let attempt = OwnAttempt { session, id: attempt_from_env("cursor")? };
     let (client, name) = (session.async_client(), args.name.as_str());
     if let Some(value) = &args.value {
         if let Some(fault) = oversized_value_error("cursor", name, value.len()) {
             return Err(attempt.fail_permanently(fault));
         }
         let value = Bytes::copy_from_slice(value.as_bytes());
-        attempt.retry_until_definite(|| client.save_cursor(attempt.id, name, value.clone()))?;
+        attempt.retry_through_outage(|| client.save_cursor(attempt.id, name, value.clone()))?;
         return Ok(Exit::Ok);
     }
     let (id, fence) = attempt.id;
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
-    let saved = attempt.retry_until_definite(|| client.request_checkpoints(read.clone()))?.pop();
+    let saved = attempt.retry_through_outage(|| client.request_checkpoints(read.clone()))?.pop();
     if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != CheckpointKind::Cursor) {
         return Err(attempt.fail_permanently(kind_mismatch_error(saved)));
     }
@@ -170,11 +172,11 @@ struct OwnAttempt<'a> {
 
 impl OwnAttempt<'_> {
     /// Waits out an outage. A request that is invalid for this job fails the job.
-    fn retry_until_definite<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
+    fn retry_through_outage<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let decided = self.session.retry_until_definite(|| block_on(request()));
+        let decided = self.session.retry_until_outcome_known(|| block_on(request()));
         if let Some(refusal) = decided.as_ref().err().and_then(Error::refusal)
             && matches!(refusal.code, Code::AlreadyExists | Code::InvalidArgument)
         {
@@ -187,7 +189,7 @@ impl OwnAttempt<'_> {
     fn fail_permanently(&self, why: String) -> Failure {
         let note = AttemptNote::new(self.id.0, self.id.1, Note::Next(NextStep::Final));
         // Without the note, the job only uses up its retries first.
-        let _is_noted = send_next_step_note(note, self.session).is_ok();
+        let _is_noted = send_attempt_note_with_retries(note, self.session).is_ok();
         Failure::other(why)
     }
 }
@@ -201,7 +203,7 @@ struct CommandResult {
     output_bytes: usize,
 }
 
-fn run_command(args: &StepArgs) -> io::Result<CommandResult> {
+fn run_and_capture_stdout(args: &StepArgs) -> io::Result<CommandResult> {
     // A worker signals all processes of a job. If this one exited first, the script would end, and
     // the command would lose its time to clean up.
     let (signal, may_exit) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));

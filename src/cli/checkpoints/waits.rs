@@ -10,8 +10,8 @@ use crate::cli::checkpoints::OwnAttempt;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::own_attempt;
-use crate::cli::support::read_options::unexpected_reply;
+use crate::cli::support::own_attempt::attempt_from_env;
+use crate::cli::support::read_options::unexpected_reply_error;
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::format::job_options::Pause;
@@ -39,7 +39,7 @@ the job fails.";
 #[command(after_help = format!("{WAIT_HELP}\n\nExample:\n  raftq sleep cool-off 1d"))]
 pub(in crate::cli) struct SleepArgs {
     /// 1 to 128 bytes. An attempt may use each name only once. `raftq send` ends the sleep early.
-    #[arg(value_name = "NAME", value_parser = parse_name)]
+    #[arg(value_name = "NAME", value_parser = parse_signal_name)]
     name: String,
 
     /// How long to sleep, such as 30m or 3d, counted from the job's first call.
@@ -54,7 +54,7 @@ pub(in crate::cli) struct SleepArgs {
 ))]
 pub(in crate::cli) struct WaitForArgs {
     /// 1 to 128 bytes. An attempt may use each name only once.
-    #[arg(value_name = "NAME", value_parser = parse_name)]
+    #[arg(value_name = "NAME", value_parser = parse_signal_name)]
     name: String,
 
     /// The time limit, such as 30m or 3d, counted from the job's first call.
@@ -80,7 +80,7 @@ pub(in crate::cli) struct SendArgs {
     id: Named,
 
     /// The name of the job's wait or sleep.
-    #[arg(value_name = "NAME", value_parser = parse_name)]
+    #[arg(value_name = "NAME", value_parser = parse_signal_name)]
     name: String,
 
     /// Up to 16 KiB: text for a command, or JSON for a task. Put -- before a value that starts with
@@ -89,21 +89,21 @@ pub(in crate::cli) struct SendArgs {
     value: Option<OsString>,
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+fn parse_signal_name(text: &str) -> Result<String, String> {
     signal_name_error(text).map_or_else(|| Ok(text.into()), Err)
 }
 
-pub(in crate::cli) fn sleep(args: &SleepArgs, session: &Session) -> Outcome {
-    wait(&args.name, args.duration, true, session).map(|_| Exit::Ok)
+pub(in crate::cli) fn run_sleep(args: &SleepArgs, session: &Session) -> Outcome {
+    wait_or_suspend(&args.name, args.duration, true, session).map(|_| Exit::Ok)
 }
 
 /// Runs `wait-for`, and returns the exit code.
-pub(in crate::cli) fn wait_for(
+pub(in crate::cli) fn run_wait_for(
     args: &WaitForArgs,
     session: &Session,
     out: &mut Out,
 ) -> Result<u8, Failure> {
-    let signal = wait(&args.name, args.within, false, session)?;
+    let signal = wait_or_suspend(&args.name, args.within, false, session)?;
     let value = match (signal.state == SignalState::TimedOut, &args.default) {
         (false, _) => signal.value.as_deref().unwrap_or_default(),
         (true, Some(default)) => default.as_bytes(),
@@ -116,59 +116,63 @@ pub(in crate::cli) fn wait_for(
 }
 
 /// Returns the outcome of a wait. If the wait is still open, this never returns.
-fn wait(
+fn wait_or_suspend(
     name: &str,
     Pause(timeout_ms): Pause,
     sleep: bool,
     session: &Session,
 ) -> Result<Signal, Failure> {
-    let (job, fence) = own_attempt(if sleep { "sleep" } else { "wait-for" })?;
+    let (job, fence) = attempt_from_env(if sleep { "sleep" } else { "wait-for" })?;
     let fail = |why: &str| {
         let attempt = OwnAttempt { session, id: (job, fence) };
         attempt.fail_permanently(format!("stopping the script at {name:?}: {why}"))
     };
-    if Script::enclosing().is_inside_step() {
+    if Script::from_ancestor_processes().is_inside_step() {
         return Err(fail("a wait cannot be inside a step; move it between two steps"));
     }
     let call = fastrand::u64(1..);
     let wait = WaitRequest { job, fence, name: name.into(), timeout_ms, sleep, stop: true, call };
     let send = || session.call(Request::WaitForSignal(Box::new(wait.clone())));
-    let result = session.retry_until_definite(send);
+    let result = session.retry_until_outcome_known(send);
     let rejection = result.as_ref().err().filter(|it| it.is_definite() && !it.is_retryable());
     if let Some(refusal) = rejection.and_then(Error::refusal) {
         if refusal.code == Code::StaleFence {
             narrate("raftq: this attempt has ended, and waits for its worker to stop it");
-            block_until_stopped();
+            block_forever();
         }
         return Err(fail(&refusal.message));
     }
     let reply = session.told(result, Effect::Writes)?;
-    let Reply::WaitState(signal) = reply else { return Err(unexpected_reply(&reply)) };
+    let Reply::WaitState(signal) = reply else { return Err(unexpected_reply_error(&reply)) };
     if signal.state == SignalState::Open {
-        block_until_stopped();
+        block_forever();
     }
     Ok(*signal)
 }
 
 /// Keeps the script from continuing, which no exit code could do.
-fn block_until_stopped() -> ! {
+fn block_forever() -> ! {
     loop {
         std::thread::park();
     }
 }
 
 /// Kills the calling script after a wait has failed. Without `set -e`, it would skip the wait.
-pub(in crate::cli) fn kill_script() {
-    Script::enclosing().kill();
+pub(in crate::cli) fn kill_enclosing_script() {
+    Script::from_ancestor_processes().kill();
 }
 
-pub(in crate::cli) fn send(args: &SendArgs, session: &Session, out: &mut Out) -> Outcome {
+pub(in crate::cli) fn run_send_signal(
+    args: &SendArgs,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Change, session)?;
     let value = Bytes::copy_from_slice(args.value.as_deref().unwrap_or_default().as_bytes());
     let request = Request::SendSignal { id, name: args.name.clone(), value, json: false };
-    let result = session.retry_across_outage(request, |request| session.call(request));
+    let result = session.retry_on_outage_if_inside_job(request, |request| session.call(request));
     let reply = session.told(result, Effect::Writes)?;
-    let Reply::SignalSent(receipt) = reply else { return Err(unexpected_reply(&reply)) };
+    let Reply::SignalSent(receipt) = reply else { return Err(unexpected_reply_error(&reply)) };
     if receipt.duplicate {
         narrate("raftq: the job already had this signal");
     }

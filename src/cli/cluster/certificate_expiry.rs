@@ -31,9 +31,9 @@ pub(in crate::cli) struct CertificateShape {
 impl Certificates {
     /// Inspects every member's certificate. Unresponsive members are included, because their
     /// certificates may have expired.
-    pub(in crate::cli) fn inspect(status: &ClusterStatus) -> Self {
+    pub(in crate::cli) fn fetch_from_members(status: &ClusterStatus) -> Self {
         let addrs: Vec<&str> = status.nodes.iter().map(|node| node.addr.as_str()).collect();
-        let found = status.nodes.iter().zip(inspect(&addrs));
+        let found = status.nodes.iter().zip(fetch_expiries(&addrs));
         Self(found.filter_map(|(node, expiry)| Some((node.id, expiry?))).collect())
     }
 
@@ -45,13 +45,13 @@ impl Certificates {
             .collect()
     }
 
-    pub(super) fn to_shapes(&self) -> Vec<CertificateShape> {
+    pub(super) fn to_json_shapes(&self) -> Vec<CertificateShape> {
         let now = clock::wall();
         let shape = |(id, expiry): &(NodeId, Expiry)| CertificateShape {
             node: Number(id.0),
-            state: expiry.node.state(now),
+            state: expiry.node.expiry_state(now),
             expires: format_timestamp(expiry.node.not_after),
-            ca_state: expiry.ca.map(|ca| ca.state(now)),
+            ca_state: expiry.ca.map(|ca| ca.expiry_state(now)),
             ca_expires: expiry.ca.map(|ca| format_timestamp(ca.not_after)),
         };
         self.0.iter().map(shape).collect()
@@ -61,13 +61,13 @@ impl Certificates {
 /// Returns the warnings by address. This is the fallback when the member list is unavailable.
 pub(super) fn expiry_warnings_by_address(addrs: &[String]) -> Vec<String> {
     let addrs: Vec<&str> = addrs.iter().map(String::as_str).collect();
-    let found = addrs.iter().zip(inspect(&addrs));
+    let found = addrs.iter().zip(fetch_expiries(&addrs));
     found.filter_map(|(addr, expiry)| Some(expiry_warnings(addr, &expiry?))).flatten().collect()
 }
 
 /// Connects only if the user has TLS settings. A node without TLS would count the handshake as
 /// invalid traffic.
-fn inspect(addrs: &[&str]) -> Vec<Option<Expiry>> {
+fn fetch_expiries(addrs: &[&str]) -> Vec<Option<Expiry>> {
     let has_ca = std::env::var_os("RAFTQ_CA").is_some()
         || credentials::setting(credentials::KNOWN).is_some_and(|path| path.exists());
     if has_ca { fetch_node_cert_expiries(addrs, INSPECTION_TIMEOUT) } else { Vec::new() }

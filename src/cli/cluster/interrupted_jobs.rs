@@ -20,13 +20,17 @@ const NAMED_MAX: usize = 10;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns warnings about the jobs that stopping `nodes` would interrupt, one line each.
-pub(super) fn warnings(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Vec<String> {
-    collect_warnings(nodes, loses_quorum, session).unwrap_or_else(|failure| {
+pub(super) fn interruption_warnings(
+    nodes: &[NodeId],
+    loses_quorum: bool,
+    session: &Session,
+) -> Vec<String> {
+    fetch_interruption_warnings(nodes, loses_quorum, session).unwrap_or_else(|failure| {
         vec![format!("raftq: cannot list the jobs that would be interrupted: {}", failure.message)]
     })
 }
 
-fn collect_warnings(
+fn fetch_interruption_warnings(
     nodes: &[NodeId],
     loses_quorum: bool,
     session: &Session,
@@ -36,13 +40,14 @@ fn collect_warnings(
     let mut lines = Vec::new();
     for worker in &built_in {
         lines.extend(interruption_warning_lines(
-            &running_jobs(Some(worker.clone()), session)?,
+            &fetch_running_jobs(Some(worker.clone()), session)?,
             &format!("on worker {worker}, which stops with its node"),
             &format!("To let them finish first: {program} worker drain {worker} --wait"),
         ));
     }
     if loses_quorum {
-        let (mut page, leased) = (running_jobs(None, session)?, leased_jobs(session)?);
+        let (mut page, leased) =
+            (fetch_running_jobs(None, session)?, fetch_long_lease_jobs(session)?);
         let is_listed = |job: &JobView| job.worker.as_ref().is_some_and(|it| built_in.contains(it));
         page.jobs.retain(|job| !is_listed(job) && !leased.contains(&job.id));
         lines.extend(interruption_warning_lines(
@@ -57,7 +62,7 @@ fn collect_warnings(
     Ok(lines)
 }
 
-fn running_jobs(worker: Option<WorkerId>, session: &Session) -> Result<Page, Failure> {
+fn fetch_running_jobs(worker: Option<WorkerId>, session: &Session) -> Result<Page, Failure> {
     let (status, limit) = (Some(Status::Running), u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX));
     let filter = Filter { status, worker, limit, previews: true, ..Filter::default() };
     let request = Request::ListJobs(Box::new(filter));
@@ -66,7 +71,7 @@ fn running_jobs(worker: Option<WorkerId>, session: &Session) -> Result<Page, Fai
 }
 
 /// Returns the jobs that have a long lease. A cluster below level 8 has none.
-fn leased_jobs(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
+fn fetch_long_lease_jobs(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
     let request = Request::ListLeases { job: None, worker: None };
     let reply = session.client().call(request, CallOptions::timeout(LOOKUP_TIMEOUT));
     let refusal = reply.as_ref().err().and_then(|error| error.refusal());
@@ -86,7 +91,7 @@ fn interruption_warning_lines(page: &Page, which: &str, remedy: &str) -> Vec<Str
     let at_least = if page.next.is_some() { "at least " } else { "" };
     let count = format_job_count(page.jobs.len() as u64);
     let mut lines = vec![format!("raftq: stopping would interrupt {at_least}{count} {which}:")];
-    lines.extend(page.jobs.iter().take(NAMED_MAX).map(row));
+    lines.extend(page.jobs.iter().take(NAMED_MAX).map(format_interrupted_job));
     if page.jobs.len() > NAMED_MAX {
         lines.push(format!("  and {} more", page.jobs.len() - NAMED_MAX));
     }
@@ -94,7 +99,7 @@ fn interruption_warning_lines(page: &Page, which: &str, remedy: &str) -> Vec<Str
     lines
 }
 
-fn row(job: &JobView) -> String {
+fn format_interrupted_job(job: &JobView) -> String {
     let worker = job.worker.as_ref().map(WorkerId::as_str).unwrap_or_default();
     let fails = job.options.as_ref().is_some_and(|options| {
         options.is_at_most_once() || options.interruptions.is_some_and(|max| job.interrupted >= max)

@@ -98,28 +98,31 @@ pub(in crate::cli) fn run(args: &LimitsArgs, session: &Session, out: &mut Out) -
     }
     let lease = match args.lease {
         Some(lease) => lease,
-        None => leases::default_lease(session)?,
+        None => leases::fetch_default_lease(session)?,
     };
     // The lease purges nothing.
     let retention = LimitsChange { lease: None, ..change };
     let (limits, purge) = if args.purge.dry_run {
-        (change.applied_to(session.limits()?), Some(Purge::preview(retention, None, session)?))
+        (
+            change.applied_to(session.fetch_limits()?),
+            Some(Purge::preview(retention, None, session)?),
+        )
     } else if change == LimitsChange::default() {
-        (session.limits()?, None)
+        (session.fetch_limits()?, None)
     } else if retention == LimitsChange::default() {
         (session.change_limits(change)?, None)
     } else {
-        let purge = args.purge.confirm(Purge::preview(retention, None, session))?;
-        (session.change_limits(change)?, purge.inspect(|purge| purge.report()))
+        let purge = args.purge.confirm_purge(Purge::preview(retention, None, session))?;
+        (session.change_limits(change)?, purge.inspect(|purge| purge.print_notice()))
     };
-    show(&limits, lease, purge, args.purge.dry_run, session, out)?;
-    if let Some(warning) = memory_warning(&limits) {
+    print_limits(&limits, lease, purge, args.purge.dry_run, session, out)?;
+    if let Some(warning) = memory_limit_warning(&limits) {
         narrate(&format!("raftq: {warning}"));
     }
     Ok(Exit::Ok)
 }
 
-fn show(
+fn print_limits(
     limits: &Limits,
     lease: Lease,
     purge: Option<Purge>,
@@ -146,10 +149,10 @@ fn show(
     for (name, value) in [
         ("finished-keep", limits.finished_count_max.to_string()),
         ("finished-age", format_ms(limits.finished_age_ms_max)),
-        ("finished-bytes", format_size(limits.finished_bytes_max)),
+        ("finished-bytes", format_exact_size(limits.finished_bytes_max)),
         ("dead-age", format_ms(limits.dead_age_ms_max)),
-        ("dead-bytes", format_size(limits.dead_bytes_max)),
-        ("resident-max", format_size(limits.resident_bytes_max)),
+        ("dead-bytes", format_exact_size(limits.dead_bytes_max)),
+        ("resident-max", format_exact_size(limits.resident_bytes_max)),
         ("lease", lease.to_string()),
     ] {
         table.row(vec![name.into(), value]);
@@ -162,7 +165,7 @@ fn show(
 }
 
 /// Writes a size exactly, in the largest unit that divides it.
-fn format_size(bytes: u64) -> String {
+fn format_exact_size(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = units.into_iter().find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
     unit.map_or_else(|| bytes.to_string(), |(shift, name)| format!("{}{name}", bytes >> shift))
@@ -170,8 +173,8 @@ fn format_size(bytes: u64) -> String {
 
 /// Returns a warning if the memory limit would purge jobs before they reach `--finished-bytes` or
 /// `--dead-bytes`.
-pub(crate) fn memory_warning(limits: &Limits) -> Option<String> {
-    let share = limits.ended_memory_bytes_max();
+pub(crate) fn memory_limit_warning(limits: &Limits) -> Option<String> {
+    let share = limits.finished_memory_bytes_max();
     let flags =
         [("--finished-bytes", limits.finished_bytes_max), ("--dead-bytes", limits.dead_bytes_max)];
     let above: Vec<&str> =
@@ -181,7 +184,7 @@ pub(crate) fn memory_warning(limits: &Limits) -> Option<String> {
             "{} can be reached only by payloads on disk. In memory, finished jobs and failed jobs \
              are each limited to a quarter of --resident-max ({})",
             above.join(" and "),
-            format_size(share)
+            format_exact_size(share)
         )
     })
 }
@@ -189,7 +192,7 @@ pub(crate) fn memory_warning(limits: &Limits) -> Option<String> {
 /// Warns wherever a cluster limit overrides a queue's retention rule.
 pub(in crate::cli) fn warn_if_retention_overridden(rule: &Retain, session: &Session) {
     // Earlier releases do not support this request.
-    let Ok(limits) = session.limits() else { return };
+    let Ok(limits) = session.fetch_limits() else { return };
     let count: fn(u64) -> String = |count| count.to_string();
     for (asked, limit, flag, write) in [
         (rule.count, limits.finished_count_max, "--finished-keep", count),

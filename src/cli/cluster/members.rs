@@ -63,7 +63,7 @@ struct MayStopShape<'a> {
     why: &'a str,
 }
 
-pub(in crate::cli) fn remove(args: &RemoveArgs, session: &Session, out: &mut Out) -> Outcome {
+pub(in crate::cli) fn run_remove(args: &RemoveArgs, session: &Session, out: &mut Out) -> Outcome {
     let MembersChanged { id, changed, voters } = session.remove_node(NodeId(args.id))?;
     if session.json() {
         out.json(&RemovedShape { id: Number(id.0), changed, voters })?;
@@ -91,9 +91,9 @@ pub(super) fn run_may_stop(
     let deadline = Deadline::after(session.limit());
     let ids: Vec<NodeId> = args.ids.iter().copied().map(NodeId).collect();
     let (mut looks, mut looks_min, mut goal) = (0, CHECKS_MIN, Index(0));
-    let mut interval = PollInterval::up_to(POLL_PAUSE);
+    let mut interval = PollInterval::with_max_pause(POLL_PAUSE);
     let (verdict, keeps_quorum) = loop {
-        let quorum = session.health(None).and_then(|health| {
+        let quorum = session.fetch_health(None).and_then(|health| {
             // The goal stays for a few checks, so that a busy node can reach it.
             if looks % CHECKS_MIN == 0 {
                 goal = health.status.commit_index;
@@ -102,7 +102,7 @@ pub(super) fn run_may_stop(
             if voters().all(|it| it.is_alive) && health.status.in_sync.len() < voters().count() {
                 looks_min = CHECKS_MIN_IF_ALIVE;
             }
-            check_quorum(&health, &ids, goal, is_ready)
+            check_quorum_without_nodes(&health, &ids, goal, is_ready)
         });
         let keeps_quorum = quorum.as_ref().ok().map(Result::is_ok);
         let verdict = quorum.and_then(|verdict| verdict);
@@ -124,7 +124,8 @@ pub(super) fn run_may_stop(
         out.line(why)?;
     }
     out.flush()?;
-    let warnings = keeps_quorum.map(|keeps| interrupted_jobs::warnings(&ids, !keeps, session));
+    let warnings =
+        keeps_quorum.map(|keeps| interrupted_jobs::interruption_warnings(&ids, !keeps, session));
     warnings.iter().flatten().for_each(|line| narrate(line));
     verdict.map(|_why| Exit::Ok)
 }
@@ -132,7 +133,7 @@ pub(super) fn run_may_stop(
 /// Explains whether the cluster keeps its quorum without these nodes. The outer error is any other
 /// obstacle. A remaining node counts only if it has stored the entries up to `goal`, has no problem
 /// that would stop submits, and can reach the others.
-fn check_quorum(
+fn check_quorum_without_nodes(
     health: &Health,
     ids: &[NodeId],
     goal: Index,
@@ -161,7 +162,7 @@ fn check_quorum(
     let has_all = |node: &NodeStatus| node.match_index >= goal || status.leader == Some(node.id);
     let up: Vec<NodeId> = match status.in_sync.as_slice() {
         [] => rest().filter(|it| it.is_alive && is_ready(&it.addr)).map(|it| it.id).collect(),
-        _ => health.connected_voters_excluding(ids, &has_all),
+        _ => health.largest_healthy_voter_set_without(ids, &has_all),
     };
     let down: Vec<NodeId> = rest().map(|node| node.id).filter(|id| !up.contains(id)).collect();
     let voters = status.voters().count();

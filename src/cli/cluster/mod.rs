@@ -169,7 +169,7 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
         ClusterVerb::Leader => print_current_leader(session, out),
         ClusterVerb::Ready(args) => run_ready(args, session, out),
         ClusterVerb::Transfer(args) => run_transfer(args, session, out),
-        ClusterVerb::Remove(args) => members::remove(args, session, out),
+        ClusterVerb::Remove(args) => members::run_remove(args, session, out),
         ClusterVerb::MayStop(args) => {
             let tls = credentials::encryption()?;
             let (names, deadline) = (Names::default(), Deadline::after(session.limit()));
@@ -193,11 +193,11 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
 /// Returns the reason why the cluster is unhealthy, or `None` if it is healthy.
 #[must_use]
 pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, String)> {
-    health_problem(&Health::from_status(status.clone()), alive_min)
+    unhealthy_exit_and_reason(&Health::from_status(status.clone()), alive_min)
 }
 
 /// Like [`fault`], with all findings. An unreachable node counts only towards `alive_min`.
-fn health_problem(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)> {
+fn unhealthy_exit_and_reason(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)> {
     let Health { status, findings } = health;
     if !status.from_leader {
         let who = status.node;
@@ -226,22 +226,23 @@ fn health_problem(health: &Health, alive_min: Option<usize>) -> Option<(Exit, St
 fn run_status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let mut last: Option<Result<Health, Failure>> = None;
-    let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
+    let mut interval = PollInterval::with_max_pause(POLL_PAUSE_MAX);
     loop {
-        let seen = session.health(deadline.left());
+        let seen = session.fetch_health(deadline.left());
         let wanted = |Health { status, .. }: &Health| {
             if args.wait { Some(args.alive.unwrap_or(status.nodes.len())) } else { args.alive }
         };
-        let is_well = seen.as_ref().is_ok_and(|seen| health_problem(seen, wanted(seen)).is_none());
+        let is_well =
+            seen.as_ref().is_ok_and(|seen| unhealthy_exit_and_reason(seen, wanted(seen)).is_none());
         let retries = seen.as_ref().is_ok()
             || seen.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable);
         if is_well || !args.wait || !retries || deadline.has_passed() {
             // Prefer the previous result, because the deadline may have cut the last poll short.
             let seen = last.filter(|_| seen.is_err()).unwrap_or(seen);
             let seen = seen.map_err(|failure| with_certificate_hints(failure, session))?;
-            let (seen, behind) = measure_catch_up(seen, deadline, session);
-            let shown = show(&seen, &behind, session, out);
-            return match health_problem(&seen, wanted(&seen)) {
+            let (seen, behind) = poll_for_lagging_nodes(seen, deadline, session);
+            let shown = print_status(&seen, &behind, session, out);
+            return match unhealthy_exit_and_reason(&seen, wanted(&seen)) {
                 None => shown.map(|()| Exit::Ok),
                 // An unhealthy cluster takes precedence over an output error.
                 Some((exit, why)) => Err(Failure::new(exit, why)),
@@ -270,7 +271,7 @@ struct StatusShape {
 
 /// Polls again after half a second if a node may lack committed entries. If the entries are still
 /// missing, the node is catching up.
-fn measure_catch_up(
+fn poll_for_lagging_nodes(
     health: Health,
     deadline: Deadline,
     session: &Session,
@@ -283,7 +284,7 @@ fn measure_catch_up(
         return (health, Vec::new());
     }
     std::thread::sleep(deadline.left_at_most(LAG_PAUSE));
-    match session.health(Some(deadline.left_at_most(READY_TIMEOUT_MAX))) {
+    match session.fetch_health(Some(deadline.left_at_most(READY_TIMEOUT_MAX))) {
         Ok(second) => {
             let behind = behind(first, &second.status, LAG_PAUSE);
             (second, behind)
@@ -292,16 +293,16 @@ fn measure_catch_up(
     }
 }
 
-fn show(
+fn print_status(
     Health { status, findings }: &Health,
     behind: &[Behind],
     session: &Session,
     out: &mut Out,
 ) -> Result<(), Failure> {
-    let certificates = Certificates::inspect(status);
+    let certificates = Certificates::fetch_from_members(status);
     if session.json() {
         let cluster = ClusterShape::new(status, behind).with_findings(findings);
-        out.json(&StatusShape { cluster, certificates: certificates.to_shapes() })?;
+        out.json(&StatusShape { cluster, certificates: certificates.to_json_shapes() })?;
         return out.flush();
     }
     let leader = match status.leader {
@@ -388,7 +389,7 @@ fn run_transfer(args: &TransferArgs, session: &Session, out: &mut Out) -> Outcom
         )),
         Some(_) | None => failure,
     })?;
-    await_leader(to, term, session)?;
+    await_leader_retrying_transfer(to, term, session)?;
     if session.json() {
         out.json(&TransferShape { to: Number(to.0) })?;
     } else {
@@ -399,8 +400,12 @@ fn run_transfer(args: &TransferArgs, session: &Session, out: &mut Out) -> Outcom
 }
 
 /// Waits for the first leader after `term`, and fails unless it is the expected one.
-fn await_leader(expected: NodeId, term: Term, session: &Session) -> Result<(), Failure> {
-    let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
+fn await_leader_retrying_transfer(
+    expected: NodeId,
+    term: Term,
+    session: &Session,
+) -> Result<(), Failure> {
+    let mut interval = PollInterval::with_max_pause(POLL_PAUSE_MAX);
     let (mut tries, mut deadline) = (1, Deadline::after(Some(TRANSFER_TIMEOUT)));
     loop {
         let status = session.status()?;
@@ -495,7 +500,7 @@ fn run_ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let addrs = &session.target().addrs;
     let tls = credentials::encryption()?;
-    let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
+    let mut interval = PollInterval::with_max_pause(POLL_PAUSE_MAX);
     let names = Names::default();
     one_request::resolve_host_names(&names, addrs, deadline.left_at_most(LOOKUP_TIMEOUT_MAX));
     loop {
@@ -512,7 +517,7 @@ fn run_ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
                 continue;
             }
         }
-        let shown = show_ready(addrs, &answers, session, out);
+        let shown = print_readiness(addrs, &answers, session, out);
         if missing > 0 {
             let text = format!("{missing} of {} nodes are not ready", addrs.len());
             return Err(Failure::new(Exit::Unhealthy, text));
@@ -521,7 +526,7 @@ fn run_ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-fn show_ready(
+fn print_readiness(
     addrs: &[String],
     answers: &[Result<(), String>],
     session: &Session,
@@ -556,7 +561,7 @@ fn check_ready(
 fn parse_readiness(status: u16, body: &str) -> Result<(), String> {
     match body.lines().next().filter(|first| !first.is_empty()) {
         _ if status == 200 => Ok(()),
-        Some(first) => Err(NOT_READY.after(first).unwrap_or(first).to_owned()),
+        Some(first) => Err(NOT_READY.text_after(first).unwrap_or(first).to_owned()),
         None => Err(format!("it responded with status {status}")),
     }
 }

@@ -44,19 +44,20 @@ impl ConfigFile {
         if bytes.len() as u64 > BYTES_MAX {
             return Err(failed("larger than 1 MiB: is this the config file?"));
         }
-        let text = decode(&bytes).ok_or_else(|| failed("unknown encoding: save it as UTF-8"))?;
+        let text = decode_utf8_or_utf16(&bytes)
+            .ok_or_else(|| failed("unknown encoding: save it as UTF-8"))?;
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         Ok(Self { path: path.to_owned(), text })
     }
 
     /// Returns whether the file is valid TOML and has this key.
-    pub(in crate::cli) fn has(&self, key: &str) -> bool {
+    pub(in crate::cli) fn has_toml_key(&self, key: &str) -> bool {
         DeTable::parse(&self.text)
             .is_ok_and(|table| table.get_ref().keys().any(|it| it.get_ref() == key))
     }
 
     /// Returns the file's settings for a subcommand in line order, or the first error.
-    pub(in crate::cli) fn settings<'a>(
+    pub(in crate::cli) fn parse_settings<'a>(
         &self,
         verb: &'a Command,
     ) -> Result<Vec<Setting<'a>>, Failure> {
@@ -80,7 +81,7 @@ impl ConfigFile {
                 ));
             }
             let name = key.replace('_', "-");
-            let Some(flag) = configurable_flags(verb).find(|flag| key_of(flag) == name) else {
+            let Some(flag) = configurable_flags(verb).find(|flag| config_key(flag) == name) else {
                 let all = format!("The keys are the long flags: raftq {} --help", verb.get_name());
                 let why = format!("unknown key; the nearest is `{}`", closest_key(&name, verb));
                 return Err(wrong(&why).hint(all));
@@ -92,7 +93,7 @@ impl ConfigFile {
                     first.line
                 )));
             }
-            let values = values_for(flag, value).map_err(|why| wrong(&why))?;
+            let values = toml_to_flag_values(flag, value).map_err(|why| wrong(&why))?;
             settings.push(Setting { flag, values, line });
         }
         Ok(settings)
@@ -110,7 +111,7 @@ impl ConfigFile {
 impl Setting<'_> {
     /// Converts the setting to command-line arguments.
     pub(in crate::cli) fn to_args(&self) -> Vec<String> {
-        let flag = format!("--{}", key_of(self.flag));
+        let flag = format!("--{}", config_key(self.flag));
         if is_switch(self.flag) {
             Vec::from_iter((self.values == ["true"]).then_some(flag))
         } else if consumes_remaining_args(self.flag) && !self.values.is_empty() {
@@ -123,13 +124,14 @@ impl Setting<'_> {
 
 /// Returns the flags that a config file may set. The subcommand must already be built.
 pub(super) fn configurable_flags(verb: &Command) -> impl Iterator<Item = &Arg> {
-    let is_key = |flag: &&Arg| !flag.is_hide_set() && !["", "help", FLAG].contains(&key_of(flag));
+    let is_key =
+        |flag: &&Arg| !flag.is_hide_set() && !["", "help", FLAG].contains(&config_key(flag));
     // Global options apply only to clients. A node would silently ignore them.
     let asks = verb.get_name() != "node";
     verb.get_arguments().filter(is_key).filter(move |flag| asks || !flag.is_global_set())
 }
 
-pub(super) fn key_of(flag: &Arg) -> &str {
+pub(super) fn config_key(flag: &Arg) -> &str {
     flag.get_long().unwrap_or_default()
 }
 
@@ -151,11 +153,11 @@ fn takes_comma_separated_list(flag: &Arg) -> bool {
 fn closest_key<'a>(name: &str, verb: &'a Command) -> &'a str {
     let name = name.to_ascii_lowercase();
     let likeness = |key: &str| strsim::jaro_winkler(&name, key);
-    let keys = configurable_flags(verb).map(key_of);
+    let keys = configurable_flags(verb).map(config_key);
     keys.max_by(|one, other| likeness(one).total_cmp(&likeness(other))).unwrap_or_default()
 }
 
-fn values_for(flag: &Arg, value: &DeValue<'_>) -> Result<Vec<String>, String> {
+fn toml_to_flag_values(flag: &Arg, value: &DeValue<'_>) -> Result<Vec<String>, String> {
     if is_switch(flag) {
         let is_on = value.as_bool().ok_or("write true or false, without quotes")?;
         return Ok(vec![is_on.to_string()]);
@@ -206,7 +208,7 @@ fn validate_value(flag: &Arg, value: &str) -> Result<(), String> {
 }
 
 /// Detects UTF-16 by its byte order mark, or by a zero byte beside the first character.
-fn decode(bytes: &[u8]) -> Option<String> {
+fn decode_utf8_or_utf16(bytes: &[u8]) -> Option<String> {
     let unit = match bytes {
         [0xFF, 0xFE, ..] | [_, 0, ..] => u16::from_le_bytes,
         [0xFE, 0xFF, ..] | [0, ..] => u16::from_be_bytes,

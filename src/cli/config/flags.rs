@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 
-use crate::cli::config::file::{ConfigFile, FLAG, Setting, consumes_remaining_args, key_of};
+use crate::cli::config::file::{ConfigFile, FLAG, Setting, config_key, consumes_remaining_args};
 use crate::cli::support::exit::Failure;
 use crate::worker::hung_paths;
 
@@ -22,8 +22,8 @@ pub(in crate::cli) fn expand_config_flag(
     // The `--config` argument may belong to a job's command rather than to raftq.
     let Ok(Some(path)) = given.try_get_one::<PathBuf>(FLAG) else { return Ok(args) };
     let file = hung_paths::run_and_warn_if_slow("--config", path, || ConfigFile::read(path))?;
-    let settings = effective_settings(&file, &verb, &given)?;
-    Ok(insert(args, at, &settings))
+    let settings = settings_not_overridden(&file, &verb, &given)?;
+    Ok(insert_settings_into_args(args, at, &settings))
 }
 
 /// Parses the subcommand and its arguments, tolerating missing required flags.
@@ -38,7 +38,7 @@ pub(super) fn parse_leniently(
 
 /// Lets `--join` accept any text, because a ticket is expanded only after the file is read.
 pub(super) fn allow_any_join_value(grammar: Command) -> Command {
-    let admit = |flag: Arg| match key_of(&flag) {
+    let admit = |flag: Arg| match config_key(&flag) {
         "join" => flag.value_parser(clap::value_parser!(String)),
         _ => flag,
     };
@@ -47,7 +47,7 @@ pub(super) fn allow_any_join_value(grammar: Command) -> Command {
 
 /// Returns the settings that still apply. A given flag overrides its own setting and any
 /// conflicting setting.
-pub(super) fn effective_settings<'a>(
+pub(super) fn settings_not_overridden<'a>(
     file: &ConfigFile,
     verb: &'a Command,
     given: &ArgMatches,
@@ -57,7 +57,7 @@ pub(super) fn effective_settings<'a>(
         source.is_some_and(|source| source != ValueSource::DefaultValue)
     };
     let excludes = |one: &Arg, other: &Arg| verb.get_arg_conflicts_with(one).contains(&other);
-    let mut settings = file.settings(verb)?;
+    let mut settings = file.parse_settings(verb)?;
     for flag in verb.get_arguments().filter(is_given) {
         settings
             .retain(|it| it.flag != flag && !excludes(flag, it.flag) && !excludes(it.flag, flag));
@@ -66,7 +66,7 @@ pub(super) fn effective_settings<'a>(
 }
 
 /// Inserts settings before the argument at `at`. A flag that must come last is appended.
-pub(in crate::cli) fn insert(
+pub(in crate::cli) fn insert_settings_into_args(
     mut args: Vec<OsString>,
     at: usize,
     settings: &[Setting<'_>],

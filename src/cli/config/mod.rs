@@ -11,9 +11,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
 
-use crate::cli::config::file::{ConfigFile, Setting, configurable_flags, key_of};
+use crate::cli::config::file::{ConfigFile, Setting, config_key, configurable_flags};
 use crate::cli::config::flags::{
-    allow_any_join_value, effective_settings, insert, parse_leniently,
+    allow_any_join_value, insert_settings_into_args, parse_leniently, settings_not_overridden,
 };
 use crate::cli::node::{self, NodeArgs};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
@@ -102,29 +102,34 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
     let packaged = if named.worker { "/etc/raftq/worker.toml" } else { "/etc/raftq/raftq.toml" };
     let path = named.file.as_deref().or(named.config.as_deref()).unwrap_or(Path::new(packaged));
     let file = ConfigFile::read(path)?;
-    let is_worker = named.worker || ["commands", "exec", "queue"].iter().any(|key| file.has(key));
+    let is_worker =
+        named.worker || ["commands", "exec", "queue"].iter().any(|key| file.has_toml_key(key));
     let name = if is_worker { "worker" } else { "node" };
     let line = [vec!["raftq".into(), name.into()], named.flags.clone()].concat();
     let (verb, given) = parse_leniently(&line, grammar.clone())
         .ok_or_else(|| Failure::usage(format!("for the flags, see raftq {name} --help")))?;
-    let settings = effective_settings(&file, &verb, &given)?;
-    let line = insert(line, 2, &settings);
+    let settings = settings_not_overridden(&file, &verb, &given)?;
+    let line = insert_settings_into_args(line, 2, &settings);
     let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    let found =
-        parse(&line, allow_any_join_value(grammar.clone()), name, |_| true).map_err(wrong)?;
+    let found = parse_partial_args(&line, allow_any_join_value(grammar.clone()), name, |_| true)
+        .map_err(wrong)?;
     match args.verb {
         ConfigVerb::Show(_) => {
-            show(configurable_flags(&verb).map(|flag| row(flag, &found, &settings)), json, out)?;
+            print_settings(
+                configurable_flags(&verb).map(|flag| redacted_setting_row(flag, &found, &settings)),
+                json,
+                out,
+            )?;
         }
         ConfigVerb::Check(_) => {
-            let has_ticket = values(&found, "join").iter().any(|value| is_ticket(value));
-            let is_filled_in = |flag: &Arg| has_ticket && TICKET_FLAGS.contains(&key_of(flag));
+            let has_ticket = raw_flag_values(&found, "join").iter().any(|value| is_ticket(value));
+            let is_filled_in = |flag: &Arg| has_ticket && TICKET_FLAGS.contains(&config_key(flag));
             let grammar = if has_ticket { allow_any_join_value(grammar) } else { grammar };
-            let whole = parse(&line, grammar, name, is_filled_in).map_err(wrong)?;
+            let whole = parse_partial_args(&line, grammar, name, is_filled_in).map_err(wrong)?;
             if has_ticket {
-                check_fetched_certificates(&whole).map_err(wrong)?;
+                check_certificates_if_present(&whole).map_err(wrong)?;
             } else {
-                check(name, &whole).map_err(wrong)?;
+                validate_args(name, &whole).map_err(wrong)?;
             }
             let file = path.display().to_string();
             if json {
@@ -138,7 +143,7 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
 }
 
 /// Parses a command line in which some of the required flags may be missing.
-fn parse(
+fn parse_partial_args(
     line: &[OsString],
     grammar: Command,
     name: &str,
@@ -149,23 +154,23 @@ fn parse(
         false => flag,
     };
     let grammar = grammar.mut_subcommand(name, |verb| verb.mut_args(relax));
-    let mut all = grammar.try_get_matches_from(line).map_err(without_usage)?;
+    let mut all = grammar.try_get_matches_from(line).map_err(error_without_usage)?;
     Ok(all.remove_subcommand().expect("the grammar requires a subcommand").1)
 }
 
 /// Removes the usage text from an error, because the user did not type that command.
-fn without_usage(error: clap::Error) -> String {
+fn error_without_usage(error: clap::Error) -> String {
     let text = error.to_string();
     text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().to_owned()
 }
 
 /// Performs the checks that clap cannot express.
-fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
+fn validate_args(name: &str, found: &ArgMatches) -> Result<(), String> {
     if name == "worker" {
-        let args = WorkerOptions::from_arg_matches(found).map_err(without_usage)?;
-        return worker::check(&args).map_err(|failure| failure.message);
+        let args = WorkerOptions::from_arg_matches(found).map_err(error_without_usage)?;
+        return worker::validate_options(&args).map_err(|failure| failure.message);
     }
-    let args = NodeArgs::from_arg_matches(found).map_err(without_usage)?;
+    let args = NodeArgs::from_arg_matches(found).map_err(error_without_usage)?;
     node::check_auth_options(&args)?;
     args.equipment.validation_error(args.slots).map_or(Ok(()), Err)?;
     let config = node::config(args);
@@ -183,14 +188,14 @@ fn check_certificates(dir: &Path, id: Option<NodeId>) -> Result<(), String> {
 
 /// Checks the certificates that an earlier start fetched with a ticket. Missing certificates are
 /// not fetched, because that would use up the ticket.
-fn check_fetched_certificates(found: &ArgMatches) -> Result<(), String> {
+fn check_certificates_if_present(found: &ArgMatches) -> Result<(), String> {
     let beside_data = |data: String| {
         let mut dir = Path::new(&data).components().collect::<PathBuf>().into_os_string();
         dir.push("-tls");
         PathBuf::from(dir)
     };
-    let named = values(found, "tls").pop().map(PathBuf::from);
-    let dir = named.or_else(|| values(found, "data").pop().map(beside_data));
+    let named = raw_flag_values(found, "tls").pop().map(PathBuf::from);
+    let dir = named.or_else(|| raw_flag_values(found, "data").pop().map(beside_data));
     let dir = dir.filter(|dir| dir.join(CERTIFICATE).exists());
     dir.map_or(Ok(()), |dir| check_certificates(&dir, None))
 }
@@ -205,13 +210,17 @@ fn is_ticket(_value: &str) -> bool {
     false
 }
 
-fn values(found: &ArgMatches, id: &str) -> Vec<String> {
+fn raw_flag_values(found: &ArgMatches, id: &str) -> Vec<String> {
     let raw = found.try_get_raw(id).ok().flatten().into_iter().flatten();
     raw.map(|value| value.to_string_lossy().into_owned()).collect()
 }
 
-fn row<'a>(flag: &'a Arg, found: &ArgMatches, settings: &[Setting<'_>]) -> SettingRow<'a> {
-    let (key, id) = (key_of(flag), flag.get_id().as_str());
+fn redacted_setting_row<'a>(
+    flag: &'a Arg,
+    found: &ArgMatches,
+    settings: &[Setting<'_>],
+) -> SettingRow<'a> {
+    let (key, id) = (config_key(flag), flag.get_id().as_str());
     let line = settings.iter().find(|it| it.flag == flag).map(|it| it.line);
     let (source, variable) = match (line, found.value_source(id)) {
         (Some(_), _) => ("file", None),
@@ -221,7 +230,8 @@ fn row<'a>(flag: &'a Arg, found: &ArgMatches, settings: &[Setting<'_>]) -> Setti
         }
         (None, _) => ("default", None),
     };
-    let values = values(found, id).into_iter().map(|value| redact_secret(key, value)).collect();
+    let values =
+        raw_flag_values(found, id).into_iter().map(|value| redact_secret(key, value)).collect();
     SettingRow { key, values, source, line, variable }
 }
 
@@ -235,7 +245,7 @@ fn redact_secret(key: &str, value: String) -> String {
     }
 }
 
-fn show<'a>(
+fn print_settings<'a>(
     mut rows: impl Iterator<Item = SettingRow<'a>>,
     json: bool,
     out: &mut Out,

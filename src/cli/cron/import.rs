@@ -25,7 +25,7 @@ use crate::cli::workers::{self, Need};
 use crate::clock;
 use crate::collections::CollectExt;
 use crate::format::crontab::{self, Item, Line, UserColumn};
-use crate::format::display::{command_line, plain};
+use crate::format::display::{format_command_line, plain};
 use crate::format::number::Number;
 use crate::format::text_encoding;
 use crate::format::{new_job, schedule, times};
@@ -142,10 +142,15 @@ pub(crate) struct ApplyOptions {
 }
 
 /// Runs `cron import`, which never changes or removes a cron.
-pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) -> Outcome {
+pub(super) fn run_import(options: &ImportOptions, session: &Session, out: &mut Out) -> Outcome {
     let (args, on_failure) = (&options.args, options.added.on_failure.as_deref());
-    let plan =
-        ImportPlan::new(&read(&args.file)?, args, on_failure, ImportScope::Nothing, session)?;
+    let plan = ImportPlan::new(
+        &read_crontab(&args.file)?,
+        args,
+        on_failure,
+        ImportScope::Nothing,
+        session,
+    )?;
     plan.execute(session, out)?;
     if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
         narrate("raftq: nothing to import: the file has no schedules");
@@ -156,7 +161,7 @@ pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) 
         narrate(&format!(
             "raftq: kept these crons, which are no longer in {source} (use cron apply to remove \
              them): {}",
-            format_names(&gone)
+            format_truncated_name_list(&gone)
         ));
     }
     match plan.rejected_changes().count() {
@@ -168,15 +173,16 @@ pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) 
     }
 }
 
-pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Outcome {
+pub(super) fn run_apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Outcome {
     let (file, on_failure) = (&args.read.args, args.read.added.on_failure.as_deref());
-    let text = read(&file.file)?;
+    let text = read_crontab(&file.file)?;
     let scope = if args.all { ImportScope::All } else { ImportScope::Own };
     let mut plan = ImportPlan::new(&text, file, on_failure, scope, session)?;
-    fail_on_rejections(plan.rejected_changes(), session, out)?;
+    report_and_fail_if_rejected(plan.rejected_changes(), session, out)?;
     let (gone, others) = (plan.unmatched_crons(true), plan.unmatched_crons(false));
     let lost = [gone.as_slice(), &plan.rewritten].concat();
-    let doubt = if lost.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
+    let doubt = if lost.len() == plan.crons.values().filter(|cron| plan.manages_cron(cron)).count()
+    {
         Some("contains none of its existing crons")
     } else {
         (!text.ends_with('\n')).then_some("may be cut off (no final newline)")
@@ -185,18 +191,18 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
         let message = format!(
             "nothing was changed: {} {doubt}, and would remove or overwrite {}",
             plan.source,
-            format_names(&lost)
+            format_truncated_name_list(&lost)
         );
         return Err(Failure::usage(message).hint(
             "If that is intended, add --force. For a different file with the same name, add \
                 --source NAME.",
         ));
     }
-    fail_on_rejections(plan.ambiguous_matches.iter(), session, out)?;
+    report_and_fail_if_rejected(plan.ambiguous_matches.iter(), session, out)?;
     // Do the removals last, so that a run that fails halfway has removed nothing.
     let removals = gone.into_iter().map(|name| PlannedChange {
         line: None,
-        notes: plan.crons.get(&name).map(describe_cron_for_undo).into_iter().collect(),
+        notes: plan.crons.get(&name).map(describe_previous_cron).into_iter().collect(),
         action: Action::Remove(name),
     });
     plan.steps.extend(removals);
@@ -205,14 +211,14 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
         narrate(&format!(
             "raftq: kept these crons that did not come from {} (--all removes them): {}",
             plan.source,
-            format_names(&others)
+            format_truncated_name_list(&others)
         ));
     }
     Ok(Exit::Ok)
 }
 
 /// Reports rejected lines, and fails if there are any.
-fn fail_on_rejections<'a>(
+fn report_and_fail_if_rejected<'a>(
     refused: impl Iterator<Item = &'a PlannedChange>,
     session: &Session,
     out: &mut Out,
@@ -259,7 +265,7 @@ enum ParsedLine {
 }
 
 /// Returns each line's number, content and notes.
-fn parse(
+fn parse_crontab(
     text: &str,
     args: &FileArgs,
     on_failure: Option<&str>,
@@ -281,11 +287,11 @@ fn parse(
         on_failure: on_failure.map(|command| Arc::new(command.into())),
         options: None,
     };
-    let lines = crontab::parse_with_options(text, users, is_in_cron_d).into_iter();
+    let lines = crontab::parse_with_options_comments(text, users, is_in_cron_d).into_iter();
     let lines = lines.map(|(Line { number, read, mut notes }, comment)| {
         if on_failure.is_some() && matches!(&read, Ok(Item::Variable(name)) if name == "MAILTO") {
             // Do not recommend a flag that is already given.
-            notes.retain(|note| !NO_MAIL.is_in(note));
+            notes.retain(|note| !NO_MAIL.occurs_in(note));
         }
         let parsed = read.and_then(|item| match item {
             Item::Variable(name) => Ok(ParsedLine::Variable(name)),
@@ -327,7 +333,7 @@ impl<'a> ImportPlan<'a> {
         scope: ImportScope,
         session: &Session,
     ) -> Result<Self, Failure> {
-        let mut lines = parse(text, args, on_failure);
+        let mut lines = parse_crontab(text, args, on_failure);
         let file = args.file.file_name().filter(|name| *name != "-");
         let file = sanitize_name(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
         let mut plan = Self {
@@ -348,7 +354,7 @@ impl<'a> ImportPlan<'a> {
         let mut entries: Vec<&mut CronLine> = entries.collect();
         let specs = entries.iter().map(|line| line.entry.spec.clone()).collect_set();
         for cron in session.crons()? {
-            let is_needed = plan.owns(&cron) || specs.contains(&cron.spec);
+            let is_needed = plan.manages_cron(&cron) || specs.contains(&cron.spec);
             let cron = if is_needed { session.cron(&cron.name)? } else { cron };
             plan.crons.insert(cron.name.clone(), cron);
         }
@@ -358,7 +364,7 @@ impl<'a> ImportPlan<'a> {
                 ParsedLine::Variable(name) => Ok(Action::Set(name)),
                 ParsedLine::Cron(line) => {
                     plan.ambiguous_matches.extend(plan.ambiguous_match_error(number, &line));
-                    plan.choose_action(&line, &mut notes)
+                    plan.plan_action_for_line(&line, &mut notes)
                 }
             });
             plan.steps.push(PlannedChange {
@@ -370,15 +376,15 @@ impl<'a> ImportPlan<'a> {
         Ok(plan)
     }
 
-    fn owns(&self, cron: &CronView) -> bool {
+    fn manages_cron(&self, cron: &CronView) -> bool {
         self.scope == ImportScope::All || cron.source.as_ref() == Some(&self.source)
     }
 
     /// Assigns each line its cron's name, closest matches first.
     fn assign_names(&mut self, lines: &mut [&mut CronLine]) {
         let (own, mut others): (Vec<_>, Vec<_>) =
-            self.crons.values().partition(|cron| self.owns(cron));
-        matching::match_lines(lines, &own, Similarity::CommandAndSchedule);
+            self.crons.values().partition(|cron| self.manages_cron(cron));
+        matching::name_lines_after_similar_crons(lines, &own, Similarity::CommandAndSchedule);
         // The file may have been renamed. Match its lines to their old crons, so that no command
         // runs twice.
         others.retain(|cron| lines.iter().all(|line| line.entry.name.as_ref() != Some(&cron.name)));
@@ -387,17 +393,19 @@ impl<'a> ImportPlan<'a> {
             let is_twin = |known: &&CronView| {
                 known.body == body
                     && self
-                        .build_cron(line, &known.name)
-                        .is_ok_and(|cron| differences(&cron, known).is_empty())
+                        .build_and_validate_cron(line, &known.name)
+                        .is_ok_and(|cron| changed_fields(&cron, known).is_empty())
             };
             line.entry.name =
                 others.iter().position(is_twin).map(|place| others.remove(place).name.clone());
         }
-        let rescheduled = matching::match_lines(lines, &own, Similarity::Command);
+        let rescheduled =
+            matching::name_lines_after_similar_crons(lines, &own, Similarity::Command);
         if self.scope != ImportScope::Nothing {
             matching::mark_ambiguous_matches(lines, &own, &rescheduled);
-            matching::match_lines(lines, &own, Similarity::Edit);
-            self.rewritten = matching::match_lines(lines, &own, Similarity::Program);
+            matching::name_lines_after_similar_crons(lines, &own, Similarity::Edit);
+            self.rewritten =
+                matching::name_lines_after_similar_crons(lines, &own, Similarity::Program);
             matching::mark_ambiguous_new_lines(lines, &own);
         }
         matching::assign_default_names(lines, self.crons.keys());
@@ -414,12 +422,12 @@ impl<'a> ImportPlan<'a> {
         Some(PlannedChange {
             line: Some(number),
             action: Action::Reject(why),
-            notes: vec![describe_cron_for_undo(known)],
+            notes: vec![describe_previous_cron(known)],
         })
     }
 
     /// Builds the cron for a line, and runs the same validation as the leader.
-    fn build_cron(&self, line: &CronLine, name: &CronName) -> Result<NewCron, String> {
+    fn build_and_validate_cron(&self, line: &CronLine, name: &CronName) -> Result<NewCron, String> {
         let entry = &line.entry;
         // Keep an existing cron's time zone, so that applying the same file from another host does
         // not shift its schedule.
@@ -430,7 +438,7 @@ impl<'a> ImportPlan<'a> {
         let tz = tz.ok_or(
             "cannot determine this host's time zone: set it with --tz, such as Europe/Berlin",
         )?;
-        let Settings { queue, missed, options } = line.settings(known);
+        let Settings { queue, missed, options } = line.effective_settings(known);
         let cron = NewCron {
             name: name.clone(),
             spec: entry.spec.clone(),
@@ -444,7 +452,7 @@ impl<'a> ImportPlan<'a> {
         new_job::fault(&cron.body).or_else(|| cron.fault()).map_or(Ok(cron), Err)
     }
 
-    fn choose_action(
+    fn plan_action_for_line(
         &mut self,
         line: &CronLine,
         notes: &mut Vec<String>,
@@ -454,16 +462,16 @@ impl<'a> ImportPlan<'a> {
         if !self.matched.insert(name.clone()) {
             return Err(format!("an earlier line is also named {name}: {rename}"));
         }
-        let cron = self.build_cron(line, name)?;
+        let cron = self.build_and_validate_cron(line, name)?;
         let Some(known) = self.crons.get(name) else { return Ok(Action::Add(cron)) };
-        let changes = differences(&cron, known).join(", ");
+        let changes = changed_fields(&cron, known).join(", ");
         let origin = known.source.as_ref().map_or("cron add", CronName::as_str);
         let is_from_here = known.source.as_ref() == Some(&self.source);
         notes.extend(known.paused_ms.map(|_| "it stays paused".into()));
         match (changes.is_empty(), self.scope == ImportScope::Nothing) {
             (true, only_adds) if only_adds || is_from_here => return Ok(Action::Keep(cron)),
             (true, _) => {}
-            (false, _) if !self.owns(known) => {
+            (false, _) if !self.manages_cron(known) => {
                 return Err(format!(
                     "a cron named {name} already exists (from {origin}): remove that cron, or \
                      {rename}"
@@ -476,7 +484,7 @@ impl<'a> ImportPlan<'a> {
                 ));
             }
             (false, false) => {
-                notes.extend([format!("changed: {changes}"), describe_cron_for_undo(known)])
+                notes.extend([format!("changed: {changes}"), describe_previous_cron(known)])
             }
         }
         notes.extend(
@@ -496,7 +504,7 @@ impl<'a> ImportPlan<'a> {
         let crons = self
             .crons
             .values()
-            .filter(|cron| self.owns(cron) == own && !self.matched.contains(&cron.name));
+            .filter(|cron| self.manages_cron(cron) == own && !self.matched.contains(&cron.name));
         crons.map(|cron| cron.name.clone()).collect()
     }
 
@@ -629,7 +637,7 @@ fn first_fire_time(cron: &NewCron) -> Result<Millis, String> {
     slot.ok_or_else(|| format!("`{spec}` never fires"))
 }
 
-fn differences(cron: &NewCron, known: &CronView) -> Vec<&'static str> {
+fn changed_fields(cron: &NewCron, known: &CronView) -> Vec<&'static str> {
     let parts = [
         ("schedule", cron.spec == known.spec),
         ("zone", cron.tz == known.tz),
@@ -641,13 +649,14 @@ fn differences(cron: &NewCron, known: &CronView) -> Vec<&'static str> {
 }
 
 /// Describes a cron that is overwritten or removed, so that a mistake can be undone.
-fn describe_cron_for_undo(cron: &CronView) -> String {
+fn describe_previous_cron(cron: &CronView) -> String {
     let what = match &cron.body {
-        Some(Body::Command(words)) => command_line(words),
+        Some(Body::Command(words)) => format_command_line(words),
         _ => format!("a payload for queue {}", cron.queue),
     };
     let mut text = format!("it was: '{}'  {what}", cron.spec);
-    if let Some(options) = cron.options.as_deref().and_then(options_comment::format_options_as_json)
+    if let Some(options) =
+        cron.options.as_deref().and_then(options_comment::format_extra_options_json)
     {
         text.push_str(&format!("  with {options}"));
     }
@@ -657,7 +666,7 @@ fn describe_cron_for_undo(cron: &CronView) -> String {
     text
 }
 
-fn format_names(names: &[CronName]) -> String {
+fn format_truncated_name_list(names: &[CronName]) -> String {
     const SHOWN_MAX: usize = 10;
     let shown: Vec<_> = names.iter().take(SHOWN_MAX).map(CronName::as_str).collect();
     match names.len() - shown.len() {
@@ -671,7 +680,7 @@ fn is_program_on_path(name: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
+fn read_crontab(path: &Path) -> Result<String, Failure> {
     let wrong =
         |why: String| Failure::usage(format!("cannot read the crontab {}: {why}", path.display()));
     let (mut bytes, limit) = (Vec::new(), FILE_BYTES_MAX as u64 + 1);

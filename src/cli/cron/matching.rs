@@ -25,8 +25,8 @@ pub(in crate::cli) struct CronLine {
 }
 
 impl CronLine {
-    pub(in crate::cli) fn settings(&self, known: Option<&CronView>) -> Settings {
-        self.specified.settings(&self.entry.setup, known)
+    pub(in crate::cli) fn effective_settings(&self, known: Option<&CronView>) -> Settings {
+        self.specified.merge_with_existing(&self.entry.setup, known)
     }
 
     fn command(&self) -> ShellCommand<'_> {
@@ -36,8 +36,8 @@ impl CronLine {
 
     /// Returns the line's pause state and settings, assuming that the line matches `known`. If
     /// `known` is `None`, the line is treated as a new cron.
-    fn merged_settings(&self, known: Option<&CronView>) -> (bool, Settings) {
-        (known.is_some_and(|known| known.paused_ms.is_some()), self.settings(known))
+    fn pause_state_and_settings(&self, known: Option<&CronView>) -> (bool, Settings) {
+        (known.is_some_and(|known| known.paused_ms.is_some()), self.effective_settings(known))
     }
 }
 
@@ -54,7 +54,11 @@ pub(in crate::cli) enum Similarity {
 }
 
 impl Similarity {
-    fn key<'a>(self, spec: &'a str, command: &ShellCommand<'a>) -> (&'a str, Option<&'a str>) {
+    fn grouping_key<'a>(
+        self,
+        spec: &'a str,
+        command: &ShellCommand<'a>,
+    ) -> (&'a str, Option<&'a str>) {
         match self {
             Self::CommandAndSchedule => (command.text, Some(spec)),
             Self::Command => (command.text, None),
@@ -79,18 +83,22 @@ type Pairing<'a> = (usize, &'a CronView, Option<CronName>);
 
 /// Gives each unnamed line the name of the most similar cron that is still unmatched. Returns the
 /// names of the crons whose schedule changes.
-pub(in crate::cli) fn match_lines(
+pub(in crate::cli) fn name_lines_after_similar_crons(
     lines: &mut [&mut CronLine],
     crons: &[&CronView],
     likeness: Similarity,
 ) -> Vec<CronName> {
     let mut groups: BTreeMap<_, (Vec<Candidate<'_>>, Vec<ShellCron<'_>>)> = BTreeMap::new();
     for (cron, command) in unmatched_crons(lines, crons) {
-        groups.entry(likeness.key(&cron.spec, &command)).or_default().1.push((cron, command));
+        groups
+            .entry(likeness.grouping_key(&cron.spec, &command))
+            .or_default()
+            .1
+            .push((cron, command));
     }
     for (index, line) in lines.iter().enumerate().filter(|(_, line)| line.entry.name.is_none()) {
         let command = line.command();
-        let key = likeness.key(&line.entry.spec, &command);
+        let key = likeness.grouping_key(&line.entry.spec, &command);
         groups.entry(key).or_default().0.push((index, &**line, command));
     }
     let pairings: Vec<_> = groups
@@ -132,7 +140,7 @@ pub(super) fn mark_ambiguous_matches(
     for &cron in crons.iter().filter(|cron| rescheduled.contains(&cron.name)) {
         let Some(command) = shell_command(cron) else { continue };
         let is_edit = |other: &ShellCommand<'_>| {
-            other.program == command.program && other.differs_by_added_words(&command)
+            other.program == command.program && other.differs_only_by_added_words(&command)
         };
         let has_rival = lines.iter().any(|line| {
             line.entry.name.is_none() && line.entry.spec == cron.spec && is_edit(&line.command())
@@ -140,7 +148,9 @@ pub(super) fn mark_ambiguous_matches(
         let line = lines.iter_mut().find(|line| line.entry.name.as_ref() == Some(&cron.name));
         let Some(line) = line.filter(|_| has_rival) else { continue };
         let former = free.iter().find(|(it, known)| it.spec == line.entry.spec && is_edit(known));
-        if line.merged_settings(Some(cron)) != line.merged_settings(former.map(|(it, _)| *it)) {
+        if line.pause_state_and_settings(Some(cron))
+            != line.pause_state_and_settings(former.map(|(it, _)| *it))
+        {
             line.possible_match = Some(cron.name.clone());
         }
     }
@@ -152,9 +162,9 @@ pub(super) fn mark_ambiguous_matches(
 pub(super) fn mark_ambiguous_new_lines(lines: &mut [&mut CronLine], crons: &[&CronView]) {
     let free = unmatched_crons(lines, crons);
     for line in lines.iter_mut().filter(|line| line.entry.name.is_none()) {
-        let (command, new) = (line.command(), line.merged_settings(None));
+        let (command, new) = (line.command(), line.pause_state_and_settings(None));
         let former = free.iter().find(|(cron, known)| {
-            command.shares_program(known) && line.merged_settings(Some(cron)) != new
+            command.shares_program_with(known) && line.pause_state_and_settings(Some(cron)) != new
         });
         line.possible_match = former.map(|(cron, _)| cron.name.clone());
     }
@@ -168,7 +178,7 @@ fn pair_lines_with_crons<'a>(
 ) -> Vec<Pairing<'a>> {
     let closest = |line: &Candidate<'_>, crons: &[ShellCron<'_>]| {
         let crons = crons.iter().enumerate();
-        crons.filter_map(|(at, cron)| Some((distance(line, cron, likeness)?, at))).min()
+        crons.filter_map(|(at, cron)| Some((match_distance(line, cron, likeness)?, at))).min()
     };
     lines.sort_by_cached_key(|line| {
         std::cmp::Reverse((closest(line, &crons).map(|it| it.0), line.0))
@@ -178,9 +188,10 @@ fn pair_lines_with_crons<'a>(
         let Some((best, at)) = closest(&line, &crons) else { continue };
         let cron = crons.remove(at);
         let doubt = if likeness == Similarity::Program {
-            let new = line.1.merged_settings(None);
+            let new = line.1.pause_state_and_settings(None);
             let mut all = std::iter::once(&cron).chain(&crons).map(|(cron, _)| *cron);
-            all.find(|cron| line.1.merged_settings(Some(cron)) != new).map(|cron| cron.name.clone())
+            all.find(|cron| line.1.pause_state_and_settings(Some(cron)) != new)
+                .map(|cron| cron.name.clone())
         } else {
             let is_rival = |other: Option<Distance>| {
                 other.is_some_and(|other| {
@@ -188,12 +199,13 @@ fn pair_lines_with_crons<'a>(
                 })
             };
             let rival_lines =
-                lines.iter().filter(|other| is_rival(distance(other, &cron, likeness)));
+                lines.iter().filter(|other| is_rival(match_distance(other, &cron, likeness)));
             let rival_crons =
-                crons.iter().filter(|other| is_rival(distance(&line, other, likeness)));
+                crons.iter().filter(|other| is_rival(match_distance(&line, other, likeness)));
             let rival_lines: Vec<&CronLine> = rival_lines.map(|other| other.1).collect();
             let rival_crons: Vec<&CronView> = rival_crons.map(|other| other.0).collect();
-            is_ambiguous(line.1, cron.0, &rival_lines, &rival_crons).then(|| cron.0.name.clone())
+            is_ambiguous_match(line.1, cron.0, &rival_lines, &rival_crons)
+                .then(|| cron.0.name.clone())
         };
         pairings.push((line.0, cron.0, doubt));
     }
@@ -201,23 +213,23 @@ fn pair_lines_with_crons<'a>(
 }
 
 /// Returns `None` if the line cannot match this cron.
-fn distance(
+fn match_distance(
     (_, line, command): &Candidate<'_>,
     (cron, known): &ShellCron<'_>,
     likeness: Similarity,
 ) -> Option<Distance> {
-    if likeness == Similarity::Edit && !command.differs_by_added_words(known) {
+    if likeness == Similarity::Edit && !command.differs_only_by_added_words(known) {
         return None;
     }
     let Entry { spec, zone, setup, .. } = &line.entry;
     let options = cron.options.as_deref();
     let known_setup = options.and_then(|options| options.setup.as_deref()).unwrap_or(Setup::NONE);
     let changes_settings = line.specified.options.is_some() && {
-        let settings = line.specified.settings(known_setup, Some(cron));
+        let settings = line.specified.merge_with_existing(known_setup, Some(cron));
         settings.options != cron.options || settings.queue != cron.queue
     };
     Some([
-        command.distance(known),
+        command.count_differing_words(known),
         usize::from(*spec != cron.spec || zone.as_ref().is_some_and(|zone| *zone != cron.tz)),
         usize::from((&setup.env, &setup.stdin) != (&known_setup.env, &known_setup.stdin)),
         usize::from(changes_settings),
@@ -226,7 +238,7 @@ fn distance(
 
 /// Returns whether another match is equally close and would give the pause state or settings to a
 /// different line.
-fn is_ambiguous(
+fn is_ambiguous_match(
     line: &CronLine,
     cron: &CronView,
     rival_lines: &[&CronLine],
@@ -238,9 +250,9 @@ fn is_ambiguous(
         // The lines are identical, so it does not matter which cron each line gets.
         return false;
     }
-    let outcome = line.merged_settings(Some(cron));
-    rival_crons.iter().any(|other| line.merged_settings(Some(other)) != outcome)
-        || rival_lines.len() > rival_crons.len() && outcome != line.merged_settings(None)
+    let outcome = line.pause_state_and_settings(Some(cron));
+    rival_crons.iter().any(|other| line.pause_state_and_settings(Some(other)) != outcome)
+        || rival_lines.len() > rival_crons.len() && outcome != line.pause_state_and_settings(None)
 }
 
 /// Assigns a default name to each line that is still unnamed, such as `backup`, `backup-2`.
@@ -253,7 +265,7 @@ pub(super) fn assign_default_names<'a>(
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for entry in lines.iter_mut().map(|line| &mut line.entry).filter(|entry| entry.name.is_none()) {
         let [.., command] = &entry.command;
-        let stem = ShellCommand::new(command).name().to_string();
+        let stem = ShellCommand::new(command).default_cron_name().to_string();
         let count = counts.entry(stem.clone()).or_default();
         let mut names = std::iter::from_fn(|| {
             *count += 1;

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::cli::cron::import::{ApplyOptions, ImportOptions};
 use crate::cli::submit;
-use crate::cli::submit::local_options::resolve_local_references;
+use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
@@ -20,7 +20,7 @@ use crate::cli::support::session::Session;
 use crate::cli::workers::{self, Need};
 use crate::collections::CollectExt;
 use crate::format::cron::{AddedShape, AskedShape, CronShape};
-use crate::format::display::{command_line, moment, or_nothing, plain, quote};
+use crate::format::display::{format_command_line, moment, or_nothing, plain, quote};
 use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
 use crate::format::{new_job, schedule, times};
@@ -187,26 +187,26 @@ impl CronCommand {
 
 pub(crate) fn execute(verb: &CronCommand, session: &Session, out: &mut Out) -> Outcome {
     match verb {
-        CronCommand::Add(args) => add(args, session, out),
-        CronCommand::Import(args) => import::import(args, session, out),
-        CronCommand::Apply(args) => import::apply(args, session, out),
-        CronCommand::List => list(session, out),
-        CronCommand::Show(args) => show(&args.name, session, out),
-        CronCommand::Pause(args) => run_change(&args.name, CronChange::Pause, session, out),
-        CronCommand::Resume(args) => run_change(&args.name, CronChange::Resume, session, out),
-        CronCommand::Remove(args) => run_change(&args.name, CronChange::Remove, session, out),
+        CronCommand::Add(args) => add_cron(args, session, out),
+        CronCommand::Import(args) => import::run_import(args, session, out),
+        CronCommand::Apply(args) => import::run_apply(args, session, out),
+        CronCommand::List => list_crons(session, out),
+        CronCommand::Show(args) => show_cron(&args.name, session, out),
+        CronCommand::Pause(args) => change_cron(&args.name, CronChange::Pause, session, out),
+        CronCommand::Resume(args) => change_cron(&args.name, CronChange::Resume, session, out),
+        CronCommand::Remove(args) => change_cron(&args.name, CronChange::Remove, session, out),
         CronCommand::Trigger(args) => {
             let id = args.id.unwrap_or_else(Session::new_id);
-            run_change(&args.name, CronChange::Trigger(id), session, out)
+            change_cron(&args.name, CronChange::Trigger(id), session, out)
         }
     }
 }
 
-fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
+fn add_cron(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
-    let asked = resolve_local_references(args.options.clone(), args.payload.is_none());
+    let asked = resolve_paths_env_and_stdin(args.options.clone(), args.payload.is_none());
     let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
-    let body = body(args)?;
+    let body = body_from_args(args)?;
     let cron = NewCron {
         name: args.name.clone(),
         spec: args.spec.clone(),
@@ -282,9 +282,9 @@ fn upcoming_fire_times(spec: &str, tz: &str, next: Option<Millis>) -> Vec<String
     slots.map(|slot| schedule::on_both_clocks(slot, tz, here.as_ref())).collect()
 }
 
-fn body(args: &AddArgs) -> Result<Body, Failure> {
+fn body_from_args(args: &AddArgs) -> Result<Body, Failure> {
     if let Some(payload) = &args.payload {
-        return submit::payload_bytes(payload).map(Body::Payload);
+        return submit::read_payload(payload).map(Body::Payload);
     }
     if args.command.is_empty() {
         return Err(Failure::usage("missing command: put it after two dashes").hint(format!(
@@ -319,7 +319,7 @@ fn format_optional_time(at: Option<Millis>) -> String {
 /// A slot that has not fired after this long needs an explanation.
 const OVERDUE_MS: u64 = 500;
 
-fn list(session: &Session, out: &mut Out) -> Outcome {
+fn list_crons(session: &Session, out: &mut Out) -> Outcome {
     let crons = session.crons()?;
     if session.json() {
         crons.iter().try_for_each(|cron| out.json(&CronShape::from(cron)))?;
@@ -351,19 +351,19 @@ fn list(session: &Session, out: &mut Out) -> Outcome {
     out.flush()?;
     let now = crate::clock::wall();
     if crons.iter().any(|cron| cron.next_ms.is_some_and(|next| now.since(next) > OVERDUE_MS)) {
-        session.print_problems();
+        session.print_cluster_problems();
     }
     Ok(Exit::Ok)
 }
 
-fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
+fn show_cron(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
     let cron = session.cron(name)?;
     if session.json() {
         out.json(&CronShape::from(&cron))?;
         return out.flush().map(|()| Exit::Ok);
     }
     let does = match &cron.body {
-        Some(Body::Command(words)) => command_line(words),
+        Some(Body::Command(words)) => format_command_line(words),
         Some(Body::Payload(bytes)) => format!("a payload of {} bytes", bytes.len()),
         None => String::new(),
     };
@@ -391,7 +391,7 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         ("succeeded", time(cron.last_success_ms())),
         ("stalled", cron.stalled_since_ms().map(stall).unwrap_or_default()),
         ("on-failure", cron.on_failure_outcome().map(outcome).unwrap_or_default()),
-        ("on-failure", cron.pending_failure_command().map(pending).unwrap_or_default()),
+        ("on-failure", cron.pending_on_failure_job().map(pending).unwrap_or_default()),
         ("last error", cron.last_error.clone().unwrap_or_default()),
         ("fired", cron.fired.to_string()),
         ("skipped", cron.skipped.to_string()),
@@ -419,7 +419,7 @@ struct ChangeShape<'a> {
     job: Option<String>,
 }
 
-fn run_change(name: &CronName, change: CronChange, session: &Session, out: &mut Out) -> Outcome {
+fn change_cron(name: &CronName, change: CronChange, session: &Session, out: &mut Out) -> Outcome {
     let (word, done) = match change {
         CronChange::Pause => ("pause", "paused"),
         CronChange::Resume => ("resume", "resumed"),

@@ -47,7 +47,8 @@ impl SpecifiedSettings {
     /// Parses the text after `# options:`.
     pub(in crate::cli) fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("invalid `# options:`: {why}");
-        let words = if text == "none" { Vec::new() } else { split(text).map_err(wrong)? };
+        let words =
+            if text == "none" { Vec::new() } else { split_quoted_words(text).map_err(wrong)? };
         let Comment { queue, missed, options: asked } =
             Comment::try_parse_from(words).map_err(|error| {
                 let text = error.to_string();
@@ -85,7 +86,11 @@ impl SpecifiedSettings {
     }
 
     /// Returns the settings of a line with this setup. Unspecified settings are taken from `known`.
-    pub(in crate::cli) fn settings(&self, line: &Setup, known: Option<&CronView>) -> Settings {
+    pub(in crate::cli) fn merge_with_existing(
+        &self,
+        line: &Setup,
+        known: Option<&CronView>,
+    ) -> Settings {
         let kept = known.and_then(|known| known.options.as_deref()).unwrap_or(Options::NONE);
         let options = self.options.as_ref().unwrap_or(kept);
         let stated = options.setup.as_deref().unwrap_or(Setup::NONE).clone();
@@ -112,7 +117,7 @@ impl SpecifiedSettings {
 }
 
 /// Formats a cron's options as JSON. Options that have their own crontab syntax are omitted.
-pub(in crate::cli) fn format_options_as_json(options: &Options) -> Option<String> {
+pub(in crate::cli) fn format_extra_options_json(options: &Options) -> Option<String> {
     let whole = options.setup.as_deref().unwrap_or(Setup::NONE).clone();
     let setup = Setup { chdir: None, env: BTreeMap::new(), stdin: None, ..whole }.shared();
     let options = Options::shared(Options { setup, ..options.clone() })?;
@@ -120,7 +125,7 @@ pub(in crate::cli) fn format_options_as_json(options: &Options) -> Option<String
 }
 
 /// Splits at blanks. Single or double quotes keep a word together; nothing is expanded.
-fn split(text: &str) -> Result<Vec<String>, &'static str> {
+fn split_quoted_words(text: &str) -> Result<Vec<String>, &'static str> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     for letter in text.chars() {
         match (quote, letter) {
@@ -145,10 +150,10 @@ mod tests {
     fn output_paths_from_a_comment_merge_with_the_crontab_line() {
         let stated = SpecifiedSettings::parse("--stdout /log/out --stderr /log/err").unwrap();
         let line = Setup { chdir: Some("/srv/app".into()), ..Setup::default() };
-        let options = stated.settings(&line, None).options.unwrap();
+        let options = stated.merge_with_existing(&line, None).options.unwrap();
         let (stdout_path, stderr_path) = (Some("/log/out".into()), Some("/log/err".into()));
         assert_eq!(options.setup.as_deref(), Some(&Setup { stdout_path, stderr_path, ..line }));
-        let text = format_options_as_json(&options).unwrap();
+        let text = format_extra_options_json(&options).unwrap();
         assert!(text.contains("/log/out") && !text.contains("/srv/app"), "{text}");
     }
 }

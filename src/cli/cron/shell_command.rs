@@ -65,12 +65,12 @@ impl<'a> ShellCommand<'a> {
     /// Returns the first argument, unless it is an option, a redirection or an operator.
     pub(super) fn first_operand(&self) -> Option<&'a str> {
         let first = self.arguments.first().copied();
-        first.filter(|word| !word.starts_with('-') && !ends_arguments(word))
+        first.filter(|word| !word.starts_with('-') && !is_shell_operator(word))
     }
 
     /// Returns whether one command is the other with words added. The words before the program and
     /// the arguments are compared separately.
-    pub(super) fn differs_by_added_words(&self, other: &Self) -> bool {
+    pub(super) fn differs_only_by_added_words(&self, other: &Self) -> bool {
         let is_nested = |one: &[&str], other: &[&str]| {
             let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
             let mut long = long.iter();
@@ -80,7 +80,7 @@ impl<'a> ShellCommand<'a> {
     }
 
     /// Returns whether either command runs the other command's program, possibly through a wrapper.
-    pub(super) fn shares_program(&self, other: &Self) -> bool {
+    pub(super) fn shares_program_with(&self, other: &Self) -> bool {
         let names = |one: &Self, other: &Self| {
             !other.path.is_empty()
                 && one.words().flat_map(split_commands).any(|word| word == other.path)
@@ -89,7 +89,7 @@ impl<'a> ShellCommand<'a> {
     }
 
     /// Counts the words that only one of the two commands has.
-    pub(super) fn distance(&self, other: &Self) -> usize {
+    pub(super) fn count_differing_words(&self, other: &Self) -> usize {
         let missing = |one: &Self, other: &Self| {
             one.words().filter(|word| other.words().all(|it| it != *word)).count()
         };
@@ -101,7 +101,7 @@ impl<'a> ShellCommand<'a> {
     }
 
     /// Returns the default cron name for this command, such as `backup` or `manage-clearsessions`.
-    pub(in crate::cli) fn name(&self) -> CronName {
+    pub(in crate::cli) fn default_cron_name(&self) -> CronName {
         let is_subcommand = |word: &&&str| {
             word.starts_with(|c: char| c.is_ascii_alphabetic())
                 && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-:".contains(c))
@@ -109,7 +109,7 @@ impl<'a> ShellCommand<'a> {
                 && !DISPATCHERS.contains(word)
         };
         let subcommand =
-            self.arguments.iter().take_while(|word| !ends_arguments(word)).find(is_subcommand);
+            self.arguments.iter().take_while(|word| !is_shell_operator(word)).find(is_subcommand);
         match subcommand.filter(|_| DISPATCHERS.contains(&self.program)) {
             Some(word) => sanitize_name(&format!("{}-{}", self.program, word.replace(':', "-"))),
             None => sanitize_name(self.program),
@@ -117,7 +117,7 @@ impl<'a> ShellCommand<'a> {
     }
 }
 
-fn ends_arguments(word: &str) -> bool {
+fn is_shell_operator(word: &str) -> bool {
     word.starts_with(['<', '>', '&', '|', '#']) || word.starts_with("1>") || word.starts_with("2>")
 }
 
@@ -167,7 +167,7 @@ mod tests {
             ("/usr/bin/backup.sh photos", "backup"),
             ("123", "cron"),
         ] {
-            assert_eq!(ShellCommand::new(command).name().as_str(), name, "{command}");
+            assert_eq!(ShellCommand::new(command).default_cron_name().as_str(), name, "{command}");
         }
     }
 }

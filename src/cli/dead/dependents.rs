@@ -12,26 +12,29 @@ use crate::types::{JobId, Level};
 /// Maximum number of retried jobs that are checked for failed dependencies.
 const EXPLAINED_MAX: usize = 16;
 
-pub(in crate::cli) fn options(job: &JobView) -> &Options {
+pub(in crate::cli) fn job_options(job: &JobView) -> &Options {
     job.options.as_deref().unwrap_or(Options::NONE)
 }
 
 /// Reports retried jobs that are blocked by another job, which also needs a retry. Checks only the
 /// first few jobs.
-pub(super) fn explain_blocked(retried: &[JobId], session: &Session) {
+pub(super) fn warn_about_blocked_jobs(retried: &[JobId], session: &Session) {
     for &id in retried.iter().take(EXPLAINED_MAX) {
         // Ignore errors here, because the retry itself has succeeded.
-        let Ok(why) = ReadArgs::default().explain(id, session) else { return };
+        let Ok(why) = ReadArgs::default().fetch_explanation(id, session) else { return };
         if let Some(reason) = why.reasons.iter().find(|reason| reason.awaits_retry_of_other_job()) {
-            narrate(&format!("raftq: job {id}: {}", why.sentence(reason)));
+            narrate(&format!("raftq: job {id}: {}", why.format_reason(reason)));
         }
     }
 }
 
 /// Names and returns the completed jobs whose results a retry of these jobs has made stale.
-pub(in crate::cli) fn report_stale_results(retried: &[JobId], session: &Session) -> Vec<JobId> {
+pub(in crate::cli) fn report_jobs_with_stale_inputs(
+    retried: &[JobId],
+    session: &Session,
+) -> Vec<JobId> {
     let client = session.async_client();
-    if !client.has_seen_level(Level::PLACEMENT) {
+    if !client.has_seen_cluster_level(Level::PLACEMENT) {
         return Vec::new();
     }
     let stale = block_on(client.jobs_with_stale_inputs(retried));

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::cli::arrays::{advice, element_counts};
-pub(in crate::cli) use crate::cli::dead::dependents::report_stale_results;
+use crate::cli::arrays::{advice, array_counts_and_size};
+pub(in crate::cli) use crate::cli::dead::dependents::report_jobs_with_stale_inputs;
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, print_status_changes, report_failure_per_job};
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
@@ -211,23 +211,23 @@ impl Operation<'_> {
         session: &Session,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
-            Self::Retry(mode, correction) => session.retry_in_mode(ids, elements, mode, correction),
+            Self::Retry(mode, correction) => session.retry_jobs(ids, elements, mode, correction),
             Self::Purge => session.purge(ids),
         }
     }
 
     /// Warns about the consequences for the changed jobs, and returns the jobs with stale results.
-    fn report(self, changed: &[JobId], session: &Session) -> Vec<JobId> {
+    fn warn_and_find_stale_results(self, changed: &[JobId], session: &Session) -> Vec<JobId> {
         let Self::Retry(_, correction) = self else { return Vec::new() };
-        update::warn_if_too_large(changed.first().copied(), correction, session);
-        report_stale_results(changed, session)
+        update::warn_if_no_worker_fits(changed.first().copied(), correction, session);
+        report_jobs_with_stale_inputs(changed, session)
     }
 
     /// Says what the operation on an array has done to its elements and dependents.
-    fn report_elements(self, array: &JobView, elements: &ArrayElements, session: &Session) {
-        let Some((members, _)) = element_counts(array) else { return };
+    fn print_array_effects(self, array: &JobView, elements: &ArrayElements, session: &Session) {
+        let Some((members, _)) = array_counts_and_size(array) else { return };
         if self != Self::Purge {
-            let count = format_job_count(elements.of_array(array.id).len() as u64);
+            let count = format_job_count(elements.element_ids(array.id).len() as u64);
             narrate(&format!("raftq: array {}: retried {count}", array.id));
             advice::report_jobs_left_failed(array.id, session);
         } else if members.failed > 0 {
@@ -259,7 +259,7 @@ impl Operation<'_> {
 
     /// Returns how many jobs are changed at once. A retry is one operation. A purge starts no job
     /// and cannot be undone, so each small part is checked just before it is purged.
-    fn chunk_len(self) -> usize {
+    fn jobs_per_chunk(self) -> usize {
         if self == Self::Purge { ASKED_AT_ONCE_MAX } else { usize::MAX }
     }
 
@@ -288,7 +288,7 @@ impl Operation<'_> {
 
 pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
-        DeadVerb::List(args) => list(args, session, out),
+        DeadVerb::List(args) => list_dead_jobs(args, session, out),
         DeadVerb::Show(args) => {
             let record = ReadArgs::default().fetch_record(
                 job_ids::resolve_for_read(&args.id, session)?,
@@ -301,44 +301,44 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
                 let message = format!("job {}: {}", job.id, failure.message);
                 return Err(Failure { message, ..failure });
             }
-            show::show_record(&record, "now", session, out)
+            show::print_record(&record, "now", session, out)
         }
         DeadVerb::Retry(args) if args.all && args.options.array_limit.is_some() => {
             Err(Failure::usage("--array-limit needs the id of an array instead of --all"))
         }
         DeadVerb::Retry(args) => {
             let mode = RetryMode { ignores_after: args.ignore_after, restarts: args.restart };
-            let correction = args.options.correction().map_err(Failure::usage)?;
-            run_operation(Operation::Retry(mode, &correction), args, session, out)
+            let correction = args.options.to_correction().map_err(Failure::usage)?;
+            retry_or_purge_jobs(Operation::Retry(mode, &correction), args, session, out)
         }
-        DeadVerb::Purge(args) if !args.options.flags().is_empty() => {
-            let flags = args.options.flags();
+        DeadVerb::Purge(args) if !args.options.format_flags().is_empty() => {
+            let flags = args.options.format_flags();
             Err(Failure::usage(format!("{} applies only to `dead retry`", flags.trim_start())))
         }
         DeadVerb::Purge(args) if args.ignore_after || args.restart => {
             let flag = if args.restart { "--restart" } else { "--ignore-after" };
             Err(Failure::usage(format!("{flag} applies only to `dead retry`")))
         }
-        DeadVerb::Purge(args) => run_operation(Operation::Purge, args, session, out),
+        DeadVerb::Purge(args) => retry_or_purge_jobs(Operation::Purge, args, session, out),
     }
 }
 
-fn run_operation(
+fn retry_or_purge_jobs(
     deed: Operation<'_>,
     args: &PickArgs,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
     if args.all {
-        return apply_to_all(deed, args, session, out);
+        return retry_or_purge_all(deed, args, session, out);
     }
     let ids = job_ids::resolve_all(&args.ids, LookupPurpose::Change, session)?;
-    ids.chunks(deed.chunk_len()).try_fold(Exit::Ok, |exit, part| {
-        Ok(worse(exit, apply_to_ids(deed, part, args.cancelled, session, out)?))
+    ids.chunks(deed.jobs_per_chunk()).try_fold(Exit::Ok, |exit, part| {
+        Ok(worse(exit, retry_or_purge_by_id(deed, part, args.cancelled, session, out)?))
     })
 }
 
-fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
+fn list_dead_jobs(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
     let reader = ListStyle::for_stdout();
     let mut columns = vec![
         Column::Left("ID"),
@@ -359,9 +359,10 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
             newest: args.newest,
             previews: true,
             group: args.group.clone(),
-            ..page_filter(args.queue.as_ref(), after, left)
+            ..failed_jobs_filter(args.queue.as_ref(), after, left)
         };
-        let (jobs, more) = owner_filter::list(owner.as_ref(), filter, session)?;
+        let (jobs, more) =
+            owner_filter::fetch_first_nonempty_page(owner.as_ref(), filter, session)?;
         if session.json() {
             jobs.iter().try_for_each(|job| out.json(&JobShape::from(job)))?;
         } else {
@@ -390,7 +391,7 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-fn page_filter(queue: Option<&QueueName>, after: Option<JobId>, limit: u64) -> Filter {
+fn failed_jobs_filter(queue: Option<&QueueName>, after: Option<JobId>, limit: u64) -> Filter {
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
     Filter {
         status: Some(Status::Failed),
@@ -418,7 +419,7 @@ fn not_dead_error(job: &JobView, session: &Session) -> Failure {
 
 /// Applies the operation to the given jobs in order, but only to failed jobs. Without this check,
 /// the nodes would also retry cancelled jobs or purge any finished job.
-fn apply_to_ids(
+fn retry_or_purge_by_id(
     deed: Operation<'_>,
     ids: &[JobId],
     cancelled_too: bool,
@@ -432,9 +433,9 @@ fn apply_to_ids(
     let (mut checks, mut picked, mut tied) = (Vec::new(), Vec::new(), Vec::new());
     let (mut outlines, mut arrays) = (Vec::new(), Vec::<JobView>::new());
     for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
-        for found in session.get_all(chunk).inspect_err(stopped)? {
+        for found in session.get_jobs(chunk).inspect_err(stopped)? {
             checks.push(found.and_then(|job| {
-                let members = element_counts(&job).map(|(members, _)| members);
+                let members = array_counts_and_size(&job).map(|(members, _)| members);
                 let is_partly_failed =
                     job.status == Status::Pending && members.is_some_and(|it| it.failed > 0);
                 if !(applies_to(job.status) || is_partly_failed && deed != Operation::Purge) {
@@ -442,7 +443,7 @@ fn apply_to_ids(
                 }
                 arrays.extend(members.map(|_| job.clone()));
                 picked.push(job.id);
-                if deed.waits_for_prerequisites() && dependents::options(&job).is_tied() {
+                if deed.waits_for_prerequisites() && dependents::job_options(&job).is_tied() {
                     tied.push(job.id);
                 }
                 outlines.push(DependencyInfo::from_job(job));
@@ -469,11 +470,11 @@ fn apply_to_ids(
     let exit =
         print_status_changes(ids.iter().copied().zip(results), deed.failure_text(), session, out)?;
     for array in arrays.iter().filter(|array| changed.contains(&array.id)) {
-        deed.report_elements(array, &elements, session);
+        deed.print_array_effects(array, &elements, session);
     }
     tied.retain(|id| arrays.iter().all(|array| array.id != *id));
-    dependents::explain_blocked(&tied, session);
-    deed.report(&changed, session);
+    dependents::warn_about_blocked_jobs(&tied, session);
+    deed.warn_and_find_stale_results(&changed, session);
     Ok(exit)
 }
 
@@ -494,13 +495,21 @@ struct CountShape {
 
 /// Applies the operation once to every failed job. The whole list is fetched first. Otherwise, a
 /// retried job could fail again and reappear forever.
-fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
+fn retry_or_purge_all(
+    deed: Operation<'_>,
+    args: &PickArgs,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let owner = args.owner.resolve(session)?;
     let mut dead = list_all_dead(args, owner.as_ref(), session)?;
     let is_purge = deed == Operation::Purge;
-    let of_others =
-        if is_purge || owner.is_some() { 0 } else { exclude_jobs_of_others(&mut dead, session)? };
-    owner_filter::report_skipped(of_others);
+    let of_others = if is_purge || owner.is_some() {
+        0
+    } else {
+        exclude_others_jobs_unless_admin(&mut dead, session)?
+    };
+    owner_filter::report_skipped_jobs(of_others);
     let skipped = if is_purge {
         BTreeMap::new()
     } else {
@@ -517,9 +526,9 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
     let mut exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
     let mut changed = Vec::new();
     let mut after = args.after;
-    for chunk in dead.chunks(deed.chunk_len()) {
+    for chunk in dead.chunks(deed.jobs_per_chunk()) {
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
-        let ids = if is_purge { filter_still_dead(chunk, session) } else { listed() };
+        let ids = if is_purge { ids_unchanged_since_listing(chunk, session) } else { listed() };
         let (results, ids) = ids
             .and_then(|ids| Ok((deed.send(&ids, &ArrayElements::default(), session)?, ids)))
             .map_err(|failure| {
@@ -532,7 +541,7 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
                         failure.message
                     ),
                 };
-                let rest = resume_command(deed, args, after, session);
+                let rest = format_resume_command(deed, args, after, session);
                 Failure { exit: worse(exit, failure.exit), message: so_far, ..failure }
                     .hint(format!("To resume: {rest}"))
             })?;
@@ -561,8 +570,8 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
         .iter()
         .map(|it| &it.job)
         .filter(|job| deed.waits_for_prerequisites() && job.options().is_tied());
-    dependents::explain_blocked(&tied.map(|job| job.id).collect::<Vec<_>>(), session);
-    let stale = StaleShape::new(&deed.report(&changed, session));
+    dependents::warn_about_blocked_jobs(&tied.map(|job| job.id).collect::<Vec<_>>(), session);
+    let stale = StaleShape::new(&deed.warn_and_find_stale_results(&changed, session));
     if session.json() {
         let (retried, purged) = match deed {
             Operation::Retry(..) => (Some(Number(done)), None),
@@ -578,10 +587,13 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
 }
 
 /// Removes other people's jobs unless the caller is an admin, and returns their number.
-fn exclude_jobs_of_others(dead: &mut Vec<FailedJob>, session: &Session) -> Result<u64, Failure> {
+fn exclude_others_jobs_unless_admin(
+    dead: &mut Vec<FailedJob>,
+    session: &Session,
+) -> Result<u64, Failure> {
     let listed = dead.len();
     if dead.iter().any(|it| it.job.options().owner().is_some()) {
-        let settings = session.owner_settings()?;
+        let settings = session.fetch_owner_settings()?;
         let may_change = |owner: &GroupName| settings.is_admin || owner.as_str() == settings.caller;
         dead.retain(|it| it.job.options().owner().is_none_or(may_change));
     }
@@ -600,7 +612,7 @@ fn exclude_unretryable_jobs(
             return Ok(BTreeMap::new());
         }
         let jobs: Vec<_> = dead.iter().map(|it| it.job.clone()).collect();
-        let blocked = session.retries_blocking_groups(&jobs)?;
+        let blocked = session.retries_that_would_block_groups(&jobs)?;
         dead.retain(|it| !blocked.contains_key(&it.job.id));
         Ok(blocked)
     };
@@ -609,7 +621,7 @@ fn exclude_unretryable_jobs(
     // This check follows the slow steps, so that little time passes between it and the retry.
     let mut unchanged = BTreeSet::new();
     for part in dead.chunks(ASKED_AT_ONCE_MAX) {
-        unchanged.extend(filter_still_dead(part, session)?);
+        unchanged.extend(ids_unchanged_since_listing(part, session)?);
     }
     if unchanged.len() < dead.len() {
         dead.retain(|it| unchanged.contains(&it.job.id));
@@ -634,9 +646,9 @@ fn list_all_dead(
     loop {
         let filter = Filter {
             group: args.group.clone(),
-            ..page_filter(args.queue.as_ref(), after, u64::MAX)
+            ..failed_jobs_filter(args.queue.as_ref(), after, u64::MAX)
         };
-        let page = owner_filter::page(owner, filter, ReadArgs::default(), session)?;
+        let page = owner_filter::fetch_page(owner, filter, ReadArgs::default(), session)?;
         after = page.next;
         let failed = |job: JobView| FailedJob {
             finished_ms: job.finished_ms,
@@ -651,9 +663,12 @@ fn list_all_dead(
 
 /// Skips jobs that were retried or purged after they were listed. Otherwise the nodes could purge a
 /// job that has since completed, or retry one that has since been cancelled.
-fn filter_still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failure> {
+fn ids_unchanged_since_listing(
+    dead: &[FailedJob],
+    session: &Session,
+) -> Result<Vec<JobId>, Failure> {
     let ids: Vec<JobId> = dead.iter().map(|it| it.job.id).collect();
-    let looks = session.get_all(&ids)?;
+    let looks = session.get_jobs(&ids)?;
     let same = dead.iter().zip(looks).filter(|(job, look)| match look {
         Ok(it) => it.status == Status::Failed && it.finished_ms == job.finished_ms,
         // Any error except `NotFound` means that the job was too large for the response.
@@ -663,7 +678,7 @@ fn filter_still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>
 }
 
 /// Returns the command that resumes after a job.
-fn resume_command(
+fn format_resume_command(
     deed: Operation<'_>,
     args: &PickArgs,
     after: Option<JobId>,
@@ -673,13 +688,13 @@ fn resume_command(
         Operation::Retry(RetryMode { ignores_after, restarts }, _) => {
             let flag = |is_set, flag| if is_set { flag } else { "" };
             ["retry", flag(ignores_after, " --ignore-after"), flag(restarts, " --restart")].concat()
-                + &args.options.flags()
+                + &args.options.format_flags()
         }
         Operation::Purge => "purge".into(),
     };
     let queue = args.queue.as_ref().map(|queue| format!(" --queue {queue}")).unwrap_or_default();
     let group = args.group.as_ref().map(|name| format!(" --group={}", quote(name.as_str())));
-    let (group, owner) = (group.unwrap_or_default(), args.owner.flags());
+    let (group, owner) = (group.unwrap_or_default(), args.owner.format_flag());
     let after = after.map(|id| format!(" --after {id}")).unwrap_or_default();
     format!("{} dead {verb} --all{queue}{group}{owner}{after}", session.program())
 }

@@ -48,14 +48,16 @@ impl Children {
             HANDLED_SIGNALS.into_iter().filter(|it| *it != Signal::HUP || !ignores_hangups());
         let signals = SignalsInfo::new(handled.chain([Signal::CHILD]).map(Signal::as_raw))?;
         set_child_subreaper(Some(getpid()))?;
-        Ok(Self { signals, inherited: proc::children() })
+        Ok(Self { signals, inherited: proc::own_children() })
     }
 
     /// Returns the next event, or `None` at the deadline.
-    pub(super) fn next(&mut self, deadline: Deadline) -> Option<Event> {
+    pub(super) fn next_event(&mut self, deadline: Deadline) -> Option<Event> {
         loop {
             // Reap after reading the signals. In the other order, a SIGCHLD could be lost.
-            if let Some(event) = self.signals.pending().find_map(|info| signal_event(&info)) {
+            if let Some(event) =
+                self.signals.pending().find_map(|info| event_from_signal_info(&info))
+            {
                 return Some(event);
             }
             if let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
@@ -77,7 +79,7 @@ impl Children {
             let deadline = Deadline::after(Some(time));
             left.clear();
             while !deadline.has_passed() {
-                let mut found = proc::children();
+                let mut found = proc::own_children();
                 found.retain(|pid| Some(*pid) != spared && !self.inherited.contains(pid));
                 if found.is_empty() {
                     return;
@@ -103,7 +105,7 @@ pub(super) fn send_signal(child: Pid, signal: Signal) {
     }
 }
 
-fn signal_event(info: &siginfo_t) -> Option<Event> {
+fn event_from_signal_info(info: &siginfo_t) -> Option<Event> {
     let signal = HANDLED_SIGNALS.into_iter().find(|it| it.as_raw() == info.si_signo)?;
     // The kernel also sends SIGHUP, but at first only to the session leader.
     let is_from_terminal = info.si_code == SI_KERNEL && signal != Signal::HUP;

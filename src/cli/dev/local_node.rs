@@ -92,7 +92,7 @@ impl LocalNode {
     ) -> Result<Option<Signal>, Failure> {
         let deadline = Deadline::after(Some(timeout));
         while !deadline.has_passed() {
-            match children.next(Deadline::after(Some(POLL_INTERVAL))) {
+            match children.next_event(Deadline::after(Some(POLL_INTERVAL))) {
                 Some(Event::Exited(pid, status)) => self.fail_if_node_exited(pid, status)?,
                 Some(Event::Signalled { signal, .. }) => return Ok(Some(signal)),
                 None if self.is_ready() => return Ok(None),
@@ -112,7 +112,7 @@ impl LocalNode {
         let Some(node) = self.pid() else { return };
         let deadline = Deadline::after(Some(STOP_TIMEOUT));
         send_signal(node, Signal::TERM);
-        while let Some(event) = children.next(deadline) {
+        while let Some(event) = children.next_event(deadline) {
             match event {
                 Event::Exited(pid, _) if pid == node => return,
                 Event::Exited(..) => {}

@@ -17,7 +17,7 @@ use crate::bench::cleanup::Traces;
 use crate::cli::dev::children::{Children, Event, send_signal};
 use crate::cli::dev::local_node::LocalNode;
 use crate::cli::support::addresses::Target;
-use crate::cli::support::container_init::{SHELL_SIGNAL_BASE, exit_code};
+use crate::cli::support::container_init::{SHELL_SIGNAL_BASE, shell_style_exit_code};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::output::Out;
@@ -118,16 +118,16 @@ pub(super) fn run(
             Ok(u8::try_from(SHELL_SIGNAL_BASE + signal.as_raw()).unwrap_or(Exit::Failure.code()))
         }
         (None, None) => {
-            announce_address(node.addr());
+            print_ready_message(node.addr());
             print_hints(args, node.addr(), clients);
             print_address(node.addr(), dir, json)?;
-            supervise(&mut node, None, &mut children)
+            forward_signals_until_exit(&mut node, None, &mut children)
         }
         (None, Some((program, arguments))) => {
-            announce_address(node.addr());
+            print_ready_message(node.addr());
             let mut command = Command::new(program);
             set_client_env(command.args(arguments), node.addr(), &raftq);
-            run_command(&mut command, &mut node, &mut children)
+            spawn_and_wait_for_command(&mut command, &mut node, &mut children)
         }
     });
     // A worker that the command left behind needs the node in order to stop gracefully.
@@ -137,7 +137,7 @@ pub(super) fn run(
     code
 }
 
-fn announce_address(addr: &str) {
+fn print_ready_message(addr: &str) {
     narrate(&format!("raftq: node ready at {addr}, web UI at http://{addr}/"));
 }
 
@@ -176,13 +176,13 @@ fn set_client_env(command: &mut Command, addr: &str, raftq: &Path) {
 }
 
 /// The command stays in this process group, so that it can read from the terminal.
-fn run_command(
+fn spawn_and_wait_for_command(
     command: &mut Command,
     node: &mut LocalNode,
     children: &mut Children,
 ) -> Result<u8, Failure> {
     match command.spawn() {
-        Ok(child) => supervise(node, Some(Pid::from_child(&child)), children),
+        Ok(child) => forward_signals_until_exit(node, Some(Pid::from_child(&child)), children),
         Err(error) => {
             narrate(&format!("raftq: cannot run {}: {error}", command.get_program().display()));
             Ok(if error.kind() == ErrorKind::NotFound { EXIT_NOT_FOUND } else { EXIT_CANNOT_RUN })
@@ -191,15 +191,15 @@ fn run_command(
 }
 
 /// Waits until the command exits or, without a command, until a signal arrives.
-fn supervise(
+fn forward_signals_until_exit(
     node: &mut LocalNode,
     command: Option<Pid>,
     children: &mut Children,
 ) -> Result<u8, Failure> {
     loop {
-        match (children.next(Deadline::after(None)), command) {
+        match (children.next_event(Deadline::after(None)), command) {
             (Some(Event::Exited(pid, status)), _) if Some(pid) == command => {
-                return Ok(exit_code(status));
+                return Ok(shell_style_exit_code(status));
             }
             (Some(Event::Exited(pid, status)), _) => node.fail_if_node_exited(pid, status)?,
             (Some(Event::Signalled { .. }), None) => return Ok(Exit::Ok.code()),

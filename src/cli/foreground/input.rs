@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::cli::submit::local_options::read_input;
+use crate::cli::submit::local_options::read_up_to_stdin_limit;
 use crate::cli::support::exit::{Failure, narrate};
 use crate::jobs::command_setup::STDIN_BYTES_MAX;
 
@@ -26,7 +26,7 @@ pub(super) fn read_piped_stdin() -> Result<Option<Bytes>, Failure> {
         }
     });
     let is_partly_read = rustix::fs::tell(io::stdin()).is_ok_and(|offset| offset > 0);
-    let input = read_input(io::stdin().lock())
+    let input = read_up_to_stdin_limit(io::stdin().lock())
         .map_err(|error| Failure::usage(format!("cannot read stdin: {error}")))?;
     drop(reading);
     if input.len() > STDIN_BYTES_MAX {

@@ -9,7 +9,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::cli::foreground::{cancel, signal_exit_code, warn_not_stopped};
+use crate::cli::foreground::{signal_exit_code, try_cancel_job, warn_job_may_still_run};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::session::{REQUEST_TIME, Session};
@@ -47,24 +47,24 @@ impl Interrupt {
             .map_err(|error| Failure::other(format!("cannot handle signals: {error}")))?;
         let interrupt = Arc::new(Self::default());
         // A request can hang during an outage, so the thread that ends the process makes none.
-        interrupt.spawn("cancel", session, move |interrupt, session| {
+        interrupt.spawn_thread("cancel", session, move |interrupt, session| {
             interrupt.signal.wait();
             interrupt.accepted.wait();
-            interrupt.is_stopped.get_or_init(|| cancel(id, session));
+            interrupt.is_stopped.get_or_init(|| try_cancel_job(id, session));
         })?;
-        interrupt.spawn("signals", session, move |interrupt, session| {
+        interrupt.spawn_thread("signals", session, move |interrupt, session| {
             let Some(signal) = signals.forever().next() else { return };
             interrupt.signal.get_or_init(|| signal);
-            interrupt.await_stop(&mut signals, patience);
+            interrupt.wait_for_cancellation(&mut signals, patience);
             if interrupt.is_stopped.get().is_none() {
-                warn_not_stopped(id, session);
+                warn_job_may_still_run(id, session);
             }
             exit_by_signal(signal);
         })?;
         Ok(interrupt)
     }
 
-    pub(super) fn mark_accepted(&self) {
+    pub(super) fn mark_job_accepted(&self) {
         self.accepted.get_or_init(|| ());
     }
 
@@ -75,7 +75,7 @@ impl Interrupt {
         }
     }
 
-    fn spawn(
+    fn spawn_thread(
         self: &Arc<Self>,
         name: &str,
         session: &Session,
@@ -90,7 +90,7 @@ impl Interrupt {
     }
 
     /// Waits for the cancellation, and then for the main thread.
-    fn await_stop(&self, signals: &mut Signals, patience: Duration) {
+    fn wait_for_cancellation(&self, signals: &mut Signals, patience: Duration) {
         let [last_output, request, hurried_request] =
             [patience, REQUEST_TIME, CANCEL_TIMEOUT_MIN].map(|time| Deadline::after(Some(time)));
         thread::sleep(DEBOUNCE);

@@ -11,7 +11,7 @@ use signal_hook::consts::{SIGKILL, SIGPIPE};
 
 use crate::cli::foreground::interrupt::Interrupt;
 use crate::cli::foreground::stream::{OutputStreamer, StreamOutcome};
-use crate::cli::submit::local_options::resolve_local_references;
+use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::submit::{self, here};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
@@ -110,7 +110,7 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     let kill_after_ms = args.options.kill_after.map_or(KILL_AFTER_MS_DEFAULT, |pause| pause.0);
     let patience = Duration::from_millis(kill_after_ms).saturating_add(LAST_OUTPUT_TIMEOUT);
     let interrupt = Interrupt::cancel_job_on_signal(id, patience, session)?;
-    let submitted = submit_leased(job, kill_after_ms, session).map_err(|failure| {
+    let submitted = submit_with_min_lease(job, kill_after_ms, session).map_err(|failure| {
         let hint = format!("The job may run. To stop it: {} cancel {id}", session.program());
         if failure.exit == Exit::Unknown { failure.hint(hint) } else { failure }
     })?;
@@ -118,16 +118,17 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
         narrate(&format!("raftq: nothing was run: job {} has this unique key", submitted.id));
         return Ok(EXIT_OWN_FAILURE);
     }
-    interrupt.mark_accepted();
+    interrupt.mark_job_accepted();
     workers::warn_unserved(&needs, deadline, session);
     let is_new = submitted.created || args.id.is_none();
-    let streamed =
-        OutputStreamer::new(id, is_new, session, deadline, out).run().inspect_err(|_| {
-            cancel(id, session);
+    let streamed = OutputStreamer::new(id, is_new, session, deadline, out)
+        .stream_until_finished()
+        .inspect_err(|_| {
+            try_cancel_job(id, session);
         });
     interrupt.exit_if_signalled();
     Ok(match streamed {
-        Ok(streamed) => report_result(&streamed, session),
+        Ok(streamed) => report_and_get_exit_code(&streamed, session),
         Err(AbortReason { failure, code }) => {
             if !failure.is_unread {
                 failure.report();
@@ -146,14 +147,14 @@ fn build_job(args: &RunArgs, session: &Session) -> Result<NewJob, Failure> {
     if options.stdin_file.is_none() {
         options.stdin = input::read_piped_stdin()?;
     }
-    here::apply(&mut options)?;
+    here::inherit_caller_dir_and_env(&mut options)?;
     // Without retries, the code that asks for one is an exit code like any other.
     let try_later = u8::try_from(EXIT_TRY_LATER).unwrap_or_default();
     let is_ok = options.ok_codes.iter().flatten().any(|codes| codes.0.contains(&try_later));
     if options.retries.is_none_or(|times| times.0 == 0) && !is_ok {
         options.final_codes.get_or_insert_default().push(ExitCodes([try_later].into()));
     }
-    let options = resolve_local_references(options, true)
+    let options = resolve_paths_env_and_stdin(options, true)
         .and_then(|it| it.options())
         .map_err(Failure::usage)?;
     let id = args.id.unwrap_or_else(Session::new_id);
@@ -161,7 +162,11 @@ fn build_job(args: &RunArgs, session: &Session) -> Result<NewJob, Failure> {
 }
 
 /// Submits the job with a lower bound for its default lease, which can then still grow.
-fn submit_leased(job: NewJob, kill_after_ms: u64, session: &Session) -> Result<Submitted, Failure> {
+fn submit_with_min_lease(
+    job: NewJob,
+    kill_after_ms: u64,
+    session: &Session,
+) -> Result<Submitted, Failure> {
     let options = job.options.as_deref().unwrap_or(Options::NONE);
     let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
     if setup.lease.is_some() {
@@ -171,8 +176,9 @@ fn submit_leased(job: NewJob, kill_after_ms: u64, session: &Session) -> Result<S
     let setup = Setup { lease_min_ms, ..setup.clone() }.shared();
     let options = Options::shared(Options { setup, ..options.clone() });
     // A cluster below level 10 rejects the bound.
-    let is_too_new =
-        |failure: &Failure| failure.exit == Exit::Failure && NEEDS_LEVEL.is_in(&failure.message);
+    let is_too_new = |failure: &Failure| {
+        failure.exit == Exit::Failure && NEEDS_LEVEL.occurs_in(&failure.message)
+    };
     match session.submit(NewJob { options, ..job.clone() }) {
         Err(failure) if is_too_new(&failure) => session.submit(job),
         submitted => submitted,
@@ -180,28 +186,28 @@ fn submit_leased(job: NewJob, kill_after_ms: u64, session: &Session) -> Result<S
 }
 
 /// Cancels the job. Returns whether it has certainly been cancelled or has finished.
-fn cancel(id: JobId, session: &Session) -> bool {
+fn try_cancel_job(id: JobId, session: &Session) -> bool {
     let is_stopped = match session.cancel(&[id]) {
-        Ok(results) => results.iter().all(Result::is_ok) || is_finished(id, session),
+        Ok(results) => results.iter().all(Result::is_ok) || is_finished_or_gone(id, session),
         Err(_) => false,
     };
     if !is_stopped {
-        warn_not_stopped(id, session);
+        warn_job_may_still_run(id, session);
     }
     is_stopped
 }
 
-fn warn_not_stopped(id: JobId, session: &Session) {
+fn warn_job_may_still_run(id: JobId, session: &Session) {
     let program = session.program();
     narrate(&format!("raftq: job {id} may still run; to stop it: {program} cancel {id}"));
 }
 
-fn is_finished(id: JobId, session: &Session) -> bool {
+fn is_finished_or_gone(id: JobId, session: &Session) -> bool {
     session.get(id).map_or_else(|it| it.exit == Exit::NotFound, |job| job.status.is_final())
 }
 
 /// Says what the exit code and the output cannot, and returns the exit code.
-fn report_result(
+fn report_and_get_exit_code(
     StreamOutcome { job, stdout_problem, gap }: &StreamOutcome,
     session: &Session,
 ) -> u8 {
@@ -212,7 +218,7 @@ fn report_result(
         narrate(&format!("raftq: job {} {end}{why}", job.id));
     }
     if let Some(why) = gap {
-        whole_output::incomplete_error(job, why, session).report();
+        whole_output::incomplete_output_error(job, why, session).report();
         return EXIT_OWN_FAILURE;
     }
     if let Some(fault) = stdout_problem.filter(|_| code == 0) {
@@ -226,19 +232,19 @@ fn report_result(
 fn job_exit_code(job: &JobView) -> (u8, bool) {
     let error = job.error.as_deref().unwrap_or_default();
     let signal = KILLED_BY
-        .after(error)
+        .text_after(error)
         .and_then(|rest| rest.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok());
-    let lacks_memory = OUT_OF_MEMORY.is_in(error);
-    let is_about_path = BAD_DIRECTORY.is_in(error) || BAD_OUTPUT_FILE.is_in(error);
+    let lacks_memory = OUT_OF_MEMORY.occurs_in(error);
+    let is_about_path = BAD_DIRECTORY.occurs_in(error) || BAD_OUTPUT_FILE.occurs_in(error);
     match (job.status, job.exit_code.and_then(|code| u8::try_from(code).ok()), signal) {
         (Status::Completed, code, _) => (code.unwrap_or_default(), true),
         (Status::Cancelled, ..) => (EXIT_OWN_FAILURE, false),
-        _ if TIMED_OUT.is_in(error) => (EXIT_TIMED_OUT, false),
+        _ if TIMED_OUT.occurs_in(error) => (EXIT_TIMED_OUT, false),
         (_, Some(code @ 1..), _) => (code, !lacks_memory),
         (_, _, Some(signal)) => (signal_exit_code(signal), !lacks_memory),
-        _ if MEMORY_KILL.is_in(error) => (signal_exit_code(SIGKILL), false),
-        _ if CANNOT_START.trimmed().is_in(error) && !is_about_path => {
-            let is_missing = NO_SUCH_FILE.is_in(error);
+        _ if MEMORY_KILL.occurs_in(error) => (signal_exit_code(SIGKILL), false),
+        _ if CANNOT_START.without_trailing_space().occurs_in(error) && !is_about_path => {
+            let is_missing = NO_SUCH_FILE.occurs_in(error);
             (if is_missing { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE }, false)
         }
         _ => (EXIT_OWN_FAILURE, false),

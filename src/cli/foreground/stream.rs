@@ -66,7 +66,7 @@ impl PrintedOutput {
     fn write(&mut self, stream: Stream, bytes: &[u8], out: &mut Out) -> Result<(), Failure> {
         self.has_stdout |= stream == Stream::Stdout && !bytes.is_empty();
         self.has_emptied_notice |= stream == Stream::Stderr && has_stdout_emptied_notice(bytes);
-        whole_output::write(stream, bytes, out)
+        whole_output::write_to_stream(stream, bytes, out)
     }
 }
 
@@ -105,20 +105,20 @@ impl<'a> OutputStreamer<'a> {
     }
 
     /// Prints the job's output until it has finished.
-    pub(super) fn run(mut self) -> Result<StreamOutcome, AbortReason> {
+    pub(super) fn stream_until_finished(mut self) -> Result<StreamOutcome, AbortReason> {
         let notice = io::stderr().is_terminal().then_some(PENDING_NOTICE_AFTER);
         let (mut notice, mut pause) = (Deadline::after(notice), PAUSE_MIN);
         loop {
-            let job = self.poll(pause)?;
-            if let Some(fence) = job.fence.filter(|fence| *fence > self.fence()) {
+            let job = self.poll_job(pause)?;
+            if let Some(fence) = job.fence.filter(|fence| *fence > self.current_fence()) {
                 // The response to a wait omits the earlier attempts.
                 let whole =
                     self.session.get_within(self.id, self.deadline.left_at_most(REQUEST_TIME));
-                self.print_attempts_before(fence, whole.as_ref().unwrap_or(&job))?;
+                self.catch_up_to_attempt(fence, whole.as_ref().unwrap_or(&job))?;
             }
             if job.status.is_final() {
-                self.print_rest(&job)?;
-                let stdout_problem = self.stdout_error_after_restart(&job);
+                self.print_remaining_output(&job)?;
+                let stdout_problem = self.diagnose_stdout_after_restart(&job);
                 return Ok(StreamOutcome { job, stdout_problem, gap: self.gap });
             }
             if job.fence.is_none() && notice.has_passed() {
@@ -126,12 +126,12 @@ impl<'a> OutputStreamer<'a> {
                 let (id, program) = (self.id, self.session.program());
                 narrate(&format!("raftq: the job has not started yet; see {program} why {id}"));
             }
-            pause = if self.print_available()? { PAUSE_MIN } else { PAUSE_MAX.min(pause * 5 / 4) };
-            self.announce_wait(&job);
+            pause = if self.print_new_output()? { PAUSE_MIN } else { PAUSE_MAX.min(pause * 5 / 4) };
+            self.print_notice_if_suspended(&job);
         }
     }
 
-    fn announce_wait(&mut self, job: &JobView) {
+    fn print_notice_if_suspended(&mut self, job: &JobView) {
         if job.held_ms.is_none()
             || std::mem::replace(&mut self.checked_for_wait, job.fence) == job.fence
         {
@@ -144,7 +144,7 @@ impl<'a> OutputStreamer<'a> {
     }
 
     /// Waits up to `wait` for the job's end, and returns its state. Outlasts any outage.
-    fn poll(&self, wait: Duration) -> Result<JobView, AbortReason> {
+    fn poll_job(&self, wait: Duration) -> Result<JobView, AbortReason> {
         let mut was_reported = false;
         while !self.deadline.has_passed() {
             let limit = self.deadline.left_at_most(wait + REQUEST_TIME);
@@ -166,15 +166,15 @@ impl<'a> OutputStreamer<'a> {
     }
 
     /// Returns the fence of the attempt that is being printed, or 0 before the first.
-    fn fence(&self) -> Fence {
+    fn current_fence(&self) -> Fence {
         self.position.map_or(Fence(0), |position| position.fence)
     }
 
     /// Prints the attempts before `latest`, including those that came and went between two polls.
-    fn print_attempts_before(&mut self, latest: Fence, job: &JobView) -> Result<(), Failure> {
-        let current = self.fence();
+    fn catch_up_to_attempt(&mut self, latest: Fence, job: &JobView) -> Result<(), Failure> {
+        let current = self.current_fence();
         if self.position.is_some() {
-            self.end_attempt(job)?;
+            self.finish_attempt_output(job)?;
         }
         if self.is_new || self.position.is_some() {
             let mut fences: BTreeSet<Fence> = job.past.iter().map(|past| past.fence).collect();
@@ -190,28 +190,28 @@ impl<'a> OutputStreamer<'a> {
                 narrate(&format!("raftq: job {} may have restarted more often than shown", job.id));
             }
             for fence in fences.into_iter().filter(|it| current < *it && *it < latest) {
-                self.begin_attempt(fence);
-                self.end_attempt(job)?;
+                self.switch_to_attempt(fence);
+                self.finish_attempt_output(job)?;
             }
         }
-        self.begin_attempt(latest);
+        self.switch_to_attempt(latest);
         Ok(())
     }
 
-    fn begin_attempt(&mut self, fence: Fence) {
-        self.position = Some(OutputCursor::start(self.id, fence));
+    fn switch_to_attempt(&mut self, fence: Fence) {
+        self.position = Some(OutputCursor::at_start(self.id, fence));
         self.gap = None;
         self.has_read_end = false;
     }
 
     /// Prints the rest of an attempt that another has replaced, and mentions the restart.
-    fn end_attempt(&mut self, job: &JobView) -> Result<(), Failure> {
-        let past = job.past.iter().find(|past| past.fence == self.fence());
-        if past.is_some_and(|past| UNSTARTED.is_in(&past.error)) {
+    fn finish_attempt_output(&mut self, job: &JobView) -> Result<(), Failure> {
+        let past = job.past.iter().find(|past| past.fence == self.current_fence());
+        if past.is_some_and(|past| UNSTARTED.occurs_in(&past.error)) {
             return Ok(());
         }
         self.has_caught_up = self.has_read_end;
-        self.print_available()?;
+        self.print_new_output()?;
         self.is_repeated = self.printed.has_stdout;
         self.has_missed_output |= !self.has_caught_up || self.gap.is_some();
         let why = past.map(|past| format!(" ({})", past.error)).unwrap_or_default();
@@ -224,7 +224,7 @@ impl<'a> OutputStreamer<'a> {
 
     /// Returns how a restart has damaged stdout. Output that is gone matters only with a cursor or
     /// a step, because any other attempt prints it again.
-    fn stdout_error_after_restart(&self, job: &JobView) -> Option<&'static str> {
+    fn diagnose_stdout_after_restart(&self, job: &JobView) -> Option<&'static str> {
         if self.is_repeated {
             return Some("the stdout of more than one attempt was printed");
         }
@@ -254,11 +254,11 @@ impl<'a> OutputStreamer<'a> {
 
     /// Prints what can be read now, and returns whether there was anything. A failed read is left
     /// to a later one, and output without streams to the job's end.
-    fn print_available(&mut self) -> Result<bool, Failure> {
+    fn print_new_output(&mut self) -> Result<bool, Failure> {
         let mut has_printed = false;
         while let Some(position) = self.position.as_mut().filter(|_| !self.deadline.has_passed()) {
             let limit = self.deadline.left_at_most(REQUEST_TIME);
-            let Ok(piece) = position.read_within(limit, self.session) else { break };
+            let Ok(piece) = position.read_chunk_with_timeout(limit, self.session) else { break };
             self.has_caught_up |= piece.dropped == 0
                 && matches!(piece.next, AfterChunk::Later | AfterChunk::End)
                 && (piece.bytes.is_empty() || piece.layout.is_some());
@@ -268,11 +268,11 @@ impl<'a> OutputStreamer<'a> {
             if bytes.is_empty() {
                 break;
             }
-            position.advance(&piece);
+            position.advance_past(&piece);
             if *dropped > 0 {
-                self.gap.get_or_insert_with(|| whole_output::describe_dropped(*dropped));
+                self.gap.get_or_insert_with(|| whole_output::describe_dropped_bytes(*dropped));
             }
-            self.print(layout, bytes)?;
+            self.print_spans(layout, bytes)?;
             has_printed = true;
             if *next != AfterChunk::More {
                 break;
@@ -281,11 +281,11 @@ impl<'a> OutputStreamer<'a> {
         Ok(has_printed)
     }
 
-    fn print_rest(&mut self, job: &JobView) -> Result<(), Failure> {
+    fn print_remaining_output(&mut self, job: &JobView) -> Result<(), Failure> {
         let Some(mut position) = self.position else { return Ok(()) };
         // The record of a cancelled job gets its output only when the command has stopped.
         if position.offset == 0 && !job.output_cut && job.status != Status::Cancelled {
-            return self.print(&job.layout, &job.output);
+            return self.print_spans(&job.layout, &job.output);
         }
         let write = |stream, bytes: &[u8]| {
             self.printed.write(stream, bytes, self.out).and_then(|()| self.out.flush())
@@ -295,12 +295,16 @@ impl<'a> OutputStreamer<'a> {
             Err(CopyError::Write(failure)) => Err(failure),
             Err(CopyError::Incomplete(why)) => {
                 self.gap.get_or_insert(why);
-                if position.offset == 0 { self.print(&job.layout, &job.output) } else { Ok(()) }
+                if position.offset == 0 {
+                    self.print_spans(&job.layout, &job.output)
+                } else {
+                    Ok(())
+                }
             }
         }
     }
 
-    fn print(&mut self, layout: &Layout, bytes: &[u8]) -> Result<(), Failure> {
+    fn print_spans(&mut self, layout: &Layout, bytes: &[u8]) -> Result<(), Failure> {
         for (span, bytes) in layout.split(bytes) {
             self.printed.write(span.shown_on(), bytes, self.out)?;
         }

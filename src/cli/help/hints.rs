@@ -6,7 +6,7 @@ use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Replaces clap's tips, which go by spelling, if the meaning of the rejected word is known.
-pub(super) fn add_tip(error: &mut clap::Error, args: &[OsString], grammar: &Command) {
+pub(super) fn replace_clap_tips(error: &mut clap::Error, args: &[OsString], grammar: &Command) {
     let kinds =
         [ContextKind::InvalidSubcommand, ContextKind::InvalidValue, ContextKind::InvalidArg];
     let Some(ContextValue::String(word)) = kinds.into_iter().find_map(|it| error.get(it)) else {
@@ -15,7 +15,7 @@ pub(super) fn add_tip(error: &mut clap::Error, args: &[OsString], grammar: &Comm
     let before = args.iter().skip(1).take_while(|it| *it != word.as_str());
     let command =
         before.fold(grammar, |command, it| command.find_subcommand(it).unwrap_or(command));
-    let Some(tip) = tip(error.kind(), command, word) else {
+    let Some(tip) = tip_for_rejected_word(error.kind(), command, word) else {
         return;
     };
     // The usage line would include the flag that clap suggests.
@@ -25,7 +25,7 @@ pub(super) fn add_tip(error: &mut clap::Error, args: &[OsString], grammar: &Comm
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
-fn tip(kind: ErrorKind, command: &Command, word: &str) -> Option<&'static str> {
+fn tip_for_rejected_word(kind: ErrorKind, command: &Command, word: &str) -> Option<&'static str> {
     let has = |flag| command.get_arguments().any(|it| it.get_long() == Some(flag));
     let is_unknown = matches!(kind, ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument);
     Some(match (command.get_name(), word) {

@@ -15,9 +15,9 @@ use crate::cli::support::output::Out;
 pub(in crate::cli) fn write_man_pages(grammar: Command, dir: &Path) -> Outcome {
     let mut grammar = grammar.disable_help_subcommand(true);
     grammar.build();
-    fs::create_dir_all(dir).and_then(|()| write_pages(&grammar, dir)).map_err(|error| {
-        Failure::other(format!("cannot write pages to {}: {error}", dir.display()))
-    })?;
+    fs::create_dir_all(dir).and_then(|()| write_pages_recursively(&grammar, dir)).map_err(
+        |error| Failure::other(format!("cannot write pages to {}: {error}", dir.display())),
+    )?;
     Ok(Exit::Ok)
 }
 
@@ -34,9 +34,9 @@ pub(in crate::cli) fn print_completions(grammar: &Command, shell: Shell, out: &m
     out.flush().map(|()| Exit::Ok)
 }
 
-fn write_pages(verb: &Command, dir: &Path) -> io::Result<()> {
+fn write_pages_recursively(verb: &Command, dir: &Path) -> io::Result<()> {
     Man::new(verb.clone()).source(concat!("raftq ", env!("CARGO_PKG_VERSION"))).generate_to(dir)?;
-    visible_subcommands(verb).try_for_each(|verb| write_pages(verb, dir))
+    visible_subcommands(verb).try_for_each(|verb| write_pages_recursively(verb, dir))
 }
 
 fn visible_subcommands(verb: &Command) -> impl Iterator<Item = &Command> {

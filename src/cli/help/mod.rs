@@ -81,14 +81,14 @@ const COMMON_GROUPS: [(&str, &[&str]); 3] = [
 
 /// Improves the error with which `grammar` rejected `args`. Clap also returns the help as an error.
 /// The line is parsed again, so that a valid command does not pay for the layout of the help.
-pub(super) fn improve_error(
+pub(super) fn improve_parse_error(
     error: clap::Error,
     args: &[OsString],
     grammar: Command,
 ) -> clap::Error {
-    let mut grammar = short::shorten(group_subcommands(grammar), "raftq");
+    let mut grammar = short::shorten_help(group_subcommands(grammar), "raftq");
     let mut error = grammar.try_get_matches_from_mut(args).err().unwrap_or(error);
-    hints::add_tip(&mut error, args, &grammar);
+    hints::replace_clap_tips(&mut error, args, &grammar);
     error
 }
 
@@ -117,7 +117,7 @@ fn format_subcommands(command: &Command, groups: &[(&str, &[&str])]) -> String {
     let mut listing = String::new();
     for (heading, names) in groups {
         let members = names.iter().filter_map(|name| command.find_subcommand(name));
-        let rows: String = members.map(|it| row(it, width)).collect();
+        let rows: String = members.map(|it| format_subcommand_row(it, width)).collect();
         listing += &format!("{style}{heading}:{style:#}\n{rows}\n");
     }
     if !others.is_empty() {
@@ -126,7 +126,7 @@ fn format_subcommands(command: &Command, groups: &[(&str, &[&str])]) -> String {
     listing.trim_end().to_owned()
 }
 
-fn row(subcommand: &Command, width: usize) -> String {
+fn format_subcommand_row(subcommand: &Command, width: usize) -> String {
     let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
     format!("  {:<width$}  {about}\n", subcommand.get_name())
 }

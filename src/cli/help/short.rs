@@ -182,10 +182,10 @@ To restart a node, use the same command line. For development, use raftq dev.",
 ];
 
 /// Shortens the `-h` of a command and its subcommands, and leaves `--help` as it is.
-pub(super) fn shorten(command: Command, path: &str) -> Command {
+pub(super) fn shorten_help(command: Command, path: &str) -> Command {
     let command = command.mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
-        shorten(subcommand, &path)
+        shorten_help(subcommand, &path)
     });
     let Some(short) = SHORT_HELPS.iter().find(|it| it.paths.contains(&path)) else {
         return command;

@@ -26,17 +26,21 @@ pub(in crate::cli) struct CancelOptions {
     owner: OwnerFilter,
 }
 
-pub(in crate::cli) fn cancel(options: &CancelOptions, session: &Session, out: &mut Out) -> Outcome {
+pub(in crate::cli) fn run_cancel(
+    options: &CancelOptions,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let Some(owner) = options.owner.resolve(session)? else {
         return jobs::cancel(&options.args, session, out);
     };
     if options.args.ids.is_empty() {
-        return cancel_all(&owner, session, out);
+        return cancel_owned_jobs(&owner, session, out);
     }
     let (named, mut ids) =
         (job_ids::resolve_all(&options.args.ids, LookupPurpose::Change, session)?, Vec::new());
     for part in named.chunks(ASKED_AT_ONCE_MAX) {
-        for (id, job) in part.iter().zip(session.get_all(part)?) {
+        for (id, job) in part.iter().zip(session.get_jobs(part)?) {
             // A job may be too large for a response that has several.
             let job = job.or_else(|_| session.get(*id))?;
             ids.extend((owner_of(&job) == Some(&owner)).then_some(*id));
@@ -49,16 +53,17 @@ pub(in crate::cli) fn cancel(options: &CancelOptions, session: &Session, out: &m
     jobs::cancel_ids(ids, session, out)
 }
 
-fn cancel_all(owner: &GroupName, session: &Session, out: &mut Out) -> Outcome {
-    let ids = unfinished_jobs(owner, session)?;
+fn cancel_owned_jobs(owner: &GroupName, session: &Session, out: &mut Out) -> Outcome {
+    let ids = fetch_unfinished_ids(owner, session)?;
     if ids.is_empty() {
         narrate(&format!("raftq: {owner} owns no pending or running job"));
     }
-    let results = session.retry_across_outage(ids.as_slice(), |ids| session.client().cancel(ids));
+    let results =
+        session.retry_on_outage_if_inside_job(ids.as_slice(), |ids| session.client().cancel(ids));
     let results = session.told(results, Effect::Writes)?;
     let has_finished = |it: &Refusal| {
         it.code == Code::NotFound
-            || it.code == Code::FailedPrecondition && !HAS_OPEN_ELEMENTS.is_in(&it.message)
+            || it.code == Code::FailedPrecondition && !HAS_OPEN_ELEMENTS.occurs_in(&it.message)
     };
     let results = ids
         .into_iter()
@@ -69,12 +74,12 @@ fn cancel_all(owner: &GroupName, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Reads one list for all statuses, because a job could move between two lists.
-fn unfinished_jobs(owner: &GroupName, session: &Session) -> Result<Vec<JobId>, Failure> {
+fn fetch_unfinished_ids(owner: &GroupName, session: &Session) -> Result<Vec<JobId>, Failure> {
     let limit = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
     let (mut ids, mut after) = (Vec::new(), None);
     loop {
         let filter = Filter { after, limit, ..Filter::default() };
-        let page = owner_filter::page(Some(owner), filter, ReadArgs::default(), session)?;
+        let page = owner_filter::fetch_page(Some(owner), filter, ReadArgs::default(), session)?;
         ids.extend(page.jobs.iter().filter(|job| !job.status.is_final()).map(|job| job.id));
         // Unlike the last job's id, this cursor stays valid if that job is purged.
         after = page.next;

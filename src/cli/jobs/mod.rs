@@ -167,7 +167,12 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     if session.json() {
         out.json(&JobShape::from_record(&record))?;
     } else {
-        print_job_details(&record, show::record_fields(&record, session), args.reads.when(), out)?;
+        print_job_details(
+            &record,
+            show::option_and_usage_fields(&record, session),
+            args.reads.when(),
+            out,
+        )?;
         out.flush()?;
         arrays::advice::print_elements_hint(&record.job, session);
     }
@@ -176,10 +181,10 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
 
 #[must_use]
 pub fn table() -> Table {
-    Table::new(&columns(false))
+    Table::new(&job_table_columns(false))
 }
 
-fn columns(with_owner: bool) -> Vec<Column> {
+fn job_table_columns(with_owner: bool) -> Vec<Column> {
     let mut columns = vec![
         Column::Left("ID"),
         Column::Left("QUEUE"),
@@ -197,13 +202,13 @@ fn columns(with_owner: bool) -> Vec<Column> {
 }
 
 /// Returns whether a table of these jobs has a column for owners, which only a terminal gets.
-pub(super) fn shows_owners(jobs: &[JobView]) -> bool {
+pub(super) fn needs_owner_column(jobs: &[JobView]) -> bool {
     ListStyle::for_stdout() != ListStyle::Program && jobs.iter().any(|job| owner_of(job).is_some())
 }
 
-pub(super) fn table_of(jobs: &[JobView], with_owner: bool) -> Table {
-    let (mut table, reader) = (Table::new(&columns(with_owner)), ListStyle::for_stdout());
-    jobs.iter().for_each(|job| table.row(row(job, reader, with_owner)));
+pub(super) fn job_table(jobs: &[JobView], with_owner: bool) -> Table {
+    let (mut table, reader) = (Table::new(&job_table_columns(with_owner)), ListStyle::for_stdout());
+    jobs.iter().for_each(|job| table.row(job_row(job, reader, with_owner)));
     table
 }
 
@@ -213,9 +218,9 @@ pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
         if session.json() {
             jobs.iter().try_for_each(|job| out.json(&JobShape::from(job)))?;
         } else {
-            let with_owner = header_has_owner == Some(true) || shows_owners(jobs);
+            let with_owner = header_has_owner == Some(true) || needs_owner_column(jobs);
             let needs_header = header_has_owner.replace(with_owner) != Some(with_owner);
-            table_of(jobs, with_owner).write(out, needs_header)?;
+            job_table(jobs, with_owner).write(out, needs_header)?;
         }
         out.flush()
     })?;
@@ -264,7 +269,7 @@ pub fn pages(
             newest: args.newest,
             previews: true,
         };
-        let page = owner_filter::page(owner.as_ref(), filter, args.reads, session)?;
+        let page = owner_filter::fetch_page(owner.as_ref(), filter, args.reads, session)?;
         seen.note(page.index);
         if is_first || !page.jobs.is_empty() {
             each(&page.jobs)?;
@@ -289,7 +294,7 @@ fn parse_search_text(text: &str) -> Result<String, String> {
     text_search::fault(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-fn row(job: &JobView, reader: ListStyle, with_owner: bool) -> Vec<String> {
+fn job_row(job: &JobView, reader: ListStyle, with_owner: bool) -> Vec<String> {
     let mut cells = vec![
         job.id.to_string(),
         job.queue.to_string(),
@@ -316,11 +321,14 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut shown = 0;
     let mut seen = Exit::Ok;
     let collector = Collector::start(session, &ids, true, deadline);
-    let followed =
-        arrays::arrays_to_follow(ids.get(..ASKED_AT_ONCE_MAX).unwrap_or(&ids), session, deadline);
+    let followed = arrays::arrays_for_progress_display(
+        ids.get(..ASKED_AT_ONCE_MAX).unwrap_or(&ids),
+        session,
+        deadline,
+    );
     let follow = |at: usize| {
         if let Some(id) = ids.get(at).filter(|id| followed.contains(*id)) {
-            arrays::follow_progress(*id, session, deadline);
+            arrays::show_progress_until_done(*id, session, deadline);
         }
     };
     follow(0);
@@ -338,7 +346,7 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             Err(failure) => show_failed(id, failure, "refused", session, out)?,
         }
-        seen = worse(seen, exit_for_result(result));
+        seen = worse(seen, exit_code_for_result(result));
         out.flush()?;
         if let Ok(job) = result {
             arrays::print_array_summary(job, session);
@@ -380,7 +388,7 @@ pub fn show_failed(
     out.line(&format!("{id}  {word}"))
 }
 
-fn exit_for_result(result: Result<&JobView, &Failure>) -> Exit {
+fn exit_code_for_result(result: Result<&JobView, &Failure>) -> Exit {
     match result {
         Ok(job) if job.status == Status::Completed => Exit::Ok,
         Ok(job) if is_unfinished(job) => Exit::Unknown,
@@ -407,15 +415,15 @@ pub(super) fn show_collected_results(
 ) -> Outcome {
     collector.finish_adding();
     let mut exit = Exit::Ok;
-    while let Some((id, result)) = collector.next()? {
+    while let Some((id, result)) = collector.next_result()? {
         show(id, result.as_ref())?;
-        exit = worse(exit, exit_for_result(result.as_ref()));
+        exit = worse(exit, exit_code_for_result(result.as_ref()));
     }
     Ok(exit)
 }
 
 pub fn wait_for_one(session: &Session, id: JobId, deadline: Deadline) -> Result<JobView, Failure> {
-    let collected = Collector::start(session, &[id], true, deadline).next()?;
+    let collected = Collector::start(session, &[id], true, deadline).next_result()?;
     let nothing = || Failure::other(format!("the node's response omits job {id}"));
     let job = collected.ok_or_else(nothing)?.1?;
     if job.status.is_final() { Ok(job) } else { Err(out_of_time(session, &job)) }
@@ -520,7 +528,7 @@ fn print_job_details(
     show::print_fields(fields.into_iter().chain(options), out)?;
     if !job.past.is_empty() {
         out.line("what happened:")?;
-        for (at, what) in show::history(record, when) {
+        for (at, what) in show::timeline_rows(record, when) {
             out.line(&format!("  {at:<24}  {}", plain(&what)))?;
         }
     }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use crate::cli::cert::ca_directory::install_node;
+use crate::cli::cert::ca_directory::install_node_cert;
 use crate::cli::node::ticket_address::{self, PeersEntry};
 use crate::cli::support::credentials::{KNOWN, setting};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
-use crate::cli::support::owned_files::make_dir;
-use crate::cli::support::user_settings::save_credentials;
+use crate::cli::support::owned_files::create_private_dir;
+use crate::cli::support::user_settings::save_credentials_or_warn;
 use crate::client::http::one_request;
 use crate::format::ticket::{Asked, BEGINNING, Given, Ticket, digits};
 use crate::net::tls::{CA, CERTIFICATE};
@@ -36,7 +36,7 @@ const RELOAD_PAUSE: Duration = Duration::from_millis(250);
 /// Expands a ticket in the command line into options, and fetches its certificate. A command line
 /// without a ticket is returned unchanged.
 pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    if subcommand(&args) != Some("node") {
+    if find_subcommand(&args) != Some("node") {
         return Ok(args);
     }
     let given = |name: &str| {
@@ -53,7 +53,8 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         None
     };
     let (mut whole, values) = take_join_args(&args);
-    let (tickets, mut addrs): (Vec<_>, Vec<_>) = values.into_iter().partition(|it| is_ticket(it));
+    let (tickets, mut addrs): (Vec<_>, Vec<_>) =
+        values.into_iter().partition(|it| looks_like_ticket_or_file(it));
     let Some(ticket) = tickets.last() else { return Ok(args) };
     let ticket = match ticket.strip_prefix('@') {
         Some(file) => {
@@ -92,12 +93,13 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
             let settings = setting(KNOWN).unwrap_or_default();
             let save_settings = redeem_join_ticket(&ticket, tls_dir)?;
             hung_paths::run_with_path_timeout("the setting", &settings, save_settings);
-            announce_certificate(&ticket, tls_dir);
+            print_certificate_location(&ticket, tls_dir);
         }
         // If `--peers` is given explicitly, a bootstrap node takes its address from that list.
         if given("--advertise").is_none() && (joins || given("--peers").is_none()) {
             let entry = given("--peers").and_then(|it| PeersEntry::find(it.to_str()?, &ticket));
-            let addr = ticket_address::advertised_address(own, entry, &listen, data, tls_dir);
+            let addr =
+                ticket_address::choose_advertised_address(own, entry, &listen, data, tls_dir);
             add("--advertise", addr.into());
         }
         add("--tls", tls);
@@ -122,12 +124,12 @@ fn take_join_args(args: &[OsString]) -> (Vec<OsString>, Vec<String>) {
 }
 
 /// Returns whether the text is a ticket or `@FILE`. An address contains a colon or is short.
-fn is_ticket(text: &str) -> bool {
+fn looks_like_ticket_or_file(text: &str) -> bool {
     text.starts_with('@') || (!text.contains(':') && (text.contains(BEGINNING) || text.len() > 80))
 }
 
 /// Returns the subcommand: the first word that is neither an option nor an option's value.
-fn subcommand(args: &[OsString]) -> Option<&str> {
+fn find_subcommand(args: &[OsString]) -> Option<&str> {
     let mut words = args.iter().skip(1).map(|arg| arg.to_str());
     while let Some(word) = words.next()? {
         match word {
@@ -160,14 +162,17 @@ pub(in crate::cli) fn read_ticket(text: &str) -> Result<Ticket, Failure> {
 }
 
 /// Gets a certificate for the node's directory and for the user's settings.
-pub(in crate::cli) fn fetch_certificate(ticket: &Ticket, dir: &Path) -> Result<(), Failure> {
+pub(in crate::cli) fn fetch_and_install_certificate(
+    ticket: &Ticket,
+    dir: &Path,
+) -> Result<(), Failure> {
     let save_settings = redeem_join_ticket(ticket, dir)?;
     save_settings();
-    announce_certificate(ticket, dir);
+    print_certificate_location(ticket, dir);
     Ok(())
 }
 
-fn announce_certificate(ticket: &Ticket, dir: &Path) {
+fn print_certificate_location(ticket: &Ticket, dir: &Path) {
     narrate(&format!("raftq: node {} has its certificate, in {}", ticket.node, dir.display()));
 }
 
@@ -178,7 +183,7 @@ fn redeem_join_ticket(
     dir: &Path,
 ) -> Result<impl FnOnce() + Clone + Send + use<>, Failure> {
     // Fail before the ticket is used up.
-    make_dir(dir)?;
+    create_private_dir(dir)?;
     let (request, key) = certificates::request().map_err(Failure::other)?;
     let asked = Asked { secret: digits(&ticket.secret), request };
     let body = serde_json::to_string(&asked).map_err(|error| Failure::other(error.to_string()))?;
@@ -220,11 +225,11 @@ fn redeem_join_ticket(
             ticket.at
         )));
     }
-    install_node(dir, NodeId(ticket.node), &given.authority, &given.certificate, &key)?;
+    install_node_cert(dir, NodeId(ticket.node), &given.authority, &given.certificate, &key)?;
     let folder = dir.display();
     let otherwise = format!("RAFTQ_CA={folder}/{CA} RAFTQ_CERT={folder}/{CERTIFICATE}");
     let (authority, own) = (given.authority, given.certificate + &key);
-    Ok(move || save_credentials(&authority, &own, &otherwise))
+    Ok(move || save_credentials_or_warn(&authority, &own, &otherwise))
 }
 
 /// Waits until `tls` accepts the certificate of the node at `addr`. Stops early if the node is
@@ -244,10 +249,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn join_is_recognized_only_for_the_node_subcommand() {
+    fn subcommand_and_listen_address_are_found_in_arguments() {
         let verb_of = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            subcommand(&args).map(ToOwned::to_owned)
+            find_subcommand(&args).map(ToOwned::to_owned)
         };
         assert_eq!(verb_of("raftq --json --timeout 5s node --join x").as_deref(), Some("node"));
         assert_eq!(verb_of("raftq submit -- node --join x").as_deref(), Some("submit"));

@@ -341,7 +341,7 @@ pub fn config(args: NodeArgs) -> Config {
 pub(in crate::cli) fn check_auth_options(args: &NodeArgs) -> Result<(), String> {
     if let Some(group) = &args.run_as_owner {
         let dirs = [Some(args.data.as_path()), args.equipment.output_dir.as_deref()];
-        owner_accounts::check_options(group, args.run_as.as_ref(), dirs)?;
+        owner_accounts::check_run_as_owner(group, args.run_as.as_ref(), dirs)?;
     }
     if args.require_token && args.trust_local {
         return Err(
@@ -354,14 +354,14 @@ pub(in crate::cli) fn check_auth_options(args: &NodeArgs) -> Result<(), String> 
         let peers = args.peers.iter().flat_map(|peers| &peers.0).map(|(_, addr)| addr);
         let own = args.advertise.as_ref().unwrap_or(&args.listen);
         let joined = args.join.iter().flat_map(|addrs| addrs.0.iter().chain([own]));
-        check_local_peer_auth(peers.chain(joined).map(String::as_str))?;
+        check_peers_share_host(peers.chain(joined).map(String::as_str))?;
     }
     Ok(())
 }
 
 /// Checks that nodes at these addresses can authenticate each other without certificates under
 /// `--require-token`. They can only if they share a host.
-fn check_local_peer_auth<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+fn check_peers_share_host<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
     let mut hosts = addrs.into_iter().map(|addr| {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _port)| host);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -389,7 +389,7 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
             "cannot start the node with --end-with-stdin: {error}"
         )));
     }
-    prerequisites::wait(&config).map_err(|error| match error {
+    prerequisites::wait_for_prerequisites(&config).map_err(|error| match error {
         StartError::Invalid(why) => {
             Failure::usage(why).hint("For the options and an example: raftq node --help")
         }
@@ -403,5 +403,5 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     if config.slots > 0 {
         warn_if_oom_kills_cgroup("Set --slots 0 and run jobs in workers with their own containers");
     }
-    Ok(process::run_with(config, requires_token, &equipment, owner_group))
+    Ok(process::run_node(config, requires_token, &equipment, owner_group))
 }

@@ -54,7 +54,7 @@ impl PeersEntry {
 
 /// Returns the address to advertise. The ticket's address is used unless `listen` has changed since
 /// the first start, or `--peers` has a better one.
-pub(super) fn advertised_address(
+pub(super) fn choose_advertised_address(
     ticket_addr: &str,
     entry: Option<PeersEntry>,
     listen: &str,
@@ -81,7 +81,7 @@ pub(super) fn advertised_address(
     if let Some(addr) = entry.map(|it| it.addr).or(moved) {
         return addr;
     }
-    if can_reach(ticket_addr, listen) == Some(false) {
+    if reaches_listener(ticket_addr, listen) == Some(false) {
         narrate(&format!(
             "raftq: warning: this node listens on {listen} but advertises {ticket_addr}, the \
              address in its ticket. That is correct behind NAT or port forwarding; otherwise add \
@@ -106,7 +106,7 @@ fn address_after_listen_change(ticket_addr: &str, first_listen: &str, listen: &s
         (Some(new), Some((host, _))) if !first_listen.ends_with(&format!(":{}", new.port())) => {
             format!("{host}:{}", new.port())
         }
-        (None, _) if can_reach(ticket_addr, listen) != Some(true) => listen.to_owned(),
+        (None, _) if reaches_listener(ticket_addr, listen) != Some(true) => listen.to_owned(),
         _ => ticket_addr.to_owned(),
     }
 }
@@ -114,13 +114,13 @@ fn address_after_listen_change(ticket_addr: &str, first_listen: &str, listen: &s
 /// Returns whether `addr` belongs to this host, and reaches `listen` directly.
 fn is_local_and_reaches_listener(addr: &str, listen: &str) -> bool {
     let is_local = |found: SocketAddr| UdpSocket::bind((found.ip(), 0)).is_ok();
-    can_reach(addr, listen) == Some(true)
+    reaches_listener(addr, listen) == Some(true)
         && addr.to_socket_addrs().is_ok_and(|mut all| all.any(is_local))
 }
 
 /// Returns whether a connection to `addr` can reach `listen` directly. Returns `None` if a host
 /// name does not resolve.
-fn can_reach(addr: &str, listen: &str) -> Option<bool> {
+fn reaches_listener(addr: &str, listen: &str) -> Option<bool> {
     if addr == listen {
         return Some(true);
     }
@@ -143,7 +143,7 @@ mod tests {
         let (nat, private, moved) = ("192.0.2.1:7101", "127.0.0.1:7101", "127.0.0.2:7101");
         let start = |addr: &str| {
             let entry = PeersEntry { addr: addr.into(), is_initial: false };
-            let addr = advertised_address(nat, Some(entry), "0.0.0.0:7101", &dir, &dir);
+            let addr = choose_advertised_address(nat, Some(entry), "0.0.0.0:7101", &dir, &dir);
             fs::write(dir.join(identity::NAME), "").unwrap();
             addr
         };

@@ -9,7 +9,7 @@ use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::job::signals::{Signal, SignalState};
 
 /// Prints a table after an empty line, unless there are no checkpoints.
-pub(super) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<(), Failure> {
+pub(super) fn print_checkpoints(checkpoints: &[Checkpoint], out: &mut Out) -> Result<(), Failure> {
     if checkpoints.is_empty() {
         return Ok(());
     }
@@ -42,7 +42,7 @@ pub(super) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<(), Fail
 }
 
 /// Prints a table after an empty line, unless there are no waits or signals.
-pub(super) fn show_signals(signals: &[Signal], out: &mut Out) -> Result<(), Failure> {
+pub(super) fn print_signals(signals: &[Signal], out: &mut Out) -> Result<(), Failure> {
     if signals.is_empty() {
         return Ok(());
     }

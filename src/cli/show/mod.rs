@@ -19,13 +19,13 @@ use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::OutputCursor;
 use crate::cli::workers::in_a_row;
-use crate::format::display::{command_line, moment, or_nothing, plain};
+use crate::format::display::{format_command_line, moment, or_nothing, plain};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
 use crate::format::number::Number;
 use crate::format::resources::format_usage;
 use crate::format::shapes::signals::describe_wait;
-use crate::format::timeline::{asked_until, view_for_timeline};
+use crate::format::timeline::{asked_until, view_without_cancelled_wait};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::duration::format_ms;
@@ -73,11 +73,11 @@ pub struct ShowArgs {
 
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
-    show_record(&args.reads.fetch_record(id, true, session)?, args.reads.when(), session, out)
+    print_record(&args.reads.fetch_record(id, true, session)?, args.reads.when(), session, out)
 }
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).
-pub(crate) fn show_record(
+pub(crate) fn print_record(
     record: &JobRecord,
     when: &str,
     session: &Session,
@@ -95,16 +95,16 @@ pub(crate) fn show_record(
         ("progress", progress_in_words(job)),
         ("job", describe_body(job)),
     ];
-    print_fields(fields.into_iter().chain(record_fields(record, session)), out)?;
+    print_fields(fields.into_iter().chain(option_and_usage_fields(record, session)), out)?;
     out.line("")?;
-    for (at, what) in history(record, when) {
+    for (at, what) in timeline_rows(record, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
     }
     for (attempt, notice) in emptied_output_file_notices(record, session) {
         out.line(&format!("{:<24}  attempt {attempt}: {}", "warning", plain(&notice)))?;
     }
-    checkpoints::show(&record.checkpoints, out)?;
-    checkpoints::show_signals(&record.signals, out)?;
+    checkpoints::print_checkpoints(&record.checkpoints, out)?;
+    checkpoints::print_signals(&record.signals, out)?;
     out.flush()?;
     // The summary lists the elements as they are now.
     if when == "now" {
@@ -131,10 +131,11 @@ fn emptied_output_file_notices(record: &JobRecord, session: &Session) -> Vec<(u3
             job.output.clone()
         } else {
             let limit = deadline.left_at_most(LOGS_TIMEOUT);
-            let piece = OutputCursor::start(job.id, fence).read_within(limit, session);
+            let piece =
+                OutputCursor::at_start(job.id, fence).read_chunk_with_timeout(limit, session);
             piece.map(|piece| piece.bytes).unwrap_or_default()
         };
-        let notices = emptied_files::leading_truncation_notices(&log)
+        let notices = emptied_files::leading_file_emptied_notices(&log)
             .map(|it| it.trim_start_matches("raftq: "));
         found.extend(notices.map(|notice| (attempt, notice.to_owned())));
     }
@@ -153,7 +154,7 @@ pub fn progress_in_words(job: &JobView) -> String {
 #[must_use]
 pub fn body_in_words(job: &JobView) -> String {
     match &job.body {
-        Some(Body::Command(words)) => command_line(words),
+        Some(Body::Command(words)) => format_command_line(words),
         Some(Body::Payload(bytes)) => format!("{} bytes of payload", bytes.len()),
         None => String::new(),
     }
@@ -222,11 +223,11 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     let after: Vec<String> = options.after.in_order().map(|id| id.to_string()).collect();
     let after = match after.as_slice() {
         [] => String::new(),
-        ids => format!("{}{}", ids.join(", "), describe_failure_policy(options)),
+        ids => format!("{}{}", ids.join(", "), describe_dep_failure_policy(options)),
     };
     let in_batch = options.batch.map(|id| id.to_string()).unwrap_or_default();
     let of = |members: Members| {
-        format!("{}{}", members_in_words(&members), describe_failure_policy(options))
+        format!("{}{}", members_in_words(&members), describe_dep_failure_policy(options))
     };
     let batch = job.members.map(of).unwrap_or_default();
     let unique = match (&options.unique, options.unique_for_ms) {
@@ -283,8 +284,11 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
 }
 
 /// Returns a job's options, lease and usage, as names and values.
-pub(super) fn record_fields(record: &JobRecord, session: &Session) -> Vec<(&'static str, String)> {
-    let mut fields = options_and_lease(&record.job, record.lease, session);
+pub(super) fn option_and_usage_fields(
+    record: &JobRecord,
+    session: &Session,
+) -> Vec<(&'static str, String)> {
+    let mut fields = option_and_lease_fields(&record.job, record.lease, session);
     fields.extend(usage_fields(&record.job, record.usage.as_ref(), session));
     fields.extend(
         record
@@ -332,7 +336,7 @@ fn usage_fields(
 }
 
 /// Like [`options_in_words`], but with the running attempt's lease in place of the job's option.
-fn options_and_lease(
+fn option_and_lease_fields(
     job: &JobView,
     lease: Option<RunningLease>,
     session: &Session,
@@ -372,7 +376,7 @@ fn format_repeat_count(count: u32) -> String {
 }
 
 /// Describes what happens when a dependency fails, unless that is the default.
-fn describe_failure_policy(options: &Options) -> &'static str {
+fn describe_dep_failure_policy(options: &Options) -> &'static str {
     match options.if_failed() {
         AfterFailed::Fail if options.hold => "; it fails if one of them fails",
         AfterFailed::Run if options.hold => "",
@@ -400,14 +404,14 @@ pub fn members_in_words(members: &Members) -> String {
     format!("{submitted} {jobs}{sep}{}; {state}", counts.join(", "))
 }
 
-fn waits_for_jobs(job: &JobView) -> bool {
+fn is_waiting_for_other_jobs(job: &JobView) -> bool {
     let holds = |members: &Members| !members.released;
     job.waits_for > 0 || job.status == Status::Pending && job.members.as_ref().is_some_and(holds)
 }
 
 /// Like [`in_words`], but ends with the job's open wait, if it has one.
-pub(super) fn history(record: &JobRecord, when: &str) -> Vec<(String, String)> {
-    let mut lines = in_words(&view_for_timeline(record), when);
+pub(super) fn timeline_rows(record: &JobRecord, when: &str) -> Vec<(String, String)> {
+    let mut lines = in_words(&view_without_cancelled_wait(record), when);
     if let Some((wait, (_, last))) = record.wait.as_ref().zip(lines.last_mut()) {
         *last = describe_wait(wait);
     }
@@ -459,7 +463,7 @@ pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
             }
             Event::Waits { until_ms } => {
                 let what = match (until_ms, job.past.is_empty()) {
-                    (None, _) if waits_for_jobs(job) => {
+                    (None, _) if is_waiting_for_other_jobs(job) => {
                         "waits for other jobs: see raftq why".into()
                     }
                     (Some(until), true) => format!("waits until {}", at(until)),

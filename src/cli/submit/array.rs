@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use crate::cli::jobs::{self, WaitArgs};
 use crate::cli::submit::array_args::{ArrayArgs, input_error};
-use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, payload_template};
-use crate::cli::submit::local_options::resolve_local_references;
+use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, read_payload_template};
+use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::submit::output_files::OutputFiles;
 use crate::cli::submit::placement::TemplatedFlags;
 use crate::cli::submit::template::Template;
@@ -69,10 +69,11 @@ impl ArrayBuilder {
         if reads_stdin && args.payload.as_deref().map(Path::new) == stdin {
             return Err(Failure::usage("stdin can be read only once: write --payload @FILE"));
         }
-        let payload = args.payload.as_deref().map(|it| payload_template(it, args)).transpose()?;
+        let payload =
+            args.payload.as_deref().map(|it| read_payload_template(it, args)).transpose()?;
         let body = match &payload {
             Some(text) => Body::Payload(text.clone().into()),
-            None => submit::body(args)?,
+            None => submit::body_from_args(args)?,
         };
         let command = payload.is_none().then(|| args.command.clone());
         let pattern = JobOptions { command, payload, unique: None, ..args.options.clone() };
@@ -87,48 +88,49 @@ impl ArrayBuilder {
             unique_for: None,
             unique_until: None,
             in_batch: Some(id.into()),
-            ..resolve_local_references(args.options.clone(), is_stdin_free)
+            ..resolve_paths_env_and_stdin(args.options.clone(), is_stdin_free)
                 .map_err(Failure::usage)?
         };
-        let (queue, limit) = (args.queue.clone(), array.limit()?);
+        let (queue, limit) = (args.queue.clone(), array.concurrency_limit()?);
         Ok(Self { id, queue, body, template, defaults, values: array.element_values()?, limit })
     }
 
     /// Iterates over the elements, starting at a position.
-    fn elements(&self, from: u64) -> impl Iterator<Item = Result<NewJob, Failure>> {
-        self.elements_with(&self.defaults, from)
+    fn elements_from(&self, from: u64) -> impl Iterator<Item = Result<NewJob, Failure>> {
+        self.elements_with_defaults(&self.defaults, from)
     }
 
-    fn elements_with<'a>(
+    fn elements_with_defaults<'a>(
         &'a self,
         defaults: &'a JobOptions,
         from: u64,
     ) -> impl Iterator<Item = Result<NewJob, Failure>> {
         let rest = usize::try_from(from).ok().and_then(|from| self.values.get(from..));
         (from..).zip(rest.unwrap_or_default()).map(move |(at, [index, line])| {
-            let element = self.element(element_id(self.id, at), index, line, defaults);
+            let element = self.build_element(element_id(self.id, at), index, line, defaults);
             element.map_err(|why| input_error(&format!("element {index}"), &why))
         })
     }
 
-    fn element(
+    fn build_element(
         &self,
         id: JobId,
         index: &str,
         line: &str,
         defaults: &JobOptions,
     ) -> Result<NewJob, String> {
-        let mut asked = resolve_local_references(self.template.fill(&[index, line])?, false)?;
+        let mut asked =
+            resolve_paths_env_and_stdin(self.template.options_from_cells(&[index, line])?, false)?;
         asked.meta.get_or_insert_default().push(MetaEntry::new(INDEX.into(), index.into())?);
         new_job::job(asked, id, &self.queue, defaults)
     }
 
     /// Hashes the elements as if they inherited these variables.
-    fn digest(&self, kind: u8, inherited: Option<Variables>) -> Result<u64, Failure> {
+    fn hash_elements(&self, kind: u8, inherited: Option<Variables>) -> Result<u64, Failure> {
         let defaults =
             JobOptions { inherited_env: inherited.map(Arc::new), ..self.defaults.clone() };
         let mut digest = Fold::new(kind);
-        for element in self.elements_with(&defaults, 0) {
+        for element in self.elements_with_defaults(&defaults, 0) {
             let encoded = rmp_serde::to_vec(&element?);
             digest.bytes(&encoded.map_err(|error| Failure::other(error.to_string()))?);
         }
@@ -137,9 +139,15 @@ impl ArrayBuilder {
 
     /// Returns the array's digest, which ignores inherited variables, because each login has its
     /// own. Version 0.4.0 included them, so an `existing` array may have that form instead.
-    fn stable_digest(&self, existing: Option<&JobView>, session: &Session) -> Result<u64, Failure> {
-        let Some(inherited) = &self.defaults.inherited_env else { return self.digest(b'a', None) };
-        let digest = self.digest(b'h', None)?;
+    fn backward_compatible_digest(
+        &self,
+        existing: Option<&JobView>,
+        session: &Session,
+    ) -> Result<u64, Failure> {
+        let Some(inherited) = &self.defaults.inherited_env else {
+            return self.hash_elements(b'a', None);
+        };
+        let digest = self.hash_elements(b'h', None)?;
         let Some(existing) = existing else { return Ok(digest) };
         let first = find_job(element_id(self.id, 0), session).ok().flatten();
         let earlier = first.as_ref().map(|first| &setup_from_options(first.options.as_deref()).env);
@@ -153,12 +161,15 @@ impl ArrayBuilder {
         let names = earlier.unwrap_or(inherited).keys();
         let names = names.filter(|name| !name.starts_with(INHERITED_PREFIX));
         let value = |name: &String| inherited.get(name).cloned().or_else(|| env::var(name).ok());
-        self.digest(b'a', Some(names.filter_map(|it| Some((it.clone(), value(it)?))).collect()))
+        self.hash_elements(
+            b'a',
+            Some(names.filter_map(|it| Some((it.clone(), value(it)?))).collect()),
+        )
     }
 
     /// Names the variables in which the first element now differs from the accepted one.
     fn report_changed_env_vars(&self, earlier: &Variables) -> Result<(), Failure> {
-        let Some(first) = self.elements(0).next().transpose()? else { return Ok(()) };
+        let Some(first) = self.elements_from(0).next().transpose()? else { return Ok(()) };
         let now = &setup_from_options(first.options.as_deref()).env;
         let names = earlier.keys().chain(now.keys()).map(String::as_str);
         let is_changed = |name: &&str| {
@@ -176,7 +187,7 @@ impl ArrayBuilder {
     }
 
     /// Returns the array's own job. `digest` makes other elements under the same id a conflict.
-    fn array_job(&self, asked: &JobOptions, digest: u64) -> Result<NewJob, Failure> {
+    fn build_parent_job(&self, asked: &JobOptions, digest: u64) -> Result<NewJob, Failure> {
         let fixed = asked.meta.iter().flatten().filter(|it| !has_placeholder(&it.value));
         let own = JobOptions {
             unique: asked.unique.clone(),
@@ -216,15 +227,17 @@ pub(in crate::cli) fn run(
     let plan = ArrayBuilder::new(array, args, placement)?;
     let (mut files, mut needs, mut bytes) = (OutputFiles::default(), BTreeSet::new(), 0);
     // A token may not be allowed to read the limits.
-    let bytes_max = LazyCell::new(|| session.limits().map_or(u64::MAX, |it| it.resident_bytes_max));
-    let shares_env = LazyCell::new(|| session.async_client().has_seen_level(Level::SHARED_ENV));
+    let bytes_max =
+        LazyCell::new(|| session.fetch_limits().map_or(u64::MAX, |it| it.resident_bytes_max));
+    let shares_env =
+        LazyCell::new(|| session.async_client().has_seen_cluster_level(Level::SHARED_ENV));
     let (mut previous, mut repeated_bytes) = (None, 0);
-    for (count, element) in (1..).zip(plan.elements(0)) {
+    for (count, element) in (1..).zip(plan.elements_from(0)) {
         let element = element?;
         if let Some(fault) = element.fault() {
             return Err(input_error("invalid array", &fault));
         }
-        files.claim(&element).map_err(|why| input_error("invalid array", &why))?;
+        files.claim_unique_paths(&element).map_err(|why| input_error("invalid array", &why))?;
         bytes += element.options.as_ref().map_or(0, |options| options.memory()) as u64;
         repeated_bytes += common_env_bytes(element.options.as_deref(), previous.as_deref());
         previous.clone_from(&element.options);
@@ -247,12 +260,15 @@ pub(in crate::cli) fn run(
         }
     }
     let existing = args.id.map(|id| find_job(id, session)).transpose()?.flatten();
-    let mut own = plan.array_job(&args.options, plan.stable_digest(existing.as_ref(), session)?)?;
-    if let Some(existing) = existing.as_ref().filter(|_| placement.has_queue()) {
+    let mut own = plan.build_parent_job(
+        &args.options,
+        plan.backward_compatible_digest(existing.as_ref(), session)?,
+    )?;
+    if let Some(existing) = existing.as_ref().filter(|_| placement.has_queue_template()) {
         own.queue = existing.queue.clone();
     }
-    let submitted = send(&plan, own, existing.is_some(), args, session)?;
-    submit::print_index(submitted.index, args);
+    let submitted = submit_array(&plan, own, existing.is_some(), args, session)?;
+    submit::print_log_index(submitted.index, args);
     if !args.wait {
         submit::print_id(&submitted, session, out)?;
     }
@@ -280,7 +296,7 @@ fn common_env_bytes(one: Option<&Options>, other: Option<&Options>) -> u64 {
 }
 
 /// Submits the array, and those of its elements that an earlier submit has not.
-fn send(
+fn submit_array(
     plan: &ArrayBuilder,
     own: NewJob,
     exists: bool,
@@ -334,7 +350,7 @@ fn send(
     }
     if !array.created {
         // An array that was purged has finished.
-        sent = accepted_element_count(id, session).map_err(unfinished)?.unwrap_or(total);
+        sent = fetch_accepted_element_count(id, session).map_err(unfinished)?.unwrap_or(total);
     }
     if sent < total && io::stderr().is_terminal() {
         narrate(&format!("raftq: submitting array {id}; if interrupted, repeat with this --id"));
@@ -350,7 +366,9 @@ fn send(
     count.into_iter().for_each(|count| count.end(sent, 0));
     // Elements of a purged array with this id are accepted as repeats, but do not join this one.
     if args.id.is_some()
-        && accepted_element_count(id, session).map_err(unfinished)?.is_some_and(|it| it < total)
+        && fetch_accepted_element_count(id, session)
+            .map_err(unfinished)?
+            .is_some_and(|it| it < total)
     {
         return Err(Failure::other(format!(
             "array {id} is incomplete, because elements of an earlier array with this id still \
@@ -361,7 +379,7 @@ fn send(
 }
 
 /// Returns how many elements an array has accepted, or `None` if there is no such job.
-fn accepted_element_count(id: JobId, session: &Session) -> Result<Option<u64>, Failure> {
+fn fetch_accepted_element_count(id: JobId, session: &Session) -> Result<Option<u64>, Failure> {
     Ok(find_job(id, session)?.map(|job| job.members.map_or(0, |members| members.submitted())))
 }
 
@@ -380,7 +398,7 @@ fn find_job(id: JobId, session: &Session) -> Result<Option<JobView>, Failure> {
 /// Returns the elements for one request, which are at least one.
 fn next_chunk(plan: &ArrayBuilder, from: u64) -> Result<Vec<NewJob>, Failure> {
     let (mut jobs, mut bytes) = (Vec::new(), 0);
-    for element in plan.elements(from).take(CHUNK_JOBS_MAX) {
+    for element in plan.elements_from(from).take(CHUNK_JOBS_MAX) {
         let element = element?;
         bytes += job_bytes_max(&element);
         if bytes > CHUNK_BYTES_MAX && !jobs.is_empty() {

@@ -45,7 +45,7 @@ pub(in crate::cli) struct ArrayArgs {
 }
 
 impl ArrayArgs {
-    pub(in crate::cli) fn is_set(&self) -> bool {
+    pub(in crate::cli) fn is_array_requested(&self) -> bool {
         self.array.is_some() || self.each_line.is_some()
     }
 
@@ -56,7 +56,7 @@ impl ArrayArgs {
     }
 
     /// Returns how many elements may run at once.
-    pub(super) fn limit(&self) -> Result<Option<u32>, Failure> {
+    pub(super) fn concurrency_limit(&self) -> Result<Option<u32>, Failure> {
         let limit = match (self.range_and_limit().1, self.array_limit) {
             (Some(_), Some(_)) => Err("specify %N or --array-limit, not both".into()),
             (Some(text), None) => text.parse().map(|ArrayLimit(limit)| limit),
@@ -73,21 +73,23 @@ impl ArrayArgs {
             return Ok(indexes.into_iter().map(|index| [index, String::new()]).collect());
         };
         if path == Path::new("-") {
-            return read_lines(io::stdin().lock());
+            return read_indexed_lines(io::stdin().lock());
         }
         let file = File::open(path).map_err(|error| {
             Failure::usage(format!("cannot read the lines from {}: {error}", path.display()))
         })?;
-        read_lines(file)
+        read_indexed_lines(file)
     }
 }
 
-fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
+fn read_indexed_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
     let (mut text, mut values, mut bytes) = (TextStream::new(source), Vec::new(), 0);
     loop {
         let number = text.line_number();
         let fault = |why: &str| input_error(&format!("--each-line: line {number}"), why);
-        let Some(line) = text.read_line().map_err(|why| with_file_name_hint(fault(&why)))? else {
+        let Some(line) =
+            text.read_line().map_err(|why| with_file_list_encoding_hint(fault(&why)))?
+        else {
             break;
         };
         bytes += line.len() + 1;
@@ -98,7 +100,7 @@ fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
             continue;
         }
         if values.len() == ELEMENTS_MAX as usize {
-            return Err(fault(&range::too_many_error()));
+            return Err(fault(&range::too_many_elements_error()));
         }
         values.push([number.to_string(), line]);
     }
@@ -110,10 +112,10 @@ fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
 }
 
 /// Explains an encoding error for input that is a list of file names.
-fn with_file_name_hint(failure: Failure) -> Failure {
-    if ZERO_BYTE.is_in(&failure.message) || LOOKS_LIKE_UTF16.is_in(&failure.message) {
+fn with_file_list_encoding_hint(failure: Failure) -> Failure {
+    if ZERO_BYTE.occurs_in(&failure.message) || LOOKS_LIKE_UTF16.occurs_in(&failure.message) {
         failure.hint("Zero bytes cannot separate the lines: use `find` without -print0.")
-    } else if NOT_UTF8.is_in(&failure.message) {
+    } else if NOT_UTF8.occurs_in(&failure.message) {
         failure.hint("If the line names a file, rename the file instead of converting the line.")
     } else {
         failure

@@ -9,10 +9,10 @@ use std::path::Path;
 use crate::cli::jobs;
 use crate::cli::submit::atomic;
 use crate::cli::submit::batch_lines::{Defaults, Form, Item, Items};
-use crate::cli::submit::local_options::resolve_local_references;
+use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::submit::past_start_times::PastStartTimes;
 use crate::cli::submit::placement::{NO_PLACEMENT, TemplatedFlags};
-use crate::cli::submit::template::reject_placeholders;
+use crate::cli::submit::template::check_non_csv_placeholders;
 use crate::cli::submit::unique_conflicts::Keys;
 use crate::cli::submit::{self, SubmitArgs};
 use crate::cli::support::deadline::Deadline;
@@ -50,10 +50,10 @@ const AWAITED_MAX: usize = 10_000_000;
 pub(super) const NEEDS_SHOWN_MAX: usize = 16;
 
 pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
-    run_with_placement(source, args, &NO_PLACEMENT, session, out)
+    submit_batch_file(source, args, &NO_PLACEMENT, session, out)
 }
 
-pub(in crate::cli) fn run_with_placement(
+pub(in crate::cli) fn submit_batch_file(
     source: &Path,
     args: &SubmitArgs,
     placement: &TemplatedFlags,
@@ -65,7 +65,7 @@ pub(in crate::cli) fn run_with_placement(
     let mut input = Input::open(source)?;
     times::hold_now();
     // Validate the defaults here, to report an error once instead of for each line.
-    let mut options = resolve_local_references(args.options.clone(), source != Path::new("-"))
+    let mut options = resolve_paths_env_and_stdin(args.options.clone(), source != Path::new("-"))
         .map_err(Failure::usage)?;
     if args.csv.is_some() {
         // Each row has its own paths.
@@ -77,9 +77,14 @@ pub(in crate::cli) fn run_with_placement(
     let options = JobOptions { replace: args.replace.then_some(true), group, ..options };
     let defaults = Defaults { queue: args.queue.clone(), options, form };
     if args.atomic {
-        return run_atomic(Items::with_placement(input, &defaults, placement), args, session, out);
+        return submit_batch_atomically(
+            Items::with_templated_flags(input, &defaults, placement),
+            args,
+            session,
+            out,
+        );
     }
-    let mut checked = Items::with_placement(&mut input, &defaults, placement);
+    let mut checked = Items::with_templated_flags(&mut input, &defaults, placement);
     let mut total = 0;
     while checked.next_item()?.is_some() {
         total += 1;
@@ -96,12 +101,12 @@ pub(in crate::cli) fn run_with_placement(
     let deadline = Deadline::after(session.limit());
     let mut sender = BatchSender::new(session, args.wait, deadline);
     sender.count = Count::begin(total, args.progress);
-    let mut items = Items::with_placement(&input.file, &defaults, placement);
+    let mut items = Items::with_templated_flags(&input.file, &defaults, placement);
     sender.send_all(&mut items, out).inspect_err(|_| sender.report_unprinted_ids(0))?;
-    sender.finish(args, out)
+    sender.summarize_and_wait(args, out)
 }
 
-fn run_atomic(
+fn submit_batch_atomically(
     mut items: Items<'_, Input>,
     args: &SubmitArgs,
     session: &Session,
@@ -115,7 +120,7 @@ fn run_atomic(
     let deadline = Deadline::after(session.limit());
     let mut sender = BatchSender::new(session, args.wait, deadline);
     sender.send_atomic(items, out).inspect_err(|_| sender.report_unprinted_ids(0))?;
-    sender.finish(args, out)
+    sender.summarize_and_wait(args, out)
 }
 
 /// An accepted job to wait for.
@@ -181,12 +186,12 @@ impl<'a> BatchSender<'a> {
             items.next_item().map_err(|failure| self.file_changed_error(&failure))?
         {
             if self.must_flush_before(&item) {
-                self.send(out)?;
+                self.send_chunk(out)?;
             }
             self.chunk_bytes = self.chunk_bytes.saturating_add(job_bytes_max(&item.job));
             self.chunk.push(item);
         }
-        self.send(out)
+        self.send_chunk(out)
     }
 
     fn must_flush_before(&self, item: &Item) -> bool {
@@ -196,7 +201,7 @@ impl<'a> BatchSender<'a> {
 
     /// Sends the chunk and prints each job's id. A rejected job gets an empty line, so that output
     /// lines match input lines. For an awaited job, the output is printed later instead of the id.
-    fn send(&mut self, out: &mut Out) -> Result<(), Failure> {
+    fn send_chunk(&mut self, out: &mut Out) -> Result<(), Failure> {
         let chunk = std::mem::take(&mut self.chunk);
         self.chunk_bytes = 0;
         let (Some(first), Some(last)) = (chunk.first(), chunk.last()) else { return Ok(()) };
@@ -205,8 +210,8 @@ impl<'a> BatchSender<'a> {
         let results = self
             .session
             .submit_batch_part(jobs, &mut self.rejected)
-            .map_err(|failure| self.explain_failure(failure, &chunk, first, last))?;
-        self.record_results(&chunk, results, out)?;
+            .map_err(|failure| self.explain_failed_chunk(failure, &chunk, first, last))?;
+        self.record_and_print_results(&chunk, results, out)?;
         if let Some(count) = &mut self.count {
             count.show(self.accepted + self.rejected_count, self.rejected_count);
         }
@@ -218,11 +223,11 @@ impl<'a> BatchSender<'a> {
         let submitted = self.session.submit_atomic(jobs);
         let submitted =
             submitted.map_err(|not_taken| atomic::explain(not_taken, &items, self.session))?;
-        self.record_results(&items, submitted.into_iter().map(Ok).collect(), out)
+        self.record_and_print_results(&items, submitted.into_iter().map(Ok).collect(), out)
     }
 
     /// Records each result, and prints it unless `--wait` applies to the job.
-    fn record_results(
+    fn record_and_print_results(
         &mut self,
         chunk: &[Item],
         results: Vec<Result<Submitted, Failure>>,
@@ -238,7 +243,7 @@ impl<'a> BatchSender<'a> {
             let is_waited = (self.wait_all || item.wait) && self.awaited.len() < AWAITED_MAX;
             match &result {
                 Ok(submitted) => self.record_accepted(item, submitted, is_waited),
-                Err(failure) => self.record_rejected(item, failure),
+                Err(failure) => self.report_rejected_or_unknown(item, failure),
             }
             if !is_waited {
                 shown.push(BatchShape::new(
@@ -249,13 +254,13 @@ impl<'a> BatchSender<'a> {
         }
         let ids: Vec<JobId> = self.awaited.iter().skip(waited_before).map(|job| job.id).collect();
         match &self.collector {
-            Some(collector) => collector.add(&ids),
+            Some(collector) => collector.add_jobs(&ids),
             None if ids.is_empty() => {}
             None => {
                 self.collector = Some(Collector::start(self.session, &ids, false, self.deadline))
             }
         }
-        self.print(&shown, out).map_err(|failure| {
+        self.print_submit_results(&shown, out).map_err(|failure| {
             let taken = shown.iter().filter_map(|shape| shape.id().map(|id| (shape.line(), id)));
             taken.for_each(|(line, id)| {
                 narrate(&format!("raftq: line {line}: job {id} was accepted"))
@@ -272,7 +277,7 @@ impl<'a> BatchSender<'a> {
         }
     }
 
-    fn print(&self, shown: &[BatchShape], out: &mut Out) -> Result<(), Failure> {
+    fn print_submit_results(&self, shown: &[BatchShape], out: &mut Out) -> Result<(), Failure> {
         for shape in shown {
             if self.session.json() {
                 out.json(shape)?;
@@ -294,7 +299,8 @@ impl<'a> BatchSender<'a> {
         self.accepted += 1;
         self.index = self.index.max(submitted.index);
         if id == item.job.id
-            && let Some(warning) = self.past_start_times.warning_for(item.line, &item.job)
+            && let Some(warning) =
+                self.past_start_times.next_warning_if_start_is_past(item.line, &item.job)
         {
             self.clear_progress_line();
             narrate(&format!("raftq: {warning}"));
@@ -308,7 +314,7 @@ impl<'a> BatchSender<'a> {
     }
 
     /// Reports a job that was rejected or whose outcome is unknown.
-    fn record_rejected(&mut self, item: &Item, failure: &Failure) {
+    fn report_rejected_or_unknown(&mut self, item: &Item, failure: &Failure) {
         self.clear_progress_line();
         self.rejected_count += 1;
         self.worst_exit = worse(self.worst_exit, failure.exit);
@@ -334,7 +340,7 @@ impl<'a> BatchSender<'a> {
     }
 
     /// Explains a failed request: what happened to its jobs, and which jobs were not sent.
-    fn explain_failure(
+    fn explain_failed_chunk(
         &mut self,
         failure: Failure,
         chunk: &[Item],
@@ -344,7 +350,7 @@ impl<'a> BatchSender<'a> {
         self.clear_progress_line();
         let taken = self.accepted;
         if failure.exit == Exit::Unknown {
-            chunk.iter().for_each(|item| self.record_rejected(item, &failure));
+            chunk.iter().for_each(|item| self.report_rejected_or_unknown(item, &failure));
             return Failure::new(
                 Exit::Unknown,
                 format!("the outcome of lines {first} to {last} is unknown: {}", failure.message),
@@ -371,16 +377,16 @@ impl<'a> BatchSender<'a> {
     }
 
     /// Prints the summary. With `--wait`, also waits for the jobs.
-    fn finish(mut self, args: &SubmitArgs, out: &mut Out) -> Outcome {
+    fn summarize_and_wait(mut self, args: &SubmitArgs, out: &mut Out) -> Outcome {
         if let Some(count) = self.count.take() {
             count.end(self.accepted + self.rejected_count, self.rejected_count);
         }
         self.keys.sum_up();
-        submit::print_index(self.index, args);
+        submit::print_log_index(self.index, args);
         workers::warn_unserved(&self.needs, self.deadline, self.session);
         let mut exit = self.worst_exit;
         if let Some(collector) = self.collector.take() {
-            exit = worse(exit, self.wait(&collector, out)?);
+            exit = worse(exit, self.wait_and_print_output(&collector, out)?);
         }
         if self.rejected_count > 0 {
             return Err(Failure::new(
@@ -395,7 +401,7 @@ impl<'a> BatchSender<'a> {
     }
 
     /// Waits for the jobs in order, prints their output, and reports those that did not complete.
-    fn wait(&mut self, collector: &Collector, out: &mut Out) -> Outcome {
+    fn wait_and_print_output(&mut self, collector: &Collector, out: &mut Out) -> Outcome {
         let (mut shown, mut printed) = (0, Exit::Ok);
         let json = self.session.json();
         let waited = jobs::show_collected_results(collector, |id, result| {
@@ -403,7 +409,10 @@ impl<'a> BatchSender<'a> {
             match result {
                 Ok(job) => {
                     if job.status.is_final() {
-                        printed = worse(printed, whole_output::print(job, self.session, out)?);
+                        printed = worse(
+                            printed,
+                            whole_output::print_whole_output(job, self.session, out)?,
+                        );
                     } else if json {
                         submit::print_output(job, json, out)?;
                     }
@@ -430,11 +439,11 @@ impl<'a> BatchSender<'a> {
 }
 
 /// Reads the payload that the cells of a table fill.
-pub(super) fn payload_template(text: &str, args: &SubmitArgs) -> Result<String, Failure> {
+pub(super) fn read_payload_template(text: &str, args: &SubmitArgs) -> Result<String, Failure> {
     if text == "-" && args.source() == Some(Path::new("-")) {
         return Err(Failure::usage("stdin can be read only once: write --payload @FILE"));
     }
-    String::from_utf8(submit::payload_bytes(text)?.into())
+    String::from_utf8(submit::read_payload(text)?.into())
         .map_err(|_binary| Failure::usage("a payload with placeholders must be UTF-8 text"))
 }
 
@@ -442,9 +451,9 @@ fn input_format(args: &SubmitArgs, placement: &TemplatedFlags) -> Result<Form, F
     if args.csv.is_some() {
         let JobOptions { unique, group, chdir, env, stdout, stderr, .. } = args.options.clone();
         let payload =
-            args.payload.as_deref().map(|text| payload_template(text, args)).transpose()?;
+            args.payload.as_deref().map(|text| read_payload_template(text, args)).transpose()?;
         // Without a command, the rows become payloads, which only make sense in a named queue.
-        let has_queue = args.queue != QueueName::default() || placement.has_queue();
+        let has_queue = args.queue != QueueName::default() || placement.has_queue_template();
         let has_payloads = payload.is_some() || args.command.is_empty() && has_queue;
         let command = (!has_payloads).then(|| args.command.clone());
         return Ok(Form::Csv(Box::new(JobOptions {
@@ -460,7 +469,7 @@ fn input_format(args: &SubmitArgs, placement: &TemplatedFlags) -> Result<Form, F
             ..JobOptions::default()
         })));
     }
-    reject_placeholders(&args.options)?;
+    check_non_csv_placeholders(&args.options)?;
     match &args.lines {
         Some(lines) if args.batch.is_some() && lines != Path::new("-") => Err(Failure::usage(
             "--batch and --lines both specify a file: submit one file at a \
@@ -486,7 +495,7 @@ impl Input {
             Failure::usage(format!("cannot read the batch from {}: {error}", source.display()))
         };
         if source == Path::new("-") {
-            return Self::from_stream(Box::new(io::stdin()));
+            return Self::from_stream_via_temp_file(Box::new(io::stdin()));
         }
         let file = File::open(source).map_err(unreadable)?;
         let kind = file.metadata().map_err(unreadable)?;
@@ -499,12 +508,12 @@ impl Input {
         if kind.is_file() {
             Ok(Self { file, stream: None, copied_bytes: 0 })
         } else {
-            Self::from_stream(Box::new(file))
+            Self::from_stream_via_temp_file(Box::new(file))
         }
     }
 
     /// Creates an unlinked temporary file for the copy.
-    fn from_stream(stream: Box<dyn Read>) -> Result<Self, Failure> {
+    fn from_stream_via_temp_file(stream: Box<dyn Read>) -> Result<Self, Failure> {
         let failed =
             |error: io::Error| Failure::other(format!("cannot create a temporary file: {error}"));
         let path = std::env::temp_dir().join(format!("raftq-batch-{}", Session::new_id()));

@@ -5,7 +5,7 @@ use std::io::Read;
 use crate::cli::submit::csv_rows::CsvJobReader;
 use crate::cli::submit::json_objects;
 use crate::cli::submit::json_objects::JsonJobReader;
-use crate::cli::submit::local_options::resolve_local_references;
+use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::submit::output_files::OutputFiles;
 use crate::cli::submit::placement::{NO_PLACEMENT, TemplatedFlags};
 use crate::cli::submit::shell_lines::ShellLineReader;
@@ -51,11 +51,11 @@ pub fn parse_line(number: u64, text: &[u8], defaults: &Defaults) -> Result<Optio
     if text.is_empty() {
         return Ok(None);
     }
-    build_item(number, json_objects::read(text, number)?, defaults).map(Some)
+    build_item(number, json_objects::parse_job_object(text, number)?, defaults).map(Some)
 }
 
 fn build_item(line: u64, asked: JobOptions, defaults: &Defaults) -> Result<Item, String> {
-    let asked = resolve_local_references(asked, false)?;
+    let asked = resolve_paths_env_and_stdin(asked, false)?;
     let wait = asked.wait.unwrap_or_default();
     let id = asked.id.unwrap_or_else(Session::new_id);
     let job = new_job::job(asked, id, &defaults.queue, &defaults.options)?;
@@ -85,10 +85,10 @@ enum JobReader<'a> {
 
 impl<'a, R: Read> Items<'a, R> {
     pub fn new(source: R, defaults: &'a Defaults) -> Self {
-        Self::with_placement(source, defaults, &NO_PLACEMENT)
+        Self::with_templated_flags(source, defaults, &NO_PLACEMENT)
     }
 
-    pub(super) fn with_placement(
+    pub(super) fn with_templated_flags(
         source: R,
         defaults: &'a Defaults,
         placement: &'a TemplatedFlags,
@@ -106,16 +106,18 @@ impl<'a, R: Read> Items<'a, R> {
     pub fn next_item(&mut self) -> Result<Option<Item>, Failure> {
         let mut line = self.text.line_number();
         let asked = match &mut self.jobs {
-            JobReader::Json(objects) => objects.next(&mut self.text, &mut line),
-            JobReader::Shell(commands) => commands.next(&mut self.text, &mut line),
-            JobReader::Csv(rows) => rows.next(&mut self.text, &mut line),
+            JobReader::Json(objects) => objects.next_job(&mut self.text, &mut line),
+            JobReader::Shell(commands) => commands.next_job(&mut self.text, &mut line),
+            JobReader::Csv(rows) => rows.next_job(&mut self.text, &mut line),
         };
         let item = asked.and_then(|asked| {
             asked.map(|asked| build_item(line, asked, self.defaults)).transpose()
         });
         let item = item.map_err(|why| self.malformed_line_error(line, &why))?;
         if let Some(item) = &item {
-            self.files.claim(&item.job).map_err(|why| self.malformed_line_error(line, &why))?;
+            self.files
+                .claim_unique_paths(&item.job)
+                .map_err(|why| self.malformed_line_error(line, &why))?;
         }
         Ok(item)
     }
@@ -123,7 +125,7 @@ impl<'a, R: Read> Items<'a, R> {
     /// Warns about skipped lines that might have been jobs.
     pub fn tell_skipped(&self) {
         if let JobReader::Csv(rows) = &self.jobs
-            && let Some(remark) = rows.header_notice()
+            && let Some(remark) = rows.skipped_title_lines_notice()
         {
             narrate(&format!("raftq: {remark}"));
         }

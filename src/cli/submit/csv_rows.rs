@@ -6,7 +6,7 @@ use std::io::Read;
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 
 use crate::cli::submit::template::{Pattern, Template};
-use crate::cli::support::text_stream::{TextStream, check_length};
+use crate::cli::support::text_stream::{TextStream, check_line_length};
 use crate::format::job_options::JobOptions;
 
 /// Candidate separators. The most frequent candidate in the header wins. Later candidates win ties,
@@ -31,7 +31,7 @@ struct Header {
     /// The header has one cell, and whole rows become payloads. It may then be a title instead.
     may_be_title: bool,
     template: Template,
-    /// The rows that [`Header::skip_padded_titles`] has read ahead, with their line numbers.
+    /// The rows that [`Header::skip_padded_title_rows`] has read ahead, with their line numbers.
     read_ahead: VecDeque<(u64, Result<Vec<String>, String>)>,
 }
 
@@ -40,7 +40,7 @@ impl<'a> CsvJobReader<'a> {
         Self { pattern, header: None }
     }
 
-    pub(in crate::cli) fn next(
+    pub(in crate::cli) fn next_job(
         &mut self,
         text: &mut TextStream<impl Read>,
         line: &mut u64,
@@ -51,7 +51,7 @@ impl<'a> CsvJobReader<'a> {
         let Some(header) = &mut self.header else { return Ok(None) };
         if let Some((at, cells)) = header.read_ahead.pop_front() {
             *line = at;
-            return header.job(&cells?).map(Some);
+            return header.job_from_row(&cells?).map(Some);
         }
         while let Some(first) = next_nonblank_line(text, line)? {
             if header.may_be_title && unquoted_bytes(&first).any(|byte| SEPARATORS.contains(&byte))
@@ -62,13 +62,13 @@ impl<'a> CsvJobReader<'a> {
             }
             let cells = read_row(&mut header.parser, first, text)?;
             if nonblank_width(&cells) > 0 {
-                return header.job(&cells).map(Some);
+                return header.job_from_row(&cells).map(Some);
             }
         }
         Ok(None)
     }
 
-    pub(in crate::cli) fn header_notice(&self) -> Option<String> {
+    pub(in crate::cli) fn skipped_title_lines_notice(&self) -> Option<String> {
         let line = self.header.as_ref()?.line_after_titles?;
         Some(format!("line {line} is the header; the lines above it were skipped"))
     }
@@ -115,7 +115,7 @@ impl Header {
                         read_ahead: VecDeque::new(),
                     };
                     if takes_whole_rows {
-                        header.skip_padded_titles(pattern, text, line)?;
+                        header.skip_padded_title_rows(pattern, text, line)?;
                     }
                     return Ok(Some(header));
                 }
@@ -131,7 +131,7 @@ impl Header {
 
     /// A header that ends in a separator may be a title, which a spreadsheet pads with empty cells.
     /// If one of the next rows names those columns, that row becomes the header.
-    fn skip_padded_titles(
+    fn skip_padded_title_rows(
         &mut self,
         pattern: Pattern<'_>,
         text: &mut TextStream<impl Read>,
@@ -161,7 +161,7 @@ impl Header {
         Ok(())
     }
 
-    fn job(&self, cells: &[String]) -> Result<JobOptions, String> {
+    fn job_from_row(&self, cells: &[String]) -> Result<JobOptions, String> {
         let (count, wanted) = (cells.len(), self.names.len());
         if count != wanted {
             let advice = if count > wanted {
@@ -178,7 +178,7 @@ impl Header {
         }
         let cells: Vec<&str> =
             cells.iter().map(|cell| if self.is_padded { cell.trim() } else { cell }).collect();
-        self.template.fill(&cells)
+        self.template.options_from_cells(&cells)
     }
 }
 
@@ -244,7 +244,7 @@ fn read_row(
         if at == written.len() {
             let open = || format!("the quote in cell {} is never closed", cells.len() + 1);
             written.extend([text.read_line()?.ok_or_else(open)?.as_str(), "\n"]);
-            check_length(written.len()).map_err(|why| format!("{why}, or {}", open()))?;
+            check_line_length(written.len()).map_err(|why| format!("{why}, or {}", open()))?;
         }
         let (result, read, made) =
             parser.read_field(written.as_bytes().get(at..).unwrap_or_default(), &mut piece);

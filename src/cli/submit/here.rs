@@ -22,7 +22,7 @@ const LOCAL_NAMES: [&str; 4] = ["_", "HOSTNAME", "DIRENV_DIFF", "__MISE_DIFF"];
 /// The settings of this client or of an enclosing job, and the exported functions of bash.
 const LOCAL_PREFIXES: [&str; 2] = ["RAFTQ_", "BASH_FUNC_"];
 
-pub(super) fn flag() -> Arg {
+pub(super) fn here_flag_definition() -> Arg {
     Arg::new(FLAG).long(FLAG).action(ArgAction::SetTrue).conflicts_with("payload").help(
         "Run the command in your current directory, with your environment variables. Likely \
          secrets are left out and named; pass one with --env NAME",
@@ -30,19 +30,19 @@ pub(super) fn flag() -> Arg {
 }
 
 /// Returns the arguments of `submit`, with the caller's directory and variables if `is_wanted`.
-pub(in crate::cli) fn with_caller_env_if(
+pub(in crate::cli) fn apply_here_flag(
     is_wanted: bool,
     args: &SubmitArgs,
 ) -> Result<SubmitArgs, Failure> {
     let mut args = args.clone();
     if is_wanted {
-        apply(&mut args.options)?;
+        inherit_caller_dir_and_env(&mut args.options)?;
     }
     Ok(args)
 }
 
 /// Adds the caller's directory and variables, and names on stderr the variables that it leaves out.
-pub(in crate::cli) fn apply(options: &mut JobOptions) -> Result<(), Failure> {
+pub(in crate::cli) fn inherit_caller_dir_and_env(options: &mut JobOptions) -> Result<(), Failure> {
     let dir = env::current_dir().ok().and_then(|dir| dir.into_os_string().into_string().ok());
     if dir.is_none() && options.chdir.is_none() {
         return Err(Failure::usage(
@@ -68,7 +68,7 @@ pub(in crate::cli) fn apply(options: &mut JobOptions) -> Result<(), Failure> {
             Some(value) => drop(kept.insert(name, value)),
         }
     }
-    let secrets = secrets::excluded_names(&kept, &invalid, is_given);
+    let secrets = secrets::variables_to_exclude(&kept, &invalid, is_given);
     kept.retain(|name, _| !secrets.contains(name) && !is_given(name));
     kept.extend(inherited_gpu_marker_vars(&kept));
     if !secrets.is_empty() {

@@ -17,7 +17,7 @@ pub(in crate::cli) struct JsonJobReader {
 }
 
 impl JsonJobReader {
-    pub(in crate::cli) fn next(
+    pub(in crate::cli) fn next_job(
         &mut self,
         text: &mut TextStream<impl Read>,
         line: &mut u64,
@@ -38,7 +38,9 @@ impl JsonJobReader {
                 (Some(b'\n'), _) => self.bytes.clear(),
                 (Some(b' ' | b'\t' | b'\x0c' | b','), _) => {}
                 (Some(0xef), _) => {
-                    text.take_until(&mut self.bytes, |byte| !matches!(byte, 0xef | 0xbb))?;
+                    text.take_until_inclusive(&mut self.bytes, |byte| {
+                        !matches!(byte, 0xef | 0xbb)
+                    })?;
                     if !self.bytes.ends_with("\u{feff}".as_bytes()) {
                         return Err(NO_OBJECT.into());
                     }
@@ -54,7 +56,7 @@ impl JsonJobReader {
                     return Err(NO_OBJECT.into());
                 }
             }
-            text.take_until(&mut self.bytes, |_| true)?;
+            text.take_until_inclusive(&mut self.bytes, |_| true)?;
         }
     }
 
@@ -77,7 +79,7 @@ impl JsonJobReader {
         let (mut depth, mut in_text, mut is_escaped) = (0_usize, false, false);
         // Accept a trailing comma, which is often left when the last key is deleted by hand.
         let (mut at, mut comma, mut spare_commas) = (0, None, Vec::new());
-        let taken = text.take_until(&mut self.bytes, |byte| {
+        let taken = text.take_until_inclusive(&mut self.bytes, |byte| {
             if !in_text && !byte.is_ascii_whitespace() {
                 spare_commas.extend(comma.filter(|_| matches!(byte, b'}' | b']')));
                 comma = (byte == b',').then_some(at);
@@ -103,7 +105,7 @@ impl JsonJobReader {
                 *comma = b' ';
             }
         }
-        read(self.bytes.trim_ascii_end(), line)
+        parse_job_object(self.bytes.trim_ascii_end(), line)
     }
 }
 
@@ -112,7 +114,7 @@ const NO_OBJECT: &str = "expected an object in braces\n\
     For a table:         raftq submit --csv FILE -- ./program {column}";
 
 /// Parses one object that starts on `line`.
-pub(in crate::cli) fn read(bytes: &[u8], line: u64) -> Result<JobOptions, String> {
+pub(in crate::cli) fn parse_job_object(bytes: &[u8], line: u64) -> Result<JobOptions, String> {
     if !text_stream::validate_text(bytes)?.starts_with('{') {
         return Err(NO_OBJECT.into());
     }

@@ -11,7 +11,7 @@ use crate::jobs::command_setup::STDIN_BYTES_MAX;
 
 /// Replaces local references with their values. `is_stdin_free` means that nothing else reads
 /// stdin.
-pub(in crate::cli) fn resolve_local_references(
+pub(in crate::cli) fn resolve_paths_env_and_stdin(
     mut asked: JobOptions,
     is_stdin_free: bool,
 ) -> Result<JobOptions, String> {
@@ -27,13 +27,13 @@ pub(in crate::cli) fn resolve_local_references(
     }
     if let Some(path) = asked.stdin_file.take() {
         let read = match path == Path::new("-") {
-            true if is_stdin_free => read_input(io::stdin().lock()),
+            true if is_stdin_free => read_up_to_stdin_limit(io::stdin().lock()),
             true => {
                 return Err(
                     "stdin: the batch or the payload already uses `-`: specify a file".into()
                 );
             }
-            false => File::open(&path).and_then(read_input),
+            false => File::open(&path).and_then(read_up_to_stdin_limit),
         };
         let input =
             read.map_err(|error| format!("stdin: cannot read {}: {error}", path.display()))?;
@@ -45,7 +45,7 @@ pub(in crate::cli) fn resolve_local_references(
 }
 
 /// Reads up to one byte over the limit, to detect input that is too large.
-pub(in crate::cli) fn read_input(source: impl Read) -> io::Result<Bytes> {
+pub(in crate::cli) fn read_up_to_stdin_limit(source: impl Read) -> io::Result<Bytes> {
     let mut bytes = Vec::new();
     source.take(STDIN_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes.into())

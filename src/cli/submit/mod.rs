@@ -32,7 +32,7 @@ use bytes::Bytes;
 use clap::Args;
 
 use crate::cli::jobs;
-use crate::cli::submit::local_options::resolve_local_references;
+use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -43,13 +43,13 @@ use crate::cli::whole_output;
 use crate::cli::workers::{self, Need};
 use crate::clock;
 use crate::collections::CollectExt;
-use crate::format::display::command_line;
+use crate::format::display::format_command_line;
 use crate::format::job_options::{At, JobOptions};
 use crate::format::job_references::Named;
 use crate::format::json::SubmittedShape;
 use crate::format::times;
 use crate::jobs::job::{BODY_BYTES_MAX, Body, JobView, NewJob, Status};
-use crate::jobs::terminal::is_control;
+use crate::jobs::terminal::is_control_or_bidi_char;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::Submitted;
 
@@ -256,9 +256,9 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     let args = &args.with_full_ids(session)?;
     let deadline = Deadline::after(session.limit());
     let id = args.id.unwrap_or_else(Session::new_id);
-    let asked = resolve_local_references(args.job_options(), args.payload.is_none());
+    let asked = resolve_paths_env_and_stdin(args.job_options(), args.payload.is_none());
     let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
-    let job = NewJob { id, queue: args.queue.clone(), body: body(args)?, options };
+    let job = NewJob { id, queue: args.queue.clone(), body: body_from_args(args)?, options };
     if let Some(fault) = fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
         return Err(Failure::usage(fault));
     }
@@ -270,7 +270,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
         narrate(&format!("raftq: {}", unique_conflicts::told(&job, submitted.id, session)));
     }
     let id = submitted.id;
-    print_index(submitted.index, args);
+    print_log_index(submitted.index, args);
     if !args.wait {
         print_id(&submitted, session, out)?;
     } else if io::stderr().is_terminal() {
@@ -309,7 +309,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     print_finished_job(&job, session, out)
 }
 
-pub(super) fn print_index(index: Option<Index>, args: &SubmitArgs) {
+pub(super) fn print_log_index(index: Option<Index>, args: &SubmitArgs) {
     if let Some(index) = index.filter(|_| args.show_index) {
         narrate(&format!("raftq: index={index}"));
     }
@@ -352,7 +352,7 @@ pub fn once_taken(failure: Failure) -> Failure {
 
 /// Prints the job's output, and fails unless the job completed.
 fn print_finished_job(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
-    let exit = whole_output::print(job, session, out).map_err(|failure| {
+    let exit = whole_output::print_whole_output(job, session, out).map_err(|failure| {
         failure.hint(format!("To see it: {} get {}", session.program(), job.id))
     })?;
     if job.status == Status::Completed {
@@ -361,9 +361,9 @@ fn print_finished_job(job: &JobView, session: &Session, out: &mut Out) -> Outcom
     Err(Failure::new(worse(exit, Exit::JobFailed), jobs::describe_end(job)))
 }
 
-fn body(args: &SubmitArgs) -> Result<Body, Failure> {
+fn body_from_args(args: &SubmitArgs) -> Result<Body, Failure> {
     if let Some(payload) = &args.payload {
-        return payload_bytes(payload).map(Body::Payload);
+        return read_payload(payload).map(Body::Payload);
     }
     if args.command.is_empty() {
         return Err(Failure::usage("missing command: put it after two dashes")
@@ -376,9 +376,9 @@ fn body(args: &SubmitArgs) -> Result<Body, Failure> {
 }
 
 /// Reads a payload from `TEXT`, `@FILE` or `-`, up to the size limit.
-pub(super) fn payload_bytes(text: &str) -> Result<Bytes, Failure> {
+pub(super) fn read_payload(text: &str) -> Result<Bytes, Failure> {
     if text == "-" {
-        return read_bounded(io::stdin().lock(), "stdin");
+        return read_payload_up_to_limit(io::stdin().lock(), "stdin");
     }
     let Some(path) = text.strip_prefix('@') else {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
@@ -389,10 +389,10 @@ pub(super) fn payload_bytes(text: &str) -> Result<Bytes, Failure> {
             quote(text)
         ))
     })?;
-    read_bounded(file, path)
+    read_payload_up_to_limit(file, path)
 }
 
-fn read_bounded(source: impl Read, name: &str) -> Result<Bytes, Failure> {
+fn read_payload_up_to_limit(source: impl Read, name: &str) -> Result<Bytes, Failure> {
     let mut bytes = Vec::new();
     // Read one byte over the limit, to detect a payload that is too large.
     let limit = u64::try_from(BODY_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
@@ -432,7 +432,7 @@ fn with_recovery_hints(
     if let Some(payload) = &args.payload {
         again.push_str(&format!(" --payload {}", quote(payload)));
     } else {
-        again.push_str(&format!(" -- {}", command_line(&args.command)));
+        again.push_str(&format!(" -- {}", format_command_line(&args.command)));
     }
     let message = format!("it is unknown whether job {id} was accepted: {}", failure.message);
     Failure::new(Exit::Unknown, message)
@@ -443,7 +443,7 @@ fn with_recovery_hints(
 /// Rewrites the control characters in a shell's single quotes, so that the command stays exact when
 /// it is printed.
 fn printf_escape_control_chars(command: &str) -> String {
-    let each = |c: char| match is_control(c) && !matches!(c, '\t' | '\n') {
+    let each = |c: char| match is_control_or_bidi_char(c) && !matches!(c, '\t' | '\n') {
         true => {
             let octal: Vec<String> =
                 c.to_string().bytes().map(|it| format!("\\{it:03o}")).collect();
@@ -461,12 +461,12 @@ mod tests {
     #[test]
     fn printed_command_with_control_characters_runs_unchanged_in_sh() {
         let word = "it's\u{1b}[2J\r\n\u{202e}";
-        let command = printf_escape_control_chars(&command_line(&[
+        let command = printf_escape_control_chars(&format_command_line(&[
             "printf".into(),
             "%s".into(),
             word.into(),
         ]));
-        assert_eq!(crate::jobs::terminal::printable(&command), command);
+        assert_eq!(crate::jobs::terminal::replace_control_chars(&command), command);
         let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
         assert_eq!(output.stdout, word.as_bytes());
     }

@@ -6,7 +6,7 @@ use clap::{CommandFactory, Parser};
 use serde_json::{Value, json};
 
 use crate::cli::show::options_in_words;
-use crate::format::job_options::{JobOptions, options_json_for_job_copy};
+use crate::format::job_options::{JobOptions, options_json_for_resubmit};
 use crate::format::new_job;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{JobView, Status};
@@ -95,7 +95,7 @@ fn describe(options: &Options) -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn each_option_is_handled_by_flags_json_description_and_memory_size() {
+fn every_job_option_has_a_flag_json_form_description_and_memory_size() {
     let grammar = Flags::command();
     let mut untested: BTreeSet<_> =
         grammar.get_arguments().filter_map(|it| it.get_long()).collect();
@@ -115,14 +115,14 @@ fn each_option_is_handled_by_flags_json_description_and_memory_size() {
         assert_eq!(is_described, !NOT_DESCRIBED.contains(&flag), "`options_in_words` of {line}");
 
         let copy: JobOptions =
-            serde_json::from_value(options_json_for_job_copy(&options).into()).unwrap();
+            serde_json::from_value(options_json_for_resubmit(&options).into()).unwrap();
         let expected = Options::shared(options.clone()).filter(|_| !NOT_COPIED.contains(&flag));
         assert_eq!(copy.options().unwrap(), expected, "`options_json_for_job_copy` of {line}");
 
         // A request accepts a duration under the key that a response gives it.
         for (key, is_set, value) in options.rows() {
             if let (true, Shown::Number(7000)) = (is_set, value) {
-                let mut object = options_json_for_job_copy(&without);
+                let mut object = options_json_for_resubmit(&without);
                 object.insert(key.into(), 7000.into());
                 assert_eq!(options_from_json(object.into()), options, "the key {key}");
             }

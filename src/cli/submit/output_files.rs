@@ -20,12 +20,12 @@ pub(super) struct OutputFiles(BTreeMap<u128, u128>);
 
 impl OutputFiles {
     /// Records a job's files, or returns an error message and a hint if another job has one.
-    pub(super) fn claim(&mut self, job: &NewJob) -> Result<(), String> {
+    pub(super) fn claim_unique_paths(&mut self, job: &NewJob) -> Result<(), String> {
         let Some(options) = &job.options else { return Ok(()) };
         let Some(setup) = &options.setup else { return Ok(()) };
         for template in setup.stdout_path.iter().chain(&setup.stderr_path) {
             // The validation of the job reports an invalid template.
-            let Ok(path) = output_path::expand(template, job.id, 1) else { continue };
+            let Ok(path) = output_path::expand_placeholders(template, job.id, 1) else { continue };
             if DEVICES.contains(&path.as_str()) {
                 continue;
             }

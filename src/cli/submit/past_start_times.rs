@@ -13,7 +13,11 @@ pub(in crate::cli) struct PastStartTimes(u64);
 
 impl PastStartTimes {
     /// Returns the warning for an accepted job, if any.
-    pub(in crate::cli) fn warning_for(&mut self, line: u64, job: &NewJob) -> Option<String> {
+    pub(in crate::cli) fn next_warning_if_start_is_past(
+        &mut self,
+        line: u64,
+        job: &NewJob,
+    ) -> Option<String> {
         let at = job.options.as_ref()?.at_ms.filter(|at| *at <= clock::wall())?;
         self.0 += 1;
         if self.0 <= SHOWN_MAX {

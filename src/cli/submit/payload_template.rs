@@ -22,7 +22,7 @@ impl PayloadTemplate {
     pub(super) fn new(template: Option<&str>, names: &[String]) -> Result<Self, String> {
         let Some(template) = template else { return Self::for_whole_row(names) };
         let word = ArgTemplate::new(template, names)?;
-        let sample = word.fill_with(&vec!["0"; names.len()], |text, _, cell| {
+        let sample = word.fill_with_appender(&vec!["0"; names.len()], |text, _, cell| {
             text.push_str(cell);
             Ok(())
         })?;
@@ -53,7 +53,7 @@ impl PayloadTemplate {
         Ok(Self::Row(names.to_vec()))
     }
 
-    pub(super) fn word(&self) -> Option<&ArgTemplate> {
+    pub(super) fn as_arg_template(&self) -> Option<&ArgTemplate> {
         match self {
             Self::Row(_) => None,
             Self::Json(word) | Self::Text(word) => Some(word),
@@ -63,7 +63,7 @@ impl PayloadTemplate {
     pub(super) fn uses_column(&self) -> bool {
         match self {
             Self::Row(_) => true,
-            Self::Json(word) | Self::Text(word) => word.column().is_some(),
+            Self::Json(word) | Self::Text(word) => word.first_used_column().is_some(),
         }
     }
 
@@ -80,8 +80,8 @@ impl PayloadTemplate {
                 let pairs: Vec<String> = names.iter().zip(cells).map(pair).collect();
                 Ok(format!("{{{}}}", pairs.join(",")))
             }
-            Self::Json(word) => word.fill_with(cells, append_json),
-            Self::Text(word) => word.fill_with(cells, |text, _, cell| {
+            Self::Json(word) => word.fill_with_appender(cells, append_cell_as_json),
+            Self::Text(word) => word.fill_with_appender(cells, |text, _, cell| {
                 text.push_str(cell);
                 Ok(())
             }),
@@ -93,7 +93,7 @@ fn unnamed_column_error(at: usize) -> String {
     format!("column {} has no name: name it, or use --payload", at + 1)
 }
 
-fn append_json(json: &mut String, column: &str, cell: &str) -> Result<(), String> {
+fn append_cell_as_json(json: &mut String, column: &str, cell: &str) -> Result<(), String> {
     if ends_inside_json_string(json) {
         let quoted = Value::from(cell).to_string();
         json.push_str(quoted.get(1..quoted.len() - 1).unwrap_or_default());

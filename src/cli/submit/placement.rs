@@ -30,13 +30,15 @@ pub(in crate::cli) struct SubmitOptions {
 impl Args for SubmitOptions {
     fn augment_args(command: Command) -> Command {
         let command = ArrayArgs::augment_args(command);
-        TemplatedFlags::allow_placeholders(SubmitArgs::augment_args(command.arg(here::flag())))
+        TemplatedFlags::allow_placeholders(SubmitArgs::augment_args(
+            command.arg(here::here_flag_definition()),
+        ))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         let command = ArrayArgs::augment_args_for_update(command);
         TemplatedFlags::allow_placeholders(SubmitArgs::augment_args_for_update(
-            command.arg(here::flag()),
+            command.arg(here::here_flag_definition()),
         ))
     }
 }
@@ -125,8 +127,12 @@ impl TemplatedFlags {
     }
 
     /// Rejects placeholders unless the jobs come from a table.
-    pub(in crate::cli) fn require_csv(&self, args: &SubmitArgs) -> Result<(), Failure> {
-        let mut all = self.values().filter(|(_, text)| is_template(text) && args.csv.is_none());
+    pub(in crate::cli) fn reject_placeholders_without_csv(
+        &self,
+        args: &SubmitArgs,
+    ) -> Result<(), Failure> {
+        let mut all =
+            self.flag_value_pairs().filter(|(_, text)| is_template(text) && args.csv.is_none());
         all.next().map_or(Ok(()), |(flag, text)| {
             Err(Failure::usage(format!(
                 "--{flag} '{text}' has a placeholder, but only --csv fills placeholders"
@@ -134,11 +140,14 @@ impl TemplatedFlags {
         })
     }
 
-    pub(super) fn has_queue(&self) -> bool {
+    pub(super) fn has_queue_template(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    pub(super) fn parse(&self, names: &[String]) -> Result<TemplatedFlags<ArgTemplate>, String> {
+    pub(super) fn parse_templates(
+        &self,
+        names: &[String],
+    ) -> Result<TemplatedFlags<ArgTemplate>, String> {
         let words = |texts: &[String]| -> Result<Vec<ArgTemplate>, String> {
             texts.iter().map(|text| ArgTemplate::new(text, names)).collect()
         };
@@ -153,7 +162,7 @@ impl TemplatedFlags {
 
 impl<T> TemplatedFlags<T> {
     /// Returns each value with the name of its flag.
-    pub(super) fn values(&self) -> impl Iterator<Item = (&'static str, &T)> {
+    pub(super) fn flag_value_pairs(&self) -> impl Iterator<Item = (&'static str, &T)> {
         let Self { queue, tags, slots, needs } = self;
         let flags = [("queue", queue), ("tag", tags), ("slots", slots), ("need", needs)];
         flags.into_iter().flat_map(|(flag, values)| values.iter().map(move |it| (flag, it)))
@@ -162,15 +171,21 @@ impl<T> TemplatedFlags<T> {
 
 impl TemplatedFlags<ArgTemplate> {
     /// Returns options that have only these flags.
-    pub(super) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
+    pub(super) fn options_from_cells(&self, cells: &[&str]) -> Result<JobOptions, String> {
         // Data analysis tools write 2 as 2.0.
         let count = |text: &str| text.strip_suffix(".0").unwrap_or(text).parse::<u32>();
-        let tags = fill_each("tag", &self.tags, cells, str::parse::<Tag>)?;
-        let needs = fill_each("need", &self.needs, cells, str::parse::<NeedList>)?;
+        let tags = fill_and_parse_flag_values("tag", &self.tags, cells, str::parse::<Tag>)?;
+        let needs = fill_and_parse_flag_values("need", &self.needs, cells, str::parse::<NeedList>)?;
         Ok(JobOptions {
-            queue: fill_each("queue", &self.queue, cells, str::parse::<QueueName>)?.pop(),
+            queue: fill_and_parse_flag_values(
+                "queue",
+                &self.queue,
+                cells,
+                str::parse::<QueueName>,
+            )?
+            .pop(),
             tags: Some(tags).filter(|it| !it.is_empty()),
-            slots: fill_each("slots", &self.slots, cells, count)?.pop(),
+            slots: fill_and_parse_flag_values("slots", &self.slots, cells, count)?.pop(),
             need: Some(needs).filter(|it| !it.is_empty()),
             ..JobOptions::default()
         })
@@ -178,7 +193,7 @@ impl TemplatedFlags<ArgTemplate> {
 }
 
 /// Fills and parses the values of a flag. Omits a value whose `{name?}` is empty.
-fn fill_each<T, E: Display>(
+fn fill_and_parse_flag_values<T, E: Display>(
     flag: &str,
     words: &[ArgTemplate],
     cells: &[&str],
@@ -187,7 +202,7 @@ fn fill_each<T, E: Display>(
     let mut values = Vec::new();
     for word in words {
         let mut is_omitted = false;
-        let text = word.fill_with(cells, |text, name, cell| {
+        let text = word.fill_with_appender(cells, |text, name, cell| {
             if cell.contains(',') {
                 return Err(format!("{flag}: the cell of {{{name}}} has a comma: use one value"));
             }

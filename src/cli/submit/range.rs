@@ -17,7 +17,7 @@ pub(super) fn parse_indexes(text: &str) -> Result<Vec<String>, String> {
         }
         let later = (last - first) / step;
         if later.saturating_add(indexes.len() as u64) >= u64::from(ELEMENTS_MAX) {
-            return Err(too_many_error());
+            return Err(too_many_elements_error());
         }
         for index in (0..=later).map(|at| first + at * step) {
             if !seen.insert(index) {
@@ -29,7 +29,7 @@ pub(super) fn parse_indexes(text: &str) -> Result<Vec<String>, String> {
     Ok(indexes)
 }
 
-pub(super) fn too_many_error() -> String {
+pub(super) fn too_many_elements_error() -> String {
     format!("an array has at most {ELEMENTS_MAX} elements: split it into several")
 }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_have_steps_lists_and_widths() {
+    fn range_parser_supports_steps_lists_and_zero_padding() {
         assert_eq!(parse_indexes("0-25:10, 7,08-09").unwrap(), ["0", "10", "20", "7", "08", "09"]);
         assert_eq!(parse_indexes(&format!("{0}-{0}", u64::MAX)).unwrap().len(), 1);
         assert_eq!(parse_indexes("1-100000").unwrap().len(), 100_000);

@@ -178,7 +178,7 @@ const AWS_SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 
 /// Returns the names to leave out: likely secrets, and the variables that work only with one of
 /// those or with an `invalid` one. `is_given` recognizes the variables of `--env`.
-pub(super) fn excluded_names(
+pub(super) fn variables_to_exclude(
     variables: &BTreeMap<String, String>,
     invalid: &[String],
     is_given: impl Fn(&str) -> bool,
@@ -187,34 +187,39 @@ pub(super) fn excluded_names(
         if let Some(number) = name.strip_prefix(GIT_VALUE) {
             let key = variables.get(&format!("{GIT_KEY}{number}")).map_or("", String::as_str);
             let key = key.rsplit('.').next().unwrap_or_default();
-            is_secret(key, value) || key.eq_ignore_ascii_case("extraheader") && !value.is_empty()
+            looks_like_secret(key, value)
+                || key.eq_ignore_ascii_case("extraheader") && !value.is_empty()
         } else if name.starts_with(GIT_KEY) {
-            is_secret("", value)
+            looks_like_secret("", value)
         } else {
             // The id is no secret, and the key that the user has passed is useless without it.
-            !(name == AWS_ID && is_given(AWS_SECRET)) && is_secret(name, value)
+            !(name == AWS_ID && is_given(AWS_SECRET)) && looks_like_secret(name, value)
         }
     };
     let inherited = || variables.iter().filter(|(name, _)| !is_given(name));
     let secrets: BTreeSet<&String> =
         inherited().filter(|(name, value)| is_withheld(name, value)).map(|it| it.0).collect();
-    let broken: BTreeSet<&str> =
-        secrets.iter().copied().chain(invalid).filter_map(|name| variable_group(name)).collect();
+    let broken: BTreeSet<&str> = secrets
+        .iter()
+        .copied()
+        .chain(invalid)
+        .filter_map(|name| related_variables_group(name))
+        .collect();
     let is_in_broken_group =
-        |name: &str| variable_group(name).is_some_and(|it| broken.contains(it));
+        |name: &str| related_variables_group(name).is_some_and(|it| broken.contains(it));
     let names = inherited().map(|(name, _)| name);
     names.filter(|name| secrets.contains(name) || is_in_broken_group(name)).cloned().collect()
 }
 
 /// Names the group of a variable that works only together with others.
-fn variable_group(name: &str) -> Option<&'static str> {
+fn related_variables_group(name: &str) -> Option<&'static str> {
     if name == "GIT_CONFIG_COUNT" || name.starts_with(GIT_KEY) || name.starts_with(GIT_VALUE) {
         return Some("git");
     }
     [AWS_ID, AWS_SECRET, "AWS_SESSION_TOKEN"].contains(&name).then_some("aws")
 }
 
-fn is_secret(name: &str, value: &str) -> bool {
+fn looks_like_secret(name: &str, value: &str) -> bool {
     let name = name.to_ascii_uppercase();
     let is_named = name.split('_').any(|word| is_secret_word(word, value))
         || SECRET_PARTS.iter().any(|part| name.contains(part));
@@ -224,9 +229,9 @@ fn is_secret(name: &str, value: &str) -> bool {
     is_named && !value.is_empty() && !is_path()
         || SECRET_TEXTS.iter().any(|part| text.contains(part))
         || text_after_each_marker(&text, &SECRET_PARAMETERS)
-            .any(|rest| !is_harmless_parameter(rest))
+            .any(|rest| !starts_with_harmless_value(rest))
         || text_after_each_marker(&text, &SECRET_HEADERS)
-            .any(|rest| !is_harmless_header(rest, &name))
+            .any(|rest| !is_harmless_header_value(rest, &name))
         || text_after_each_marker(&text, &WEBHOOKS)
             .any(|path| !["", "services", "services/"].contains(&path))
         || has_quoted_secret_field(&text)
@@ -245,12 +250,12 @@ fn text_after_each_marker<'a>(
     })
 }
 
-fn is_listed(word: &str, list: &str) -> bool {
+fn is_in_word_list(word: &str, list: &str) -> bool {
     list.split(' ').any(|it| it == word)
 }
 
 fn has_non_secret_suffix(name: &str) -> bool {
-    is_listed(name.rsplit('_').next().unwrap_or_default(), LABEL_WORDS)
+    is_in_word_list(name.rsplit('_').next().unwrap_or_default(), LABEL_WORDS)
 }
 
 /// Returns whether `text` has only lower-case letters and `others`, and is not too long for a word.
@@ -273,17 +278,17 @@ fn is_harmless_setting_value(text: &str) -> bool {
         let inside = text.strip_prefix(*open).and_then(|it| it.strip_suffix(*close));
         inside.is_some_and(|it| it.split('_').all(|word| is_short_lowercase_word(word, "")))
     });
-    is_placeholder || ["", "%s", "{}"].contains(&text) || is_listed(text, SETTINGS)
+    is_placeholder || ["", "%s", "{}"].contains(&text) || is_in_word_list(text, SETTINGS)
 }
 
 /// Checks the value that starts `rest`. Its length proves nothing, because real keys can be short.
-fn is_harmless_parameter(rest: &str) -> bool {
+fn starts_with_harmless_value(rest: &str) -> bool {
     let value = rest.trim_start_matches([' ', '"', '\'']).split(['&', ' ']).next();
     let value = value.unwrap_or_default().trim_end_matches(['"', '\'']);
     let stem = value.trim_end_matches(|it: char| it.is_ascii_digit());
     let digits = value.strip_prefix(stem).unwrap_or_default();
     let is_field = is_short_lowercase_word(stem, "_")
-        && is_listed(stem.rsplit('_').next().unwrap_or_default(), FIELDS)
+        && is_in_word_list(stem.rsplit('_').next().unwrap_or_default(), FIELDS)
         && (digits.len() <= 2 || stem == "sha");
     // Any other character may separate a secret from the name of a file.
     let is_path = value.chars().all(|it| it.is_ascii_alphanumeric() || "%-./_".contains(it));
@@ -292,25 +297,25 @@ fn is_harmless_parameter(rest: &str) -> bool {
         || is_field
         || matches_digit_groups(value, '.', &[2, 4])
         || matches_digit_groups(value, '-', &[4, 2, 2])
-        || is_path && value.rsplit_once('.').is_some_and(|(_, it)| is_listed(it, EXTENSIONS))
+        || is_path && value.rsplit_once('.').is_some_and(|(_, it)| is_in_word_list(it, EXTENSIONS))
 }
 
 /// Checks the text after the name of a header, which may instead be the topic of a sentence.
-fn is_harmless_header(rest: &str, name: &str) -> bool {
+fn is_harmless_header_value(rest: &str, name: &str) -> bool {
     let line = rest.trim_start_matches([' ', '\n']).split('\n').next().unwrap_or_default();
     let Some((first, others)) = line.split_once(' ') else {
         return is_harmless_setting_value(line);
     };
     let second = others.split(' ').next().unwrap_or_default();
     let are_words = is_short_lowercase_word(first, "") && is_short_lowercase_word(second, "-,.");
-    is_listed(first, VERBS)
-        || has_non_secret_suffix(name) && are_words && !is_listed(first, AUTH_SCHEMES)
+    is_in_word_list(first, VERBS)
+        || has_non_secret_suffix(name) && are_words && !is_in_word_list(first, AUTH_SCHEMES)
 }
 
 fn is_secret_word(word: &str, value: &str) -> bool {
     let word = word.trim_end_matches(|it: char| it.is_ascii_digit());
     let is_harmless = || {
-        is_listed(word, HARMLESS_WORDS)
+        is_in_word_list(word, HARMLESS_WORDS)
             || HARMLESS_ENDINGS.iter().any(|end| word.ends_with(end))
             || word != "PASS" && word.ends_with("PASS") && is_toggle_or_small_count(value)
     };
@@ -347,7 +352,7 @@ fn is_url_with_secret((before, rest): (&str, &str)) -> bool {
         let scheme = scheme.unwrap_or_default().to_ascii_lowercase();
         // Services that share a terminal use a token as the user of SSH.
         let is_name = scheme.split('+').any(|it| {
-            is_listed(it, NAME_SCHEMES)
+            is_in_word_list(it, NAME_SCHEMES)
                 || ["ssh", "sftp"].contains(&it) && user.bytes().all(|it| it.is_ascii_lowercase())
         });
         let is_token =
@@ -396,7 +401,7 @@ fn suggests_connection_string(
     let words = context.split(|it: char| !it.is_ascii_alphabetic());
     let (unconnected, connected): (Vec<&str>, Vec<&str>) = words
         .filter(|word| CONNECTION_PARTS.iter().any(|part| word.contains(part)))
-        .partition(|word| is_listed(word, UNCONNECTED_WORDS));
+        .partition(|word| is_in_word_list(word, UNCONNECTED_WORDS));
     if !connected.is_empty() || unconnected.is_empty() {
         return !connected.is_empty();
     }
@@ -439,13 +444,19 @@ mod tests {
             };
             let variables = rows.iter().map(|row| (row.1.clone(), row.2.clone())).collect();
             let given = named("given");
-            assert_eq!(excluded_names(&variables, &[], |name| given.contains(name)), named("omit"));
+            assert_eq!(
+                variables_to_exclude(&variables, &[], |name| given.contains(name)),
+                named("omit")
+            );
         }
     }
 
     #[test]
     fn excluding_a_git_config_variable_excludes_the_related_ones() {
         let variables = [("GIT_CONFIG_COUNT".to_owned(), "1".to_owned())].into();
-        assert_eq!(excluded_names(&variables, &["GIT_CONFIG_VALUE_0".into()], |_| false).len(), 1);
+        assert_eq!(
+            variables_to_exclude(&variables, &["GIT_CONFIG_VALUE_0".into()], |_| false).len(),
+            1
+        );
     }
 }

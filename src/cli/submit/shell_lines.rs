@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use crate::cli::support::text_stream::{TextStream, check_length};
+use crate::cli::support::text_stream::{TextStream, check_line_length};
 use crate::format::job_options::JobOptions;
 
 /// Commands that only prepare the shell for later lines.
@@ -20,7 +20,7 @@ pub(in crate::cli) struct ShellLineReader {
 }
 
 impl ShellLineReader {
-    pub(in crate::cli) fn next(
+    pub(in crate::cli) fn next_job(
         &mut self,
         text: &mut TextStream<impl Read>,
         line: &mut u64,
@@ -41,7 +41,7 @@ impl ShellLineReader {
                 .ok_or("the command continues past the last line: is the file cut short?")?;
             is_open = continues_on_next_line(&more);
             command.extend(["\n", &more]);
-            check_length(command.len())?;
+            check_line_length(command.len())?;
         }
         if command.trim_start_matches('[').starts_with("{\"") {
             return Err("this is JSON: write --batch in place of --lines".into());
@@ -79,12 +79,12 @@ fn is_script_fragment(command: &str) -> bool {
         || match steps.as_slice() {
             // The final `cd` only undoes an earlier one, as in `cd a && make && cd ..`.
             [_, .., last] if matches!(last.as_slice(), ["cd", ".." | "-"]) => false,
-            [.., last] => is_setup_only(last),
+            [.., last] => is_shell_setup_command(last),
             [] => false,
         }
 }
 
-fn is_setup_only(words: &[&str]) -> bool {
+fn is_shell_setup_command(words: &[&str]) -> bool {
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));
     words.iter().find(|word| !is_assignment(word)).is_none_or(|word| SETUP_COMMANDS.contains(word))

@@ -32,7 +32,7 @@ impl Template {
     pub(in crate::cli) fn new(pattern: Pattern<'_>, names: &[String]) -> Result<Self, String> {
         let template = Self::parse(pattern, names)?;
         let Self { command, payload, unique, .. } = &template;
-        let uses_column = template.words().any(|word| word.column().is_some());
+        let uses_column = template.arg_templates().any(|word| word.first_used_column().is_some());
         if payload.as_ref().is_some_and(|payload| !payload.uses_column() && !uses_column) {
             return Err(format!(
                 "the payload uses no column: add a placeholder, as in `--payload '{{column}}'`\n{}",
@@ -46,7 +46,7 @@ impl Template {
                 format_columns(names)
             ));
         }
-        if unique.as_ref().is_some_and(|key| key.column().is_none()) {
+        if unique.as_ref().is_some_and(|key| key.first_used_column().is_none()) {
             return Err(format!(
                 "--unique must refer to a column; otherwise all rows have the same key, and only \
                  one job runs\n{}",
@@ -63,8 +63,13 @@ impl Template {
         let names: Vec<String> = names.map(String::from).collect();
         let template = Self::parse(pattern, &names)?;
         template.reject_placeholders_in_code(pattern.0, &names, |name| name == INDEX)?;
-        let payload = template.payload.as_ref().and_then(PayloadTemplate::word);
-        if has_lines && template.words().chain(payload).all(|word| word.column().is_none()) {
+        let payload = template.payload.as_ref().and_then(PayloadTemplate::as_arg_template);
+        if has_lines
+            && template
+                .arg_templates()
+                .chain(payload)
+                .all(|word| word.first_used_column().is_none())
+        {
             return Err("the job uses no line: add a placeholder, as in `-- ./run {line}`".into());
         }
         if let Some(text) =
@@ -79,7 +84,7 @@ impl Template {
     }
 
     fn parse((pattern, placement): Pattern<'_>, names: &[String]) -> Result<Self, String> {
-        let placement = placement.parse(names)?;
+        let placement = placement.parse_templates(names)?;
         let word = |text: &str| ArgTemplate::new(text, names);
         let words = pattern.command.as_deref().unwrap_or_default();
         let command: Vec<ArgTemplate> =
@@ -101,19 +106,19 @@ impl Template {
             .then(|| PayloadTemplate::new(pattern.payload.as_deref(), names))
             .transpose()?;
         let path = |text: &Option<String>| {
-            text.as_ref().map(|it| ArgTemplate::parse_path(it, names)).transpose()
+            text.as_ref().map(|it| ArgTemplate::parse_output_path(it, names)).transpose()
         };
         let (stdout, stderr) = (path(&pattern.stdout)?, path(&pattern.stderr)?);
         Ok(Self { command, payload, meta, unique, group, chdir, stdout, stderr, env, placement })
     }
 
     /// Iterates over all words but the payload.
-    fn words(&self) -> impl Iterator<Item = &ArgTemplate> {
+    fn arg_templates(&self) -> impl Iterator<Item = &ArgTemplate> {
         let single = [&self.unique, &self.group, &self.chdir, &self.stdout, &self.stderr];
         (self.command.iter())
             .chain(single.into_iter().flatten())
             .chain(self.env.iter().chain(&self.meta).map(|(_, word)| word))
-            .chain(self.placement.values().map(|(_, word)| word))
+            .chain(self.placement.flag_value_pairs().map(|(_, word)| word))
     }
 
     /// Rejects a command that would run a cell as code, unless the cell is known to be a number.
@@ -140,7 +145,7 @@ impl Template {
         }
         for (at, word) in self.command.iter().enumerate() {
             let Some(name) = word.used_columns().find(|name| !is_number(name)) else { continue };
-            if let Some(program) = find_interpreter(words.get(..at).unwrap_or_default()) {
+            if let Some(program) = interpreter_of_next_word(words.get(..at).unwrap_or_default()) {
                 let example = if program == "ssh" {
                     format!(r#"bash -c 'ssh -- "$1" ./program "${{2@Q}}"' bash HOST '{{{name}}}'"#)
                 } else {
@@ -155,7 +160,7 @@ impl Template {
         Ok(())
     }
 
-    pub(in crate::cli) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
+    pub(in crate::cli) fn options_from_cells(&self, cells: &[&str]) -> Result<JobOptions, String> {
         let fill = |word: &ArgTemplate| word.fill(cells);
         let key = |word| fill(word)?.parse().map_err(|why| format!("unique: {why}"));
         // An empty `{name?}` gives a job without a group.
@@ -180,17 +185,17 @@ impl Template {
             unique: self.unique.as_ref().map(key).transpose()?,
             group: group.transpose()?,
             chdir: self.chdir.as_ref().map(fill).transpose()?,
-            stdout: self.stdout.as_ref().map(|it| it.fill_path(cells)).transpose()?,
-            stderr: self.stderr.as_ref().map(|it| it.fill_path(cells)).transpose()?,
+            stdout: self.stdout.as_ref().map(|it| it.fill_output_path(cells)).transpose()?,
+            stderr: self.stderr.as_ref().map(|it| it.fill_output_path(cells)).transpose()?,
             env: Some(self.env.iter().map(variable).collect::<Result<_, _>>()?),
-            ..self.placement.fill(cells)?
+            ..self.placement.options_from_cells(cells)?
         })
     }
 }
 
 /// Checks the options of a batch that is not CSV, in which nothing fills a placeholder. All jobs
 /// would share one group or key, so those are rejected. Elsewhere, braces may be meant for the job.
-pub(super) fn reject_placeholders(options: &JobOptions) -> Result<(), Failure> {
+pub(super) fn check_non_csv_placeholders(options: &JobOptions) -> Result<(), Failure> {
     let group = options.group.as_ref().map(|name| ("group", name.as_str()));
     let unique = options.unique.as_ref().map(|key| ("unique", key.as_str()));
     if let Some((flag, text)) = group.into_iter().chain(unique).find(|it| has_placeholder(it.1)) {
@@ -227,23 +232,23 @@ fn find_unsupported_placeholder(command: &[String]) -> Option<&str> {
 }
 
 /// Finds a well-known program in `words` that would run the following word as code.
-fn find_interpreter(words: &[String]) -> Option<&str> {
+fn interpreter_of_next_word(words: &[String]) -> Option<&str> {
     words.iter().enumerate().find_map(|(at, word)| {
         let program = word.rsplit('/').next()?;
         let between = words.get(at + 1..)?;
         let last = between.last().map_or("", String::as_str);
         let is_code = match program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.') {
             "sh" | "bash" | "dash" | "ash" | "ksh" | "zsh" | "fish" | "csh" | "tcsh" => {
-                are_all_flags_with_any_of(
+                is_flag_list_with_wanted_flag(
                     &["c", "--command"],
                     &["o", "O", "--rcfile", "--init-file"],
                     between,
                 )
             }
-            "python" => are_all_flags_with_any_of(&["c"], &["W", "X"], between),
-            "perl" => are_all_flags_with_any_of(&["e", "E"], &["I"], between),
-            "ruby" => are_all_flags_with_any_of(&["e"], &["I", "r"], between),
-            "node" => are_all_flags_with_any_of(
+            "python" => is_flag_list_with_wanted_flag(&["c"], &["W", "X"], between),
+            "perl" => is_flag_list_with_wanted_flag(&["e", "E"], &["I"], between),
+            "ruby" => is_flag_list_with_wanted_flag(&["e"], &["I", "r"], between),
+            "node" => is_flag_list_with_wanted_flag(
                 &["e", "p", "--eval", "--print"],
                 &["r", "--require"],
                 between,
@@ -264,7 +269,7 @@ fn find_interpreter(words: &[String]) -> Option<&str> {
 /// Returns whether `words` contains only options, including at least one flag from `wanted`. The
 /// flags in `with_value` take a value, like `o` in `-euo pipefail -c`. Both lists use single
 /// letters for short flags.
-fn are_all_flags_with_any_of(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
+fn is_flag_list_with_wanted_flag(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
     let (mut words, mut is_found) = (words.iter().peekable(), false);
     while let Some(word) = words.next() {
         if !word.starts_with(['-', '+']) {

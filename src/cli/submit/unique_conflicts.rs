@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
-use crate::format::display::command_line;
+use crate::format::display::format_command_line;
 use crate::jobs::job::{Body, JobView, NewJob, Status};
 use crate::jobs::options::Options;
-use crate::jobs::terminal::is_control;
+use crate::jobs::terminal::is_control_or_bidi_char;
 use crate::phrases;
 use crate::types::JobId;
 
@@ -39,7 +39,7 @@ fn describe_difference(mine: &NewJob, holder: &JobView) -> Option<String> {
 }
 
 /// Suggests `--replace` if the job that holds the key is still pending.
-fn replace_hint(holder: &JobView) -> &'static str {
+fn replace_flag_hint(holder: &JobView) -> &'static str {
     let is_in_batch = holder.options.as_ref().is_some_and(|it| it.hold || it.batch.is_some());
     if holder.status == Status::Pending && !is_in_batch {
         "; use --replace to replace it"
@@ -51,10 +51,12 @@ fn replace_hint(holder: &JobView) -> &'static str {
 /// Describes a job body as a relative clause.
 fn describe_body(body: &Body) -> String {
     match body {
-        Body::Command(words) => format!("which runs `{}`", excerpt(&command_line(words))),
+        Body::Command(words) => {
+            format!("which runs `{}`", truncate_and_escape(&format_command_line(words)))
+        }
         Body::Payload(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) if !text.is_empty() => {
-                format!("which has the payload `{}`", excerpt(text))
+                format!("which has the payload `{}`", truncate_and_escape(text))
             }
             Ok(_) | Err(_) => format!("which has a payload of {} bytes", bytes.len()),
         },
@@ -62,14 +64,14 @@ fn describe_body(body: &Body) -> String {
 }
 
 /// Truncates the text and escapes control characters.
-fn excerpt(text: &str) -> String {
+fn truncate_and_escape(text: &str) -> String {
     let mut shown = String::new();
     for (at, c) in text.chars().enumerate() {
         if at == SHOWN_MAX {
             shown.push_str("...");
             break;
         }
-        if is_control(c) {
+        if is_control_or_bidi_char(c) {
             shown.extend(c.escape_default());
         } else {
             shown.push(c);
@@ -90,7 +92,8 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
     let mut description = match holder.as_ref().and_then(|holder| describe_difference(mine, holder))
     {
         Some(difference) => {
-            let (key, offer) = (unique_key_text(mine), holder.as_ref().map_or("", replace_hint));
+            let (key, offer) =
+                (unique_key_text(mine), holder.as_ref().map_or("", replace_flag_hint));
             format!(
                 "the key '{key}' belongs to job {id}, {difference}: no new job was created{offer}"
             )
@@ -122,7 +125,7 @@ pub fn of_refusal(mine: &NewJob, refusal: &str, session: &Session) -> Option<Str
     Some(format!(
         "The key '{}' belongs to job {id}, {difference}{}.",
         unique_key_text(mine),
-        replace_hint(&holder)
+        replace_flag_hint(&holder)
     ))
 }
 
@@ -163,7 +166,7 @@ impl Keys {
         let difference = describe_difference(mine, holder)?;
         self.differing += 1;
         (self.differing <= NAMED_MAX).then(|| {
-            let (key, offer) = (unique_key_text(mine), replace_hint(holder));
+            let (key, offer) = (unique_key_text(mine), replace_flag_hint(holder));
             format!(
                 "line {line}: the key '{key}' belongs to job {id}, {difference}: no new job was \
                  created{offer}"

@@ -32,7 +32,7 @@ impl ArgTemplate {
                 inner.strip_suffix('?').filter(|_| !names.iter().any(|name| name == inner));
             let name = optional.unwrap_or(inner);
             let is_doubled = before.ends_with('{') && behind.starts_with('}');
-            match column(name, names)? {
+            match find_column_index(name, names)? {
                 Some(_) if is_doubled => {
                     return Err(format!("write {{{name}}} with single braces"));
                 }
@@ -65,7 +65,7 @@ impl ArgTemplate {
 
     /// Parses the path of an output file. Doubled braces and the placeholders that name no column
     /// are left for the worker, which fills `{id}` and `{attempt}`.
-    pub(super) fn parse_path(text: &str, names: &[String]) -> Result<Self, String> {
+    pub(super) fn parse_output_path(text: &str, names: &[String]) -> Result<Self, String> {
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((before, after)) = rest.split_once('{') {
             let inner = after.split_once('}').filter(|_| !after.starts_with('{'));
@@ -79,7 +79,7 @@ impl ArgTemplate {
             };
             let name = inner.strip_suffix('?').unwrap_or(inner);
             pieces.push(TemplatePart::Text(before.into()));
-            pieces.push(match column(name, names)? {
+            pieces.push(match find_column_index(name, names)? {
                 Some(at) => {
                     TemplatePart::Cell { at, name: name.into(), may_be_empty: name != inner }
                 }
@@ -91,16 +91,16 @@ impl ArgTemplate {
         Ok(Self(pieces))
     }
 
-    /// Fills an [`ArgTemplate::parse_path`]. The braces of a cell are doubled, so that the cell
-    /// stays text.
-    pub(super) fn fill_path(&self, cells: &[&str]) -> Result<String, String> {
-        self.fill_with(cells, |path, _, cell| {
+    /// Fills an [`ArgTemplate::parse_output_path`]. The braces of a cell are doubled, so that the
+    /// cell stays text.
+    pub(super) fn fill_output_path(&self, cells: &[&str]) -> Result<String, String> {
+        self.fill_with_appender(cells, |path, _, cell| {
             path.push_str(&cell.replace('{', "{{").replace('}', "}}"));
             Ok(())
         })
     }
 
-    pub(super) fn column(&self) -> Option<&str> {
+    pub(super) fn first_used_column(&self) -> Option<&str> {
         self.used_columns().next()
     }
 
@@ -112,14 +112,14 @@ impl ArgTemplate {
     }
 
     pub(super) fn fill(&self, cells: &[&str]) -> Result<String, String> {
-        self.fill_with(cells, |word, _, cell| {
+        self.fill_with_appender(cells, |word, _, cell| {
             word.push_str(cell);
             Ok(())
         })
     }
 
     /// Fills the placeholders. `append` receives the text so far, the column's name and the cell.
-    pub(super) fn fill_with(
+    pub(super) fn fill_with_appender(
         &self,
         cells: &[&str],
         mut append: impl FnMut(&mut String, &str, &str) -> Result<(), String>,
@@ -166,7 +166,7 @@ pub(super) fn has_placeholder(text: &str) -> bool {
 
 /// Finds a column by name. If there is no exact match, the search ignores case and treats `_` and
 /// `-` as spaces.
-fn column(name: &str, names: &[String]) -> Result<Option<usize>, String> {
+fn find_column_index(name: &str, names: &[String]) -> Result<Option<usize>, String> {
     let loose = |text: &str| {
         text.trim().to_lowercase().replace(|c: char| c.is_whitespace() || c == '-', "_")
     };

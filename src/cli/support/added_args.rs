@@ -13,15 +13,15 @@ pub(crate) struct ExtraArgs<T>(pub(crate) T);
 
 impl<T: Args> ExtraArgs<T> {
     pub(crate) fn args() -> Vec<Arg> {
-        Self::grammar().get_arguments().cloned().collect()
+        Self::clap_command().get_arguments().cloned().collect()
     }
 
     pub(crate) fn subcommands() -> Vec<Command> {
-        Self::grammar().get_subcommands().cloned().collect()
+        Self::clap_command().get_subcommands().cloned().collect()
     }
 
     /// Leaves the order in the help to the command that receives the arguments.
-    fn grammar() -> Command {
+    fn clap_command() -> Command {
         T::augment_args(Command::new("added").next_display_order(None))
     }
 }

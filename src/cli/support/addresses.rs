@@ -28,7 +28,7 @@ impl Target {
         cluster_dir: Option<&Path>,
         from: &Path,
     ) -> Result<Self, Failure> {
-        match discovery::find(given, cluster_dir, from) {
+        match discovery::find_addresses(given, cluster_dir, from) {
             Ok((addrs, origin)) => Ok(Self { addrs, origin }),
             Err(error @ DiscoveryError::NotStarted(_)) => {
                 Err(Failure::new(Exit::Unreachable, error.to_string()).hint(
@@ -42,7 +42,7 @@ impl Target {
 
     /// Like [`Target::find`], with `CLUSTER_DIR` and the working directory.
     pub(in crate::cli) fn from_env(given: Option<&Addresses>) -> Result<Self, Failure> {
-        let (cluster_dir, from) = discovery::search_directories();
+        let (cluster_dir, from) = discovery::search_dirs_from_env();
         Self::find(given, cluster_dir.as_deref(), &from)
     }
 

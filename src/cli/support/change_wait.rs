@@ -27,7 +27,7 @@ impl ChangeWait {
     /// Watches one queue, or the whole cluster.
     pub(in crate::cli) fn new(queue: Option<QueueName>) -> Self {
         let watch = Watch { queue, no_progress: true, ..Watch::default() };
-        Self { watch, interval: PollInterval::up_to(PAUSE_MAX) }
+        Self { watch, interval: PollInterval::with_max_pause(PAUSE_MAX) }
     }
 
     /// Returns when something may have changed since the previous call. The first call only
@@ -40,7 +40,7 @@ impl ChangeWait {
         match session.client().call(Request::Watch(self.watch.clone()), options) {
             Ok(Reply::Watched(watched)) => {
                 if quiet.has_passed() {
-                    self.interval = PollInterval::up_to(PAUSE_MAX);
+                    self.interval = PollInterval::with_max_pause(PAUSE_MAX);
                 }
                 self.watch.after = Some(watched.next);
             }

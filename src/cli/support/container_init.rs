@@ -26,7 +26,7 @@ pub(in crate::cli) const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// Runs the program again as a child and returns its exit code. Returns `None` if no init is
 /// needed.
-pub(in crate::cli) fn run_if_pid_1(
+pub(in crate::cli) fn run_as_init_if_pid_1(
     args: &[OsString],
     grammar: fn() -> clap::Command,
 ) -> Option<ExitCode> {
@@ -34,7 +34,7 @@ pub(in crate::cli) fn run_if_pid_1(
         return None;
     }
     let (name, rest) = args.split_first()?;
-    let code = supervise(name, rest).unwrap_or_else(|error| {
+    let code = spawn_and_supervise(name, rest).unwrap_or_else(|error| {
         let text = format!("cannot start the child process that process 1 needs: {error}");
         Failure::other(text).report();
         Exit::Failure.code()
@@ -51,7 +51,7 @@ fn subcommand_spawns_jobs(args: &[OsString], grammar: clap::Command) -> bool {
 
 /// Starts the child and waits for it. When this process exits, the kernel kills the rest of the
 /// container.
-fn supervise(name: &OsString, args: &[OsString]) -> io::Result<u8> {
+fn spawn_and_supervise(name: &OsString, args: &[OsString]) -> io::Result<u8> {
     let mut signals =
         Signals::new(FORWARDED_SIGNALS.iter().chain([&Signal::CHILD]).map(|it| it.as_raw()))?;
     let program = std::env::current_exe().unwrap_or_else(|_no_proc| name.into());
@@ -62,7 +62,7 @@ fn supervise(name: &OsString, args: &[OsString]) -> io::Result<u8> {
     loop {
         while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
             if pid == child {
-                return Ok(exit_code(status));
+                return Ok(shell_style_exit_code(status));
             }
         }
         for number in signals.wait() {
@@ -76,7 +76,7 @@ fn supervise(name: &OsString, args: &[OsString]) -> io::Result<u8> {
 }
 
 /// Returns the exit code that a shell would report.
-pub(in crate::cli) fn exit_code(status: WaitStatus) -> u8 {
+pub(in crate::cli) fn shell_style_exit_code(status: WaitStatus) -> u8 {
     let signalled = status.terminating_signal().map(|signal| SHELL_SIGNAL_BASE + signal);
     let code = status.exit_status().or(signalled);
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(Exit::Failure.code())

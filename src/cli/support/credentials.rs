@@ -25,7 +25,7 @@ pub fn setting(name: &str) -> Option<PathBuf> {
 /// # Errors
 /// Fails if a credential cannot be loaded, or if other users can access it.
 pub fn client() -> Result<Builder, Failure> {
-    Client::builder().load_credentials(&mut warn).map_err(failure)
+    Client::builder().load_credentials(&mut warn_unless_repeated).map_err(to_failure)
 }
 
 /// Returns the current credentials, for code that opens its own connections.
@@ -33,7 +33,8 @@ pub fn client() -> Result<Builder, Failure> {
 /// # Errors
 /// As [`client`].
 pub fn access() -> Result<Access, Failure> {
-    let token = credentials::token(&mut warn).map_err(failure)?.current();
+    let token =
+        credentials::load_token(&mut warn_unless_repeated).map_err(to_failure)?.reload_and_get();
     Ok(Access { token, tls: encryption()? })
 }
 
@@ -42,11 +43,13 @@ pub fn access() -> Result<Access, Failure> {
 /// # Errors
 /// As [`client`].
 pub fn encryption() -> Result<Option<Connector>, Failure> {
-    Ok(credentials::tls(&mut warn).map_err(failure)?.current())
+    Ok(credentials::load_tls_connector(&mut warn_unless_repeated)
+        .map_err(to_failure)?
+        .reload_and_get())
 }
 
 /// Prints a warning, but not twice in a row. A subcommand may load the credentials twice.
-fn warn(text: String) {
+fn warn_unless_repeated(text: String) {
     static LAST: Mutex<String> = Mutex::new(String::new());
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
     if *last != text {
@@ -55,6 +58,6 @@ fn warn(text: String) {
     }
 }
 
-fn failure(CredentialError { message, is_usage }: CredentialError) -> Failure {
+fn to_failure(CredentialError { message, is_usage }: CredentialError) -> Failure {
     Failure::new(if is_usage { Exit::Usage } else { Exit::Failure }, message)
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::jobs::terminal::printable;
+use crate::jobs::terminal::replace_control_chars;
 use crate::node::journal;
 use crate::wire::message::{Code, Refusal};
 
@@ -118,7 +118,7 @@ impl Failure {
 
     /// Prints the failure on stderr, ignoring write errors.
     pub fn report(&self) {
-        narrate(&journal::with_priority(log::Level::Error, self.to_string()));
+        narrate(&journal::with_priority_prefix(log::Level::Error, self.to_string()));
     }
 }
 
@@ -131,7 +131,7 @@ impl fmt::Display for Failure {
 
 /// Writes a line to stderr, ignoring write errors. Control characters are replaced.
 pub fn narrate(text: &str) {
-    writeln!(io::stderr().lock(), "{}", printable(text)).ok();
+    writeln!(io::stderr().lock(), "{}", replace_control_chars(text)).ok();
 }
 
 /// Whether a failed request could have changed something.

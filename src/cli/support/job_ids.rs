@@ -55,7 +55,7 @@ pub(in crate::cli) fn resolve_all(
     session: &Session,
 ) -> Result<Vec<JobId>, Failure> {
     let mut found = Resolver { ids: Vec::new(), partial_ids: 0, purpose, session };
-    named.iter().try_for_each(|named| found.add(named))?;
+    named.iter().try_for_each(|named| found.resolve_argument(named))?;
     if found.ids.is_empty() {
         narrate("raftq: the list of ids is empty");
     }
@@ -70,7 +70,7 @@ struct Resolver<'a> {
 }
 
 impl Resolver<'_> {
-    fn add(&mut self, named: &Named) -> Result<(), Failure> {
+    fn resolve_argument(&mut self, named: &Named) -> Result<(), Failure> {
         match named {
             Named::Whole(ids) => self.ids.extend(ids),
             Named::Part(_) if self.partial_ids == PARTIAL_IDS_MAX => {
@@ -80,20 +80,20 @@ impl Resolver<'_> {
             }
             Named::Part(part) => {
                 self.partial_ids += 1;
-                self.ids.push(look_up(*part, self.purpose, self.session)?);
+                self.ids.push(resolve_partial_id(*part, self.purpose, self.session)?);
             }
-            Named::Stdin => self.read(io::stdin().lock(), "stdin")?,
+            Named::Stdin => self.read_ids(io::stdin().lock(), "stdin")?,
             Named::File(path) => {
                 let file = File::open(path).map_err(|error| {
                     Failure::usage(format!("cannot read ids from {path}: {error}"))
                 })?;
-                self.read(file, path)?;
+                self.read_ids(file, path)?;
             }
         }
         Ok(())
     }
 
-    fn read(&mut self, source: impl Read, name: &str) -> Result<(), Failure> {
+    fn read_ids(&mut self, source: impl Read, name: &str) -> Result<(), Failure> {
         let mut text = TextStream::new(source);
         loop {
             let number = text.line_number();
@@ -105,18 +105,22 @@ impl Resolver<'_> {
                 return Err(wrong("too many lines: split the list".into()));
             }
             if let Some(named) = Named::of_line(&line).map_err(wrong)? {
-                self.add(&named)?;
+                self.resolve_argument(&named)?;
             }
         }
     }
 }
 
-fn look_up(part: IdPart, purpose: LookupPurpose, session: &Session) -> Result<JobId, Failure> {
+fn resolve_partial_id(
+    part: IdPart,
+    purpose: LookupPurpose,
+    session: &Session,
+) -> Result<JobId, Failure> {
     let reads = match purpose {
         LookupPurpose::Read(reads) => reads,
         LookupPurpose::Change => ReadArgs::default(),
     };
-    let jobs = matching_jobs(part, reads, session).map_err(|failure| {
+    let jobs = fetch_jobs_matching_partial_id(part, reads, session).map_err(|failure| {
         failure.hint(format!("Resolving {part} requires listing all jobs; a full id does not."))
     })?;
     let why = match jobs.as_slice() {
@@ -146,7 +150,7 @@ fn look_up(part: IdPart, purpose: LookupPurpose, session: &Session) -> Result<Jo
 }
 
 /// Lists the jobs that match a partial id. Stops once there are too many matches to show.
-fn matching_jobs(
+fn fetch_jobs_matching_partial_id(
     part: IdPart,
     reads: ReadArgs,
     session: &Session,

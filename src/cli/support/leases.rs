@@ -15,7 +15,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether the cluster can have leases. The session must have sent a request already.
 pub(super) fn cluster_supports_leases(session: &Session) -> bool {
-    session.async_client().has_seen_level(Level::RESILIENCE)
+    session.async_client().has_seen_cluster_level(Level::RESILIENCE)
 }
 
 /// Returns the worker from which a job's attempt is detached, if that can be found out quickly.
@@ -28,7 +28,7 @@ pub(in crate::cli) fn detached_attempt_worker(job: JobId, session: &Session) -> 
 }
 
 /// Returns the cluster's default lease.
-pub(in crate::cli) fn default_lease(session: &Session) -> Result<Lease, Failure> {
+pub(in crate::cli) fn fetch_default_lease(session: &Session) -> Result<Lease, Failure> {
     // Naming a job keeps the response small.
     let read = Request::ListLeases { job: Some(JobId::default()), worker: None };
     let Some(Reply::Leases { default, .. }) = session.read_if_supported(read, None)? else {
@@ -38,7 +38,7 @@ pub(in crate::cli) fn default_lease(session: &Session) -> Result<Lease, Failure>
 }
 
 /// Lists the leased attempts of one worker or of all. Returns `None` if the cluster has no leases.
-pub(in crate::cli) fn list(
+pub(in crate::cli) fn fetch_leases(
     worker: Option<&WorkerId>,
     session: &Session,
 ) -> Result<Option<Leases>, Failure> {

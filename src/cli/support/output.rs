@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::cli::support::exit::Failure;
 use crate::format::display::plain;
-use crate::jobs::terminal::{Colours, is_control, printable};
+use crate::jobs::terminal::{Colours, is_control_or_bidi_char, replace_control_chars};
 
 /// Buffered stdout. Call [`Out::flush`] before waiting for anything.
 pub struct Out {
@@ -39,7 +39,8 @@ impl Out {
 
     /// Writes a line. Control characters are replaced, because the text may come from any user.
     pub fn line(&mut self, text: &str) -> Result<(), Failure> {
-        writeln!(self.sink, "{}", printable(text)).map_err(|error| Failure::stdout(&error))
+        writeln!(self.sink, "{}", replace_control_chars(text))
+            .map_err(|error| Failure::stdout(&error))
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
@@ -54,7 +55,7 @@ impl Out {
         // `serde_json` escapes only the controls below U+0020. The others occur only in strings.
         let mut line = String::with_capacity(text.len() + 1);
         for c in text.chars() {
-            if is_control(c) {
+            if is_control_or_bidi_char(c) {
                 write!(line, "\\u{:04x}", u32::from(c)).ok();
             } else {
                 line.push(c);
@@ -140,10 +141,10 @@ impl Table {
             .collect();
         let heads: Vec<String> =
             self.columns.iter().map(|column| column.heading().into()).collect();
-        [&heads].into_iter().chain(&rows).map(|row| self.render(row, &widths)).collect()
+        [&heads].into_iter().chain(&rows).map(|row| self.render_row(row, &widths)).collect()
     }
 
-    fn render(&self, cells: &[String], widths: &[usize]) -> String {
+    fn render_row(&self, cells: &[String], widths: &[usize]) -> String {
         let mut line = String::new();
         for ((cell, column), &width) in cells.iter().zip(&self.columns).zip(widths) {
             if !line.is_empty() {

@@ -15,7 +15,7 @@ use crate::worker::proc::{ENV_FENCE, ENV_JOB_ID};
 const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the attempt from the environment. `subcommand` is used in the error.
-pub(in crate::cli) fn own_attempt(subcommand: &str) -> Result<(JobId, Fence), Failure> {
+pub(in crate::cli) fn attempt_from_env(subcommand: &str) -> Result<(JobId, Fence), Failure> {
     let job = parse_env_var(ENV_JOB_ID, subcommand, |text| text.parse().ok())?;
     Ok((job, parse_env_var(ENV_FENCE, subcommand, |text| text.parse().ok().map(Fence))?))
 }
@@ -34,13 +34,13 @@ fn parse_env_var<T>(
 }
 
 /// Leaves a note that decides what happens after this attempt, and waits out an outage.
-pub(in crate::cli) fn send_next_step_note(
+pub(in crate::cli) fn send_attempt_note_with_retries(
     note: AttemptNote,
     session: &Session,
 ) -> Result<(), Failure> {
     let options = CallOptions::timeout(session.limit().unwrap_or(REQUEST_TIME));
     let send = || session.client().call(Request::NoteAttempt(note), options.clone());
-    session.told(session.retry_until_definite(send), Effect::Writes).map(drop)
+    session.told(session.retry_until_outcome_known(send), Effect::Writes).map(drop)
 }
 
 /// Tells the cluster when this attempt holds its slot while waiting for a pending job, so that
@@ -53,12 +53,12 @@ pub(super) struct WaitReporter {
 
 impl WaitReporter {
     pub(super) fn new() -> Self {
-        Self { attempt: own_attempt("wait").ok(), noted: None }
+        Self { attempt: attempt_from_env("wait").ok(), noted: None }
     }
 
     /// Returns the note to send after a poll, if any. An earlier note stays valid while its job is
     /// unfinished.
-    pub(super) fn wait_state_update<'a>(
+    pub(super) fn next_awaited_job_note<'a>(
         &self,
         jobs: impl Iterator<Item = &'a JobView> + Clone,
     ) -> Option<AttemptNote> {
@@ -71,7 +71,7 @@ impl WaitReporter {
         Some(AttemptNote::new(job, fence, Note::Awaits(awaited.id)))
     }
 
-    pub(super) fn send(&mut self, note: AttemptNote, session: &Session) {
+    pub(super) fn send_awaited_job_note(&mut self, note: AttemptNote, session: &Session) {
         match (session.send_attempt_note(note, Some(NOTE_TIMEOUT)), note.note) {
             (Ok(()), Note::Awaits(id)) => self.noted = Some(id),
             (Err(failure), _) if matches!(failure.exit, Exit::Unknown | Exit::Unreachable) => {}

@@ -19,7 +19,7 @@ pub(in crate::cli) enum FileAccess {
 }
 
 /// Gives a new file or directory the owner of its parent.
-fn inherit_owner(new: &Path, within: &Path) -> io::Result<()> {
+fn inherit_owner_if_root(new: &Path, within: &Path) -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
     }
@@ -28,25 +28,29 @@ fn inherit_owner(new: &Path, within: &Path) -> io::Result<()> {
 }
 
 /// Creates a directory and its parents, accessible only to the owner.
-pub(in crate::cli) fn make_dir(dir: &Path) -> Result<(), Failure> {
+pub(in crate::cli) fn create_private_dir(dir: &Path) -> Result<(), Failure> {
     if dir.is_dir() {
         return Ok(());
     }
     let above = dir.parent().filter(|above| !above.as_os_str().is_empty());
-    above.map_or(Ok(()), make_dir)?;
+    above.map_or(Ok(()), create_private_dir)?;
     let made = fs::DirBuilder::new().mode(0o700).create(dir);
-    let made = made.and_then(|()| inherit_owner(dir, above.unwrap_or(Path::new("."))));
+    let made = made.and_then(|()| inherit_owner_if_root(dir, above.unwrap_or(Path::new("."))));
     made.map_err(|error| Failure::at_path(dir, error))
 }
 
 /// Writes files into a directory. All files are synced before any file is renamed into place.
-pub(in crate::cli) fn write(dir: &Path, files: &[(&str, &str, FileAccess)]) -> Result<(), Failure> {
+pub(in crate::cli) fn write_synced_files(
+    dir: &Path,
+    files: &[(&str, &str, FileAccess)],
+) -> Result<(), Failure> {
     let mut ready: Vec<(PathBuf, PathBuf)> = Vec::new();
     for (name, text, readers) in files {
         let mut new = OsString::from(name);
         new.push(".new");
         let new = dir.join(new);
-        write_one(&new, text, *readers, dir).map_err(|error| Failure::at_path(&new, error))?;
+        create_synced_file(&new, text, *readers, dir)
+            .map_err(|error| Failure::at_path(&new, error))?;
         ready.push((new, dir.join(name)));
     }
     ready.iter().try_for_each(|(new, path)| {
@@ -54,7 +58,7 @@ pub(in crate::cli) fn write(dir: &Path, files: &[(&str, &str, FileAccess)]) -> R
     })
 }
 
-fn write_one(new: &Path, text: &str, readers: FileAccess, dir: &Path) -> io::Result<()> {
+fn create_synced_file(new: &Path, text: &str, readers: FileAccess, dir: &Path) -> io::Result<()> {
     // Remove a leftover of an interrupted write.
     match fs::remove_file(new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -64,5 +68,5 @@ fn write_one(new: &Path, text: &str, readers: FileAccess, dir: &Path) -> io::Res
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(new)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    inherit_owner(new, dir)
+    inherit_owner_if_root(new, dir)
 }

@@ -29,7 +29,7 @@ impl OwnerFilter {
         if !self.mine {
             return Ok(self.owner.clone());
         }
-        let settings = session.owner_settings()?;
+        let settings = session.fetch_owner_settings()?;
         if !settings.enabled {
             narrate("raftq: new commands have no owner until an admin runs: raftq auth owners on");
         }
@@ -39,7 +39,7 @@ impl OwnerFilter {
     }
 
     /// Returns the equivalent flag, preceded by a space.
-    pub(in crate::cli) fn flags(&self) -> String {
+    pub(in crate::cli) fn format_flag(&self) -> String {
         match &self.owner {
             Some(owner) => format!(" --owner={}", quote(owner.as_str())),
             None if self.mine => " --mine".into(),
@@ -53,7 +53,7 @@ pub(in crate::cli) fn owner_of(job: &JobView) -> Option<&GroupName> {
 }
 
 /// Like [`ReadArgs::page`], optionally for one owner.
-pub(in crate::cli) fn page(
+pub(in crate::cli) fn fetch_page(
     owner: Option<&GroupName>,
     filter: Filter,
     reads: ReadArgs,
@@ -70,13 +70,13 @@ pub(in crate::cli) fn page(
 }
 
 /// Like [`Session::list`], optionally for one owner.
-pub(in crate::cli) fn list(
+pub(in crate::cli) fn fetch_first_nonempty_page(
     owner: Option<&GroupName>,
     mut filter: Filter,
     session: &Session,
 ) -> Result<(Vec<JobView>, bool), Failure> {
     loop {
-        let page = page(owner, filter.clone(), ReadArgs::default(), session)?;
+        let page = fetch_page(owner, filter.clone(), ReadArgs::default(), session)?;
         if !page.jobs.is_empty() || page.next.is_none() {
             return Ok((page.jobs, page.next.is_some()));
         }
@@ -85,7 +85,7 @@ pub(in crate::cli) fn list(
 }
 
 /// Says that a bulk change has left out other people's jobs, if it has.
-pub(in crate::cli) fn report_skipped(jobs: u64) {
+pub(in crate::cli) fn report_skipped_jobs(jobs: u64) {
     if let Some(text) = format_skipped_jobs(jobs) {
         narrate(&format!("raftq: {text}"));
     }

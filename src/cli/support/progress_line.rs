@@ -99,7 +99,7 @@ impl Count {
         let now = clock::monotonic();
         let is_due = self.shown_at.is_none_or(|shown| now.saturating_sub(shown) >= REDRAW_INTERVAL);
         if is_due {
-            self.line.show(&format_sent(
+            self.line.show(&format_submit_progress(
                 sent,
                 refused,
                 self.total,
@@ -126,13 +126,13 @@ impl Count {
         self.clear();
         if self.stays_visible {
             let took = clock::monotonic().saturating_sub(self.started_at);
-            self.line.remark(&format_sent(sent, refused, self.total, took));
+            self.line.remark(&format_submit_progress(sent, refused, self.total, took));
         }
     }
 }
 
 /// Formats the count: `12800 of 100000 jobs sent, 3 refused, 21300 a second, 4 s left`.
-fn format_sent(sent: u64, refused: u64, total: u64, took: Duration) -> String {
+fn format_submit_progress(sent: u64, refused: u64, total: u64, took: Duration) -> String {
     let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1);
     let per_s = sent.saturating_mul(1000) / ms;
     let mut words = format!("{sent} of {total} jobs sent");
@@ -155,7 +155,9 @@ mod tests {
 
     #[test]
     fn line_shows_rate_and_remaining_work() {
-        let words = |sent, refused, ms| format_sent(sent, refused, 1000, Duration::from_millis(ms));
+        let words = |sent, refused, ms| {
+            format_submit_progress(sent, refused, 1000, Duration::from_millis(ms))
+        };
         assert_eq!(words(0, 0, 0), "0 of 1000 jobs sent");
         assert_eq!(words(128, 0, 10), "128 of 1000 jobs sent");
         assert_eq!(words(250, 3, 500), "250 of 1000 jobs sent, 3 refused, 500 a second, 2 s left");

@@ -63,7 +63,7 @@ impl Purge {
     }
 
     /// Reports the purge after the change was made.
-    pub(in crate::cli) fn report(self) {
+    pub(in crate::cli) fn print_notice(self) {
         if !self.is_empty() {
             narrate(&format!("raftq: purging {self}"));
         }
@@ -98,7 +98,7 @@ impl fmt::Display for Purge {
 impl PurgeFlags {
     /// Asks whether to go ahead with a change that may purge jobs. Returns `None` if the node could
     /// not count them, which must not stop a script.
-    pub(in crate::cli) fn confirm(
+    pub(in crate::cli) fn confirm_purge(
         self,
         preview: Result<Purge, Failure>,
     ) -> Result<Option<Purge>, Failure> {

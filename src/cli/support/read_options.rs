@@ -99,7 +99,7 @@ impl ReadArgs {
 
     pub fn job(&self, id: JobId, session: &Session) -> Result<JobView, Failure> {
         let reply = self.send_read(Request::GetJob { id }, session)?;
-        if let Reply::Job(job) = reply { Ok(*job) } else { Err(unexpected_reply(&reply)) }
+        if let Reply::Job(job) = reply { Ok(*job) } else { Err(unexpected_reply_error(&reply)) }
     }
 
     /// Fetches a job with its lease and usage, and with its `checkpoints` if they will be shown.
@@ -112,12 +112,12 @@ impl ReadArgs {
     ) -> Result<JobRecord, Failure> {
         match self.send_read(Request::GetJobRecord { id, checkpoints }, session)? {
             Reply::JobRecord(record) => Ok(*record),
-            Reply::Job(job) => Ok(self.record_from_old_node(*job, checkpoints, session)),
-            other => Err(unexpected_reply(&other)),
+            Reply::Job(job) => Ok(self.fetch_record_from_old_node(*job, checkpoints, session)),
+            other => Err(unexpected_reply_error(&other)),
         }
     }
 
-    pub(crate) fn explain(
+    pub(crate) fn fetch_explanation(
         &self,
         id: JobId,
         session: &Session,
@@ -127,7 +127,7 @@ impl ReadArgs {
         if let Reply::ExplainedInDetail(why) = reply {
             Ok(*why)
         } else {
-            Err(unexpected_reply(&reply))
+            Err(unexpected_reply_error(&reply))
         }
     }
 
@@ -136,7 +136,7 @@ impl ReadArgs {
         if let Reply::Workers(workers) = reply {
             Ok(workers)
         } else {
-            Err(unexpected_reply(&reply))
+            Err(unexpected_reply_error(&reply))
         }
     }
 
@@ -144,7 +144,7 @@ impl ReadArgs {
     /// [`ReadArgs::tell`].
     pub fn page(&self, filter: Filter, session: &Session) -> Result<Page, Failure> {
         let (reply, index) = session.read(filter.into_request(), self.consistency())?;
-        let unexpected_reply = unexpected_reply(&reply);
+        let unexpected_reply = unexpected_reply_error(&reply);
         let page = Page::of(reply).map_err(|_other_answer| unexpected_reply)?;
         Ok(Page { index, ..page })
     }
@@ -159,7 +159,7 @@ impl ReadArgs {
         let reply =
             self.send_read(Request::ListGroups { queues: vec![queue.clone()], limit }, session)?;
         let groups = if let Reply::Groups(queues) = &reply { queues.first() } else { None };
-        groups.cloned().ok_or_else(|| unexpected_reply(&reply))
+        groups.cloned().ok_or_else(|| unexpected_reply_error(&reply))
     }
 
     /// Fetches each queue's rules for groups and their exceptions, in order.
@@ -176,7 +176,7 @@ impl ReadArgs {
                 Some(Reply::Groups(page)) => {
                     rules.extend(page.into_iter().map(|queue| (queue.rules, queue.exceptions)))
                 }
-                Some(reply) => return Err(unexpected_reply(&reply)),
+                Some(reply) => return Err(unexpected_reply_error(&reply)),
                 // A cluster that has an older node cannot have these rules.
                 None => return Ok(vec![Default::default(); queues.len()]),
             }
@@ -194,7 +194,7 @@ impl ReadArgs {
             let (reply, index) = session.read(read, self.consistency())?;
             seen.note(index);
             let Reply::Queues { queues: page, more } = reply else {
-                return Err(unexpected_reply(&reply));
+                return Err(unexpected_reply_error(&reply));
             };
             let is_last = !more || page.is_empty();
             queues.extend(page);
@@ -208,7 +208,7 @@ impl ReadArgs {
 
 /// Returns the error for a response of the wrong kind. This cannot happen, because the client
 /// library rejects such responses.
-pub(in crate::cli) fn unexpected_reply(reply: &Reply) -> Failure {
+pub(in crate::cli) fn unexpected_reply_error(reply: &Reply) -> Failure {
     let text = format!("a node sent an unexpected response of kind 0x{:02x}", reply.kind());
     Failure::other(text)
 }

@@ -11,7 +11,7 @@ use crate::types::WorkerId;
 use crate::wire::message::{Reply, Request};
 
 /// Returns the resources of the live workers that have any.
-pub(in crate::cli) fn worker_resources(
+pub(in crate::cli) fn fetch_worker_resources(
     session: &Session,
 ) -> Result<BTreeMap<WorkerId, WorkerResources>, Failure> {
     let read = cluster_supports_leases(session).then_some(Request::ListResources { worker: None });

@@ -65,7 +65,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn update(&self, change: impl FnOnce(&mut State)) {
+    fn update_and_notify(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.lock());
         self.changed.notify_all();
     }
@@ -101,36 +101,36 @@ impl Collector {
         let (session, for_thread) = (session.clone_for_thread(), Arc::clone(&shared));
         // The thread is not joined, because it may be in a long poll when the program exits.
         let thread = std::thread::Builder::new().name("collector".into()).spawn(move || {
-            let end = collect(&for_thread, &session, deadline);
-            for_thread.update(|state| state.end = Some(end));
+            let end = poll_until_deadline(&for_thread, &session, deadline);
+            for_thread.update_and_notify(|state| state.end = Some(end));
         });
         if let Err(error) = thread {
             let failure = Failure::other(format!("cannot start a thread: {error}"));
-            shared.update(|state| state.end = Some(StopReason::Failed(failure)));
+            shared.update_and_notify(|state| state.end = Some(StopReason::Failed(failure)));
         }
         Self { shared }
     }
 
     /// Adds jobs after the earlier ones.
-    pub(in crate::cli) fn add(&self, ids: &[JobId]) {
-        self.shared.update(|state| ids.iter().for_each(|id| state.waiting.push(*id)));
+    pub(in crate::cli) fn add_jobs(&self, ids: &[JobId]) {
+        self.shared.update_and_notify(|state| ids.iter().for_each(|id| state.waiting.push(*id)));
     }
 
     /// Declares that all jobs have been added.
     pub(in crate::cli) fn finish_adding(&self) {
-        self.shared.update(|state| state.waiting.finish_adding());
+        self.shared.update_and_notify(|state| state.waiting.finish_adding());
     }
 
     /// Returns the next job once it has finished. After the deadline, returns the job's last known
     /// state. Returns `None` after the last job.
-    pub(in crate::cli) fn next(&self) -> Result<Option<Collected>, Failure> {
+    pub(in crate::cli) fn next_result(&self) -> Result<Option<Collected>, Failure> {
         let next = self.shared.wait_for(|State { waiting, end }| {
             let next = waiting.pop_front_if_final();
             if next.is_some() || waiting.is_drained() {
                 return Some(Ok(next));
             }
             Some(match end.clone()? {
-                StopReason::Deadline(failure) => match waiting.pop_latest() {
+                StopReason::Deadline(failure) => match waiting.pop_front_if_responded() {
                     Some((_, Err(refusal))) if refusal.code == Code::ResourceExhausted => {
                         Err(failure)
                     }
@@ -146,12 +146,12 @@ impl Collector {
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        self.shared.update(|state| state.end = Some(StopReason::Dropped));
+        self.shared.update_and_notify(|state| state.end = Some(StopReason::Dropped));
     }
 }
 
 /// Polls until the deadline. Once the cluster has responded, an outage does not end the wait.
-fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason {
+fn poll_until_deadline(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason {
     let mut outage = None;
     let mut was_reported = false;
     let mut notes = WaitReporter::new();
@@ -165,18 +165,18 @@ fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason
             let late = || Failure::new(Exit::Unknown, "timed out");
             return StopReason::Deadline(outage.unwrap_or_else(late));
         }
-        let (sent, wait) = (Moment::now(), wait_time(&poll, deadline));
+        let (sent, wait) = (Moment::now(), long_poll_duration(&poll, deadline));
         let limit = deadline.left_at_most(wait + REQUEST_TIME);
         let mut not_before = sent.after(OUTAGE_PAUSE);
         match session.poll_jobs(&poll.ids, wait, limit) {
             Ok(results) => {
                 outage = None;
-                let note = notes.wait_state_update(results.iter().flatten());
-                shared.update(|state| {
-                    state.waiting.record(&poll, results, sent);
+                let note = notes.next_awaited_job_note(results.iter().flatten());
+                shared.update_and_notify(|state| {
+                    state.waiting.record_response(&poll, results, sent);
                     not_before = state.waiting.earliest_poll_time();
                 });
-                note.into_iter().for_each(|note| notes.send(note, session));
+                note.into_iter().for_each(|note| notes.send_awaited_job_note(note, session));
             }
             Err(failure) if failure.exit == Exit::Unreachable && session.was_answered() => {
                 if limit >= OUTAGE_TIMEOUT_MIN && !std::mem::replace(&mut was_reported, true) {
@@ -190,7 +190,7 @@ fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason
     }
 }
 
-fn wait_time(poll: &PollRequest, deadline: Deadline) -> Duration {
+fn long_poll_duration(poll: &PollRequest, deadline: Deadline) -> Duration {
     // The first request does not wait, so that each job's state is known even if an outage follows.
     if poll.has_unseen {
         return Duration::ZERO;

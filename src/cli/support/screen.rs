@@ -61,18 +61,18 @@ impl Screen {
         };
         let thread = std::thread::Builder::new().name("screen signals".into()).spawn(listen);
         thread.map_err(failed)?;
-        write(ENTER)?;
+        write_stdout(ENTER)?;
         Ok(Self)
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        write(LEAVE).ok();
+        write_stdout(LEAVE).ok();
     }
 }
 
-fn write(text: &str) -> Result<(), Failure> {
+fn write_stdout(text: &str) -> Result<(), Failure> {
     let mut stdout = stdout().lock();
     let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
     written.map_err(|error| Failure::stdout(&error))

@@ -52,14 +52,14 @@ impl<R: Read> TextStream<R> {
 
     pub(in crate::cli) fn peek(&mut self) -> Result<Option<u8>, String> {
         while self.consumed == self.chunk.len() && !self.has_ended {
-            self.fill()?;
+            self.refill_chunk()?;
         }
         Ok(self.chunk.get(self.consumed).copied())
     }
 
     /// Consumes bytes until `is_last` returns true or the input ends. The matching byte is
     /// included. Fails once `into` exceeds [`LINE_BYTES_MAX`].
-    pub(in crate::cli) fn take_until(
+    pub(in crate::cli) fn take_until_inclusive(
         &mut self,
         into: &mut Vec<u8>,
         mut is_last: impl FnMut(u8) -> bool,
@@ -73,7 +73,7 @@ impl<R: Read> TextStream<R> {
             let part = last.and_then(|last| rest.get(..=last)).unwrap_or(rest);
             into.extend_from_slice(part);
             self.consumed += part.len();
-            check_length(into.len())?;
+            check_line_length(into.len())?;
             if last.is_some() {
                 break;
             }
@@ -84,7 +84,7 @@ impl<R: Read> TextStream<R> {
     /// Returns the next line without its line ending.
     pub(in crate::cli) fn read_line(&mut self) -> Result<Option<String>, String> {
         let mut bytes = Vec::new();
-        self.take_until(&mut bytes, |byte| matches!(byte, b'\n' | 0))?;
+        self.take_until_inclusive(&mut bytes, |byte| matches!(byte, b'\n' | 0))?;
         let line = validate_text(&bytes)?.trim_start_matches('\u{feff}').trim_end_matches('\n');
         Ok((!bytes.is_empty()).then(|| line.to_owned()))
     }
@@ -99,7 +99,7 @@ impl<R: Read> TextStream<R> {
         format!("cannot read it: {error}")
     }
 
-    fn fill(&mut self) -> Result<(), String> {
+    fn refill_chunk(&mut self) -> Result<(), String> {
         self.consumed = 0;
         if std::mem::replace(&mut self.has_begun, true) {
             self.chunk.clear();
@@ -113,7 +113,7 @@ impl<R: Read> TextStream<R> {
                 Err(error) => return Err(self.record_io_error(&error)),
             }
         } else {
-            self.detect_encoding()?;
+            self.detect_and_convert_encoding()?;
         }
         if self.is_after_cr || self.chunk.contains(&b'\r') {
             self.chunk.retain_mut(|byte| {
@@ -129,7 +129,7 @@ impl<R: Read> TextStream<R> {
     }
 
     /// Detects the encoding from the first bytes.
-    fn detect_encoding(&mut self) -> Result<(), String> {
+    fn detect_and_convert_encoding(&mut self) -> Result<(), String> {
         self.read_more(4)?;
         match self.chunk.as_slice() {
             b"PK\x03\x04" | b"\xd0\xcf\x11\xe0" => {
@@ -162,7 +162,7 @@ impl<R: Read> TextStream<R> {
 }
 
 /// Rejects a line or multi-line item longer than [`LINE_BYTES_MAX`].
-pub(in crate::cli) fn check_length(bytes: usize) -> Result<(), String> {
+pub(in crate::cli) fn check_line_length(bytes: usize) -> Result<(), String> {
     if bytes > LINE_BYTES_MAX { Err(format!("longer than {LINE_BYTES_MAX} bytes")) } else { Ok(()) }
 }
 

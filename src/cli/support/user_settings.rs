@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::cli::support::credentials::{KNOWN, OWN, setting};
 use crate::cli::support::exit::narrate;
-use crate::cli::support::owned_files::{FileAccess, make_dir, write};
+use crate::cli::support::owned_files::{FileAccess, create_private_dir, write_synced_files};
 use crate::transport::tls::split_certificates;
 
 /// Returns the settings directory if its `ca.crt` and `bundle` have a CA in common. An exact match
@@ -19,7 +19,7 @@ pub(in crate::cli) fn settings_dir_if_same_cluster(bundle: &str) -> Option<PathB
 
 /// Writes the CA bundle and a certificate with its key. Settings that belong to another cluster are
 /// not overwritten. In that case, prints `otherwise`, which explains how to reach this cluster.
-pub(in crate::cli) fn save_credentials(authority: &str, own: &str, otherwise: &str) {
+pub(in crate::cli) fn save_credentials_or_warn(authority: &str, own: &str, otherwise: &str) {
     let Some(ca) = setting(KNOWN) else { return };
     let Some(folder) = ca.parent() else { return };
     if ca.exists() && settings_dir_if_same_cluster(authority).is_none() {
@@ -30,7 +30,7 @@ pub(in crate::cli) fn save_credentials(authority: &str, own: &str, otherwise: &s
         return;
     }
     let files = [(KNOWN, authority, FileAccess::All), (OWN, own, FileAccess::Owner)];
-    match make_dir(folder).and_then(|()| write(folder, &files)) {
+    match create_private_dir(folder).and_then(|()| write_synced_files(folder, &files)) {
         Ok(()) => narrate(&format!(
             "raftq: wrote {KNOWN} and {OWN} to {}, where your commands find them",
             folder.display()

@@ -133,8 +133,8 @@ struct TokenShape<'a> {
 
 pub fn run(args: &TokenArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
-        TokenVerb::Add(args) => add(args, session, out),
-        TokenVerb::List => list(session, out),
+        TokenVerb::Add(args) => add_token(args, session, out),
+        TokenVerb::List => list_tokens(session, out),
         TokenVerb::Revoke { ids } => {
             for id in ids {
                 session.change_keys(KeyChange::Revoke(*id))?;
@@ -146,7 +146,7 @@ pub fn run(args: &TokenArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
+fn add_token(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut random = [0; 256];
     let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut random));
     drawn.map_err(|error| Failure::other(format!("cannot read /dev/urandom: {error}")))?;
@@ -184,7 +184,7 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     out.flush().map(|()| Exit::Ok)
 }
 
-fn list(session: &Session, out: &mut Out) -> Outcome {
+fn list_tokens(session: &Session, out: &mut Out) -> Outcome {
     let (_, tokens) = session.tokens()?;
     if session.json() {
         for TokenView { id, name, role, queues, commands, expires_ms, created_ms } in &tokens {

@@ -58,18 +58,18 @@ pub(in crate::cli) fn run_auth(options: &AuthOptions, session: &Session, out: &m
         Some(AuthCommand::Tokens(verb)) => {
             token::auth(&AuthArgs { verb: Some(verb) }, session, out)
         }
-        Some(AuthCommand::Owners { switch }) => run(switch, session, out),
+        Some(AuthCommand::Owners { switch }) => run_owners(switch, session, out),
     }
 }
 
-fn run(switch: Option<Switch>, session: &Session, out: &mut Out) -> Outcome {
+fn run_owners(switch: Option<Switch>, session: &Session, out: &mut Out) -> Outcome {
     let enabled = match switch {
         Some(switch) => {
             let enabled = switch == Switch::On;
             session.told(session.call(Request::SetOwners { enabled }), Effect::Writes)?;
             enabled
         }
-        None => session.owner_settings()?.enabled,
+        None => session.fetch_owner_settings()?.enabled,
     };
     match (session.json(), enabled) {
         (true, owners) => out.json(&OwnersShape { owners })?,
@@ -78,7 +78,7 @@ fn run(switch: Option<Switch>, session: &Session, out: &mut Out) -> Outcome {
     }
     out.flush()?;
     if switch == Some(Switch::On)
-        && let Err(failure) = report_consequences(session)
+        && let Err(failure) = print_ownership_warnings(session)
     {
         narrate(&format!("raftq: warning: cannot check the tokens and nodes: {}", failure.message));
     }
@@ -86,7 +86,7 @@ fn run(switch: Option<Switch>, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Lists the tokens that become logins, and warns of ways in which a user can act as an admin.
-fn report_consequences(session: &Session) -> Result<(), Failure> {
+fn print_ownership_warnings(session: &Session) -> Result<(), Failure> {
     let ((is_token_required, mut tokens), now) = (session.tokens()?, clock::wall());
     tokens.retain(|it| it.commands && it.role == Role::Submitter);
     tokens.retain(|it| it.expires_ms.is_none_or(|end| end > now));
@@ -99,7 +99,7 @@ fn report_consequences(session: &Session) -> Result<(), Failure> {
     if !is_token_required {
         narrate("raftq: warning: every user of a node's host is an admin until: raftq auth on");
     }
-    let findings = session.health(None)?.findings;
+    let findings = session.fetch_health(None)?.findings;
     for finding in findings.iter().filter(|it| it.kind == kinds::COMMANDS_ARE_ADMINS) {
         narrate(&format!("raftq: warning: {finding}"));
     }

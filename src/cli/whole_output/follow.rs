@@ -35,12 +35,12 @@ impl<'a> Follower<'a> {
     }
 
     /// Returns whether a command has printed something that was not shown.
-    pub(in crate::cli) fn is_incomplete(&self) -> bool {
+    pub(in crate::cli) fn has_missed_output(&self) -> bool {
         self.is_incomplete
     }
 
     /// Shows an event, or the output that is missing in its place.
-    pub(in crate::cli) fn handle_event(
+    pub(in crate::cli) fn show_event_filling_gaps(
         &mut self,
         event: Heard,
         show: EventSink<'_>,
@@ -49,19 +49,19 @@ impl<'a> Follower<'a> {
         let skips_excerpt = std::mem::take(&mut self.skips_excerpt);
         match &event {
             Heard::Waits => {
-                self.position.get_or_insert(OutputCursor::start(self.id, Fence(0)));
+                self.position.get_or_insert(OutputCursor::at_start(self.id, Fence(0)));
             }
             Heard::Attempt { fence, .. } => {
                 self.show_attempts_before(*fence, show)?;
-                self.position = Some(OutputCursor::start(self.id, *fence));
+                self.position = Some(OutputCursor::at_start(self.id, *fence));
             }
             Heard::Bytes(_) if skips_excerpt => return Ok(()),
             Heard::Bytes(bytes) => self.set_read_offset(offset.saturating_add(bytes.len() as u64)),
             Heard::Dropped(count) if self.may_have_output_files() => {
-                return self.show_until(offset.saturating_add(*count), show);
+                return self.show_output_until(offset.saturating_add(*count), show);
             }
             Heard::End if self.may_have_output_files() => {
-                self.skips_excerpt = self.show_stored(END, show)?;
+                self.skips_excerpt = self.try_show_stored_output(END, show)?;
                 if self.skips_excerpt {
                     return Ok(());
                 }
@@ -101,16 +101,16 @@ impl<'a> Follower<'a> {
                 if let Some(past) = past.into_iter().find(|past| past.fence == fence) {
                     show(Heard::Attempt { attempt: past.attempt, fence, worker: past.worker })?;
                 }
-                self.position = Some(OutputCursor::start(id, fence));
+                self.position = Some(OutputCursor::at_start(id, fence));
             }
-            self.show_until(length, show)?;
+            self.show_output_until(length, show)?;
         }
         Ok(())
     }
 
     /// Shows the output before the offset `end`, and reports what is missing of it.
-    fn show_until(&mut self, end: u64, show: EventSink<'_>) -> Result<(), Failure> {
-        if !self.show_stored(end, show)? {
+    fn show_output_until(&mut self, end: u64, show: EventSink<'_>) -> Result<(), Failure> {
+        if !self.try_show_stored_output(end, show)? {
             self.is_incomplete = true;
             let offset = self.position.map_or(0, |position| position.offset);
             show(Heard::Dropped(end - offset))?;
@@ -120,10 +120,10 @@ impl<'a> Follower<'a> {
     }
 
     /// Shows the stored output before the offset `end`. Returns whether it reaches that far.
-    fn show_stored(&mut self, end: u64, show: EventSink<'_>) -> Result<bool, Failure> {
+    fn try_show_stored_output(&mut self, end: u64, show: EventSink<'_>) -> Result<bool, Failure> {
         let Some(position) = &mut self.position else { return Ok(false) };
         while position.offset < end {
-            let Ok(mut piece) = position.read(self.session) else { return Ok(false) };
+            let Ok(mut piece) = position.read_chunk(self.session) else { return Ok(false) };
             let Some(room) = (end - position.offset).checked_sub(piece.dropped) else {
                 return Ok(false);
             };
@@ -135,7 +135,7 @@ impl<'a> Follower<'a> {
                 self.is_incomplete = true;
                 show(Heard::Dropped(piece.dropped))?;
             }
-            position.advance(&piece);
+            position.advance_past(&piece);
             show(Heard::Bytes(piece.bytes))?;
         }
         Ok(true)

@@ -34,18 +34,18 @@ pub(super) enum CopyError {
 
 /// Prints a finished job's stdout and stderr, or one JSON object. If a command's output is
 /// incomplete, says why and returns [`Exit::Failure`].
-pub(super) fn print(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
-    let start = job.fence.map(|fence| OutputCursor::start(job.id, fence));
+pub(super) fn print_whole_output(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
+    let start = job.fence.map(|fence| OutputCursor::at_start(job.id, fence));
     let Some(mut position) = start.filter(|_| job.output_cut && may_be_command_job(job, session))
     else {
         return print_output(job, session.json(), out).map(|()| Exit::Ok);
     };
     let copied = if session.json() {
-        with_whole_output(job, position, session)
+        fetch_job_with_whole_output(job, position, session)
             .and_then(|job| print_output(&job, true, out).map_err(CopyError::Write))
     } else {
         for_each_output_chunk(job, &mut position, session, |stream, bytes| {
-            write(stream, bytes, out)
+            write_to_stream(stream, bytes, out)
         })
     };
     match copied {
@@ -59,13 +59,13 @@ pub(super) fn print(job: &JobView, session: &Session, out: &mut Out) -> Outcome 
                 print_output(job, session.json(), out)?;
             }
             out.flush()?;
-            incomplete_error(job, &why, session).report();
+            incomplete_output_error(job, &why, session).report();
             Ok(Exit::Failure)
         }
     }
 }
 
-pub(super) fn incomplete_error(job: &JobView, why: &str, session: &Session) -> Failure {
+pub(super) fn incomplete_output_error(job: &JobView, why: &str, session: &Session) -> Failure {
     let (id, program) = (job.id, session.program());
     Failure::other(format!("the output of job {id} is incomplete: {why}")).hint(format!(
         "To see what is stored: {program} logs --full {id}. To write to a file: submit --stdout"
@@ -79,7 +79,7 @@ pub(super) fn may_be_command_job(job: &JobView, session: &Session) -> bool {
 }
 
 /// Returns a finished job as if its record had all of its output.
-pub(super) fn with_whole_output(
+pub(super) fn fetch_job_with_whole_output(
     job: &JobView,
     mut position: OutputCursor,
     session: &Session,
@@ -115,14 +115,14 @@ pub(super) fn for_each_output_chunk(
     // A file from an earlier release looks as if all of it were stdout.
     let mut lacks_stderr = has_stderr && position.offset == 0;
     loop {
-        let piece = position.read(session).map_err(|it| CopyError::Incomplete(it.message))?;
+        let piece = position.read_chunk(session).map_err(|it| CopyError::Incomplete(it.message))?;
         if piece.dropped > 0 {
-            return Err(CopyError::Incomplete(describe_dropped(piece.dropped)));
+            return Err(CopyError::Incomplete(describe_dropped_bytes(piece.dropped)));
         }
         if has_stderr && piece.layout.is_none() && !piece.bytes.is_empty() {
             return Err(mixed());
         }
-        position.advance(&piece);
+        position.advance_past(&piece);
         for (span, bytes) in piece.layout.unwrap_or_default().split(&piece.bytes) {
             lacks_stderr &= span.shown_on() == Stream::Stdout;
             take(span.shown_on(), bytes).map_err(CopyError::Write)?;
@@ -138,7 +138,7 @@ pub(super) fn for_each_output_chunk(
     }
 }
 
-pub(super) fn describe_dropped(bytes: u64) -> String {
+pub(super) fn describe_dropped_bytes(bytes: u64) -> String {
     format!(
         "{} bytes are not stored (see the worker's --output-keep and disk)",
         with_thousands_separators(bytes)
@@ -146,7 +146,7 @@ pub(super) fn describe_dropped(bytes: u64) -> String {
 }
 
 /// Writes to this process's stream of the same kind.
-pub(super) fn write(stream: Stream, bytes: &[u8], out: &mut Out) -> Result<(), Failure> {
+pub(super) fn write_to_stream(stream: Stream, bytes: &[u8], out: &mut Out) -> Result<(), Failure> {
     if stream == Stream::Stdout {
         return out.bytes(bytes);
     }

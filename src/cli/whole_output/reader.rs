@@ -43,24 +43,24 @@ pub(in crate::cli) enum AfterChunk {
 }
 
 impl OutputCursor {
-    pub(in crate::cli) fn start(id: JobId, fence: Fence) -> Self {
+    pub(in crate::cli) fn at_start(id: JobId, fence: Fence) -> Self {
         Self { id, fence, offset: 0 }
     }
 
     /// Reads the piece at this position, without advancing. Without `--timeout`, this outlasts an
     /// outage of the cluster, but not one of the worker.
-    pub(in crate::cli) fn read(self, session: &Session) -> Result<Chunk, Failure> {
-        match self.read_within(session.limit().unwrap_or(REQUEST_TIME), session) {
+    pub(in crate::cli) fn read_chunk(self, session: &Session) -> Result<Chunk, Failure> {
+        match self.read_chunk_with_timeout(session.limit().unwrap_or(REQUEST_TIME), session) {
             Err(failure) if failure.exit == Exit::Unreachable && session.limit().is_none() => {
                 let _is_readable =
-                    session.retry_until_definite(|| session.client().get(self.id)).is_ok();
-                self.read_within(REQUEST_TIME, session)
+                    session.retry_until_outcome_known(|| session.client().get(self.id)).is_ok();
+                self.read_chunk_with_timeout(REQUEST_TIME, session)
             }
             piece => piece,
         }
     }
 
-    pub(in crate::cli) fn read_within(
+    pub(in crate::cli) fn read_chunk_with_timeout(
         self,
         limit: Duration,
         session: &Session,
@@ -87,7 +87,7 @@ impl OutputCursor {
         Ok(Chunk { dropped: from.saturating_sub(offset), bytes, layout, next })
     }
 
-    pub(in crate::cli) fn advance(&mut self, piece: &Chunk) {
+    pub(in crate::cli) fn advance_past(&mut self, piece: &Chunk) {
         let passed = piece.dropped.saturating_add(piece.bytes.len() as u64);
         self.offset = self.offset.saturating_add(passed);
     }

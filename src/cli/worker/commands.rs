@@ -52,7 +52,7 @@ pub(super) struct CommandOptions {
 
 impl CommandOptions {
     /// Returns the flags, or an error if one of them was typed without `--commands`.
-    pub(super) fn flags(&self) -> Result<&CommandFlags, Failure> {
+    pub(super) fn validated_flags(&self) -> Result<&CommandFlags, Failure> {
         match &self.first_given_flag {
             Some(flag) if !self.flags.commands => Err(Failure::usage(format!(
                 "--{flag} applies only to command jobs: add --commands, or remove --{flag}"
@@ -64,7 +64,7 @@ impl CommandOptions {
 
 impl Args for CommandOptions {
     fn augment_args(command: Command) -> Command {
-        command.args(CommandFlags::args())
+        command.args(CommandFlags::clap_args())
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -78,7 +78,7 @@ impl FromArgMatches for CommandOptions {
             matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
         };
         let first_given_flag =
-            CommandFlags::args().iter().find(is_typed).and_then(Arg::get_long).map(Into::into);
+            CommandFlags::clap_args().iter().find(is_typed).and_then(Arg::get_long).map(Into::into);
         Ok(Self { flags: CommandFlags::from_arg_matches(matches)?, first_given_flag })
     }
 
@@ -121,7 +121,7 @@ pub(super) struct CommandFlags {
 
 impl CommandFlags {
     /// Returns the flags, with a node's help texts reworded for a worker.
-    fn args() -> Vec<Arg> {
+    fn clap_args() -> Vec<Arg> {
         let all = Self::augment_args(Command::new("worker"));
         let reword = |arg: &Arg| {
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
@@ -135,7 +135,7 @@ impl CommandFlags {
     /// `--output-dir`.
     pub(super) fn validation_error(&self, dirs: [Option<&Path>; 2]) -> Option<String> {
         if let Some(group) = &self.run_as_owner
-            && let Err(why) = owner_accounts::check_options(group, self.run_as.as_ref(), dirs)
+            && let Err(why) = owner_accounts::check_run_as_owner(group, self.run_as.as_ref(), dirs)
         {
             return Some(why);
         }
@@ -147,7 +147,7 @@ impl CommandFlags {
                  another for them, and use --command-env {name}=VALUE"
             ));
         }
-        let run_as = self.other_user().and_then(|user| {
+        let run_as = self.run_as_user_if_different().and_then(|user| {
             let why = match geteuid().is_root() {
                 true => check_run_as(user).err()?.replace("the node", "the worker"),
                 false => "only root can run commands as another user. Start the worker as root, \
@@ -160,23 +160,23 @@ impl CommandFlags {
     }
 
     /// Returns `--command-dir`, if this is a command worker.
-    pub(super) fn command_dir(&self) -> Option<&Path> {
+    pub(super) fn default_working_dir(&self) -> Option<&Path> {
         self.defaults.command_dir.as_deref().filter(|_| self.commands)
     }
 
     /// Returns the user that runs commands, unless the worker runs as the same user.
-    fn other_user(&self) -> Option<&User> {
+    fn run_as_user_if_different(&self) -> Option<&User> {
         self.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw())
     }
 
     /// Returns the guard's arguments, apart from the nodes' addresses.
     fn guard_args(&self) -> Vec<String> {
         let mut args = Vec::new();
-        match (self.other_user(), ca_file()) {
+        match (self.run_as_user_if_different(), ca_file()) {
             (Some(user), ca) => {
                 args.extend(["--run-as".into(), user.uid().to_string()]);
                 let ca = ca.filter(|_| self.run_as_owner.is_some());
-                args.extend(ca.as_deref().and_then(owner_accounts::public_ca_flag));
+                args.extend(ca.as_deref().and_then(owner_accounts::ca_flag_if_world_readable));
             }
             // A command that has a token of its own also needs the CA, which is not secret.
             (None, Some(ca)) => args.push(format!("--command-env={ENV_CA}={}", ca.display())),
@@ -187,7 +187,7 @@ impl CommandFlags {
             args.push(format!("--command-env={ENV_CERT}="));
         }
         args.extend(self.defaults.flags());
-        file_limit::raise_limit();
+        file_limit::raise_open_file_limit();
         if let Some(files) = file_limit::original_limit() {
             args.extend(["--open-files".into(), files.to_string()]);
         }
@@ -215,11 +215,11 @@ fn worker_name_for_host(host: &str, suffix: Option<u32>) -> WorkerId {
     let host = if host.is_empty() { "worker".into() } else { host };
     let valid = |name: &str| WorkerId::new(name).expect("a short name of allowed characters");
     let name = valid(&suffix.map_or_else(|| host.clone(), |it| format!("{host}-{it:08x}")));
-    if name.node().is_some() { valid(&format!("{name}-worker")) } else { name }
+    if name.parse_node_id().is_some() { valid(&format!("{name}-worker")) } else { name }
 }
 
 /// Starts the worker. `host` makes its calls and logs its jobs.
-pub(super) fn start(
+pub(super) fn start_command_worker(
     flags: &CommandFlags,
     mut config: Config,
     equipment: WorkerSetup,
@@ -229,7 +229,7 @@ pub(super) fn start(
     let failed = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
     let issuer = JobTokens::new().map_err(failed("cannot read /dev/urandom"))?;
     // Large inputs must not delay heartbeats, so commands use other connections.
-    let endpoint = JobEndpoint::open(client.clone_with_new_connections());
+    let endpoint = JobEndpoint::listen(client.clone_with_new_connections());
     let endpoint = endpoint.map_err(failed("cannot listen on 127.0.0.1 for its commands"))?;
     let host = CommandHost { inner: host, tokens: endpoint.tokens().clone() };
     let prepare = move |start: &mut Start| {
@@ -240,7 +240,10 @@ pub(super) fn start(
             start.variables.insert(name.into(), value.into());
         }
     };
-    working_directory::check(&flags.defaults, flags.other_user());
+    working_directory::warn_if_command_dir_unwritable(
+        &flags.defaults,
+        flags.run_as_user_if_different(),
+    );
     config.guard_args.extend(flags.guard_args());
     Runner::start_long_poll_worker(config, equipment, Box::new(prepare), host)
         .map_err(failed("its guard process failed"))
@@ -262,7 +265,7 @@ impl Host for CommandHost {
     }
 
     fn starting(&mut self, start: &Start) -> Option<Verdict> {
-        self.inner.record_start(start);
+        self.inner.record_job_start(start);
         None
     }
 

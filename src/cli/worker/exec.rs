@@ -52,7 +52,7 @@ pub fn look_up(program: &str) -> Result<(), String> {
 
 /// Creates and locks the worker's directory. Nodes use the same lock, because processes that share
 /// a directory would kill each other's commands.
-pub(crate) fn lock_dir(dir: &Path) -> Result<File, String> {
+pub(crate) fn create_and_lock_dir(dir: &Path) -> Result<File, String> {
     let failed = |error: std::io::Error| {
         let advice =
             unwritable_dir_advice(&error, dir).map(|it| format!(". {it}")).unwrap_or_default();
@@ -92,7 +92,7 @@ impl ExecHost {
         }
     }
 
-    pub(super) fn record_start(&mut self, start: &Start) {
+    pub(super) fn record_job_start(&mut self, start: &Start) {
         if self.is_verbose {
             self.running.insert(start.fence, (start.job, start.attempt, Moment::now()));
         }
@@ -119,7 +119,7 @@ impl Host for ExecHost {
             let failed = Verdict::failed(format!("{NOT_BEGUN}{why}"));
             return Some(Verdict { exit_code: Some(EXIT_TRY_LATER), ..failed });
         }
-        self.record_start(start);
+        self.record_job_start(start);
         None
     }
 

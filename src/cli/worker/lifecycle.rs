@@ -38,19 +38,19 @@ impl Lifecycle {
 
     /// Reports that the worker is ready, and blocks until it has stopped. After a second signal,
     /// drops the worker and returns that signal as the error.
-    pub(super) fn run(&mut self, runner: Runner) -> Result<StopReport, Option<i32>> {
+    pub(super) fn run_until_stopped(&mut self, runner: Runner) -> Result<StopReport, Option<i32>> {
         let Self { notifier, stop_signals: [first, second] } = self;
-        let is_contained = container::is_main_process();
+        let is_contained = container::is_container_main_process();
         // Only systemd can be asked to wait. Elsewhere, no job may decide how long a stop takes.
         // Docker's default timeout equals the default grace period.
         if !notifier.can_extend_stop_timeout() {
             runner.set_max_shutdown_overrun(if is_contained { Duration::ZERO } else { KILL_GRACE });
         }
-        let health = is_contained.then(|| container::serve_health(runner.probe()));
+        let health = is_contained.then(|| container::start_health_server(runner.liveness_probe()));
         if let Some(Err(error)) = &health {
             log::warn!("`raftq health` cannot check this worker: {error}");
         }
-        notifier.notify_ready(runner.probe(), || true);
+        notifier.notify_ready(runner.liveness_probe(), || true);
         let stop = async {
             let _signal = first.await;
             notifier.notify_stopping();
@@ -58,7 +58,7 @@ impl Lifecycle {
         runner.wait(stop, second).map_err(Result::ok)
     }
 
-    pub(super) fn report_failure(&self, why: &str) {
+    pub(super) fn notify_systemd_of_failure(&self, why: &str) {
         self.notifier.notify_failed(why);
     }
 }

@@ -24,7 +24,7 @@ use crate::cli::support::output::Out;
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::{Session, failure_of};
 use crate::cli::worker::commands::{CommandFlags, CommandOptions};
-use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, lock_dir, look_up};
+use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, create_and_lock_dir, look_up};
 use crate::cli::worker::forget::ForgetArgs;
 use crate::cli::worker::lifecycle::Lifecycle;
 use crate::cli::workers::{self, WorkersArgs};
@@ -38,7 +38,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
-use crate::node::memory::{process_tree_limit_bytes, warn_if_oom_kills_cgroup};
+use crate::node::memory::{process_tree_memory_limit_bytes, warn_if_oom_kills_cgroup};
 use crate::phrases::{NEEDS_LEVEL, SELECTION_FIELD};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
@@ -247,13 +247,22 @@ pub(crate) fn execute(options: &WorkerOptions, session: &Session, out: &mut Out)
             None => run_worker(options, session),
         },
         Some(WorkerVerb::List(args)) => workers::run(args, session, out),
-        Some(WorkerVerb::Drain(args)) => drain(args, session, out),
-        Some(WorkerVerb::Quiet(name)) => set_intake(&name.worker, Intake::Quiet, session, out),
-        Some(WorkerVerb::Resume(name)) => set_intake(&name.worker, Intake::Open, session, out),
+        Some(WorkerVerb::Drain(args)) => drain_worker(args, session, out),
+        Some(WorkerVerb::Quiet(name)) => {
+            set_worker_intake(&name.worker, Intake::Quiet, session, out)
+        }
+        Some(WorkerVerb::Resume(name)) => {
+            set_worker_intake(&name.worker, Intake::Open, session, out)
+        }
     }
 }
 
-fn set_intake(worker: &WorkerId, intake: Intake, session: &Session, out: &mut Out) -> Outcome {
+fn set_worker_intake(
+    worker: &WorkerId,
+    intake: Intake,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let running = session.change_worker(worker, intake)?;
     if session.json() {
         let decided = IntakeShape { worker: worker.to_string(), intake: intake.as_str(), running };
@@ -269,10 +278,10 @@ fn set_intake(worker: &WorkerId, intake: Intake, session: &Session, out: &mut Ou
     out.flush().map(|()| Exit::Ok)
 }
 
-fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
+fn drain_worker(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let worker = &args.name.worker;
-    set_intake(worker, Intake::Drain, session, out)?;
+    set_worker_intake(worker, Intake::Drain, session, out)?;
     if !args.wait {
         return Ok(Exit::Ok);
     }
@@ -340,7 +349,7 @@ fn fetch_drain_state(worker: &WorkerId, session: &Session) -> Result<DrainState,
     if !matches!(left, DrainState::Done(_)) {
         return Ok(left);
     }
-    Ok(match leases::list(Some(worker), session)?.map_or(0, |it| it.attempts.len()) {
+    Ok(match leases::fetch_leases(Some(worker), session)?.map_or(0, |it| it.attempts.len()) {
         0 => left,
         attempts => DrainState::Leases(attempts),
     })
@@ -363,12 +372,12 @@ fn drain_state_of(worker: &WorkerId, workers: &[WorkerView]) -> DrainState {
 }
 
 /// Performs the checks that clap cannot express.
-pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
-    let (args, flags) = (&options.args, options.commands.flags()?);
+pub(super) fn validate_options(options: &WorkerOptions) -> Result<(), Failure> {
+    let (args, flags) = (&options.args, options.commands.validated_flags()?);
     let of_kind = if flags.commands {
         command_options_error(options, flags)
     } else {
-        payload_options_error(args)
+        payload_worker_args_error(args)
     };
     let fault = if let Some(fault) = of_kind {
         fault
@@ -390,7 +399,7 @@ pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
     Err(Failure::usage(fault).hint("For the options and examples: raftq worker --help"))
 }
 
-fn selection(args: &WorkerArgs, flags: &CommandFlags) -> Selection {
+fn queue_selection(args: &WorkerArgs, flags: &CommandFlags) -> Selection {
     Selection { queues: args.queues.clone(), dedicated: flags.dedicated }
 }
 
@@ -400,16 +409,16 @@ fn command_options_error(options: &WorkerOptions, flags: &CommandFlags) -> Optio
         "--commands cannot be combined with --exec, which runs payloads: start a separate worker \
          for each"
             .into()
-    } else if let Some(fault) = selection(args, flags).validation_error() {
+    } else if let Some(fault) = queue_selection(args, flags).validation_error() {
         fault
-    } else if let Some(name) = args.name.as_ref().filter(|name| name.node().is_some()) {
+    } else if let Some(name) = args.name.as_ref().filter(|name| name.parse_node_id().is_some()) {
         format!("the name {name} is reserved for a node's built-in worker: choose another --name")
     } else {
         return flags.validation_error([args.data.as_deref(), output_dir]);
     })
 }
 
-fn payload_options_error(args: &WorkerArgs) -> Option<String> {
+fn payload_worker_args_error(args: &WorkerArgs) -> Option<String> {
     let bytes: usize = args.exec.iter().map(|word| word.len() + 8).sum();
     Some(if args.queues.is_empty() && args.exec.is_empty() {
         "a worker needs a queue and a program (--queue Q --exec CMD), or --commands to run command \
@@ -451,7 +460,7 @@ fn start_payload_worker(
              progress, give the worker its token with RAFTQ_TOKEN_FILE instead",
         );
     }
-    working_directory::check_current_dir_writable();
+    working_directory::warn_if_current_dir_unwritable();
     // Pass the worker's token to its commands, because `raftq progress` needs it. This is safe,
     // because every command runs the worker's own program.
     config.guard_args.push("--command-env=RAFTQ_TOKEN_FILE".into());
@@ -462,18 +471,21 @@ fn start_payload_worker(
 
 /// Runs a worker until it is stopped.
 fn run_worker(options: &WorkerOptions, session: &Session) -> Outcome {
-    await_required_paths(options);
-    let mut lifecycle = Lifecycle::start().map_err(start_failure)?;
-    let outcome = serve(options, &mut lifecycle, session);
-    outcome.inspect_err(|failure| lifecycle.report_failure(&failure.message))
+    await_required_file_systems(options);
+    let mut lifecycle = Lifecycle::start().map_err(startup_error)?;
+    let outcome = start_worker_and_wait(options, &mut lifecycle, session);
+    outcome.inspect_err(|failure| lifecycle.notify_systemd_of_failure(&failure.message))
 }
 
-/// Waits for the paths without which the worker could finish no job. [`check`] reports errors.
-fn await_required_paths(options: &WorkerOptions) {
+/// Waits for the paths without which the worker could finish no job. [`validate_options`] reports
+/// errors.
+fn await_required_file_systems(options: &WorkerOptions) {
     if let Some(dir) = &options.args.data {
         hung_paths::wait_for_file_system("--data", dir);
     }
-    if let Some(dir) = options.commands.flags().ok().and_then(CommandFlags::command_dir) {
+    if let Some(dir) =
+        options.commands.validated_flags().ok().and_then(CommandFlags::default_working_dir)
+    {
         hung_paths::wait_for_file_system("--command-dir", dir);
     }
     if let Some(program) = options.args.exec.first() {
@@ -483,15 +495,19 @@ fn await_required_paths(options: &WorkerOptions) {
     }
 }
 
-fn start_failure(why: String) -> Failure {
+fn startup_error(why: String) -> Failure {
     Failure::other(format!("the worker cannot start: {why}"))
 }
 
-fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) -> Outcome {
-    check(options)?;
-    let (args, flags) = (&options.args, options.commands.flags()?);
+fn start_worker_and_wait(
+    options: &WorkerOptions,
+    lifecycle: &mut Lifecycle,
+    session: &Session,
+) -> Outcome {
+    validate_options(options)?;
+    let (args, flags) = (&options.args, options.commands.validated_flags()?);
     warn_if_oom_kills_cgroup("Use --slots 1, or limit the command's memory");
-    let _lock = args.data.as_deref().map(lock_dir).transpose().map_err(start_failure)?;
+    let _lock = args.data.as_deref().map(create_and_lock_dir).transpose().map_err(startup_error)?;
     let name = args.name.clone().unwrap_or_else(|| match flags.commands {
         true => commands::default_name(args.data.is_some()),
         false => {
@@ -503,7 +519,7 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         worker: name.clone(),
         slots: args.slots,
         tags: Tags::new(args.tags.iter().cloned()),
-        guard: std::env::current_exe().map_err(|error| start_failure(error.to_string()))?,
+        guard: std::env::current_exe().map_err(|error| startup_error(error.to_string()))?,
         guard_args: vec!["guard".into(), "--addrs".into(), session.target().addrs.join(",")],
         adopts: true,
         grace: args.grace,
@@ -513,22 +529,23 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         notes: args.data.clone(),
     };
     let is_named = args.name.is_some() || args.data.is_some();
-    let (data, memory_bytes) = (args.data.as_deref(), process_tree_limit_bytes());
+    let (data, memory_bytes) = (args.data.as_deref(), process_tree_memory_limit_bytes());
     let equipment = options
         .equipment
         .build_worker_setup(&name, is_named, data, memory_bytes)
-        .map_err(start_failure)?;
+        .map_err(startup_error)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
         let owner_group = flags.run_as_owner.clone();
-        let equipment = WorkerSetup { selection: selection(args, flags), owner_group, ..equipment };
+        let equipment =
+            WorkerSetup { selection: queue_selection(args, flags), owner_group, ..equipment };
         let serves = equipment.selection.to_string();
-        (commands::start(flags, config, equipment, host, client), serves)
+        (commands::start_command_worker(flags, config, equipment, host, client), serves)
     } else {
         let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
         (start_payload_worker(args, config, equipment, host), queues.join(", "))
     };
-    let runner = runner.map_err(start_failure)?;
+    let runner = runner.map_err(startup_error)?;
     let output = std::sync::Arc::new(ServedOutput { live, files: files.clone() });
     let _output = OutputServer::start(client.clone(), name.clone(), output);
     let _janitor = Janitor::start(files, client.clone_with_new_connections(), name.clone());
@@ -536,8 +553,8 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
     narrate(&format!(
         "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"
     ));
-    match lifecycle.run(runner) {
-        Ok(report) => report_stop(name.as_str(), &report, args, flags, session),
+    match lifecycle.run_until_stopped(runner) {
+        Ok(report) => report_stop_reason(name.as_str(), &report, args, flags, session),
         // Exit without notifying the cluster, as if killed. The guard kills the commands.
         Err(signal) => {
             log::warn!(
@@ -552,11 +569,12 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
 /// Returns whether a registration was rejected for its selection. Released nodes cannot decode it.
 fn is_selection_unsupported(error: &Error, selection: &Selection) -> bool {
     let message = error.to_string();
-    !selection.is_empty() && (SELECTION_FIELD.is_in(&message) || NEEDS_LEVEL.is_in(&message))
+    !selection.is_empty()
+        && (SELECTION_FIELD.occurs_in(&message) || NEEDS_LEVEL.occurs_in(&message))
 }
 
 /// Reports why the worker stopped.
-fn report_stop(
+fn report_stop_reason(
     name: &str,
     report: &StopReport,
     args: &WorkerArgs,
@@ -582,7 +600,9 @@ fn report_stop(
             let advice = "Give each worker its own --name, or omit both --name and --data.";
             return Err(displaced(Failure::other(text).hint(advice)));
         }
-        StopReason::Refused(error) if is_selection_unsupported(error, &selection(args, flags)) => {
+        StopReason::Refused(error)
+            if is_selection_unsupported(error, &queue_selection(args, flags)) =>
+        {
             return Err(failure_of(error, Effect::Reads, session.target()).hint(
                 "--queue and --dedicated with --commands need cluster level 9: upgrade all nodes, \
                  and see raftq cluster level",

@@ -24,13 +24,13 @@ struct SelectedElements {
 }
 
 impl ArrayElements {
-    pub(crate) fn of_array(&self, array: JobId) -> &[JobId] {
+    pub(crate) fn element_ids(&self, array: JobId) -> &[JobId] {
         self.0.get(&array).map_or(&[], |it| &it.ids)
     }
 
     /// Returns the arrays whose elements are retried without them.
     #[cfg(feature = "server")]
-    pub(super) fn pending_arrays(&self) -> Vec<JobId> {
+    pub(super) fn arrays_with_only_elements_selected(&self) -> Vec<JobId> {
         self.0
             .iter()
             .filter(|(_, it)| !it.has_array && !it.ids.is_empty())
@@ -39,43 +39,39 @@ impl ArrayElements {
     }
 
     /// Returns the jobs to change for one id.
-    fn jobs_to_change_for(&self, id: JobId) -> impl Iterator<Item = JobId> {
+    fn expand_id(&self, id: JobId) -> impl Iterator<Item = JobId> {
         let own = self.0.get(&id).is_none_or(|it| it.has_array).then_some(id);
-        own.into_iter().chain(self.of_array(id).iter().copied())
+        own.into_iter().chain(self.element_ids(id).iter().copied())
     }
 
     /// Returns `ids` with the elements added. An element that `ids` names is not added again.
-    pub(crate) fn expand(&self, ids: &[JobId]) -> Vec<JobId> {
+    pub(crate) fn expand_ids(&self, ids: &[JobId]) -> Vec<JobId> {
         if self.0.is_empty() {
             return ids.to_vec();
         }
         let mut seen = BTreeSet::new();
-        ids.iter()
-            .flat_map(|id| self.jobs_to_change_for(*id))
-            .filter(|id| seen.insert(*id))
-            .collect()
+        ids.iter().flat_map(|id| self.expand_id(*id)).filter(|id| seen.insert(*id)).collect()
     }
 
-    /// Converts the results of [`ArrayElements::expand`] to one result per id. An array gets the
-    /// first refusal among its jobs.
-    pub(crate) fn collapse(&self, ids: &[JobId], results: Results) -> Results {
+    /// Converts the results of [`ArrayElements::expand_ids`] to one result per id. An array gets
+    /// the first refusal among its jobs.
+    pub(crate) fn collapse_element_results(&self, ids: &[JobId], results: Results) -> Results {
         if self.0.is_empty() {
             return results;
         }
         let mut refusals = BTreeMap::new();
-        for (id, result) in self.expand(ids).into_iter().zip(results) {
+        for (id, result) in self.expand_ids(ids).into_iter().zip(results) {
             refusals.extend(result.err().map(|refusal| (id, refusal)));
         }
         let result_of = |id: &JobId| {
-            if self.jobs_to_change_for(*id).next().is_none() {
+            if self.expand_id(*id).next().is_none() {
                 return Err(Refusal::failed_precondition(
                     "the array has no failed element to retry; an element that was purged or \
                      never submitted needs a new array",
                 ));
             }
-            let found = self
-                .jobs_to_change_for(*id)
-                .find_map(|job| Some((job, refusals.get(&job)?.clone())));
+            let found =
+                self.expand_id(*id).find_map(|job| Some((job, refusals.get(&job)?.clone())));
             let Some((job, mut refusal)) = found else { return Ok(()) };
             if job != *id {
                 // The array itself exists, although an element was purged.
@@ -97,10 +93,10 @@ impl Client {
         &self,
         ids: &[JobId],
     ) -> Result<Results, Error> {
-        let mut results = self.change_jobs(Action::Cancel, ids).await?;
+        let mut results = self.apply_action_to_jobs(Action::Cancel, ids).await?;
         let mut arrays = BTreeMap::new();
         for (id, result) in ids.iter().zip(&results) {
-            if result.as_ref().is_err_and(|it| HAS_OPEN_ELEMENTS.is_in(&it.message)) {
+            if result.as_ref().is_err_and(|it| HAS_OPEN_ELEMENTS.occurs_in(&it.message)) {
                 arrays.insert(*id, Ok(()));
             }
         }
@@ -137,7 +133,7 @@ impl Client {
         }
         let elements = ids.len();
         ids.extend(arrays);
-        let results = self.change_jobs(Action::Cancel, &ids).await?;
+        let results = self.apply_action_to_jobs(Action::Cancel, &ids).await?;
         Ok(results.get(elements..).ok_or_else(unexpected_reply)?.to_vec())
     }
 
@@ -148,14 +144,15 @@ impl Client {
         action: Action,
         ids: &[JobId],
     ) -> Result<Results, Error> {
-        if let Some(results) = self.try_change_in_one_request(action, ids).await?
-            && !matches!(results.first(), Some(Err(it)) if NEEDS_ELEMENTS.is_in(&it.message))
+        if let Some(results) = self.try_action_in_one_request(action, ids).await?
+            && !matches!(results.first(), Some(Err(it)) if NEEDS_ELEMENTS.occurs_in(&it.message))
         {
             return Ok(results);
         }
-        let elements = self.elements_to_retry(&self.arrays_among(ids).await?, false).await?;
-        let results = self.change_jobs(action, &elements.expand(ids)).await?;
-        Ok(elements.collapse(ids, results))
+        let elements =
+            self.elements_to_retry(&self.fetch_array_statuses(ids).await?, false).await?;
+        let results = self.apply_action_to_jobs(action, &elements.expand_ids(ids)).await?;
+        Ok(elements.collapse_element_results(ids, results))
     }
 
     /// Selects the elements to retry for these arrays: the failed ones, and the cancelled ones if
@@ -180,7 +177,7 @@ impl Client {
 
     /// Selects the pending elements of these arrays.
     #[cfg(feature = "server")]
-    pub(super) async fn pending_elements(
+    pub(super) async fn list_pending_elements(
         &self,
         arrays: impl Iterator<Item = JobId>,
     ) -> Result<ArrayElements, Error> {
@@ -198,12 +195,15 @@ impl Client {
         status: Status,
     ) -> Result<Vec<JobId>, Error> {
         let filter = Filter { batch: Some(array), status: Some(status), ..Filter::default() };
-        self.listed_ids(filter, |_| true).await
+        self.list_all_ids(filter, |_| true).await
     }
 
     /// Returns the id and status of each of these jobs that is an array.
-    pub(crate) async fn arrays_among(&self, ids: &[JobId]) -> Result<Vec<(JobId, Status)>, Error> {
+    pub(crate) async fn fetch_array_statuses(
+        &self,
+        ids: &[JobId],
+    ) -> Result<Vec<(JobId, Status)>, Error> {
         let array = |job: JobView| job.options?.array_size().map(|_| (job.id, job.status));
-        Ok(self.fetch_each(ids, array).await?.into_iter().flatten().flatten().collect())
+        Ok(self.fetch_and_map_jobs(ids, array).await?.into_iter().flatten().flatten().collect())
     }
 }

@@ -41,7 +41,7 @@ impl Client {
         listed: &[DependencyInfo],
     ) -> Result<BTreeMap<JobId, String>, Error> {
         let ordered = self.dependents_in_ordered_groups(listed).await?;
-        let (dependents, causes) = self.trace_prerequisites(listed, &ordered).await?;
+        let (dependents, causes) = self.trace_unsuccessful_prerequisites(listed, &ordered).await?;
         let mut blocked = BTreeMap::new();
         // Each item is a job, whether it would be pending, and the job that it cannot get past.
         let mut open: Vec<_> = causes.iter().map(|cause| (cause.id, false, cause)).collect();
@@ -53,7 +53,7 @@ impl Client {
             }
         }
         let explained = blocked.into_iter().filter_map(|(id, cause)| {
-            let group = ordered.get(&id)?.options().group_or_owner()?;
+            let group = ordered.get(&id)?.options().scheduling_group()?;
             let (other, status) = (cause.id, cause.status.as_str());
             let text = format!(
                 "it would block the ordered group {:?} while it waits for the {status} job \
@@ -71,7 +71,7 @@ impl Client {
     ) -> Result<BTreeMap<JobId, &'a DependencyInfo>, Error> {
         let (mut is_ordered, mut found) = (BTreeMap::new(), BTreeMap::new());
         for job in listed {
-            if job.options().group_or_owner().is_none() || !job.options().is_tied() {
+            if job.options().scheduling_group().is_none() || !job.options().is_tied() {
                 continue;
             }
             if !is_ordered.contains_key(&job.queue) {
@@ -87,7 +87,7 @@ impl Client {
 
     /// Follows prerequisites and batch members from `start`, visiting each job once. Also returns
     /// the failed and cancelled jobs that it reaches outside `listed`.
-    async fn trace_prerequisites(
+    async fn trace_unsuccessful_prerequisites(
         &self,
         listed: &[DependencyInfo],
         start: &BTreeMap<JobId, &DependencyInfo>,
@@ -101,8 +101,9 @@ impl Client {
             while let Some(job) = open.pop() {
                 let mut needed = job.options().after.as_slice().to_vec();
                 if job.options().hold {
-                    needed
-                        .extend(self.member_ids(job.id, None, |it| it != Status::Completed).await?);
+                    needed.extend(
+                        self.list_member_ids(job.id, None, |it| it != Status::Completed).await?,
+                    );
                 }
                 let needs_success = job.options().if_failed() != AfterFailed::Run;
                 for id in needed {
@@ -114,8 +115,11 @@ impl Client {
                     }
                 }
             }
-            for job in
-                self.fetch_each(&unknown, DependencyInfo::from_job).await?.into_iter().flatten()
+            for job in self
+                .fetch_and_map_jobs(&unknown, DependencyInfo::from_job)
+                .await?
+                .into_iter()
+                .flatten()
             {
                 match job.status {
                     Status::Pending => open.push(job),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::client::bulk_changes::{ArrayElements, Results, has_code};
+use crate::client::bulk_changes::{ArrayElements, Results, has_rejection_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::RetryMode;
@@ -44,24 +44,24 @@ impl Client {
     ) -> Result<(Results, Vec<UpdatedArray>), Error> {
         // An array's limit does not concern its elements.
         if (Correction { array_limit: None, ..correction.clone() }).is_empty() {
-            return Ok((self.send_correction(ids, correction, false).await?, Vec::new()));
+            return Ok((self.send_option_update(ids, correction, false).await?, Vec::new()));
         }
         let pending_array = |job: JobView| {
             job.options?.array_size().filter(|_| job.status == Status::Pending)?;
             Some((job.id, job.members?.submitted()))
         };
-        let arrays = self.fetch_each(ids, pending_array).await?;
+        let arrays = self.fetch_and_map_jobs(ids, pending_array).await?;
         let arrays: BTreeMap<JobId, u64> = arrays.into_iter().flatten().flatten().collect();
-        let elements = self.pending_elements(arrays.keys().copied()).await?;
-        let (all, named) = (elements.expand(ids), BTreeSet::from_iter(ids));
-        let mut results = self.send_correction(&all, correction, false).await?;
+        let elements = self.list_pending_elements(arrays.keys().copied()).await?;
+        let (all, named) = (elements.expand_ids(ids), BTreeSet::from_iter(ids));
+        let mut results = self.send_option_update(&all, correction, false).await?;
         let mut has_started = BTreeSet::new();
         let mut is_changed = BTreeSet::new();
         for (id, result) in all.iter().zip(&mut results) {
             match result {
                 Ok(()) => drop(is_changed.insert(id)),
                 // An element may have started since it was listed, which is like starting earlier.
-                Err(refusal) if !named.contains(id) && WRONG_STATUS.is_in(&refusal.message) => {
+                Err(refusal) if !named.contains(id) && WRONG_STATUS.occurs_in(&refusal.message) => {
                     has_started.insert(id);
                     *result = Ok(());
                 }
@@ -69,14 +69,14 @@ impl Client {
             }
         }
         let updated = arrays.into_iter().map(|(id, submitted)| {
-            let listed = elements.of_array(id);
+            let listed = elements.element_ids(id);
             let among =
                 |set: &BTreeSet<&JobId>| listed.iter().filter(|it| set.contains(it)).count();
             let skipped = submitted.saturating_sub((listed.len() - among(&has_started)) as u64);
             UpdatedArray { id, changed: among(&is_changed) as u64, skipped }
         });
         let updated = updated.collect();
-        Ok((elements.collapse(ids, results), updated))
+        Ok((elements.collapse_element_results(ids, results), updated))
     }
 
     /// Like [`Client::retry_with_elements`], but looks for the arrays among `ids` itself.
@@ -86,7 +86,8 @@ impl Client {
         correction: &Correction,
         mode: RetryMode,
     ) -> Result<Results, Error> {
-        let elements = self.elements_to_retry(&self.arrays_among(ids).await?, false).await?;
+        let elements =
+            self.elements_to_retry(&self.fetch_array_statuses(ids).await?, false).await?;
         self.retry_with_elements(ids, &elements, correction, mode).await
     }
 
@@ -101,33 +102,36 @@ impl Client {
         if correction.array_limit.is_some() {
             // An array that is still pending is not retried with its elements.
             let limit = Correction { array_limit: correction.array_limit, ..Correction::default() };
-            let results = self.send_correction(&elements.pending_arrays(), &limit, false).await?;
+            let results = self
+                .send_option_update(&elements.arrays_with_only_elements_selected(), &limit, false)
+                .await?;
             if let Some(refusal) = results.into_iter().find_map(Result::err) {
                 return Err(Error::Refused { refusal: Box::new(refusal), story: Box::default() });
             }
         }
-        let results = self.correct_and_retry(&elements.expand(ids), correction, mode).await?;
-        Ok(elements.collapse(ids, results))
+        let results =
+            self.update_options_and_retry(&elements.expand_ids(ids), correction, mode).await?;
+        Ok(elements.collapse_element_results(ids, results))
     }
 
     /// Changes the options of failed or cancelled jobs, and then retries the jobs that were
     /// changed as one operation. A job whose retry is rejected gets its earlier options back.
-    async fn correct_and_retry(
+    async fn update_options_and_retry(
         &self,
         ids: &[JobId],
         correction: &Correction,
         mode: RetryMode,
     ) -> Result<Results, Error> {
         if correction.is_empty() {
-            return self.change_jobs(mode.action(), ids).await;
+            return self.apply_action_to_jobs(mode.action(), ids).await;
         }
         let inverse =
             |job: JobView| correction.inverse(job.options.as_deref().unwrap_or(Options::NONE));
-        let inverses = self.fetch_each(ids, inverse).await?;
-        let mut results = self.send_correction(ids, correction, true).await?;
+        let inverses = self.fetch_and_map_jobs(ids, inverse).await?;
+        let mut results = self.send_option_update(ids, correction, true).await?;
         let ready = ids.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ready: Vec<JobId> = ready.map(|(id, _)| *id).collect();
-        let retried = self.change_jobs(mode.action(), &ready).await;
+        let retried = self.apply_action_to_jobs(mode.action(), &ready).await;
         let mut retries = retried.iter().flatten();
         let mut rejected = Vec::new();
         for ((id, inverse), result) in ids.iter().zip(inverses).zip(&mut results) {
@@ -136,14 +140,14 @@ impl Client {
                     Ok(_) => {
                         result.clone_from(retries.next().ok_or_else(unexpected_reply)?);
                         // If another client has retried the job, its options are in use.
-                        result.as_ref().is_err_and(|it| !WRONG_STATUS.is_in(&it.message))
+                        result.as_ref().is_err_and(|it| !WRONG_STATUS.occurs_in(&it.message))
                     }
                     Err(error) => error.is_definite(),
                 };
                 rejected.extend(inverse.filter(|_| is_rejected).map(|inverse| (*id, inverse)));
             }
         }
-        let unrestored = self.restore_options(&rejected).await;
+        let unrestored = self.try_revert_corrections(&rejected).await;
         retried?;
         for (_, result) in ids.iter().zip(&mut results).filter(|(id, _)| unrestored.contains(id)) {
             if let Err(refusal) = result {
@@ -154,12 +158,12 @@ impl Client {
     }
 
     /// Applies the inverse of a correction to each job. Returns the jobs for which that failed.
-    async fn restore_options(&self, jobs: &[(JobId, Correction)]) -> BTreeSet<JobId> {
+    async fn try_revert_corrections(&self, jobs: &[(JobId, Correction)]) -> BTreeSet<JobId> {
         let mut unrestored: BTreeSet<JobId> = jobs.iter().map(|(id, _)| *id).collect();
         for alike in jobs.chunk_by(|one, other| one.1 == other.1) {
             let Some((_, inverse)) = alike.first() else { continue };
             let ids: Vec<JobId> = alike.iter().map(|(id, _)| *id).collect();
-            let Ok(results) = self.send_correction(&ids, inverse, true).await else { break };
+            let Ok(results) = self.send_option_update(&ids, inverse, true).await else { break };
             for (id, _) in ids.iter().zip(results).filter(|(_, result)| result.is_ok()) {
                 unrestored.remove(id);
             }
@@ -167,7 +171,7 @@ impl Client {
         unrestored
     }
 
-    async fn send_correction(
+    async fn send_option_update(
         &self,
         ids: &[JobId],
         correction: &Correction,
@@ -182,7 +186,9 @@ impl Client {
                 Ok(_) => return Err(unexpected_reply()),
                 // One forbidden job rejects its whole request, but must not keep the others as
                 // they are.
-                Err(error) if part.len() > 1 && has_code(&error, Code::PermissionDenied) => {
+                Err(error)
+                    if part.len() > 1 && has_rejection_code(&error, Code::PermissionDenied) =>
+                {
                     part_len = 1
                 }
                 Err(Error::Refused { refusal, .. }) if ids.len() > 1 && part_len == 1 => {
@@ -201,7 +207,7 @@ impl Client {
     }
 
     /// Returns a warning if no live worker is large enough for a job that was just corrected.
-    pub(crate) async fn size_warning(&self, id: JobId) -> Option<String> {
+    pub(crate) async fn worker_capacity_warning(&self, id: JobId) -> Option<String> {
         let job = self.get(id).await.ok()?;
         let job = NewJob { id, queue: job.queue, body: job.body?, options: job.options };
         let Reply::NeedsChecked(warning) =

@@ -12,7 +12,7 @@ mod workflows;
 use std::time::Duration;
 
 use crate::client::bulk_changes::retry_order::retry_order;
-use crate::client::call::request_info::describe;
+use crate::client::call::request_info::describe_request;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::client::job::new_id;
@@ -39,12 +39,12 @@ type Results = Vec<Result<(), Refusal>>;
 impl Client {
     /// Applies an action to jobs. From level 8 on, the result does not depend on the number or the
     /// order of the ids.
-    pub(crate) async fn change_jobs(
+    pub(crate) async fn apply_action_to_jobs(
         &self,
         action: Action,
         ids: &[JobId],
     ) -> Result<Results, Error> {
-        if let Some(results) = self.try_change_in_one_request(action, ids).await? {
+        if let Some(results) = self.try_action_in_one_request(action, ids).await? {
             return Ok(results);
         }
         let Ok(count) = u32::try_from(ids.len()) else {
@@ -57,8 +57,10 @@ impl Client {
                 .await
             {
                 Ok(_) => {}
-                Err(error) if offset == 0 && has_code(&error, Code::FailedPrecondition) => {
-                    return self.change_in_chunks(action, ids).await;
+                Err(error)
+                    if offset == 0 && has_rejection_code(&error, Code::FailedPrecondition) =>
+                {
+                    return self.apply_action_in_chunks(action, ids).await;
                 }
                 // Staging changes no job, whether or not the request took effect.
                 Err(error @ Error::Unknown(_)) => {
@@ -93,7 +95,7 @@ impl Client {
     }
 
     /// Applies an action in one request. Returns `None` if it needs a bulk operation instead.
-    async fn try_change_in_one_request(
+    async fn try_action_in_one_request(
         &self,
         action: Action,
         ids: &[JobId],
@@ -104,25 +106,27 @@ impl Client {
         if ids.len() > WAIT_JOBS_MAX {
             return Ok(None);
         }
-        match self.change_in_one_entry(action, ids).await {
+        match self.send_action_request(action, ids).await {
             // The searches for cycles are too much work for one entry.
             Err(error)
-                if action.is_retry_after_prerequisites()
-                    && has_code(&error, Code::InvalidArgument) =>
+                if action.is_retry_keeping_prerequisites()
+                    && has_rejection_code(&error, Code::InvalidArgument) =>
             {
                 Ok(None)
             }
             // A bulk operation rejects only the jobs that the token may not change.
-            Err(error) if ids.len() > 1 && has_code(&error, Code::PermissionDenied) => Ok(None),
+            Err(error) if ids.len() > 1 && has_rejection_code(&error, Code::PermissionDenied) => {
+                Ok(None)
+            }
             result => result.map(Some),
         }
     }
 
-    async fn change_in_one_entry(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
+    async fn send_action_request(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other response is expected")]
-        match self.request(action.request(ids.to_vec())).await? {
+        match self.request(action.to_request(ids.to_vec())).await? {
             Reply::Cancelled(results) => {
-                Ok(results.into_iter().map(|it| it.and_then(check_cancelled)).collect())
+                Ok(results.into_iter().map(|it| it.and_then(require_cancelled_status)).collect())
             }
             Reply::Retried(results) | Reply::Purged(results) => Ok(results),
             _ => Err(unexpected_reply()),
@@ -131,11 +135,17 @@ impl Client {
 
     /// Applies an action below level 8, where jobs may start between two requests. The jobs are
     /// ordered to make that as harmless as their timestamps allow.
-    async fn change_in_chunks(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
+    async fn apply_action_in_chunks(
+        &self,
+        action: Action,
+        ids: &[JobId],
+    ) -> Result<Results, Error> {
         let mut jobs: Vec<_> = ids.iter().copied().enumerate().collect();
         if action != Action::Purge {
             let found = self
-                .fetch_each(ids, |job| ((job.members.is_some(), job.created_ms), job.options))
+                .fetch_and_map_jobs(ids, |job| {
+                    ((job.members.is_some(), job.created_ms), job.options)
+                })
                 .await?;
             let found = |at: usize| found.get(at).and_then(Option::as_ref);
             // A callback is older than its members, but must be cancelled before them.
@@ -154,7 +164,7 @@ impl Client {
         let mut results = Vec::with_capacity(ids.len());
         for part in jobs.chunks(WAIT_JOBS_MAX) {
             let (positions, part): (Vec<usize>, Vec<JobId>) = part.iter().copied().unzip();
-            match self.change_in_one_entry(action, &part).await {
+            match self.send_action_request(action, &part).await {
                 Ok(changed) => results.extend(positions.into_iter().zip(changed)),
                 Err(error) if results.is_empty() => return Err(error),
                 Err(error) => {
@@ -167,7 +177,7 @@ impl Client {
     }
 
     /// Fetches jobs, and returns what `keep` takes from each job that exists.
-    async fn fetch_each<T>(
+    async fn fetch_and_map_jobs<T>(
         &self,
         ids: &[JobId],
         keep: impl Fn(JobView) -> T,
@@ -181,14 +191,14 @@ impl Client {
     }
 }
 
-fn check_cancelled(status: Status) -> Result<(), Refusal> {
+fn require_cancelled_status(status: Status) -> Result<(), Refusal> {
     match status == Status::Cancelled {
         true => Ok(()),
         false => Err(Refusal::failed_precondition(format!("{WRONG_STATUS}{}", status.as_str()))),
     }
 }
 
-fn has_code(error: &Error, code: Code) -> bool {
+fn has_rejection_code(error: &Error, code: Code) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == code)
 }
 
@@ -196,6 +206,6 @@ fn has_code(error: &Error, code: Code) -> bool {
 fn operation_failure_context(error: &Error, action: Action, ids: &[JobId]) -> Box<Story> {
     let story = error.story().cloned().unwrap_or_default();
     let last = error.refusal().map_or_else(|| story.last.clone(), ToString::to_string);
-    let what = describe(&action.request(ids.to_vec()));
+    let what = describe_request(&action.to_request(ids.to_vec()));
     Box::new(Story { what, ids: ids.to_vec(), last, ..story })
 }

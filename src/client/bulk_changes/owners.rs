@@ -18,7 +18,7 @@ pub(crate) struct ChangeCounts {
 
 impl ChangeCounts {
     /// Fails if there were only other people's jobs to change.
-    pub(in crate::client) fn into_result(self) -> Result<Self, Error> {
+    pub(in crate::client) fn fail_if_all_skipped(self) -> Result<Self, Error> {
         if self.changed > 0 || self.skipped == 0 {
             return Ok(self);
         }
@@ -38,7 +38,7 @@ impl Client {
     }
 
     /// Returns the jobs whose change was denied, and that have other owners.
-    pub(in crate::client) async fn denied_jobs_of_others<T>(
+    pub(in crate::client) async fn denied_jobs_of_other_owners<T>(
         &self,
         ids: &[JobId],
         results: &[Result<T, Refusal>],
@@ -49,7 +49,8 @@ impl Client {
                 denied.push(*id);
             }
         }
-        let owned = self.fetch_each(&denied, |job| Some((job.id, job.options?.owner()?.clone())));
+        let owned =
+            self.fetch_and_map_jobs(&denied, |job| Some((job.id, job.options?.owner()?.clone())));
         let owned = owned.await?;
         let mut owned: Vec<_> = owned.into_iter().flatten().flatten().collect();
         // A cluster without owners may not know this request.

@@ -16,7 +16,7 @@ use crate::types::{JobId, Level};
 /// order, except that a job moves ahead of another job if it must be retried first.
 pub(crate) fn retry_order(jobs: &[(JobId, &Options)], level: Level) -> Vec<usize> {
     // Below this level, no retried job waits for a failed prerequisite.
-    let predecessors = predecessors(jobs, level >= Level::ORDERING);
+    let predecessors = jobs_to_retry_before_each(jobs, level >= Level::ORDERING);
     let mut is_seen = vec![false; jobs.len()];
     let mut order = Vec::with_capacity(jobs.len());
     // A depth-first search with its own stack, because a chain may be long.
@@ -35,7 +35,10 @@ pub(crate) fn retry_order(jobs: &[(JobId, &Options)], level: Level) -> Vec<usize
 }
 
 /// Maps the position of a job to the positions of the jobs that must be retried before it.
-fn predecessors(jobs: &[(JobId, &Options)], moves_dependents: bool) -> BTreeMap<usize, Vec<usize>> {
+fn jobs_to_retry_before_each(
+    jobs: &[(JobId, &Options)],
+    moves_dependents: bool,
+) -> BTreeMap<usize, Vec<usize>> {
     let positions = jobs.iter().enumerate().map(|(at, (id, _))| (*id, at)).collect_map();
     let mut members: BTreeMap<JobId, Vec<usize>> = BTreeMap::new();
     for (at, (_, options)) in jobs.iter().enumerate() {
@@ -96,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn prerequisites_are_retried_first_only_for_the_run_policy() {
+    fn prerequisites_are_retried_first_only_if_dependents_run_on_failure() {
         let plain = Options::default();
         let chain = |policy| [after(1, policy), after(3, policy), plain.clone(), plain.clone()];
         assert_eq!(order(&chain(AfterFailed::Run)), [3, 1, 0, 2]);
@@ -109,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn dependents_are_retried_first_from_the_ordering_feature_level() {
+    fn retry_order_puts_dependents_first_at_newer_feature_levels() {
         let jobs = [
             Options::default(),
             after(0, AfterFailed::Fail),

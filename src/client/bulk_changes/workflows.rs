@@ -51,11 +51,11 @@ impl Client {
         id: JobId,
         mut retried: impl FnMut(JobId),
     ) -> Result<ChangeCounts, Error> {
-        let ids = self.whole_workflow(id).await?.retryable;
+        let ids = self.fetch_untruncated_workflow(id).await?.retryable;
         let results = self.retry(&ids).await?;
         ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
-        let skipped = self.denied_jobs_of_others(&ids, &results).await?;
+        let skipped = self.denied_jobs_of_other_owners(&ids, &results).await?;
         let Workflow { retryable, first_failure, .. } = self.workflow(id).await?;
         // Another client may have retried or purged a job, which is not an error.
         let left = &BTreeSet::from_iter(retryable) - &skipped;
@@ -63,15 +63,15 @@ impl Client {
         if let Some((id, refusal)) = rejected.find(|(id, _)| left.contains(id)) {
             let (all, why) = (ids.len(), &refusal.message);
             let message = format!("retried {count} of {all} jobs, but not job {id}: {why}");
-            return Err(rejection(Refusal { message, ..refusal }));
+            return Err(rejection_error(Refusal { message, ..refusal }));
         }
-        if let Some(first) =
-            first_failure.filter(|it| PURGED_INPUT.is_in(&it.error) && !skipped.contains(&it.id))
+        if let Some(first) = first_failure
+            .filter(|it| PURGED_INPUT.occurs_in(&it.error) && !skipped.contains(&it.id))
         {
             let message = format!("job {} failed again: {}", first.id, first.error);
-            return Err(rejection(Refusal::failed_precondition(message)));
+            return Err(rejection_error(Refusal::failed_precondition(message)));
         }
-        ChangeCounts { changed: count as u64, skipped: skipped.len() as u64 }.into_result()
+        ChangeCounts { changed: count as u64, skipped: skipped.len() as u64 }.fail_if_all_skipped()
     }
 
     /// Cancels all pending and running jobs of a job's [workflow](Client::workflow) as one
@@ -95,15 +95,15 @@ impl Client {
     ) -> Result<ChangeCounts, Error> {
         let (mut total, mut skipped) = (0, BTreeSet::new());
         for _ in 0..PASSES_MAX {
-            let mut ids = self.whole_workflow(id).await?.unfinished;
+            let mut ids = self.fetch_untruncated_workflow(id).await?.unfinished;
             ids.retain(|id| !skipped.contains(id));
             if ids.is_empty() {
                 return ChangeCounts { changed: total, skipped: skipped.len() as u64 }
-                    .into_result();
+                    .fail_if_all_skipped();
             }
             total += self.cancel_and_count(&ids, &mut skipped, &mut cancelled).await?;
         }
-        Err(rejection(Refusal::failed_precondition(format!(
+        Err(rejection_error(Refusal::failed_precondition(format!(
             "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits \
              them"
         ))))
@@ -134,10 +134,10 @@ impl Client {
         stale.into_iter().collect()
     }
 
-    async fn whole_workflow(&self, id: JobId) -> Result<Workflow, Error> {
+    async fn fetch_untruncated_workflow(&self, id: JobId) -> Result<Workflow, Error> {
         let workflow = self.workflow(id).await?;
         if workflow.too_large {
-            return Err(rejection(Refusal::failed_precondition(format!(
+            return Err(rejection_error(Refusal::failed_precondition(format!(
                 "nothing was changed, because more than {WORKFLOW_JOBS_MAX} jobs are connected to \
                  job {id}: retry or cancel them by queue or by batch"
             ))));
@@ -146,6 +146,6 @@ impl Client {
     }
 }
 
-fn rejection(refusal: Refusal) -> Error {
+fn rejection_error(refusal: Refusal) -> Error {
     Error::Refused { refusal: Box::new(refusal), story: Box::default() }
 }

@@ -37,7 +37,7 @@ pub(in crate::client) async fn call_with_hedging<F: Future<Output = Result<Reply
     let backup = async {
         wait_for_unanswered_ping(pool).await;
         was_silent.store(true, Ordering::Relaxed);
-        let spare = pool.spare_pool();
+        let spare = pool.get_or_create_spare_pool();
         spare.dial_all();
         // A new connection may be rejected for a changed token, while the old one is still valid.
         let Ok(reply) = call(Arc::clone(&spare)).await else { return pending().await };
@@ -47,7 +47,7 @@ pub(in crate::client) async fn call_with_hedging<F: Future<Output = Result<Reply
     match select(pin!(call(Arc::clone(pool))), pin!(backup)).await {
         Either::Left((result, _)) => {
             if result.is_ok() && was_silent.load(Ordering::Relaxed) {
-                *pool.last_spurious_silence_timeout() = Some(clock::now());
+                *pool.lock_last_false_ping_timeout() = Some(clock::now());
             }
             result
         }
@@ -61,11 +61,10 @@ async fn wait_for_unanswered_ping(pool: &Pool) {
         tasks::sleep(PING_TIMEOUT).await;
         let now = clock::now();
         let is_slow =
-            pool.last_spurious_silence_timeout().is_some_and(|at| now < at.after(SLOW_PING_PERIOD));
+            pool.lock_last_false_ping_timeout().is_some_and(|at| now < at.after(SLOW_PING_PERIOD));
         let until = now.after(if is_slow { SLOW_PING_TIMEOUT } else { PING_TIMEOUT });
         let busy = pool.busy_connections();
-        let pings =
-            busy.iter().map(|connection| Connection::ping_goes_unanswered(connection, until));
+        let pings = busy.iter().map(|connection| Connection::ping_times_out(connection, until));
         if join_all(pings).await.contains(&true) {
             return;
         }

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::call::known_nodes::{Addr, Cluster};
-use crate::client::call::request_info::{describe, is_valid_reply, needs_leader, wait_ms};
+use crate::client::call::request_info::{
+    describe_request, is_valid_reply, long_poll_ms, needs_leader,
+};
 use crate::client::error::{Error, Story};
 use crate::client::moment::Moment;
 use crate::wire::message::{Code, Refusal, Reply, Request};
@@ -135,7 +137,7 @@ impl Call {
         deadline: Moment,
     ) -> Self {
         cluster.credit_retry_budget();
-        Self::new_without_retry_credit(request, only, cluster, now, deadline)
+        Self::new_without_budget_deposit(request, only, cluster, now, deadline)
     }
 
     /// Continues a call whose first try went to `addr` at `began`. The driver has already counted
@@ -147,12 +149,12 @@ impl Call {
         began: Moment,
         deadline: Moment,
     ) -> Self {
-        let mut call = Self::new_without_retry_credit(request, None, cluster, began, deadline);
+        let mut call = Self::new_without_budget_deposit(request, None, cluster, began, deadline);
         call.record_try(addr, began);
         call
     }
 
-    fn new_without_retry_credit(
+    fn new_without_budget_deposit(
         request: Arc<Request>,
         pinned_node: Option<Addr>,
         cluster: &mut Cluster,
@@ -177,7 +179,7 @@ impl Call {
             is_over: false,
             was_rejected: false,
             latest: LastAttempt::Nothing,
-            rng: cluster.rng(),
+            rng: cluster.fork_rng(),
         }
     }
 
@@ -194,7 +196,7 @@ impl Call {
     pub fn step(&mut self, cluster: &mut Cluster, now: Moment) -> Step {
         self.is_over |= self.is_unknown && !self.request.call().is_idempotent();
         if self.is_over || now >= self.deadline {
-            return Step::Fail(self.failure(cluster, now));
+            return Step::Fail(self.final_error(cluster, now));
         }
         if now < self.not_before {
             return Step::Wait { until: self.not_before };
@@ -210,7 +212,7 @@ impl Call {
         self.wanted = order.first().cloned();
         if order.is_empty() {
             self.latest = LastAttempt::Unreachable("no address is known".into());
-            return Step::Fail(self.failure(cluster, now));
+            return Step::Fail(self.final_error(cluster, now));
         }
         Step::Reach(order)
     }
@@ -281,7 +283,7 @@ impl Call {
         self.latest = LastAttempt::Rejected(refusal);
         // The handshake was rejected, so the node did not receive the request.
         self.tried_addrs.clear();
-        self.failure(cluster, now)
+        self.final_error(cluster, now)
     }
 
     /// Records a broken connection. `was_sent` means that at least part of the request was written.
@@ -327,7 +329,7 @@ impl Call {
             self.back_off(cluster, Duration::ZERO, now);
             return None;
         };
-        self.mark_outcome_unknown(refusal.unknown);
+        self.mark_outcome_unknown_if(refusal.unknown);
         self.was_rejected = true;
         // `learn` ignores a stale hint, so the newer known leader is used instead.
         if let Some(hint) = refusal.leader.as_ref().filter(|hint| *hint.addr != **addr) {
@@ -338,9 +340,9 @@ impl Call {
         let is_final = !refusal.is_retryable() && !refusal.unknown;
         self.latest = LastAttempt::Rejected(refusal);
         if is_final {
-            let settles = is_final_rejection(&self.request, code);
+            let settles = rejection_overrides_unknown_outcome(&self.request, code);
             self.is_unknown &= !settles;
-            return Some(Err(self.failure(cluster, now)));
+            return Some(Err(self.final_error(cluster, now)));
         }
         match code {
             Code::NotLeader => self.on_redirect(cluster, addr, retry_after, now),
@@ -388,7 +390,7 @@ impl Call {
     }
 
     /// Records that the last try of a write request may still take effect.
-    fn mark_outcome_unknown(&mut self, may_be: bool) {
+    fn mark_outcome_unknown_if(&mut self, may_be: bool) {
         if !may_be || self.is_unknown || !self.request.is_change() {
             return;
         }
@@ -402,7 +404,7 @@ impl Call {
     }
 
     fn on_connection_lost(&mut self, addr: &Addr, was_sent: bool, why: String) {
-        self.mark_outcome_unknown(was_sent);
+        self.mark_outcome_unknown_if(was_sent);
         self.last = Some(addr.clone());
         self.latest = LastAttempt::Lost(why);
     }
@@ -434,14 +436,14 @@ impl Call {
         }
     }
 
-    fn failure(&self, cluster: &Cluster, now: Moment) -> Error {
+    fn final_error(&self, cluster: &Cluster, now: Moment) -> Error {
         let last = match &self.latest {
             LastAttempt::Nothing => String::new(),
             LastAttempt::Rejected(refusal) => refusal.to_string(),
             LastAttempt::Unreachable(why) | LastAttempt::Lost(why) => why.clone(),
         };
         let story = Box::new(Story {
-            what: describe(&self.request),
+            what: describe_request(&self.request),
             ids: self.request.jobs(),
             asked: self.tried_addrs.iter().map(ToString::to_string).collect(),
             attempts: self.attempts,
@@ -470,21 +472,21 @@ impl Call {
 
 /// Returns when a try that starts at `now` times out.
 pub(super) fn deadline_for_one_try(request: &Request, now: Moment) -> Moment {
-    now.after(match wait_ms(request) {
+    now.after(match long_poll_ms(request) {
         Some(wait_ms) => RESPONSE_TIMEOUT.saturating_add(Duration::from_millis(wait_ms)),
         None if matches!(request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIMEOUT,
-        None => RESPONSE_TIMEOUT.saturating_add(upload_time(request)),
+        None => RESPONSE_TIMEOUT.saturating_add(slow_link_upload_time(request)),
     })
 }
 
 /// Returns how long the outputs in a request take on a slow link.
-pub(in crate::client) fn upload_time(request: &Request) -> Duration {
-    Duration::from_secs(request.output_bytes() as u64 / SLOW_BYTES_PER_S)
+pub(in crate::client) fn slow_link_upload_time(request: &Request) -> Duration {
+    Duration::from_secs(request.output_and_checkpoint_bytes() as u64 / SLOW_BYTES_PER_S)
 }
 
 /// Returns whether this rejection is final even if an earlier try had an unknown outcome. A
 /// rejection is final if the id belongs to another job or the worker's incarnation has ended.
-fn is_final_rejection(request: &Request, code: Code) -> bool {
+fn rejection_overrides_unknown_outcome(request: &Request, code: Code) -> bool {
     code == Code::AlreadyExists
         || code == Code::FailedPrecondition && request.plain().registration().is_some()
 }

@@ -46,7 +46,7 @@ pub(crate) trait RelayCheck: Debug + Send + Sync + RefUnwindSafe {
 ///
 /// Most calls succeed with one try on the open connection to the leader. The state for retries is
 /// several times larger than that of a try, so it is created only when it is needed.
-pub(in crate::client) async fn call(
+pub(in crate::client) async fn call_with_retries(
     pool: &Arc<Pool>,
     request: Arc<Request>,
     only: Option<Addr>,
@@ -57,16 +57,20 @@ pub(in crate::client) async fn call(
         // A built-in worker gets its jobs from its node's log, so it must not use forwarding. If
         // the node lost contact with the leader, forwarded heartbeats would keep the worker
         // registered, but its jobs would never start.
-        *pool.forwarding() = Forwarding::Disabled;
+        *pool.lock_forwarding() = Forwarding::Disabled;
     }
     let may_forward = only.is_none() && !matches!(*request, Request::By { .. });
-    let leader = (only.is_none() && began < deadline).then(|| pool.begin_call_to_leader());
+    let leader =
+        (only.is_none() && began < deadline).then(|| pool.leader_connection_for_new_call());
     let Some(leader) = leader.flatten() else {
-        let call = Call::new(request, only.clone(), &mut pool.cluster(), began, deadline);
+        let call = Call::new(request, only.clone(), &mut pool.lock_cluster(), began, deadline);
         return Box::pin(Driver::new(pool, call, only, may_forward, began).run(began)).await;
     };
     let until = deadline_for_one_try(&request, began).min(deadline);
-    let retries = match leader.request(&request, direct_route(may_forward), until, deadline).await {
+    let retries = match leader
+        .request(&request, mergeable_or_direct_route(may_forward), until, deadline)
+        .await
+    {
         RequestOutcome::Response(reply)
             if !matches!(reply, Reply::Refused(_)) && is_valid_reply(&request, &reply) =>
         {
@@ -78,12 +82,12 @@ pub(in crate::client) async fn call(
             let call = Call::resume_after_first_try(
                 request,
                 leader.addr(),
-                &mut pool.cluster(),
+                &mut pool.lock_cluster(),
                 began,
                 deadline,
             );
             let mut driver = Driver::new(pool, call, None, may_forward, began);
-            if let Some(result) = driver.handle_outcome(&leader, asked) {
+            if let Some(result) = driver.on_request_outcome(&leader, asked) {
                 return result;
             }
             Box::pin(driver.run(clock::now()))
@@ -93,9 +97,9 @@ pub(in crate::client) async fn call(
     retries.await
 }
 
-/// Like [`call`], for a request that a node relays. To prevent loops, no follower is asked to
-/// forward it again.
-pub(in crate::client) async fn relay(
+/// Like [`call_with_retries`], for a request that a node relays. To prevent loops, no follower is
+/// asked to forward it again.
+pub(in crate::client) async fn relay_with_retries(
     pool: &Arc<Pool>,
     request: Arc<Request>,
     only: Option<Addr>,
@@ -103,13 +107,13 @@ pub(in crate::client) async fn relay(
     deadline: Moment,
 ) -> Result<Reply, Error> {
     let (began, veto) = (clock::now(), request.is_change().then_some(veto));
-    let call = Call::new(request, only.clone(), &mut pool.cluster(), began, deadline);
+    let call = Call::new(request, only.clone(), &mut pool.lock_cluster(), began, deadline);
     Driver { veto, ..Driver::new(pool, call, only, false, began) }.run(began).await
 }
 
 /// Returns the route of a request that is not forwarded. A node does not merge the requests that it
 /// relays, because each of its callers counts separately towards the leader's limit.
-fn direct_route(may_forward: bool) -> Route {
+fn mergeable_or_direct_route(may_forward: bool) -> Route {
     if may_forward { Route::Mergeable } else { Route::Direct }
 }
 
@@ -154,7 +158,7 @@ impl<'a> Driver<'a> {
         let deadline = self.call.deadline();
         loop {
             if let Some(refusal) = self.veto.and_then(RelayCheck::refusal) {
-                return Err(self.call.fail_with_rejection(&self.pool.cluster(), refusal, now));
+                return Err(self.call.fail_with_rejection(&self.pool.lock_cluster(), refusal, now));
             }
             if self.pool.is_closed() {
                 self.call.closed();
@@ -162,10 +166,10 @@ impl<'a> Driver<'a> {
             if self.is_not_forwarded && deadline.since(now) < LAST_ATTEMPT_MARGIN {
                 self.call.stop_retrying();
             }
-            let step = self.call.step(&mut self.pool.cluster(), now);
+            let step = self.call.step(&mut self.pool.lock_cluster(), now);
             match step {
                 Step::Reach(addrs) => {
-                    if let Some(result) = self.attempt(addrs, now).await {
+                    if let Some(result) = self.try_once(addrs, now).await {
                         return result;
                     }
                 }
@@ -177,13 +181,13 @@ impl<'a> Driver<'a> {
     }
 
     /// Sends the request to one of the nodes. Returns the result of the call once it is decided.
-    async fn attempt(
+    async fn try_once(
         &mut self,
         mut addrs: Vec<Addr>,
         mut now: Moment,
     ) -> Option<Result<Reply, Error>> {
         let pool = self.pool;
-        let is_forwarding = self.may_forward && pool.order_for_forwarding(&mut addrs);
+        let is_forwarding = self.may_forward && pool.reorder_if_forwarding(&mut addrs);
         let connection = match addrs.first().and_then(|addr| pool.existing_connection(addr)) {
             Some(connection) => connection,
             None => {
@@ -196,24 +200,25 @@ impl<'a> Driver<'a> {
                         let why: Vec<&str> = failures.iter().map(|it| &*it.why).collect();
                         let is_final =
                             failures.iter().all(|it| it.kind == DialErrorKind::Incompatible);
-                        return self.on_unreachable(why.join("; "), is_final, now).map(Err);
+                        return self.on_no_node_reached(why.join("; "), is_final, now).map(Err);
                     }
                     None => {
                         return self
-                            .on_unreachable(pool.timeout_message(&addrs), false, now)
+                            .on_no_node_reached(pool.connect_timeout_message(&addrs), false, now)
                             .map(Err);
                     }
                 }
             }
         };
         let addr = connection.addr();
-        let reached = self.call.reached(&pool.cluster(), addr, now);
+        let reached = self.call.reached(&pool.lock_cluster(), addr, now);
         let Reached::Send { until } = reached else { return None };
         let request = Arc::clone(self.call.request());
         let forward = is_forwarding
             && needs_leader(&request)
-            && pool.forwarding().decide_whether_to_forward(now);
-        let route = if forward { Route::Forwarded } else { direct_route(self.may_forward) };
+            && pool.lock_forwarding().choose_forward_over_probe(now);
+        let route =
+            if forward { Route::Forwarded } else { mergeable_or_direct_route(self.may_forward) };
         let asked = {
             let deadline = self.call.deadline();
             let mut asking = std::pin::pin!(connection.request(&request, route, until, deadline));
@@ -228,7 +233,7 @@ impl<'a> Driver<'a> {
             })
             .await
         };
-        if let Some(result) = self.handle_outcome(&connection, asked) {
+        if let Some(result) = self.on_request_outcome(&connection, asked) {
             return Some(result);
         }
         self.is_not_forwarded = forward && self.unreached_leader.is_some();
@@ -241,7 +246,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Records the outcome of a try. Returns the result of the call once it is decided.
-    fn handle_outcome(
+    fn on_request_outcome(
         &mut self,
         connection: &Connection,
         asked: RequestOutcome,
@@ -251,10 +256,10 @@ impl<'a> Driver<'a> {
         match asked {
             RequestOutcome::Response(reply) => return self.on_response(connection, reply, now),
             RequestOutcome::Lost(ConnectionLost { was_sent, why }) => {
-                self.call.lost(&mut self.pool.cluster(), addr, was_sent, why.as_ref(), now);
+                self.call.lost(&mut self.pool.lock_cluster(), addr, was_sent, why.as_ref(), now);
             }
             RequestOutcome::TimedOut { was_sent } => {
-                self.call.unanswered(&mut self.pool.cluster(), addr, was_sent, now);
+                self.call.unanswered(&mut self.pool.lock_cluster(), addr, was_sent, now);
             }
         }
         None
@@ -269,16 +274,17 @@ impl<'a> Driver<'a> {
         let (pool, addr) = (self.pool, connection.addr());
         if let Reply::Refused(refusal) = &reply {
             let is_denied = matches!(refusal.code, Code::Unauthenticated | Code::PermissionDenied);
-            if is_denied && !refusal.unknown && pool.has_outdated_token(connection) {
-                self.call.lost(&mut pool.cluster(), addr, false, refusal.to_string(), now);
+            if is_denied && !refusal.unknown && pool.retire_connections_if_token_changed(connection)
+            {
+                self.call.lost(&mut pool.lock_cluster(), addr, false, refusal.to_string(), now);
                 return None;
             }
             if let Some(hint) = refusal.leader.as_ref().filter(|_| refusal.code == Code::NotLeader)
             {
-                if let Some(rejection) = pool.rejection_by(&hint.addr, self.started_at) {
-                    if self.time_since_first_rejection(now) >= ELECTION_GRACE {
+                if let Some(rejection) = pool.auth_rejection_from(&hint.addr, self.started_at) {
+                    if self.start_or_read_rejection_timer(now) >= ELECTION_GRACE {
                         return Some(Err(self.call.fail_with_rejection(
-                            &pool.cluster(),
+                            &pool.lock_cluster(),
                             rejection,
                             now,
                         )));
@@ -286,41 +292,46 @@ impl<'a> Driver<'a> {
                     if self.may_forward {
                         // A follower on this host can identify the caller by uid, but the leader
                         // cannot.
-                        pool.forwarding().on_redirect(addr, hint, true, now);
+                        pool.lock_forwarding().on_redirect(addr, hint, true, now);
                     }
                 } else if self.may_forward && pool.on_redirect(addr, hint, now) {
                     self.unreached_leader = Some(hint.clone());
                 }
             }
         }
-        self.call.answered(&mut pool.cluster(), addr, reply, now)
+        self.call.answered(&mut pool.lock_cluster(), addr, reply, now)
     }
 
     /// Handles an attempt that reached no node. Returns the error if the credentials are rejected.
-    fn on_unreachable(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
-        match self.auth_rejection_and_retry_time() {
-            Some((refusal, grace)) if self.time_since_first_rejection(now) >= grace => {
-                return Some(self.call.fail_with_rejection(&self.pool.cluster(), refusal, now));
+    fn on_no_node_reached(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
+        match self.auth_rejection_and_retry_window() {
+            Some((refusal, grace)) if self.start_or_read_rejection_timer(now) >= grace => {
+                return Some(self.call.fail_with_rejection(
+                    &self.pool.lock_cluster(),
+                    refusal,
+                    now,
+                ));
             }
             Some(_) => {}
             None => self.rejected_at = None,
         }
-        self.call.unreached(&mut self.pool.cluster(), why, is_final, now);
+        self.call.unreached(&mut self.pool.lock_cluster(), why, is_final, now);
         None
     }
 
-    fn time_since_first_rejection(&mut self, now: Moment) -> Duration {
+    fn start_or_read_rejection_timer(&mut self, now: Moment) -> Duration {
         now.since(*self.rejected_at.get_or_insert(now))
     }
 
     /// Returns a rejection and a time limit for retries, if enough nodes have rejected the current
     /// credentials.
-    fn auth_rejection_and_retry_time(&self) -> Option<(Refusal, Duration)> {
+    fn auth_rejection_and_retry_window(&self) -> Option<(Refusal, Duration)> {
         let nodes = match &self.pinned_node {
             Some(only) => vec![only.clone()],
-            None => self.pool.cluster().distinct_nodes(),
+            None => self.pool.lock_cluster().one_addr_per_node(),
         };
-        let (refusal, count, has_token) = self.pool.rejections(&nodes, self.started_at)?;
+        let (refusal, count, has_token) =
+            self.pool.auth_rejections_since(&nodes, self.started_at)?;
         // A service manager does not restart a rejected worker, so a worker stops only if a
         // majority rejects it.
         let request = self.call.request();
@@ -344,11 +355,11 @@ impl<'a> Driver<'a> {
             return error;
         }
         if matches!(error, Error::Unreachable(_))
-            && let Some((refusal, _)) = self.auth_rejection_and_retry_time()
+            && let Some((refusal, _)) = self.auth_rejection_and_retry_window()
         {
             return Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         }
-        let faults = self.pool.dial_failures();
+        let faults = self.pool.lock_dial_failures();
         let mut error = error;
         let (Error::Unreachable(story)
         | Error::NoLeader(story)
@@ -358,11 +369,11 @@ impl<'a> Driver<'a> {
             return error;
         };
         if let Some(LeaderHint { id, addr, .. }) = &self.unreached_leader {
-            let fault = faults.get(addr, now).map(|fault| fault.why.to_string());
+            let fault = faults.recent_error(addr, now).map(|fault| fault.why.to_string());
             let why = fault.unwrap_or_else(|| format!("no connection to {addr}"));
             story.last = format!("node {id} {LEADER_UNREACHABLE}: {why}");
         }
-        for fault in faults.causes(now) {
+        for fault in faults.recent_handshake_errors(now) {
             if !story.last.contains(fault) {
                 story.last = format!("{fault}; {}", story.last);
             }

@@ -37,7 +37,7 @@ pub(crate) enum Forwarding {
 
 impl Forwarding {
     /// Returns the leader to which the client has no connection.
-    pub(crate) fn unreached_leader(&self) -> Option<&LeaderHint> {
+    pub(crate) fn unreachable_leader(&self) -> Option<&LeaderHint> {
         match self {
             Self::Direct | Self::Disabled => None,
             Self::Suspected { leader, .. } | Self::Active { leader, .. } => Some(leader),
@@ -93,7 +93,7 @@ impl Forwarding {
     }
 
     /// Returns whether the next request for the leader carries `forward`, and schedules the probes.
-    pub(crate) fn decide_whether_to_forward(&mut self, now: Moment) -> bool {
+    pub(crate) fn choose_forward_over_probe(&mut self, now: Moment) -> bool {
         let Self::Active { probe_at, .. } = self else { return false };
         let is_probe = now >= *probe_at;
         if is_probe {
@@ -111,7 +111,7 @@ mod tests {
     fn redirect(state: &mut Forwarding, term: u64, is_outside: bool, now_ms: u64) -> bool {
         let hint = LeaderHint { id: NodeId(term), addr: format!("n{term}:1"), term: Term(term) };
         state.on_redirect(&"follower:1".into(), &hint, is_outside, Moment(now_ms));
-        state.decide_whether_to_forward(Moment(now_ms))
+        state.choose_forward_over_probe(Moment(now_ms))
     }
 
     #[test]
@@ -141,11 +141,11 @@ mod tests {
     }
 
     #[test]
-    fn client_that_can_reach_no_leader_forwards_and_probes_periodically() {
+    fn client_forwards_and_periodically_probes_an_unreachable_leader() {
         let mut state = Forwarding::default();
         assert!(redirect(&mut state, 1, true, 0));
         let forwarded =
-            [4999, 5000, 5001, 10_000].map(|now| state.decide_whether_to_forward(Moment(now)));
+            [4999, 5000, 5001, 10_000].map(|now| state.choose_forward_over_probe(Moment(now)));
         assert_eq!(forwarded, [true, false, true, false]);
     }
 }

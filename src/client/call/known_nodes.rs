@@ -115,13 +115,13 @@ impl Cluster {
     /// Returns one address for each node. The addresses are the advertised ones if this client can
     /// reach them. Otherwise they are the seeds. Mixing the two sets could count a node twice,
     /// because a seed may be an alias of an advertised address.
-    pub(crate) fn distinct_nodes(&self) -> Vec<Addr> {
+    pub(crate) fn one_addr_per_node(&self) -> Vec<Addr> {
         let is_inside = self.has_reached_advertised_addr();
         let counts = |node: &&Node| if is_inside { node.is_advertised } else { node.is_seed };
         self.nodes.iter().filter(counts).map(|node| node.addr.clone()).collect()
     }
 
-    pub(crate) fn rng(&mut self) -> fastrand::Rng {
+    pub(crate) fn fork_rng(&mut self) -> fastrand::Rng {
         self.rng.fork()
     }
 

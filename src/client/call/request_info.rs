@@ -10,7 +10,7 @@ pub(crate) fn needs_leader(request: &Request) -> bool {
 }
 
 /// Returns how long the node may hold a long poll.
-pub(crate) fn wait_ms(request: &Request) -> Option<u64> {
+pub(crate) fn long_poll_ms(request: &Request) -> Option<u64> {
     request.wait_ms().map(|ms| ms.min(WAIT_MS_MAX))
 }
 
@@ -75,7 +75,7 @@ fn submit_reply_matches_job(job: &NewJob, submitted: &Submitted) -> bool {
 }
 
 /// Describes a request briefly, for error messages.
-pub(crate) fn describe(request: &Request) -> String {
+pub(crate) fn describe_request(request: &Request) -> String {
     let words = request.call().words;
     #[expect(
         clippy::wildcard_enum_match_arm,

@@ -63,7 +63,8 @@ impl DialFailures {
     /// Records a failure and returns whether to log a warning. A recent TLS failure is kept,
     /// because it explains more than a later timeout or refused connection.
     pub(crate) fn record_failure(&mut self, addr: &Addr, error: &DialError, now: Moment) -> bool {
-        let is_tls = self.get(addr, now).is_some_and(|known| known.kind == DialErrorKind::Tls);
+        let is_tls =
+            self.recent_error(addr, now).is_some_and(|known| known.kind == DialErrorKind::Tls);
         if is_tls && error.kind == DialErrorKind::Unreachable {
             return false;
         }
@@ -83,12 +84,12 @@ impl DialFailures {
         self.0.remove(addr);
     }
 
-    pub(crate) fn get(&self, addr: &str, now: Moment) -> Option<&DialError> {
+    pub(crate) fn recent_error(&self, addr: &str, now: Moment) -> Option<&DialError> {
         self.0.get(addr).filter(|fault| now.since(fault.at) < FAILURE_TTL).map(|fault| &fault.error)
     }
 
     /// Returns the rejection if the node at `addr` rejected `token` in its latest response.
-    pub(crate) fn rejection(
+    pub(crate) fn token_rejection_since(
         &self,
         addr: &str,
         token: Option<&Secret>,
@@ -102,9 +103,11 @@ impl DialFailures {
     }
 
     /// Returns the messages of recent TLS failures and rejected handshakes, one for each reason.
-    pub(crate) fn causes(&self, now: Moment) -> Vec<&str> {
+    pub(crate) fn recent_handshake_errors(&self, now: Moment) -> Vec<&str> {
         let mut by_reason = BTreeMap::new();
-        for (addr, error) in self.0.keys().filter_map(|addr| Some((addr, self.get(addr, now)?))) {
+        for (addr, error) in
+            self.0.keys().filter_map(|addr| Some((addr, self.recent_error(addr, now)?)))
+        {
             if error.kind != DialErrorKind::Unreachable {
                 by_reason.entry(error.why.strip_prefix(&**addr)).or_insert(&*error.why);
             }
@@ -124,11 +127,11 @@ mod tests {
         let timeout = DialError::new(&addr, DialErrorKind::Unreachable, "timeout");
         assert!(faults.record_failure(&addr, &tls, Moment(0)));
         assert!(!faults.record_failure(&addr, &timeout, Moment(1)));
-        assert_eq!(faults.causes(Moment(9_999)), ["n1:1: expired"]);
-        assert!(faults.causes(Moment(10_000)).is_empty());
+        assert_eq!(faults.recent_handshake_errors(Moment(9_999)), ["n1:1: expired"]);
+        assert!(faults.recent_handshake_errors(Moment(10_000)).is_empty());
         assert!(!faults.record_failure(&addr, &tls, Moment(59_999)));
         assert!(faults.record_failure(&addr, &tls, Moment(60_000)));
         faults.record_success(&addr);
-        assert!(faults.causes(Moment(60_000)).is_empty());
+        assert!(faults.recent_handshake_errors(Moment(60_000)).is_empty());
     }
 }

@@ -110,7 +110,7 @@ impl State {
         std::mem::replace(&mut self.next_check_at, next_check_at) != next_check_at
     }
 
-    fn remove(&mut self, corr: u32) -> Option<PendingRequest> {
+    fn remove_request(&mut self, corr: u32) -> Option<PendingRequest> {
         let waiting = self.waiting.remove(&corr)?;
         self.merged -= waiting.merged;
         Some(waiting)
@@ -154,7 +154,7 @@ impl Caller {
     }
 
     /// Does nothing if the caller has timed out or was dropped.
-    fn finish(self, outcome: Outcome) {
+    fn send_outcome(self, outcome: Outcome) {
         let _gone = self.responder.is_none_or(|answer| answer.send(outcome).is_err());
     }
 }
@@ -205,14 +205,14 @@ impl Shared {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         // A panic never leaves the state half updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Acquires an in-flight permit. Returns `Some(false)` if the connection is broken, and `None`
     /// on timeout.
-    pub(crate) async fn acquire_permit(&self, until: Moment) -> Option<bool> {
+    pub(crate) async fn acquire_in_flight_permit(&self, until: Moment) -> Option<bool> {
         if self.permit_sender.try_send(()).is_ok() {
             return Some(true);
         }
@@ -233,20 +233,20 @@ impl Shared {
         let until = now.after(PACING_MAX.min(until.since(now) / 4));
         // Join the queue first, so that a concurrent `expire` cannot discard the scheduled check.
         let permit = self.proposals.acquire(until);
-        if self.state().schedule_timeout_check(until) {
+        if self.lock_state().schedule_timeout_check(until) {
             self.task.wake();
         }
         permit.await
     }
 
     /// Releases an in-flight permit.
-    fn release_permit(&self) {
+    fn release_in_flight_permit(&self) {
         let _none_taken = self.permit_receiver.try_recv().is_err();
     }
 
     /// Returns the error for a request that could not be queued.
     pub(crate) fn not_sent_error(&self) -> ConnectionLost {
-        let why = self.state().broken.clone().unwrap_or_else(|| Arc::from("it is closed"));
+        let why = self.lock_state().broken.clone().unwrap_or_else(|| Arc::from("it is closed"));
         ConnectionLost { was_sent: false, why }
     }
 
@@ -257,7 +257,7 @@ impl Shared {
         request: &Arc<Request>,
         until: Moment,
     ) -> Option<oneshot::Receiver<Outcome>> {
-        let mut guard = self.state();
+        let mut guard = self.lock_state();
         let state = &mut *guard;
         let last = state.outbox.back_mut().filter(|last| last.route == Route::Mergeable)?;
         if state.merged >= MERGED_IN_FLIGHT_MAX
@@ -288,7 +288,7 @@ impl Shared {
         deadline: Moment,
     ) -> Result<oneshot::Receiver<Outcome>, ConnectionLost> {
         let (answer, received) = oneshot::channel();
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if let Some(why) = state.broken.clone() {
             return Err(ConnectionLost { was_sent: false, why });
         }
@@ -306,7 +306,7 @@ impl Shared {
         let writer = state.writer;
         drop(state);
         if former == Writer::Idle && writer == Writer::Caller {
-            self.write_once();
+            self.try_write_inline();
         }
         if is_sooner || former == Writer::Idle && writer == Writer::Task {
             self.task.wake();
@@ -315,10 +315,10 @@ impl Shared {
     }
 
     /// Closes the connection and fails all waiting requests.
-    pub(crate) fn fail(&self, why: &str) {
+    pub(crate) fn close_with_error(&self, why: &str) {
         let why: Arc<str> = Arc::from(format!("connection to {}: {why}", self.addr));
         let waiting = {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             if state.broken.is_some() {
                 return;
             }
@@ -328,7 +328,7 @@ impl Shared {
             std::mem::take(&mut state.waiting)
         };
         self.permit_sender.close();
-        self.proposals.close();
+        self.proposals.admit_all_and_disable();
         for PendingRequest { was_sent, callers, .. } in waiting.into_values() {
             fail_callers(callers, &ConnectionLost { was_sent, why: Arc::clone(&why) });
         }
@@ -339,11 +339,11 @@ impl Shared {
     }
 
     pub(crate) fn is_broken(&self) -> bool {
-        self.state().broken.is_some()
+        self.lock_state().broken.is_some()
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.state().waiting.is_empty()
+        self.lock_state().waiting.is_empty()
     }
 
     pub(crate) fn register_task_waker(&self, waker: &Waker) {
@@ -352,15 +352,15 @@ impl Shared {
 
     /// Delivers responses to their callers. Drops a response if its caller has timed out or was
     /// dropped.
-    pub(crate) fn deliver(&self, frames: impl Iterator<Item = Frame>) {
+    pub(crate) fn deliver_responses(&self, frames: impl Iterator<Item = Frame>) {
         let mut answered = Vec::with_capacity(frames.size_hint().0);
-        let mut state = self.state();
+        let mut state = self.lock_state();
         for frame in frames {
             // Skip ignorable frames from newer versions, whatever their correlation id.
             if frame.is_ignorable() && kind::name(frame.kind).is_none() {
                 continue;
             }
-            if let Some(waiting) = state.remove(frame.corr) {
+            if let Some(waiting) = state.remove_request(frame.corr) {
                 answered.push((waiting.callers, frame));
             }
         }
@@ -369,49 +369,55 @@ impl Shared {
         }
         drop(state);
         for (callers, frame) in answered {
-            self.release_permit();
+            self.release_in_flight_permit();
             match <[Caller; 1]>::try_from(callers) {
-                Ok([caller]) => caller.finish(Outcome::Response(frame)),
-                Err(callers) => self.deliver_merged(callers, &frame),
+                Ok([caller]) => caller.send_outcome(Outcome::Response(frame)),
+                Err(callers) => self.deliver_merged_response(callers, &frame),
             }
         }
     }
 
-    fn deliver_merged(&self, callers: Vec<Caller>, frame: &Frame) {
-        let replies = self.decode(frame).and_then(|reply| {
-            merging::split(reply, callers.len())
-                .ok_or_else(|| self.invalid_response("it does not match the request"))
+    fn deliver_merged_response(&self, callers: Vec<Caller>, frame: &Frame) {
+        let replies = self.decode_reply(frame).and_then(|reply| {
+            merging::split_batch_reply(reply, callers.len())
+                .ok_or_else(|| self.invalid_response_error("it does not match the request"))
         });
         match replies {
             Ok(replies) => {
                 for (caller, reply) in callers.into_iter().zip(replies) {
-                    caller.finish(Outcome::Ended(RequestOutcome::Response(reply)));
+                    caller.send_outcome(Outcome::Ended(RequestOutcome::Response(reply)));
                 }
             }
             Err(lost) => fail_callers(callers, &lost),
         }
     }
 
-    pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, ConnectionLost> {
-        Reply::decode_with_limits_fallback(frame).map_err(|error| self.invalid_response(error))
+    pub(super) fn decode_reply(&self, frame: &Frame) -> Result<Reply, ConnectionLost> {
+        Reply::decode_assuming_interruption_limits(frame)
+            .map_err(|error| self.invalid_response_error(error))
     }
 
-    fn invalid_response(&self, why: impl Display) -> ConnectionLost {
+    fn invalid_response_error(&self, why: impl Display) -> ConnectionLost {
         ConnectionLost {
             was_sent: true,
             why: format!("invalid response from {}: {why}", self.addr).into(),
         }
     }
 
-    pub(crate) fn next_check_at(&self) -> Option<Moment> {
-        self.state().next_check_at
+    pub(crate) fn next_timeout_check_at(&self) -> Option<Moment> {
+        self.lock_state().next_check_at
     }
 
     /// Fails overdue requests with a timeout, and admits proposals that have waited too long.
     /// Returns the time of the next check, which is `next` or earlier, or `None` without requests.
-    pub(crate) fn expire(&self, now: Moment, next: Moment, is_in_transit: bool) -> Option<Moment> {
+    pub(crate) fn expire_overdue_requests(
+        &self,
+        now: Moment,
+        next: Moment,
+        is_in_transit: bool,
+    ) -> Option<Moment> {
         let mut late = Vec::new();
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let (overdue, paced_until) = self.proposals.admit_overdue_waiters(now);
         let mut next_check_at = paced_until.map_or(next, |until| until.min(next));
         for PendingRequest { was_sent, callers, .. } in state.waiting.values_mut() {
@@ -442,20 +448,20 @@ impl Shared {
     }
 
     /// Returns whether the node has acknowledged bytes that filled the socket, since the last call.
-    pub(crate) fn take_socket_drained_flag(&self) -> bool {
+    pub(crate) fn take_write_progress_flag(&self) -> bool {
         self.has_drained.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the number of extra intervals for the silence timeout. The number grows with the
     /// bytes sent since the node last responded.
-    pub(crate) fn extra_timeout_intervals(&self) -> u64 {
+    pub(crate) fn extra_silence_timeout_intervals(&self) -> u64 {
         self.bytes_since_response.load(Ordering::Relaxed) / BYTES_PER_STEP
     }
 
     /// Queues a ping. Only the connection's task calls this method, and the task then writes the
     /// ping.
-    pub(crate) fn ping(&self) {
-        let mut state = self.state();
+    pub(crate) fn enqueue_ping(&self) {
+        let mut state = self.lock_state();
         // At the back, the ping would keep further submits from joining the last request.
         state.outbox.push_front(Outgoing {
             corr: PING_CORR,
@@ -469,20 +475,20 @@ impl Shared {
 
     /// Performs one write in the caller's context, and leaves any remaining bytes to the
     /// connection's task.
-    fn write_once(&self) {
+    fn try_write_inline(&self) {
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
         self.fill_buffer(&mut out);
         // Use a no-op waker: the task waits for the socket to become writable.
         let context = &mut Context::from_waker(noop_waker_ref());
-        let written = out.write(context);
-        let is_done = out.is_empty() && out.flush(context).is_ready();
+        let written = out.poll_write(context);
+        let is_done = out.is_empty() && out.poll_flush(context).is_ready();
         drop(out);
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let is_done = is_done && state.outbox.is_empty();
         state.writer = if is_done { Writer::Idle } else { Writer::Task };
         drop(state);
         match written {
-            Poll::Ready(Err(error)) => self.fail(&error.to_string()),
+            Poll::Ready(Err(error)) => self.close_with_error(&error.to_string()),
             Poll::Ready(Ok(())) | Poll::Pending if !is_done => self.task.wake(),
             Poll::Ready(Ok(())) | Poll::Pending => {}
         }
@@ -490,20 +496,20 @@ impl Shared {
 
     /// Writes until the outbox is empty or the socket is full, and returns any socket error. Does
     /// nothing unless the connection's task is the current writer.
-    pub(crate) fn write_pending(&self, context: &mut Context<'_>) -> Option<String> {
-        if self.state().writer != Writer::Task {
+    pub(crate) fn write_until_blocked(&self, context: &mut Context<'_>) -> Option<String> {
+        if self.lock_state().writer != Writer::Task {
             return None;
         }
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             self.fill_buffer(&mut out);
             if out.is_empty() {
-                match out.flush(context) {
+                match out.poll_flush(context) {
                     Poll::Ready(Ok(())) => {}
                     Poll::Ready(Err(error)) => return Some(error.to_string()),
                     Poll::Pending => return None,
                 }
-                let mut state = self.state();
+                let mut state = self.lock_state();
                 if state.outbox.is_empty() {
                     state.writer = Writer::Idle;
                     return None;
@@ -511,7 +517,7 @@ impl Shared {
                 continue;
             }
             let was_full = out.is_socket_full();
-            match out.write(context) {
+            match out.poll_write(context) {
                 Poll::Ready(Ok(())) => _ = self.has_drained.fetch_or(was_full, Ordering::Relaxed),
                 Poll::Ready(Err(error)) => return Some(error.to_string()),
                 Poll::Pending => return None,
@@ -522,15 +528,17 @@ impl Shared {
     /// Encodes queued requests while the buffer has room.
     fn fill_buffer(&self, out: &mut WriteBuffer) {
         while out.has_room() {
-            let Some(Outgoing { corr, requests, route }) = self.pop_outgoing() else { return };
-            match out.push(corr, &requests, route) {
+            let Some(Outgoing { corr, requests, route }) = self.pop_outgoing_and_mark_sent() else {
+                return;
+            };
+            match out.push_frame(corr, &requests, route) {
                 Ok(bytes) => {
                     _ = self.bytes_since_response.fetch_add(bytes as u64, Ordering::Relaxed)
                 }
                 Err(error) => {
                     // Nothing was written, so the connection is still usable.
                     log::warn!("cannot encode a request for {}: {error}", self.addr);
-                    self.deliver(std::iter::once(oversized_rejection(corr, &error)));
+                    self.deliver_responses(std::iter::once(oversized_rejection(corr, &error)));
                 }
             }
         }
@@ -538,9 +546,9 @@ impl Shared {
 
     /// Pops the next request and marks it as sent. Omits the requests of callers that are gone,
     /// because their timeouts have already reported those requests as unsent.
-    fn pop_outgoing(&self) -> Option<Outgoing> {
+    fn pop_outgoing_and_mark_sent(&self) -> Option<Outgoing> {
         loop {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             let mut next = state.outbox.pop_front()?;
             if next.corr == PING_CORR {
                 return Some(next);
@@ -554,9 +562,9 @@ impl Shared {
                     waiting.was_sent = true;
                     return Some(next);
                 }
-                state.remove(next.corr);
+                state.remove_request(next.corr);
                 drop(state);
-                self.release_permit();
+                self.release_in_flight_permit();
             }
         }
     }
@@ -564,7 +572,7 @@ impl Shared {
 
 fn fail_callers(callers: Vec<Caller>, lost: &ConnectionLost) {
     for caller in callers {
-        caller.finish(Outcome::Ended(RequestOutcome::Lost(lost.clone())));
+        caller.send_outcome(Outcome::Ended(RequestOutcome::Lost(lost.clone())));
     }
 }
 
@@ -621,11 +629,13 @@ mod tests {
             let never = Moment::NEVER;
             let enqueue = |_| shared.enqueue(&request, Route::Direct, never, never).unwrap();
             let _outcomes: Vec<_> = (0..callers).map(enqueue).collect();
-            let written = callers - shared.state().outbox.len();
-            assert_eq!(shared.write_pending(&mut Context::from_waker(Waker::noop())), None);
-            assert!(shared.state().outbox.is_empty());
-            let sent: Vec<u32> = shared.state().waiting.keys().copied().collect();
-            shared.deliver(sent.into_iter().map(|corr| Reply::Workers(Vec::new()).to_frame(corr)));
+            let written = callers - shared.lock_state().outbox.len();
+            assert_eq!(shared.write_until_blocked(&mut Context::from_waker(Waker::noop())), None);
+            assert!(shared.lock_state().outbox.is_empty());
+            let sent: Vec<u32> = shared.lock_state().waiting.keys().copied().collect();
+            shared.deliver_responses(
+                sent.into_iter().map(|corr| Reply::Workers(Vec::new()).to_frame(corr)),
+            );
             written
         });
         assert_eq!(direct_writes, [1, 1, 0, 0, 1]);

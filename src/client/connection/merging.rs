@@ -41,7 +41,7 @@ pub(super) fn may_join_merged_batch(first: &Request, count: usize, request: &Req
 
 /// Converts the response for a batch of `count` submits to one response per submit. Returns `None`
 /// if the response does not match the batch.
-pub(super) fn split(reply: Reply, count: usize) -> Option<Vec<Reply>> {
+pub(super) fn split_batch_reply(reply: Reply, count: usize) -> Option<Vec<Reply>> {
     if let Reply::Refused(refusal) = reply {
         // A position in the batch means nothing to the caller of a single submit.
         return Some(vec![Reply::Refused(Refusal { item: None, ..refusal }); count]);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_are_merged_unless_their_options_differ() {
+    fn submits_of_different_tasks_are_not_merged() {
         let task = |name| submit(payload("mail", 100).meta("task", name).retries(3));
         assert!(may_join_merged_batch(&task("send"), 1, &task("send")));
         assert!(!may_join_merged_batch(&task("send"), 1, &task("bounce")));
@@ -99,16 +99,19 @@ mod tests {
     }
 
     #[test]
-    fn each_submit_gets_its_own_result_or_the_rejection_of_the_batch() {
+    fn merged_submit_gets_its_own_result_or_the_batch_rejection() {
         let submitted = Submitted { id: JobId([1; 16]), created: true, index: None };
         let full = Refusal::exhausted("full", 5);
         let batch = Reply::SubmittedBatch(vec![Ok(submitted), Err(full.clone())]);
         let at_first = Reply::Refused(Refusal { item: Some(0), ..full.clone() });
         let (accepted, refused) = (Reply::Submitted(submitted), Reply::Refused(full));
-        assert_eq!(split(batch.clone(), 2), Some(vec![accepted.clone(), refused.clone()]));
-        assert_eq!(split(at_first, 2), Some(vec![refused; 2]));
-        assert_eq!(split(batch.clone(), 1), None);
-        assert_eq!(split(batch, 3), None);
-        assert_eq!(split(accepted, 2), None);
+        assert_eq!(
+            split_batch_reply(batch.clone(), 2),
+            Some(vec![accepted.clone(), refused.clone()])
+        );
+        assert_eq!(split_batch_reply(at_first, 2), Some(vec![refused; 2]));
+        assert_eq!(split_batch_reply(batch.clone(), 1), None);
+        assert_eq!(split_batch_reply(batch, 3), None);
+        assert_eq!(split_batch_reply(accepted, 2), None);
     }
 }

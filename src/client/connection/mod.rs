@@ -129,7 +129,7 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.fail("closed by the client");
+        self.shared.close_with_error("closed by the client");
     }
 }
 
@@ -143,23 +143,28 @@ impl Connection {
         settings: &Settings,
     ) -> Result<Self, DialError> {
         let Settings { names, agent, token, tls, local_auth, connect_timeout } = settings;
-        let (token, tls) = (token.current(), tls.current());
+        let (token, tls) = (token.reload_and_get(), tls.reload_and_get());
         let (tls, patience) = (tls.as_ref(), *connect_timeout);
         let id = cluster.lock().unwrap_or_else(PoisonError::into_inner).id();
         let hello = &Hello { cluster: id, token: token.clone(), ..Hello::client(&**agent) };
         let host = addr.rsplit_once(':').map_or(&**addr, |(host, _)| host);
         let is_tls_failure = &AtomicBool::new(false);
         let greeted = reach(names, addr, patience, |at| async move {
-            match timeout(patience, handshake(at, hello, tls.map(|tls| (tls, host)), *local_auth))
-                .await
+            match timeout(
+                patience,
+                connect_and_handshake(at, hello, tls.map(|tls| (tls, host)), *local_auth),
+            )
+            .await
             {
-                Ok(greeted) => greeted.map_err(|error| match tls_failure::describe(&error) {
-                    Some(why) => {
-                        is_tls_failure.store(true, Ordering::Relaxed);
-                        io::Error::other(why)
-                    }
-                    None => error,
-                }),
+                Ok(greeted) => {
+                    greeted.map_err(|error| match tls_failure::describe_tls_error(&error) {
+                        Some(why) => {
+                            is_tls_failure.store(true, Ordering::Relaxed);
+                            io::Error::other(why)
+                        }
+                        None => error,
+                    })
+                }
                 Err(_late) => {
                     let text = format!("no connection within {:.1} s", patience.as_secs_f64());
                     Err(io::Error::new(io::ErrorKind::TimedOut, text))
@@ -222,7 +227,7 @@ impl Connection {
     }
 
     /// Pings the node, and returns whether there is no response one round trip after `until`.
-    pub(crate) async fn ping_goes_unanswered(&self, until: Moment) -> bool {
+    pub(crate) async fn ping_times_out(&self, until: Moment) -> bool {
         let (ping, until) = (Arc::new(Request::Ping), until.after(self.handle.round_trip));
         !matches!(
             self.request(&ping, Route::Direct, until, until).await,
@@ -232,13 +237,13 @@ impl Connection {
 
     /// Returns the cluster's level at the time when the connection was opened.
     #[cfg(feature = "server")]
-    pub(crate) fn level(&self) -> crate::types::Level {
+    pub(crate) fn cluster_level_at_handshake(&self) -> crate::types::Level {
         self.handle.shared.welcome.level
     }
 
     /// Closes the connection and fails all waiting requests.
     pub(crate) fn close(&self) {
-        self.handle.shared.fail("closed by the client");
+        self.handle.shared.close_with_error("closed by the client");
     }
 
     /// Acquires a permit, sends a request, and waits for the response until `until`. While a large
@@ -274,7 +279,7 @@ impl Connection {
                 outcome
             }
             None => {
-                match shared.acquire_permit(until).await {
+                match shared.acquire_in_flight_permit(until).await {
                     Some(true) => {}
                     Some(false) => return RequestOutcome::Lost(shared.not_sent_error()),
                     None => return RequestOutcome::TimedOut { was_sent: false },
@@ -287,9 +292,9 @@ impl Connection {
             }
         };
         match outcome.await {
-            Ok(Outcome::Response(frame)) => {
-                shared.decode(&frame).map_or_else(RequestOutcome::Lost, RequestOutcome::Response)
-            }
+            Ok(Outcome::Response(frame)) => shared
+                .decode_reply(&frame)
+                .map_or_else(RequestOutcome::Lost, RequestOutcome::Response),
             Ok(Outcome::Ended(asked)) => asked,
             Err(_canceled) => RequestOutcome::Lost(ConnectionLost {
                 was_sent: true,
@@ -313,7 +318,7 @@ impl Reader {
 }
 
 /// Connects, sends `HELLO` and reads the response. Also returns the round trip.
-async fn handshake(
+async fn connect_and_handshake(
     addr: SocketAddr,
     hello: &Hello,
     tls: Option<(&Connector, &str)>,
@@ -359,7 +364,7 @@ async fn handshake(
 
 /// Creates a local authentication proof. Keep the proof alive until the node has responded.
 pub(crate) fn local_auth_proof(socket: &TcpStream) -> Option<Proof> {
-    local_auth::prove(socket.local_addr().ok()?, socket.peer_addr().ok()?)
+    local_auth::create_uid_proof(socket.local_addr().ok()?, socket.peer_addr().ok()?)
 }
 
 /// Serves a connection until it closes.
@@ -376,7 +381,7 @@ async fn drive_connection(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, fra
         timer: None,
     };
     let why = poll_fn(|context| driver.poll_connection(context)).await;
-    shared.fail(&why);
+    shared.close_with_error(&why);
 }
 
 /// The connection's task. The task reads responses and detects silence and timeouts. It also writes
@@ -403,11 +408,11 @@ impl Driver {
     fn poll_connection(&mut self, context: &mut Context<'_>) -> Poll<String> {
         self.shared.register_task_waker(context.waker());
         let buffered = self.frames.buffer.len();
-        let end = self.read(context);
+        let end = self.read_frames(context);
         if !self.received.is_empty() {
             self.reset_silence_timer();
             self.shared.record_frame_received();
-            self.shared.deliver(self.received.drain(..));
+            self.shared.deliver_responses(self.received.drain(..));
             if self.sending_until != Moment(0) && self.shared.is_idle() {
                 self.sending_until = Moment(0);
             }
@@ -416,8 +421,8 @@ impl Driver {
         }
         let end = end
             .or_else(|| self.poll_timers(context))
-            .or_else(|| self.shared.write_pending(context));
-        if self.shared.take_socket_drained_flag() {
+            .or_else(|| self.shared.write_until_blocked(context));
+        if self.shared.take_write_progress_flag() {
             self.sending_until = clock::now().after(SILENCE_STEP.saturating_mul(SILENCE_STEPS_MAX));
             self.reset_silence_timer();
         }
@@ -430,7 +435,7 @@ impl Driver {
     }
 
     /// Reads available frames into `received`. Returns the reason if the connection has ended.
-    fn read(&mut self, context: &mut Context<'_>) -> Option<String> {
+    fn read_frames(&mut self, context: &mut Context<'_>) -> Option<String> {
         while let Poll::Ready(read) = self.frames.poll_next(context) {
             match read.transpose() {
                 Some(Ok(frame)) if frame.kind == kind::REJECT => {
@@ -467,7 +472,7 @@ impl Driver {
     /// Handles expired timers. Returns the reason if the node is considered dead.
     fn poll_timers(&mut self, context: &mut Context<'_>) -> Option<String> {
         loop {
-            let next_check_at = self.shared.next_check_at()?;
+            let next_check_at = self.shared.next_timeout_check_at()?;
             let timer = match self.timer.take().filter(|(end, _)| *end == next_check_at) {
                 Some((_, timer)) => timer,
                 None => clock::sleep_until(next_check_at).boxed(),
@@ -484,31 +489,32 @@ impl Driver {
                 self.silent_steps = 0;
             } else if now >= self.step_at {
                 self.step_at = now.after(SILENCE_STEP);
-                if let Some(silence) = self.count_silent_interval() {
+                if let Some(silence) = self.count_silence_and_check_timeout() {
                     return Some(silence);
                 }
             }
             let is_in_transit = !self.frames.buffer.is_empty() || now < self.sending_until;
-            self.is_parked = self.shared.expire(now, self.step_at, is_in_transit).is_none();
+            self.is_parked =
+                self.shared.expire_overdue_requests(now, self.step_at, is_in_transit).is_none();
         }
     }
 
     /// Counts one interval of silence if a response is outstanding. Returns an error message when
     /// the count reaches its limit.
-    fn count_silent_interval(&mut self) -> Option<String> {
+    fn count_silence_and_check_timeout(&mut self) -> Option<String> {
         if self.shared.is_idle() {
             self.silent_steps = 0;
             return None;
         }
         self.silent_steps += 1;
-        let allowed =
-            u64::from(SILENCE_STEPS_MAX).saturating_add(self.shared.extra_timeout_intervals());
+        let allowed = u64::from(SILENCE_STEPS_MAX)
+            .saturating_add(self.shared.extra_silence_timeout_intervals());
         if u64::from(self.silent_steps) >= allowed {
             let silence = SILENCE_STEP.saturating_mul(self.silent_steps);
             return Some(format!("no response for {:.1} s", silence.as_secs_f64()));
         }
         if self.silent_steps == 1 {
-            self.shared.ping();
+            self.shared.enqueue_ping();
         }
         None
     }

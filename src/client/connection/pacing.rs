@@ -46,14 +46,14 @@ impl ProposalLimiter {
         Self(Mutex::new(Queue { limit, admitted: 0, next_ticket: 0, waiters: BTreeMap::new() }))
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn lock_queue(&self) -> MutexGuard<'_, Queue> {
         // A panic never leaves the queue half updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a permit if one is free.
     pub(super) fn try_acquire(&self) -> Option<Permit<'_>> {
-        let mut queue = self.queue();
+        let mut queue = self.lock_queue();
         (queue.admitted < queue.limit).then(|| {
             queue.admitted += 1;
             Permit { pacer: self, ticket: None }
@@ -64,7 +64,7 @@ impl ProposalLimiter {
     /// [`Self::admit_overdue_waiters`] finds that `until` has passed. Safe to cancel.
     pub(super) fn acquire(&self, until: Moment) -> impl Future<Output = Permit<'_>> {
         let (wake, woken) = oneshot::channel();
-        let mut queue = self.queue();
+        let mut queue = self.lock_queue();
         let ticket = queue.next_ticket;
         queue.next_ticket += 1;
         queue.waiters.insert(ticket, Waiter { until, _wake: wake });
@@ -80,7 +80,7 @@ impl ProposalLimiter {
 
     /// Admits the overdue waiters. Returns them, and the earliest deadline of the others.
     pub(super) fn admit_overdue_waiters(&self, now: Moment) -> (Vec<Waiter>, Option<Moment>) {
-        let mut queue = self.queue();
+        let mut queue = self.lock_queue();
         let overdue = queue.waiters.extract_if(.., |_, waiter| waiter.until <= now);
         let overdue: Vec<Waiter> = overdue.map(|(_, waiter)| waiter).collect();
         queue.admitted += overdue.len();
@@ -88,8 +88,8 @@ impl ProposalLimiter {
     }
 
     /// Admits all current and future callers, because no task checks their deadlines any longer.
-    pub(super) fn close(&self) {
-        self.queue().limit = usize::MAX;
+    pub(super) fn admit_all_and_disable(&self) {
+        self.lock_queue().limit = usize::MAX;
         drop(self.admit_overdue_waiters(Moment::NEVER));
     }
 }
@@ -108,7 +108,7 @@ impl Queue {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        let mut queue = self.pacer.queue();
+        let mut queue = self.pacer.lock_queue();
         let cancelled = self.ticket.and_then(|ticket| queue.waiters.remove(&ticket));
         if cancelled.is_none() {
             queue.admitted -= 1;
@@ -139,7 +139,7 @@ mod tests {
 
     /// Returns the number of permits and of waiters.
     fn counts(pacer: &ProposalLimiter) -> (usize, usize) {
-        let queue = pacer.queue();
+        let queue = pacer.lock_queue();
         (queue.admitted, queue.waiters.len())
     }
 
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn overdue_waiter_is_admitted_above_the_limit_and_counts_towards_it() {
+    fn overdue_waiter_is_admitted_above_the_proposal_limit_and_counts_towards_it() {
         let pacer = ProposalLimiter::new(1);
         let permit = pacer.try_acquire().unwrap();
         let [mut patient, mut hasty] = [20, 10].map(|until_ms| join(&pacer, until_ms));
@@ -207,7 +207,7 @@ mod tests {
         let pacer = ProposalLimiter::new(1);
         let _permit = pacer.try_acquire().unwrap();
         let mut waiter = join(&pacer, 10);
-        pacer.close();
+        pacer.admit_all_and_disable();
         assert!(poll(&mut waiter).is_some());
         assert!(poll(&mut join(&pacer, 10)).is_some());
     }

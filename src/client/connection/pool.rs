@@ -86,26 +86,26 @@ impl Pool {
 
     /// Returns a sibling that can replace silent connections. Concurrent callers share it, so a
     /// node that relays many heartbeats opens one set of connections.
-    pub(crate) fn spare_pool(&self) -> Arc<Self> {
-        let forwarding = self.forwarding().clone();
+    pub(crate) fn get_or_create_spare_pool(&self) -> Arc<Self> {
+        let forwarding = self.lock_forwarding().clone();
         let mut shared = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
         shared.upgrade().unwrap_or_else(|| {
             let spare = self.clone_without_connections();
-            *spare.forwarding() = forwarding;
+            *spare.lock_forwarding() = forwarding;
             *shared = Arc::downgrade(&spare);
             spare
         })
     }
 
-    pub(crate) fn last_spurious_silence_timeout(&self) -> MutexGuard<'_, Option<Moment>> {
+    pub(crate) fn lock_last_false_ping_timeout(&self) -> MutexGuard<'_, Option<Moment>> {
         self.last_false_alarm.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces all open connections with those of `spare`. Requests in flight still finish.
     pub(crate) fn replace_connections_with(&self, spare: &Self) {
-        let mut open = spare.slots().clone();
+        let mut open = spare.lock_entries().clone();
         open.retain(|_, slot| matches!(slot, PoolEntry::Connected(_)));
-        let mut slots = self.slots();
+        let mut slots = self.lock_entries();
         if !self.is_closed() {
             slots.retain(|_, slot| matches!(slot, PoolEntry::Dialing(_)));
             slots.extend(open);
@@ -118,24 +118,24 @@ impl Pool {
             PoolEntry::Connected(connection) if !connection.is_idle() => Some(connection.clone()),
             PoolEntry::Connected(_) | PoolEntry::Dialing(_) => None,
         };
-        self.slots().values().filter_map(busy).collect()
+        self.lock_entries().values().filter_map(busy).collect()
     }
 
     /// Locks the cluster state. Never hold the lock across an await, and never take it while the
     /// slots are locked.
-    pub(crate) fn cluster(&self) -> MutexGuard<'_, Cluster> {
+    pub(crate) fn lock_cluster(&self) -> MutexGuard<'_, Cluster> {
         self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<Addr, PoolEntry>> {
+    fn lock_entries(&self) -> MutexGuard<'_, BTreeMap<Addr, PoolEntry>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn dial_failures(&self) -> MutexGuard<'_, DialFailures> {
+    pub(crate) fn lock_dial_failures(&self) -> MutexGuard<'_, DialFailures> {
         self.dial_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn forwarding(&self) -> MutexGuard<'_, Forwarding> {
+    pub(crate) fn lock_forwarding(&self) -> MutexGuard<'_, Forwarding> {
         self.forwarding.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -144,28 +144,30 @@ impl Pool {
     /// - the first node's rejection
     /// - the number of nodes found
     /// - `true` if the credentials include a token
-    pub(crate) fn rejections(
+    pub(crate) fn auth_rejections_since(
         &self,
         nodes: &[Addr],
         since: Moment,
     ) -> Option<(Refusal, usize, bool)> {
-        let token = self.settings.token.current();
-        let faults = self.dial_failures();
-        let mut all = nodes.iter().filter_map(|addr| faults.rejection(addr, token.as_ref(), since));
+        let token = self.settings.token.reload_and_get();
+        let faults = self.lock_dial_failures();
+        let mut all = nodes
+            .iter()
+            .filter_map(|addr| faults.token_rejection_since(addr, token.as_ref(), since));
         Some((all.next()?.clone(), 1 + all.count(), token.is_some()))
     }
 
     /// Returns the rejection if this node rejected the current credentials at or after `since`.
-    pub(crate) fn rejection_by(&self, addr: &str, since: Moment) -> Option<Refusal> {
+    pub(crate) fn auth_rejection_from(&self, addr: &str, since: Moment) -> Option<Refusal> {
         // Return early to avoid reading the token file. The leader usually has no recorded failure.
-        self.dial_failures().get(addr, clock::now())?;
-        self.rejections(&[addr.into()], since).map(|(refusal, ..)| refusal)
+        self.lock_dial_failures().recent_error(addr, clock::now())?;
+        self.auth_rejections_since(&[addr.into()], since).map(|(refusal, ..)| refusal)
     }
 
     /// Returns whether the token has changed since the connection was opened. After a token change,
     /// requests use new connections.
-    pub(crate) fn has_outdated_token(&self, connection: &Connection) -> bool {
-        let token = self.settings.token.current();
+    pub(crate) fn retire_connections_if_token_changed(&self, connection: &Connection) -> bool {
+        let token = self.settings.token.reload_and_get();
         self.retire_old_token_connections(token.as_ref());
         connection.token() != token.as_ref()
     }
@@ -174,7 +176,7 @@ impl Pool {
     /// that registered it, so all its connections must use the same token. Requests in flight still
     /// finish.
     fn retire_old_token_connections(&self, token: Option<&Secret>) {
-        self.slots()
+        self.lock_entries()
             .retain(|_, slot| !matches!(slot, PoolEntry::Connected(open) if open.token() != token));
     }
 
@@ -186,26 +188,29 @@ impl Pool {
     /// Records a `NOT_LEADER` redirect from `follower` to `leader`. Returns `true` if the leader is
     /// known to be unreachable. The client then forwards its requests.
     pub(crate) fn on_redirect(&self, follower: &Addr, leader: &LeaderHint, now: Moment) -> bool {
-        let fault = self.dial_failures().get(&leader.addr, now).map(|error| error.kind.clone());
+        let fault = self
+            .lock_dial_failures()
+            .recent_error(&leader.addr, now)
+            .map(|error| error.kind.clone());
         let responds =
             matches!(fault, Some(DialErrorKind::Busy | DialErrorKind::Unauthenticated { .. }));
         if responds || self.is_connected_to(leader) {
-            self.forwarding().on_leader_reached();
+            self.lock_forwarding().on_leader_reached();
             return false;
         }
         // With port forwarding, a follower may even be reached at the leader's advertised address.
         let is_outside = **follower == *leader.addr
-            || fault.is_some() && !self.cluster().has_reached_advertised_addr();
-        let mut forwarding = self.forwarding();
+            || fault.is_some() && !self.lock_cluster().has_reached_advertised_addr();
+        let mut forwarding = self.lock_forwarding();
         forwarding.on_redirect(follower, leader, is_outside, now);
         forwarding.forwarding_follower().is_some()
     }
 
     /// Returns whether requests are being forwarded. During forwarding, this method also moves
     /// reachable nodes to the front of `addrs`, so that requests do not wait for dead addresses.
-    pub(crate) fn order_for_forwarding(&self, addrs: &mut [Addr]) -> bool {
-        let mut forwarding = self.forwarding();
-        if forwarding.unreached_leader().is_some_and(|leader| self.is_connected_to(leader)) {
+    pub(crate) fn reorder_if_forwarding(&self, addrs: &mut [Addr]) -> bool {
+        let mut forwarding = self.lock_forwarding();
+        if forwarding.unreachable_leader().is_some_and(|leader| self.is_connected_to(leader)) {
             forwarding.on_leader_reached();
         }
         let Some(via) = forwarding.forwarding_follower() else { return false };
@@ -217,20 +222,21 @@ impl Pool {
 
     /// Starts connecting to each address that has no connection, without waiting.
     pub(crate) fn dial_in_background(self: &Arc<Self>, addrs: &[Addr]) {
-        let leader = self.forwarding().unreached_leader().map(|hint| hint.addr.as_str().into());
+        let leader =
+            self.lock_forwarding().unreachable_leader().map(|hint| hint.addr.as_str().into());
         for addr in addrs.iter().chain(&leader) {
-            self.slot(addr);
+            self.get_or_dial(addr);
         }
     }
 
     /// Starts connecting to every known node.
     pub(crate) fn dial_all(self: &Arc<Self>) {
-        let addrs = self.cluster().addrs();
+        let addrs = self.lock_cluster().addrs();
         self.dial_in_background(&addrs);
     }
 
     /// Describes a timeout while connecting to these nodes.
-    pub(crate) fn timeout_message(&self, addrs: &[Addr]) -> String {
+    pub(crate) fn connect_timeout_message(&self, addrs: &[Addr]) -> String {
         let why = format!("no connection to {} in time", addrs.join(", "));
         let unanswered = addrs.iter().find(|addr| self.settings.names.is_unanswered(addr));
         let silence = unanswered.map(|addr| format!(": no response from a name server for {addr}"));
@@ -248,7 +254,7 @@ impl Pool {
     /// Closes all connections and prevents new ones.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        for slot in std::mem::take(&mut *self.slots()).into_values() {
+        for slot in std::mem::take(&mut *self.lock_entries()).into_values() {
             if let PoolEntry::Connected(connection) = slot {
                 connection.close();
             }
@@ -257,7 +263,7 @@ impl Pool {
 
     /// Returns the connection to `addr` if it is usable.
     pub(crate) fn existing_connection(&self, addr: &Addr) -> Option<Connection> {
-        match self.slots().get(addr) {
+        match self.lock_entries().get(addr) {
             Some(PoolEntry::Connected(connection)) if !connection.is_broken() => {
                 Some(connection.clone())
             }
@@ -267,11 +273,11 @@ impl Pool {
 
     /// Returns the connection to the known leader if it is usable and requests are not forwarded.
     /// In that case, also credits the retry budget for one call.
-    pub(crate) fn begin_call_to_leader(&self) -> Option<Connection> {
-        if self.is_closed() || self.forwarding().unreached_leader().is_some() {
+    pub(crate) fn leader_connection_for_new_call(&self) -> Option<Connection> {
+        if self.is_closed() || self.lock_forwarding().unreachable_leader().is_some() {
             return None;
         }
-        let mut cluster = self.cluster();
+        let mut cluster = self.lock_cluster();
         let connection = self.existing_connection(cluster.leader()?)?;
         cluster.credit_retry_budget();
         Some(connection)
@@ -289,7 +295,7 @@ impl Pool {
         let mut failures: Vec<DialError> = Vec::new();
         let mut rest = addrs.iter();
         loop {
-            match rest.next().map(|addr| self.slot(addr)) {
+            match rest.next().map(|addr| self.get_or_dial(addr)) {
                 Some(PoolEntry::Connected(connection)) => return Ok(connection),
                 Some(PoolEntry::Dialing(dial)) => dials.push(dial),
                 None if dials.is_empty() => return Err(failures),
@@ -311,8 +317,8 @@ impl Pool {
     }
 
     /// Returns the slot for `addr`, and starts connecting if necessary.
-    fn slot(self: &Arc<Self>, addr: &Addr) -> PoolEntry {
-        let mut slots = self.slots();
+    fn get_or_dial(self: &Arc<Self>, addr: &Addr) -> PoolEntry {
+        let mut slots = self.lock_entries();
         match slots.get(addr) {
             Some(PoolEntry::Connected(connection)) if connection.is_broken() => {}
             Some(slot) => return slot.clone(),
@@ -339,29 +345,29 @@ impl Pool {
     ) -> Result<Connection, DialError> {
         match &outcome {
             Ok(connection) => {
-                self.dial_failures().record_success(addr);
-                let mut forwarding = self.forwarding();
+                self.lock_dial_failures().record_success(addr);
+                let mut forwarding = self.lock_forwarding();
                 let is_leader =
                     |leader: &LeaderHint| *leader.addr == **addr && leader.id == connection.node();
-                if forwarding.unreached_leader().is_some_and(is_leader) {
+                if forwarding.unreachable_leader().is_some_and(is_leader) {
                     forwarding.on_leader_reached();
                 }
                 drop(forwarding);
                 self.retire_old_token_connections(connection.token());
-                self.slots().insert(addr.clone(), PoolEntry::Connected(connection.clone()));
+                self.lock_entries().insert(addr.clone(), PoolEntry::Connected(connection.clone()));
             }
             Err(error) => {
                 // Warn, because a worker retries indefinitely and would otherwise be idle without
                 // explanation.
-                let warns = self.dial_failures().record_failure(addr, error, clock::now());
+                let warns = self.lock_dial_failures().record_failure(addr, error, clock::now());
                 let level = if warns { log::Level::Warn } else { log::Level::Debug };
                 let advice = match error.kind == DialErrorKind::Incompatible {
                     true => " (after a restore, restart this program)",
                     false => "",
                 };
                 log::log!(level, "cannot connect to {}{advice}", error.why);
-                self.cluster().failed(addr, clock::now());
-                self.slots().remove(addr);
+                self.lock_cluster().failed(addr, clock::now());
+                self.lock_entries().remove(addr);
             }
         }
         if self.is_closed() {

@@ -6,22 +6,22 @@ use crate::phrases::TLS_FAILURE;
 
 /// Describes a TLS error, or returns `None` for other errors. In TLS 1.3, a node rejects a client
 /// certificate after the handshake, so the client sees the error on its first read.
-pub(crate) fn describe(error: &io::Error) -> Option<String> {
+pub(crate) fn describe_tls_error(error: &io::Error) -> Option<String> {
     // rustls uses `InvalidData` for all protocol and certificate errors. Sockets never return
     // `InvalidData`.
     (error.kind() == io::ErrorKind::InvalidData).then(|| {
-        format!("{TLS_FAILURE}: {}", rejected_certificate(error).unwrap_or(error.to_string()))
+        format!("{TLS_FAILURE}: {}", describe_cert_rejection(error).unwrap_or(error.to_string()))
     })
 }
 
 /// Describes an error on a connection that may be encrypted.
 #[cfg(feature = "server")]
 pub(crate) fn describe_io_or_tls_error(error: &io::Error, is_encrypted: bool) -> String {
-    describe(error).filter(|_| is_encrypted).unwrap_or_else(|| error.to_string())
+    describe_tls_error(error).filter(|_| is_encrypted).unwrap_or_else(|| error.to_string())
 }
 
 #[cfg(feature = "tls")]
-fn rejected_certificate(error: &io::Error) -> Option<String> {
+fn describe_cert_rejection(error: &io::Error) -> Option<String> {
     use rustls::AlertDescription as Alert;
 
     let rustls::Error::AlertReceived(alert) = error.get_ref()?.downcast_ref()? else { return None };
@@ -43,6 +43,6 @@ fn rejected_certificate(error: &io::Error) -> Option<String> {
 }
 
 #[cfg(not(feature = "tls"))]
-fn rejected_certificate(_error: &io::Error) -> Option<String> {
+fn describe_cert_rejection(_error: &io::Error) -> Option<String> {
     None
 }

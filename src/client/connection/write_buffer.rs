@@ -52,7 +52,7 @@ impl WriteBuffer {
 
     /// Appends the frame for one request or for several merged submits, and returns its size. After
     /// an error, the buffer is unchanged.
-    pub(super) fn push(
+    pub(super) fn push_frame(
         &mut self,
         corr: u32,
         requests: &[Arc<Request>],
@@ -61,19 +61,21 @@ impl WriteBuffer {
         let Self { codec, bytes, .. } = self;
         let former = bytes.len();
         match (requests, route) {
-            ([request], Route::Forwarded) => forward::encode(request, corr, codec, bytes)?,
+            ([request], Route::Forwarded) => {
+                forward::encode_forwarded(request, corr, codec, bytes)?
+            }
             ([request], Route::Direct | Route::Mergeable) => request.encode(corr, codec, bytes)?,
             (submits, _) => {
                 let jobs = submits.iter().map(|submit| merging::mergeable_job(submit));
                 let jobs: Vec<_> = jobs.map(|job| job.expect("only jobs are merged")).collect();
-                Request::encode_batch(&jobs, corr, codec, bytes)?;
+                Request::encode_submit_batch(&jobs, corr, codec, bytes)?;
             }
         }
         Ok(bytes.len() - former)
     }
 
     /// Writes as many bytes as the socket accepts.
-    pub(super) fn write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(super) fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.bytes.is_empty() {
             return Poll::Ready(Ok(()));
         }
@@ -90,7 +92,7 @@ impl WriteBuffer {
     }
 
     /// Writes the bytes that the TLS layer still holds.
-    pub(super) fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(super) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 }

@@ -65,10 +65,10 @@ pub(crate) fn request_with_dns_cache(
             false => "no response in time",
         }
     })?;
-    parse(&String::from_utf8_lossy(&answer.map_err(|error| error.to_string())?))
+    parse_response(&String::from_utf8_lossy(&answer.map_err(|error| error.to_string())?))
 }
 
-fn parse(answer: &str) -> Result<(u16, String), String> {
+fn parse_response(answer: &str) -> Result<(u16, String), String> {
     if answer.is_empty() {
         return Err("it closed the connection".into());
     }
@@ -84,9 +84,18 @@ mod tests {
 
     #[test]
     fn non_http_response_is_rejected() {
-        assert_eq!(parse("HTTP/1.1 200 OK\r\nA: b\r\n\r\nready\n"), Ok((200, "ready\n".into())));
-        assert_eq!(parse("HTTP/1.1 503 Service Unavailable\r\n\r\n"), Ok((503, String::new())));
-        assert_eq!(parse("SSH-2.0-OpenSSH_9.2 200 OK"), Err("SSH-2.0-OpenSSH_9.2 200 OK".into()));
-        assert!(parse("").unwrap_err().contains("closed"));
+        assert_eq!(
+            parse_response("HTTP/1.1 200 OK\r\nA: b\r\n\r\nready\n"),
+            Ok((200, "ready\n".into()))
+        );
+        assert_eq!(
+            parse_response("HTTP/1.1 503 Service Unavailable\r\n\r\n"),
+            Ok((503, String::new()))
+        );
+        assert_eq!(
+            parse_response("SSH-2.0-OpenSSH_9.2 200 OK"),
+            Err("SSH-2.0-OpenSSH_9.2 200 OK".into())
+        );
+        assert!(parse_response("").unwrap_err().contains("closed"));
     }
 }

@@ -5,7 +5,7 @@ use serde::ser::{self, Error as _};
 use serde_json::Error;
 
 /// Fails with the path of the first number that JSON cannot represent.
-pub(in crate::client) fn check<T: Serialize + ?Sized>(value: &T) -> Result<(), String> {
+pub(in crate::client) fn reject_non_finite<T: Serialize + ?Sized>(value: &T) -> Result<(), String> {
     serde_path_to_error::serialize(value, FloatCheck).map_err(|error| error.to_string())
 }
 
@@ -118,8 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_not_finite_is_found_at_any_depth() {
-        let check = |shape| check(&BTreeMap::from([("a", shape)]));
+    fn non_finite_float_is_rejected_at_any_depth() {
+        let check = |shape| reject_non_finite(&BTreeMap::from([("a", shape)]));
         assert_eq!(check(Shape::Circle { radius: None }), Ok(()));
         assert_eq!(check(Shape::Points(vec![(u128::MAX, f64::MAX)])), Ok(()));
         let error = check(Shape::Circle { radius: Some(f32::NAN) }).unwrap_err();

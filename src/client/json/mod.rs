@@ -62,20 +62,20 @@ impl Job {
     {
         let payload = encode(value)
             .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
-        Ok(Self::with_encoded_payload(queue, payload))
+        Ok(Self::with_payload_and_max_output(queue, payload))
     }
 
     /// Creates a job that waits for `previous`. Its JSON handler receives that job's result.
     #[must_use]
     pub fn chain(queue: impl Into<String>, previous: JobId) -> Self {
-        Self::with_encoded_payload(queue, "{}").meta(TASK_INPUT, CHAIN).after([previous])
+        Self::with_payload_and_max_output(queue, "{}").meta(TASK_INPUT, CHAIN).after([previous])
     }
 
     /// Creates a job whose JSON handler receives a list of results. Submit the job with
     /// [`Client::submit_fan_in`], or name existing jobs in order with [`Job::after`].
     #[must_use]
     pub fn fan_in(queue: impl Into<String>) -> Self {
-        Self::with_encoded_payload(queue, "{}").meta(TASK_INPUT, FAN_IN)
+        Self::with_payload_and_max_output(queue, "{}").meta(TASK_INPUT, FAN_IN)
     }
 
     /// Names the task to run, for [`Worker::task`](crate::Worker::task) or for a worker of the
@@ -87,7 +87,7 @@ impl Job {
         self.meta(TASK, name)
     }
 
-    fn with_encoded_payload(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
+    fn with_payload_and_max_output(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         Self::payload(queue, payload).keep_output(KEEP_OUTPUT_BYTES_MAX)
     }
 }
@@ -186,18 +186,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_that_cannot_be_serialized_is_rejected_with_its_field() {
+    fn serialization_error_names_the_payload_field() {
         let value = BTreeMap::from([("prices", BTreeMap::from([((1, 2), 3)]))]);
         let error = Job::json("pay", &value).unwrap_err().to_string();
         assert!(error.starts_with("cannot serialize the payload: prices"), "{error}");
     }
 
     #[test]
-    fn floats_round_trip_or_the_submit_fails() {
+    fn finite_floats_round_trip_and_others_are_rejected() {
         let mut rng = fastrand::Rng::with_seed(1);
         let random = std::iter::repeat_with(|| f64::from_bits(rng.u64(..))).take(10_000);
         for number in random.chain([f64::NAN, f64::INFINITY, -0.0]) {
-            let checked = finite_floats::check(&Some(number));
+            let checked = finite_floats::reject_non_finite(&Some(number));
             assert_eq!(checked.is_ok(), number.is_finite(), "{number}");
             if number.is_finite() {
                 let arrived: f64 = decode(&encode(&number).unwrap()).unwrap();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn text_after_the_value_is_rejected() {
+    fn trailing_text_after_json_is_rejected() {
         assert_eq!(decode::<u8>(b" 1\n"), Ok(1));
         assert!(decode::<u8>(b"1 2").unwrap_err().message.starts_with("trailing characters"));
     }

@@ -40,11 +40,12 @@ impl Client {
         &self,
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
-        let (valid, results) = validate(jobs.into_iter());
-        let (client, keys) = (self.clone(), Key::from_jobs(valid.iter().map(|(_, job)| job)));
+        let (valid, results) = validate_jobs(jobs.into_iter());
+        let (client, keys) =
+            (self.clone(), Key::ordering_keys_for_jobs(valid.iter().map(|(_, job)| job)));
         let submit =
             async move { client.send_batch(valid, results, &mut RejectedGroups::new()).await };
-        self.run_in_order(keys, submit).await
+        self.run_after_earlier_submits(keys, submit).await
     }
 
     /// Like [`Client::submit_batch`], for one part of a longer batch. All parts share `rejected`.
@@ -55,7 +56,7 @@ impl Client {
         jobs: impl IntoIterator<Item = J>,
         rejected: &mut RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
-        let (valid, results) = validate(jobs.into_iter());
+        let (valid, results) = validate_jobs(jobs.into_iter());
         self.send_batch(valid, results, rejected).await
     }
 
@@ -67,14 +68,14 @@ impl Client {
     ) -> Result<Results, Error> {
         let mut first_error = None;
         let mut any_succeeded = valid.is_empty();
-        for mut chunk in chunks(valid) {
+        for mut chunk in split_into_chunks(valid) {
             skip_rejected_groups(&mut chunk, rejected, &mut results);
             if chunk.is_empty() {
                 continue;
             }
             let grouped = chunk.iter().filter(|(_, job)| has_group(job));
             let grouped: Vec<(usize, NewJob)> = grouped.cloned().collect();
-            match self.submit_chunk(chunk, &mut results).await {
+            match self.submit_chunk_with_retries(chunk, &mut results).await {
                 Ok(()) => any_succeeded = true,
                 Err(error) => first_error = first_error.or(Some(error)),
             }
@@ -109,8 +110,8 @@ impl Client {
     ) -> Result<Vec<Submitted>, Error> {
         let jobs = jobs.into_iter().map(|job| job.into().into_new());
         let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
-        let (client, keys) = (self.clone(), Key::from_jobs(&jobs));
-        self.run_in_order(keys, async move { client.send_atomic(jobs).await }).await
+        let (client, keys) = (self.clone(), Key::ordering_keys_for_jobs(&jobs));
+        self.run_after_earlier_submits(keys, async move { client.send_atomic(jobs).await }).await
     }
 
     /// Like [`Client::submit_atomic`], but does not wait for concurrent submits.
@@ -138,7 +139,7 @@ impl Client {
     }
 
     /// Sends one chunk, retrying until every job has a final result or the deadline passes.
-    async fn submit_chunk(
+    async fn submit_chunk_with_retries(
         &self,
         mut chunk: Vec<(usize, NewJob)>,
         results: &mut [Result<Submitted, Refusal>],
@@ -148,7 +149,7 @@ impl Client {
         loop {
             let (places, jobs): (Vec<usize>, Vec<NewJob>) = chunk.into_iter().unzip();
             let request = Arc::new(Request::SubmitBatch(jobs));
-            let reply = self.call_until(Arc::clone(&request), None, deadline).await;
+            let reply = self.call_with_deadline(Arc::clone(&request), None, deadline).await;
             let answered = reply.and_then(|reply| {
                 if let Reply::SubmittedBatch(answered) = reply {
                     Ok(answered)
@@ -199,12 +200,12 @@ impl Client {
 
 /// Returns the valid jobs with their positions, and a result for every job. The result of a valid
 /// job is a placeholder, which is replaced when the job is sent or withheld.
-fn validate<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)>, Results) {
+fn validate_jobs<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)>, Results) {
     let (count, _) = jobs.size_hint();
     let (mut valid, mut results) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for job in jobs {
         let queue = valid.last().map(|(_, job): &(usize, NewJob)| &job.queue);
-        results.push(Err(match job.into().into_new_reusing_queue_name(queue) {
+        results.push(Err(match job.into().into_new_job_reusing_queue_name(queue) {
             Ok(job) => {
                 valid.push((results.len(), job));
                 Refusal::unavailable(String::new())
@@ -227,8 +228,8 @@ fn drop_superseded_retries<'a>(
     }
     let accepted = sent.filter(|(at, _)| results.get(*at).is_some_and(Result::is_ok));
     let last: BTreeMap<Key, usize> =
-        accepted.filter_map(|(at, job)| Some((Key::unique(job)?, at))).collect();
-    again.retain(|(at, job)| Key::unique(job).and_then(|key| last.get(&key)) < Some(at));
+        accepted.filter_map(|(at, job)| Some((Key::from_unique_key(job)?, at))).collect();
+    again.retain(|(at, job)| Key::from_unique_key(job).and_then(|key| last.get(&key)) < Some(at));
 }
 
 fn has_group(job: &NewJob) -> bool {
@@ -259,7 +260,7 @@ fn skip_rejected_groups(
 
 /// Splits jobs into requests of at most [`BATCH_JOBS_MAX`] jobs and [`BATCH_BYTES`] bytes. A larger
 /// job gets its own request.
-fn chunks(jobs: Vec<(usize, NewJob)>) -> Vec<Vec<(usize, NewJob)>> {
+fn split_into_chunks(jobs: Vec<(usize, NewJob)>) -> Vec<Vec<(usize, NewJob)>> {
     let total_bytes: usize = jobs.iter().map(|(_, job)| job_bytes_max(job)).sum();
     if (1..=BATCH_JOBS_MAX).contains(&jobs.len()) && total_bytes <= BATCH_BYTES {
         return vec![jobs];
@@ -305,15 +306,20 @@ mod tests {
 
     #[test]
     fn batch_is_split_by_count_and_bytes_in_order() {
-        let many = chunks((0..300).map(|at| job(at, 10)).collect());
+        let many = split_into_chunks((0..300).map(|at| job(at, 10)).collect());
         let counts: Vec<usize> = many.iter().map(Vec::len).collect();
         assert_eq!(counts, [128, 128, 44]);
         assert!(many.iter().flatten().map(|(at, _)| *at).eq(0..300));
-        let large =
-            chunks(vec![job(0, 10), job(1, 1 << 20), job(2, 10), job(3, 500_000), job(4, 600_000)]);
+        let large = split_into_chunks(vec![
+            job(0, 10),
+            job(1, 1 << 20),
+            job(2, 10),
+            job(3, 500_000),
+            job(4, 600_000),
+        ]);
         let counts: Vec<usize> = large.iter().map(Vec::len).collect();
         assert_eq!(counts, [1, 1, 2, 1]);
-        assert_eq!(chunks(Vec::new()).len(), 0);
+        assert_eq!(split_into_chunks(Vec::new()).len(), 0);
     }
 
     #[test]
@@ -329,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_outcome_survives_later_rejections() {
+    fn unknown_outcome_survives_overload_but_not_an_id_conflict() {
         let unknown = Err(Refusal::deadline_exceeded());
         let full = preserve_unknown_outcome(&unknown, Err(Refusal::exhausted("full", 5)));
         assert!(full.is_err_and(|refusal| refusal.unknown));

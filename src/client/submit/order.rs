@@ -24,17 +24,20 @@ pub(in crate::client) enum Key {
 }
 
 impl Key {
-    pub(in crate::client) fn from_jobs<'a>(
+    pub(in crate::client) fn ordering_keys_for_jobs<'a>(
         jobs: impl IntoIterator<Item = &'a NewJob>,
     ) -> BTreeSet<Self> {
         let keys = jobs.into_iter().filter_map(|job| {
             let group = job.options.as_ref()?.group.clone();
-            Some([group.map(|group| Self::Group(job.queue.clone(), group)), Self::unique(job)])
+            Some([
+                group.map(|group| Self::Group(job.queue.clone(), group)),
+                Self::from_unique_key(job),
+            ])
         });
         keys.flatten().flatten().collect()
     }
 
-    pub(super) fn unique(job: &NewJob) -> Option<Self> {
+    pub(super) fn from_unique_key(job: &NewJob) -> Option<Self> {
         let key = job.options.as_ref()?.unique.clone()?;
         Some(Self::Unique(job.queue.clone(), key))
     }
@@ -84,8 +87,12 @@ pub(super) enum WaitOutcome {
 
 impl SubmitOrder {
     /// Adds a submit behind the others. With a `job`, it may share a request.
-    pub(super) fn join(self: &Arc<Self>, keys: BTreeSet<Key>, job: Option<NewJob>) -> OrderGuard {
-        let mut state = self.state();
+    pub(super) fn enqueue(
+        self: &Arc<Self>,
+        keys: BTreeSet<Key>,
+        job: Option<NewJob>,
+    ) -> OrderGuard {
+        let mut state = self.lock_state();
         let (number, mut blocked_keys) = (state.next_number, 0);
         state.next_number += 1;
         for key in &keys {
@@ -100,22 +107,26 @@ impl SubmitOrder {
     }
 
     /// Ends a submit's part in a shared request. Without a result, it waits for its turn again.
-    pub(super) fn resolve(&self, number: u64, result: Option<Result<Submitted, Error>>) {
-        let waker = self.state().submits.get_mut(&number).and_then(|submit| {
+    pub(super) fn complete_or_requeue(
+        &self,
+        number: u64,
+        result: Option<Result<Submitted, Error>>,
+    ) {
+        let waker = self.lock_state().submits.get_mut(&number).and_then(|submit| {
             (submit.is_shared, submit.result) = (false, result);
             submit.waker.take()
         });
         waker.into_iter().for_each(Waker::wake);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl State {
     /// Returns the jobs of submit `first` and of those that can follow it in one request.
-    fn jobs_for_shared_request(&self, first: u64, bytes_max: usize) -> Vec<(u64, NewJob)> {
+    fn jobs_to_send_together(&self, first: u64, bytes_max: usize) -> Vec<(u64, NewJob)> {
         let key = self.submits.get(&first).and_then(|submit| submit.keys.first());
         let lane = key.and_then(|key| self.submits_by_key.get(key)).filter(|lane| lane.len() > 1);
         let (mut jobs, mut bytes) = (BTreeMap::new(), 0);
@@ -138,7 +149,7 @@ impl State {
 impl OrderGuard {
     pub(super) async fn wait_for_turn(&self, deadline: Moment) -> WaitOutcome {
         let turn = |cx: &mut Context<'_>| {
-            self.poll(cx, |submit| (submit.blocked_keys == 0).then_some(WaitOutcome::First))
+            self.poll_outcome(cx, |submit| (submit.blocked_keys == 0).then_some(WaitOutcome::First))
         };
         if let Some(turn) = clock::timeout_at(deadline, poll_fn(turn)).await {
             return turn;
@@ -147,16 +158,16 @@ impl OrderGuard {
             submit.job = None;
             Some(WaitOutcome::TimedOut)
         };
-        poll_fn(|cx| self.poll(cx, withdraw)).await
+        poll_fn(|cx| self.poll_outcome(cx, withdraw)).await
     }
 
     /// Asks `decide` unless a shared request is in flight or has decided the submit.
-    fn poll(
+    fn poll_outcome(
         &self,
         cx: &Context<'_>,
         decide: impl Fn(&mut QueuedSubmit) -> Option<WaitOutcome>,
     ) -> Poll<WaitOutcome> {
-        let mut state = self.order.state();
+        let mut state = self.order.lock_state();
         let submit = state.submits.get_mut(&self.number).expect("a ticket has an entry");
         submit.waker = Some(cx.waker().clone());
         let turn = match submit.result.take() {
@@ -171,14 +182,15 @@ impl OrderGuard {
     }
 
     /// Takes the jobs for a request that this submit, which must be first, shares with later ones.
-    /// The caller must pass each number to [`SubmitOrder::resolve`]. Returns `None` if it is alone.
+    /// The caller must pass each number to [`SubmitOrder::complete_or_requeue`]. Returns `None` if
+    /// it is alone.
     pub(super) fn take_jobs_to_send_together(
         &self,
         bytes_max: usize,
     ) -> Option<Vec<(u64, NewJob)>> {
-        let mut state = self.order.state();
-        let jobs = Some(state.jobs_for_shared_request(self.number, bytes_max))
-            .filter(|it| it.len() > 1)?;
+        let mut state = self.order.lock_state();
+        let jobs =
+            Some(state.jobs_to_send_together(self.number, bytes_max)).filter(|it| it.len() > 1)?;
         for (number, _) in &jobs {
             state.submits.entry(*number).and_modify(|submit| submit.is_shared = true);
         }
@@ -188,7 +200,7 @@ impl OrderGuard {
 
 impl Drop for OrderGuard {
     fn drop(&mut self) {
-        let (mut guard, mut wakers) = (self.order.state(), Vec::new());
+        let (mut guard, mut wakers) = (self.order.lock_state(), Vec::new());
         let State { submits, submits_by_key, .. } = &mut *guard;
         for key in submits.remove(&self.number).into_iter().flat_map(|submit| submit.keys) {
             let Some(lane) = submits_by_key.get_mut(&key) else { continue };

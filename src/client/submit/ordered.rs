@@ -32,14 +32,14 @@ impl Client {
     ) -> BoxFuture<'static, Result<Reply, Error>> {
         let (client, order, began) = (self.clone(), Arc::clone(order), clock::now());
         let (ticket, deadline) =
-            (order.join(keys, Some(job.clone())), began.after(self.request_timeout));
+            (order.enqueue(keys, Some(job.clone())), began.after(self.request_timeout));
         let submit = async move {
             let mut has_shared = false;
             loop {
                 match ticket.wait_for_turn(deadline).await {
                     WaitOutcome::First if clock::now() < deadline => {}
                     WaitOutcome::First | WaitOutcome::TimedOut => {
-                        return Err(timeout_error(vec![job.id], began));
+                        return Err(ordering_wait_timeout_error(vec![job.id], began));
                     }
                     WaitOutcome::Resolved(result) => return result.map(Reply::Submitted),
                 }
@@ -49,19 +49,19 @@ impl Client {
                 let Some(jobs) = shared else { break };
                 has_shared = true;
                 // The other submits need the response even if this one is dropped.
-                tasks::spawn(client.clone().send_shared_request(
+                tasks::spawn(client.clone().send_merged_submits(
                     Arc::clone(&order),
                     jobs,
                     deadline,
                 ));
             }
-            client.call_until(Request::SubmitJob(job), None, deadline).await
+            client.call_with_deadline(Request::SubmitJob(job), None, deadline).await
         };
         run_detached(submit.boxed()).boxed()
     }
 
     /// Runs `submit` once the earlier submits with any of these keys have finished.
-    pub(in crate::client) async fn run_in_order<T: Send + 'static>(
+    pub(in crate::client) async fn run_after_earlier_submits<T: Send + 'static>(
         &self,
         keys: BTreeSet<Key>,
         submit: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -69,18 +69,18 @@ impl Client {
         let Some(order) = self.order.as_ref().filter(|_| !keys.is_empty()) else {
             return submit.await;
         };
-        let (ticket, began) = (order.join(keys, None), clock::now());
+        let (ticket, began) = (order.enqueue(keys, None), clock::now());
         let deadline = began.after(self.request_timeout);
         let submit = async move {
             let WaitOutcome::First = ticket.wait_for_turn(deadline).await else {
-                return Err(timeout_error(Vec::new(), began));
+                return Err(ordering_wait_timeout_error(Vec::new(), began));
             };
             submit.await
         };
         run_detached(submit.boxed()).await
     }
 
-    async fn send_shared_request(
+    async fn send_merged_submits(
         self,
         order: Arc<SubmitOrder>,
         jobs: Vec<(u64, NewJob)>,
@@ -88,16 +88,16 @@ impl Client {
     ) {
         let (numbers, jobs): (Vec<u64>, Vec<NewJob>) = jobs.into_iter().unzip();
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
-        let mut decisions = match self.call_until(Request::SubmitBatch(jobs), None, deadline).await
-        {
-            Ok(Reply::SubmittedBatch(results)) => resolutions_from_results(&ids, results),
-            Ok(_) => resolutions_from_error(&ids, &unexpected_reply()),
-            Err(error) => resolutions_from_error(&ids, &error),
-        };
+        let mut decisions =
+            match self.call_with_deadline(Request::SubmitBatch(jobs), None, deadline).await {
+                Ok(Reply::SubmittedBatch(results)) => outcomes_from_results(&ids, results),
+                Ok(_) => outcomes_from_error(&ids, &unexpected_reply()),
+                Err(error) => outcomes_from_error(&ids, &error),
+            };
         // Backwards, so that the first submit finds the others ready for its next request.
         decisions.resize(numbers.len(), None);
         for (number, decision) in numbers.into_iter().zip(decisions).rev() {
-            order.resolve(number, decision);
+            order.complete_or_requeue(number, decision);
         }
     }
 }
@@ -115,7 +115,7 @@ async fn run_detached<T: Send + 'static>(mut submit: BoxFuture<'static, T>) -> T
 
 /// Interprets the results of a shared request. A job is not resent if it would then follow a later
 /// job.
-fn resolutions_from_results(
+fn outcomes_from_results(
     ids: &[JobId],
     results: Vec<Result<Submitted, Refusal>>,
 ) -> Vec<Resolution> {
@@ -128,7 +128,7 @@ fn resolutions_from_results(
             Err(refusal) => Refusal { item: None, ..refusal },
         };
         let story = Story { attempts: 1, last: refusal.to_string(), ..Story::default() };
-        let story = Box::new(error_context_for_jobs(vec![*id], story));
+        let story = Box::new(submit_error_context(vec![*id], story));
         if refusal.unknown {
             return Some(Err(Error::Unknown(story)));
         }
@@ -140,7 +140,7 @@ fn resolutions_from_results(
 
 /// Interprets the failure of a whole shared request, which had the first job's deadline. A
 /// permanent rejection may be due to any job, so each is resent.
-fn resolutions_from_error(ids: &[JobId], error: &Error) -> Vec<Resolution> {
+fn outcomes_from_error(ids: &[JobId], error: &Error) -> Vec<Resolution> {
     let count = if error.is_definite() { usize::from(error.is_retryable()) } else { ids.len() };
     let decide = |id: &JobId| {
         let mut error = error.clone();
@@ -150,20 +150,20 @@ fn resolutions_from_error(ids: &[JobId], error: &Error) -> Vec<Resolution> {
         | Error::Unknown(story)
         | Error::Timeout(story) = &mut error
         {
-            **story = error_context_for_jobs(vec![*id], std::mem::take(story.as_mut()));
+            **story = submit_error_context(vec![*id], std::mem::take(story.as_mut()));
         }
         Some(Err(error))
     };
     ids.iter().take(count).map(decide).collect()
 }
 
-fn timeout_error(ids: Vec<JobId>, began: Moment) -> Error {
+fn ordering_wait_timeout_error(ids: Vec<JobId>, began: Moment) -> Error {
     let last = "it waited for an earlier submit of its group or unique key".into();
     let story = Story { waited: clock::now().since(began), last, ..Story::default() };
-    Error::Timeout(Box::new(error_context_for_jobs(ids, story)))
+    Error::Timeout(Box::new(submit_error_context(ids, story)))
 }
 
-fn error_context_for_jobs(ids: Vec<JobId>, story: Story) -> Story {
+fn submit_error_context(ids: Vec<JobId>, story: Story) -> Story {
     let jobs = if ids.is_empty() { "jobs".into() } else { format_job_ids(&ids) };
     Story { what: format!("submit {jobs}"), ids, ..story }
 }

@@ -17,7 +17,9 @@ use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::ledger::CheckpointCache;
 use crate::client::worker::scope::StepCaller;
-use crate::jobs::checkpoints::limits::{duplicate_name_error, job_totals_limit_error, name_error};
+use crate::jobs::checkpoints::limits::{
+    checkpoint_quota_error, duplicate_name_error, invalid_name_error,
+};
 use crate::jobs::checkpoints::{
     Checkpoint, CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error,
 };
@@ -36,7 +38,7 @@ struct NameGuard<'a> {
 }
 
 impl NameGuard<'_> {
-    fn keep(mut self) {
+    fn keep_name_claimed(mut self) {
         self.name = None;
     }
 }
@@ -44,7 +46,7 @@ impl NameGuard<'_> {
 impl Drop for NameGuard<'_> {
     fn drop(&mut self) {
         if let Some(name) = self.name {
-            self.ledger.state().used.remove(name);
+            self.ledger.lock_state().used.remove(name);
         }
     }
 }
@@ -86,12 +88,12 @@ impl Context {
     {
         let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Step, name).await?;
         if let Some(saved) = saved {
-            claim.keep();
+            claim.keep_name_claimed();
             return decode_value(name, &saved.value);
         }
-        let Some(_running) = self.scope().begin_step() else {
+        let Some(_running) = self.step_tracker().try_start_step() else {
             // An earlier error could start a fallback, or drop the steps that are still running.
-            if !self.scope().has_returned() {
+            if !self.step_tracker().has_handler_returned() {
                 self.cancelled().await;
             }
             return Err(attempt_ended_error());
@@ -101,13 +103,13 @@ impl Context {
             // A value that no later attempt could read must not be saved.
             decode_value::<T>(name, &value).map(|_| value.clone())
         };
-        let value = self.run_step(name, work).await.inspect_err(|error| {
+        let value = self.run_and_save_step(name, work).await.inspect_err(|error| {
             // An outer step may still handle the error.
-            if !self.scope().is_inside_step() {
-                self.scope().seal().record_step_error(error);
+            if !self.step_tracker().is_inside_step() {
+                self.step_tracker().suspension_state().record_step_error_if_final(error);
             }
         })?;
-        claim.keep();
+        claim.keep_name_claimed();
         decode_value(name, &value)
     }
 
@@ -131,7 +133,7 @@ impl Context {
         T: Serialize + DeserializeOwned,
     {
         let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Cursor, name).await?;
-        claim.keep();
+        claim.keep_name_claimed();
         let (value, version) = match saved {
             Some(saved) => (decode_value(name, &saved.value)?, saved.version),
             None => (initial, 0),
@@ -140,25 +142,26 @@ impl Context {
     }
 
     /// Runs the work of a step, and saves its value.
-    async fn run_step(
+    async fn run_and_save_step(
         &self,
         name: &str,
         work: impl Future<Output = Result<Bytes, Failure>>,
     ) -> Result<Bytes, Failure> {
         let started = clock::now();
-        let value = self.scope().run_attributed_to(StepCaller::Step, work).await;
+        let value = self.step_tracker().run_attributing_steps_to(StepCaller::Step, work).await;
         let has_failed = value.as_ref().is_err_and(|it| {
-            it.next().retry_after_ms().is_none()
-                && self.scope().seal().suspension().as_ref() != Some(it)
+            it.next_step().retry_after_ms().is_none()
+                && self.step_tracker().suspension_state().error_to_stop_handler().as_ref()
+                    != Some(it)
         });
         if has_failed && !self.is_abandoned() {
             // The web UI looks for this line.
-            self.log(STEP_FAILED.with([&format!("{name:?}")]));
+            self.log(STEP_FAILED.format_with([&format!("{name:?}")]));
         }
         let value = value?;
         let duration_ms = Some(clock::now().0.saturating_sub(started.0));
-        let write = self.build_write(Operation::SaveStep, name, value.clone());
-        self.save(CheckpointWrite { duration_ms, ..write }).await?;
+        let write = self.build_checkpoint_write(Operation::SaveStep, name, value.clone());
+        self.save_checkpoint(CheckpointWrite { duration_ms, ..write }).await?;
         Ok(value)
     }
 
@@ -168,24 +171,26 @@ impl Context {
         kind: CheckpointKind,
         name: &'a str,
     ) -> Result<(NameGuard<'a>, Option<Checkpoint>), Failure> {
-        if let Some(fault) = name_error(name) {
+        if let Some(fault) = invalid_name_error(name) {
             return Err(Failure::final_(fault));
         }
-        self.scope().mark_has_steps();
-        let ledger = self.ledger();
+        self.step_tracker().mark_has_steps();
+        let ledger = self.checkpoint_cache();
         // An earlier call may have been dropped during its save.
-        let saving = ledger.state().saving.get(name).cloned();
+        let saving = ledger.lock_state().saving.get(name).cloned();
         if let Some(saving) = saving {
             let (Ok(()) | Err(oneshot::Canceled)) = saving.await;
         }
         // On a slow link, a response with all checkpoints would time out again and again.
-        if self.has_checkpoints() {
+        if self.had_checkpoints_at_start() {
             let (id, fence, name) = (self.id(), Some(self.fence()), Some(name.into()));
-            ledger.load(self.request(Request::ReadCheckpoints { id, fence, name }).await?);
+            ledger.insert_missing(
+                self.request_checkpoints(Request::ReadCheckpoints { id, fence, name }).await?,
+            );
         }
         self.check_not_abandoned()?;
-        self.check_not_sealed()?;
-        let mut state = ledger.state();
+        self.check_not_suspended()?;
+        let mut state = ledger.lock_state();
         let saved = state.saved.get(name).cloned();
         if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != kind) {
             return Err(Failure::final_(kind_mismatch_error(saved)));
@@ -196,7 +201,12 @@ impl Context {
         Ok((NameGuard { ledger, name: Some(name) }, saved))
     }
 
-    fn build_write(&self, operation: Operation, name: &str, value: Bytes) -> CheckpointWrite {
+    fn build_checkpoint_write(
+        &self,
+        operation: Operation,
+        name: &str,
+        value: Bytes,
+    ) -> CheckpointWrite {
         CheckpointWrite {
             value,
             ..CheckpointWrite::new((self.id(), self.fence()), operation, name)
@@ -204,30 +214,32 @@ impl Context {
     }
 
     /// Saves a value, even if this future is dropped.
-    async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
+    async fn save_checkpoint(&self, write: CheckpointWrite) -> Result<(), Failure> {
         if let Some(fault) =
             write.validation_error().or_else(|| self.limit_error_in_test_mode(&write))
         {
             return Err(Failure::final_(fault));
         }
-        let InputSource::Cluster(_) = self.source() else { return self.send(write).await };
-        let (context, unfinished) = (self.clone(), self.scope().begin_save());
+        let InputSource::Cluster(_) = self.input_source() else {
+            return self.write_and_cache_checkpoint(write).await;
+        };
+        let (context, unfinished) = (self.clone(), self.step_tracker().track_running_save());
         let (name, (in_flight, saving)) = (write.name.to_string(), oneshot::channel());
-        self.ledger().state().saving.insert(name.clone(), saving.shared());
+        self.checkpoint_cache().lock_state().saving.insert(name.clone(), saving.shared());
         let save = async move {
-            let result = context.send(write).await;
-            context.ledger().state().saving.remove(&name);
+            let result = context.write_and_cache_checkpoint(write).await;
+            context.checkpoint_cache().lock_state().saving.remove(&name);
             drop((context, in_flight, unfinished));
             result
         };
         tasks::spawn(save).await
     }
 
-    async fn send(&self, write: CheckpointWrite) -> Result<(), Failure> {
-        self.request(Request::WriteCheckpoint(Box::new(write.clone()))).await?;
+    async fn write_and_cache_checkpoint(&self, write: CheckpointWrite) -> Result<(), Failure> {
+        self.request_checkpoints(Request::WriteCheckpoint(Box::new(write.clone()))).await?;
         let CheckpointWrite { operation, name, value, version, duration_ms, fence, .. } = write;
         let (kind, attempt, saved_ms) = (operation.kind(), self.attempt(), Millis(0));
-        let (name, mut state) = (name.to_string(), self.ledger().state());
+        let (name, mut state) = (name.to_string(), self.checkpoint_cache().lock_state());
         let saved = &mut state.saved;
         let is_progress = saved.get(&name).is_none_or(|former| former.value != value);
         let new = Checkpoint { name, kind, value, attempt, fence, saved_ms, duration_ms, version };
@@ -238,11 +250,11 @@ impl Context {
 
     /// Enforces the limits of a whole job if there is no cluster to do so.
     fn limit_error_in_test_mode(&self, write: &CheckpointWrite) -> Option<String> {
-        let InputSource::Fixed(_) = self.source() else { return None };
-        let state = self.ledger().state();
+        let InputSource::Fixed(_) = self.input_source() else { return None };
+        let state = self.checkpoint_cache().lock_state();
         let others = state.saved.iter().filter(|(name, _)| **name != *write.name);
         let bytes: usize = others.clone().map(|(_, saved)| saved.value.len()).sum();
-        job_totals_limit_error(&write.name, others.count() + 1, bytes + write.value.len())
+        checkpoint_quota_error(&write.name, others.count() + 1, bytes + write.value.len())
     }
 
     fn check_not_abandoned(&self) -> Result<(), Failure> {
@@ -250,22 +262,26 @@ impl Context {
     }
 
     /// Once a wait is open, only the steps that are already running may continue.
-    fn check_not_sealed(&self) -> Result<(), Failure> {
-        let scope = self.scope();
-        scope.seal().suspension().filter(|_| !scope.is_inside_step()).map_or(Ok(()), Err)
+    fn check_not_suspended(&self) -> Result<(), Failure> {
+        let scope = self.step_tracker();
+        scope
+            .suspension_state()
+            .error_to_stop_handler()
+            .filter(|_| !scope.is_inside_step())
+            .map_or(Ok(()), Err)
     }
 
-    async fn request(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
+    async fn request_checkpoints(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
         self.check_not_abandoned()?;
-        let InputSource::Cluster(client) = self.source() else { return Ok(Vec::new()) };
-        let Reply::Checkpoints(listing) = self.request_until_decided(client, request).await? else {
+        let InputSource::Cluster(client) = self.input_source() else { return Ok(Vec::new()) };
+        let Reply::Checkpoints(listing) = self.request_with_retries(client, request).await? else {
             return Err(unexpected_reply().into());
         };
         Ok(listing.checkpoints)
     }
 
     /// Repeats a request until the cluster decides it, or the attempt has ended.
-    pub(super) async fn request_until_decided(
+    pub(super) async fn request_with_retries(
         &self,
         client: &Client,
         request: Request,
@@ -313,13 +329,13 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     /// # Errors
     /// As for [`Context::step`].
     pub async fn save(&mut self, value: T) -> Result<(), Failure> {
-        self.context.check_not_sealed()?;
+        self.context.check_not_suspended()?;
         let bytes = encode_value(&self.name, &value)?;
         let value = decode_value(&self.name, &bytes)?;
         // Counted first, because a save whose future is dropped may still be applied.
         self.version = self.version.saturating_add(1);
-        let write = self.context.build_write(Operation::SaveCursor, &self.name, bytes);
-        self.context.save(CheckpointWrite { version: self.version, ..write }).await?;
+        let write = self.context.build_checkpoint_write(Operation::SaveCursor, &self.name, bytes);
+        self.context.save_checkpoint(CheckpointWrite { version: self.version, ..write }).await?;
         self.value = value;
         Ok(())
     }

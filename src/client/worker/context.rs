@@ -60,7 +60,7 @@ pub(crate) struct PendingUpdates {
 pub(crate) struct Lease(Arc<AtomicU64>);
 
 impl Lease {
-    pub(crate) fn set(&self, end: Moment) {
+    pub(crate) fn set_expiry(&self, end: Moment) {
         self.0.store(end.0, Ordering::Release);
     }
 
@@ -99,7 +99,7 @@ struct SharedState {
 }
 
 impl SharedState {
-    fn abandon(&self, why: Abandoned) {
+    fn mark_abandoned(&self, why: Abandoned) {
         let (is_new, not) = (Ordering::AcqRel, Ordering::Acquire);
         let _was_before = self.abandoned.compare_exchange(0, why.code(), is_new, not).is_err();
     }
@@ -110,16 +110,16 @@ impl SharedState {
         }
     }
 
-    fn updates(&self) -> MutexGuard<'_, (PendingUpdates, mpsc::Sender<()>)> {
+    fn lock_updates(&self) -> MutexGuard<'_, (PendingUpdates, mpsc::Sender<()>)> {
         self.updates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn log(&self) -> MutexGuard<'_, JobLog> {
+    fn lock_log(&self) -> MutexGuard<'_, JobLog> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn update(&self, change: impl FnOnce(&mut PendingUpdates)) {
-        let (updates, wake) = &mut *self.updates();
+    fn queue_update(&self, change: impl FnOnce(&mut PendingUpdates)) {
+        let (updates, wake) = &mut *self.lock_updates();
         change(updates);
         // If the channel is full, a wakeup is pending. If it is closed, the worker has stopped.
         let _is_on_its_way = wake.try_send(()).is_err();
@@ -161,13 +161,13 @@ pub(crate) struct WeakHandle {
 
 impl WeakHandle {
     /// Returns whether the handler has stopped, and every [`Context`] was dropped or seems leaked.
-    pub(crate) fn has_stopped(&self, now: Moment) -> bool {
+    pub(crate) fn has_handler_stopped(&self, now: Moment) -> bool {
         let has_returned = |state: Arc<SharedState>| Arc::strong_count(&state.executions) == 1;
         self.state.upgrade().is_none_or(|state| self.clones_until <= now && has_returned(state))
     }
 
     /// Returns the log so far, in an otherwise empty verdict.
-    pub(crate) fn log(&self) -> Verdict {
+    pub(crate) fn log_only_verdict(&self) -> Verdict {
         let mut verdict = Verdict::failed(String::new());
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner).clone();
         log.prepend_to_verdict(&mut verdict, self.output_max);
@@ -196,7 +196,7 @@ impl ContextHandle {
     }
 
     pub(crate) fn take_updates(&self) -> PendingUpdates {
-        std::mem::take(&mut self.state.updates().0)
+        std::mem::take(&mut self.state.lock_updates().0)
     }
 
     /// Returns whether the attempt is marked as abandoned.
@@ -206,12 +206,12 @@ impl ContextHandle {
 
     /// Abandons the attempt, so that the handler's result is ignored. The first reason is kept.
     pub(crate) fn mark_abandoned(&self, why: Abandoned) {
-        self.state.abandon(why);
+        self.state.mark_abandoned(why);
     }
 
     /// Ends the grace period, and returns what the shutdown has to wait for.
-    pub(super) fn stop_accepting_steps(&self) -> StepActivity {
-        match self.state.scope.close() {
+    pub(super) fn allow_only_nested_steps(&self) -> StepActivity {
+        match self.state.scope.allow_only_nested_steps() {
             StepActivity::Running if !self.state.details.can_release_between_steps() => {
                 StepActivity::Idle
             }
@@ -256,11 +256,11 @@ impl Context {
         (Self { state: Arc::clone(&state) }, ContextHandle { state, _ended: sender })
     }
 
-    pub(super) fn scope(&self) -> &Arc<StepTracker> {
+    pub(super) fn step_tracker(&self) -> &Arc<StepTracker> {
         &self.state.scope
     }
 
-    pub(super) fn execution(&self) -> ExecutionGuard {
+    pub(super) fn execution_guard(&self) -> ExecutionGuard {
         ExecutionGuard { _count: Arc::clone(&self.state.executions), _context: self.clone() }
     }
 
@@ -301,7 +301,7 @@ impl Context {
     }
 
     /// Returns the number of attempts since the last known progress, including this one.
-    pub(super) fn attempts_without_progress(&self) -> u32 {
+    pub(super) fn attempts_since_progress(&self) -> u32 {
         #[cfg(feature = "json")]
         if let Some(first) = self.state.ledger.last_attempt_with_progress(self.attempt()) {
             return self.attempt().saturating_sub(first).saturating_add(1);
@@ -309,7 +309,7 @@ impl Context {
         self.attempt()
     }
 
-    pub(super) fn supports_counted_delays(&self) -> bool {
+    pub(super) fn cluster_counts_delay_as_retry(&self) -> bool {
         self.state.details.counts_delays
     }
 
@@ -382,7 +382,8 @@ impl Context {
     /// often: the worker sends only the latest value, at most once a second.
     pub fn progress(&self, percent: u8, note: impl AsRef<str>) {
         let note = truncate(note.as_ref(), NOTE_BYTES_MAX).to_owned();
-        self.state.update(|updates| updates.progress = Some((percent.min(PERCENT_MAX), note)));
+        self.state
+            .queue_update(|updates| updates.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
     /// Adds a line to the job's log, which keeps its last 16 KiB. From level 8 on, `raftq logs`
@@ -392,7 +393,7 @@ impl Context {
     /// as every job of `Job::json` does.
     pub fn log(&self, line: impl AsRef<str>) {
         let line = line.as_ref();
-        self.state.log().push_line(line);
+        self.state.lock_log().push_line(line);
     }
 
     pub(super) fn shared_log(&self) -> Arc<Mutex<JobLog>> {
@@ -400,10 +401,10 @@ impl Context {
     }
 
     /// Copies the log into the attempt's verdict.
-    pub(super) fn add_log_to(&self, verdict: &mut Verdict) {
+    pub(super) fn copy_log_to_verdict(&self, verdict: &mut Verdict) {
         // An old cluster would merge the log into the result. `keep_output` proves level 7.
         if !verdict.completed || self.state.details.keep_output.is_some() {
-            let log = self.state.log().clone();
+            let log = self.state.lock_log().clone();
             log.prepend_to_verdict(verdict, self.result_bytes_max());
         }
     }
@@ -411,7 +412,8 @@ impl Context {
     /// Extends the attempt's timeout by `more`. Has no effect if the job has no timeout or has
     /// already timed out.
     pub fn extend(&self, more: Duration) {
-        self.state.update(|updates| updates.extension = updates.extension.saturating_add(more));
+        self.state
+            .queue_update(|updates| updates.extension = updates.extension.saturating_add(more));
     }
 
     /// Returns `true` if the attempt was abandoned, in which case its result will be ignored.
@@ -427,7 +429,7 @@ impl Context {
     #[must_use]
     pub fn why_abandoned(&self) -> Option<Abandoned> {
         if self.state.lease.has_expired(self.state.overtime_ms.load(Ordering::Acquire)) {
-            self.state.abandon(Abandoned::TakenAway);
+            self.state.mark_abandoned(Abandoned::TakenAway);
         }
         Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire))
     }
@@ -451,16 +453,16 @@ impl Context {
 
 #[cfg(feature = "json")]
 impl Context {
-    pub(super) fn ledger(&self) -> &CheckpointCache {
+    pub(super) fn checkpoint_cache(&self) -> &CheckpointCache {
         &self.state.ledger
     }
 
-    pub(super) fn has_checkpoints(&self) -> bool {
+    pub(super) fn had_checkpoints_at_start(&self) -> bool {
         self.state.details.has_checkpoints
     }
 
     /// Returns the cluster, or what replaces it in a test.
-    pub(super) fn source(&self) -> &InputSource {
+    pub(super) fn input_source(&self) -> &InputSource {
         &self.state.inputs
     }
 }
@@ -486,7 +488,7 @@ mod tests {
             details: JobDetails::NONE,
         };
         let lease = Lease::default();
-        lease.set(Moment::NEVER);
+        lease.set_expiry(Moment::NEVER);
         let (context, hold) = Context::new(&assignment, InputSource::Fixed([].into()), lease, wake);
         (context, hold, woken)
     }
@@ -508,9 +510,9 @@ mod tests {
     fn handler_detects_lease_expiry_before_its_worker() {
         let (context, hold, _woken) = context();
         assert!(!context.is_abandoned() && !hold.is_marked_abandoned());
-        context.state.lease.set(clock::now());
+        context.state.lease.set_expiry(clock::now());
         assert_eq!(context.why_abandoned(), Some(Abandoned::TakenAway));
-        context.state.lease.set(Moment::NEVER);
+        context.state.lease.set_expiry(Moment::NEVER);
         assert!(
             context.is_abandoned() && hold.is_marked_abandoned(),
             "a late answer does not take it back"
@@ -521,7 +523,7 @@ mod tests {
     fn extended_job_lease_survives_worker_lease_expiry() {
         let (context, hold, _woken) = context();
         hold.extend_lease(300_000);
-        context.state.lease.set(clock::now());
+        context.state.lease.set_expiry(clock::now());
         assert!(!context.is_abandoned());
     }
 
@@ -532,18 +534,18 @@ mod tests {
         drop(hold);
         context.log("saved a checkpoint");
         drop(context);
-        assert!(weak.has_stopped(clock::now()));
-        assert_eq!(weak.log().output, "saved a checkpoint\n");
+        assert!(weak.has_handler_stopped(clock::now()));
+        assert_eq!(weak.log_only_verdict().output, "saved a checkpoint\n");
     }
 
     #[test]
     fn leaked_context_does_not_count_as_running_forever() {
         let (leaked, hold, _woken) = context();
-        let (execution, weak) = (leaked.execution(), hold.weak_handle());
+        let (execution, weak) = (leaked.execution_guard(), hold.weak_handle());
         drop(hold);
-        assert!(!weak.has_stopped(Moment::NEVER));
+        assert!(!weak.has_handler_stopped(Moment::NEVER));
         drop(execution);
-        assert!(!weak.has_stopped(clock::now()) && weak.has_stopped(Moment::NEVER));
+        assert!(!weak.has_handler_stopped(clock::now()) && weak.has_handler_stopped(Moment::NEVER));
     }
 
     #[test]
@@ -558,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn cancellation_wait_returns_when_the_worker_is_dropped() {
+    fn cancellation_wait_returns_the_reason_for_abandonment() {
         let (context, hold, _woken) = context();
         let waiting = std::thread::Builder::new().spawn({
             let context = context.clone();

@@ -25,7 +25,7 @@ pub(super) type Spawner = Box<dyn Fn(AttemptFuture) + Send + Sync>;
 ///
 /// A runtime such as tokio is available only to code that the runtime itself polls. This future
 /// therefore either calls `spawner` or polls the attempts itself.
-pub(super) async fn run<T: Send + 'static>(
+pub(super) async fn run_protocol_and_attempts<T: Send + 'static>(
     protocol: BoxFuture<'static, T>,
     mut attempts: mpsc::UnboundedReceiver<AttemptFuture>,
     spawner: Option<Spawner>,

@@ -62,14 +62,14 @@ impl Failure {
     /// than 30 days makes this an ordinary failure, whose message says why.
     #[must_use]
     pub fn retry_after(delay: Duration, error: impl Into<BoxError>) -> Self {
-        Self::delayed(delay, false, error)
+        Self::with_retry_delay(delay, false, error)
     }
 
     /// Like [`Failure::retry_after`], and no other job of the same group starts during the delay.
     /// If the job has no group, only the job waits.
     #[must_use]
     pub fn hold_group(delay: Duration, error: impl Into<BoxError>) -> Self {
-        Self::delayed(delay, true, error)
+        Self::with_retry_delay(delay, true, error)
     }
 
     /// Makes a delayed retry use up one of the job's `retries`. If none is left, the job fails.
@@ -83,10 +83,10 @@ impl Failure {
     /// ```
     #[must_use]
     pub fn counts(self) -> Self {
-        Self { next: self.next.with_counts_as_retry(true).unwrap_or(self.next), ..self }
+        Self { next: self.next.with_delay_counted_as_retry(true).unwrap_or(self.next), ..self }
     }
 
-    pub(super) fn with_next(self, next: NextStep) -> Self {
+    pub(super) fn with_next_step(self, next: NextStep) -> Self {
         Self { next, ..self }
     }
 
@@ -95,7 +95,7 @@ impl Failure {
         (Verdict::failed(self.message), self.next)
     }
 
-    fn delayed(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {
+    fn with_retry_delay(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {
         match NextStep::from_keys(false, Some(clock::ceil_ms(delay)), hold_group) {
             Ok(next) => Self { next, ..Self::new(error) },
             Err(why) => Self::new(format!("{why}; {}", format_error_chain(&*error.into()))),
@@ -109,7 +109,7 @@ impl Failure {
         &self.message
     }
 
-    pub(crate) fn next(&self) -> NextStep {
+    pub(crate) fn next_step(&self) -> NextStep {
         self.next
     }
 }
@@ -148,13 +148,16 @@ mod tests {
     }
 
     #[test]
-    fn worker_enforces_retry_limit_for_delays_on_older_clusters() {
+    fn counted_hold_group_failure_is_final_at_the_retry_limit_on_older_clusters() {
         let failure = Failure::hold_group(Duration::from_millis(7), "busy").counts().counts();
-        assert_eq!(failure.next(), NextStep::CountedHoldGroup(7));
+        assert_eq!(failure.next_step(), NextStep::CountedHoldGroup(7));
         for (number, expected) in [(2, NextStep::HoldGroup(7)), (3, NextStep::Final)] {
             let attempt = TestAttempt::new(Job::payload("mail", "").retries(2)).unwrap();
             let attempt = attempt.attempt(number);
-            assert_eq!(failure.clone().adapt_to_cluster_level(&attempt.context()).next(), expected);
+            assert_eq!(
+                failure.clone().enforce_retry_limit_on_retry_after(&attempt.context()).next_step(),
+                expected
+            );
         }
     }
 

@@ -38,7 +38,7 @@ pub(crate) type Handler =
 
 pub(crate) type Handlers = BTreeMap<QueueName, Handler>;
 
-pub(crate) fn from_async<M, H, F, O, E>(handler: H) -> Handler
+pub(crate) fn wrap_async_handler<M, H, F, O, E>(handler: H) -> Handler
 where
     H: Fn(Context, Bytes) -> F + Returns<M, O> + Send + Sync + 'static,
     F: Future<Output = Result<O, E>> + Send + 'static,
@@ -52,20 +52,25 @@ where
             Ok(future) => AssertUnwindSafe(future)
                 .catch_unwind()
                 .map(move |result| match result {
-                    Ok(Ok(output)) => to_verdict(check_result_size(H::to_bytes(output), limit)),
-                    Ok(Err(error)) => to_verdict(Err(failure(error, &log))),
-                    Err(panic) => to_verdict(Err(panic_failure(panic.as_ref(), &log))),
+                    Ok(Ok(output)) => {
+                        to_attempt_result(check_result_size(H::to_bytes(output), limit))
+                    }
+                    Ok(Err(error)) => to_attempt_result(Err(failure_from_error(error, &log))),
+                    Err(panic) => {
+                        to_attempt_result(Err(log_panic_and_build_failure(panic.as_ref(), &log)))
+                    }
                 })
                 .boxed(),
-            Err(panic) => {
-                futures::future::ready(to_verdict(Err(panic_failure(panic.as_ref(), &log)))).boxed()
-            }
+            Err(panic) => futures::future::ready(to_attempt_result(Err(
+                log_panic_and_build_failure(panic.as_ref(), &log),
+            )))
+            .boxed(),
         }
     })
 }
 
 /// Wraps a blocking handler, which runs on a thread of its own.
-pub(crate) fn from_blocking<M, H, O, E>(handler: H) -> Handler
+pub(crate) fn wrap_blocking_handler<M, H, O, E>(handler: H) -> Handler
 where
     H: Fn(Context, Bytes) -> Result<O, E> + Returns<M, O> + Send + Sync + 'static,
     E: HandlerError,
@@ -74,28 +79,30 @@ where
     Arc::new(move |context: Context, payload| {
         let limit = context.result_bytes_max();
         let handler = Arc::clone(&handler);
-        let execution = context.execution();
+        let execution = context.execution_guard();
         let work = move || {
             // The thread continues if the attempt is abandoned.
             let _execution = execution;
             let running = context.clone();
-            let _entered = running.scope().enter(StepCaller::Handler);
-            if let Err(failure) = check_may_start(&running) {
-                return to_verdict(Err(failure));
+            let _entered = running.step_tracker().set_current_caller(StepCaller::Handler);
+            if let Err(failure) = check_not_abandoned(&running) {
+                return to_attempt_result(Err(failure));
             }
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
-                Ok(Ok(output)) => to_verdict(check_result_size(H::to_bytes(output), limit)),
-                Ok(Err(error)) => to_verdict(Err(failure(error, &running))),
-                Err(panic) => to_verdict(Err(panic_failure(panic.as_ref(), &running))),
+                Ok(Ok(output)) => to_attempt_result(check_result_size(H::to_bytes(output), limit)),
+                Ok(Err(error)) => to_attempt_result(Err(failure_from_error(error, &running))),
+                Err(panic) => {
+                    to_attempt_result(Err(log_panic_and_build_failure(panic.as_ref(), &running)))
+                }
             }
         };
-        THREADS.run(work).boxed()
+        THREADS.spawn(work).boxed()
     })
 }
 
 /// A blocking handler may have waited for a thread or for its inputs, and cannot be dropped. The
 /// worker ignores this failure, like any result of an abandoned attempt.
-pub(super) fn check_may_start(context: &Context) -> Result<(), Failure> {
+pub(super) fn check_not_abandoned(context: &Context) -> Result<(), Failure> {
     match context.is_abandoned() {
         true => Err(Failure::new("the attempt was abandoned before its handler started")),
         false => Ok(()),
@@ -110,9 +117,11 @@ struct PanicBoundary<'a> {
 }
 
 impl PanicBoundary<'_> {
-    async fn run(mut self) -> AttemptResult {
+    async fn run_catching_panic(mut self) -> AttemptResult {
         let ended = AssertUnwindSafe(&mut self.future).catch_unwind().await;
-        ended.unwrap_or_else(|panic| to_verdict(Err(panic_failure(panic.as_ref(), self.context))))
+        ended.unwrap_or_else(|panic| {
+            to_attempt_result(Err(log_panic_and_build_failure(panic.as_ref(), self.context)))
+        })
     }
 }
 
@@ -120,14 +129,14 @@ impl Drop for PanicBoundary<'_> {
     fn drop(&mut self) {
         let future = std::mem::replace(&mut self.future, pending().boxed());
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(future))) {
-            let failure = panic_failure(panic.as_ref(), self.context);
+            let failure = log_panic_and_build_failure(panic.as_ref(), self.context);
             log::warn!("job {} was abandoned, and {}", self.context.id(), failure.message());
         }
     }
 }
 
 /// Runs an attempt, including its unfinished steps.
-pub(crate) fn run(
+pub(crate) fn run_attempt(
     handlers: &Handlers,
     context: Context,
     assignment: Attempt,
@@ -139,10 +148,11 @@ pub(crate) fn run(
             return async move {
                 let handling = async {
                     let future = handler(context.clone(), payload);
-                    PanicBoundary { future, context: &context }.run().await
+                    PanicBoundary { future, context: &context }.run_catching_panic().await
                 };
-                let (mut verdict, next) = context.scope().run(handling).await;
-                context.add_log_to(&mut verdict);
+                let (mut verdict, next) =
+                    context.step_tracker().run_handler_and_steps(handling).await;
+                context.copy_log_to_verdict(&mut verdict);
                 (verdict, next)
             }
             .boxed();
@@ -155,34 +165,36 @@ pub(crate) fn run(
 
 /// Fails an attempt without running a handler.
 pub(super) fn fail_immediately(failure: Failure) -> BoxFuture<'static, AttemptResult> {
-    futures::future::ready(to_verdict(Err(failure))).boxed()
+    futures::future::ready(to_attempt_result(Err(failure))).boxed()
 }
 
-fn failure(error: impl HandlerError, context: &Context) -> Failure {
-    error.into_failure().adapt_to_cluster_level(context)
+fn failure_from_error(error: impl HandlerError, context: &Context) -> Failure {
+    error.into_failure().enforce_retry_limit_on_retry_after(context)
 }
 
 impl Failure {
     /// Applies [`Failure::counts`] to an attempt. Below level 9, the cluster treats every delay as
     /// free, so the worker counts the attempts itself.
-    pub(super) fn adapt_to_cluster_level(self, job: &Context) -> Self {
-        let Some(ms) =
-            self.next().retry_after_ms().filter(|_| self.next().is_delay_counted_as_retry())
+    pub(super) fn enforce_retry_limit_on_retry_after(self, job: &Context) -> Self {
+        let Some(ms) = self
+            .next_step()
+            .retry_after_ms()
+            .filter(|_| self.next_step().is_delay_counted_as_retry())
         else {
             return self;
         };
         let next = if job.retries_left() == 0 {
             NextStep::Final
-        } else if job.supports_counted_delays() {
-            self.next()
-        } else if job.attempts_without_progress() > job.retries() {
+        } else if job.cluster_counts_delay_as_retry() {
+            self.next_step()
+        } else if job.attempts_since_progress() > job.retries() {
             NextStep::Final
-        } else if self.next().holds_group() {
+        } else if self.next_step().delays_whole_group() {
             NextStep::HoldGroup(ms)
         } else {
             NextStep::RetryAfter(ms)
         };
-        self.with_next(next)
+        self.with_next_step(next)
     }
 }
 
@@ -199,7 +211,7 @@ fn check_result_size(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
 }
 
 /// Converts a handler's result to a verdict. An oversized error is truncated.
-pub(super) fn to_verdict(handled: Result<Bytes, Failure>) -> AttemptResult {
+pub(super) fn to_attempt_result(handled: Result<Bytes, Failure>) -> AttemptResult {
     handled.map_or_else(Failure::into_report, |output| {
         let verdict = Verdict {
             completed: true,
@@ -214,7 +226,7 @@ pub(super) fn to_verdict(handled: Result<Bytes, Failure>) -> AttemptResult {
 }
 
 /// Logs where the handler panicked, if that is known, and returns the attempt's failure.
-fn panic_failure(panic: &(dyn Any + Send), context: &Context) -> Failure {
+fn log_panic_and_build_failure(panic: &(dyn Any + Send), context: &Context) -> Failure {
     let text = panic
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())
@@ -269,10 +281,10 @@ mod tests {
     fn start(handler: Handler, body: Body) -> (BoxFuture<'static, AttemptResult>, ContextHandle) {
         let handlers = Handlers::from([(QueueName::new("mail").unwrap(), handler)]);
         let (assignment, lease) = (assignment(body), Lease::default());
-        lease.set(Moment::NEVER);
+        lease.set_expiry(Moment::NEVER);
         let wake = futures::channel::mpsc::channel(1).0;
         let (context, hold) = Context::new(&assignment, InputSource::Fixed([].into()), lease, wake);
-        (run(&handlers, context, assignment), hold)
+        (run_attempt(&handlers, context, assignment), hold)
     }
 
     #[test]
@@ -280,7 +292,7 @@ mod tests {
         const SLOTS: usize = 600;
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let deadline = clock::now().after(Duration::from_secs(60));
-        let handler = from_blocking(move |_, _| {
+        let handler = wrap_blocking_handler(move |_, _| {
             STARTED.fetch_add(1, Ordering::SeqCst);
             while STARTED.load(Ordering::SeqCst) < SLOTS && clock::now() < deadline {
                 std::thread::sleep(Duration::from_millis(100));
@@ -294,7 +306,7 @@ mod tests {
 
     #[test]
     fn blocking_handler_does_not_start_once_it_is_abandoned() {
-        let handler = from_blocking(|_, _| Ok::<_, String>(()));
+        let handler = wrap_blocking_handler(|_, _| Ok::<_, String>(()));
         let (attempt, hold) = start(handler, Body::Payload(Bytes::new()));
         hold.mark_abandoned(Abandoned::TimedOut);
         assert!(!tasks::block_on(attempt).0.completed);
@@ -308,8 +320,8 @@ mod tests {
                 panic!("no text")
             }
         }
-        let asynchronous = from_async(|_, _| async { Err::<Bytes, _>(Unprintable) });
-        for handler in [asynchronous, from_blocking(|_, _| Err::<Bytes, _>(Unprintable))] {
+        let asynchronous = wrap_async_handler(|_, _| async { Err::<Bytes, _>(Unprintable) });
+        for handler in [asynchronous, wrap_blocking_handler(|_, _| Err::<Bytes, _>(Unprintable))] {
             let error = handle(handler, Body::Payload(Bytes::new())).error.unwrap();
             assert_eq!(error, "the handler panicked: no text");
         }
@@ -318,16 +330,19 @@ mod tests {
     #[test]
     fn handler_panic_fails_only_its_attempt() {
         let payload = || Body::Payload(Bytes::from_static(b"x"));
-        let early = from_async(|_, _| {
+        let early = wrap_async_handler(|_, _| {
             if true {
                 panic!("early {}", 1);
             }
             async { Ok::<_, String>("") }
         });
-        let late =
-            from_async(|_, _| async { if true { panic!("late") } else { Ok::<_, String>("") } });
+        let late = wrap_async_handler(|_, _| async {
+            if true { panic!("late") } else { Ok::<_, String>("") }
+        });
         let blocking =
-            from_blocking(|_, _| if true { panic!("blocking") } else { Ok::<_, String>("") });
+            wrap_blocking_handler(
+                |_, _| if true { panic!("blocking") } else { Ok::<_, String>("") },
+            );
         for (handler, text) in [(early, "early 1"), (late, "late"), (blocking, "blocking")] {
             let verdict = handle(handler, payload());
             assert!(!verdict.completed);
@@ -337,7 +352,7 @@ mod tests {
 
     #[test]
     fn oversized_result_fails_and_long_error_is_truncated() {
-        let echo = from_async(|_, payload: Bytes| async move { Ok::<_, String>(payload) });
+        let echo = wrap_async_handler(|_, payload: Bytes| async move { Ok::<_, String>(payload) });
         let result = |bytes| Body::Payload(Bytes::from(vec![b'a'; bytes]));
         let whole = handle(Arc::clone(&echo), result(OUTPUT_BYTES_MAX));
         assert!(whole.completed && !whole.output_cut && whole.output.len() == OUTPUT_BYTES_MAX);
@@ -345,14 +360,14 @@ mod tests {
         assert!(!long.completed && long.output.is_empty());
         let error = long.error.unwrap();
         assert!(error.starts_with("the result has 16385 bytes"), "{error}");
-        let wrong = from_blocking(|_, _| Err::<Bytes, _>("é".repeat(ERROR_BYTES_MAX)));
+        let wrong = wrap_blocking_handler(|_, _| Err::<Bytes, _>("é".repeat(ERROR_BYTES_MAX)));
         let error = handle(wrong, Body::Payload(Bytes::new())).error.unwrap();
         assert_eq!(error.len(), ERROR_BYTES_MAX);
     }
 
     #[test]
     fn log_is_not_appended_to_a_result_on_an_old_cluster() {
-        let handler = from_blocking(|job: Context, payload: Bytes| {
+        let handler = wrap_blocking_handler(|job: Context, payload: Bytes| {
             job.log("hello");
             if payload.is_empty() { Err("empty") } else { Ok(payload) }
         });
@@ -362,8 +377,10 @@ mod tests {
 
     #[test]
     fn a_handler_may_return_nothing() {
-        let verdict =
-            handle(from_async(|_, _| async { Ok::<_, String>(()) }), Body::Payload("x".into()));
+        let verdict = handle(
+            wrap_async_handler(|_, _| async { Ok::<_, String>(()) }),
+            Body::Payload("x".into()),
+        );
         assert!(verdict.completed && verdict.output.is_empty());
     }
 
@@ -377,7 +394,7 @@ mod tests {
             (Failure::hold_group(days(1), "no"), NextStep::HoldGroup(86_400_000), "no"),
             (Failure::retry_after(days(31), "no"), NextStep::Usual, too_long),
         ] {
-            let handler = from_blocking(move |_, _| Err::<Bytes, _>(failure.clone()));
+            let handler = wrap_blocking_handler(move |_, _| Err::<Bytes, _>(failure.clone()));
             let expected = (Verdict::failed(error.into()), next);
             assert_eq!(run_to_result(handler, Body::Payload(Bytes::new())), expected);
         }
@@ -385,7 +402,7 @@ mod tests {
 
     #[test]
     fn payload_handler_rejects_a_command_job() {
-        let never = from_async(|_, _| async { Ok::<_, String>("") });
+        let never = wrap_async_handler(|_, _| async { Ok::<_, String>("") });
         let error = handle(never, Body::Command(vec!["true".into()])).error.unwrap();
         assert_eq!(error, "this worker cannot run commands");
     }

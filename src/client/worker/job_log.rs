@@ -24,11 +24,11 @@ impl JobLog {
         let start = line.len().saturating_sub(LOG_BYTES_MAX);
         self.bytes.extend(line.as_bytes().iter().skip(start).chain(b"\n"));
         self.total += line.len() as u64 + 1;
-        self.keep_last(LOG_BYTES_MAX);
+        self.trim_to_last_bytes(LOG_BYTES_MAX);
     }
 
     /// Returns what is left of the log from an offset on, and the offset at which that starts.
-    pub(super) fn since(&self, from: u64) -> (u64, Bytes) {
+    pub(super) fn read_from_offset(&self, from: u64) -> (u64, Bytes) {
         let first = self.total - self.bytes.len() as u64;
         let from = from.clamp(first, self.total);
         let skipped = usize::try_from(from - first).unwrap_or(usize::MAX);
@@ -40,7 +40,7 @@ impl JobLog {
         if self.bytes.is_empty() {
             return;
         }
-        self.keep_last(output_max.saturating_sub(verdict.output.len()));
+        self.trim_to_last_bytes(output_max.saturating_sub(verdict.output.len()));
         let gap = self.is_truncated.then_some((Span::Gap(Stream::Stderr), 0));
         let log = (Span::Printed(Stream::Stderr), self.bytes.len());
         verdict.layout = Layout::new(gap.into_iter().chain([log]));
@@ -49,7 +49,7 @@ impl JobLog {
     }
 
     /// Drops whole characters from the start, until at most `bytes_max` bytes are left.
-    fn keep_last(&mut self, bytes_max: usize) {
+    fn trim_to_last_bytes(&mut self, bytes_max: usize) {
         let excess = self.bytes.len().saturating_sub(bytes_max);
         let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;
         let partial = self.bytes.iter().skip(excess).take_while(is_continuation).count();

@@ -15,7 +15,7 @@ use crate::client::worker::Worker;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::handler::{
-    Handler, check_may_start, fail_immediately, from_async, from_blocking,
+    Handler, check_not_abandoned, fail_immediately, wrap_async_handler, wrap_blocking_handler,
 };
 use crate::phrases::NOT_UNDERSTOOD;
 use crate::tasks;
@@ -46,7 +46,7 @@ impl Worker {
         F: Future<Output = Result<R, Failure>> + Send,
         R: Serialize,
     {
-        self.add_queue_handler(queue.as_ref(), from_json(handler))
+        self.add_queue_handler(queue.as_ref(), wrap_json_handler(handler))
     }
 
     /// Like [`Worker::json`], for a handler that blocks. See [`Worker::queue_blocking`].
@@ -57,7 +57,7 @@ impl Worker {
         A: DeserializeOwned,
         R: Serialize,
     {
-        self.add_queue_handler(queue.as_ref(), from_json_blocking(handler))
+        self.add_queue_handler(queue.as_ref(), wrap_blocking_json_handler(handler))
     }
 
     /// Like [`Worker::json`], but only for the jobs whose [`Job::task`](crate::Job::task) is
@@ -75,7 +75,7 @@ impl Worker {
         F: Future<Output = Result<R, Failure>> + Send,
         R: Serialize,
     {
-        self.add_task(queue.as_ref(), name, from_json(handler))
+        self.register_task_handler(queue.as_ref(), name, wrap_json_handler(handler))
     }
 
     /// Like [`Worker::task`], for a handler that blocks. See [`Worker::queue_blocking`].
@@ -86,10 +86,10 @@ impl Worker {
         A: DeserializeOwned,
         R: Serialize,
     {
-        self.add_task(queue.as_ref(), name, from_json_blocking(handler))
+        self.register_task_handler(queue.as_ref(), name, wrap_blocking_json_handler(handler))
     }
 
-    fn add_task(mut self, queue: &str, name: &str, handler: Handler) -> Self {
+    fn register_task_handler(mut self, queue: &str, name: &str, handler: Handler) -> Self {
         // Replace the queue's dispatcher. Any other handler stays, so `serve` reports the conflict.
         let mut tasks = self.tasks.remove(queue).unwrap_or_default();
         if let Ok(queue) = QueueName::new(queue)
@@ -103,7 +103,7 @@ impl Worker {
             ));
         }
         self.tasks.insert(queue.to_owned(), tasks.clone());
-        self.add_queue_handler(queue, dispatcher(tasks))
+        self.add_queue_handler(queue, task_dispatcher(tasks))
     }
 }
 
@@ -115,12 +115,12 @@ impl Context {
     /// The failure is final if an input did not complete, was purged or does not match `T`, or if
     /// the results exceed 256 MiB. If the cluster is unavailable, the failure is a delayed retry.
     pub async fn json_inputs<T: DeserializeOwned>(&self) -> Result<Vec<T>, Failure> {
-        decode(&json_array(&input_results(self).await?))
+        decode(&json_array(&fetch_input_results(self).await?))
             .map_err(|why| Failure::final_(format!("cannot parse the inputs: {why}")))
     }
 }
 
-fn dispatcher(tasks: Tasks) -> Handler {
+fn task_dispatcher(tasks: Tasks) -> Handler {
     Arc::new(move |context, payload| {
         let Some(name) = context.meta().get(TASK) else {
             return fail_immediately(Failure::final_(
@@ -131,7 +131,7 @@ fn dispatcher(tasks: Tasks) -> Handler {
             Some(handler) => handler(context, payload),
             None => {
                 let why = format!("{NOT_UNDERSTOOD}know the task {name}");
-                fail_immediately(failure_to_decline_job(why))
+                fail_immediately(retry_on_other_worker_error(why))
             }
         }
     })
@@ -139,11 +139,11 @@ fn dispatcher(tasks: Tasks) -> Handler {
 
 /// Leaves a job to another worker. The leader recognizes this by the text of `why`. An older leader
 /// does not, and with a fixed delay, two jobs could each return to the wrong worker forever.
-fn failure_to_decline_job(why: String) -> Failure {
+fn retry_on_other_worker_error(why: String) -> Failure {
     Failure::retry_after(RETRY_DELAY.mul_f64(0.5 + fastrand::f64()), why)
 }
 
-fn from_json<H, A, F, R>(handler: H) -> Handler
+fn wrap_json_handler<H, A, F, R>(handler: H) -> Handler
 where
     H: Fn(Context, A) -> F + Send + Sync + 'static,
     A: DeserializeOwned + Send,
@@ -151,30 +151,30 @@ where
     R: Serialize,
 {
     let handler = Arc::new(handler);
-    from_async(move |context: Context, payload| {
+    wrap_async_handler(move |context: Context, payload| {
         let handler = Arc::clone(&handler);
         async move {
-            let argument = decode_argument(&context, payload).await?;
+            let argument = argument_from_payload_or_inputs(&context, payload).await?;
             let result = handler(context.clone(), argument).await?;
             encode_result(&context, &result)
         }
     })
 }
 
-fn from_json_blocking<H, A, R>(handler: H) -> Handler
+fn wrap_blocking_json_handler<H, A, R>(handler: H) -> Handler
 where
     H: Fn(Context, A) -> Result<R, Failure> + Send + Sync + 'static,
     A: DeserializeOwned,
     R: Serialize,
 {
-    from_blocking(move |context: Context, payload| {
-        let argument = tasks::block_on(decode_argument(&context, payload))?;
-        check_may_start(&context)?;
+    wrap_blocking_handler(move |context: Context, payload| {
+        let argument = tasks::block_on(argument_from_payload_or_inputs(&context, payload))?;
+        check_not_abandoned(&context)?;
         encode_result(&context, &handler(context.clone(), argument)?)
     })
 }
 
-async fn decode_argument<A: DeserializeOwned>(
+async fn argument_from_payload_or_inputs<A: DeserializeOwned>(
     context: &Context,
     payload: Bytes,
 ) -> Result<A, Failure> {
@@ -191,8 +191,8 @@ async fn decode_argument<A: DeserializeOwned>(
                  return them from the previous step",
             ));
         }
-        Some(FAN_IN) => json_array(&input_results(context).await?),
-        Some(CHAIN) => match input_results(context).await?.as_slice() {
+        Some(FAN_IN) => json_array(&fetch_input_results(context).await?),
+        Some(CHAIN) => match fetch_input_results(context).await?.as_slice() {
             [only] => only.clone(),
             all => {
                 let count = all.len();
@@ -207,13 +207,13 @@ async fn decode_argument<A: DeserializeOwned>(
         }
     };
     decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
-        true => failure_to_decline_job(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
+        true => retry_on_other_worker_error(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
         false => Failure::final_(format!("cannot parse the argument: {why}")),
     })
 }
 
 /// Returns the results of the job's inputs. Each is exactly one JSON value.
-async fn input_results(context: &Context) -> Result<Vec<Bytes>, Failure> {
+async fn fetch_input_results(context: &Context) -> Result<Vec<Bytes>, Failure> {
     let unread = |error: Error| match error.is_retryable() {
         true => Failure::retry_after(RETRY_DELAY, error),
         false => Failure::final_(error),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_can_never_succeed_fails_without_a_retry() {
+    fn invalid_task_input_or_oversized_result_fails_without_a_retry() {
         for (job, inputs, text) in [
             (task("sum", r#"[1, "2"]"#), &[][..], "cannot parse the argument: [1]: invalid type"),
             (Job::fan_in("q").task("sum"), &["1,2"], "cannot parse the result of job"),
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_task_waits_for_another_worker() {
+    fn job_with_an_unknown_task_waits_for_another_worker() {
         let delay_ms = |_| {
             let (next, error) = run(task("new", "null"), &[]).unwrap_err();
             assert_eq!(error, "this worker does not know the task new");
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_or_variant_waits_for_a_newer_worker() {
+    fn job_with_an_unknown_field_or_variant_waits_for_a_newer_worker() {
         assert_eq!(run(task("refund", r#"{"reason":"Damaged"}"#), &[]), Ok(r#""Damaged""#.into()));
         for (payload, text) in [
             (r#"{"reason":"Damaged","cents":5}"#, "unknown field `cents`"),

@@ -29,38 +29,38 @@ pub(super) struct State {
 }
 
 impl CheckpointCache {
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether this attempt has saved a step, changed a cursor or finished a wait.
     pub(super) fn has_progress(&self) -> bool {
-        self.state().has_progress
+        self.lock_state().has_progress
     }
 
     /// Returns the last attempt that is known to have made progress. An earlier attempt's cursor
     /// proves none, because it may have been saved unchanged.
     pub(super) fn last_attempt_with_progress(&self, own_attempt: u32) -> Option<u32> {
-        let state = self.state();
+        let state = self.lock_state();
         let steps = state.saved.values().filter(|it| it.kind == CheckpointKind::Step);
         steps.map(|it| it.attempt).chain(state.has_progress.then_some(own_attempt)).max()
     }
 
-    pub(super) fn saved(&self) -> BTreeMap<String, Checkpoint> {
-        self.state().saved.clone()
+    pub(super) fn saved_checkpoints(&self) -> BTreeMap<String, Checkpoint> {
+        self.lock_state().saved.clone()
     }
 
     pub(super) fn wait_outcome(&self, name: &str, is_sleep: bool) -> Option<Option<Bytes>> {
-        self.state().wait_outcomes.get(&(name.into(), is_sleep)).cloned()
+        self.lock_state().wait_outcomes.get(&(name.into(), is_sleep)).cloned()
     }
 
     pub(super) fn set_wait_outcome(&self, name: &str, is_sleep: bool, value: Option<Bytes>) {
-        self.state().wait_outcomes.insert((name.into(), is_sleep), value);
+        self.lock_state().wait_outcomes.insert((name.into(), is_sleep), value);
     }
 
     /// Adds checkpoints of earlier attempts, unless they are known.
-    pub(super) fn load(&self, saved: impl IntoIterator<Item = Checkpoint>) {
-        let mut state = self.state();
+    pub(super) fn insert_missing(&self, saved: impl IntoIterator<Item = Checkpoint>) {
+        let mut state = self.lock_state();
         for checkpoint in saved {
             state.saved.entry(checkpoint.name.clone()).or_insert(checkpoint);
         }

@@ -41,16 +41,16 @@ struct LiveLog {
 }
 
 impl LiveLogs {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn add(&self, job: JobId, fence: Fence, attempt: u32, log: Arc<Mutex<JobLog>>) {
-        self.state().logs.insert(fence, LiveLog { job, attempt, log, was_read: false });
+        self.lock_state().logs.insert(fence, LiveLog { job, attempt, log, was_read: false });
     }
 
-    pub(super) fn end(&self, fence: Fence) {
-        let State { logs, lingering } = &mut *self.state();
+    pub(super) fn on_attempt_ended(&self, fence: Fence) {
+        let State { logs, lingering } = &mut *self.lock_state();
         if logs.get(&fence).is_some_and(|it| it.was_read) {
             lingering.insert(fence, clock::now().after(LINGER));
         } else {
@@ -63,13 +63,13 @@ impl LiveLogs {
 
     /// Answers a read without waiting. The answer never says `over`, because the reader still has
     /// to get the job's result from the cluster.
-    fn try_read(&self, read: &OutputRead) -> OutputAnswer {
-        let State { logs, lingering } = &mut *self.state();
+    fn read_without_waiting(&self, read: &OutputRead) -> OutputAnswer {
+        let State { logs, lingering } = &mut *self.lock_state();
         let live = logs.get_mut(&read.fence).filter(|it| it.job == read.job && !read.full);
         let Some(live) = live else { return read.empty_response(Found::Nothing) };
         live.was_read = true;
         let (from, bytes) =
-            live.log.lock().unwrap_or_else(PoisonError::into_inner).since(read.from);
+            live.log.lock().unwrap_or_else(PoisonError::into_inner).read_from_offset(read.from);
         if bytes.is_empty() && lingering.contains_key(&read.fence) {
             return read.empty_response(Found::Ended);
         }
@@ -82,7 +82,7 @@ impl OutputSource for LiveLogs {
         let until = clock::now().after(Duration::from_millis(read.wait_ms.min(WAIT_MS_MAX)));
         async move {
             loop {
-                let answer = self.try_read(read);
+                let answer = self.read_without_waiting(read);
                 if answer.found != Found::Output
                     || !answer.bytes.is_empty()
                     || clock::now() >= until

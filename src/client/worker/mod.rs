@@ -47,7 +47,7 @@ use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
 use crate::client::worker::executor::{AttemptFuture, Spawner};
 use crate::client::worker::handler::{
-    AttemptResult, Handler, Handlers, from_async, from_blocking, run,
+    AttemptResult, Handler, Handlers, run_attempt, wrap_async_handler, wrap_blocking_handler,
 };
 use crate::client::worker::live_logs::LiveLogs;
 use crate::client::worker::monitoring::{OutageWarnings, log_failure};
@@ -157,7 +157,7 @@ impl Worker {
         F: Future<Output = Result<O, E>> + Send + 'static,
         E: HandlerError,
     {
-        self.add_queue_handler(queue.as_ref(), from_async::<H, _, F, O, E>(handler))
+        self.add_queue_handler(queue.as_ref(), wrap_async_handler::<H, _, F, O, E>(handler))
     }
 
     /// Serves a queue with a blocking handler.
@@ -170,7 +170,7 @@ impl Worker {
         queue: impl AsRef<str>,
         handler: impl Fn(Context, Bytes) -> Result<O, E> + Returns<H, O> + Send + Sync + 'static,
     ) -> Self {
-        self.add_queue_handler(queue.as_ref(), from_blocking::<H, _, O, E>(handler))
+        self.add_queue_handler(queue.as_ref(), wrap_blocking_handler::<H, _, O, E>(handler))
     }
 
     /// Runs each attempt in its own task, so that async handlers can use several cores. On tokio,
@@ -354,7 +354,8 @@ impl Worker {
         };
         let work = shift.run(protocol, endings, woken, stopped.map(drop)).boxed();
         let shutdown = shutdown.map(|()| is_stopping.store(true, Ordering::Release));
-        let report = executor::run(work, attempts, self.spawner, shutdown, stop).await;
+        let report =
+            executor::run_protocol_and_attempts(work, attempts, self.spawner, shutdown, stop).await;
         drop(output);
         self.client.close().await;
         bulk_client.close().await;
@@ -386,7 +387,7 @@ impl Drop for RunningHandler {
     fn drop(&mut self) {
         self.context.mark_abandoned(Abandoned::TakenAway);
         self.abort.abort();
-        self.logs.end(self.fence);
+        self.logs.on_attempt_ended(self.fence);
     }
 }
 
@@ -429,21 +430,22 @@ impl WorkerLoop {
             // Stop before returning unstarted jobs, or the leader assigns them here again.
             if self.is_stopping.load(Ordering::Acquire) && !shutdown.is_terminated() {
                 shutdown.as_mut().await;
-                protocol.stop(clock::now().after(self.grace));
+                protocol.start_shutdown(clock::now().after(self.grace));
             }
-            self.lease.set(protocol.lease_end());
+            self.lease.set_expiry(protocol.latest_lease_expiry());
             let now = clock::now();
-            for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.has_stopped(now)) {
-                protocol.record_abandoned_handler_log(fence, weak.log());
+            for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.has_handler_stopped(now))
+            {
+                protocol.record_abandoned_handler_log(fence, weak.log_only_verdict());
                 protocol.on_stopped(fence);
             }
-            if protocol.is_grace_over(now) {
+            if protocol.is_shutdown_grace_over(now) {
                 for (fence, running) in &self.running {
-                    protocol.record_steps(*fence, running.context.stop_accepting_steps());
+                    protocol.set_step_activity(*fence, running.context.allow_only_nested_steps());
                 }
             }
-            self.finish_returned_handlers(&mut protocol, now);
-            for order in protocol.step(now) {
+            self.finish_returned_handlers_before_abort(&mut protocol, now);
+            for order in protocol.poll_actions(now) {
                 match order {
                     DriverAction::Call { tag, request, timeout } => {
                         let client = if request.needs_separate_connection() {
@@ -457,11 +459,13 @@ impl WorkerLoop {
                             async move { (tag, client.call(request, options).await) }.boxed(),
                         );
                     }
-                    DriverAction::Start(assignment) => self.start(assignment),
+                    DriverAction::Start(assignment) => self.start_attempt(assignment),
                     DriverAction::ExtendLease(fence, lease_ms) => {
                         self.running.get(&fence).inspect(|it| it.context.extend_lease(lease_ms));
                     }
-                    DriverAction::Abandon(fence, why) => self.abandon(fence, why, &mut protocol),
+                    DriverAction::Abandon(fence, why) => {
+                        self.abandon_attempt(fence, why, &mut protocol)
+                    }
                 }
             }
             if let Some(report) = protocol.stop_report() {
@@ -479,7 +483,7 @@ impl WorkerLoop {
                 (tag, answer) = calls.select_next_some() => {
                     let now = clock::now();
                     if let Err(error) = &answer
-                        && let Some(warning) = outages.warning_if_due(tag, error, now)
+                        && let Some(warning) = outages.throttled_warning(tag, error, now)
                     {
                         log::warn!("{warning}");
                     }
@@ -490,7 +494,7 @@ impl WorkerLoop {
                     // Put all finished attempts into one report.
                     let mut next = Some(first);
                     while let Some((fence, outcome)) = next {
-                        self.finish(fence, outcome, &mut protocol, now);
+                        self.finish_attempt(fence, outcome, &mut protocol, now);
                         next = endings.next().now_or_never().flatten();
                     }
                 }
@@ -498,35 +502,39 @@ impl WorkerLoop {
                     let now = clock::now();
                     let fences: Vec<Fence> = self.running.keys().copied().collect();
                     for fence in fences {
-                        self.forward_updates(fence, &mut protocol, now);
+                        self.forward_handler_updates(fence, &mut protocol, now);
                     }
                 }
-                () = shutdown => protocol.stop(clock::now().after(self.grace)),
+                () = shutdown => protocol.start_shutdown(clock::now().after(self.grace)),
                 () = timer => timer_at = Moment::NEVER,
             }
         }
     }
 
     /// A handler that has returned keeps its outcome. An abort only ends the wait for its steps.
-    fn finish_returned_handlers(&mut self, protocol: &mut WorkerProtocol, now: Moment) {
-        for fence in protocol.handlers_due_for_abort(now) {
+    fn finish_returned_handlers_before_abort(
+        &mut self,
+        protocol: &mut WorkerProtocol,
+        now: Moment,
+    ) {
+        for fence in protocol.handlers_to_abort(now) {
             if let Some(context) = self.running.get(&fence).map(|it| it.context.context())
-                && let Some((mut verdict, next)) = context.scope().take_outcome()
+                && let Some((mut verdict, next)) = context.step_tracker().take_outcome()
             {
-                context.add_log_to(&mut verdict);
-                self.finish(fence, Outcome::Finished((verdict, next)), protocol, now);
+                context.copy_log_to_verdict(&mut verdict);
+                self.finish_attempt(fence, Outcome::Finished((verdict, next)), protocol, now);
             }
         }
     }
 
-    fn finish(
+    fn finish_attempt(
         &mut self,
         fence: Fence,
         outcome: Outcome,
         protocol: &mut WorkerProtocol,
         now: Moment,
     ) {
-        self.forward_updates(fence, protocol, now);
+        self.forward_handler_updates(fence, protocol, now);
         let (verdict, step) = match outcome {
             Outcome::Finished(ended) => ended,
             Outcome::Abandoned => return,
@@ -540,7 +548,7 @@ impl WorkerLoop {
         let Some(running) = self.running.remove(&fence) else { return };
         // The handler detected that the lease had expired, and may have returned early.
         if running.context.is_marked_abandoned() {
-            let log = running.context.weak_handle().log();
+            let log = running.context.weak_handle().log_only_verdict();
             return protocol.on_interrupted(fence, Interruption::LeaseExpired, Some(log));
         }
         if let Some(error) = &verdict.error {
@@ -549,7 +557,7 @@ impl WorkerLoop {
         protocol.finish_with_next_step(fence, verdict, step, now);
     }
 
-    fn forward_updates(&self, fence: Fence, protocol: &mut WorkerProtocol, now: Moment) {
+    fn forward_handler_updates(&self, fence: Fence, protocol: &mut WorkerProtocol, now: Moment) {
         let Some(updates) = self.running.get(&fence).map(|it| it.context.take_updates()) else {
             return;
         };
@@ -561,7 +569,7 @@ impl WorkerLoop {
         }
     }
 
-    fn abandon(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
+    fn abandon_attempt(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
         if let Some(running) = self.running.remove(&fence) {
             running.context.mark_abandoned(why);
             if why == Abandoned::TimedOut {
@@ -569,13 +577,13 @@ impl WorkerLoop {
             }
             let weak = running.context.weak_handle();
             // The handler may not stop before the attempt is reported.
-            protocol.record_abandoned_handler_log(fence, weak.log());
+            protocol.record_abandoned_handler_log(fence, weak.log_only_verdict());
             self.abandoned.insert(fence, weak);
         }
     }
 
     /// Passes the handler to the executor, so that it never delays the protocol.
-    fn start(&mut self, assignment: attempt::Attempt) {
+    fn start_attempt(&mut self, assignment: attempt::Attempt) {
         let fence = assignment.fence;
         let (context, hold) = Context::new(
             &assignment,
@@ -583,9 +591,9 @@ impl WorkerLoop {
             self.lease.clone(),
             self.wake.clone(),
         );
-        let execution = context.execution();
+        let execution = context.execution_guard();
         self.logs.add(assignment.id, fence, assignment.attempt, context.shared_log());
-        let (handling, abort) = abortable(run(&self.handlers, context, assignment));
+        let (handling, abort) = abortable(run_attempt(&self.handlers, context, assignment));
         let (ended, is_stopping) = (self.ended.clone(), Arc::clone(&self.is_stopping));
         self.running.insert(
             fence,

@@ -9,19 +9,19 @@ use crate::client::moment::Moment;
 use crate::client::worker::context::Context;
 use crate::client::worker_protocol::CallTag;
 use crate::jobs::next_step::NextStep;
-use crate::jobs::terminal::printable;
+use crate::jobs::terminal::replace_control_chars;
 
 /// Minimum time between two warnings about an outage.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Logs a failed attempt: as an error if the job fails with it, and otherwise as a warning.
 pub(super) fn log_failure(job: &Context, error: &str, next: NextStep) {
-    if next != NextStep::Final && job.scope().seal().open_wait().is_some() {
+    if next != NextStep::Final && job.step_tracker().suspension_state().open_wait_name().is_some() {
         // The cluster turns this failure into the wait.
         return;
     }
     let (level, text) = describe_failure(job, error, next);
-    log::log!(level, "{}", printable(&text));
+    log::log!(level, "{}", replace_control_chars(&text));
 }
 
 fn describe_failure(job: &Context, error: &str, next: NextStep) -> (Level, String) {
@@ -46,7 +46,7 @@ pub(super) struct OutageWarnings {
 
 impl OutageWarnings {
     /// Returns the warning for a failed call, if one is due.
-    pub(super) fn warning_if_due(
+    pub(super) fn throttled_warning(
         &mut self,
         tag: CallTag,
         error: &Error,
@@ -95,12 +95,12 @@ mod tests {
     fn an_outage_is_reported_every_thirty_seconds() {
         let (mut warnings, error) = (OutageWarnings::default(), Error::NoLeader(Box::default()));
         assert_eq!(
-            warnings.warning_if_due(CallTag::Progress { fence: Fence(1) }, &error, Moment(0)),
+            warnings.throttled_warning(CallTag::Progress { fence: Fence(1) }, &error, Moment(0)),
             None
         );
-        let warning = warnings.warning_if_due(CallTag::Report, &error, Moment(0)).unwrap();
+        let warning = warnings.throttled_warning(CallTag::Report, &error, Moment(0)).unwrap();
         assert!(warning.starts_with("the worker cannot report its results"), "{warning}");
-        assert_eq!(warnings.warning_if_due(CallTag::Report, &error, Moment(29_999)), None);
-        assert!(warnings.warning_if_due(CallTag::Report, &error, Moment(30_000)).is_some());
+        assert_eq!(warnings.throttled_warning(CallTag::Report, &error, Moment(29_999)), None);
+        assert!(warnings.throttled_warning(CallTag::Report, &error, Moment(30_000)).is_some());
     }
 }

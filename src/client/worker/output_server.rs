@@ -65,13 +65,17 @@ impl OutputServer {
     /// `client` must be the one that sends the worker's heartbeats, because it finds a new leader
     /// first.
     pub(crate) fn start(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) -> Self {
-        let (run, task) = run(client, worker, source).remote_handle();
+        let (run, task) = serve_output_reads(client, worker, source).remote_handle();
         tasks::spawn(run);
         Self { _task: task }
     }
 }
 
-async fn run(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) -> Infallible {
+async fn serve_output_reads(
+    client: Client,
+    worker: WorkerId,
+    source: Arc<dyn OutputSource>,
+) -> Infallible {
     loop {
         let leader = client.known_leader();
         // Answers have their own connection, so that they never delay a heartbeat. It is opened
@@ -81,7 +85,7 @@ async fn run(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) ->
         let reader = Arc::new(Reader { response_client, worker, source, window });
         // A deposed or frozen leader would hold the poll until it times out.
         futures::select_biased! {
-            never = keep_polling(&client, &reader).fuse() => return never,
+            never = poll_for_reads_forever(&client, &reader).fuse() => return never,
             () = wait_for_new_leader(&client, leader).fuse() => {}
         }
     }
@@ -93,12 +97,12 @@ async fn wait_for_new_leader(client: &Client, old: Option<Addr>) {
     }
 }
 
-async fn keep_polling(client: &Client, reader: &Arc<Reader>) -> Infallible {
+async fn poll_for_reads_forever(client: &Client, reader: &Arc<Reader>) -> Infallible {
     let mut pause = PAUSE_MIN;
     loop {
         // The poll is a separate task, because it may still receive reads after a leader change
         // has cancelled this loop.
-        match tasks::spawn(poll(client.clone(), Arc::clone(reader))).await {
+        match tasks::spawn(poll_and_serve_reads(client.clone(), Arc::clone(reader))).await {
             // The pause keeps two processes with one name from ending each other's polls in a loop.
             Ok(0) => tasks::sleep(PAUSE_MIN).await,
             Ok(_) => pause = PAUSE_MIN,
@@ -112,7 +116,7 @@ async fn keep_polling(client: &Client, reader: &Arc<Reader>) -> Infallible {
 }
 
 /// Waits for reads, and starts answering them. Returns their number.
-async fn poll(client: Client, reader: Arc<Reader>) -> Result<usize, Error> {
+async fn poll_and_serve_reads(client: Client, reader: Arc<Reader>) -> Result<usize, Error> {
     let (worker, wait_ms) = (reader.worker.clone(), WAIT_MS_MAX);
     let request = Request::ServeOutput { worker, answer: None, wait_ms };
     let options = CallOptions::timeout(Duration::from_millis(wait_ms) + CALL_TIMEOUT);
@@ -121,7 +125,7 @@ async fn poll(client: Client, reader: Arc<Reader>) -> Result<usize, Error> {
     };
     let (count, room) = (wanted.reads.len(), READS_MAX.saturating_sub(Arc::strong_count(&reader)));
     for read in wanted.reads.into_iter().take(room) {
-        tasks::spawn(Arc::clone(&reader).respond(read));
+        tasks::spawn(Arc::clone(&reader).serve_output_read(read));
     }
     Ok(count)
 }
@@ -139,27 +143,29 @@ struct Reader {
 }
 
 impl Reader {
-    fn window(&self) -> MutexGuard<'_, SendWindow> {
+    fn lock_window(&self) -> MutexGuard<'_, SendWindow> {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn respond(self: Arc<Self>, read: OutputRead) {
+    async fn serve_output_read(self: Arc<Self>, read: OutputRead) {
         let mut answer = self.source.read(&read).await;
-        let transfer = self.window().begin(answer.bytes.len());
-        truncate(&mut answer, transfer.bytes);
+        let transfer = self.lock_window().start_transfer(answer.bytes.len());
+        truncate_response(&mut answer, transfer.bytes);
         let answer = Some(Box::new(answer));
         let request = Request::ServeOutput { worker: self.worker.clone(), answer, wait_ms: 0 };
         let began = clock::now();
-        if let Err(error) =
-            self.response_client.call_until(request, None, began.after(RESPONSE_TIMEOUT)).await
+        if let Err(error) = self
+            .response_client
+            .call_with_deadline(request, None, began.after(RESPONSE_TIMEOUT))
+            .await
         {
             log::debug!("cannot send the output of job {}: {error}", read.job);
         }
-        self.window().end(transfer, clock::now().since(began));
+        self.lock_window().finish_transfer(transfer, clock::now().since(began));
     }
 }
 
-fn truncate(answer: &mut OutputAnswer, bytes: usize) {
+fn truncate_response(answer: &mut OutputAnswer, bytes: usize) {
     if bytes < answer.bytes.len() {
         answer.bytes.truncate(bytes);
         answer.over = false;
@@ -185,14 +191,14 @@ struct Transfer {
 }
 
 impl SendWindow {
-    fn begin(&mut self, wanted: usize) -> Transfer {
+    fn start_transfer(&mut self, wanted: usize) -> Transfer {
         let room = self.bytes.max(WINDOW_BYTES_MIN).saturating_sub(self.in_flight);
         let bytes = wanted.min(room.max(CHUNK_BYTES_MIN));
         self.in_flight += bytes;
         Transfer { bytes, in_flight: self.in_flight }
     }
 
-    fn end(&mut self, Transfer { bytes, in_flight }: Transfer, took: Duration) {
+    fn finish_transfer(&mut self, Transfer { bytes, in_flight }: Transfer, took: Duration) {
         self.in_flight -= bytes;
         let took_ms = usize::try_from(took.as_millis()).unwrap_or(usize::MAX).max(1);
         let carried = in_flight.saturating_mul(TRANSFER_MS) / took_ms;
@@ -215,11 +221,12 @@ mod tests {
         readers: usize,
         bytes_per_ms: usize,
     ) -> (usize, u64) {
-        let transfers: Vec<_> = (0..readers).map(|_| window.begin(RESPONSE_BYTES_MAX)).collect();
+        let transfers: Vec<_> =
+            (0..readers).map(|_| window.start_transfer(RESPONSE_BYTES_MAX)).collect();
         let took_ms = |bytes: usize| 80 + (bytes / bytes_per_ms) as u64;
         let total = window.in_flight;
         for transfer in transfers {
-            window.end(transfer, Duration::from_millis(took_ms(transfer.in_flight)));
+            window.finish_transfer(transfer, Duration::from_millis(took_ms(transfer.in_flight)));
         }
         (total, took_ms(total))
     }

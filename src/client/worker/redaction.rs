@@ -55,7 +55,7 @@ pub(super) fn redact(text: &str) -> String {
         let rules = [
             match_url_user_info,
             match_query_secret,
-            match_assigned_secret,
+            match_secret_after_equals_sign,
             match_header_secret,
             match_quoted_secret,
             match_bearer_token,
@@ -92,7 +92,7 @@ fn match_query_secret<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
 }
 
 /// Matches `password=SECRET`.
-fn match_assigned_secret<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+fn match_secret_after_equals_sign<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     let name = before.strip_suffix('=')?;
     NAMES.iter().find(|ending| name.ends_with(**ending))?;
     first_word(rest).filter(|value| !value.starts_with(['[', '\\']))

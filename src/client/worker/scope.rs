@@ -51,7 +51,7 @@ struct State {
     /// A step was running when the grace period ended. The handler continues after that step, until
     /// it ends or asks for another step while none is running.
     may_continue: bool,
-    /// Wakes [`StepTracker::run`] when no step is running.
+    /// Wakes [`StepTracker::run_handler_and_steps`] when no step is running.
     waker: Option<Waker>,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct RunningGuard {
 
 impl Drop for RunningGuard {
     fn drop(&mut self) {
-        let mut state = self.scope.state();
+        let mut state = self.scope.lock_state();
         state.running -= 1;
         state.running_early -= usize::from(self.is_early);
         let waker = if state.running == 0 { state.waker.take() } else { None };
@@ -87,31 +87,31 @@ impl StepTracker {
         Arc::new(Self { kill_after, state: Mutex::default(), seal: Seal::default() })
     }
 
-    pub(super) fn seal(&self) -> &Seal {
+    pub(super) fn suspension_state(&self) -> &Seal {
         &self.seal
     }
 
     /// Runs a handler, and then waits up to `kill_after` for its running steps. A sealed attempt
     /// waits for them without that limit.
-    pub(super) async fn run(
+    pub(super) async fn run_handler_and_steps(
         &self,
         handler: impl Future<Output = (Verdict, NextStep)>,
     ) -> (Verdict, NextStep) {
-        let result = self.run_attributed_to(StepCaller::Handler, handler).await;
-        if self.state().is_incomplete {
+        let result = self.run_attributing_steps_to(StepCaller::Handler, handler).await;
+        if self.lock_state().is_incomplete {
             // The handler has given up on a step that was held back. The worker will abandon it.
-            self.state().may_continue = false;
+            self.lock_state().may_continue = false;
             return pending().await;
         }
-        self.state().outcome = Some(result);
+        self.lock_state().outcome = Some(result);
         let mut settled = poll_fn(|cx| {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             (state.is_closed, state.has_returned) = (true, true);
             state.waker = (state.running > 0).then(|| cx.waker().clone());
             if state.running > 0 { Poll::Pending } else { Poll::Ready(()) }
         });
         clock::timeout_at(clock::now().after(self.kill_after), &mut settled).await;
-        if self.seal.open_wait().is_some() {
+        if self.seal.open_wait_name().is_some() {
             settled.await;
         }
         match self.take_outcome() {
@@ -122,32 +122,32 @@ impl StepTracker {
 
     /// Takes the outcome of a handler that has returned. The caller must end the attempt.
     pub(super) fn take_outcome(&self) -> Option<(Verdict, NextStep)> {
-        let returned = self.state().outcome.take()?;
-        Some(self.seal.outcome().map_or(returned, Failure::into_report))
+        let returned = self.lock_state().outcome.take()?;
+        Some(self.seal.failure_to_report().map_or(returned, Failure::into_report))
     }
 
     /// Attributes the steps that `code` calls to `caller`.
-    pub(super) async fn run_attributed_to<T>(
+    pub(super) async fn run_attributing_steps_to<T>(
         &self,
         caller: StepCaller,
         code: impl Future<Output = T>,
     ) -> T {
         let mut code = pin!(code);
         poll_fn(|cx| {
-            let _entered = self.enter(caller);
+            let _entered = self.set_current_caller(caller);
             code.as_mut().poll(cx)
         })
         .await
     }
 
-    /// Like [`StepTracker::run_attributed_to`], for code that blocks.
-    pub(super) fn enter(&self, caller: StepCaller) -> CallerGuard {
-        CallerGuard(CALLER.replace(Some((caller, self.address()))))
+    /// Like [`StepTracker::run_attributing_steps_to`], for code that blocks.
+    pub(super) fn set_current_caller(&self, caller: StepCaller) -> CallerGuard {
+        CallerGuard(CALLER.replace(Some((caller, self.instance_id()))))
     }
 
     /// Lets only nested steps start from now on, and returns what the steps are doing.
-    pub(super) fn close(&self) -> StepActivity {
-        let mut state = self.state();
+    pub(super) fn allow_only_nested_steps(&self) -> StepActivity {
+        let mut state = self.lock_state();
         state.is_closed = true;
         state.may_continue |= state.running_early > 0 && !state.is_incomplete;
         if state.running > 0 || state.may_continue {
@@ -160,22 +160,22 @@ impl StepTracker {
     }
 
     pub(super) fn is_inside_step(&self) -> bool {
-        CALLER.get() == Some((StepCaller::Step, self.address()))
+        CALLER.get() == Some((StepCaller::Step, self.instance_id()))
     }
 
-    pub(super) fn has_returned(&self) -> bool {
-        self.state().has_returned
+    pub(super) fn has_handler_returned(&self) -> bool {
+        self.lock_state().has_returned
     }
 
     /// Records that the handler uses steps or cursors.
     pub(super) fn mark_has_steps(&self) {
-        self.state().has_steps = true;
+        self.lock_state().has_steps = true;
     }
 
     /// Counts a step as running. Returns `None` if it must not start.
-    pub(super) fn begin_step(self: &Arc<Self>) -> Option<RunningGuard> {
-        let mut state = self.state();
-        let may_be_nested = match CALLER.get().filter(|(_, scope)| *scope == self.address()) {
+    pub(super) fn try_start_step(self: &Arc<Self>) -> Option<RunningGuard> {
+        let mut state = self.lock_state();
+        let may_be_nested = match CALLER.get().filter(|(_, scope)| *scope == self.instance_id()) {
             Some((caller, _)) => caller == StepCaller::Step,
             // A step may be waiting for this task. Only early steps count, or else overlapping
             // parallel steps would admit each other forever.
@@ -193,16 +193,16 @@ impl StepTracker {
     }
 
     /// Counts a save as running. Its work is done, so it is never held back.
-    pub(super) fn begin_save(self: &Arc<Self>) -> RunningGuard {
-        self.state().running += 1;
+    pub(super) fn track_running_save(self: &Arc<Self>) -> RunningGuard {
+        self.lock_state().running += 1;
         RunningGuard { scope: Arc::clone(self), is_early: false }
     }
 
-    fn address(&self) -> usize {
+    fn instance_id(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -220,24 +220,24 @@ mod tests {
     #[test]
     fn stopping_handler_counts_as_idle_once_it_requests_its_next_step() {
         let scope = scope();
-        let _entered = scope.enter(StepCaller::Handler);
-        let step = scope.begin_step().unwrap();
-        assert_eq!(scope.close(), StepActivity::Running);
-        assert!(scope.begin_step().is_none());
+        let _entered = scope.set_current_caller(StepCaller::Handler);
+        let step = scope.try_start_step().unwrap();
+        assert_eq!(scope.allow_only_nested_steps(), StepActivity::Running);
+        assert!(scope.try_start_step().is_none());
         drop(step);
-        drop(scope.begin_save());
-        assert_eq!(scope.close(), StepActivity::Running);
-        assert!(scope.begin_step().is_none());
-        assert_eq!(scope.close(), StepActivity::Idle);
+        drop(scope.track_running_save());
+        assert_eq!(scope.allow_only_nested_steps(), StepActivity::Running);
+        assert!(scope.try_start_step().is_none());
+        assert_eq!(scope.allow_only_nested_steps(), StepActivity::Idle);
     }
 
     #[test]
     fn stopping_handler_without_a_step_waits_only_for_a_checkpoint_save() {
         let scope = scope();
-        drop(scope.begin_step());
-        let save = scope.begin_save();
-        assert_eq!(scope.close(), StepActivity::Running);
+        drop(scope.try_start_step());
+        let save = scope.track_running_save();
+        assert_eq!(scope.allow_only_nested_steps(), StepActivity::Running);
         drop(save);
-        assert_eq!(scope.close(), StepActivity::Idle);
+        assert_eq!(scope.allow_only_nested_steps(), StepActivity::Idle);
     }
 }

@@ -22,15 +22,16 @@ struct State {
 }
 
 impl State {
-    fn unwinding_error(&self) -> Option<Failure> {
-        self.rejection.clone().or_else(|| self.open_wait.as_deref().map(suspension))
+    fn error_to_stop_handler(&self) -> Option<Failure> {
+        self.rejection.clone().or_else(|| self.open_wait.as_deref().map(suspension_error))
     }
 }
 
 impl Seal {
-    /// Admits a call of `sleep` or `wait_for`. If this succeeds, [`Seal::end_call`] must follow.
-    pub(super) fn begin_call(&self, name: &str) -> Result<(), Failure> {
-        let mut state = self.state();
+    /// Admits a call of `sleep` or `wait_for`. If this succeeds, [`Seal::finish_wait_call`] must
+    /// follow.
+    pub(super) fn start_wait_call(&self, name: &str) -> Result<(), Failure> {
+        let mut state = self.lock_state();
         if state.has_call {
             let error = Failure::final_(format!(
                 "cannot wait for {name:?} during another wait: wait for one at a time"
@@ -38,57 +39,57 @@ impl Seal {
             state.final_error.get_or_insert_with(|| error.clone());
             return Err(error);
         }
-        if let Some(error) = state.unwinding_error() {
+        if let Some(error) = state.error_to_stop_handler() {
             return Err(error);
         }
         (state.has_call, state.final_error) = (true, None);
         Ok(())
     }
 
-    pub(super) fn end_call(&self) {
-        self.state().has_call = false;
+    pub(super) fn finish_wait_call(&self) {
+        self.lock_state().has_call = false;
     }
 
     /// Seals the attempt, and returns the failure that unwinds its handler.
     pub(super) fn suspend(&self, name: &str) -> Failure {
-        self.state().open_wait = Some(name.into());
-        suspension(name)
+        self.lock_state().open_wait = Some(name.into());
+        suspension_error(name)
     }
 
     /// Seals the attempt with a wait's error, so that a handler which ignores it skips no wait.
-    pub(super) fn reject(&self, error: &Failure) {
-        let mut state = self.state();
-        if state.unwinding_error().is_none() {
+    pub(super) fn record_wait_error(&self, error: &Failure) {
+        let mut state = self.lock_state();
+        if state.error_to_stop_handler().is_none() {
             (state.rejection, state.final_error) = (Some(error.clone()), None);
         }
     }
 
-    pub(super) fn open_wait(&self) -> Option<String> {
-        self.state().open_wait.clone()
+    pub(super) fn open_wait_name(&self) -> Option<String> {
+        self.lock_state().open_wait.clone()
     }
 
     /// Returns the failure that unwinds the handler, if the attempt is sealed.
-    pub(super) fn suspension(&self) -> Option<Failure> {
-        self.state().unwinding_error()
+    pub(super) fn error_to_stop_handler(&self) -> Option<Failure> {
+        self.lock_state().error_to_stop_handler()
     }
 
-    pub(super) fn record_step_error(&self, error: &Failure) {
-        if error.next() == NextStep::Final {
-            self.state().final_error.get_or_insert_with(|| error.clone());
+    pub(super) fn record_step_error_if_final(&self, error: &Failure) {
+        if error.next_step() == NextStep::Final {
+            self.lock_state().final_error.get_or_insert_with(|| error.clone());
         }
     }
 
     /// Returns what a sealed attempt reports. The cluster turns an ordinary failure into the wait.
-    pub(super) fn outcome(&self) -> Option<Failure> {
-        let suspension = self.suspension()?;
-        Some(self.state().final_error.clone().unwrap_or(suspension))
+    pub(super) fn failure_to_report(&self) -> Option<Failure> {
+        let suspension = self.error_to_stop_handler()?;
+        Some(self.lock_state().final_error.clone().unwrap_or(suspension))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn suspension(name: &str) -> Failure {
+fn suspension_error(name: &str) -> Failure {
     Failure::new(format!("the job is suspended while it waits for {name:?}"))
 }

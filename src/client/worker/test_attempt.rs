@@ -82,7 +82,7 @@ impl TestAttempt {
     #[cfg(feature = "json")]
     #[must_use]
     pub fn saved<T: serde::de::DeserializeOwned>(&self, name: &str) -> Option<T> {
-        let saved = self.context.ledger().saved().remove(name)?;
+        let saved = self.context.checkpoint_cache().saved_checkpoints().remove(name)?;
         Some(serde_json::from_slice(&saved.value).expect("the saved value matches its type"))
     }
 
@@ -95,7 +95,7 @@ impl TestAttempt {
     pub fn signal<T: serde::Serialize + ?Sized>(self, name: &str, value: &T) -> Self {
         let value = Bytes::from(serde_json::to_vec(value).expect("the value can be serialized"));
         for is_sleep in [false, true] {
-            self.context.ledger().set_wait_outcome(name, is_sleep, Some(value.clone()));
+            self.context.checkpoint_cache().set_wait_outcome(name, is_sleep, Some(value.clone()));
         }
         self
     }
@@ -104,20 +104,22 @@ impl TestAttempt {
     #[cfg(feature = "json")]
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
-        self.context.scope().seal().open_wait()
+        self.context.step_tracker().suspension_state().open_wait_name()
     }
 
     /// Takes over the checkpoints and signals of an earlier attempt.
     #[cfg_attr(not(feature = "json"), expect(unused_variables, reason = "steps need JSON"))]
     fn resume_from(self, earlier: &Context) -> Self {
         #[cfg(feature = "json")]
-        self.context.ledger().load(earlier.ledger().saved().into_values());
+        self.context
+            .checkpoint_cache()
+            .insert_missing(earlier.checkpoint_cache().saved_checkpoints().into_values());
         #[cfg(feature = "json")]
         self.context
-            .ledger()
-            .state()
+            .checkpoint_cache()
+            .lock_state()
             .wait_outcomes
-            .clone_from(&earlier.ledger().state().wait_outcomes);
+            .clone_from(&earlier.checkpoint_cache().lock_state().wait_outcomes);
         self
     }
 
@@ -158,7 +160,7 @@ impl TestAttempt {
             clean: false,
         };
         let lease = Lease::default();
-        lease.set(Moment::NEVER);
+        lease.set_expiry(Moment::NEVER);
         let source = InputSource::Fixed(inputs.as_slice().into());
         let (context, handle) = Context::new(&assignment, source, lease, mpsc::channel(1).0);
         Self { job, inputs, context, handle: Some(handle) }

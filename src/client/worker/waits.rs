@@ -21,7 +21,7 @@ struct WaitCall(Context);
 
 impl Drop for WaitCall {
     fn drop(&mut self) {
-        self.0.scope().seal().end_call();
+        self.0.step_tracker().suspension_state().finish_wait_call();
     }
 }
 
@@ -33,7 +33,9 @@ impl Context {
     /// # Errors
     /// As for [`Context::wait_for`].
     pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), Failure> {
-        self.wait(WaitRequest { sleep: true, ..self.build_wait(name, duration) }).await.map(drop)
+        self.wait_or_suspend(WaitRequest { sleep: true, ..self.build_wait_request(name, duration) })
+            .await
+            .map(drop)
     }
 
     /// Returns the value that [`Client::send`] has sent to this job under `name`, or `None` if none
@@ -68,7 +70,7 @@ impl Context {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
-        let value = self.wait(self.build_wait(name, timeout)).await?;
+        let value = self.wait_or_suspend(self.build_wait_request(name, timeout)).await?;
         value.map(|value| decode(&value)).transpose().map_err(|why| {
             Failure::final_(format!(
                 "the signal {name:?} does not match its type: {why}. To send another value, first \
@@ -77,7 +79,7 @@ impl Context {
         })
     }
 
-    fn build_wait(&self, name: &str, timeout: Duration) -> WaitRequest {
+    fn build_wait_request(&self, name: &str, timeout: Duration) -> WaitRequest {
         WaitRequest {
             job: self.id(),
             fence: self.fence(),
@@ -90,45 +92,45 @@ impl Context {
     }
 
     /// Returns the signal's value, or `None` after the deadline.
-    async fn wait(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
-        self.find_outcome(wait).await.inspect_err(|error| {
-            if !self.is_abandoned() && !self.scope().has_returned() {
-                self.scope().seal().reject(error);
+    async fn wait_or_suspend(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
+        self.replay_or_request_wait(wait).await.inspect_err(|error| {
+            if !self.is_abandoned() && !self.step_tracker().has_handler_returned() {
+                self.step_tracker().suspension_state().record_wait_error(error);
             }
         })
     }
 
-    async fn find_outcome(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
-        if let Some(why) = self.misuse_error(&wait) {
+    async fn replay_or_request_wait(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
+        if let Some(why) = self.invalid_wait_error(&wait) {
             return Err(Failure::final_(why));
         }
-        self.scope().seal().begin_call(&wait.name)?;
+        self.step_tracker().suspension_state().start_wait_call(&wait.name)?;
         let call = WaitCall(self.clone());
         // Two joined waits must be rejected even if the first one has its outcome at once.
         async_std::task::yield_now().await;
-        if self.is_abandoned() || self.scope().has_returned() {
+        if self.is_abandoned() || self.step_tracker().has_handler_returned() {
             return Err(attempt_ended_error());
         }
-        if !self.ledger().state().awaited.insert(wait.name.to_string()) {
+        if !self.checkpoint_cache().lock_state().awaited.insert(wait.name.to_string()) {
             return Err(Failure::final_(format!(
                 "the name {:?} is used twice in this attempt: give each wait its own name",
                 wait.name
             )));
         }
         self.load_wait_outcomes().await;
-        if let Some(outcome) = self.ledger().wait_outcome(&wait.name, wait.sleep) {
+        if let Some(outcome) = self.checkpoint_cache().wait_outcome(&wait.name, wait.sleep) {
             return Ok(outcome);
         }
-        let InputSource::Cluster(client) = self.source().clone() else {
+        let InputSource::Cluster(client) = self.input_source().clone() else {
             // A test's next attempt begins after the deadline.
-            self.ledger().set_wait_outcome(&wait.name, wait.sleep, None);
+            self.checkpoint_cache().set_wait_outcome(&wait.name, wait.sleep, None);
             return match wait.timeout_ms {
                 0 => Ok(None),
-                _ => Err(self.scope().seal().suspend(&wait.name)),
+                _ => Err(self.step_tracker().suspension_state().suspend(&wait.name)),
             };
         };
         // The attempt must learn that it is sealed, even if this future is dropped.
-        let unfinished = self.scope().begin_save();
+        let unfinished = self.step_tracker().track_running_save();
         let request = async move {
             let result = call.0.request_wait(&client, wait).await;
             drop((call, unfinished));
@@ -137,9 +139,9 @@ impl Context {
         tasks::spawn(request).await
     }
 
-    fn misuse_error(&self, wait: &WaitRequest) -> Option<String> {
+    fn invalid_wait_error(&self, wait: &WaitRequest) -> Option<String> {
         let name = &wait.name;
-        if self.scope().is_inside_step() {
+        if self.step_tracker().is_inside_step() {
             Some(format!("cannot wait for {name:?} inside a step: wait before or after the step"))
         } else if self.is_at_most_once() {
             Some(format!("an at-most-once job cannot wait for {name:?}: it would start again"))
@@ -151,8 +153,10 @@ impl Context {
     /// Reads the outcomes of earlier waits once, so that replaying them writes nothing to the log.
     /// If the read fails, each wait asks for its own outcome.
     async fn load_wait_outcomes(&self) {
-        let InputSource::Cluster(client) = self.source() else { return };
-        if !self.has_checkpoints() || self.ledger().state().awaited.len() > 1 {
+        let InputSource::Cluster(client) = self.input_source() else { return };
+        if !self.had_checkpoints_at_start()
+            || self.checkpoint_cache().lock_state().awaited.len() > 1
+        {
             return;
         }
         let read =
@@ -160,7 +164,7 @@ impl Context {
         let Ok(Reply::Checkpoints(listing)) = client.request(read).await else { return };
         for signal in listing.signals {
             if matches!(signal.state, SignalState::Received | SignalState::TimedOut) {
-                self.ledger().set_wait_outcome(&signal.name, signal.sleep, signal.value);
+                self.checkpoint_cache().set_wait_outcome(&signal.name, signal.sleep, signal.value);
             }
         }
     }
@@ -171,14 +175,14 @@ impl Context {
         wait: WaitRequest,
     ) -> Result<Option<Bytes>, Failure> {
         let reply =
-            self.request_until_decided(client, Request::WaitForSignal(Box::new(wait))).await?;
+            self.request_with_retries(client, Request::WaitForSignal(Box::new(wait))).await?;
         let Reply::WaitState(signal) = reply else { return Err(unexpected_reply().into()) };
         match signal.state {
             SignalState::Received | SignalState::TimedOut => {
-                self.ledger().state().has_progress = true;
+                self.checkpoint_cache().lock_state().has_progress = true;
                 Ok(signal.value)
             }
-            SignalState::Open => Err(self.scope().seal().suspend(&signal.name)),
+            SignalState::Open => Err(self.step_tracker().suspension_state().suspend(&signal.name)),
             SignalState::Unread => Err(unexpected_reply().into()),
         }
     }
@@ -191,7 +195,7 @@ mod tests {
 
     use super::*;
     use crate::client::job::Job;
-    use crate::client::worker::handler::{AttemptResult, to_verdict};
+    use crate::client::worker::handler::{AttemptResult, to_attempt_result};
     use crate::client::worker::test_attempt::TestAttempt;
     use crate::jobs::next_step::NextStep;
 
@@ -207,8 +211,8 @@ mod tests {
         handler: impl AsyncFnOnce(Context) -> Result<(), Failure>,
     ) -> AttemptResult {
         let handling =
-            async { to_verdict(handler(attempt.context()).await.map(|()| Bytes::new())) };
-        tasks::block_on(attempt.context().scope().run(handling))
+            async { to_attempt_result(handler(attempt.context()).await.map(|()| Bytes::new())) };
+        tasks::block_on(attempt.context().step_tracker().run_handler_and_steps(handling))
     }
 
     async fn step(job: &Context, name: &str) -> Result<(), Failure> {
@@ -216,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn test_attempt_suspends_until_a_signal_or_its_next_attempt() {
+    fn mock_attempt_suspends_at_waits_and_resumes_on_signal_or_timeout() {
         let run = |attempt: &TestAttempt| {
             let job = attempt.context();
             let result = tasks::block_on(async {
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn ignored_suspension_starts_nothing_and_discards_the_result() {
+    fn handler_that_ignores_a_suspension_cannot_run_steps_or_complete() {
         for result in [Ok(()), Err(Failure::final_("no")), Err(Failure::hold_group(DAY, "no"))] {
             let attempt = first_attempt().signal("other", &());
             let (verdict, next) = report(&attempt, async |job| {
@@ -258,12 +262,12 @@ mod tests {
                 result
             });
             assert_eq!((verdict.completed, next), (false, NextStep::Usual));
-            assert!(attempt.context().ledger().saved().is_empty());
+            assert!(attempt.context().checkpoint_cache().saved_checkpoints().is_empty());
         }
     }
 
     #[test]
-    fn running_step_finishes_and_only_its_final_error_outranks_the_wait() {
+    fn step_running_at_suspension_finishes_and_can_fail_the_job() {
         for (result, expected) in [
             (Ok(()), NextStep::Usual),
             (Err(Failure::retry_after(DAY, "no")), NextStep::Usual),
@@ -284,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn ignored_rejection_starts_nothing_and_fails_the_attempt() {
+    fn handler_that_ignores_a_wait_error_cannot_run_steps_and_fails() {
         let (verdict, next) = report(&first_attempt().signal("a", &()), async |job| {
             job.sleep("a", DAY).await.unwrap();
             let rejection = Err(job.sleep("a", DAY).await.unwrap_err());
@@ -296,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn misuse_and_values_of_another_type_are_final() {
+    fn wait_misuse_or_wrong_signal_type_fails_without_a_retry() {
         let prepared = || first_attempt().signal("a", "true");
         let both = async |job: Context| {
             let (first, second) = join(job.sleep("a", DAY), job.sleep("b", DAY)).await;

@@ -51,7 +51,7 @@ impl StoppingAttempt {
 
     /// Returns when to report a handler that has not stopped. The report of a withdrawn attempt
     /// confirms its stop, and so has no deadline.
-    pub(super) fn report_at(&self) -> Option<Moment> {
+    pub(super) fn report_deadline(&self) -> Option<Moment> {
         self.kill_at.filter(|_| !self.is_reported && !self.is_withdrawn())
     }
 }
@@ -80,12 +80,12 @@ impl WorkerProtocol {
             !verdict.completed || (it.is_withdrawn() && !self.supports_leases)
         };
         if self.stopping.get(&fence).is_some_and(is_void) {
-            return self.finish_stopping(fence, Some(verdict));
+            return self.report_and_remove_stopped(fence, Some(verdict));
         }
         if let Some(report) = self.progress.take_final_update(fence, now) {
             self.send_progress_request(report);
         }
-        if let Some(attempt) = self.remove(fence) {
+        if let Some(attempt) = self.remove_attempt(fence) {
             self.queue_report(fence, &attempt, verdict, next);
         }
     }
@@ -99,9 +99,9 @@ impl WorkerProtocol {
         output: Option<Verdict>,
     ) {
         if self.stopping.contains_key(&fence) {
-            return self.finish_stopping(fence, output);
+            return self.report_and_remove_stopped(fence, output);
         }
-        let Some(attempt) = self.remove(fence) else { return };
+        let Some(attempt) = self.remove_attempt(fence) else { return };
         self.abandoned += 1;
         if self.supports_leases {
             self.report_interruption(fence, &attempt, why, output);
@@ -119,13 +119,13 @@ impl WorkerProtocol {
 
     /// Records that an abandoned handler has stopped.
     pub(crate) fn on_stopped(&mut self, fence: Fence) {
-        self.finish_stopping(fence, None);
+        self.report_and_remove_stopped(fence, None);
     }
 
-    fn finish_stopping(&mut self, fence: Fence, output: Option<Verdict>) {
+    fn report_and_remove_stopped(&mut self, fence: Fence, output: Option<Verdict>) {
         self.report_stopped(fence, output);
         if self.stopping.contains_key(&fence) {
-            self.remove(fence);
+            self.remove_attempt(fence);
         }
     }
 
@@ -154,8 +154,11 @@ impl WorkerProtocol {
         output: Option<Verdict>,
     ) {
         let output = output.unwrap_or_else(|| Verdict::failed(String::new()));
-        let verdict =
-            Verdict { completed: false, error: Some(why.error(attempt.lease_ms)), ..output };
+        let verdict = Verdict {
+            completed: false,
+            error: Some(why.error_message(attempt.lease_ms)),
+            ..output
+        };
         let is_failure = matches!(why, Interruption::TimedOut(_));
         let next = if is_failure { NextStep::Usual } else { NextStep::Interrupted };
         self.queue_report(fence, attempt, verdict, next);
@@ -168,7 +171,8 @@ impl WorkerProtocol {
         verdict: Verdict,
         next: NextStep,
     ) {
-        self.leased_reports.extend(attempt.overtime().map(|overtime| (fence, overtime)));
+        self.leased_reports
+            .extend(attempt.long_lease_deadlines().map(|overtime| (fence, overtime)));
         let mut report =
             AttemptReport::new(StatusUpdate { job: attempt.job, fence, verdict }, next);
         if self.supports_leases {
@@ -179,7 +183,7 @@ impl WorkerProtocol {
     }
 
     /// Forgets a running or ending attempt.
-    pub(super) fn remove(&mut self, fence: Fence) -> Option<AttemptState> {
+    pub(super) fn remove_attempt(&mut self, fence: Fence) -> Option<AttemptState> {
         let running = self.running.remove(&fence).map(|it| it.attempt);
         let attempt = running.or_else(|| self.stopping.remove(&fence).map(|it| it.attempt))?;
         self.progress.remove(fence);
@@ -190,16 +194,19 @@ impl WorkerProtocol {
 
     /// Handles a job that the cluster has withdrawn. If the attempt has already finished, the
     /// worker still reports the result, and the leader rejects the report.
-    pub(crate) fn withdraw(&mut self, fence: Fence, why: Abandoned, now: Moment) {
+    pub(crate) fn on_job_withdrawn(&mut self, fence: Fence, why: Abandoned, now: Moment) {
         if let Some(at) = self.session.waiting.iter().position(|it| it.assignment.fence == fence)
             && let Some(waiting) = self.session.waiting.remove(at)
         {
-            self.release_waiting_job(&waiting.assignment, "the cluster took it from its worker");
+            self.release_job_waiting_for_slot(
+                &waiting.assignment,
+                "the cluster took it from its worker",
+            );
         }
         match why {
-            Abandoned::Cancelled => self.abandon(fence, Interruption::Cancelled, None),
+            Abandoned::Cancelled => self.abandon_attempt(fence, Interruption::Cancelled, None),
             Abandoned::TakenAway | Abandoned::TimedOut => {
-                self.abandon(fence, Interruption::Withdrawn, Some(now));
+                self.abandon_attempt(fence, Interruption::Withdrawn, Some(now));
             }
         }
     }
@@ -211,12 +218,12 @@ impl WorkerProtocol {
         let due = self.running.iter().filter_map(
             |(fence, RunningAttempt { attempt, timeout: times_out, .. })| {
                 let (at, timeout) = times_out.filter(|(at, _)| *at <= now)?;
-                Some((*fence, timeout, at.after(attempt.kill_after())))
+                Some((*fence, timeout, at.after(attempt.kill_grace_period())))
             },
         );
         for (fence, timeout, kill_at) in due.collect::<Vec<_>>() {
             let progress = self.progress.take_final_update(fence, now);
-            self.abandon(fence, Interruption::TimedOut(timeout), Some(kill_at));
+            self.abandon_attempt(fence, Interruption::TimedOut(timeout), Some(kill_at));
             progress.into_iter().for_each(|report| self.send_progress_request(report));
         }
     }
@@ -224,8 +231,10 @@ impl WorkerProtocol {
     /// Reports the abandoned handlers that have not stopped in time.
     pub(super) fn report_overdue_handlers(&mut self, now: Moment) {
         if self.profile.runs == RunnerKind::Handlers {
-            let due =
-                self.stopping.iter().filter(|(_, it)| it.report_at().is_some_and(|at| at <= now));
+            let due = self
+                .stopping
+                .iter()
+                .filter(|(_, it)| it.report_deadline().is_some_and(|at| at <= now));
             let due: Vec<Fence> = due.map(|(fence, _)| *fence).collect();
             due.into_iter().for_each(|fence| self.report_stopped(fence, None));
         }
@@ -234,8 +243,9 @@ impl WorkerProtocol {
     /// Stops the attempts at once, because their incarnation is about to end. If the worker's lease
     /// has expired, the leased attempts continue. A shutdown first waits for running steps.
     pub(super) fn abandon_all(&mut self, why: Interruption, now: Moment) {
-        let is_spared =
-            |it: &AttemptState| why == Interruption::LeaseExpired && it.overtime().is_some();
+        let is_spared = |it: &AttemptState| {
+            why == Interruption::LeaseExpired && it.long_lease_deadlines().is_some()
+        };
         let running = self.running.iter().map(|(fence, it)| (fence, &it.attempt));
         let ending = self.stopping.iter().filter(|(_, it)| !it.is_awaited && !it.is_reported);
         let all = running.chain(ending.map(|(fence, it)| (fence, &it.attempt)));
@@ -244,7 +254,7 @@ impl WorkerProtocol {
         for fence in fences {
             match self.profile.runs {
                 RunnerKind::Commands => self.kill_command(fence, why, now),
-                RunnerKind::Handlers => self.drop_handler(fence, why, now),
+                RunnerKind::Handlers => self.abandon_handler(fence, why, now),
             }
         }
     }
@@ -252,15 +262,15 @@ impl WorkerProtocol {
     /// Kills a command, and delays the end of the incarnation until the command has exited. The
     /// leader then assumes that even the cancelled commands have stopped.
     fn kill_command(&mut self, fence: Fence, why: Interruption, now: Moment) {
-        self.abandon(fence, why, Some(now));
+        self.abandon_attempt(fence, why, Some(now));
         self.stopping.entry(fence).and_modify(|ending| ending.is_awaited = true);
         // Leased attempts need the next registration, which keeps the dying commands too.
-        let is_urgent = why == Interruption::LeaseExpired && self.is_leased_attempt_running();
+        let is_urgent = why == Interruption::LeaseExpired && self.has_running_long_lease_attempt();
         self.reassign_not_before =
             Some(now.after(if is_urgent { STOP_MARGIN } else { EXIT_TIMEOUT }));
     }
 
-    fn drop_handler(&mut self, fence: Fence, why: Interruption, now: Moment) {
+    fn abandon_handler(&mut self, fence: Fence, why: Interruption, now: Moment) {
         let running = self.running.get(&fence).map(|it| &it.attempt);
         let attempt = running.or(self.stopping.get(&fence).map(|it| &it.attempt));
         let stopped = attempt.filter(|_| why == Interruption::WorkerStopped);
@@ -269,19 +279,24 @@ impl WorkerProtocol {
             return;
         }
         if let Some(attempt) = stopped.filter(|it| it.steps != StepActivity::Unused) {
-            let kill_at = now.after(attempt.kill_after().max(STOP_MARGIN));
-            return self.abandon(fence, why, Some(kill_at));
+            let kill_at = now.after(attempt.kill_grace_period().max(STOP_MARGIN));
+            return self.abandon_attempt(fence, why, Some(kill_at));
         }
         match self.stopping.get(&fence).map(|ending| ending.why) {
             // A timed-out attempt counts as a failure, so its job must not simply be requeued.
             Some(Interruption::TimedOut(_)) => self.report_stopped(fence, None),
-            Some(_) | None => self.abandon(fence, why, Some(now.after(STOP_MARGIN))),
+            Some(_) | None => self.abandon_attempt(fence, why, Some(now.after(STOP_MARGIN))),
         }
     }
 
     /// Tells the driver to stop an attempt. For an attempt that is already stopping, only an
     /// earlier `kill_at` has an effect.
-    pub(super) fn abandon(&mut self, fence: Fence, why: Interruption, kill_at: Option<Moment>) {
+    pub(super) fn abandon_attempt(
+        &mut self,
+        fence: Fence,
+        why: Interruption,
+        kill_at: Option<Moment>,
+    ) {
         if let Some(RunningAttempt { attempt, .. }) = self.running.remove(&fence) {
             self.abandoned += u64::from(!matches!(why, Interruption::TimedOut(_)));
             self.progress.remove(fence);
@@ -315,13 +330,13 @@ impl WorkerProtocol {
             if self.stopping.get(&oldest).is_some_and(|it| !it.is_withdrawn()) {
                 self.report_stopped(oldest, None);
             }
-            self.remove(oldest);
+            self.remove_attempt(oldest);
         }
     }
 
     /// Returns whether an abandoned attempt delays a shutdown. Once the shutdown `is_late`, only a
     /// handler that is about to be reported does.
-    pub(super) fn stopping_attempt_blocks_exit(&self, is_late: bool) -> bool {
+    pub(super) fn any_stopping_attempt_blocks_exit(&self, is_late: bool) -> bool {
         self.stopping.values().any(|ending| match self.profile.runs {
             RunnerKind::Commands => !is_late,
             RunnerKind::Handlers if ending.is_withdrawn() => {

@@ -26,11 +26,11 @@ const OVERLAP_WAIT: Duration = Duration::from_secs(10);
 impl WorkerProtocol {
     /// Keeps a long poll open while the worker has room for more jobs. Applies only to
     /// `JobSource::LongPoll`.
-    pub(super) fn long_poll_for_jobs(&mut self, now: Moment) {
-        let has_room = self.session.waiting.len() < self.slots();
+    pub(super) fn long_poll_if_has_room(&mut self, now: Moment) {
+        let has_room = self.session.waiting.len() < self.total_slots();
         if self.profile.source != JobSource::LongPoll
             || !has_room
-            || !self.session.reserve_backoff.try_begin(now)
+            || !self.session.reserve_backoff.try_start_call(now)
         {
             return;
         }
@@ -54,12 +54,12 @@ impl WorkerProtocol {
             return self.session.reserve_backoff.on_failure(now, &mut self.rng);
         };
         let pause = if assignments.is_empty() { RESERVE_PAUSE } else { Duration::ZERO };
-        self.session.reserve_backoff = Backoff::due_at(now.after(pause));
+        self.session.reserve_backoff = Backoff::ready_at(now.after(pause));
         assignments.into_iter().for_each(|assignment| self.accept_new_assignment(assignment));
         // Waiting jobs outnumber the free slots only if the leader has withdrawn a job. The
         // heartbeat response identifies the withdrawn job.
         if self.free_slots() < self.session.waiting.len() {
-            self.schedule_heartbeat_by(now);
+            self.schedule_heartbeat_no_later(now);
         }
     }
 
@@ -75,27 +75,29 @@ impl WorkerProtocol {
         // release.
         if self.session.known_draining {
             self.session.known_draining = false;
-            self.schedule_heartbeat_by(Moment(0));
+            self.schedule_heartbeat_no_later(Moment(0));
         }
         // A long poll returns no more jobs than requested, but the replica has no such limit.
-        if self.profile.source == JobSource::LongPoll || self.session.waiting.len() < self.slots() {
+        if self.profile.source == JobSource::LongPoll
+            || self.session.waiting.len() < self.total_slots()
+        {
             self.session.waiting.push_back(WaitingAttempt { assignment, returns_at: None });
         } else {
-            self.release_waiting_job(&assignment, "its worker had no free slot");
+            self.release_job_waiting_for_slot(&assignment, "its worker had no free slot");
         }
     }
 
     /// Returns whether the worker has stopped starting jobs, temporarily or permanently.
-    pub(super) fn rejects_jobs(&self) -> bool {
+    pub(super) fn is_rejecting_jobs(&self) -> bool {
         self.stop.is_some() || self.is_paused || self.session.has_crashed
     }
 
     /// Starts waiting jobs in the free slots, or releases them if the worker is not starting jobs.
-    pub(super) fn start_waiting_jobs(&mut self, now: Moment) {
-        if self.rejects_jobs() {
+    pub(super) fn start_or_release_waiting_jobs(&mut self, now: Moment) {
+        if self.is_rejecting_jobs() {
             return self.release_all_waiting_jobs("its worker was not accepting jobs");
         }
-        if self.lease_deadline().is_none() {
+        if self.current_lease_expiry().is_none() {
             return;
         }
         let mut index = 0;
@@ -156,17 +158,17 @@ impl WorkerProtocol {
 
     pub(super) fn release_all_waiting_jobs(&mut self, why: &str) {
         for waiting in std::mem::take(&mut self.session.waiting) {
-            self.release_waiting_job(&waiting.assignment, why);
+            self.release_job_waiting_for_slot(&waiting.assignment, why);
         }
     }
 
-    fn slots(&self) -> usize {
+    fn total_slots(&self) -> usize {
         usize::try_from(self.profile.slots).unwrap_or(usize::MAX)
     }
 
     fn free_slots(&self) -> usize {
         let ending =
             if self.profile.runs == RunnerKind::Commands { self.stopping.len() } else { 0 };
-        self.slots().saturating_sub(self.running.len() + ending)
+        self.total_slots().saturating_sub(self.running.len() + ending)
     }
 }

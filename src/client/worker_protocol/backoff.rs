@@ -27,12 +27,12 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) fn due_at(due: Moment) -> Self {
+    pub(crate) fn ready_at(due: Moment) -> Self {
         Self { due, ..Self::default() }
     }
 
     /// If the call is due, marks the call as in flight and returns `true`.
-    pub(crate) fn try_begin(&mut self, now: Moment) -> bool {
+    pub(crate) fn try_start_call(&mut self, now: Moment) -> bool {
         let ready = !self.in_flight && self.due <= now;
         self.in_flight |= ready;
         ready
@@ -40,7 +40,7 @@ impl Backoff {
 
     pub(crate) fn on_failure(&mut self, now: Moment, rng: &mut fastrand::Rng) {
         self.in_flight = false;
-        self.due = now.after(backoff(self.failures, PAUSE_MAX, rng));
+        self.due = now.after(jittered_delay(self.failures, PAUSE_MAX, rng));
         self.failures = self.failures.saturating_add(1);
     }
 
@@ -60,7 +60,7 @@ impl Backoff {
 
 /// Returns a random pause between 50% and 100% of a bound. The bound starts at [`PAUSE_MIN`] and
 /// doubles with each failure, up to `max`.
-pub(crate) fn backoff(failures: u32, max: Duration, rng: &mut fastrand::Rng) -> Duration {
+pub(crate) fn jittered_delay(failures: u32, max: Duration, rng: &mut fastrand::Rng) -> Duration {
     let span = PAUSE_MIN.saturating_mul(1 << failures.min(10)).min(max);
     span.mul_f64(0.5 + rng.f64() / 2.0)
 }
@@ -72,10 +72,10 @@ mod tests {
     #[test]
     fn calls_do_not_overlap_and_back_off_after_failures() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let mut call = Backoff::due_at(Moment(100));
-        assert!(!call.try_begin(Moment(99)));
-        assert!(call.try_begin(Moment(100)));
-        assert!(!call.try_begin(Moment(500)), "one is in flight");
+        let mut call = Backoff::ready_at(Moment(100));
+        assert!(!call.try_start_call(Moment(99)));
+        assert!(call.try_start_call(Moment(100)));
+        assert!(!call.try_start_call(Moment(500)), "one is in flight");
         let pauses = [(); 12].map(|()| {
             call.on_failure(Moment(0), &mut rng);
             call.wake_at().unwrap().0
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn deferred_call_is_retried_quickly() {
+    fn local_failure_uses_a_short_backoff() {
         let mut call = Backoff::default();
         let pauses = [(); 30].map(|()| {
             call.on_local_failure(Moment(0));

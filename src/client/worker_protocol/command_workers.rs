@@ -18,7 +18,7 @@ impl WorkerProtocol {
 
     /// Returns the fencing tokens of waiting and running jobs, except those that this incarnation
     /// has adopted.
-    pub(crate) fn received_fences(&self) -> impl Iterator<Item = Fence> {
+    pub(crate) fn fences_received_by_this_incarnation(&self) -> impl Iterator<Item = Fence> {
         let own = self.running.iter().filter(|(_, it)| it.attempt.received_by == self.incarnation);
         let waiting = self.session.waiting.iter().map(|it| it.assignment.fence);
         waiting.chain(own.map(|(fence, _)| *fence))
@@ -30,12 +30,12 @@ impl WorkerProtocol {
     }
 
     /// Returns whether the cluster has accepted this worker's process, and so has long leases.
-    pub(crate) fn supports_leases(&self) -> bool {
+    pub(crate) fn supports_long_leases(&self) -> bool {
         self.supports_leases
     }
 
     /// Returns the lowest fencing token among the jobs that are waiting for a slot.
-    pub(crate) fn lowest_waiting_fence(&self) -> Option<Fence> {
+    pub(crate) fn lowest_fence_awaiting_slot(&self) -> Option<Fence> {
         self.session.waiting.front().map(|it| it.assignment.fence)
     }
 
@@ -46,7 +46,7 @@ impl WorkerProtocol {
     }
 
     /// Like [`WorkerProtocol::stop`], but the driver must stop the commands itself before `cutoff`.
-    pub(crate) fn begin_shutdown_with_cutoff(&mut self, grace_end: Moment, cutoff: Moment) {
+    pub(crate) fn start_shutdown_with_cutoff(&mut self, grace_end: Moment, cutoff: Moment) {
         self.stop.get_or_insert(Shutdown { cutoff, ..Shutdown::new(StopReason::Asked, grace_end) });
     }
 
@@ -54,7 +54,7 @@ impl WorkerProtocol {
     /// first heartbeat. Also, the old leader may never respond to pending requests.
     pub(crate) fn on_leader_changed(&mut self, now: Moment) {
         self.session.heartbeats_in_flight = 0;
-        self.schedule_heartbeat_by(now);
+        self.schedule_heartbeat_no_later(now);
         if !self.session.register_backoff.in_flight {
             self.session.register_backoff = Backoff::default();
         }
@@ -70,7 +70,7 @@ impl WorkerProtocol {
             // A leased command can crash its guard between two incarnations.
             self.abandoned_incarnation = None;
         }
-        self.remove(fence);
+        self.remove_attempt(fence);
     }
 
     pub(crate) fn resources(&self) -> &Resources {
@@ -86,18 +86,21 @@ impl WorkerProtocol {
     }
 
     /// Returns the attempts whose reports no leader has acknowledged.
-    pub(crate) fn unreported_fences(&self) -> BTreeSet<Fence> {
+    pub(crate) fn unacked_report_fences(&self) -> BTreeSet<Fence> {
         self.pending_reports().map(|it| it.update.fence).collect()
     }
 
     /// Returns the plain results that no leader has acknowledged.
-    pub(crate) fn unreported_results(&self) -> Vec<StatusUpdate> {
-        self.pending_reports().filter(|it| it.is_plain()).map(|it| it.update.clone()).collect()
+    pub(crate) fn unacked_status_only_reports(&self) -> Vec<StatusUpdate> {
+        self.pending_reports()
+            .filter(|it| it.is_status_only())
+            .map(|it| it.update.clone())
+            .collect()
     }
 
     /// Returns the other unacknowledged reports, which an earlier release would misread.
     pub(crate) fn unacked_reports_with_extras(&self) -> Vec<AttemptReport> {
-        self.pending_reports().filter(|report| !report.is_plain()).cloned().collect()
+        self.pending_reports().filter(|report| !report.is_status_only()).cloned().collect()
     }
 
     /// Takes over unsent reports and incarnations from the previous process. Before registering,

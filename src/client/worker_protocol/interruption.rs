@@ -40,7 +40,7 @@ impl Interruption {
     }
 
     /// Returns the error for the attempt's report.
-    pub(super) fn error(self, lease_ms: Option<u64>) -> String {
+    pub(super) fn error_message(self, lease_ms: Option<u64>) -> String {
         match self {
             Self::Cancelled => "it was cancelled".into(),
             Self::Withdrawn => "the cluster took it from its worker".into(),
@@ -49,7 +49,7 @@ impl Interruption {
             }
             Self::LeaseExpired => format!(
                 "{}: no leader acknowledged a heartbeat",
-                LEASE_EXPIRED.with([&format_ms(lease_ms.unwrap_or(LEASE_MS_MIN))])
+                LEASE_EXPIRED.format_with([&format_ms(lease_ms.unwrap_or(LEASE_MS_MIN))])
             ),
             Self::WorkerStopped => WORKER_STOPPED.to_string(),
             Self::WorkerReplaced => "another worker registered with its worker's name".into(),

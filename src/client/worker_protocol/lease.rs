@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
-use crate::client::worker_protocol::backoff::{Backoff, PAUSE_MAX, backoff};
+use crate::client::worker_protocol::backoff::{Backoff, PAUSE_MAX, jittered_delay};
 use crate::client::worker_protocol::{
     CALL_TIMEOUT, CallTag, Interruption, JobSource, RegistrationState, Session, StopReason,
     WorkerProtocol,
@@ -37,7 +37,7 @@ const DECLARE_EVERY: u32 = 10;
 
 impl WorkerProtocol {
     /// Returns when the lease expires, or `None` without a lease.
-    pub(crate) fn lease_deadline(&self) -> Option<Moment> {
+    pub(crate) fn current_lease_expiry(&self) -> Option<Moment> {
         self.session.acknowledged_at.map(|sent| sent.after(self.profile.timing.lease))
     }
 
@@ -46,7 +46,7 @@ impl WorkerProtocol {
     }
 
     /// Returns whether this incarnation has sent a registration whose outcome is unknown.
-    pub(super) fn may_be_registered(&self) -> bool {
+    pub(super) fn is_registration_outcome_unknown(&self) -> bool {
         self.session.registration == RegistrationState::Uncertain
             || self.session.register_backoff.in_flight
     }
@@ -54,8 +54,8 @@ impl WorkerProtocol {
     pub(super) fn abandon_if_lease_expired(&mut self, now: Moment) {
         // After a guard crash, no job is running. Keep the incarnation, because it still has to
         // release its jobs.
-        if self.lease_deadline().is_some_and(|end| end <= now) && !self.session.has_crashed {
-            self.abandon_incarnation(
+        if self.current_lease_expiry().is_some_and(|end| end <= now) && !self.session.has_crashed {
+            self.end_incarnation_as_expired(
                 "its lease expired: no leader acknowledged a heartbeat",
                 None,
                 now,
@@ -65,22 +65,22 @@ impl WorkerProtocol {
 
     /// Registers the worker. The previous incarnations must first stop their commands, send their
     /// reports and deregister.
-    pub(super) fn register(&mut self, now: Moment) {
+    pub(super) fn register_when_ready(&mut self, now: Moment) {
         if self.reassign_not_before.is_some() || self.must_report_before_register() {
             return;
         }
         if let Some(leaver) = self.deregistering.last() {
             return self.deregister(*leaver, now);
         }
-        if !self.session.register_backoff.try_begin(now) {
+        if !self.session.register_backoff.try_start_call(now) {
             return;
         }
         let tag = CallTag::Register { incarnation: self.incarnation, sent: now };
-        let registration = self.registration();
+        let registration = self.build_registration();
         let request = match self.profile.process {
             Some(secret) => Request::RegisterProcess(
                 registration,
-                self.process_info(secret, self.attempts_to_keep()),
+                self.process_info(secret, self.attempts_to_carry_over()),
             ),
             None => Request::RegisterWorker(registration),
         };
@@ -93,7 +93,7 @@ impl WorkerProtocol {
         Process { secret, kept, resources, selection }
     }
 
-    fn registration(&self) -> Registration {
+    fn build_registration(&self) -> Registration {
         Registration {
             worker: self.profile.worker.clone(),
             incarnation: self.incarnation,
@@ -109,14 +109,14 @@ impl WorkerProtocol {
     /// waiting for its resources.
     fn reregister_for_long_leases(&mut self) {
         let is_wanted = !self.running.is_empty() || !self.profile.resources.is_empty();
-        let is_busy = !self.supports_leases && is_wanted && !self.rejects_jobs();
+        let is_busy = !self.supports_leases && is_wanted && !self.is_rejecting_jobs();
         let count = &mut self.session.busy_heartbeats;
         *count = if is_busy { count.wrapping_add(1) } else { 0 };
         if let Some(secret) =
             self.profile.process.filter(|_| *count % DECLARE_EVERY == DECLARE_AFTER)
         {
             let request = Request::RegisterProcess(
-                self.registration(),
+                self.build_registration(),
                 self.process_info(secret, Vec::new()),
             );
             self.queue_outgoing_request(
@@ -136,11 +136,11 @@ impl WorkerProtocol {
         match answer {
             Ok(reply) => {
                 log::info!("worker {} is registered as {}", self.profile.worker, self.incarnation);
-                self.expire_leases(now);
+                self.stop_attempts_past_lease(now);
                 if let Reply::ProcessRegistered { withdrawn } = reply {
-                    self.stop_withdrawn_attempts(withdrawn, now);
+                    self.enable_leases_and_stop_withdrawn(withdrawn, now);
                 } else {
-                    self.stop_kept_attempts(now);
+                    self.disable_long_leases_and_stop_all(now);
                 }
                 self.has_registered = true;
                 self.denied_at = None;
@@ -157,8 +157,8 @@ impl WorkerProtocol {
             Err(error) if is_incarnation_ended(&error) => self.on_incarnation_ended(&error, now),
             Err(error)
                 if self.has_registered
-                    && is_denied(&error)
-                    && !self.has_takeover_timed_out(now) =>
+                    && is_permission_denied(&error)
+                    && !self.is_registration_denied_too_long(now) =>
             {
                 self.denied_at.get_or_insert(now);
                 self.session.register_backoff.on_failure(now, &mut self.rng);
@@ -190,14 +190,14 @@ impl WorkerProtocol {
         self.lease_end = self.lease_end.max(sent.after(self.profile.timing.lease));
     }
 
-    fn has_takeover_timed_out(&self, now: Moment) -> bool {
+    fn is_registration_denied_too_long(&self, now: Moment) -> bool {
         self.denied_at.is_some_and(|at| now.since(at) >= TAKEOVER_TIMEOUT)
     }
 
     /// Sends a heartbeat when it is due or the draining state changes. The leader keeps assigning
     /// jobs until it learns that the worker is draining.
     pub(super) fn send_heartbeat_if_due(&mut self, now: Moment) {
-        let draining = self.rejects_jobs() || self.session.is_drained;
+        let draining = self.is_rejecting_jobs() || self.session.is_drained;
         let is_due = self.session.heartbeat_due <= now || draining != self.session.sent_draining;
         if !is_due || !self.is_registered() || self.session.heartbeats_in_flight >= HEARTBEATS_MAX {
             return;
@@ -209,21 +209,21 @@ impl WorkerProtocol {
         let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
         // The replica announces withdrawals, but only a heartbeat lets leases grow.
         let lists_jobs = self.profile.source == JobSource::LongPoll || self.supports_leases;
-        let held = if lists_jobs { self.next_heartbeat_jobs() } else { Vec::new() };
+        let held = if lists_jobs { self.select_jobs_for_next_heartbeat() } else { Vec::new() };
         let request = Request::Heartbeat { worker, incarnation, draining, held };
         let tag = CallTag::Heartbeat { incarnation, sent: now, draining };
         self.queue_outgoing_request(tag, request, self.profile.timing.lease);
-        self.send_extensions();
+        self.send_timeout_extensions();
     }
 
     /// Schedules the next heartbeat no later than `due`.
-    pub(super) fn schedule_heartbeat_by(&mut self, due: Moment) {
+    pub(super) fn schedule_heartbeat_no_later(&mut self, due: Moment) {
         self.session.heartbeat_due = self.session.heartbeat_due.min(due);
     }
 
     /// Returns the jobs to list in the next heartbeat. If the jobs do not all fit, successive
     /// heartbeats list them in turn.
-    fn next_heartbeat_jobs(&mut self) -> Vec<(JobId, Fence)> {
+    fn select_jobs_for_next_heartbeat(&mut self) -> Vec<(JobId, Fence)> {
         let next =
             self.running.range((Bound::Excluded(self.session.last_listed_fence), Bound::Unbounded));
         let first = self.running.range(..=self.session.last_listed_fence);
@@ -251,25 +251,25 @@ impl WorkerProtocol {
             Err(error) if is_incarnation_ended(&error) => {
                 return self.on_incarnation_ended(&error, now);
             }
-            Ok(_) | Err(_) => return self.schedule_heartbeat_by(now.after(HEARTBEAT_RETRY)),
+            Ok(_) | Err(_) => return self.schedule_heartbeat_no_later(now.after(HEARTBEAT_RETRY)),
         };
         self.short_incarnations = 0;
         // A late response must not revive an attempt whose time was up.
-        self.expire_leases(now);
+        self.stop_attempts_past_lease(now);
         if self.session.acknowledged_at <= Some(sent) {
             self.renew_lease(sent);
             self.session.known_draining = draining && self.session.sent_draining;
-            self.apply_intake(intake);
+            self.apply_operator_drain_state(intake);
         }
         for Withdrawn { fence, status } in withdrawn {
-            self.withdraw(fence, Abandoned::from_status(status), now);
+            self.on_job_withdrawn(fence, Abandoned::from_status(status), now);
         }
-        leases.into_iter().for_each(|lease| self.extend_leases(lease));
+        leases.into_iter().for_each(|lease| self.extend_attempt_lease(lease));
         self.reregister_for_long_leases();
     }
 
     /// Applies an operator's setting for whether this worker accepts jobs.
-    fn apply_intake(&mut self, intake: Intake) {
+    fn apply_operator_drain_state(&mut self, intake: Intake) {
         let is_drained = intake == Intake::Drain && self.profile.source == JobSource::LongPoll;
         if self.session.is_drained != is_drained {
             log::info!("worker {}: intake is now {}", self.profile.worker, intake.as_str());
@@ -300,13 +300,13 @@ impl WorkerProtocol {
             return;
         }
         // Back off, because each registration adds a log entry.
-        let pause = backoff(self.short_incarnations, PAUSE_MAX, &mut self.rng);
+        let pause = jittered_delay(self.short_incarnations, PAUSE_MAX, &mut self.rng);
         self.short_incarnations = self.short_incarnations.saturating_add(1);
-        self.session.register_backoff = Backoff::due_at(now.after(pause));
+        self.session.register_backoff = Backoff::ready_at(now.after(pause));
     }
 
     /// Abandons the attempts that are not leased, and chooses a new incarnation above `named`.
-    pub(crate) fn abandon_incarnation(
+    pub(crate) fn end_incarnation_as_expired(
         &mut self,
         why: &str,
         named: Option<Incarnation>,
@@ -340,7 +340,7 @@ impl WorkerProtocol {
 
     /// Ends an incarnation after its guard died. The worker first releases the jobs that did not
     /// cause the crash, so that they do not lose an attempt.
-    pub(super) fn end_crashed_incarnation(&mut self) {
+    pub(super) fn end_crashed_incarnation_if_ready(&mut self) {
         let Session { has_crashed, known_draining, released, .. } = &self.session;
         if *has_crashed
             && *known_draining
@@ -368,6 +368,6 @@ pub(super) fn is_incarnation_ended(error: &Error) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
 }
 
-fn is_denied(error: &Error) -> bool {
+fn is_permission_denied(error: &Error) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::PermissionDenied)
 }

@@ -3,7 +3,7 @@
 //! The protocol covers registration, heartbeats, starting jobs, reports, lease expiry and shutdown.
 //! All workers use this module: the library worker, a node's built-in worker, `raftq worker --exec`
 //! and the simulator. These workers differ only in `JobSource` and `RunnerKind`. A driver executes
-//! the orders from `WorkerProtocol::step` and reports the outcomes.
+//! the orders from `WorkerProtocol::poll_actions` and reports the outcomes.
 
 pub(crate) mod abandoned;
 mod attempt_ends;
@@ -191,7 +191,7 @@ impl AttemptState {
         }
     }
 
-    fn kill_after(&self) -> Duration {
+    fn kill_grace_period(&self) -> Duration {
         Duration::from_millis(self.kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT))
     }
 }
@@ -370,27 +370,27 @@ impl WorkerProtocol {
 
     /// Returns the next orders. Call it at the start, after each input, and at
     /// [`WorkerProtocol::wake_at`].
-    pub(crate) fn step(&mut self, now: Moment) -> Vec<DriverAction> {
+    pub(crate) fn poll_actions(&mut self, now: Moment) -> Vec<DriverAction> {
         self.stepped_at = now;
         if self.exit_reason.is_none() {
             // Check the lease first: a worker that was frozen must not start any job.
             self.abandon_if_lease_expired(now);
-            self.expire_leases(now);
+            self.stop_attempts_past_lease(now);
             let is_awaited = || self.stopping.values().any(|ending| ending.is_awaited);
             self.reassign_not_before =
                 self.reassign_not_before.filter(|end| now < *end && is_awaited());
             self.abandon_timed_out(now);
             self.report_overdue_handlers(now);
-            self.start_waiting_jobs(now);
-            self.end_crashed_incarnation();
+            self.start_or_release_waiting_jobs(now);
+            self.end_crashed_incarnation_if_ready();
             self.send_progress(now);
-            self.enqueue_requeue_reports(now);
+            self.move_ready_requeues_to_outbox(now);
             self.send_reports(now);
             self.stop_if_drained(now);
             match self.stop {
                 Some(_) => self.advance_shutdown(now),
-                None if self.is_registered() => self.long_poll_for_jobs(now),
-                None => self.register(now),
+                None if self.is_registered() => self.long_poll_if_has_room(now),
+                None => self.register_when_ready(now),
             }
             self.send_pending_job_releases(now);
             self.send_heartbeat_if_due(now);
@@ -412,9 +412,9 @@ impl WorkerProtocol {
         ];
         let timeouts = self.running.values().map(|it| it.timeout.map(|(at, _)| at));
         let steps = self.running.values().map(|it| self.running_steps_wait_deadline(&it.attempt));
-        let overdue = self.stopping.values().map(StoppingAttempt::report_at);
+        let overdue = self.stopping.values().map(StoppingAttempt::report_deadline);
         let blocked = self.session.waiting.iter().map(|waiting| waiting.returns_at);
-        let leases = [self.lease_deadline(), self.next_attempt_lease_expiry()];
+        let leases = [self.current_lease_expiry(), self.next_attempt_lease_expiry()];
         let others = [Some(*heartbeat_due), self.reassign_not_before, self.progress.wake_at()];
         let stop = self.stop.iter().flat_map(Shutdown::deadlines);
         let all = calls.into_iter().map(Backoff::wake_at).chain(timeouts).chain(overdue);
@@ -466,7 +466,7 @@ impl WorkerProtocol {
         let is_about_token = |code| matches!(code, Code::Unauthenticated | Code::PermissionDenied);
         let awaits_token = || {
             error.refusal().is_some_and(|it| is_about_token(it.code))
-                && self.has_unsettled_leased_attempt()
+                && self.has_long_lease_attempt_or_report()
         };
         !error.is_retryable() && self.profile.source == JobSource::LongPoll && !awaits_token()
     }

@@ -25,7 +25,7 @@ impl WorkerProtocol {
 
     /// Sends the unacknowledged extensions with each heartbeat. This delay is safe, because the
     /// leader waits at least one lease period before it enforces a timeout.
-    pub(super) fn send_extensions(&mut self) {
+    pub(super) fn send_timeout_extensions(&mut self) {
         self.extensions.retain(|fence, _| self.running.contains_key(fence));
         let extensions: Vec<Extension> = self.extensions.values().copied().collect();
         for extension in extensions {
@@ -58,7 +58,7 @@ impl WorkerProtocol {
     }
 
     pub(super) fn send_progress(&mut self, now: Moment) {
-        for report in self.progress.take_due(now) {
+        for report in self.progress.take_ready_reports(now) {
             self.send_progress_request(report);
         }
     }
@@ -81,7 +81,7 @@ impl WorkerProtocol {
         if let Err(error) = answer {
             let is_stale = |code| matches!(code, Code::StaleFence | Code::NotFound);
             if error.refusal().is_some_and(|refusal| is_stale(refusal.code)) {
-                self.schedule_heartbeat_by(now);
+                self.schedule_heartbeat_no_later(now);
             }
         }
     }

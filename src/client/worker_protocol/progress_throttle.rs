@@ -47,9 +47,10 @@ impl ProgressThrottle {
     }
 
     /// Returns the reports to send now, and marks them as in flight.
-    pub(crate) fn take_due(&mut self, now: Moment) -> Vec<ProgressReport> {
+    pub(crate) fn take_ready_reports(&mut self, now: Moment) -> Vec<ProgressReport> {
         let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight_count());
-        let due = self.jobs.iter_mut().filter(|(_, note)| note.has_unsent() && note.due <= now);
+        let due =
+            self.jobs.iter_mut().filter(|(_, note)| note.has_sendable_update() && note.due <= now);
         due.take(free).filter_map(|(fence, note)| note.take_report(*fence, now)).collect()
     }
 
@@ -81,7 +82,7 @@ impl ProgressThrottle {
         if self.in_flight_count() >= IN_FLIGHT_MAX {
             return None;
         }
-        self.jobs.values().filter(|note| note.has_unsent()).map(|note| note.due).min()
+        self.jobs.values().filter(|note| note.has_sendable_update()).map(|note| note.due).min()
     }
 
     fn in_flight_count(&self) -> usize {
@@ -90,7 +91,7 @@ impl ProgressThrottle {
 }
 
 impl JobProgress {
-    fn has_unsent(&self) -> bool {
+    fn has_sendable_update(&self) -> bool {
         self.newest.is_some() && self.in_flight.is_none()
     }
 
@@ -123,7 +124,7 @@ mod tests {
                 (u8::try_from(now / 40).unwrap(), String::new()),
                 Moment(now),
             );
-            let due = notes.take_due(Moment(now));
+            let due = notes.take_ready_reports(Moment(now));
             if !due.is_empty() {
                 notes.on_response(Fence(1), false);
             }
@@ -139,13 +140,13 @@ mod tests {
             notes.queue_progress(JOB, Fence(1), (percent, String::new()), Moment(0));
         };
         queue_progress(&mut notes, 1);
-        assert_eq!(percents(&notes.take_due(Moment(0))), [1]);
+        assert_eq!(percents(&notes.take_ready_reports(Moment(0))), [1]);
         queue_progress(&mut notes, 2);
-        assert!(notes.take_due(Moment(9000)).is_empty() && notes.wake_at().is_none());
+        assert!(notes.take_ready_reports(Moment(9000)).is_empty() && notes.wake_at().is_none());
         notes.on_response(Fence(1), true);
-        assert_eq!(percents(&notes.take_due(Moment(9000))), [2], "the newer one");
+        assert_eq!(percents(&notes.take_ready_reports(Moment(9000))), [2], "the newer one");
         notes.on_response(Fence(1), true);
-        assert_eq!(percents(&notes.take_due(Moment(99_000))), [2], "once more");
+        assert_eq!(percents(&notes.take_ready_reports(Moment(99_000))), [2], "once more");
         queue_progress(&mut notes, 100);
         let last = notes.take_final_update(Fence(1), Moment(99_000));
         assert_eq!(last.map(|it| it.percent), Some(100), "the last one cannot wait");
@@ -156,23 +157,23 @@ mod tests {
     fn throttled_progress_is_flushed_once_when_the_attempt_ends() {
         let mut notes = ProgressThrottle::default();
         notes.queue_progress(JOB, Fence(1), (40, String::new()), Moment(0));
-        assert_eq!(percents(&notes.take_due(Moment(0))), [40]);
+        assert_eq!(percents(&notes.take_ready_reports(Moment(0))), [40]);
         notes.on_response(Fence(1), false);
         notes.queue_progress(JOB, Fence(1), (100, "done".into()), Moment(5));
-        assert!(notes.take_due(Moment(5)).is_empty());
+        assert!(notes.take_ready_reports(Moment(5)).is_empty());
         assert_eq!(notes.take_final_update(Fence(1), Moment(6)).map(|it| it.percent), Some(100));
         assert_eq!(notes.take_final_update(Fence(1), Moment(6)), None);
     }
 
     #[test]
-    fn reports_in_flight_are_bounded() {
+    fn progress_updates_in_flight_are_bounded() {
         let mut notes = ProgressThrottle::default();
         for fence in 0..100 {
             notes.queue_progress(JOB, Fence(fence), (1, String::new()), Moment(0));
         }
-        assert_eq!(notes.take_due(Moment(0)).len(), IN_FLIGHT_MAX);
-        assert_eq!((notes.take_due(Moment(0)).len(), notes.wake_at()), (0, None));
+        assert_eq!(notes.take_ready_reports(Moment(0)).len(), IN_FLIGHT_MAX);
+        assert_eq!((notes.take_ready_reports(Moment(0)).len(), notes.wake_at()), (0, None));
         notes.on_response(Fence(0), false);
-        assert_eq!(notes.take_due(Moment(0)).len(), 1);
+        assert_eq!(notes.take_ready_reports(Moment(0)).len(), 1);
     }
 }

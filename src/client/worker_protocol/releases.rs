@@ -18,13 +18,13 @@ impl WorkerProtocol {
     /// Records that an attempt never started. `why` completes "it was not started".
     pub(crate) fn on_not_started(&mut self, fence: Fence, why: &str) {
         self.abandoned += u64::from(self.running.contains_key(&fence));
-        if let Some(attempt) = self.remove(fence) {
+        if let Some(attempt) = self.remove_attempt(fence) {
             self.release_unstarted_job(fence, &attempt, why);
         }
     }
 
     /// Returns a job that was waiting for a slot.
-    pub(super) fn release_waiting_job(&mut self, assignment: &Attempt, why: &str) {
+    pub(super) fn release_job_waiting_for_slot(&mut self, assignment: &Attempt, why: &str) {
         self.release_unstarted_job(
             assignment.fence,
             &AttemptState::new(assignment, self.incarnation),
@@ -40,7 +40,7 @@ impl WorkerProtocol {
         attempt: &AttemptState,
         why: &str,
     ) {
-        if attempt.is_at_most_once || attempt.overtime().is_some() {
+        if attempt.is_at_most_once || attempt.long_lease_deadlines().is_some() {
             self.report_unstarted(fence, attempt, why);
         } else if attempt.received_by == self.incarnation || self.supports_leases {
             self.session.released.push((attempt.job, fence));
@@ -61,7 +61,7 @@ impl WorkerProtocol {
     /// until the leader knows that. Otherwise the leader would keep reassigning the same jobs to
     /// this worker.
     fn may_release_jobs(&self) -> bool {
-        self.is_registered() && (self.session.known_draining || !self.rejects_jobs())
+        self.is_registered() && (self.session.known_draining || !self.is_rejecting_jobs())
     }
 
     /// Moves the reports that return jobs to the outbox, as soon as they may be sent.
@@ -69,7 +69,7 @@ impl WorkerProtocol {
     /// Between incarnations, they wait for the registration that keeps them, because the leader
     /// could assign their jobs to the incarnation that the worker has given up. A stopping worker
     /// does not wait, because it may never register again.
-    pub(super) fn enqueue_requeue_reports(&mut self, now: Moment) {
+    pub(super) fn move_ready_requeues_to_outbox(&mut self, now: Moment) {
         let is_last_chance = self.stop.as_ref().is_some_and(|stop| {
             stop.is_deregistration_due(now)
                 || !(self.is_registered() || self.session.register_backoff.in_flight)
@@ -82,7 +82,10 @@ impl WorkerProtocol {
     /// Releases jobs that have no report.
     pub(super) fn send_pending_job_releases(&mut self, now: Moment) {
         let is_needed = !self.session.released.is_empty() && !self.deregister_backoff.in_flight;
-        if !self.may_release_jobs() || !is_needed || !self.session.release_backoff.try_begin(now) {
+        if !self.may_release_jobs()
+            || !is_needed
+            || !self.session.release_backoff.try_start_call(now)
+        {
             return;
         }
         let jobs: Vec<_> = self.session.released.iter().take(RELEASE_JOBS_MAX).copied().collect();

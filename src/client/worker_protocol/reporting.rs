@@ -1,6 +1,6 @@
 //! Reports the results of attempts in batches, and retries until they are acknowledged.
 
-use crate::client::call::decisions::upload_time;
+use crate::client::call::decisions::slow_link_upload_time;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::attempt_ends::is_requeue;
@@ -38,12 +38,12 @@ impl WorkerProtocol {
     /// A leased attempt cannot wait. Its cluster keeps the reports valid.
     pub(super) fn must_report_before_register(&self) -> bool {
         let is_due = !self.outbox.is_empty() && self.deferred_reports < DEFERRALS_MAX;
-        (self.report_backoff.in_flight || is_due) && !self.has_unsettled_leased_attempt()
+        (self.report_backoff.in_flight || is_due) && !self.has_long_lease_attempt_or_report()
     }
 
     /// Sends as many pending results as fit into one request.
     pub(super) fn send_reports(&mut self, now: Moment) {
-        if self.outbox.is_empty() || !self.report_backoff.try_begin(now) {
+        if self.outbox.is_empty() || !self.report_backoff.try_start_call(now) {
             return;
         }
         let mut bytes = 0;
@@ -57,7 +57,7 @@ impl WorkerProtocol {
             self.reports_in_flight.extend(self.outbox.pop_front());
         }
         let request = Request::reporting(self.reports_in_flight.clone());
-        let timeout = CALL_TIMEOUT.saturating_add(upload_time(&request));
+        let timeout = CALL_TIMEOUT.saturating_add(slow_link_upload_time(&request));
         self.queue_outgoing_request(CallTag::Report, request, timeout);
     }
 
@@ -69,7 +69,7 @@ impl WorkerProtocol {
             Ok(Reply::Updated(results)) if results.len() == reported.len() => {
                 let answered = reported.into_iter().zip(results);
                 answered
-                    .filter_map(|(update, result)| self.handle_report_result(update, result))
+                    .filter_map(|(update, result)| self.on_report_result(update, result))
                     .collect()
             }
             Err(error) if is_next_step_unsupported(&error, &reported) => {
@@ -101,7 +101,7 @@ impl WorkerProtocol {
     }
 
     /// Handles the response for one result. Returns the update if it must be resent.
-    fn handle_report_result(
+    fn on_report_result(
         &mut self,
         report: AttemptReport,
         result: Result<(), Refusal>,
@@ -124,7 +124,7 @@ impl WorkerProtocol {
 /// Returns whether the cluster rejected reports because it does not support next steps yet.
 fn is_next_step_unsupported(error: &Error, reports: &[AttemptReport]) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
-        && !reports.iter().all(AttemptReport::is_plain)
+        && !reports.iter().all(AttemptReport::is_status_only)
 }
 
 /// Converts a report to the closest form that every cluster accepts. Dropping the report instead

@@ -47,7 +47,7 @@ impl Shutdown {
 
 impl WorkerProtocol {
     /// Starts a shutdown. No new jobs start, and running ones may continue until `grace_end`.
-    pub(crate) fn stop(&mut self, grace_end: Moment) {
+    pub(crate) fn start_shutdown(&mut self, grace_end: Moment) {
         self.stop.get_or_insert(Shutdown::new(StopReason::Asked, grace_end));
     }
 
@@ -56,7 +56,7 @@ impl WorkerProtocol {
             return;
         }
         let is_late = self.profile.runs == RunnerKind::Handlers;
-        if !self.stopping_attempt_blocks_exit(is_late) {
+        if !self.any_stopping_attempt_blocks_exit(is_late) {
             self.stop.get_or_insert(Shutdown::new(StopReason::Drained, now));
         }
     }
@@ -67,8 +67,8 @@ impl WorkerProtocol {
         if cutoff <= now {
             self.abandon_all(Interruption::WorkerStopped, now);
         }
-        if !self.running.is_empty() || self.stopping_attempt_blocks_exit(cutoff <= now) {
-            return self.serve_during_shutdown(now);
+        if !self.running.is_empty() || self.any_stopping_attempt_blocks_exit(cutoff <= now) {
+            return self.poll_or_register_in_shutdown(now);
         }
         let Some(stop) = self.stop.as_mut().filter(|_| self.reassign_not_before.is_none()) else {
             return;
@@ -86,12 +86,14 @@ impl WorkerProtocol {
             return;
         }
         // A registration in flight could arrive after the leave request.
-        if self.may_be_registered() && now < deadline.saturating_sub(DEREGISTRATION_MARGIN) {
-            return self.register(now);
+        if self.is_registration_outcome_unknown()
+            && now < deadline.saturating_sub(DEREGISTRATION_MARGIN)
+        {
+            return self.register_when_ready(now);
         }
         // Keep sending heartbeats until the leave request succeeds. Otherwise the worker could be
         // declared lost, and its attempts would count as failures.
-        match self.registered_incarnations().last() {
+        match self.incarnations_to_deregister().last() {
             Some(leaver) => self.deregister(*leaver, now),
             None => self.mark_shutdown_complete(),
         }
@@ -99,24 +101,24 @@ impl WorkerProtocol {
 
     /// Serves the attempts that continue during a shutdown. Leased attempts need an incarnation. A
     /// job that was assigned before the leader knew of the shutdown must be returned as unstarted.
-    fn serve_during_shutdown(&mut self, now: Moment) {
+    fn poll_or_register_in_shutdown(&mut self, now: Moment) {
         if self.is_registered() && self.supports_leases {
-            self.long_poll_for_jobs(now);
-        } else if !self.is_registered() && self.is_leased_attempt_running() {
-            self.register(now);
+            self.long_poll_if_has_room(now);
+        } else if !self.is_registered() && self.has_running_long_lease_attempt() {
+            self.register_when_ready(now);
         }
     }
 
     /// Returns the incarnations that may still need to deregister. Deregistering keeps their
     /// attempts from counting as failures.
-    pub(crate) fn registered_incarnations(&self) -> Vec<Incarnation> {
-        let is_known = self.is_registered() || self.may_be_registered();
+    pub(crate) fn incarnations_to_deregister(&self) -> Vec<Incarnation> {
+        let is_known = self.is_registered() || self.is_registration_outcome_unknown();
         let own = (is_known && !self.session.has_crashed).then_some(self.incarnation);
         self.deregistering.iter().copied().chain(self.abandoned_incarnation).chain(own).collect()
     }
 
     pub(super) fn deregister(&mut self, incarnation: Incarnation, now: Moment) {
-        if self.deregister_backoff.try_begin(now) {
+        if self.deregister_backoff.try_start_call(now) {
             let worker = self.profile.worker.clone();
             let release = Release { worker, incarnation, jobs: Vec::new(), leaving: true };
             self.queue_outgoing_request(

@@ -2,7 +2,7 @@
 
 use crate::cli;
 use crate::cli::logs::{LogsArgs, LogsOptions};
-use crate::cli::progress_and_result::{ResultArgs, ResultOptions, execute_result};
+use crate::cli::progress_and_result::{ResultArgs, ResultOptions, run_result};
 use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::exit::Outcome;
 use crate::cli::support::output::Out;
@@ -18,7 +18,7 @@ pub fn logs(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {
-    execute_result(&ResultOptions { args: args.clone(), added: ExtraArgs::default() }, session, out)
+    run_result(&ResultOptions { args: args.clone(), added: ExtraArgs::default() }, session, out)
 }
 
 pub fn worker(args: &WorkerArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -68,10 +68,10 @@ pub(crate) mod queues {
         /// Returns whether the subcommand is read-only.
         #[must_use]
         pub fn is_shown(&self) -> bool {
-            self.to_current().is_read_only()
+            self.to_queue_command().is_read_only()
         }
 
-        fn to_current(&self) -> QueueCommand {
+        fn to_queue_command(&self) -> QueueCommand {
             match self.verb.clone() {
                 QueueVerb::List(args) => QueueCommand::List(args),
                 QueueVerb::Groups(args) => QueueCommand::Groups(args),
@@ -86,7 +86,7 @@ pub(crate) mod queues {
     }
 
     pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
-        execute(&args.to_current(), session, out)
+        execute(&args.to_queue_command(), session, out)
     }
 }
 
@@ -149,10 +149,10 @@ pub(crate) mod cron {
         /// Returns whether the subcommand is read-only.
         #[must_use]
         pub fn is_shown(&self) -> bool {
-            self.to_current().is_read_only()
+            self.to_cron_command().is_read_only()
         }
 
-        fn to_current(&self) -> CronCommand {
+        fn to_cron_command(&self) -> CronCommand {
             let import = |args| ImportOptions { args, added: ExtraArgs::default() };
             match self.verb.clone() {
                 CronVerb::Add(args) => CronCommand::Add(args),
@@ -171,6 +171,6 @@ pub(crate) mod cron {
     }
 
     pub fn run(args: &CronArgs, session: &Session, out: &mut Out) -> Outcome {
-        execute(&args.to_current(), session, out)
+        execute(&args.to_cron_command(), session, out)
     }
 }

@@ -31,7 +31,7 @@ impl JsonSchema for CronJob {
 }
 
 /// Describes the options in a job's JSON. Only `held_ms` and the keys in `always` are always there.
-pub(crate) fn job_options(generator: &mut SchemaGenerator, always: &[&str]) -> Schema {
+pub(crate) fn job_options_schema(generator: &mut SchemaGenerator, always: &[&str]) -> Schema {
     let mut schema = Options::json_schema(generator);
     let mut held = generator.subschema_for::<Option<Number>>();
     held.insert("description".into(), "The time before which the job does not start.".into());

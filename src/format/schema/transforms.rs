@@ -4,7 +4,7 @@ use schemars::Schema;
 use schemars::transform::{Transform, transform_subschemas};
 use serde_json::{Map, Value, json};
 
-/// The temporary keyword that [`mark_keys_nullable`] sets.
+/// The temporary keyword that [`exempt_from_omit_null`] sets.
 const KEEP_NULL: &str = "x-keep-null";
 
 /// Removes the traces of Rust from a schema and its subschemas.
@@ -16,7 +16,7 @@ impl Transform for StripRustDetails {
         // A generator treats a key with a default as required, or sends the default itself.
         schema.remove("default");
         if let Some(Value::String(text)) = schema.remove("description") {
-            let text = description(&text);
+            let text = description_from_doc(&text);
             if !text.is_empty() {
                 schema.insert("description".into(), text.into());
             }
@@ -34,7 +34,7 @@ impl Transform for StripRustDetails {
 }
 
 /// Turns a doc comment into a description. Sentences that link to Rust items are left out.
-fn description(comment: &str) -> String {
+fn description_from_doc(comment: &str) -> String {
     let text = comment.replace('\n', " ").replace("`None`", "`null`");
     let sentences = text.split_inclusive(". ").filter(|sentence| !sentence.contains("[`"));
     sentences.collect::<String>().trim_end().to_owned()
@@ -46,23 +46,23 @@ pub(crate) struct OmitNull;
 
 impl Transform for OmitNull {
     fn transform(&mut self, schema: &mut Schema) {
-        let required = required(schema.as_value());
+        let required = required_keys(schema.as_value());
         if schema.remove(KEEP_NULL).is_none()
             && let Some(Value::Object(keys)) = schema.get_mut("properties")
         {
             let optional = keys.iter_mut().filter(|(key, _)| !required.contains(key));
-            optional.filter_map(|(_, value)| value.as_object_mut()).for_each(remove_null);
+            optional.filter_map(|(_, value)| value.as_object_mut()).for_each(make_non_nullable);
         }
         transform_subschemas(self, schema);
     }
 }
 
 /// Marks an object whose optional keys can be `null`, so that [`OmitNull`] leaves it alone.
-pub(crate) fn mark_keys_nullable(schema: &mut Schema) {
+pub(crate) fn exempt_from_omit_null(schema: &mut Schema) {
     schema.insert(KEEP_NULL.into(), true.into());
 }
 
-fn remove_null(schema: &mut Map<String, Value>) {
+fn make_non_nullable(schema: &mut Map<String, Value>) {
     if let Some(Value::Array(types)) = schema.get_mut("type") {
         types.retain(|name| name != "null");
         if let [only] = types.as_slice() {
@@ -80,21 +80,21 @@ fn remove_null(schema: &mut Map<String, Value>) {
     }
 }
 
-fn required(schema: &Value) -> Vec<String> {
+fn required_keys(schema: &Value) -> Vec<String> {
     let keys = schema.get("required").and_then(Value::as_array).into_iter().flatten();
     keys.filter_map(Value::as_str).map(String::from).collect()
 }
 
 /// Describes an enum of inlined objects as one object, which is easier to use than a union. A key
 /// is required if all variants require it. The last variant that has a key determines its type.
-pub(crate) fn merge_variants(schema: &mut Schema) {
+pub(crate) fn merge_variants_into_object(schema: &mut Schema) {
     let Some(Value::Array(variants)) = schema.remove("oneOf").or_else(|| schema.remove("anyOf"))
     else {
         return;
     };
     let keys = variants.iter().filter_map(|variant| variant.get("properties")?.as_object());
     let keys: Map<String, Value> = keys.flat_map(Map::clone).collect();
-    let is_common = |key: &&String| variants.iter().all(|it| required(it).contains(key));
+    let is_common = |key: &&String| variants.iter().all(|it| required_keys(it).contains(key));
     let common: Vec<String> = keys.keys().filter(is_common).cloned().collect();
     schema.insert("type".into(), "object".into());
     schema.insert("required".into(), common.into());
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn description_has_no_rust_links() {
         let comment = "The limit, or\n`None`. Requires [`Level::FIRST`]. At most 2.5 s.";
-        assert_eq!(description(comment), "The limit, or `null`. At most 2.5 s.");
+        assert_eq!(description_from_doc(comment), "The limit, or `null`. At most 2.5 s.");
     }
 
     #[test]

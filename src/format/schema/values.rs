@@ -73,22 +73,22 @@ schemas! {
     Millis = |generator| generator.subschema_for::<Number>();
     Fence = |generator| generator.subschema_for::<Number>();
 
-    JobId as "JobId" = |_| text(
+    JobId as "JobId" = |_| pattern_string_schema(
         "32 hexadecimal digits. A request may also use the hyphens of a UUID.",
         "^[0-9a-fA-F]{8}(-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}$",
     );
     Named = |generator| generator.subschema_for::<JobId>();
-    JobIds = |generator| list::<JobId>(generator, AFTER_MAX);
+    JobIds = |generator| array_schema::<JobId>(generator, AFTER_MAX);
 
-    QueueName as "QueueName" = |_| text("A queue's name.", NAME);
-    WorkerId as "WorkerName" = |_| text("A worker's name.", NAME);
-    CronName as "CronName" = |_| text("A cron's name.", NAME);
-    Tag as "Tag" = |_| text("A worker's label, such as `gpu` or `zone=a`.", TAG);
-    Tags = |generator| list::<Tag>(generator, TAGS_MAX);
+    QueueName as "QueueName" = |_| pattern_string_schema("A queue's name.", NAME);
+    WorkerId as "WorkerName" = |_| pattern_string_schema("A worker's name.", NAME);
+    CronName as "CronName" = |_| pattern_string_schema("A cron's name.", NAME);
+    Tag as "Tag" = |_| pattern_string_schema("A worker's label, such as `gpu` or `zone=a`.", TAG);
+    Tags = |generator| array_schema::<Tag>(generator, TAGS_MAX);
     UniqueKey = |_| printable_string_schema(Self::BYTES_MAX);
     GroupName = |_| printable_string_schema(Self::BYTES_MAX);
 
-    Duration as "Duration" = |_| text(
+    Duration as "Duration" = |_| pattern_string_schema(
         "A duration, such as `500ms`, `30s`, `1.5h` or `1h30m`.",
         r"^([0-9]+(\.[0-9]+)?(ms|s|m|h|d|w))+$",
     );
@@ -98,8 +98,8 @@ schemas! {
         "anyOf": [generator.subschema_for::<Duration>(), string_enum_schema(&["auto"])],
     });
     At = |_| json_schema!({ "type": "string", "examples": ["2026-11-27T10:00:00Z"] });
-    Priority = |_| integer(PRIORITY_MAX.into());
-    Times = |_| integer(RETRIES_MAX);
+    Priority = |_| integer_schema(PRIORITY_MAX.into());
+    Times = |_| integer_schema(RETRIES_MAX);
     OutputSize = |_| json_schema!({
         "type": ["integer", "string"],
         "minimum": KEEP_OUTPUT_BYTES_MIN,
@@ -165,7 +165,7 @@ const NAME: &str = "^[A-Za-z0-9._-]{1,64}$";
 
 const TAG: &str = "^[A-Za-z0-9._=:/-]{1,64}$";
 
-fn text(description: &str, pattern: &str) -> Schema {
+fn pattern_string_schema(description: &str, pattern: &str) -> Schema {
     json_schema!({ "description": description, "type": "string", "pattern": pattern })
 }
 
@@ -179,7 +179,7 @@ fn printable_string_schema(bytes_max: usize) -> Schema {
     })
 }
 
-fn integer(max: u32) -> Schema {
+fn integer_schema(max: u32) -> Schema {
     json_schema!({ "type": "integer", "minimum": 0, "maximum": max })
 }
 
@@ -187,7 +187,7 @@ fn string_enum_schema(names: &[&str]) -> Schema {
     json_schema!({ "type": "string", "enum": Value::from(names) })
 }
 
-fn list<T: JsonSchema>(generator: &mut SchemaGenerator, max: usize) -> Schema {
+fn array_schema<T: JsonSchema>(generator: &mut SchemaGenerator, max: usize) -> Schema {
     json_schema!({ "type": "array", "items": generator.subschema_for::<T>(), "maxItems": max })
 }
 

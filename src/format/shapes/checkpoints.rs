@@ -72,11 +72,11 @@ pub(crate) fn format_step_duration(saved: &Checkpoint) -> String {
 }
 
 pub(crate) fn format_value(saved: &Checkpoint) -> String {
-    format_line_or_size(&saved.value)
+    format_short_text_or_byte_size(&saved.value)
 }
 
 /// Returns a value if it is one short line of text, and its size otherwise.
-pub(super) fn format_line_or_size(value: &[u8]) -> String {
+pub(super) fn format_short_text_or_byte_size(value: &[u8]) -> String {
     let is_short =
         |text: &&str| !text.contains('\n') && text.chars().nth(SHOWN_CHARS_MAX).is_none();
     let text = str::from_utf8(value).ok().map(|text| text.trim_end_matches('\n'));

@@ -46,7 +46,7 @@ pub struct CorrectionOptions {
 
 impl CorrectionOptions {
     /// Validates the options. The result is empty if none is set.
-    pub(crate) fn correction(&self) -> Result<Correction, String> {
+    pub(crate) fn to_correction(&self) -> Result<Correction, String> {
         let needs = self.need.iter().flatten().flat_map(|list| list.0.iter());
         let tags = |tags: &Vec<TagOrNothing>| Tags::new(tags.iter().filter_map(|it| it.0.clone()));
         let correction = Correction {
@@ -62,7 +62,7 @@ impl CorrectionOptions {
     }
 
     /// Returns the equivalent flags, each preceded by a space.
-    pub(crate) fn flags(&self) -> String {
+    pub(crate) fn format_flags(&self) -> String {
         let limit = |TimeLimit(ms)| if ms == 0 { "none".into() } else { format_ms(ms) };
         let tag = |tag: &TagOrNothing| tag.0.as_ref().map_or("", Tag::as_str).to_owned();
         let needs = self.need.iter().flatten().map(|list| ("need", list.to_string()));

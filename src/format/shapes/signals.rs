@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::format::display::moment;
 use crate::format::number::Number;
 use crate::format::schema;
-use crate::format::shapes::checkpoints::format_line_or_size;
+use crate::format::shapes::checkpoints::format_short_text_or_byte_size;
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
 
@@ -85,5 +85,5 @@ pub(crate) fn describe_wait(wait: &Signal) -> String {
 }
 
 pub(crate) fn format_signal_value(signal: &Signal) -> String {
-    signal.value.as_deref().map(format_line_or_size).unwrap_or_default()
+    signal.value.as_deref().map(format_short_text_or_byte_size).unwrap_or_default()
 }

@@ -12,7 +12,7 @@ pub(crate) const CHECKPOINTS_MAX: usize = 1000;
 #[cfg(any(feature = "json", feature = "server"))]
 pub(crate) const JOB_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) fn name_error(name: &str) -> Option<String> {
+pub(crate) fn invalid_name_error(name: &str) -> Option<String> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
         let bytes = name.len();
         return Some(format!(
@@ -34,7 +34,7 @@ pub(crate) fn oversized_value_error(kind: &str, name: &str, bytes: usize) -> Opt
 
 /// Returns an error message if a save would leave a job with this many checkpoints and bytes.
 #[cfg(any(feature = "json", feature = "server"))]
-pub(crate) fn job_totals_limit_error(
+pub(crate) fn checkpoint_quota_error(
     name: &str,
     count: usize,
     value_bytes: usize,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::checkpoints::limits::{name_error, oversized_value_error};
+use crate::jobs::checkpoints::limits::{invalid_name_error, oversized_value_error};
 use crate::jobs::job::signals::Signal;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName};
@@ -119,7 +119,7 @@ impl CheckpointWrite {
     /// Returns an error message if the write is invalid in any state.
     pub(crate) fn validation_error(&self) -> Option<String> {
         let (kind, name) = (self.operation.kind(), &self.name);
-        name_error(name)
+        invalid_name_error(name)
             .or_else(|| oversized_value_error(kind.as_str(), name, self.value.len()))
             .or_else(|| {
                 let has_version = (self.version > 0) == (kind == CheckpointKind::Cursor);

@@ -101,17 +101,17 @@ macro_rules! setup {
                 &[$((stringify!($name), $payloads, $cluster),)*];
 
             /// Returns whether any option differs from its default.
-            pub(crate) fn has_settings(&self) -> bool {
+            pub(crate) fn has_non_default_options(&self) -> bool {
                 $(self.$name != Self::NONE.$name)||*
             }
 
             /// Returns whether the setup has an option that the cluster applies.
-            pub(crate) fn has_cluster_options(&self) -> bool {
+            pub(crate) fn has_cluster_applied_options(&self) -> bool {
                 $(($cluster && self.$name != Self::NONE.$name))||*
             }
 
             /// Resets the options that the cluster applies.
-            pub(crate) fn clear_cluster_options(&mut self) {
+            pub(crate) fn clear_cluster_applied_options(&mut self) {
                 $(if $cluster {
                     self.$name = $none;
                 })*
@@ -130,8 +130,8 @@ macro_rules! setup {
             }
 
             /// Returns the lowest level that supports this setup.
-            pub(crate) fn level(&self) -> Level {
-                let mut level = self.env_level();
+            pub(crate) fn required_level(&self) -> Level {
+                let mut level = self.level_required_by_env();
                 $(if self.$name != Self::NONE.$name {
                     level = level.max(Level::$level);
                 })*
@@ -148,7 +148,7 @@ macro_rules! setup {
                 let mut map = serializer.serialize_map(Some(count))?;
                 $(if stringify!($name) == "env" {
                     if has_only_shared_env || !self.env.is_empty() {
-                        let key = if self.env_exceeds_map_limit() { "env_list" } else { "env" };
+                        let key = if self.env_exceeds_msgpack_map_limit() { "env_list" } else { "env" };
                         map.serialize_entry(key, &AllVariables(self))?;
                     }
                 } else if self.$name != Self::NONE.$name {
@@ -347,7 +347,14 @@ impl Setup {
         let codes = 2 * (self.ok_codes.len() + self.final_codes.len());
         let paths: usize = self.output_paths().map(|(_, path)| PATH_BYTES + path.len()).sum();
         let owner = self.owner.as_ref().map_or(0, |name| OWNER_BYTES + name.as_str().len());
-        SETUP_BYTES + chdir + env + codes + stdin + paths + owner + self.need.memory_bytes()
+        SETUP_BYTES
+            + chdir
+            + env
+            + codes
+            + stdin
+            + paths
+            + owner
+            + self.need.size_upper_bound_bytes()
     }
 
     /// Returns the name and the path of each stream that goes to a file.
@@ -358,12 +365,12 @@ impl Setup {
 
     /// Returns whether an option is set that is not part of a job's identity.
     #[cfg(feature = "server")]
-    pub(crate) fn has_non_identity_options(&self) -> bool {
+    pub(crate) fn has_options_ignored_by_dedup(&self) -> bool {
         self.lease_min_ms.is_some() || self.array_limit.is_some() || self.owner.is_some()
     }
 
     #[cfg(feature = "server")]
-    pub(crate) fn identity_options(&self) -> Self {
+    pub(crate) fn options_for_dedup(&self) -> Self {
         Self {
             lease_min_ms: None,
             array_limit: None,
@@ -375,15 +382,15 @@ impl Setup {
 
     /// Returns whether a worker below level 9 would ignore a part of this setup.
     pub(crate) fn needs_level_9_worker(&self) -> bool {
-        self.env_exceeds_map_limit() || self.output_paths().next().is_some()
+        self.env_exceeds_msgpack_map_limit() || self.output_paths().next().is_some()
     }
 
-    fn env_exceeds_map_limit(&self) -> bool {
+    fn env_exceeds_msgpack_map_limit(&self) -> bool {
         self.env_count() > MAP_ENTRIES_MAX
     }
 
-    fn env_level(&self) -> Level {
-        match self.env_exceeds_map_limit() || self.env_bytes() > ENV_BYTES_MAX_LEVEL_8 {
+    fn level_required_by_env(&self) -> Level {
+        match self.env_exceeds_msgpack_map_limit() || self.env_bytes() > ENV_BYTES_MAX_LEVEL_8 {
             true => Level::PLACEMENT,
             false => Level::COMMANDS,
         }
@@ -414,7 +421,7 @@ impl Serialize for AllVariables<'_> {
                 all.sort_by_key(|(name, _)| *name);
             }
         }
-        match self.0.env_exceeds_map_limit() {
+        match self.0.env_exceeds_msgpack_map_limit() {
             true => {
                 serializer.collect_seq(all.iter().map(|(name, value)| [name, "=", value].concat()))
             }

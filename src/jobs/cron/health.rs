@@ -47,7 +47,7 @@ impl CronHealth {
     }
 
     /// Returns the failure command's last outcome, if it failed.
-    pub(crate) fn failure_hook_outcome_if_failed(&self) -> Option<CronOutcome> {
+    pub(crate) fn on_failure_command_outcome_if_failed(&self) -> Option<CronOutcome> {
         self.failure_command.filter(|it| it.status == Status::Failed)
     }
 }

@@ -88,7 +88,7 @@ pub struct NewCron {
     /// The schedule; see [`Spec`].
     pub spec: String,
     /// The schedule's time zone, such as `Europe/Berlin`.
-    #[serde(default = "utc")]
+    #[serde(default = "default_time_zone")]
     pub tz: String,
     #[serde(default)]
     pub missed: Missed,
@@ -107,7 +107,7 @@ pub struct NewCron {
 /// The default time zone.
 pub const UTC: &str = "UTC";
 
-fn utc() -> String {
+fn default_time_zone() -> String {
     UTC.into()
 }
 
@@ -284,7 +284,7 @@ impl CronView {
     }
 
     /// Returns since when the `on_failure` command has been waiting to start, and its job.
-    pub(crate) fn pending_failure_command(&self) -> Option<(Millis, JobId)> {
+    pub(crate) fn pending_on_failure_job(&self) -> Option<(Millis, JobId)> {
         self.lost.health.command_pending_ms.zip(self.lost.health.watched_command)
     }
 
@@ -312,7 +312,7 @@ impl CronView {
     /// Returns a short status note, or `-` if there is nothing to report.
     pub fn note(&self, time: impl Fn(Millis) -> String) -> String {
         let stall = self.stalled_since_ms().map(|at| format!("stalled since {}", time(at)));
-        let pending = self.pending_failure_command().map(|(at, _)| time(at));
+        let pending = self.pending_on_failure_job().map(|(at, _)| time(at));
         let mut notes: Vec<String> = stall.into_iter().chain(self.losses(time)).collect();
         notes.extend(match (self.paused_ms, self.next_ms) {
             (Some(_), _) => Some("paused".into()),
@@ -320,7 +320,7 @@ impl CronView {
             (None, Some(_)) => self.last_error.clone(),
         });
         notes.extend(self.last_outcome().map(|it| format!("last job {}", it.describe())));
-        let command = self.lost.health.failure_hook_outcome_if_failed();
+        let command = self.lost.health.on_failure_command_outcome_if_failed();
         notes.extend(command.map(|it| format!("on-failure command {}", it.describe())));
         notes.extend(pending.map(|at| format!("on-failure command pending since {at}")));
         if notes.is_empty() { "-".into() } else { notes.join("; ") }

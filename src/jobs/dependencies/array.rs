@@ -41,7 +41,7 @@ impl Options {
     }
 
     /// Returns an error message if these options describe an invalid array.
-    pub(crate) fn array_error(&self) -> Option<String> {
+    pub(crate) fn invalid_array_error(&self) -> Option<String> {
         match self.array_limit() {
             Some(_) if self.array_size().is_none() => {
                 return Some("only an array can have an array limit: omit the option".into());

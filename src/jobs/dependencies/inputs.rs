@@ -106,14 +106,14 @@ pub struct InputPage {
 }
 
 /// Returns an upper bound on the encoded size of an input with this much output and error text.
-pub(crate) fn input_bytes_max(text_bytes: usize) -> usize {
+pub(crate) fn encoded_input_bytes_max(text_bytes: usize) -> usize {
     96 + text_bytes
 }
 
 impl InputPage {
     /// Returns an upper bound on the encoded size of the inputs.
-    pub(crate) fn bytes_max(&self) -> usize {
+    pub(crate) fn encoded_bytes_max(&self) -> usize {
         let text = |input: &Input| input.result.len() + input.error.as_ref().map_or(0, String::len);
-        self.inputs.iter().map(|input| input_bytes_max(text(input))).sum()
+        self.inputs.iter().map(|input| encoded_input_bytes_max(text(input))).sum()
     }
 }

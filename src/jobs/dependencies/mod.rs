@@ -84,7 +84,7 @@ impl JobIds {
     /// Creates a set in ascending order, dropping duplicates.
     #[must_use]
     pub fn new(ids: impl IntoIterator<Item = JobId>) -> Self {
-        Self::from_parts(sorted(ids.into_iter().collect()), Vec::new())
+        Self::from_parts(sort_and_dedup(ids.into_iter().collect()), Vec::new())
     }
 
     /// Creates a set that remembers the order of `ids`. Of duplicates, the first is kept.
@@ -94,7 +94,7 @@ impl JobIds {
         if given.is_sorted() {
             return Self::new(given);
         }
-        let (set, mut order, mut seen) = (sorted(given.clone()), Vec::new(), 0_u64);
+        let (set, mut order, mut seen) = (sort_and_dedup(given.clone()), Vec::new(), 0_u64);
         // A larger set is invalid, so it needs no order.
         if set.len() <= AFTER_MAX {
             for at in given.iter().filter_map(|id| u8::try_from(set.binary_search(id).ok()?).ok()) {
@@ -118,13 +118,13 @@ impl JobIds {
 
     /// Iterates over the ids in the order in which they were given.
     pub fn in_order(&self) -> impl Iterator<Item = JobId> + '_ {
-        let (sorted, order) = (self.as_slice(), self.order());
+        let (sorted, order) = (self.as_slice(), self.original_order());
         let position = move |at: usize| order.get(at).map_or(at, |to| usize::from(*to));
         (0..sorted.len()).filter_map(move |at| sorted.get(position(at)).copied())
     }
 
     /// Returns the given order, which is empty if it is ascending.
-    pub(crate) fn order(&self) -> &[u8] {
+    pub(crate) fn original_order(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], |set| &set.order)
     }
 
@@ -145,7 +145,7 @@ impl JobIds {
     }
 }
 
-fn sorted(mut ids: Vec<JobId>) -> Vec<JobId> {
+fn sort_and_dedup(mut ids: Vec<JobId>) -> Vec<JobId> {
     ids.sort_unstable();
     ids.dedup();
     ids
@@ -153,7 +153,7 @@ fn sorted(mut ids: Vec<JobId>) -> Vec<JobId> {
 
 impl Serialize for JobIds {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.order() {
+        match self.original_order() {
             [] => self.as_slice().serialize(serializer),
             _ => self.in_order().collect::<Vec<_>>().serialize(serializer),
         }

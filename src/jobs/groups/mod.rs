@@ -160,7 +160,7 @@ pub struct GroupView {
 /// Decodes options that have only a group, without serde, and returns them with the remaining
 /// bytes. Returns `None` for any other options and for invalid input. `former` is an earlier result
 /// of this function, and is shared if it has the same group.
-pub(crate) fn decode_group_option<'a>(
+pub(crate) fn decode_group_only_options<'a>(
     bytes: &'a [u8],
     former: Option<&Arc<Options>>,
 ) -> Option<(Arc<Options>, &'a [u8])> {
@@ -170,7 +170,7 @@ pub(crate) fn decode_group_option<'a>(
         Some(former) if former.group.as_ref().is_some_and(|it| it.as_str() == name) => {
             Arc::clone(former)
         }
-        Some(_) | None => Arc::new(Options::of_group(GroupName::new(name).ok()?)),
+        Some(_) | None => Arc::new(Options::for_group(GroupName::new(name).ok()?)),
     };
     Some((options, reader.rest()))
 }
@@ -187,7 +187,7 @@ impl<E: Clone> RejectedGroups<E> {
 
     /// Records a temporary rejection. Does nothing if the job has no group.
     pub(crate) fn insert(&mut self, job: &NewJob, rejection: &E) {
-        if let Some(key) = key_of(job) {
+        if let Some(key) = queue_and_group_or_owner(job) {
             self.0.entry(key).or_insert_with(|| rejection.clone());
         }
     }
@@ -198,11 +198,11 @@ impl<E: Clone> RejectedGroups<E> {
         if self.0.is_empty() {
             return None;
         }
-        self.0.get(&key_of(job)?).filter(|_| job.fault().is_none())
+        self.0.get(&queue_and_group_or_owner(job)?).filter(|_| job.fault().is_none())
     }
 }
 
-fn key_of(job: &NewJob) -> Option<(QueueName, GroupName)> {
+fn queue_and_group_or_owner(job: &NewJob) -> Option<(QueueName, GroupName)> {
     let options = job.options.as_ref()?;
     let group = options.group.as_ref().or(options.owner())?.clone();
     Some((job.queue.clone(), group))

@@ -156,7 +156,7 @@ impl JobDetails {
             resources: Resources::NONE,
             has_checkpoints: false,
             counts_delays: false,
-            run_as_owner: options.owner_account().cloned(),
+            run_as_owner: options.owner_unix_account().cloned(),
         }
     }
 }

@@ -37,7 +37,7 @@ impl Correction {
                     .into(),
             );
         }
-        let need = self.need.names_error().map(|fault| format!("need: {fault}"));
+        let need = self.need.names_validation_error().map(|fault| format!("need: {fault}"));
         need.or_else(|| self.applied_to(Options::NONE).fault())
     }
 
@@ -67,7 +67,8 @@ impl Correction {
         if slots.is_some() || !need.is_empty() || array_limit.is_some() {
             let mut setup = options.setup.as_deref().unwrap_or(Setup::NONE).clone();
             setup.slots = slots.map_or(setup.slots, |slots| (slots != 1).then_some(slots));
-            setup.need = need.iter().fold(setup.need, |all, (name, amount)| all.with(name, amount));
+            setup.need =
+                need.iter().fold(setup.need, |all, (name, amount)| all.with_amount(name, amount));
             setup.array_limit = array_limit.map_or(setup.array_limit, |it| (it > 0).then_some(it));
             options.setup = setup.shared();
         }

@@ -20,7 +20,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
 use crate::jobs::options::{Options, deserialize_strict_options};
 use crate::jobs::output_layout::{Layout, Span, Stream};
-use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, format_limit, is_stdout_cut};
+use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, format_limit, is_stdout_truncated};
 use crate::msgpack::unpack::list;
 #[cfg(feature = "server")]
 use crate::phrases::EXITED_WITH;
@@ -239,28 +239,34 @@ impl Verdict {
     }
 
     /// Returns whether a job that keeps `limit` bytes can store this output unchanged.
-    pub(crate) fn fits(&self, limit: usize) -> bool {
+    pub(crate) fn output_fits(&self, limit: usize) -> bool {
         self.output.len() <= limit && self.layout.as_bytes().len() <= LAYOUT_BYTES_MAX
     }
 
     /// Reduces the output to `limit` bytes. If anything must change, the streams are no longer
     /// interleaved.
     pub(crate) fn truncated_to(self, limit: usize) -> Self {
-        if self.fits(limit) {
+        if self.output_fits(limit) {
             return self;
         }
         let [stdout, stderr] =
             [Stream::Stdout, Stream::Stderr].map(|stream| self.layout.only(stream, &self.output));
-        self.with_streams(&stdout, &stderr, limit)
+        self.with_stdout_and_stderr_tails(&stdout, &stderr, limit)
     }
 
     /// Replaces the output with `stdout` followed by `stderr`, keeping the end of each. The result
     /// of a completed attempt has priority. After a failure, stderr gets up to half of the space.
-    pub(crate) fn with_streams(self, stdout: &Bytes, stderr: &Bytes, limit: usize) -> Self {
+    pub(crate) fn with_stdout_and_stderr_tails(
+        self,
+        stdout: &Bytes,
+        stderr: &Bytes,
+        limit: usize,
+    ) -> Self {
         let claim = if self.completed { 0 } else { stderr.len().min(limit / 2) };
         let out = stdout.slice(stdout.len().saturating_sub(limit - claim)..);
         let err = stderr.slice(stderr.len().saturating_sub(limit - out.len())..);
-        let is_out_cut = out.len() < stdout.len() || is_stdout_cut(self.output_cut, &self.layout);
+        let is_out_cut =
+            out.len() < stdout.len() || is_stdout_truncated(self.output_cut, &self.layout);
         let is_err_cut = err.len() < stderr.len() || self.layout.has_gap(Stream::Stderr);
         let output_cut = is_out_cut || is_err_cut;
         if err.is_empty() && !is_err_cut {
@@ -287,7 +293,7 @@ pub struct StatusUpdate {
 
 /// Returns the error message for an exit code, or `None` if the code means success.
 #[cfg(feature = "server")]
-pub(crate) fn exit_error(code: i32, setup: &Setup) -> Option<String> {
+pub(crate) fn exit_code_error(code: i32, setup: &Setup) -> Option<String> {
     (!setup.is_ok(code)).then(|| match code {
         0 => format!("{EXITED_WITH}0, which is not among its ok-codes"),
         EXIT_TRY_LATER => format!("asked to be tried again later: {EXITED_WITH}{code}"),
@@ -373,7 +379,7 @@ impl JobView {
     /// Returns whether [`JobView::stdout`] is truncated.
     #[must_use]
     pub fn is_stdout_cut(&self) -> bool {
-        is_stdout_cut(self.output_cut, &self.layout)
+        is_stdout_truncated(self.output_cut, &self.layout)
     }
 
     /// Formats how much output the job keeps.
@@ -440,12 +446,15 @@ mod tests {
     /// Returns the lengths of the streams, and whether stdout is cut.
     fn truncated_lengths(completed: bool, stdout: usize, stderr: usize) -> (usize, usize, bool) {
         let verdict = Verdict { completed, ..Verdict::failed(String::new()) };
-        let Verdict { output, output_cut, layout, .. } =
-            verdict.with_streams(&vec![1; stdout].into(), &vec![2; stderr].into(), 1024);
+        let Verdict { output, output_cut, layout, .. } = verdict.with_stdout_and_stderr_tails(
+            &vec![1; stdout].into(),
+            &vec![2; stderr].into(),
+            1024,
+        );
         assert!(layout.fits(output.len()));
         assert_eq!(output_cut, stdout + stderr > 1024);
         let len = |stream| layout.only(stream, &output).len();
-        (len(Stream::Stdout), len(Stream::Stderr), is_stdout_cut(output_cut, &layout))
+        (len(Stream::Stdout), len(Stream::Stderr), is_stdout_truncated(output_cut, &layout))
     }
 
     #[test]
@@ -468,7 +477,7 @@ mod tests {
             ..Verdict::failed(String::new())
         };
         let fitted = verdict.truncated_to(KEEP_OUTPUT_BYTES_MAX);
-        assert!(fitted.fits(KEEP_OUTPUT_BYTES_MAX) && !fitted.output_cut);
+        assert!(fitted.output_fits(KEEP_OUTPUT_BYTES_MAX) && !fitted.output_cut);
         assert_eq!(fitted.layout.only(Stream::Stdout, &fitted.output), b"o".repeat(50_000));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::checkpoints::limits::{NAME_BYTES_MAX, name_error};
+use crate::jobs::checkpoints::limits::{NAME_BYTES_MAX, invalid_name_error};
 use crate::jobs::job::Status;
 use crate::jobs::options::DURATION_MS_MAX;
 use crate::types::{Fence, JobId, Millis};
@@ -135,7 +135,7 @@ pub enum SignalError {
 }
 
 pub(crate) fn signal_name_error(name: &str) -> Option<String> {
-    name_error(name).map(|_| {
+    invalid_name_error(name).map(|_| {
         format!(
             "invalid name of a wait or signal: expected 1 to {NAME_BYTES_MAX} bytes without \
              control characters"

@@ -14,7 +14,7 @@ pub struct DetailedExplanation {
     pub(crate) id: JobId,
     pub(crate) queue: QueueName,
     pub(crate) status: Status,
-    /// The log time of that entry, or a later time set by `advanced_to`.
+    /// The log time of that entry, or a later time set by `with_current_time`.
     pub(crate) now_ms: Millis,
     /// The last log entry that the explanation reflects.
     pub(crate) index: Index,
@@ -26,13 +26,15 @@ impl DetailedExplanation {
     /// Advances `now_ms` for display, but never moves it back. The log clock stops while no entries
     /// are applied, so durations based on that clock would be out of date.
     #[cfg(feature = "server")]
-    pub(crate) fn advanced_to(self, now: Millis) -> Self {
+    pub(crate) fn with_current_time(self, now: Millis) -> Self {
         Self { now_ms: self.now_ms.max(now), ..self }
     }
 
     /// Iterates over the reasons in the form that the wire and JSON use.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = ReasonKeys> {
-        self.reasons.iter().map(|it| ReasonKeys { text: self.sentence(it), ..it.clone().into() })
+    pub(crate) fn wire_reasons(&self) -> impl Iterator<Item = ReasonKeys> {
+        self.reasons
+            .iter()
+            .map(|it| ReasonKeys { text: self.format_reason(it), ..it.clone().into() })
     }
 
     /// A name also matches the released form of its reason.
@@ -41,7 +43,7 @@ impl DetailedExplanation {
     }
 
     /// Formats a reason as a sentence, with times relative to `now_ms`.
-    pub(crate) fn sentence(&self, reason: &JobReason) -> String {
+    pub(crate) fn format_reason(&self, reason: &JobReason) -> String {
         let queue = &self.queue;
         let left = |at: &Millis| roughly(at.since(self.now_ms));
         let ago = |at: &Millis| roughly(self.now_ms.since(*at));
@@ -273,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_explain_why_a_job_waits() {
+    fn each_wait_reason_has_the_expected_text() {
         let error = "exited with code 3".to_owned();
         let tags = ["gpu", "zone=a"].map(|tag| Tag::new(tag).unwrap());
         let asked = Tags::new(tags.clone());

@@ -52,7 +52,7 @@ macro_rules! reasons {
             }
 
             /// Returns whether this reason alone prevents a pending job from being assigned.
-            pub(crate) fn holds(&self) -> bool {
+            pub(crate) fn blocks_assignment(&self) -> bool {
                 match self {
                     Self::Retry { until_ms: None, .. } => false,
                     $(Self::$computed { .. } => $blocks,)*
@@ -63,7 +63,7 @@ macro_rules! reasons {
             }
 
             /// Returns `None` if the name is unknown or a required key is missing.
-            fn from_known_keys(keys: ReasonKeys) -> Option<Self> {
+            fn try_from_reason_keys(keys: ReasonKeys) -> Option<Self> {
                 Some(match keys.reason.as_str() {
                     $($name => Self::$computed $({
                         $($key: FromReasonKey::of(keys.$key $(.or(Some($default)))?)?),*
@@ -241,13 +241,13 @@ impl<T> FromReasonKey<T> for Option<T> {
 
 impl From<ReasonKeys> for JobReason {
     fn from(keys: ReasonKeys) -> Self {
-        Self::from_known_keys(keys.clone()).unwrap_or_else(|| Self::Unknown(Box::new(keys)))
+        Self::try_from_reason_keys(keys.clone()).unwrap_or_else(|| Self::Unknown(Box::new(keys)))
     }
 }
 
 impl JobReason {
     /// Returns the time that the reason refers to, unless its sentence has that time already.
-    pub(crate) fn time(&self) -> Option<Millis> {
+    pub(crate) fn time_to_display(&self) -> Option<Millis> {
         match self {
             Self::Delayed { until_ms }
             | Self::Rate { until_ms, .. }
@@ -296,7 +296,7 @@ mod tests {
             let keys = ReasonKeys { workers: Some(3), ..reason_keys(name) };
             let reason = JobReason::from(keys.clone());
             assert_eq!(reason, JobReason::Unknown(Box::new(keys.clone())));
-            assert_eq!((reason.name(), reason.holds()), (name, name == "group_held"));
+            assert_eq!((reason.name(), reason.blocks_assignment()), (name, name == "group_held"));
             assert_eq!(ReasonKeys::from(reason), keys);
         }
     }

@@ -101,7 +101,7 @@ impl Resource {
                 format!(
                     "{name} has the invalid device {:?}: use 1 to {DEVICE_BYTES_MAX} letters, \
                      digits and _-.:/",
-                    quoted(device)
+                    truncate_for_error(device)
                 )
             }),
         }
@@ -203,11 +203,11 @@ impl Resources {
     pub(crate) fn validation_error(&self) -> Option<String> {
         let fault =
             |(name, it): (&str, &Resource)| name_error(name).or_else(|| it.validation_error(name));
-        count_error(self.0.len()).or_else(|| self.iter().find_map(fault))
+        too_many_resources_error(self.0.len()).or_else(|| self.iter().find_map(fault))
     }
 
     /// Returns an upper bound on the size in memory or in a frame, in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub(crate) fn footprint_bytes_max(&self) -> usize {
         let devices = self.0.values().flat_map(Resource::devices);
         self.0.len() * RESOURCE_BYTES + devices.map(|device| device.len() + 24).sum::<usize>()
     }
@@ -269,16 +269,16 @@ pub struct DeviceHolder {
 }
 
 impl WorkerResources {
-    pub(crate) fn selection(&self) -> Selection {
+    pub(crate) fn job_selection(&self) -> Selection {
         Selection { queues: self.queues.clone(), dedicated: self.dedicated }
     }
 }
 
-fn quoted(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     text.chars().take(DEVICE_BYTES_MAX).collect()
 }
 
-fn count_error(count: usize) -> Option<String> {
+fn too_many_resources_error(count: usize) -> Option<String> {
     (count > NAMES_MAX).then(|| format!("{count} resources; at most {NAMES_MAX} are allowed"))
 }
 
@@ -294,7 +294,7 @@ fn name_error(name: &str) -> Option<String> {
         format!(
             "invalid resource name {:?}: use up to {NAME_BYTES_MAX} lowercase letters, digits and \
              _, starting with a letter",
-            quoted(name)
+            truncate_for_error(name)
         )
     })
 }
@@ -310,8 +310,12 @@ fn amount_error(name: &str, amount: u64) -> Option<String> {
 /// Parses a whole number, or a size such as `512M`, `1.5GiB` or `2GB`. As in Slurm and Docker, a
 /// single letter is a power of 1,024.
 pub(crate) fn parse_amount(text: &str) -> Result<u64, String> {
-    let invalid =
-        || format!("invalid amount {:?}: expected for example 2 or 24GiB", quoted(text.trim()));
+    let invalid = || {
+        format!(
+            "invalid amount {:?}: expected for example 2 or 24GiB",
+            truncate_for_error(text.trim())
+        )
+    };
     let lower = text.trim().to_ascii_lowercase();
     let (number, unit) = lower.split_at(lower.find(char::is_alphabetic).unwrap_or(lower.len()));
     let power = |prefix: u8| b"kmgt".iter().zip(1..).find(|(it, _)| **it == prefix).map(|it| it.1);

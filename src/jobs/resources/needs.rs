@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::collections::CollectExt;
 use crate::jobs::resources::{
-    RESOURCE_BYTES, Resource, amount_error, count_error, format_amount, name_error, parse_amount,
+    RESOURCE_BYTES, Resource, amount_error, format_amount, name_error, parse_amount,
+    too_many_resources_error,
 };
 
 /// The amounts of resources that a job needs, by name.
@@ -72,7 +73,7 @@ impl Needs {
     }
 
     /// Returns these needs, with one added or replaced. An amount of 0 removes the need.
-    pub(crate) fn with(&self, name: &str, amount: u64) -> Self {
+    pub(crate) fn with_amount(&self, name: &str, amount: u64) -> Self {
         let others = self.iter().filter(|(other, _)| *other != name);
         let all = others.chain((amount > 0).then_some((name, amount)));
         all.map(|(name, it)| (name.to_owned(), it)).collect()
@@ -80,16 +81,17 @@ impl Needs {
 
     pub(crate) fn validation_error(&self) -> Option<String> {
         let fault = |(name, amount)| name_error(name).or_else(|| amount_error(name, amount));
-        count_error(self.iter().count()).or_else(|| self.iter().find_map(fault))
+        too_many_resources_error(self.iter().count()).or_else(|| self.iter().find_map(fault))
     }
 
     /// Checks only the names and their number.
-    pub(crate) fn names_error(&self) -> Option<String> {
-        count_error(self.iter().count()).or_else(|| self.iter().find_map(|(it, _)| name_error(it)))
+    pub(crate) fn names_validation_error(&self) -> Option<String> {
+        too_many_resources_error(self.iter().count())
+            .or_else(|| self.iter().find_map(|(it, _)| name_error(it)))
     }
 
     /// Returns an upper bound on the size in memory or in a frame, in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub(crate) fn size_upper_bound_bytes(&self) -> usize {
         self.iter().count() * 2 * RESOURCE_BYTES
     }
 }
@@ -158,7 +160,7 @@ impl Size {
 
     /// Rounds the slots and every amount down to 1, 2 or 4. Jobs with the same result share a ready
     /// line, so the number of lines does not depend on the exact amounts.
-    pub(crate) fn rounded_down(&self) -> Self {
+    pub(crate) fn rounded_down_to_size_class(&self) -> Self {
         let round = |amount: u64| 1_u8 << amount.clamp(1, 4).ilog2();
         let each = self.needs.iter().map(|(name, it)| (name.to_owned(), u64::from(round(it))));
         let by_name = each.collect_map();
@@ -169,7 +171,7 @@ impl Size {
     }
 
     /// Returns whether a job of size `other` fits wherever one of this size does.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn is_at_least(&self, other: &Self) -> bool {
         other.extra_slots <= self.extra_slots
             && other.needs.iter().all(|(name, amount)| amount <= self.needs.get(name))
     }

@@ -65,7 +65,7 @@ impl Caller {
 
     /// Returns the owner of the caller's socket, if the caller connects from loopback or from the
     /// address that it connects to.
-    pub(super) fn socket_owner(stream: &Stream) -> Option<Self> {
+    pub(super) fn from_socket_owner(stream: &Stream) -> Option<Self> {
         let (other, own) = (stream.socket().peer_addr().ok()?, stream.socket().local_addr().ok()?);
         let ip = other.ip().to_canonical();
         let is_here = ip.is_loopback() || ip == own.ip().to_canonical();
@@ -73,7 +73,7 @@ impl Caller {
     }
 
     /// Discards the uid of a proxied request, because that uid belongs to the proxy.
-    pub(in crate::net) fn behind_proxy(self) -> Self {
+    pub(in crate::net) fn without_uid(self) -> Self {
         if let Self::User(_) = self { Self::Somebody } else { self }
     }
 

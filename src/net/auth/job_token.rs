@@ -47,7 +47,7 @@ impl AttemptId {
             name: format!("job {} fence {}", self.job, self.fence).into(),
             token: ID.parse().ok(),
             role: Role::Worker,
-            queues: vec![QueuePattern::none()],
+            queues: vec![QueuePattern::matching_nothing()],
             commands: false,
             expires_ms: None,
         }

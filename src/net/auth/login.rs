@@ -10,7 +10,7 @@ use crate::jobs::access::{Pass, Secret};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
 use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, JobTokens};
-use crate::net::auth::{Caller, not_ready};
+use crate::net::auth::{Caller, not_ready_error};
 use crate::net::permits::Places;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
@@ -33,11 +33,15 @@ pub(in crate::net) async fn authenticate(
     let Some(token) = token else { return shared.admit(caller, None) };
     let takes_token = !matches!(caller, Caller::Remote(_)) || shared.auth.trusts_others();
     if takes_token && JobTokens::is_job_token(token) {
-        return with_permit(shared.auth.raft_wait_permits(), authenticate_job_token(ctx, token))
-            .await;
+        return run_auth_check_with_permit(
+            shared.auth.pending_auth_permits(),
+            authenticate_job_token(ctx, token),
+        )
+        .await;
     }
     if takes_token && shared.auth.token_may_be_in_unapplied_log(token) {
-        with_permit(shared.auth.raft_wait_permits(), catch_up(ctx)).await?;
+        run_auth_check_with_permit(shared.auth.pending_auth_permits(), catch_up_with_leader(ctx))
+            .await?;
     }
     shared.admit(caller, Some(token))
 }
@@ -66,12 +70,13 @@ pub(in crate::net) fn is_member_with_intact_log(ctx: &Ctx) -> bool {
     !view.configuration.cluster.is_unknown() && !view.healing
 }
 
-async fn with_permit<T>(
+async fn run_auth_check_with_permit<T>(
     places: &Places,
     check: impl Future<Output = Result<T, Refusal>>,
 ) -> Result<T, Refusal> {
-    let busy =
-        || not_ready("this node cannot check the token right now: retry, or use another node");
+    let busy = || {
+        not_ready_error("this node cannot check the token right now: retry, or use another node")
+    };
     let _place = places.take().ok_or_else(busy)?;
     match timeout(TIMEOUT, check).await {
         Ok(Err(refusal)) if refusal.code != Code::Unauthenticated => Err(busy()),
@@ -81,7 +86,7 @@ async fn with_permit<T>(
 }
 
 /// Waits until this node has applied everything that the leader has committed.
-async fn catch_up(ctx: &Ctx) -> Result<(), Refusal> {
+async fn catch_up_with_leader(ctx: &Ctx) -> Result<(), Refusal> {
     match replica_queries::reply(ctx, Request::GetJob { id: JobId::default() }, Duration::ZERO)
         .await
     {
@@ -90,7 +95,7 @@ async fn catch_up(ctx: &Ctx) -> Result<(), Refusal> {
     }
 }
 
-fn invalid_job_token() -> Refusal {
+fn invalid_job_token_error() -> Refusal {
     let text = format!(
         "a job token is valid only while the job's attempt is running, and only on the node at \
          the address in {ADDR_VARIABLE}"
@@ -99,15 +104,18 @@ fn invalid_job_token() -> Refusal {
 }
 
 async fn authenticate_job_token(ctx: &Ctx, token: &Secret) -> Result<Arc<Pass>, Refusal> {
-    let tokens = ctx.shared.auth.job_tokens().ok_or_else(invalid_job_token)?;
-    let job = JobTokens::unverified_job_id(token).ok_or_else(invalid_job_token)?;
-    let (attempt, _) = running_attempt(ctx, job).await?;
-    tokens.verify(token, attempt).then(|| Arc::new(attempt.to_pass())).ok_or_else(invalid_job_token)
+    let tokens = ctx.shared.auth.job_tokens().ok_or_else(invalid_job_token_error)?;
+    let job = JobTokens::unverified_job_id(token).ok_or_else(invalid_job_token_error)?;
+    let (attempt, _) = fetch_running_attempt(ctx, job).await?;
+    tokens
+        .verify(token, attempt)
+        .then(|| Arc::new(attempt.to_pass()))
+        .ok_or_else(invalid_job_token_error)
 }
 
 /// Returns a job's running attempt. A local read is enough, because this node runs an attempt only
 /// after applying its assignment.
-async fn running_attempt(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView>), Refusal> {
+async fn fetch_running_attempt(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView>), Refusal> {
     let read = Box::new(Request::GetJob { id });
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
     match replica_queries::reply(ctx, request, Duration::ZERO)
@@ -115,10 +123,10 @@ async fn running_attempt(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView
         .map(|reply| told_index(reply).0)
     {
         Ok(Reply::Job(job)) if job.status == Status::Running => {
-            Ok((AttemptId { job: id, fence: job.fence.ok_or_else(invalid_job_token)? }, job))
+            Ok((AttemptId { job: id, fence: job.fence.ok_or_else(invalid_job_token_error)? }, job))
         }
         Err(refusal) if refusal.code != Code::NotFound => Err(refusal),
-        Ok(_) | Err(_) => Err(invalid_job_token()),
+        Ok(_) | Err(_) => Err(invalid_job_token_error()),
     }
 }
 
@@ -133,9 +141,9 @@ pub(crate) async fn check_job_token_can_read(
     attempt: AttemptId,
     mut ids: Vec<JobId>,
 ) -> Result<(), Refusal> {
-    let (current, own) = running_attempt(ctx, attempt.job).await?;
+    let (current, own) = fetch_running_attempt(ctx, attempt.job).await?;
     if current != attempt {
-        return Err(invalid_job_token());
+        return Err(invalid_job_token_error());
     }
     let options = own.options.as_deref().unwrap_or(Options::NONE);
     let failed = options.cron.as_ref().and_then(|cron| cron.failed_job);

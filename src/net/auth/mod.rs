@@ -93,22 +93,22 @@ pub struct Auth {
     clock_error_ms: AtomicI64,
 }
 
-fn unauthenticated(text: impl Into<String>) -> Refusal {
+fn unauthenticated_error(text: impl Into<String>) -> Refusal {
     Refusal::new(Code::Unauthenticated, text.into())
 }
 
-pub(super) fn not_ready(text: &str) -> Refusal {
+pub(super) fn not_ready_error(text: &str) -> Refusal {
     Refusal { retry_after_ms: Some(RETRY_MS), ..Refusal::unavailable(text) }
 }
 
 fn lagging_error(state: &State) -> Refusal {
     if state.members.cluster.is_unknown() {
-        return not_ready(
+        return not_ready_error(
             "this node is not part of a cluster yet, so it cannot check credentials: start a \
              majority of the nodes, or use another node",
         );
     }
-    not_ready(
+    not_ready_error(
         "this node cannot check credentials until it has caught up with its cluster: retry, or \
          use another node",
     )
@@ -147,7 +147,9 @@ impl Auth {
         job_tokens: Option<JobTokens>,
     ) -> Self {
         let new = Self::new(trust, Arc::default());
-        new.update(|state| (state.freshness, state.has_replayed) = (Freshness::Behind, false));
+        new.update_and_notify(|state| {
+            (state.freshness, state.has_replayed) = (Freshness::Behind, false)
+        });
         Self { requires_token, job_tokens, follows_replica: true, ..new }
     }
 
@@ -160,12 +162,12 @@ impl Auth {
 
     /// Replaces the token set and re-authenticates open connections.
     pub fn publish(&self, keys: &Arc<Keys>) {
-        self.publish_with_freshness(Arc::clone(keys), Freshness::Current);
+        self.publish_token_set(Arc::clone(keys), Freshness::Current);
     }
 
     /// Like `publish`, but also records how up to date the token set is.
-    pub(crate) fn publish_with_freshness(&self, keys: Arc<Keys>, freshness: Freshness) {
-        self.update(|state| {
+    pub(crate) fn publish_token_set(&self, keys: Arc<Keys>, freshness: Freshness) {
+        self.update_and_notify(|state| {
             state.has_replayed |= freshness != Freshness::Behind;
             state.was_current |= freshness == Freshness::Current;
             (state.keys, state.freshness) = (keys, freshness);
@@ -175,11 +177,11 @@ impl Auth {
     /// Updates the membership, which is used to reject the certificates of removed nodes.
     pub(crate) fn publish_members(&self, members: &Configuration) {
         if *self.state().members != *members {
-            self.update(|state| state.members = Arc::new(members.clone()));
+            self.update_and_notify(|state| state.members = Arc::new(members.clone()));
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut State)) {
+    fn update_and_notify(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         change(&mut state);
         std::mem::replace(&mut state.changed, channel::bounded(1)).0.close();
@@ -210,7 +212,7 @@ impl Auth {
     }
 
     /// Returns the permits that limit how many callers can wait for the Raft thread.
-    pub(super) fn raft_wait_permits(&self) -> &Places {
+    pub(super) fn pending_auth_permits(&self) -> &Places {
         &self.pending
     }
 
@@ -221,11 +223,13 @@ impl Auth {
             return caller;
         }
         // `--insecure` trusts other hosts, not other users who connect to this host's own address.
-        Caller::socket_owner(stream).filter(|user| !self.is_trusted(user)).unwrap_or(caller)
+        Caller::from_socket_owner(stream)
+            .filter(|user| !self.is_trusted_without_token(user))
+            .unwrap_or(caller)
     }
 
     /// Returns whether a caller needs no token, even if the cluster requires tokens.
-    fn is_trusted(&self, caller: &Caller) -> bool {
+    fn is_trusted_without_token(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Node(_) | Caller::Certified(_) => true,
             Caller::User(user) => self.trust.local || *user == self.owner || *user == ROOT,
@@ -236,7 +240,7 @@ impl Auth {
 
     /// Returns whether a caller counts as local. Local callers are admitted while the cluster
     /// requires no tokens.
-    fn is_local(&self, caller: &Caller) -> bool {
+    fn is_local_and_token_optional(&self, caller: &Caller) -> bool {
         matches!(caller, Caller::User(_) | Caller::Somebody) && !self.requires_token
     }
 
@@ -247,12 +251,14 @@ impl Auth {
         // Freshness is ignored: a node needs its peers in order to catch up.
         let is_open_cluster = state.has_replayed && !state.keys.are_required();
         let name = caller.name();
-        Err(unauthenticated(match caller {
+        Err(unauthenticated_error(match caller {
             Caller::Node(proven) if *proven == node => return Ok(()),
             Caller::Node(_) | Caller::Certified(_) => {
                 format!("the caller claims to be node {node}, but has the certificate of {name}")
             }
-            _ if self.is_trusted(caller) || is_open_cluster && self.is_local(caller) => {
+            _ if self.is_trusted_without_token(caller)
+                || is_open_cluster && self.is_local_and_token_optional(caller) =>
+            {
                 return Ok(());
             }
             Caller::Remote(_) if !self.trust.remote => return Err(tls_required_error()),
@@ -267,7 +273,7 @@ impl Auth {
 
     /// Returns a future that completes when the cluster starts to require tokens. Returns `None`
     /// for a trusted peer, which stays admitted.
-    pub(super) fn peer_revocation_future(
+    pub(super) fn revocation_future_if_untrusted(
         self: &Arc<Self>,
         caller: &Caller,
     ) -> Option<BoxFuture<'static, ()>> {
@@ -281,13 +287,13 @@ impl Auth {
                 let _closed = changed.1.recv().await;
             }
         };
-        (!self.is_trusted(caller)).then(|| closed.boxed())
+        (!self.is_trusted_without_token(caller)).then(|| closed.boxed())
     }
 
     /// Returns the pass of a node's built-in worker, if `caller` is a node. The pass grants only
     /// worker rights. It can therefore outlive the node's membership, so that running commands can
     /// finish.
-    pub(super) fn admit_worker(caller: &Caller) -> Option<Arc<Pass>> {
+    pub(super) fn built_in_worker_pass(caller: &Caller) -> Option<Arc<Pass>> {
         let Caller::Node(node) = caller else { return None };
         let token = Some(TokenId::for_node(*node)?);
         Some(Arc::new(Pass { token, role: Role::Worker, ..Pass::full(caller.name()) }))
@@ -310,12 +316,12 @@ impl Auth {
         if !is_founded && !state.keys.are_required() {
             state.freshness = Freshness::Behind;
         }
-        self.authenticate_with(&state, caller, token, now).map(Arc::new)
+        self.authenticate_with_state(&state, caller, token, now).map(Arc::new)
     }
 
     /// Authenticates a metrics request against the last known token set. An operator can therefore
     /// read the metrics even when the node is behind.
-    pub(super) fn admit_monitor(
+    pub(super) fn authenticate_for_metrics(
         &self,
         caller: &Caller,
         token: Option<&Secret>,
@@ -324,10 +330,10 @@ impl Auth {
         let state = State { freshness: Freshness::Isolated, ..self.state() };
         state
             .was_current
-            .then(|| self.authenticate_with(&state, caller, token, now).ok().map(Arc::new))?
+            .then(|| self.authenticate_with_state(&state, caller, token, now).ok().map(Arc::new))?
     }
 
-    fn authenticate_with(
+    fn authenticate_with_state(
         &self,
         state: &State,
         caller: &Caller,
@@ -337,12 +343,14 @@ impl Auth {
         if self.is_open {
             return Ok(Pass::full(""));
         }
-        let credential = check_connection(state, caller, self.trust.remote)?;
+        let credential = check_tls_and_get_cert_id(state, caller, self.trust.remote)?;
         let is_behind = state.freshness == Freshness::Behind;
-        let without_token = if self.is_trusted(caller) {
+        let without_token = if self.is_trusted_without_token(caller) {
             Some(credential)
         } else {
-            let is_free = self.is_local(caller) && !state.keys.are_required() && !is_behind;
+            let is_free = self.is_local_and_token_optional(caller)
+                && !state.keys.are_required()
+                && !is_behind;
             is_free.then_some(Some(TokenId::ANONYMOUS))
         };
         let without_token = without_token.map(|token| Pass { token, ..Pass::full(caller.name()) });
@@ -354,7 +362,7 @@ impl Auth {
             return without_token.ok_or_else(|| match token {
                 _ if is_behind => lagging_error(state),
                 Some(_) => unknown_token_error(),
-                None => self.unknown_caller_error(caller),
+                None => self.token_required_error(caller),
             });
         };
         if is_behind {
@@ -362,12 +370,14 @@ impl Auth {
         }
         let is_isolated = state.freshness == Freshness::Isolated;
         let is_unknown = state.keys.get(&id).is_none() && !state.keys.is_revoked(id);
-        match (authenticate_token(&state.keys, token, id, self.corrected_time(now)), without_token)
-        {
+        match (
+            authenticate_token(&state.keys, token, id, self.skew_corrected_time(now)),
+            without_token,
+        ) {
             (Ok(pass), _) => Ok(pass),
             // A token from another cluster is ignored if the caller does not need a token here.
             (Err(_), Some(pass)) if state.keys.was_never_issued(id) => Ok(pass),
-            (Err(_), _) if is_unknown && is_isolated => Err(not_ready(
+            (Err(_), _) if is_unknown && is_isolated => Err(not_ready_error(
                 "this node does not know the token, and cannot check it without a leader: retry, \
                  or use another node",
             )),
@@ -375,17 +385,17 @@ impl Auth {
         }
     }
 
-    pub(crate) fn set_clock_error(&self, error_ms: i64) {
+    pub(crate) fn set_clock_skew(&self, error_ms: i64) {
         self.clock_error_ms.store(error_ms, Ordering::Relaxed);
     }
 
-    pub(in crate::net) fn clock_error_ms(&self) -> i64 {
+    pub(in crate::net) fn clock_skew_ms(&self) -> i64 {
         self.clock_error_ms.load(Ordering::Relaxed)
     }
 
     /// Corrects a reading of this node's clock, so that one wrong clock expires no token.
-    fn corrected_time(&self, now: Millis) -> Millis {
-        Millis(now.0.saturating_add_signed(self.clock_error_ms().saturating_neg()))
+    fn skew_corrected_time(&self, now: Millis) -> Millis {
+        Millis(now.0.saturating_add_signed(self.clock_skew_ms().saturating_neg()))
     }
 
     /// Returns whether an unknown token might be in a log entry that is not applied yet.
@@ -398,7 +408,7 @@ impl Auth {
             && token_format::id(token).is_some_and(is_unknown)
     }
 
-    fn unknown_caller_error(&self, caller: &Caller) -> Refusal {
+    fn token_required_error(&self, caller: &Caller) -> Refusal {
         let (owner, name) = (peer_user::name_of(self.owner), caller.name());
         let is_user = matches!(caller, Caller::User(_)) && !name.contains(' ');
         let for_whom = if is_user { &name } else { "NAME" };
@@ -416,7 +426,7 @@ impl Auth {
             text +=
                 &format!(". On the node's host, {owner} can connect to 127.0.0.1 without a token");
         }
-        unauthenticated(text)
+        unauthenticated_error(text)
     }
 
     /// Waits until this node is no longer behind.
@@ -431,12 +441,12 @@ impl Auth {
     }
 
     /// Explains why a connection is being closed. Call this after [`Self::ended`] completes.
-    pub(super) fn revocation_reason(&self) -> Refusal {
+    pub(super) fn disconnect_reason(&self) -> Refusal {
         let state = self.state();
         if state.freshness == Freshness::Behind {
             return lagging_error(&state);
         }
-        unauthenticated("the credential of this connection has expired or was revoked")
+        unauthenticated_error("the credential of this connection has expired or was revoked")
     }
 
     /// Returns a future that completes when an admitted caller loses the rights of `pass`. Returns
@@ -449,7 +459,7 @@ impl Auth {
         pass: &Arc<Pass>,
         wall: fn() -> Millis,
     ) -> Option<BoxFuture<'static, ()>> {
-        if pass.token.is_none() && (self.is_open || self.is_trusted(caller)) {
+        if pass.token.is_none() && (self.is_open || self.is_trusted_without_token(caller)) {
             return None;
         }
         let token = token.filter(|_| pass.token.is_some_and(TokenId::is_token));
@@ -461,13 +471,13 @@ impl Auth {
                 let (state, now) =
                     (State { freshness: Freshness::Current, ..auth.state() }, wall());
                 if !auth
-                    .authenticate_with(&state, &caller, token.as_ref(), now)
+                    .authenticate_with_state(&state, &caller, token.as_ref(), now)
                     .is_ok_and(|it| it == *pass)
                 {
                     return;
                 }
                 let left =
-                    pass.expires_ms.map_or(u64::MAX, |at| at.since(auth.corrected_time(now)));
+                    pass.expires_ms.map_or(u64::MAX, |at| at.since(auth.skew_corrected_time(now)));
                 let expiry = tasks::sleep(Duration::from_millis(left).min(RECHECK_INTERVAL));
                 futures::select_biased! {
                     _closed = state.changed.1.recv().fuse() => {}
@@ -480,7 +490,7 @@ impl Auth {
 }
 
 /// Checks the connection's encryption and certificate, and returns the certificate's id.
-fn check_connection(
+fn check_tls_and_get_cert_id(
     state: &State,
     caller: &Caller,
     takes_plain: bool,
@@ -488,13 +498,15 @@ fn check_connection(
     let is_behind = state.freshness == Freshness::Behind;
     match caller {
         Caller::Remote(_) if !takes_plain => Err(tls_required_error()),
-        Caller::Node(node) if state.members.was_removed(*node) => Err(unauthenticated(format!(
-            "node {node} was removed from the cluster, and its certificate is no longer \
+        Caller::Node(node) if state.members.was_removed(*node) => {
+            Err(unauthenticated_error(format!(
+                "node {node} was removed from the cluster, and its certificate is no longer \
              accepted: remove the certificate (RAFTQ_CERT or ~/.config/raftq/client.pem), and use \
              a token or a client certificate"
-        ))),
+            )))
+        }
         Caller::Certified(name) if state.keys.is_revoked(TokenId::for_certificate(name)) => {
-            Err(unauthenticated(format!(
+            Err(unauthenticated_error(format!(
                 "the client certificates of {name} were revoked: remove your certificate \
                  (RAFTQ_CERT or ~/.config/raftq/client.pem), and use a token or a certificate \
                  with another name"
@@ -509,14 +521,14 @@ fn check_connection(
 }
 
 fn tls_required_error() -> Refusal {
-    unauthenticated(
+    unauthenticated_error(
         "this node accepts only TLS from other hosts: specify the cluster's CA certificate \
          (RAFTQ_CA=ca.crt, or https:// with curl --cacert)",
     )
 }
 
 fn unknown_token_error() -> Refusal {
-    unauthenticated(
+    unauthenticated_error(
         "this token was revoked, or belongs to another cluster: replace or remove it (RAFTQ_TOKEN, \
          RAFTQ_TOKEN_FILE or ~/.config/raftq/token)",
     )
@@ -536,7 +548,7 @@ fn authenticate_token(
     let known = known.filter(|_| is_same).ok_or_else(unknown_token_error)?;
     if known.new.expires_ms.is_some_and(|at| at <= now) {
         let text = format!("the token {id} has expired: ask for a new one (raftq token add)");
-        return Err(unauthenticated(text));
+        return Err(unauthenticated_error(text));
     }
     Ok(known.granted_permissions())
 }
@@ -562,11 +574,12 @@ mod tests {
         let keys = Keys::default().after_level_change(Level::FIRST, Level::NEWEST);
         let keys = Arc::new(keys.with_change(&add, Level::NEWEST, Millis(0)).unwrap());
         let auth = Auth::for_startup(Trust::default(), false, None);
-        let monitors = |token| auth.admit_monitor(&Caller::Somebody, token, Millis(0)).is_some();
-        auth.publish_with_freshness(Arc::clone(&keys), Freshness::Behind);
+        let monitors =
+            |token| auth.authenticate_for_metrics(&Caller::Somebody, token, Millis(0)).is_some();
+        auth.publish_token_set(Arc::clone(&keys), Freshness::Behind);
         assert!(!monitors(Some(&token)), "it is still replaying");
         auth.publish(&keys);
-        auth.publish_with_freshness(keys, Freshness::Behind);
+        auth.publish_token_set(keys, Freshness::Behind);
         assert!(monitors(Some(&token)) && !monitors(None));
         let admitted = auth.admit(&Caller::Somebody, Some(&token), true, Millis(0));
         assert_eq!(admitted.unwrap_err().code, Code::Unavailable);

@@ -37,11 +37,11 @@ const INODE_OFFSET: usize = 84;
 #[must_use]
 pub(super) fn socket_uid(other: SocketAddr, own: SocketAddr) -> Option<u32> {
     let (other, own) = (unmap_ipv4(other), unmap_ipv4(own));
-    match query_netlink(other, own) {
+    match uid_from_netlink(other, own) {
         Ok(user) => user,
         Err(error) => {
             log::trace!("sock_diag cannot find the owner of socket {other}: {error}");
-            scan_proc_net(other, own)
+            uid_from_proc_net(other, own)
         }
     }
 }
@@ -51,7 +51,7 @@ fn unmap_ipv4(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-fn query_netlink(other: SocketAddr, own: SocketAddr) -> rustix::io::Result<Option<u32>> {
+fn uid_from_netlink(other: SocketAddr, own: SocketAddr) -> rustix::io::Result<Option<u32>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket =
         socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?;
@@ -110,9 +110,12 @@ fn parse_uid(answer: &[u8]) -> Option<u32> {
 }
 
 /// Looks up the owner in `/proc/net`, whose tables grow with the number of connections.
-fn scan_proc_net(other: SocketAddr, own: SocketAddr) -> Option<u32> {
+fn uid_from_proc_net(other: SocketAddr, own: SocketAddr) -> Option<u32> {
     let find = |table: &str, other: String, own: String| {
-        fs::read_to_string(table).ok()?.lines().find_map(|line| uid_in_row(line, &other, &own))
+        fs::read_to_string(table)
+            .ok()?
+            .lines()
+            .find_map(|line| uid_if_row_matches_socket(line, &other, &own))
     };
     match (other.ip(), own.ip()) {
         (IpAddr::V4(other_ip), IpAddr::V4(own_ip)) => {
@@ -141,7 +144,7 @@ fn format_proc_addr(octets: &[u8]) -> String {
 }
 
 /// Returns the user in a table row, if the row describes the socket.
-fn uid_in_row(line: &str, other: &str, own: &str) -> Option<u32> {
+fn uid_if_row_matches_socket(line: &str, other: &str, own: &str) -> Option<u32> {
     let mut fields = line.split_whitespace().skip(1);
     let is_it = fields.next()? == other && fields.next()? == own;
     let state = u8::from_str_radix(fields.next()?, 16).ok()?;
@@ -192,11 +195,11 @@ mod tests {
 
     fn uids_from_both_sources(accepted: &TcpStream) -> [Option<u32>; 2] {
         let (other, own) = (accepted.peer_addr().unwrap(), accepted.local_addr().unwrap());
-        [socket_uid(other, own), scan_proc_net(unmap_ipv4(other), unmap_ipv4(own))]
+        [socket_uid(other, own), uid_from_proc_net(unmap_ipv4(other), unmap_ipv4(own))]
     }
 
     #[test]
-    fn both_kernel_lookups_identify_the_caller() {
+    fn sock_diag_and_proc_net_both_return_the_caller_uid() {
         let me = Some(rustix::process::geteuid().as_raw());
         for (listen, to) in
             [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1"), ("[::]:0", "127.0.0.1")]

@@ -43,7 +43,7 @@ enum FirstMessage {
 }
 
 impl FirstMessage {
-    fn read(frame: &Frame) -> Result<Self, WireError> {
+    fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         match kind::is_repair(frame.kind) {
             _ if frame.kind == kind::CONDITION => Condition::from_frame(frame).map(Self::Control),
             true => RepairMessage::from_frame(frame).map(Self::Repair),
@@ -55,17 +55,19 @@ impl FirstMessage {
 /// Serves one bulk connection, which carries one snapshot, one repair message or a control link.
 pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
     let opening =
-        next_frame(ctx, &mut frames, ctx.config.patience.bulk, FirstMessage::read, |_| {});
+        next_frame(ctx, &mut frames, ctx.config.patience.bulk, FirstMessage::from_frame, |_| {});
     let ended = match opening.await {
-        Ok(FirstMessage::Snapshot(first)) => receive(ctx, &mut frames, first, node, dir).await,
+        Ok(FirstMessage::Snapshot(first)) => {
+            receive_snapshot(ctx, &mut frames, first, node, dir).await
+        }
         Ok(FirstMessage::Repair(message)) => {
-            return match repair::serve(ctx, &mut frames, node, message).await {
+            return match repair::serve_repair_message(ctx, &mut frames, node, message).await {
                 Ok(()) => connection::linger_frames(frames, ctx.config.patience.linger).await,
                 Err(error) => log::info!("a repair request from node {node} failed: {error}"),
             };
         }
         Ok(FirstMessage::Control(first)) => {
-            let ended = control::serve(ctx, frames, first, node, dir).await;
+            let ended = control::serve_incoming_link(ctx, frames, first, node, dir).await;
             return log::debug!("the control link from node {node} ended: {ended:?}");
         }
         Err(error) => Err(error),
@@ -88,7 +90,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
 }
 
 /// Returns the final message to send: `Done` or `Decline`.
-async fn receive(
+async fn receive_snapshot(
     ctx: &Ctx,
     frames: &mut Frames,
     first: BulkMessage,
@@ -121,13 +123,18 @@ async fn receive(
         Ok((meta, machine)) => {
             log::info!("received the snapshot of node {node} up to entry {}", meta.index);
             let received = PeerEvent::Received { from: node, meta, bytes, machine };
-            Ok(pass_to_raft_thread(ctx, term, id, received))
+            Ok(deliver_snapshot_to_raft(ctx, term, id, received))
         }
         Err(reason) => Ok(decline_message(term, &reason)),
     }
 }
 
-fn pass_to_raft_thread(ctx: &Ctx, term: Term, id: [u8; 16], received: PeerEvent) -> BulkMessage {
+fn deliver_snapshot_to_raft(
+    ctx: &Ctx,
+    term: Term,
+    id: [u8; 16],
+    received: PeerEvent,
+) -> BulkMessage {
     if !ctx.shared.inbox.peer_event(received) {
         return decline_message(term, "this node is busy, but has kept the received file");
     }
@@ -179,16 +186,17 @@ async fn receive_file(
         )));
     }
     send_message(ctx, frames, &BulkMessage::Accept { id: file.id, offset: next }).await?;
-    let mut received = ctx.lanes.arrivals.counter(Source::Snapshot);
+    let mut received = ctx.lanes.arrivals.new_byte_counter(Source::Snapshot);
     while next < file.bytes {
-        let count = |partial_bytes: usize| received.set(Some(next + partial_bytes as u64));
+        let count =
+            |partial_bytes: usize| received.set_partial_bytes(Some(next + partial_bytes as u64));
         let chunk =
             next_frame(ctx, frames, ctx.config.patience.bulk, BulkMessage::from_frame, count);
         let next_message = futures::select_biased! {
             _ = taken_away.recv().fuse() => return Ok(Err("superseded by a newer offer".into())),
             next_message = chunk.fuse() => next_message?,
         };
-        received.set(None);
+        received.set_partial_bytes(None);
         let BulkMessage::Chunk { id, offset, data } = next_message else {
             return Ok(Err("expected a snapshot chunk".into()));
         };

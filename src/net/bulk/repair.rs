@@ -24,12 +24,12 @@ use crate::wire::peer::repair::RepairMessage;
 const REPORT_POLL: Duration = Duration::from_millis(250);
 
 /// Returns whether every member understands [`RepairMessage`].
-pub(crate) fn is_supported(ctx: &Ctx) -> bool {
+pub(crate) fn cluster_supports_repair(ctx: &Ctx) -> bool {
     ctx.shared.view.load().configuration.level >= Level::ACCESS
 }
 
 /// Handles the first message of a bulk connection from `node`.
-pub(super) async fn serve(
+pub(super) async fn serve_repair_message(
     ctx: &Ctx,
     frames: &mut Frames,
     node: NodeId,
@@ -40,10 +40,10 @@ pub(super) async fn serve(
     }
     match message {
         RepairMessage::FetchPayload(id) => {
-            send_stored_part_to_peer(ctx, frames, id, StoredPart::Payload).await
+            send_payload_or_output(ctx, frames, id, StoredPart::Payload).await
         }
         RepairMessage::FetchOutput(id) => {
-            send_stored_part_to_peer(ctx, frames, id, StoredPart::Output).await
+            send_payload_or_output(ctx, frames, id, StoredPart::Output).await
         }
         RepairMessage::Damage(is_damaged) => {
             if let Some(status) = ctx.shared.snapshots.status() {
@@ -55,18 +55,24 @@ pub(super) async fn serve(
     }
 }
 
-async fn send_stored_part_to_peer(
+async fn send_payload_or_output(
     ctx: &Ctx,
     frames: &mut Frames,
     id: JobId,
     part: StoredPart,
 ) -> io::Result<()> {
-    let read = replica_queries::look(ctx, move |look| look.machine.job(id)?.read_part(part));
+    let read =
+        replica_queries::look(ctx, move |look| look.machine.job(id)?.read_payload_or_output(part));
     let response = RepairMessage::Payload(read.await.ok().flatten());
     connection::write(frames, [response.to_frame()], ctx.config.patience.bulk).await
 }
 
-async fn send(ctx: &Ctx, to: NodeId, addr: &str, message: RepairMessage) -> io::Result<Frames> {
+async fn connect_and_send(
+    ctx: &Ctx,
+    to: NodeId,
+    addr: &str,
+    message: RepairMessage,
+) -> io::Result<Frames> {
     let called = connection::call(ctx, to, addr, Role::Bulk).await;
     let mut frames = called.map_err(|error| io::Error::other(error.to_string()))?.frames;
     connection::write(&mut frames, [message.to_frame()], ctx.config.patience.bulk).await?;
@@ -74,7 +80,7 @@ async fn send(ctx: &Ctx, to: NodeId, addr: &str, message: RepairMessage) -> io::
 }
 
 /// Asks a peer for its copy of a job's payload or output. The caller must verify the copy.
-pub(crate) async fn fetch(
+pub(crate) async fn fetch_payload_or_output(
     ctx: &Ctx,
     from: NodeId,
     addr: &str,
@@ -85,7 +91,7 @@ pub(crate) async fn fetch(
         StoredPart::Payload => RepairMessage::FetchPayload(job),
         StoredPart::Output => RepairMessage::FetchOutput(job),
     };
-    let mut frames = send(ctx, from, addr, request).await?;
+    let mut frames = connect_and_send(ctx, from, addr, request).await?;
     let response = async { connection::next(&mut frames).await.map_err(connection::io_error) };
     let frame = connection::within(ctx.config.patience.bulk, response).await?;
     match RepairMessage::from_frame(&frame).map_err(io::Error::other)? {
@@ -98,7 +104,7 @@ pub(crate) async fn fetch(
 
 /// Reports damage to the leader periodically. Sends a final report after the repair. An intact
 /// node sleeps until it gets a message on `found`.
-pub(crate) async fn report_damage(ctx: Arc<Ctx>, found: Receiver<()>) {
+pub(crate) async fn run_damage_reporter(ctx: Arc<Ctx>, found: Receiver<()>) {
     let Some(status) = ctx.shared.snapshots.status() else { return };
     // The leader that received the last report, and the time of the next report.
     let mut notified: Option<(NodeId, Ticks)> = None;
@@ -112,7 +118,7 @@ pub(crate) async fn report_damage(ctx: Arc<Ctx>, found: Receiver<()>) {
         }
         task::sleep(REPORT_POLL).await;
         let is_damaged = status.is_damaged.value() > 0;
-        if !is_damaged && notified.is_none() || !is_supported(&ctx) {
+        if !is_damaged && notified.is_none() || !cluster_supports_repair(&ctx) {
             continue;
         }
         let leader = ctx.shared.view.load().leader.clone();
@@ -121,7 +127,9 @@ pub(crate) async fn report_damage(ctx: Arc<Ctx>, found: Receiver<()>) {
         if is_damaged && notified.is_some_and(|(id, due)| id == leader.id && now < due) {
             continue;
         }
-        match send(&ctx, leader.id, &leader.addr, RepairMessage::Damage(is_damaged)).await {
+        match connect_and_send(&ctx, leader.id, &leader.addr, RepairMessage::Damage(is_damaged))
+            .await
+        {
             Ok(frames) => {
                 connection::linger_frames(frames, ctx.config.patience.linger).await;
                 let due = Ticks(now.0 + ticks_in(REPORT_LIFETIME) / 3);

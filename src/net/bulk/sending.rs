@@ -102,7 +102,7 @@ async fn send_with_retries(
     let to = transfer.to;
     let mut attempt = 1;
     loop {
-        let result = attempt_once(ctx, transfer, awaits_done).await;
+        let result = try_send_snapshot(ctx, transfer, awaits_done).await;
         awaits_done.store(false, Ordering::Relaxed);
         match result {
             Ok(index) => return Ok(index),
@@ -119,7 +119,7 @@ async fn send_with_retries(
     }
 }
 
-async fn attempt_once(
+async fn try_send_snapshot(
     ctx: &Ctx,
     transfer: &Transfer,
     awaits_done: &AtomicBool,
@@ -163,7 +163,7 @@ async fn attempt_once(
         | BulkMessage::Accept { .. }
         | BulkMessage::Chunk { .. }
         | BulkMessage::Window { .. }
-        | BulkMessage::Done { .. }) => Err(unexpected_message(&out_of_place)),
+        | BulkMessage::Done { .. }) => Err(unexpected_message_error(&out_of_place)),
     }
 }
 
@@ -197,7 +197,7 @@ async fn send_chunks(
             | BulkMessage::Accept { .. }
             | BulkMessage::Chunk { .. }
             | BulkMessage::Window { .. }
-            | BulkMessage::Done { .. }) => return Err(unexpected_message(&out_of_place)),
+            | BulkMessage::Done { .. }) => return Err(unexpected_message_error(&out_of_place)),
         }
     }
 }
@@ -217,7 +217,7 @@ async fn read_chunk(ctx: &Ctx, file: &SnapshotFile, offset: u64) -> Result<Vec<u
     }
 }
 
-fn unexpected_message(message: &BulkMessage) -> TransferError {
+fn unexpected_message_error(message: &BulkMessage) -> TransferError {
     let what = match message {
         BulkMessage::Offer { .. } => "an offer",
         BulkMessage::Accept { .. } => "an accept message for a different file",

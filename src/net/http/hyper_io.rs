@@ -40,20 +40,20 @@ struct Progress {
 }
 
 impl RequestTracker {
-    fn progress(&self) -> MutexGuard<'_, Progress> {
+    fn lock_progress(&self) -> MutexGuard<'_, Progress> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the head of a request is complete, and returns the request's epoch.
-    pub(super) fn begin_request(&self) -> StallEpoch {
-        let mut progress = self.progress();
+    pub(super) fn start_request(&self) -> StallEpoch {
+        let mut progress = self.lock_progress();
         progress.is_responding = true;
         progress.epoch
     }
 
     /// Records that the response is ready.
-    pub(super) fn end_request(&self) {
-        let mut progress = self.progress();
+    pub(super) fn mark_response_ready(&self) {
+        let mut progress = self.lock_progress();
         (progress.has_input, progress.is_responding) = (false, false);
     }
 }
@@ -93,15 +93,15 @@ impl Socket {
         }
     }
 
-    pub(super) fn exchange(&self) -> RequestTracker {
+    pub(super) fn request_tracker(&self) -> RequestTracker {
         self.exchange.clone()
     }
 
     /// Reads from the stream, and records the epoch of the input.
     fn poll_input(&mut self, cx: &mut Context<'_>, chunk: &mut [u8]) -> Poll<io::Result<usize>> {
-        let read_in = self.arrivals.begin_read(cx);
+        let read_in = self.arrivals.epoch_before_read(cx);
         let read = Pin::new(&mut self.stream).poll_read(cx, chunk);
-        let mut progress = self.exchange.progress();
+        let mut progress = self.exchange.lock_progress();
         if read.is_ready() {
             (progress.epoch, progress.has_input) = (self.arrivals.input_epoch(), true);
         } else if !progress.has_input {
@@ -126,7 +126,9 @@ impl Read for Socket {
         let room = into.remaining().min(READ_BYTES);
         let chunk = chunk.get_mut(..room).unwrap_or_default();
         let count = ready!(self.poll_input(cx, chunk))?;
-        if count == 0 && (self.exchange.progress().is_responding || self.write_deadline.is_some()) {
+        if count == 0
+            && (self.exchange.lock_progress().is_responding || self.write_deadline.is_some())
+        {
             let pause = || -> BoxSleep { Box::pin(task::sleep(HALF_CLOSED_TIMEOUT)) };
             ready!(self.close_deadline.get_or_insert_with(pause).as_mut().poll(cx));
         }

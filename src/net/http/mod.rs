@@ -80,11 +80,11 @@ pub async fn serve(
     received: Vec<u8>,
     is_reserved: bool,
 ) {
-    serve_from_epoch(ctx, stream, StallEpoch::current(), caller, received, is_reserved).await;
+    serve_connection(ctx, stream, StallEpoch::current(), caller, received, is_reserved).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch.
-pub(super) async fn serve_from_epoch(
+pub(super) async fn serve_connection(
     ctx: &Arc<Ctx>,
     stream: Stream,
     since: StallEpoch,
@@ -101,11 +101,11 @@ pub(super) async fn serve_from_epoch(
     }
     let mut last = stream.clone();
     let socket = Socket::new(stream, received, since, ctx.config.patience.write);
-    let exchange = socket.exchange();
+    let exchange = socket.request_tracker();
     let is_still_sending = &AtomicBool::new(false);
     let service = service_fn(|mut request: Request| {
         let (ctx, exchange, caller) = (Arc::clone(ctx), exchange.clone(), caller.clone());
-        request.extensions_mut().insert(exchange.begin_request());
+        request.extensions_mut().insert(exchange.start_request());
         async move {
             let is_large =
                 request.body().size_hint().upper().is_none_or(|it| it > HEAD_BYTES_MAX as u64);
@@ -119,7 +119,7 @@ pub(super) async fn serve_from_epoch(
                 answer.headers_mut().remove(KEEP_ALIVE);
                 answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            exchange.end_request();
+            exchange.mark_response_ready();
             Ok::<_, Infallible>(answer)
         }
     });
@@ -186,7 +186,7 @@ async fn respond(
     }
     let token = token_from_headers(request.headers());
     let is_proxied = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
-    let caller = if is_proxied { caller.behind_proxy() } else { caller };
+    let caller = if is_proxied { caller.without_uid() } else { caller };
     let admitted = Admitted(match request.uri().path() {
         // Probes must never wait for the Raft thread.
         "/healthz" | "/readyz" => ctx.shared.admit(&caller, None),
@@ -194,7 +194,8 @@ async fn respond(
             let admitted = login::authenticate(&ctx, &caller, token.as_ref()).await;
             let auth = &ctx.shared.auth;
             admitted.or_else(|no| {
-                auth.admit_monitor(&caller, token.as_ref(), (ctx.shared.wall)()).ok_or(no)
+                auth.authenticate_for_metrics(&caller, token.as_ref(), (ctx.shared.wall)())
+                    .ok_or(no)
             })
         }
         _ => login::authenticate(&ctx, &caller, token.as_ref()).await,
@@ -219,7 +220,7 @@ async fn respond(
         (None, None) => text(StatusCode::NOT_FOUND, "try /metrics, /healthz or /readyz\n"),
     };
     if is_read && ended.as_mut().is_some_and(|ended| ended.now_or_never().is_some()) {
-        (answer, ended) = (rejection_response(&ctx.shared.auth.revocation_reason()), None);
+        (answer, ended) = (rejection_response(&ctx.shared.auth.disconnect_reason()), None);
     }
     let headers = answer.headers_mut();
     if is_by_hand {
@@ -263,7 +264,7 @@ async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> 
             Ok(()) => {
                 let is_prometheus =
                     request.headers().contains_key("x-prometheus-scrape-timeout-seconds");
-                let may_read_jobs = authorize_reader(admitted).is_ok();
+                let may_read_jobs = check_cluster_read_permission(admitted).is_ok();
                 let scraper = on_scrape::Scraper { is_prometheus, may_read_jobs };
                 let all = metrics(shared, true) + &on_scrape::render(ctx, scraper).await;
                 let mut page = text(StatusCode::OK, all);
@@ -306,10 +307,10 @@ fn authorize_metrics(shared: &Shared, admitted: &Admitted) -> Result<(), Refusal
     if shared.auth.shows_metrics() {
         return Ok(());
     }
-    authorize_reader(admitted)
+    check_cluster_read_permission(admitted)
 }
 
-fn authorize_reader(admitted: &Admitted) -> Result<(), Refusal> {
+fn check_cluster_read_permission(admitted: &Admitted) -> Result<(), Refusal> {
     rights::check(admitted.0.as_ref().map_err(Clone::clone)?, &Message::ListWorkers)
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn charge_to_budget(
     let bytes = response.body().size_hint().exact().and_then(|it| usize::try_from(it).ok());
     let Some(bytes) = bytes.filter(|bytes| *bytes > CHUNK_BYTES) else { return Ok(response) };
     let bytes_max = if is_repeatable { budget.bytes_max() } else { usize::MAX };
-    let hold = budget.reserve_within_limit(bytes.min(bytes_max), bytes_max);
+    let hold = budget.reserve_with_limit_override(bytes.min(bytes_max), bytes_max);
     let hold = hold.ok_or_else(|| admission::full("too many large responses are being sent"))?;
     Ok(response
         .map(|body| BudgetedBody { body, rest: Bytes::new(), _reservation: hold }.boxed_unsync()))

@@ -215,28 +215,28 @@ impl Metrics {
             ("bad_frame", &self.frames_bad),
             ("slow_reader", &self.readers_slow),
         ];
-        page.counters(
+        page.write_labelled_counter(
             "connections_dropped_total",
             "Connections that the node rejected or dropped, by reason.",
             "reason",
             reasons,
         );
         let codes = Code::ALL.iter().map(|code| code.as_str()).zip(&self.refusals);
-        page.counters("refusals_total", "Requests rejected, by code.", "code", codes);
+        page.write_labelled_counter("refusals_total", "Requests rejected, by code.", "code", codes);
         let directions =
             [("out", &self.peer_messages_dropped), ("in", &self.peer_messages_refused)];
         let help = "Messages dropped because a queue was full or a link was down.";
-        page.counters("peer_messages_dropped_total", help, "direction", directions);
+        page.write_labelled_counter("peer_messages_dropped_total", help, "direction", directions);
         let jobs =
             Status::ALL.iter().zip(&self.jobs).map(|(it, count)| (it.as_str(), count.value()));
-        page.gauges("jobs", "Jobs known to this node, by status.", "status", jobs);
+        page.write_labelled_gauge("jobs", "Jobs known to this node, by status.", "status", jobs);
         page.write_u64_gauge(
             "level_max",
             "The highest level that this binary supports.",
             Level::NEWEST.0.into(),
         );
-        page.histogram("raftq_turn", "Raft loop iterations", &self.turns, scrape);
-        page.histogram("raftq_sync", "Batches written and synced", &self.syncs, scrape);
+        page.write_histogram("raftq_turn", "Raft loop iterations", &self.turns, scrape);
+        page.write_histogram("raftq_sync", "Batches written and synced", &self.syncs, scrape);
         page.text
     }
 }

@@ -56,7 +56,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
         "Non-voting members: learners and observers.",
         known.learners.len(),
     );
-    render_certificates(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
+    render_certificate_lifetimes(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
     let help = "Proposals that are queued or uncommitted. Submits are rejected at 256 proposals.";
     page.write_usize_gauge("proposals_pending", help, ctx.shared.inbox.proposals_pending());
     if let Some(status) = ctx.shared.snapshots.status() {
@@ -65,15 +65,15 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     page.write_signed_gauge(
         "clock_offset_seconds",
         "How far this node's clock is ahead of a majority of the clocks; 0 within a second.",
-        ctx.shared.auth.clock_error_ms() / 1000,
+        ctx.shared.auth.clock_skew_ms() / 1000,
     );
     let own = replica_queries::reply(ctx, Request::GetHealth { local: true }, Duration::ZERO);
     let Ok(own) = timeout(QUERY_TIMEOUT, own).await else { return page.text };
     if let Ok(Reply::Health { findings: mut found, .. }) = own {
-        found.retain(|it| !it.is_advice());
+        found.retain(|it| !it.is_advisory_only());
         render_findings(&found, &mut page);
     }
-    let look = timeout(QUERY_TIMEOUT, replica_queries::local_view(ctx)).await;
+    let look = timeout(QUERY_TIMEOUT, replica_queries::fetch_local_replica_state(ctx)).await;
     let Ok(Ok(look)) = look else { return page.text };
     let scraped_at = scraper.is_prometheus.then(ctx.shared.clock);
     job_totals::render(look.rates.totals(), scraped_at, scraper.may_read_jobs, &mut page);
@@ -84,7 +84,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
         return page.text;
     }
     let now = (ctx.shared.wall)();
-    let looked = replica_queries::run_with_permit(&ctx.images.lists, move || {
+    let looked = replica_queries::run_blocking_with_permit(&ctx.images.lists, move || {
         let mut page = MetricsWriter::default();
         render_members(&look.cluster, &mut page);
         render_queues(&look.machine, now, &mut page);
@@ -98,7 +98,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
 }
 
 /// Complements `raftq_certificate_expires_seconds`. All values are 0 without TLS.
-fn render_certificates(expiry: Option<Expiry>, page: &mut MetricsWriter) {
+fn render_certificate_lifetimes(expiry: Option<Expiry>, page: &mut MetricsWriter) {
     let ca = expiry.and_then(|expiry| expiry.ca);
     let mut gauge = |name, help, seconds: Option<i64>| {
         page.write_u64_gauge(
@@ -110,7 +110,7 @@ fn render_certificates(expiry: Option<Expiry>, page: &mut MetricsWriter) {
     gauge(
         "certificate_lifetime_seconds",
         "Total lifetime of the certificate that raftq_certificate_expires_seconds refers to.",
-        expiry.map(|expiry| expiry.earliest().lifetime_seconds()),
+        expiry.map(|expiry| expiry.earliest_expiring_validity().lifetime_seconds()),
     );
     gauge(
         "ca_expires_seconds",
@@ -127,7 +127,7 @@ fn render_findings(findings: &[Finding], page: &mut MetricsWriter) {
         let member = it.node.map_or(String::new(), |id| id.to_string());
         format!("kind=\"{}\",severity=\"{}\",member=\"{member}\"", it.kind, it.severity())
     });
-    page.presence_gauge(
+    page.write_presence_gauge(
         "finding",
         "1 for each finding of this node, or 0 without labels if it has none.",
         labels,
@@ -137,10 +137,20 @@ fn render_findings(findings: &[Finding], page: &mut MetricsWriter) {
 fn render_members(status: &ClusterStatus, page: &mut MetricsWriter) {
     let nodes = || status.nodes.iter();
     let alive = nodes().map(|node| (node.id, u64::from(node.is_alive)));
-    page.gauges("member_alive", "1 if the leader can reach this member.", "member", alive);
+    page.write_labelled_gauge(
+        "member_alive",
+        "1 if the leader can reach this member.",
+        "member",
+        alive,
+    );
     let commit = status.commit_index.0;
     let lags = nodes().map(|node| (node.id, commit.saturating_sub(node.match_index.0)));
-    page.gauges("member_lag_entries", "Committed entries that this member lacks.", "member", lags);
+    page.write_labelled_gauge(
+        "member_lag_entries",
+        "Committed entries that this member lacks.",
+        "member",
+        lags,
+    );
     let spare = status.in_sync.len().saturating_sub(majority(status.voters().count()));
     page.write_usize_gauge(
         "failures_tolerated",
@@ -171,10 +181,10 @@ fn render_queues(machine: &Machine, now: Millis, page: &mut MetricsWriter) {
     rows.sort_unstable_by(|one, other| other.cmp(one));
     rows.truncate(QUEUES_MAX);
     let pending = rows.iter().map(|(_, count, name)| (name, *count));
-    page.gauges("queue_pending", "Pending jobs of this queue.", "queue", pending);
+    page.write_labelled_gauge("queue_pending", "Pending jobs of this queue.", "queue", pending);
     let help = "How long the oldest ready job in this queue has waited, excluding its delay.";
     let waits = rows.iter().map(|(seconds, _, name)| (name, *seconds));
-    page.gauges("queue_wait_seconds", help, "queue", waits);
+    page.write_labelled_gauge("queue_wait_seconds", help, "queue", waits);
 }
 
 fn render_crons(machine: &Machine, page: &mut MetricsWriter) {
@@ -183,7 +193,7 @@ fn render_crons(machine: &Machine, page: &mut MetricsWriter) {
     let mut highest = |name, help, value: fn(&CronView) -> u64| {
         let mut rows: Vec<_> = crons.iter().map(|it| (&it.name, value(it))).collect();
         collections::sort_by_key(&mut rows, |(_, value)| Reverse(*value));
-        page.gauges(name, help, "cron", rows.into_iter().take(CRONS_MAX));
+        page.write_labelled_gauge(name, help, "cron", rows.into_iter().take(CRONS_MAX));
     };
     let help = "Jobs of this cron that have failed since one last completed.";
     highest("cron_consecutive_failures", help, |cron| {
@@ -193,7 +203,7 @@ fn render_crons(machine: &Machine, page: &mut MetricsWriter) {
         "Consecutive failures of this cron's on-failure command, plus 1 while it is pending.";
     highest("cron_on_failure_errors", help, |cron| {
         let failures = cron.on_failure_outcome().map_or(0, |it| it.failures);
-        failures.saturating_add(cron.pending_failure_command().is_some().into())
+        failures.saturating_add(cron.pending_on_failure_job().is_some().into())
     });
     let help = "1 if this cron's jobs no longer finish or its slots are refused, otherwise 0.";
     highest("cron_stalled", help, |cron| cron.stalled_since_ms().is_some().into());
@@ -210,14 +220,19 @@ fn render_crons(machine: &Machine, page: &mut MetricsWriter) {
     let mut rows: Vec<_> = crons.iter().map(|it| (&it.name, seconds(it))).collect();
     collections::sort_by_key(&mut rows, |(_, seconds)| *seconds);
     let help = "Unix time at which a job of this cron last completed, or 0.";
-    page.gauges("cron_last_success_seconds", help, "cron", rows.into_iter().take(CRONS_MAX));
+    page.write_labelled_gauge(
+        "cron_last_success_seconds",
+        help,
+        "cron",
+        rows.into_iter().take(CRONS_MAX),
+    );
 }
 
 /// Returns when the job began to wait: at its submission, its requested start or the end of its
 /// last attempt or durable wait, whichever is latest.
 fn waiting_since_ms(machine: &Machine, job: &Job) -> u64 {
     let tried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.ended_ms);
-    let times = [job.requested_start_ms(), tried, machine.woke_at(job)];
+    let times = [job.requested_start_ms(), tried, machine.wait_ended_at(job)];
     times.into_iter().flatten().fold(job.created_ms, Ord::max).0
 }
 

@@ -31,21 +31,21 @@ pub struct StorageStatus {
 }
 
 impl StorageStatus {
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Ticks>> {
+    fn lock_damage_reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, Ticks>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(in crate::net) fn record_peer_report(&self, peer: NodeId, is_damaged: bool, now: Ticks) {
         match is_damaged {
-            true => self.peers().insert(peer, now),
-            false => self.peers().remove(&peer),
+            true => self.lock_damage_reports().insert(peer, now),
+            false => self.lock_damage_reports().remove(&peer),
         };
     }
 
     /// Returns the peers whose damage reports are still valid, and removes the others.
-    pub(crate) fn damaged_peers(&self, now: Ticks) -> BTreeSet<NodeId> {
+    pub(crate) fn prune_and_list_damaged_peers(&self, now: Ticks) -> BTreeSet<NodeId> {
         let age = |at: Ticks| Duration::from_millis(now.0.saturating_sub(at.0) * TICK_MS);
-        let mut peers = self.peers();
+        let mut peers = self.lock_damage_reports();
         peers.retain(|_, at| age(*at) < REPORT_LIFETIME);
         peers.keys().copied().collect_set()
     }

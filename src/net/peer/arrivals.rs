@@ -27,12 +27,12 @@ struct Count {
 }
 
 impl PartialReads {
-    pub(in crate::net) fn counter(&self, source: Source) -> Counter {
+    pub(in crate::net) fn new_byte_counter(&self, source: Source) -> Counter {
         Counter { arrivals: self.clone(), source, bytes: None }
     }
 
-    pub(in crate::net) fn add_to(&self, links: &mut Links) {
-        for (source, Count { bytes, .. }) in self.counts().iter() {
+    pub(in crate::net) fn add_partial_bytes_to_report(&self, links: &mut Links) {
+        for (source, Count { bytes, .. }) in self.lock_counts().iter() {
             match source {
                 Source::Link(from) => links.partial_bytes.push((*from, *bytes)),
                 Source::Snapshot => links.snapshot_bytes = Some(*bytes),
@@ -42,10 +42,10 @@ impl PartialReads {
 
     /// Returns when the latest bytes of an incomplete message arrived from a node.
     pub(in crate::net) fn last_partial_arrival_from(&self, id: NodeId) -> Option<Ticks> {
-        self.counts().get(&Source::Link(id)).map(|count| count.changed_at)
+        self.lock_counts().get(&Source::Link(id)).map(|count| count.changed_at)
     }
 
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<Source, Count>> {
+    fn lock_counts(&self) -> MutexGuard<'_, BTreeMap<Source, Count>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -60,19 +60,19 @@ pub(in crate::net) struct Counter {
 
 impl Counter {
     /// Takes the lock only for a change, so messages that arrive whole cost nothing.
-    pub(in crate::net) fn set(&mut self, bytes: Option<u64>) {
+    pub(in crate::net) fn set_partial_bytes(&mut self, bytes: Option<u64>) {
         if std::mem::replace(&mut self.bytes, bytes) == bytes {
             return;
         }
         match bytes.map(|bytes| Count { bytes, changed_at: clock::ticks() }) {
-            Some(count) => self.arrivals.counts().insert(self.source, count),
-            None => self.arrivals.counts().remove(&self.source),
+            Some(count) => self.arrivals.lock_counts().insert(self.source, count),
+            None => self.arrivals.lock_counts().remove(&self.source),
         };
     }
 }
 
 impl Drop for Counter {
     fn drop(&mut self) {
-        self.set(None);
+        self.set_partial_bytes(None);
     }
 }

@@ -40,7 +40,7 @@ impl ControlQueue {
     }
 
     /// Queues a condition. Each condition also makes a link that is down dial again.
-    pub(in crate::net) fn queue_condition_report(&self, condition: &Condition) {
+    pub(in crate::net) fn queue_health_report(&self, condition: &Condition) {
         let _is_full = self.frames.try_send(condition.to_frame()).is_err();
     }
 
@@ -72,7 +72,7 @@ async fn maintain_link(
             }
         };
         is_up.store(true, Ordering::Relaxed);
-        if let Err(error) = run_link(&ctx, frames, first, &queued, &target).await {
+        if let Err(error) = send_queued_frames(&ctx, frames, first, &queued, &target).await {
             log::debug!("the control link to node {to} ended: {error}");
         }
         is_up.store(false, Ordering::Relaxed);
@@ -80,7 +80,7 @@ async fn maintain_link(
 }
 
 /// Sends frames until this link or the main link ends.
-async fn run_link(
+async fn send_queued_frames(
     ctx: &Ctx,
     mut frames: Frames,
     mut frame: Frame,
@@ -98,7 +98,7 @@ async fn run_link(
 }
 
 /// Serves the receiving end of a control link, whose first frame was `first`.
-pub(in crate::net) async fn serve(
+pub(in crate::net) async fn serve_incoming_link(
     ctx: &Ctx,
     mut frames: Frames,
     first: Condition,
@@ -108,14 +108,14 @@ pub(in crate::net) async fn serve(
     let inbox = &ctx.shared.inbox;
     let receive = |condition: Condition| {
         if let Some(links) = &condition.links {
-            ctx.lanes.round_trips.record_received(
+            ctx.lanes.round_trips.record_peer_timestamps(
                 ctx.config.node,
                 node,
                 links,
                 round_trips::now_ms(),
             );
         }
-        inbox.enqueue_peer_condition(node, dir, condition);
+        inbox.enqueue_peer_health_report(node, dir, condition);
     };
     receive(first);
     loop {

@@ -12,7 +12,7 @@ use crate::wire::members::is_address;
 /// Records an accepted caller, if it is a node.
 pub fn caller(ctx: &Ctx, hello: &Hello) {
     if let Some(peer) = &hello.peer {
-        record_peer(ctx, peer.node, of_caller(hello, ctx.config.dir));
+        report_discovered_peer(ctx, peer.node, of_caller(hello, ctx.config.dir));
     }
 }
 
@@ -24,7 +24,7 @@ pub fn stranger(ctx: &Ctx, hello: &Hello) {
         && peer.expects == ctx.config.node
         && met.knows_other_dir
     {
-        record_peer(ctx, peer.node, met);
+        report_discovered_peer(ctx, peer.node, met);
     }
 }
 
@@ -37,11 +37,11 @@ pub fn answer(ctx: &Ctx, to: NodeId, addr: &str, greeting: &Greeting) {
             ctx.verdicts.0.try_send(Verdict::Retired(reject.message.clone())).is_err();
     }
     if let Some(met) = of_answer(greeting, to, ctx.config.dir) {
-        record_peer(ctx, to, Met { reached_at: Some(addr.to_owned()), ..met });
+        report_discovered_peer(ctx, to, Met { reached_at: Some(addr.to_owned()), ..met });
     }
 }
 
-fn record_peer(ctx: &Ctx, who: NodeId, met: Met) {
+fn report_discovered_peer(ctx: &Ctx, who: NodeId, met: Met) {
     if met.knows_other_dir
         && !met.cluster.is_unknown()
         && ctx.shared.view.load().configuration.cluster.is_unknown()
@@ -64,7 +64,7 @@ pub fn of_caller(hello: &Hello, own: DirId) -> Met {
         level_max,
         addr,
         dialled,
-        ..peer_info(hello.cluster, peer.map(|peer| peer.dir), hello.log, own)
+        ..peer_info_from_handshake(hello.cluster, peer.map(|peer| peer.dir), hello.log, own)
     }
 }
 
@@ -76,15 +76,20 @@ pub fn of_answer(greeting: &Greeting, expected: NodeId, own: DirId) -> Option<Me
     match greeting {
         Greeting::Welcome(welcome) => (welcome.node == expected).then(|| Met {
             level_max: Some(welcome.level_max),
-            ..peer_info(welcome.cluster, Some(welcome.dir), welcome.log, own)
+            ..peer_info_from_handshake(welcome.cluster, Some(welcome.dir), welcome.log, own)
         }),
         Greeting::Reject(reject) => {
-            reject.log.map(|log| peer_info(log.cluster, None, Some(log), own))
+            reject.log.map(|log| peer_info_from_handshake(log.cluster, None, Some(log), own))
         }
     }
 }
 
-fn peer_info(cluster: ClusterId, dir: Option<DirId>, log: Option<Holding>, own: DirId) -> Met {
+fn peer_info_from_handshake(
+    cluster: ClusterId,
+    dir: Option<DirId>,
+    log: Option<Holding>,
+    own: DirId,
+) -> Met {
     let log_or_none = log.unwrap_or_default();
     Met {
         dir,
@@ -141,7 +146,7 @@ mod tests {
     /// The peer proves that a cluster existed even if it has lost its log, or if its last entries
     /// are not known to be committed.
     #[test]
-    fn peer_that_heals_or_knew_an_earlier_directory_proves_a_cluster_exists() {
+    fn cluster_exists_if_a_peer_is_healing_or_recorded_our_previous_directory() {
         let knows = |log| of_caller(&hello(ClusterId::default(), Some(log)), OWN).knows_cluster();
         let log = Holding { last_index: Index(3), ..Holding::default() };
         assert!(!knows(log));

@@ -23,7 +23,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
     let taken_away = ctx.lanes.take(Lane::Raft(node, dir));
     let mut superseded = Box::pin(taken_away.recv().fuse());
     let mut since_yield = 0;
-    let mut partial = ctx.lanes.arrivals.counter(Source::Link(node));
+    let mut partial = ctx.lanes.arrivals.new_byte_counter(Source::Link(node));
     loop {
         let next = futures::select_biased! {
             _ = superseded => {
@@ -46,7 +46,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
         };
         let is_last = frames.read_buffer().is_empty();
         match message {
-            Ok(message) => deliver(ctx, node, dir, message, is_last),
+            Ok(message) => deliver_to_raft_thread(ctx, node, dir, message, is_last),
             Err(error) if error.is_skippable() => {}
             Err(error) => {
                 ctx.metrics().frames_bad.raise();
@@ -67,16 +67,22 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
 /// Waits for the next frame, and meanwhile counts the part of it that has arrived.
 async fn next_frame(frames: &mut Frames, partial: &mut Counter) -> Result<Frame, FrameError> {
     let frame = poll_fn(|cx| {
-        let polled = connection::poll_next(frames, cx);
+        let polled = connection::poll_next_frame(frames, cx);
         let bytes = frames.read_buffer().len() as u64;
-        partial.set((polled.is_pending() && bytes > 0).then_some(bytes));
+        partial.set_partial_bytes((polled.is_pending() && bytes > 0).then_some(bytes));
         polled
     });
     frame.await?.ok_or_else(|| FrameError::Io(ErrorKind::UnexpectedEof.into()))
 }
 
 /// Queues a message for the Raft thread. `is_last` matters only to an embedder's `InlineRunner`.
-fn deliver(ctx: &Ctx, node: NodeId, dir: DirId, message: PeerMessage, is_last: bool) {
+fn deliver_to_raft_thread(
+    ctx: &Ctx,
+    node: NodeId,
+    dir: DirId,
+    message: PeerMessage,
+    is_last: bool,
+) {
     ctx.metrics().peer_messages_received.raise();
     let inbox = &ctx.shared.inbox;
     let is_taken = match is_last {

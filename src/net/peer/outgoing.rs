@@ -101,7 +101,7 @@ fn lock(direct: &Mutex<DirectSocket>) -> MutexGuard<'_, DirectSocket> {
 impl DirectSocket {
     /// Writes as much as possible without blocking, and returns the rest. Returns `None` if the
     /// message cannot be written directly.
-    fn write(&mut self, message: &PeerMessage) -> Option<Bytes> {
+    fn write_nonblocking(&mut self, message: &PeerMessage) -> Option<Bytes> {
         let socket = self.socket.as_ref()?;
         let mut out = BytesMut::new();
         if let Err(error) = message.encode(&FrameCodec::new(BODY_BYTES_MAX), &mut out) {
@@ -137,14 +137,14 @@ impl PeerQueue {
         let mut direct = lock(&self.link.direct);
         if self.link.bytes.load(Ordering::Acquire) == 0
             && estimated_bytes(&message) <= DIRECT_BYTES_MAX
-            && let Some(rest) = direct.write(&message)
+            && let Some(rest) = direct.write_nonblocking(&message)
         {
-            return rest.is_empty() || self.push(Item::Remainder(rest));
+            return rest.is_empty() || self.try_push(Item::Remainder(rest));
         }
-        self.push(Item::Message(message))
+        self.try_push(Item::Message(message))
     }
 
-    fn push(&self, item: Item) -> bool {
+    fn try_push(&self, item: Item) -> bool {
         let weight = item.estimated_bytes();
         let waiting = self.link.bytes.fetch_add(weight, Ordering::Relaxed);
         let fits = waiting == 0 || waiting + weight <= QUEUE_BYTES_MAX;
@@ -175,7 +175,8 @@ impl Item {
     }
 }
 
-/// The items of one write. The items count as queued until [`Outbox::mark_written`] is called.
+/// The items of one write. The items count as queued until [`Outbox::release_queued_bytes`] is
+/// called.
 #[derive(Debug)]
 struct Batch {
     items: Vec<Item>,
@@ -198,19 +199,19 @@ impl Outbox {
     }
 
     /// Stops counting a batch as queued. Called after the write finishes or the link closes.
-    fn mark_written(&self, bytes: usize) {
+    fn release_queued_bytes(&self, bytes: usize) {
         self.link.bytes.fetch_sub(bytes, Ordering::Release);
     }
 
     /// Starts accepting messages.
-    fn open(&self, socket: Option<TcpStream>) {
+    fn mark_link_up(&self, socket: Option<TcpStream>) {
         self.clear();
         lock(&self.link.direct).socket = socket;
         self.link.is_up.store(true, Ordering::Relaxed);
     }
 
     /// Stops accepting messages and drops the queued ones, including the rest of a partial frame.
-    fn close(&self) {
+    fn mark_link_down(&self) {
         self.link.is_up.store(false, Ordering::Relaxed);
         lock(&self.link.direct).socket = None;
         self.clear();
@@ -218,7 +219,7 @@ impl Outbox {
 
     fn clear(&self) {
         while let Ok(item) = self.queue.try_recv() {
-            self.mark_written(item.estimated_bytes());
+            self.release_queued_bytes(item.estimated_bytes());
         }
     }
 }
@@ -228,7 +229,7 @@ impl Outbox {
 struct Backoff(Duration);
 
 impl Backoff {
-    fn next(&mut self) -> Duration {
+    fn next_delay(&mut self) -> Duration {
         let most = self.0;
         self.0 = (most * 2).min(PAUSE_MAX);
         most.mul_f64(0.5 + fastrand::f64() / 2.0)
@@ -264,9 +265,9 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                     }
                     last_error.clear();
                     pause = Backoff(PAUSE_MIN);
-                    outbox.open(socket);
-                    ctx.shared.inbox.signal_new_peer_link();
-                    let ended = run_link(&ctx, to, frames, &outbox, version).await;
+                    outbox.mark_link_up(socket);
+                    ctx.shared.inbox.flag_new_link_and_wake_raft();
+                    let ended = send_until_link_breaks(&ctx, to, frames, &outbox, version).await;
                     target.lose();
                     log::info!("the link to node {to} ended: {ended}");
                     break;
@@ -278,11 +279,11 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                     if matches!(error, CallError::Refused(_)) {
                         pause = Backoff(PAUSE_MAX);
                     }
-                    log_if_changed(&mut last_error, to, addr, &error);
+                    log_dial_error_if_changed(&mut last_error, to, addr, &error);
                 }
             }
         }
-        task::sleep(pause.next()).await;
+        task::sleep(pause.next_delay()).await;
     }
 }
 
@@ -301,7 +302,7 @@ async fn dial(ctx: &Ctx, to: NodeId, addr: &str, target: &Target) -> Result<Call
 
 /// Logs an error only if it differs from the previous error, because a node that is down is dialled
 /// every second.
-fn log_if_changed(last_error: &mut String, to: NodeId, addr: &str, error: &CallError) {
+fn log_dial_error_if_changed(last_error: &mut String, to: NodeId, addr: &str, error: &CallError) {
     let error_text = error.to_string();
     if *last_error == error_text {
         return;
@@ -317,7 +318,7 @@ fn log_if_changed(last_error: &mut String, to: NodeId, addr: &str, error: &CallE
 }
 
 /// Sends queued messages until the link breaks, and returns the cause.
-async fn run_link(
+async fn send_until_link_breaks(
     ctx: &Ctx,
     to: NodeId,
     mut frames: Frames,
@@ -337,13 +338,13 @@ async fn run_link(
     let ended = loop {
         let sent = futures::select_biased! {
             why = distrusted => Err(why),
-            result = connection::next_link_frame(&mut frames).fuse() => {
+            result = connection::next_frame_bypassing_stream(&mut frames).fuse() => {
                 Err(unexpected_frame_error(result))
             }
             batch = outbox.next_batch().fuse() => match batch {
                 Some(Batch { items, bytes }) => {
-                    let sent = send(ctx, &mut frames, items).await;
-                    outbox.mark_written(bytes);
+                    let sent = write_items(ctx, &mut frames, items).await;
+                    outbox.release_queued_bytes(bytes);
                     sent
                 }
                 None => Err(io::Error::other("the peer moved or left, or this node is stopping")),
@@ -353,7 +354,7 @@ async fn run_link(
             break error;
         }
     };
-    outbox.close();
+    outbox.mark_link_down();
     ctx.metrics().peer_links_up.lower();
     // An abandoned link reports nothing, because the event could arrive after the new link is up.
     if !outbox.queue.is_closed() && !ctx.shared.inbox.peer_event(PeerEvent::Lost(to)) {
@@ -370,7 +371,7 @@ fn unexpected_frame_error(result: Result<crate::wire::frame::Frame, FrameError>)
     }
 }
 
-async fn send(ctx: &Ctx, frames: &mut Frames, items: Vec<Item>) -> io::Result<()> {
+async fn write_items(ctx: &Ctx, frames: &mut Frames, items: Vec<Item>) -> io::Result<()> {
     let (codec, patience) = (FrameCodec::new(BODY_BYTES_MAX), ctx.config.patience.write);
     for item in items {
         // Each part gets its own timeout, so that a long queue does not break a slow link.
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_fits_the_raft_in_flight_window() {
+    fn outgoing_queue_holds_a_full_raft_in_flight_window() {
         let (queue, outbox) = queue();
         outbox.link.is_up.store(true, Ordering::Relaxed);
         assert!((0..16).all(|_| queue.send(append(INFLIGHT_BYTES_MAX / 16))));
@@ -471,7 +472,7 @@ mod tests {
     fn small_messages_are_written_directly_and_large_ones_are_queued() {
         let (queue, outbox) = queue();
         let (near, mut far) = sockets();
-        outbox.open(Some(near));
+        outbox.mark_link_up(Some(near));
         assert!(queue.send(append(10)));
         assert!(outbox.queue.is_empty());
         assert_eq!(read_message(&mut far, &mut BytesMut::new()), append(10));
@@ -481,8 +482,8 @@ mod tests {
         let batch = task::block_on(outbox.next_batch()).unwrap();
         assert!(queue.send(append(12)), "and behind what is being written");
         assert_eq!((batch.items.len(), outbox.queue.len()), (2, 1));
-        outbox.mark_written(batch.bytes);
-        outbox.mark_written(task::block_on(outbox.next_batch()).unwrap().bytes);
+        outbox.release_queued_bytes(batch.bytes);
+        outbox.release_queued_bytes(task::block_on(outbox.next_batch()).unwrap().bytes);
         assert!(queue.send(append(13)));
         assert_eq!(
             read_message(&mut far, &mut BytesMut::new()),
@@ -497,7 +498,7 @@ mod tests {
         let (queue, outbox) = queue();
         let (near, mut far) = sockets();
         let mut task = near.try_clone().unwrap();
-        outbox.open(Some(near));
+        outbox.mark_link_up(Some(near));
         let mut sent = 0;
         while outbox.queue.is_empty() {
             assert!(queue.send(append(4000 + sent)));
@@ -529,15 +530,15 @@ mod tests {
     fn partial_message_is_discarded_on_reconnect() {
         let (queue, outbox) = queue();
         let (near, _far) = sockets();
-        outbox.open(Some(near));
+        outbox.mark_link_up(Some(near));
         while outbox.queue.is_empty() {
             assert!(queue.send(append(4000)));
         }
-        outbox.close();
+        outbox.mark_link_down();
         assert!(!queue.send(append(1)));
         assert_eq!((outbox.queue.len(), outbox.link.bytes.load(Ordering::Relaxed)), (0, 0));
         let (near, mut far) = sockets();
-        outbox.open(Some(near));
+        outbox.mark_link_up(Some(near));
         assert!(queue.send(append(2)));
         assert_eq!(read_message(&mut far, &mut BytesMut::new()), append(2));
     }
@@ -546,7 +547,7 @@ mod tests {
     fn write_error_disables_direct_writes() {
         let (queue, outbox) = queue();
         let (near, far) = sockets();
-        outbox.open(Some(near));
+        outbox.mark_link_up(Some(near));
         // A child that another test forks would keep the connection open until its `exec`.
         far.shutdown(std::net::Shutdown::Both).unwrap();
         drop(far);
@@ -561,7 +562,7 @@ mod tests {
     #[test]
     fn reconnect_backoff_grows_within_bounds() {
         let mut pause = Backoff(PAUSE_MIN);
-        let pauses: Vec<Duration> = (0..20).map(|_| pause.next()).collect();
+        let pauses: Vec<Duration> = (0..20).map(|_| pause.next_delay()).collect();
         assert!(pauses.iter().all(|pause| *pause >= PAUSE_MIN / 2 && *pause <= PAUSE_MAX));
         assert!(pauses.last().is_some_and(|pause| *pause >= PAUSE_MAX / 2));
     }

@@ -32,12 +32,12 @@ pub(in crate::net) fn now_ms() -> u64 {
 }
 
 impl RoundTrips {
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+    fn lock_peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records what the node `own` has received from the node `from`.
-    pub(in crate::net) fn record_received(
+    pub(in crate::net) fn record_peer_timestamps(
         &self,
         own: NodeId,
         from: NodeId,
@@ -45,7 +45,7 @@ impl RoundTrips {
         now_ms: u64,
     ) {
         let Some(sent_ms) = links.sent_ms else { return };
-        let mut peers = self.peers();
+        let mut peers = self.lock_peers();
         let peer = peers.entry(from).or_default();
         (peer.sent_ms, peer.received_ms) = (sent_ms, now_ms);
         let echo = links.echoes_ms.iter().find(|(id, _)| *id == own);
@@ -56,8 +56,8 @@ impl RoundTrips {
     }
 
     /// Completes a condition that this node is about to send.
-    pub(in crate::net) fn add_to(&self, links: &mut Links, now_ms: u64) {
-        let mut peers = self.peers();
+    pub(in crate::net) fn add_timings_to_report(&self, links: &mut Links, now_ms: u64) {
+        let mut peers = self.lock_peers();
         peers.retain(|_, peer| now_ms.saturating_sub(peer.received_ms) <= SILENCE_MS_MAX);
         links.sent_ms = Some(now_ms);
         for (id, Peer { sent_ms, received_ms, samples_ms }) in peers.iter() {
@@ -78,16 +78,16 @@ mod tests {
         let (one, two) = (RoundTrips::default(), RoundTrips::default());
         let report = |node: &RoundTrips, now_ms| {
             let mut links = Links::default();
-            node.add_to(&mut links, now_ms);
+            node.add_timings_to_report(&mut links, now_ms);
             links
         };
         for (second, back_ms) in (0..).zip([400, 75, 90, 75, 300]) {
             let (now_ms, offset_ms) = (second * 1000, 777_000);
             let sent = report(&one, now_ms);
             assert_eq!(sent.round_trips_ms, [], "too few measurements");
-            two.record_received(NodeId(2), NodeId(1), &sent, offset_ms + now_ms + 60);
+            two.record_peer_timestamps(NodeId(2), NodeId(1), &sent, offset_ms + now_ms + 60);
             let returned = report(&two, offset_ms + now_ms + 500);
-            one.record_received(NodeId(1), NodeId(2), &returned, now_ms + 500 + back_ms);
+            one.record_peer_timestamps(NodeId(1), NodeId(2), &returned, now_ms + 500 + back_ms);
         }
         assert_eq!(report(&one, 5000).round_trips_ms, [(NodeId(2), 135)]);
         assert_eq!(report(&one, 9000).round_trips_ms, [], "the peer is silent");

@@ -31,51 +31,51 @@ impl Target {
         Self(Mutex::new(State { wanted, connected: None, level_max: Level::FIRST }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     #[must_use]
     pub fn addrs(&self) -> Vec<String> {
-        self.state().wanted.addrs.clone()
+        self.lock_state().wanted.addrs.clone()
     }
 
     /// Returns the connected address. If the link is down, returns the most likely address.
     #[must_use]
     pub fn addr(&self) -> Option<String> {
-        let state = self.state();
+        let state = self.lock_state();
         state.connected.as_ref().map(|(addr, _)| addr).or(state.wanted.addrs.first()).cloned()
     }
 
     /// Records the node that responded, and returns whether it is the expected one.
     #[must_use]
     pub fn reach(&self, addr: &str, dir: DirId) -> bool {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let is_wanted = state.wanted.dir.is_none_or(|wanted| wanted == dir);
         state.connected = is_wanted.then(|| (addr.to_owned(), dir));
         is_wanted
     }
 
     pub(super) fn set_level_max(&self, level: Level) {
-        self.state().level_max = level;
+        self.lock_state().level_max = level;
     }
 
     /// Returns the connected node's address and directory, if it accepts a control link.
     pub(in crate::net) fn control_link_destination(&self) -> Option<(String, DirId)> {
-        let state = self.state();
+        let state = self.lock_state();
         state.connected.clone().filter(|_| state.level_max >= Level::RESILIENCE)
     }
 
     /// Records that the connection has closed.
     pub fn lose(&self) {
-        self.state().connected = None;
+        self.lock_state().connected = None;
     }
 
     /// Changes the destination. Returns `false` if the link must be replaced. A link is replaced if
     /// it is connected to the wrong destination or would redial too late.
     #[must_use]
     pub fn change(&self, wanted: &Wanted) -> bool {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let former = std::mem::replace(&mut state.wanted, wanted.clone());
         let first = wanted.addrs.first();
         let fits = |(addr, dir): &(String, DirId)| {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn link_is_kept_only_while_its_directory_and_address_match() {
+    fn peer_connection_is_dropped_when_the_peer_moves_or_is_replaced() {
         let linked = || {
             let target = Target::new(wanted_peer(&["old:1", "new:1"], None));
             assert!(target.reach("new:1", DirId([1; 16])));

@@ -37,7 +37,7 @@ pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Ref
                     it with an admin token or another certificate";
         return Err(Refusal::failed_precondition(text));
     }
-    let submitter = request.submits_command().then(|| Arc::clone(&pass.name));
+    let submitter = request.submits_command_job().then(|| Arc::clone(&pass.name));
     if matches!(request, Request::SubmitJob(_)) {
         return Ok(Authorized { request, credential, is_direct: true, submitter });
     }

@@ -41,11 +41,11 @@ pub fn stopping() -> Refusal {
 ///
 /// Leadership is checked first, so that a client at the wrong node is redirected without waiting.
 pub fn admit(request: &Request, view: &View) -> Result<(), Refusal> {
-    check_leader(request.answered_by(), view)?;
+    check_node_can_serve(request.answered_by(), view)?;
     if view.stopping && request.call().begins_work() {
         return Err(stopping());
     }
-    validation_error(request).map_or(Ok(()), |fault| Err(Refusal::invalid(fault)))
+    invalid_single_submit_error(request).map_or(Ok(()), |fault| Err(Refusal::invalid(fault)))
 }
 
 /// Counts the request as pending if it is a proposal. Worker reports and control requests have
@@ -61,10 +61,10 @@ pub(super) fn reserve_proposal_slot(
         let message = format!("{PROPOSALS_MAX} proposals are pending; retry with backoff");
         Refusal::exhausted(message, PROPOSAL_RETRY_MS)
     };
-    inbox.admit_proposal().map(Some).ok_or_else(rejection)
+    inbox.reserve_proposal_slot().map(Some).ok_or_else(rejection)
 }
 
-fn check_leader(answered_by: AnsweredBy, view: &View) -> Result<(), Refusal> {
+fn check_node_can_serve(answered_by: AnsweredBy, view: &View) -> Result<(), Refusal> {
     let elsewhere = view.leader.as_ref().filter(|hint| hint.id != view.node);
     match (answered_by, elsewhere) {
         (AnsweredBy::Anybody, _) | (AnsweredBy::Follower, Some(_)) => Ok(()),
@@ -79,7 +79,7 @@ fn check_leader(answered_by: AnsweredBy, view: &View) -> Result<(), Refusal> {
 /// Validates a single submitted job. Jobs in a batch are validated later, when the entry is
 /// applied, so that each job gets its own result. All other limits were checked when the frame was
 /// decoded.
-fn validation_error(request: &Request) -> Option<String> {
+fn invalid_single_submit_error(request: &Request) -> Option<String> {
     if let Request::SubmitJob(job) = request.plain() { job.fault() } else { None }
 }
 
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn submit_goes_to_the_leader_only() {
+    fn only_the_leader_admits_a_submit() {
         let submit = || Request::SubmitJob(job(&["true"]));
         assert_eq!(rejection_code(submit(), &view(true, Some(1))), None);
         assert_eq!(rejection_code(submit(), &view(false, Some(2))), Some(Code::NotLeader));

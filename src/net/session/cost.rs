@@ -31,7 +31,7 @@ pub(super) fn reserve_memory(ctx: &Ctx, request: &Request, bytes: usize) -> Resu
         }
         _ => {
             let counted = if bytes > SMALL_BYTES { bytes } else { 0 };
-            let hold = budget.reserve_within_limit(counted, 2 * budget.bytes_max());
+            let hold = budget.reserve_with_limit_override(counted, 2 * budget.bytes_max());
             return hold.ok_or_else(|| full("too many large requests are pending on this node"));
         }
     };
@@ -51,7 +51,7 @@ fn reads_output(request: &Request) -> bool {
     )
 }
 
-pub(super) fn job_count(request: &Request) -> u64 {
+pub(super) fn submitted_job_count(request: &Request) -> u64 {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these carry jobs")]
     match request.plain() {
         Request::SubmitJob(_) => 1,

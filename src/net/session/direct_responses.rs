@@ -72,23 +72,23 @@ impl Direct {
         Self { state: Mutex::new(state), metrics }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn in_flight(&self) -> Held<'_> {
-        Held(self.state())
+        Held(self.lock_state())
     }
 
     /// Disables the fast path, leaving the socket to the session.
     pub fn close(&self) {
-        self.state().socket = None;
+        self.lock_state().socket = None;
     }
 
     /// Releases the socket and the memory of in-flight requests when the session ends. Pending
     /// responses may keep this value alive for longer.
     pub fn end(&self) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let ended = std::mem::take(&mut *state);
         drop(state);
         drop(ended);
@@ -97,7 +97,7 @@ impl Direct {
     /// Returns `true` if the session must call [`Direct::begin_write`] to finish a partial write.
     /// Otherwise, the next partial write will wake the session.
     pub fn poll_rest(&self, cx: &Context<'_>) -> bool {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if state.remainder.is_empty()
             && !state.waker.as_ref().is_some_and(|old| old.will_wake(cx.waker()))
         {
@@ -109,7 +109,7 @@ impl Direct {
     /// Gives the socket to the session. Returns the remainder of any partial write, which the
     /// session must send first. Returns `None` if there is nothing to write.
     pub fn begin_write(&self, has_more: bool) -> Option<Bytes> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if !has_more && state.remainder.is_empty() {
             return None;
         }
@@ -119,7 +119,7 @@ impl Direct {
 
     /// Gives the socket back to the Raft thread after the session has flushed its writes.
     pub fn end_write(&self) {
-        self.state().is_busy = false;
+        self.lock_state().is_busy = false;
     }
 }
 
@@ -127,7 +127,7 @@ impl FastPath for Direct {
     fn write(&self, answers: &[(ReplyTo, Answer)]) -> bool {
         let bytes = answers.iter().try_fold(0_usize, |sum, (_, answer)| match answer {
             // Only the session knows whether the client is from an earlier release.
-            Answer::Reply(reply) if old_clients::is_unreadable_by_old_client(reply) => None,
+            Answer::Reply(reply) if old_clients::has_env_too_large_for_old_client(reply) => None,
             Answer::Reply(reply) => sum.checked_add(reply.bytes_max()),
             Answer::Image { .. } | Answer::Look(_) | Answer::Changes(_) => None,
         });
@@ -141,23 +141,33 @@ impl FastPath for Direct {
         let mut out = BytesMut::new();
         for (to, answer) in answers {
             if let Answer::Reply(reply) = answer {
-                self.encode(&mut state.in_flight, to.corr, reply, &mut out);
+                self.complete_request_and_encode(&mut state.in_flight, to.corr, reply, &mut out);
             }
         }
-        state.write(out);
+        state.write_nonblocking(out);
         true
     }
 }
 
 impl Direct {
-    fn encode(&self, in_flight: &mut InFlight, number: u32, reply: &Reply, out: &mut BytesMut) {
+    fn complete_request_and_encode(
+        &self,
+        in_flight: &mut InFlight,
+        number: u32,
+        reply: &Reply,
+        out: &mut BytesMut,
+    ) {
         let Some(corr) = in_flight.end(number) else {
             return self.metrics.answers_late.raise();
         };
         if let Reply::Refused(refusal) = reply {
             self.metrics.refused(refusal.code);
         }
-        match reply.encode_as_node(corr, &mut FrameCodec::new(BODY_BYTES_MAX), out) {
+        match reply.encode_marking_interruption_limits(
+            corr,
+            &mut FrameCodec::new(BODY_BYTES_MAX),
+            out,
+        ) {
             Ok(()) => {
                 self.metrics.frames_sent.raise();
                 self.metrics.answers_direct.raise();
@@ -169,7 +179,7 @@ impl Direct {
 
 impl State {
     /// Writes what the socket accepts, and leaves the rest to the session.
-    fn write(&mut self, out: BytesMut) {
+    fn write_nonblocking(&mut self, out: BytesMut) {
         let Some(socket) = &self.socket else { return };
         match connection::write_now(SockRef::from(socket), out) {
             Ok(rest) if rest.is_empty() => {}

@@ -21,7 +21,7 @@ pub(in crate::net) fn forward_to_leader(
     pass: &Arc<Pass>,
     mut request: Request,
 ) -> BoxFuture<'static, Reply> {
-    shorten_wait(&mut request);
+    cap_long_poll_wait(&mut request);
     let forwarded = ctx.shared.site.as_ref().and_then(|site| site.forward(pass, request));
     forwarded.unwrap_or_else(|| {
         ready(Reply::Refused(Refusal::unavailable("this node does not forward requests"))).boxed()
@@ -29,10 +29,10 @@ pub(in crate::net) fn forward_to_leader(
 }
 
 /// Makes a long poll end before the relay times out.
-fn shorten_wait(request: &mut Request) {
+fn cap_long_poll_wait(request: &mut Request) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other long poll needs the leader")]
     match request {
-        Request::By { request, .. } => shorten_wait(request),
+        Request::By { request, .. } => cap_long_poll_wait(request),
         Request::ServeOutput { wait_ms, .. }
         | Request::ReadOutputAtLeader(ReadOutput { wait_ms, .. }) => {
             *wait_ms = WAIT_MS_MAX.min(*wait_ms);
@@ -59,7 +59,7 @@ impl Forwarder {
             let (queue, requests) = channel::unbounded::<(Request, ReplyTo, StallEpoch)>();
             let (ctx, pass) = (Arc::clone(ctx), Arc::clone(pass));
             tasks::spawn(requests.for_each_concurrent(None, move |(request, to, epoch)| {
-                let forwarded = match epoch.check() {
+                let forwarded = match epoch.ensure_no_stall_since() {
                     Ok(()) => forward_to_leader(&ctx, &pass, request),
                     Err(refusal) => ready(Reply::Refused(refusal)).boxed(),
                 };

@@ -95,7 +95,7 @@ mod tests {
     use crate::net::shared::Budget;
 
     #[test]
-    fn each_request_finishes_once_and_releases_its_bytes() {
+    fn request_finishes_or_expires_once_and_frees_its_memory_budget() {
         let budget = Budget::new(10);
         let hold = || budget.hold(5).expect("there is room");
         let mut in_flight = InFlight::default();

@@ -27,7 +27,7 @@ use crate::wire::output::{ReadOutput, Source};
 use crate::wire::reads::Consistency;
 
 /// Serves requests one at a time until the client disconnects.
-pub(super) async fn serve(
+pub(super) async fn serve_job_token_session(
     ctx: &Arc<Ctx>,
     mut frames: Frames,
     mut arrivals: InputEpochTracker,
@@ -35,8 +35,8 @@ pub(super) async fn serve(
 ) {
     loop {
         let next = poll_fn(|cx| {
-            let read_in = arrivals.begin_read(cx);
-            let next = connection::poll_next(&mut frames, cx);
+            let read_in = arrivals.epoch_before_read(cx);
+            let next = connection::poll_next_frame(&mut frames, cx);
             if next.is_pending() && frames.read_buffer().is_empty() {
                 arrivals.record_empty_read(read_in);
             }
@@ -46,7 +46,7 @@ pub(super) async fn serve(
         let epoch = arrivals.input_epoch();
         // A command that pipelines requests must not monopolize the thread.
         async_std::task::yield_now().await;
-        let reply = match (Request::decode(&frame), epoch.check()) {
+        let reply = match (Request::decode(&frame), epoch.ensure_no_stall_since()) {
             (Ok(request @ Request::Ping), _) | (Ok(request), Ok(())) => {
                 respond(ctx, attempt, request).await.unwrap_or_else(Reply::Refused)
             }
@@ -77,7 +77,9 @@ pub(super) async fn respond(
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };
             return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
         }
-        Request::ReadInputs(read) => return read_array_element_inputs(ctx, attempt, *read).await,
+        Request::ReadInputs(read) => {
+            return read_prerequisite_array_results(ctx, attempt, *read).await;
+        }
         Request::ReadCheckpoints { id, name, .. } if *id == attempt.job => {
             let fence = Some(attempt.fence);
             let read = Request::ReadCheckpoints { id: *id, fence, name: name.clone() };
@@ -87,7 +89,7 @@ pub(super) async fn respond(
         &Request::ReadFullOutput { id, fence, from, .. } => {
             login::check_job_token_can_read(ctx, attempt, vec![id]).await?;
             let pass = Arc::new(Pass::full(""));
-            return full_output::read(Arc::clone(ctx), pass, (id, fence), from, false).await;
+            return full_output::serve_read(Arc::clone(ctx), pass, (id, fence), from, false).await;
         }
         Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,
         request => matches!(
@@ -100,12 +102,12 @@ pub(super) async fn respond(
         .await?;
     let wait = Duration::from_millis(request.wait_ms().unwrap_or_default());
     let mut reply = replica_queries::reply(ctx, request, wait).await?;
-    redact(&mut reply, attempt.job);
+    redact_other_jobs(&mut reply, attempt.job);
     Ok(reply)
 }
 
 /// Reads the inputs of another job, which must be an array that the attempt waits for.
-pub(crate) async fn read_array_element_inputs(
+pub(crate) async fn read_prerequisite_array_results(
     ctx: &Arc<Ctx>,
     attempt: AttemptId,
     read: ReadInputs,
@@ -150,7 +152,7 @@ async fn read_output(
 
 /// Removes the command, payload and options, which may contain secrets, and all that a record adds
 /// to a job. The job `own` is left intact.
-fn redact(reply: &mut Reply, own: JobId) {
+fn redact_other_jobs(reply: &mut Reply, own: JobId) {
     let redact_job = |job: &mut JobView| {
         if job.id != own {
             (job.body, job.options, job.preview) = (None, None, None);
@@ -164,7 +166,7 @@ fn redact(reply: &mut Reply, own: JobId) {
             **record = JobRecord::from_view(record.job.clone());
         }
         Reply::Waited(jobs) => jobs.iter_mut().flatten().for_each(redact_job),
-        Reply::ReadAt { reply, .. } => redact(reply, own),
+        Reply::ReadAt { reply, .. } => redact_other_jobs(reply, own),
         _ => {}
     }
 }
@@ -178,7 +180,7 @@ mod tests {
     use crate::types::{Index, Millis, QueueName};
 
     #[test]
-    fn job_token_sees_only_the_result_of_other_jobs() {
+    fn records_of_other_jobs_are_redacted_for_a_job_token() {
         let (id, mut machine) = (JobId([1; 16]), Machine::new());
         let job = NewJob::plain(id, QueueName::default(), Body::Payload("secret".into()));
         machine
@@ -189,7 +191,7 @@ mod tests {
         let reply = |record: &JobRecord| Reply::JobRecord(Box::new(record.clone()));
         for (own, expected) in [(id, &whole), (JobId([2; 16]), &reduced)] {
             let mut shown = reply(&whole);
-            redact(&mut shown, own);
+            redact_other_jobs(&mut shown, own);
             assert_eq!(shown, reply(expected));
         }
     }

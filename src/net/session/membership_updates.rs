@@ -32,7 +32,7 @@ impl NodesWatch {
     }
 
     /// Returns a frame to send if the node list has changed. The next change wakes the task.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Frame> {
+    pub(super) fn poll_update_frame(&mut self, cx: &mut Context<'_>) -> Option<Frame> {
         let is_armed = self.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()));
         if is_armed && !self.rerouted.is_closed() {
             return None;

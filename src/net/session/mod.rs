@@ -36,7 +36,7 @@ use crate::net::inbox::{
 use crate::net::job_output;
 use crate::net::old_clients;
 use crate::net::session::access::{Authorized, authorize, is_write_ack_without_data};
-use crate::net::session::cost::{job_count, requested_wait, response_bytes_estimate};
+use crate::net::session::cost::{requested_wait, response_bytes_estimate, submitted_job_count};
 use crate::net::session::direct_responses::Direct;
 use crate::net::session::in_flight::IN_FLIGHT_MAX;
 use crate::net::shared::{Ctx, Hold, ticks_in};
@@ -95,11 +95,11 @@ pub async fn serve(
     pass: Arc<Pass>,
     ended: Option<BoxFuture<'static, ()>>,
 ) {
-    serve_from_epoch(ctx, frames, StallEpoch::current(), guest, pass, ended).await;
+    serve_connection(ctx, frames, StallEpoch::current(), guest, pass, ended).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch.
-pub(super) async fn serve_from_epoch(
+pub(super) async fn serve_connection(
     ctx: Arc<Ctx>,
     frames: Frames,
     since: StallEpoch,
@@ -109,7 +109,7 @@ pub(super) async fn serve_from_epoch(
 ) {
     let arrivals = InputEpochTracker::from_epoch(since);
     if let Some(attempt) = AttemptId::from_pass(&pass) {
-        return job::serve(&ctx, frames, arrivals, attempt).await;
+        return job::serve_job_token_session(&ctx, frames, arrivals, attempt).await;
     }
     ctx.metrics().sessions_open.raise();
     let (sender, responses) = channel::unbounded();
@@ -128,7 +128,7 @@ pub(super) async fn serve_from_epoch(
         submits: Submits::default(),
         frames_left: 0,
         has_sent_to_raft: false,
-        is_old_client: old_clients::is_old_client(&guest.agent),
+        is_old_client: old_clients::client_cannot_decode_large_maps(&guest.agent),
         is_old_cli: old_clients::is_old_cli(&guest.agent),
         queued_reads: VecDeque::new(),
         running_reads: BTreeMap::new(),
@@ -142,7 +142,7 @@ pub(super) async fn serve_from_epoch(
         arrivals,
         direct,
         responses,
-        draining: Box::pin(wait_for_drain(ctx.stop.draining())),
+        draining: Box::pin(wait_for_drain_signal(ctx.stop.draining())),
         revoked,
         nodes: membership_updates::NodesWatch::new(&ctx),
         timer: None,
@@ -155,7 +155,7 @@ pub(super) async fn serve_from_epoch(
     ctx.metrics().sessions_open.lower();
 }
 
-async fn wait_for_drain(draining: Receiver<()>) {
+async fn wait_for_drain_signal(draining: Receiver<()>) {
     while draining.recv().await.is_ok() {}
 }
 
@@ -210,13 +210,13 @@ struct Timer {
 
 impl Reader {
     /// Waits for input, and collects as much as one turn allows.
-    async fn next_turn(&mut self) -> SessionInput {
+    async fn next_input_batch(&mut self) -> SessionInput {
         let mut turn = SessionInput::default();
-        poll_fn(|cx| self.poll(cx, &mut turn)).await;
+        poll_fn(|cx| self.poll_input(cx, &mut turn)).await;
         turn
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, turn: &mut SessionInput) -> Poll<()> {
+    fn poll_input(&mut self, cx: &mut Context<'_>, turn: &mut SessionInput) -> Poll<()> {
         let mut bytes = 0;
         while turn.responses.len() < RESPONSES_PER_TURN && bytes < RESPONSE_BYTES_PER_TURN {
             let Poll::Ready(Some(answer)) = self.responses.poll_next_unpin(cx) else { break };
@@ -241,16 +241,16 @@ impl Reader {
         }
         let has_ended = is_denied || !had_ended && self.end.is_some();
         let fired = self.timer.take_if(|timer| timer.sleep.as_mut().poll(cx).is_ready()).is_some();
-        turn.nodes = self.nodes.poll(cx);
+        turn.nodes = self.nodes.poll_update_frame(cx);
         let has_news = fired || has_ended || turn.nodes.is_some();
         let has_work = has_news || !turn.responses.is_empty() || !turn.frames.is_empty();
         if has_work || self.direct.poll_rest(cx) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     fn poll_frames(&mut self, cx: &mut Context<'_>, turn: &mut SessionInput) {
-        let (read_in, mut bytes) = (self.arrivals.begin_read(cx), 0);
+        let (read_in, mut bytes) = (self.arrivals.epoch_before_read(cx), 0);
         while turn.frames.len() < FRAMES_PER_TURN && bytes < BYTES_PER_TURN {
-            match connection::poll_next(&mut self.frames, cx) {
+            match connection::poll_next_frame(&mut self.frames, cx) {
                 Poll::Ready(Ok(Some(frame))) => {
                     bytes += frame.wire_bytes();
                     turn.frames.push(frame);
@@ -346,14 +346,14 @@ impl Session {
             let turn = if reader.end.is_some() && self.direct.in_flight().is_empty() {
                 SessionInput::default()
             } else {
-                reader.next_turn().await
+                reader.next_input_batch().await
             };
             let is_full = turn.is_full;
             if !turn.frames.is_empty() {
                 unfinished = FrameWatchdog::default();
             }
             self.process_input(turn);
-            let closing_frame = reader.end.as_ref().and_then(|end| self.closing_frame(end));
+            let closing_frame = reader.end.as_ref().and_then(|end| self.close_reason_frame(end));
             let is_over = closing_frame.is_some();
             self.out.extend(closing_frame);
             if reader.end.is_some() {
@@ -410,7 +410,7 @@ impl Session {
         if let Some(epoch) = turn.epoch {
             // The clock is read first, so that the deadline covers a stall after the check.
             let arrived = (self.ctx.shared.clock)();
-            let fresh = epoch.check().map(|()| epoch);
+            let fresh = epoch.ensure_no_stall_since().map(|()| epoch);
             let view = self.ctx.shared.view.load();
             let count = u64::try_from(turn.frames.len()).unwrap_or(u64::MAX);
             self.ctx.metrics().frames_received.add(count);
@@ -423,7 +423,7 @@ impl Session {
             self.flush_submits(arrived);
         }
         let now = (self.ctx.shared.clock)();
-        while let Some((corr, is_change)) = self.pop_expired(now) {
+        while let Some((corr, is_change)) = self.pop_expired_request(now) {
             let refusal =
                 if is_change { Refusal::deadline_exceeded() } else { admission::too_slow() };
             self.reject(corr, refusal);
@@ -435,19 +435,19 @@ impl Session {
         }
     }
 
-    fn pop_expired(&self, now: Ticks) -> Option<(u32, bool)> {
+    fn pop_expired_request(&self, now: Ticks) -> Option<(u32, bool)> {
         self.direct.in_flight().expire(now)
     }
 
     /// Returns the rejection to send before closing the connection, if any.
-    fn closing_frame(&self, end: &CloseReason) -> Option<Frame> {
+    fn close_reason_frame(&self, end: &CloseReason) -> Option<Frame> {
         let message = match end {
             CloseReason::Broken(error) if is_crowded(error) => {
                 self.ctx.metrics().connections_refused.raise();
                 return Some(Reject::new(Code::ResourceExhausted, error.to_string()).to_frame(0));
             }
             CloseReason::Denied => {
-                let why = self.ctx.shared.auth.revocation_reason();
+                let why = self.ctx.shared.auth.disconnect_reason();
                 return Some(Reject::new(why.code, why.message).to_frame(0));
             }
             CloseReason::Closed
@@ -466,22 +466,22 @@ impl Session {
         Some(Reject::new(Code::InvalidArgument, message).to_frame(0))
     }
 
-    fn reply_to(&self, number: u32) -> ReplyTo {
+    fn reply_handle(&self, number: u32) -> ReplyTo {
         ReplyTo::new(Arc::clone(&self.back), number)
     }
 
-    fn reply(&mut self, corr: u32, reply: &Reply) {
+    fn queue_reply(&mut self, corr: u32, reply: &Reply) {
         if let Reply::Refused(refusal) = reply {
             self.ctx.metrics().refused(refusal.code);
         }
-        if self.is_old_client && old_clients::is_unreadable_by_old_client(reply) {
-            return self.out.push(old_clients::with_shortened_env(reply).to_frame(corr));
+        if self.is_old_client && old_clients::has_env_too_large_for_old_client(reply) {
+            return self.out.push(old_clients::with_env_var_count_capped(reply).to_frame(corr));
         }
-        self.out.push(reply.to_frame_as_node(corr));
+        self.out.push(reply.to_frame_marking_interruption_limits(corr));
     }
 
     fn reject(&mut self, corr: u32, refusal: Refusal) {
-        self.reply(corr, &Reply::Refused(refusal));
+        self.queue_reply(corr, &Reply::Refused(refusal));
     }
 
     /// Rejects a request that is in flight, unless it has already timed out.
@@ -507,15 +507,15 @@ impl Session {
         };
         self.ctx.metrics().requests.raise();
         if request == Request::Ping {
-            return self.reply(frame.corr, &Reply::Pong);
+            return self.queue_reply(frame.corr, &Reply::Pong);
         }
-        let accept = |epoch| self.accept_request(request, frame, view, arrived, epoch);
+        let accept = |epoch| self.admit_and_route_request(request, frame, view, arrived, epoch);
         if let Err(refusal) = fresh.clone().and_then(accept) {
             self.reject(frame.corr, refusal);
         }
     }
 
-    fn accept_request(
+    fn admit_and_route_request(
         &mut self,
         request: Request,
         frame: &Frame,
@@ -525,7 +525,7 @@ impl Session {
     ) -> Result<(), Refusal> {
         let Authorized { request, credential, is_direct, submitter } =
             authorize(&self.pass, request)?;
-        self.ctx.metrics().submits.add(job_count(&request));
+        self.ctx.metrics().submits.add(submitted_job_count(&request));
         let (is_relayed, proposal) = match admission::admit(&request, view) {
             Ok(()) => (false, admission::reserve_proposal_slot(&request, &self.ctx.shared.inbox)?),
             Err(no) if no.code == Code::NotLeader && is_direct && is_forwarded(&frame.body) => {
@@ -533,14 +533,19 @@ impl Session {
             }
             Err(refusal) => return Err(refusal),
         };
-        let reply = self.track_request(&request, frame, arrived)?;
-        let reply =
-            reply.with_credential(credential).with_submitter(submitter).with_proposal(proposal);
+        let reply = self.register_in_flight_request(&request, frame, arrived)?;
+        let reply = reply
+            .with_credential(credential)
+            .with_submitter(submitter)
+            .with_proposal_slot(proposal);
         if !is_relayed {
-            self.dispatch(request, reply, arrived);
+            self.dispatch_request(request, reply, arrived);
         } else if let Request::ReadOutputAtLeader(asked) = request {
-            let reading =
-                job_output::forward_read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
+            let reading = job_output::forward_read_to_leader(
+                Arc::clone(&self.ctx),
+                Arc::clone(&self.pass),
+                asked,
+            );
             tasks::spawn(async move { reply.answer(reading.await.into()) });
         } else {
             self.forwarder.send(&self.ctx, &self.pass, request, reply, epoch);
@@ -549,7 +554,7 @@ impl Session {
     }
 
     /// Counts a request against the in-flight limits, and returns where its response goes.
-    fn track_request(
+    fn register_in_flight_request(
         &self,
         request: &Request,
         frame: &Frame,
@@ -569,10 +574,10 @@ impl Session {
         let number = number.ok_or_else(|| {
             admission::full(&format!("{IN_FLIGHT_MAX} requests are in flight on this connection"))
         })?;
-        Ok(self.reply_to(number).with_memory(lasting))
+        Ok(self.reply_handle(number).with_memory_reservation(lasting))
     }
 
-    fn dispatch(&mut self, request: Request, reply: ReplyTo, arrived: Ticks) {
+    fn dispatch_request(&mut self, request: Request, reply: ReplyTo, arrived: Ticks) {
         if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
             self.add_submit_to_batch(job, reply, bytes, arrived);
@@ -585,11 +590,11 @@ impl Session {
             tasks::spawn(async move { reply.answer(reading.await.into()) });
         } else if let Request::ReadFullOutput { id, fence, from, relayed } = *request.plain() {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
-            let reading = full_output::read(ctx, pass, (id, fence), from, relayed);
+            let reading = full_output::serve_read(ctx, pass, (id, fence), from, relayed);
             tasks::spawn(async {
                 reply.answer(reading.await.unwrap_or_else(Reply::Refused).into())
             });
-        } else if worker_requests::handles(&request) {
+        } else if worker_requests::is_output_relay_or_attempt_read(&request) {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
             let serving = worker_requests::serve(ctx, pass, request);
             tasks::spawn(async move { reply.answer(serving.await.into()) });
@@ -658,7 +663,7 @@ impl Session {
         };
         let ended = self.direct.in_flight().end(number);
         match ended {
-            Some(corr) => self.reply(corr, &rights::shown(&self.pass, reply)),
+            Some(corr) => self.queue_reply(corr, &rights::shown(&self.pass, reply)),
             None => self.ctx.metrics().answers_late.raise(),
         }
         if let Some(hold) = self.running_reads.remove(&number) {
@@ -691,7 +696,7 @@ impl Session {
                 continue;
             };
             let ImageRead { number, image, request } = question;
-            if self.respond_from_queue_image(number, image, request) {
+            if self.try_start_image_read(number, image, request) {
                 self.running_reads.insert(number, hold);
             }
         }
@@ -699,12 +704,7 @@ impl Session {
 
     /// Builds a response from a queue image on a blocking thread. That thread also drops the image,
     /// which can be just as slow. Returns whether the read started.
-    fn respond_from_queue_image(
-        &mut self,
-        number: u32,
-        image: Box<Image>,
-        request: Request,
-    ) -> bool {
+    fn try_start_image_read(&mut self, number: u32, image: Box<Image>, request: Request) -> bool {
         let Some(place) = self.ctx.images.of(&request).queue() else {
             self.reject_in_flight_request(
                 number,
@@ -712,7 +712,7 @@ impl Session {
             );
             return false;
         };
-        let reply = self.reply_to(number);
+        let reply = self.reply_handle(number);
         let ctx = Arc::clone(&self.ctx);
         let (pass, is_old_cli) = (Arc::clone(&self.pass), self.is_old_cli);
         tasks::spawn(async move {
@@ -721,7 +721,7 @@ impl Session {
                 let machine = image.machine();
                 match is_old_cli {
                     true => old_clients::respond_to_old_cli(&machine, &request, &pass),
-                    false => from_image::respond_within_scope(&machine, &request, Some(&*pass)),
+                    false => from_image::build_reply_for_caller(&machine, &request, Some(&*pass)),
                 }
             };
             let answer = spawn_blocking(read).await;

@@ -30,7 +30,7 @@ struct Caller {
 
 impl Caller {
     /// Returns whether the caller may act as `worker`.
-    fn owns(self, machine: &Machine, worker: &WorkerId) -> bool {
+    fn can_act_as_worker(self, machine: &Machine, worker: &WorkerId) -> bool {
         self.is_owner_or_admin(machine, machine.worker(worker).and_then(|it| it.owner))
     }
 
@@ -43,7 +43,7 @@ impl Caller {
 }
 
 /// Returns whether [`serve`] handles this request.
-pub(super) fn handles(request: &Request) -> bool {
+pub(super) fn is_output_relay_or_attempt_read(request: &Request) -> bool {
     matches!(
         request.plain(),
         Request::ServeOutput { .. }
@@ -60,15 +60,20 @@ pub(super) async fn serve(ctx: Arc<Ctx>, pass: Arc<Pass>, request: Request) -> R
         (Caller { credential: pass.token, is_admin: pass.role == Role::Admin }, request)
     };
     let draining = ctx.stop.draining();
-    match select(Box::pin(respond(&ctx, caller, request)), Box::pin(draining.recv())).await {
+    match select(Box::pin(execute_request(&ctx, caller, request)), Box::pin(draining.recv())).await
+    {
         Either::Left((reply, _)) => reply.unwrap_or_else(Reply::Refused),
         Either::Right(_) => Reply::Refused(admission::stopping()),
     }
 }
 
-async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Reply, Refusal> {
+async fn execute_request(
+    ctx: &Arc<Ctx>,
+    caller: Caller,
+    request: Request,
+) -> Result<Reply, Refusal> {
     let relay = ctx.lanes.output_relay();
-    #[expect(clippy::wildcard_enum_match_arm, reason = "see `is_served`")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "see `is_worker_request`")]
     match request {
         Request::ServeOutput { worker, answer: Some(answer), .. } => {
             relay.deliver_response(&worker, caller.credential, *answer);
@@ -80,7 +85,7 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             if relay.wait_for_read_request(&worker, Duration::from_millis(wait_ms)).await {
                 // Another token may have taken the name during the wait.
                 check_caller_owns_worker(ctx, caller, worker.clone()).await?;
-                reads = relay.take_reads(&worker, caller.credential);
+                reads = relay.take_queued_reads(&worker, caller.credential);
             }
             Ok(Reply::OutputWanted(OutputWanted { reads }))
         }
@@ -123,7 +128,7 @@ async fn check_caller_owns_worker(
 ) -> Result<(), Refusal> {
     let check = move |machine: &Machine| match machine.worker(&worker) {
         None => Err(Refusal::not_found(format!("no worker {worker}: register it first"))),
-        Some(_) if caller.owns(machine, &worker) => Ok(()),
+        Some(_) if caller.can_act_as_worker(machine, &worker) => Ok(()),
         Some(_) => {
             let text = format!("worker {worker} registered with another token");
             Err(Refusal::new(Code::PermissionDenied, text))
@@ -147,7 +152,7 @@ async fn check_caller_runs_attempt(
         worker.is_some_and(|worker| match machine.leases().detachment(attempt.job) {
             // Another token may have registered the worker's name since.
             Some(detachment) => caller.is_owner_or_admin(machine, detachment.owner),
-            None => caller.owns(machine, worker),
+            None => caller.can_act_as_worker(machine, worker),
         })
     });
     if is_own.await? {

@@ -72,12 +72,16 @@ impl Budget {
     /// Reserves bytes, or returns `None` if they exceed the budget. Zero bytes always fit.
     #[must_use]
     pub fn hold(&self, bytes: usize) -> Option<Hold> {
-        self.reserve_within_limit(bytes, self.bytes_max)
+        self.reserve_with_limit_override(bytes, self.bytes_max)
     }
 
     /// Like [`Self::hold`], with another limit on the total. A lower limit leaves room for other
     /// users of the budget, and a higher one takes precedence over them.
-    pub(crate) fn reserve_within_limit(&self, bytes: usize, bytes_max: usize) -> Option<Hold> {
+    pub(crate) fn reserve_with_limit_override(
+        &self,
+        bytes: usize,
+        bytes_max: usize,
+    ) -> Option<Hold> {
         let before = self.reserved.fetch_add(bytes, Ordering::Relaxed);
         let hold = Hold { reserved: Arc::clone(&self.reserved), bytes };
         (bytes == 0 || before.saturating_add(bytes) <= bytes_max).then_some(hold)
@@ -116,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn budgets_follow_the_memory_limit() {
+    fn budgets_scale_with_the_memory_limit() {
         let mebibytes = |memory: Option<u64>| {
             let sizes = BudgetSizes::for_memory(memory.map(|it| it << 20));
             [sizes.partial_bytes, sizes.submit_bytes, sizes.listed_bytes].map(|it| it >> 20)

@@ -40,7 +40,7 @@ impl Lanes {
         &self.output_relay
     }
 
-    fn active(&self) -> MutexGuard<'_, BTreeMap<Lane, channel::Sender<()>>> {
+    fn lock_active(&self) -> MutexGuard<'_, BTreeMap<Lane, channel::Sender<()>>> {
         self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -49,7 +49,7 @@ impl Lanes {
     #[must_use]
     pub fn take(&self, lane: Lane) -> channel::Receiver<()> {
         let (holder, taken_away) = channel::bounded(1);
-        if let Some(former) = self.active().insert(lane, holder) {
+        if let Some(former) = self.lock_active().insert(lane, holder) {
             former.close();
         }
         taken_away
@@ -58,7 +58,7 @@ impl Lanes {
     /// Cancels the connection that holds a lane. Unlike a takeover, this sends the holder a
     /// message.
     pub fn end(&self, lane: Lane) {
-        if let Some(holder) = self.active().remove(&lane)
+        if let Some(holder) = self.lock_active().remove(&lane)
             && holder.try_send(()).is_err()
         {
             log::debug!("{lane:?} had already ended");
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connection_takeover_is_distinct_from_an_explicit_close() {
+    fn connection_can_distinguish_being_replaced_from_being_closed() {
         let lanes = Lanes::default();
         let former = lanes.take(Lane::Receiving);
         let newer = lanes.take(Lane::Receiving);

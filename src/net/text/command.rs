@@ -126,7 +126,7 @@ pub fn parse(line: &str) -> Result<Command, Fault> {
     let mut words = line.split_whitespace();
     let verb = find_command(&words.next().unwrap_or_default().to_lowercase())?;
     let rest: Vec<&str> = words.collect();
-    let limit = || Arguments::parse(verb, &rest, &["limit"])?.limit();
+    let limit = || Arguments::parse(verb, &rest, &["limit"])?.take_row_limit();
     match verb {
         "help" => Ok(Command::Help(match rest.first() {
             Some(word) => Some(find_command(&word.to_lowercase())?.to_owned()),
@@ -149,7 +149,7 @@ pub fn parse(line: &str) -> Result<Command, Fault> {
                     .or_else(|| found.take("state"))
                     .map(parse_status)
                     .transpose()?,
-                limit: found.limit()?,
+                limit: found.take_row_limit()?,
             })
         }
         "dead" => match rest.as_slice() {
@@ -161,7 +161,10 @@ pub fn parse(line: &str) -> Result<Command, Fault> {
         "cron" => Ok(Command::Cron { limit: limit()? }),
         "log" => {
             let mut found = Arguments::parse(verb, &rest, &["from", "limit"])?;
-            Ok(Command::Log { from: found.number("from")?.map(Index), limit: found.limit()? })
+            Ok(Command::Log {
+                from: found.take_number("from")?.map(Index),
+                limit: found.take_row_limit()?,
+            })
         }
         _ => {
             Arguments::parse(verb, &rest, &[])?;
@@ -291,7 +294,7 @@ impl<'a> Arguments<'a> {
         Some(self.pairs.swap_remove(at).1)
     }
 
-    fn number(&mut self, key: &str) -> Result<Option<u64>, Fault> {
+    fn take_number(&mut self, key: &str) -> Result<Option<u64>, Fault> {
         let parse = |value: &str| {
             value.parse().map_err(|_not_a_number| {
                 format!("{key} takes a number, not {}", truncate_word(value))
@@ -300,9 +303,9 @@ impl<'a> Arguments<'a> {
         self.take(key).map(parse).transpose()
     }
 
-    fn limit(&mut self) -> Result<usize, Fault> {
+    fn take_row_limit(&mut self) -> Result<usize, Fault> {
         let wanted = self
-            .number("limit")?
+            .take_number("limit")?
             .map_or(ROWS_DEFAULT, |n| usize::try_from(n).unwrap_or(usize::MAX));
         Ok(wanted.clamp(1, ROWS_MAX))
     }
@@ -313,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_verb_is_found_by_its_name_in_any_case() {
+    fn command_lookup_is_case_insensitive() {
         for (verb, arguments, _, example) in VERBS {
             assert_eq!(find_command(verb), Ok(verb));
             assert!(parse(example).is_ok(), "{example}");

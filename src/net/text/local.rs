@@ -29,7 +29,7 @@ pub(super) fn local_view_header(look: &Look) -> String {
     )
 }
 
-pub(super) fn not_found_locally(look: &Look, id: JobId) -> String {
+pub(super) fn job_not_found_message(look: &Look, id: JobId) -> String {
     let known = if look.machine.is_known(id) { "was purged" } else { "is unknown" };
     format!("NOT_FOUND job {id} {known} here")
 }

@@ -1,12 +1,12 @@
 //! The text-mode command `output`, which shows a finished job's stored output.
 
 use crate::jobs::terminal::{Colours, readable};
-use crate::net::text::local::{TextResponse, local_view_header, not_found_locally};
+use crate::net::text::local::{TextResponse, job_not_found_message, local_view_header};
 use crate::replica::view::Look;
 use crate::types::JobId;
 
-pub(super) fn respond(look: &Look, id: JobId) -> TextResponse {
-    let Some(job) = look.machine.job(id) else { return Err(not_found_locally(look, id)) };
+pub(super) fn render_job_output(look: &Look, id: JobId) -> TextResponse {
+    let Some(job) = look.machine.job(id) else { return Err(job_not_found_message(look, id)) };
     if job.on_disk_output_len() > 0 {
         return Err(format!(
             "FAILED_PRECONDITION the output of job {id} is too large for text mode; use: raftq logs {id}"

@@ -14,7 +14,7 @@ use crate::net::http;
 use crate::net::inbox::{Ask, ReplyTo};
 use crate::net::shared::Ctx;
 use crate::net::text::command::{Command, VERBS};
-use crate::net::text::local::{TextResponse, local_view_header, not_found_locally};
+use crate::net::text::local::{TextResponse, job_not_found_message, local_view_header};
 use crate::net::text::table::{Table, pairs, plain};
 use crate::net::text::{output, why};
 use crate::queue::job::Kind;
@@ -59,30 +59,35 @@ async fn execute(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
         Command::Log { from, limit } => render_log(ctx, from, limit).await,
         Command::Status => {
             let owned = Arc::clone(ctx);
-            from_local_view(ctx, move |look| Ok(render_status(&owned, look))).await
+            render_from_local_view(ctx, move |look| Ok(render_status(&owned, look))).await
         }
         Command::Raft => {
             let owned = Arc::clone(ctx);
-            from_local_view(ctx, move |look| Ok(render_raft(&owned, look))).await
+            render_from_local_view(ctx, move |look| Ok(render_raft(&owned, look))).await
         }
-        Command::Nodes => from_local_view(ctx, move |look| Ok(render_nodes(look))).await,
+        Command::Nodes => render_from_local_view(ctx, move |look| Ok(render_nodes(look))).await,
         Command::Jobs { queue, status, limit } => {
-            from_local_view(ctx, move |look| Ok(render_jobs(look, queue, status, limit))).await
+            render_from_local_view(ctx, move |look| Ok(render_jobs(look, queue, status, limit)))
+                .await
         }
-        Command::Job(id) => from_local_view(ctx, move |look| render_job(look, id)).await,
-        Command::Why(id) => from_local_view(ctx, move |look| why::respond(look, id)).await,
-        Command::Output(id) => from_local_view(ctx, move |look| output::respond(look, id)).await,
+        Command::Job(id) => render_from_local_view(ctx, move |look| render_job(look, id)).await,
+        Command::Why(id) => {
+            render_from_local_view(ctx, move |look| why::render_explanation(look, id)).await
+        }
+        Command::Output(id) => {
+            render_from_local_view(ctx, move |look| output::render_job_output(look, id)).await
+        }
         Command::Dead { limit } => {
-            from_local_view(ctx, move |look| Ok(render_dead_jobs(look, limit))).await
+            render_from_local_view(ctx, move |look| Ok(render_dead_jobs(look, limit))).await
         }
         Command::Workers { limit } => {
-            from_local_view(ctx, move |look| Ok(render_workers(look, limit))).await
+            render_from_local_view(ctx, move |look| Ok(render_workers(look, limit))).await
         }
         Command::Queues { limit } => {
-            from_local_view(ctx, move |look| Ok(render_queues(look, limit))).await
+            render_from_local_view(ctx, move |look| Ok(render_queues(look, limit))).await
         }
         Command::Cron { limit } => {
-            from_local_view(ctx, move |look| Ok(render_crons(look, limit))).await
+            render_from_local_view(ctx, move |look| Ok(render_crons(look, limit))).await
         }
         // The session handles these itself.
         Command::Auth(_) | Command::Shell | Command::Quit => Ok(String::new()),
@@ -91,15 +96,15 @@ async fn execute(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
 
 /// Builds a response on a blocking thread. Building a table may scan every job. Dropping the last
 /// reference to an old queue image is also slow.
-async fn from_local_view(
+async fn render_from_local_view(
     ctx: &Ctx,
     make: impl FnOnce(&Look) -> TextResponse + Send + 'static,
 ) -> TextResponse {
-    let look = local_view(ctx).await?;
+    let look = fetch_local_replica_state(ctx).await?;
     spawn_blocking(move || make(&look)).await
 }
 
-async fn send_to_raft(ctx: &Ctx, make: impl FnOnce(ReplyTo) -> Ask) -> Result<Answer, String> {
+async fn call_raft_thread(ctx: &Ctx, make: impl FnOnce(ReplyTo) -> Ask) -> Result<Answer, String> {
     let (session, answers) = channel::bounded(1);
     if ctx.shared.inbox.ask(make(ReplyTo::by(session, 0))).is_err() {
         return Err(
@@ -116,8 +121,8 @@ async fn send_to_raft(ctx: &Ctx, make: impl FnOnce(ReplyTo) -> Ask) -> Result<An
     }
 }
 
-async fn local_view(ctx: &Ctx) -> Result<Look, String> {
-    match send_to_raft(ctx, |reply| Ask::Look { reply }).await? {
+async fn fetch_local_replica_state(ctx: &Ctx) -> Result<Look, String> {
+    match call_raft_thread(ctx, |reply| Ask::Look { reply }).await? {
         Answer::Look(look) => Ok(*look),
         Answer::Reply(Reply::Refused(refusal)) => Err(format_rejection(&refusal)),
         Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => {
@@ -188,7 +193,7 @@ fn role_name(look: &Look) -> &'static str {
     }
 }
 
-fn format_option<T: ToString>(value: Option<T>) -> String {
+fn format_or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
@@ -208,12 +213,12 @@ fn render_status(ctx: &Ctx, look: &Look) -> String {
             ("cluster", cluster.cluster_id.to_string()),
             ("role", role_name(look).into()),
             ("term", raft.term.to_string()),
-            ("leader", format_option(cluster.leader)),
+            ("leader", format_or_dash(cluster.leader)),
             ("ready", http::readiness(&ctx.shared).is_ok().to_string()),
             ("stopping", view.stopping.to_string()),
             ("health", health),
             ("nodes", cluster.nodes.len().to_string()),
-            ("nodes_alive", format_option(alive)),
+            ("nodes_alive", format_or_dash(alive)),
             ("commit_index", raft.commit_index.to_string()),
             ("applied_index", look.machine.applied_index().to_string()),
             ("last_index", raft.last_index.to_string()),
@@ -284,8 +289,8 @@ fn render_raft(ctx: &Ctx, look: &Look) -> String {
         + &pairs(&[
             ("role", role_name(look).into()),
             ("term", raft.term.to_string()),
-            ("voted_for", format_option(raft.vote)),
-            ("leader", format_option(raft.leader)),
+            ("voted_for", format_or_dash(raft.vote)),
+            ("leader", format_or_dash(raft.leader)),
             ("commit_index", raft.commit_index.to_string()),
             ("applied_index", raft.applied_index.to_string()),
             ("durable_index", raft.durable_index.to_string()),
@@ -302,7 +307,7 @@ fn render_raft(ctx: &Ctx, look: &Look) -> String {
             ("snapshots_received", metrics.snapshots_received.value().to_string()),
             ("uncommitted_entries", raft.uncommitted_entries.to_string()),
             ("uncommitted_bytes", raft.uncommitted_bytes.to_string()),
-            ("transferring_to", format_option(raft.transferring)),
+            ("transferring_to", format_or_dash(raft.transferring)),
             ("waiting", look.waiting.to_string()),
             ("refused_messages", raft.refused_messages.to_string()),
             ("longest_turn_us", metrics.turns.micros_max().to_string()),
@@ -355,8 +360,8 @@ fn render_jobs(
             job.queue.to_string(),
             job.status.as_str().into(),
             job.attempt.to_string(),
-            format_option(job.worker.as_ref()),
-            format_option(job.exit_code),
+            format_or_dash(job.worker.as_ref()),
+            format_or_dash(job.exit_code),
             format_age(look, job.created_ms),
         ]);
     }
@@ -374,7 +379,7 @@ const OPTIONS_ALWAYS_SHOWN: [&str; 6] =
     ["priority", "tags", "unique", "ttl_ms", "timeout_ms", "retries"];
 
 fn render_job(look: &Look, id: JobId) -> TextResponse {
-    let Some(kept) = look.machine.job(id) else { return Err(not_found_locally(look, id)) };
+    let Some(kept) = look.machine.job(id) else { return Err(job_not_found_message(look, id)) };
     let job = kept.view_here(true);
     let body = match kept.kind {
         Kind::Command => ("command", plain(&kept.preview(usize::MAX), COMMAND_CHARS_MAX)),
@@ -386,21 +391,24 @@ fn render_job(look: &Look, id: JobId) -> TextResponse {
         ("queue", job.queue.to_string()),
         ("status", job.status.as_str().into()),
         ("priority", options.priority.to_string()),
-        ("tags", format_option((!options.tags.is_empty()).then(|| options.tags.joined()))),
-        ("unique", format_option(options.unique.as_ref())),
-        ("held_ms", format_option(job.held_ms)),
-        ("ttl_ms", format_option(options.ttl_ms)),
-        ("timeout_ms", format_option(options.timeout_ms)),
+        (
+            "tags",
+            format_or_dash((!options.tags.is_empty()).then(|| options.tags.to_comma_separated())),
+        ),
+        ("unique", format_or_dash(options.unique.as_ref())),
+        ("held_ms", format_or_dash(job.held_ms)),
+        ("ttl_ms", format_or_dash(options.ttl_ms)),
+        ("timeout_ms", format_or_dash(options.timeout_ms)),
         ("retries", options.retries.to_string()),
         ("attempt", job.attempt.to_string()),
-        ("worker", format_option(job.worker.as_ref())),
-        ("fence", format_option(job.fence)),
-        ("progress", format_option(job.progress.as_ref().map(Progress::in_words))),
-        ("exit_code", format_option(job.exit_code)),
-        ("error", format_option(job.error.as_ref())),
+        ("worker", format_or_dash(job.worker.as_ref())),
+        ("fence", format_or_dash(job.fence)),
+        ("progress", format_or_dash(job.progress.as_ref().map(Progress::in_words))),
+        ("exit_code", format_or_dash(job.exit_code)),
+        ("error", format_or_dash(job.error.as_ref())),
         ("created_ms", job.created_ms.to_string()),
-        ("started_ms", format_option(job.started_ms)),
-        ("finished_ms", format_option(job.finished_ms)),
+        ("started_ms", format_or_dash(job.started_ms)),
+        ("finished_ms", format_or_dash(job.finished_ms)),
         body,
         (
             "output_bytes",
@@ -413,7 +421,7 @@ fn render_job(look: &Look, id: JobId) -> TextResponse {
         .filter(|(name, differs, _)| *differs && !OPTIONS_ALWAYS_SHOWN.contains(name));
     lines.extend(others.map(|(name, _, value)| (name, value.to_string())));
     lines.extend(kept.owner().map(|owner| ("owner", owner.to_string())));
-    if let Some((name, is_sleep)) = kept.awaited_signal() {
+    if let Some((name, is_sleep)) = kept.awaited_signal_or_sleep() {
         lines.push((if is_sleep { "sleeping" } else { "waiting_for" }, name.into()));
     }
     let mut text = local_view_header(look) + &pairs(&lines);
@@ -431,10 +439,10 @@ fn format_attempts(job: &JobView) -> String {
     for past in &job.past {
         table.row(vec![
             past.attempt.to_string(),
-            format_option(past.worker.as_ref()),
+            format_or_dash(past.worker.as_ref()),
             past.started_ms.to_string(),
             past.ended_ms.to_string(),
-            format_option(past.exit_code),
+            format_or_dash(past.exit_code),
             past.error.clone(),
         ]);
     }
@@ -470,9 +478,9 @@ fn render_dead_jobs(look: &Look, limit: usize) -> String {
             job.id.to_string(),
             job.queue.to_string(),
             job.attempt.to_string(),
-            format_option(job.exit_code),
+            format_or_dash(job.exit_code),
             format_age(look, *failed),
-            format_option(job.error.as_ref()),
+            format_or_dash(job.error.as_ref()),
         ]);
     }
     let total = look.machine.counts().failed;
@@ -497,7 +505,7 @@ fn render_workers(look: &Look, limit: usize) -> String {
         Table::new(&["WORKER", "STATE", "RUNNING", "SLOTS", "SERVES", "TAGS", "REGISTERED"]);
     for worker in look.machine.workers().take(limit) {
         let serves = match &worker.serves {
-            Serves::Commands => look.machine.worker_job_selection(&worker.id).to_string(),
+            Serves::Commands => look.machine.worker_job_filter(&worker.id).to_string(),
             Serves::Payloads(queues) => {
                 let names: Vec<&str> = queues.iter().map(QueueName::as_str).collect();
                 names.join(",")
@@ -509,7 +517,7 @@ fn render_workers(look: &Look, limit: usize) -> String {
             look.machine.occupied_slots(worker).to_string(),
             worker.slots.to_string(),
             serves,
-            format_option((!worker.tags.is_empty()).then(|| worker.tags.joined())),
+            format_or_dash((!worker.tags.is_empty()).then(|| worker.tags.to_comma_separated())),
             format_age(look, worker.registered_ms),
         ]);
     }
@@ -557,7 +565,7 @@ fn render_queues(look: &Look, limit: usize) -> String {
 fn render_crons(look: &Look, limit: usize) -> String {
     let mut table =
         Table::new(&["CRON", "SPEC", "ZONE", "QUEUE", "NEXT_MS", "LAST_MS", "FIRED", "NOTE"]);
-    let ms = |at: Option<Millis>| format_option(at.map(|at| at.to_string()));
+    let ms = |at: Option<Millis>| format_or_dash(at.map(|at| at.to_string()));
     let crons = look.machine.crons();
     for cron in crons.after(None).take(limit) {
         let view = look.machine.cron_view(cron, false);
@@ -582,14 +590,14 @@ async fn render_log(ctx: &Arc<Ctx>, from: Option<Index>, limit: usize) -> TextRe
     let from = match from {
         Some(from) => from,
         None => {
-            let last = local_view(ctx).await?.raft.last_index;
+            let last = fetch_local_replica_state(ctx).await?.raft.last_index;
             Index((last.0 + 1).saturating_sub(u64::from(count)).max(1))
         }
     };
     let arrived = (ctx.shared.clock)();
     let request = Request::ListLog { from, limit: count };
-    match send_to_raft(ctx, |reply| Ask::Request { request, reply, arrived }).await? {
-        Answer::Reply(Reply::Log(lines)) => Ok(log_table(&lines)),
+    match call_raft_thread(ctx, |reply| Ask::Request { request, reply, arrived }).await? {
+        Answer::Reply(Reply::Log(lines)) => Ok(render_log_table(&lines)),
         Answer::Reply(Reply::Refused(refusal)) => Err(format_rejection(&refusal)),
         Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } | Answer::Look(_) => {
             Err("INTERNAL expected log entries".into())
@@ -597,7 +605,7 @@ async fn render_log(ctx: &Arc<Ctx>, from: Option<Index>, limit: usize) -> TextRe
     }
 }
 
-fn log_table(lines: &[LogLine]) -> String {
+fn render_log_table(lines: &[LogLine]) -> String {
     let mut table = Table::new(&["INDEX", "TERM", "KIND", "BYTES", "TIME_MS", "SUMMARY"]);
     for line in lines {
         table.row(vec![

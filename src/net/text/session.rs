@@ -69,12 +69,12 @@ enum Protocol {
 /// Serves a text or HTTP connection. If `is_reserved` is true, the node is full and HTTP is limited
 /// to the monitoring endpoints.
 pub async fn serve(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
-    serve_from_epoch(ctx, stream, StallEpoch::current(), false, is_reserved).await;
+    serve_connection(ctx, stream, StallEpoch::current(), false, is_reserved).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch. `is_typed` means that a
 /// person is typing at a terminal.
-pub(in crate::net) async fn serve_from_epoch(
+pub(in crate::net) async fn serve_connection(
     ctx: &Arc<Ctx>,
     stream: Stream,
     since: StallEpoch,
@@ -85,12 +85,12 @@ pub(in crate::net) async fn serve_from_epoch(
     let place = ctx.text.take();
     let spoken = match place {
         Some(_) => dialogue.run().await,
-        None => dialogue.reject(TOO_MANY_CONNECTIONS, ctx.config.patience.linger).await,
+        None => dialogue.reject_unless_http(TOO_MANY_CONNECTIONS, ctx.config.patience.linger).await,
     };
-    if let Some(first) = log_error_or_take_http_bytes(spoken) {
+    if let Some(first) = received_bytes_if_http(spoken) {
         drop(place);
         let TextSession { stream, epoch, caller, .. } = dialogue;
-        http::serve_from_epoch(ctx, stream, epoch, caller, first, is_reserved).await;
+        http::serve_connection(ctx, stream, epoch, caller, first, is_reserved).await;
     }
 }
 
@@ -98,14 +98,14 @@ pub(in crate::net) async fn serve_from_epoch(
 /// line, and as long again for the client to close.
 pub async fn refuse(ctx: &Arc<Ctx>, stream: Stream, why: &str, patience: Duration) {
     let mut dialogue = TextSession::new(ctx, stream, StallEpoch::current());
-    if log_error_or_take_http_bytes(dialogue.reject(why, patience).await).is_some() {
+    if received_bytes_if_http(dialogue.reject_unless_http(why, patience).await).is_some() {
         ctx.metrics().connections_refused.raise();
         http::refuse(ctx, dialogue.stream, "503 Service Unavailable", why).await;
     }
 }
 
 /// Logs any error. For an HTTP connection, returns the bytes read so far.
-fn log_error_or_take_http_bytes(ended: io::Result<Protocol>) -> Option<Vec<u8>> {
+fn received_bytes_if_http(ended: io::Result<Protocol>) -> Option<Vec<u8>> {
     match ended {
         Ok(Protocol::Http(first)) => Some(first),
         Ok(Protocol::Text) => None,
@@ -135,8 +135,8 @@ impl<'a> TextSession<'a> {
         }
     }
 
-    async fn reject(&mut self, why: &str, patience: Duration) -> io::Result<Protocol> {
-        match within(patience, self.first_line()).await {
+    async fn reject_unless_http(&mut self, why: &str, patience: Duration) -> io::Result<Protocol> {
+        match within(patience, self.read_first_line()).await {
             Ok(Incoming::Http) => return Ok(Protocol::Http(std::mem::take(&mut self.received))),
             Ok(Incoming::Line(_)) | Err(_) => {}
         }
@@ -182,7 +182,7 @@ impl<'a> TextSession<'a> {
             return Ok(Flow::Close);
         };
         if text.is_empty() {
-            self.prompt().await?;
+            self.write_prompt().await?;
             return Ok(Flow::Continue);
         }
         self.lines += 1;
@@ -194,11 +194,11 @@ impl<'a> TextSession<'a> {
         }
         let command = command::parse(&text);
         if let Ok(command) = &command
-            && let Err(refusal) = self.authorize(command).await
+            && let Err(refusal) = self.authorize_or_store_token(command).await
         {
             self.write_text(&format!("ERR {} {}\n", refusal.code.as_str(), refusal.message))
                 .await?;
-            self.prompt().await?;
+            self.write_prompt().await?;
             return Ok(Flow::Continue);
         }
         let answer = match command {
@@ -212,14 +212,14 @@ impl<'a> TextSession<'a> {
             Err(fault) => format!("ERR INVALID_ARGUMENT {fault}\n"),
         };
         self.write_text(&answer).await?;
-        self.prompt().await?;
+        self.write_prompt().await?;
         Ok(if self.lines < LINES_MAX { Flow::Continue } else { Flow::Close })
     }
 
     /// Decides whether to serve a command. Most commands reveal data from all queues.
-    async fn authorize(&mut self, command: &Command) -> Result<(), Refusal> {
+    async fn authorize_or_store_token(&mut self, command: &Command) -> Result<(), Refusal> {
         if !matches!(command, Command::Quit) {
-            self.epoch.check()?;
+            self.epoch.ensure_no_stall_since()?;
         }
         let token =
             if let Command::Auth(token) = command { Some(token) } else { self.token.as_ref() };
@@ -235,7 +235,7 @@ impl<'a> TextSession<'a> {
         rights::check(&pass, &Request::ListWorkers)
     }
 
-    async fn prompt(&mut self) -> io::Result<()> {
+    async fn write_prompt(&mut self) -> io::Result<()> {
         if !self.is_shell {
             return Ok(());
         }
@@ -268,12 +268,12 @@ impl<'a> TextSession<'a> {
         // `pause` limits the wait for a line's first byte, and `line` limits the wait for the rest.
         // A terminal sends whole lines, so a partial line can time out sooner and free its slot.
         let line = if is_interactive { patience.frame } else { patience.first_byte };
-        if self.received.is_empty() && !self.is_eof && !self.read_with_timeout(pause).await? {
+        if self.received.is_empty() && !self.is_eof && !self.wait_for_buffered_input(pause).await? {
             return Ok(Incoming::Line(Next::Nothing));
         }
         let next = async {
             match self.lines {
-                0 => self.first_line().await,
+                0 => self.read_first_line().await,
                 _ => self.read_whole_line().await.map(Incoming::Line),
             }
         };
@@ -287,7 +287,7 @@ impl<'a> TextSession<'a> {
 
     /// Waits for the first line. Returns early for an HTTP request, whose first line may exceed the
     /// line limit.
-    async fn first_line(&mut self) -> io::Result<Incoming> {
+    async fn read_first_line(&mut self) -> io::Result<Incoming> {
         loop {
             if protocol_detection::begins_http(&self.received) {
                 return Ok(Incoming::Http);
@@ -302,7 +302,7 @@ impl<'a> TextSession<'a> {
                 self.received.extend(rest);
                 return Ok(Incoming::Http);
             }
-            self.read().await?;
+            self.fill_buffer().await?;
         }
     }
 
@@ -311,22 +311,22 @@ impl<'a> TextSession<'a> {
             if let Some(next) = lines::cut(&mut self.received, self.is_eof) {
                 return Ok(next);
             }
-            self.read().await?;
+            self.fill_buffer().await?;
         }
     }
 
     /// Reads with a timeout, and returns whether any input is buffered.
-    async fn read_with_timeout(&mut self, pause: Duration) -> io::Result<bool> {
-        match async_std::future::timeout(pause, self.read()).await {
+    async fn wait_for_buffered_input(&mut self, pause: Duration) -> io::Result<bool> {
+        match async_std::future::timeout(pause, self.fill_buffer()).await {
             Ok(read) => read.map(|()| !self.received.is_empty()),
             Err(_) => Ok(false),
         }
     }
 
-    async fn read(&mut self) -> io::Result<()> {
+    async fn fill_buffer(&mut self) -> io::Result<()> {
         let mut chunk = [0; 2048];
         let count = poll_fn(|cx| {
-            let read_in = self.arrivals.begin_read(cx);
+            let read_in = self.arrivals.epoch_before_read(cx);
             let read = Pin::new(&mut self.stream).poll_read(cx, &mut chunk);
             if read.is_pending() && self.received.is_empty() {
                 self.arrivals.record_empty_read(read_in);

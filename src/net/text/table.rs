@@ -1,6 +1,6 @@
 //! Formats aligned tables and `key=value` lines in plain ASCII.
 
-use crate::jobs::terminal::is_control;
+use crate::jobs::terminal::is_control_or_bidi_char;
 
 /// Maximum characters per cell. Longer text is truncated and marked.
 const CELL_CHARS_MAX: usize = 64;
@@ -46,10 +46,10 @@ impl Table {
 /// Formats one `key=value` line per pair. A value with a space is quoted.
 #[must_use]
 pub fn pairs(pairs: &[(&str, String)]) -> String {
-    pairs.iter().map(|(key, value)| format!("{key}={}\n", quoted(value))).collect()
+    pairs.iter().map(|(key, value)| format!("{key}={}\n", quote_if_needed(value))).collect()
 }
 
-fn quoted(value: &str) -> String {
+fn quote_if_needed(value: &str) -> String {
     let value = plain(value, usize::MAX);
     if value.contains([' ', '"']) { format!("\"{}\"", value.replace('"', "'")) } else { value }
 }
@@ -57,8 +57,11 @@ fn quoted(value: &str) -> String {
 /// Makes text safe for a terminal: replaces control characters with dots, and truncates.
 #[must_use]
 pub fn plain(text: &str, chars_max: usize) -> String {
-    let shown: String =
-        text.chars().take(chars_max).map(|c| if is_control(c) { '.' } else { c }).collect();
+    let shown: String = text
+        .chars()
+        .take(chars_max)
+        .map(|c| if is_control_or_bidi_char(c) { '.' } else { c })
+        .collect();
     if text.chars().nth(chars_max).is_some() { format!("{shown}~") } else { shown }
 }
 

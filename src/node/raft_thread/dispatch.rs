@@ -12,13 +12,13 @@ use crate::replica::input::Output;
 use crate::replica::view::{Notice, View};
 
 impl RaftThread {
-    pub(super) fn dispatch(&self, state: &mut LoopState, output: Output<ReplyTo>) {
+    pub(super) fn dispatch_output(&self, state: &mut LoopState, output: Output<ReplyTo>) {
         state.has_work = output.again;
         if let Some(view) = &output.view {
             self.shared.auth.publish_members(&view.configuration);
         }
-        if let Some((tokens, freshness)) = state.credentials.poll(&self.replica) {
-            self.shared.auth.publish_with_freshness(tokens, freshness);
+        if let Some((tokens, freshness)) = state.credentials.poll_token_changes(&self.replica) {
+            self.shared.auth.publish_token_set(tokens, freshness);
         }
         if let Some(batch) = output.persist {
             self.storage.persist(batch);
@@ -29,7 +29,7 @@ impl RaftThread {
                 state.announced_term = view.term;
                 notices.push(Notice::Leader);
             }
-            if state.log_leader_change(&view) {
+            if state.detect_and_log_leader_change(&view) {
                 self.shared.leaders.note(clock::wall(), &view);
             }
             self.shared.view.set(view);
@@ -37,7 +37,7 @@ impl RaftThread {
         }
         for (to, message) in output.send {
             let is_sent = match self.replica.raft().should_use_control_link(to, &message.message) {
-                true => self.net.send_urgent(to, message),
+                true => self.net.send_preferring_control_link(to, message),
                 false => self.net.send(to, message),
             };
             if !is_sent {
@@ -47,7 +47,7 @@ impl RaftThread {
         for read in output.read_log {
             // Applied entries are read only for peers and clients, so a failed read is not fatal.
             let is_optional = read.from <= self.replica.machine().applied_index();
-            self.storage.read_entries(read, is_optional);
+            self.storage.request_log_read(read, is_optional);
         }
         if let Some((meta, machine)) = output.write_snapshot {
             // The thread that writes the snapshot also drops this copy of the state machine.
@@ -74,7 +74,11 @@ impl RaftThread {
             }
         }
         for mut notice in notices {
-            command_credentials::attach(&mut notice, &self.shared.auth, self.net.local_addr());
+            command_credentials::add_credentials_to_assignments(
+                &mut notice,
+                &self.shared.auth,
+                self.net.local_addr(),
+            );
             state.has_gap &= !matches!(notice, Notice::Held { .. });
             if let Some(notices) = self.notices.as_ref().filter(|_| !state.has_gap)
                 && notices.try_send(notice).is_err()
@@ -92,21 +96,21 @@ impl RaftThread {
     }
 
     /// Passes on what the replica's periodic health check has requested.
-    pub(super) fn dispatch_maintenance(&mut self) {
+    pub(super) fn dispatch_health_check_output(&mut self) {
         if self.shared.inbox.take_new_link_flag() {
-            self.replica.report_condition();
+            self.replica.prepare_own_condition_report();
         }
-        if let Some(condition) = self.replica.take_condition_report() {
+        if let Some(condition) = self.replica.take_outgoing_health_report() {
             if let Some((files, room)) = self.output_files.as_ref().zip(condition.disk) {
                 files.set_min_free_bytes(room.snapshot_bytes.saturating_add(room.reserve_bytes));
             }
-            self.net.report_condition(condition);
+            self.net.broadcast_health_report(condition);
         }
-        if let Some(Cleanup { up_to, closes_sent_files }) = self.replica.take_cleanup() {
-            self.storage.reclaim_disk_space(up_to, closes_sent_files);
+        if let Some(Cleanup { up_to, closes_sent_files }) = self.replica.take_cleanup_request() {
+            self.storage.request_disk_cleanup(up_to, closes_sent_files);
         }
-        self.shared.view.commit_stall_ms.set(self.replica.commit_stall_ms().unwrap_or(0));
-        self.shared.auth.set_clock_error(self.replica.own_clock_error_ms());
+        self.shared.view.commit_stall_ms.set(self.replica.commit_wait_ms_if_stalled().unwrap_or(0));
+        self.shared.auth.set_clock_skew(self.replica.own_clock_error_ms());
     }
 
     fn publish_metrics(&self) {
@@ -116,7 +120,7 @@ impl RaftThread {
         let is_disk_short = self.replica.is_disk_short();
         metrics.disk_is_short.set(u64::from(is_disk_short));
         if self.replica.is_short() || is_disk_short {
-            self.net.report_shortage();
+            self.net.start_shortage_reports();
         }
         metrics.stored_bytes.set(self.replica.machine().stored_bytes());
         metrics.stale_reports.set(self.replica.stale_reports());
@@ -133,7 +137,7 @@ impl RaftThread {
 
 impl LoopState {
     /// Logs a leader change, and returns whether there was one.
-    fn log_leader_change(&mut self, view: &View) -> bool {
+    fn detect_and_log_leader_change(&mut self, view: &View) -> bool {
         let leader = view.leader.as_ref().map(|leader| leader.id);
         if std::mem::replace(&mut self.logged_leader, leader) == leader {
             return false;

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::net::inbox::{Outlets, ReplyTo};
 use crate::net::server::Net;
 use crate::net::shared::Shared;
-use crate::node::fatal_errors::{Stop, spawn};
+use crate::node::fatal_errors::{Stop, spawn_essential_thread};
 use crate::node::memory::ResourceSample;
 use crate::node::raft_thread::stopwatch::Stopwatch;
 use crate::node::repair::Repairs;
@@ -65,35 +65,35 @@ impl RaftThread {
     /// Runs until `Control::Quit`. After an error, such as a disk failure, the node must exit.
     pub(super) fn run(mut self) -> Result<(), Stop> {
         let (discard, discarded) = bounded::<Machine>(DISCARDS_MAX);
-        spawn("discard", move || discarded.iter().for_each(drop))?;
+        spawn_essential_thread("discard", move || discarded.iter().for_each(drop))?;
         let mut state = LoopState::new(discard);
         self.register_waker();
-        while let Some(inputs) = self.receive(&mut state)? {
+        while let Some(inputs) = self.receive_inputs(&mut state)? {
             let stopwatch = Stopwatch::start();
-            let output = self.step(inputs)?;
-            self.dispatch(&mut state, output);
-            self.dispatch_maintenance();
-            stopwatch.record(&self.shared.metrics, clock::ticks());
+            let output = self.step_replica(inputs)?;
+            self.dispatch_output(&mut state, output);
+            self.dispatch_health_check_output();
+            stopwatch.record_elapsed(&self.shared.metrics, clock::ticks());
         }
         Ok(())
     }
 
     /// Runs one turn of the replica. Fails if the node can neither apply nor heal its log.
-    fn step(&mut self, inputs: Vec<Input<ReplyTo>>) -> Result<Output<ReplyTo>, Stop> {
+    fn step_replica(&mut self, inputs: Vec<Input<ReplyTo>>) -> Result<Output<ReplyTo>, Stop> {
         let replica = &mut self.replica;
-        self.repairs.synchronize(replica);
+        self.repairs.exchange_state_with_replica(replica);
         if self.storage.take_snapshot_no_space_flag() {
             replica.on_snapshot_no_space();
         }
         if let Some(leader) = replica.raft().leader().filter(|id| *id != replica.raft().id())
             && let Some(at) = self.net.last_partial_message_time(leader)
         {
-            replica.record_partial_arrival(leader, at);
+            replica.count_partial_message_as_contact(leader, at);
         }
         let leader_totals = replica.raft().own_term_applied().then(|| replica.machine().totals());
         let output = replica.turn(Turn { now: clock::ticks(), wall: clock::wall() }, inputs);
         for (from, dir, condition) in receive::drain_channel(&self.outlets.conditions) {
-            replica.receive_condition(from, dir, condition);
+            replica.record_peer_condition(from, dir, condition);
         }
         if let Some(before) = leader_totals {
             self.shared.metrics.count_led(before, replica.machine().totals());

@@ -49,9 +49,9 @@ impl RaftThread {
 
     /// Waits for input or the replica's next timer. Then drains the channels in priority order,
     /// each up to its limit. Returns `None` after `Control::Quit`.
-    pub(super) fn receive(&mut self, state: &mut LoopState) -> Result<Option<Inputs>, Stop> {
+    pub(super) fn receive_inputs(&mut self, state: &mut LoopState) -> Result<Option<Inputs>, Stop> {
         let (outlets, wake_for) = (&self.outlets, self.wake_policy());
-        let deadline = self.replica.wake_at();
+        let deadline = self.replica.next_wake_time();
         outlets.call_for(wake_for);
         while !state.has_work && !self.has_input() && clock::ticks() < deadline {
             thread::park_timeout(clock::time_until(deadline));
@@ -65,10 +65,11 @@ impl RaftThread {
         self.receive_resource_sample(state, &mut inputs)?;
         let outlets = &self.outlets;
         let messages = drain_channel(&outlets.peers).take(PEER_MESSAGES_PER_TURN);
-        inputs
-            .extend(drain_channel(&outlets.events).chain(messages).map(|it| state.peer_input(it)));
+        inputs.extend(
+            drain_channel(&outlets.events).chain(messages).map(|it| state.peer_event_to_input(it)),
+        );
         let reads = drain_channel(&outlets.reads).take(REQUESTS_PER_TURN);
-        inputs.extend(reads.map(|ask| state.request_input(ask)));
+        inputs.extend(reads.map(|ask| state.request_to_input(ask)));
         if ends_batch || wake_for != Calls::Many {
             self.receive_write_requests(state, &mut inputs);
         }
@@ -108,7 +109,7 @@ impl RaftThread {
         let mut inputs = Vec::new();
         loop {
             match self.storage_events.try_recv() {
-                Ok(event) => inputs.push(self.storage_input(event)?),
+                Ok(event) => inputs.push(self.storage_event_to_input(event)?),
                 Err(TryRecvError::Empty) => return Ok(inputs),
                 Err(TryRecvError::Disconnected) => {
                     return Err(Stop::Fault("the storage thread exited".into()));
@@ -117,7 +118,7 @@ impl RaftThread {
         }
     }
 
-    fn storage_input(&self, event: Event) -> Result<Input<ReplyTo>, Stop> {
+    fn storage_event_to_input(&self, event: Event) -> Result<Input<ReplyTo>, Stop> {
         Ok(match event {
             Event::Failed { what } => return Err(Stop::Fault(what)),
             Event::Persisted { seq, sync } => {
@@ -173,7 +174,7 @@ impl RaftThread {
     /// go into the next turn.
     fn receive_write_requests(&self, state: &mut LoopState, inputs: &mut Inputs) {
         let outlets = &self.outlets;
-        let mut add = |ask| inputs.push(state.request_input(ask));
+        let mut add = |ask| inputs.push(state.request_to_input(ask));
         drain_channel(&outlets.reports).take(REQUESTS_PER_TURN).for_each(&mut add);
         if !self.replica.takes_proposals() {
             return;
@@ -193,7 +194,7 @@ impl RaftThread {
 }
 
 impl LoopState {
-    fn peer_input(&mut self, event: PeerEvent) -> Input<ReplyTo> {
+    fn peer_event_to_input(&mut self, event: PeerEvent) -> Input<ReplyTo> {
         match event {
             PeerEvent::Message { from, dir, message } => Input::Peer { from, dir, message },
             PeerEvent::Met { who, met } => Input::Met { who, met },
@@ -213,7 +214,7 @@ impl LoopState {
         }
     }
 
-    fn request_input(&mut self, ask: Ask) -> Input<ReplyTo> {
+    fn request_to_input(&mut self, ask: Ask) -> Input<ReplyTo> {
         match ask {
             Ask::Request { request, reply, arrived } => {
                 Input::Request { request, waiter: reply, arrived }

@@ -41,7 +41,7 @@ impl Stopwatch {
         Self { started_at: at, cpu_before: reading.cpu }
     }
 
-    pub(super) fn record(self, metrics: &Metrics, now: Ticks) {
+    pub(super) fn record_elapsed(self, metrics: &Metrics, now: Ticks) {
         let took = clock::monotonic().saturating_sub(self.started_at);
         let worked = match took > Duration::from_micros(metrics.turn_cpu_micros_max.value()) {
             true => clock::thread_cpu().saturating_sub(self.cpu_before).min(took),
@@ -66,7 +66,7 @@ mod tests {
     fn max_cpu_time_after_turn(metrics: &Metrics, turn: impl FnOnce()) -> Duration {
         let stopwatch = Stopwatch::start();
         turn();
-        stopwatch.record(metrics, Ticks(0));
+        stopwatch.record_elapsed(metrics, Ticks(0));
         Duration::from_micros(metrics.turn_cpu_micros_max.value())
     }
 

@@ -73,14 +73,14 @@ impl Machine {
 
     /// Remembers the output of a report that has just finished a cron's job. Does nothing after any
     /// other report.
-    pub(super) fn record_cron_output(&mut self, id: JobId, output: Bytes) {
+    pub(super) fn set_output_of_ended_cron_job(&mut self, id: JobId, output: Bytes) {
         if let Some(ended) = self.ended_cron_jobs.last_mut().filter(|ended| ended.id == id) {
             ended.output = Some(output);
         }
     }
 
     /// Submits a cron's job for a slot, or for the time of a trigger.
-    pub(super) fn submit_for_cron(
+    pub(super) fn submit_cron_job(
         &mut self,
         cron: &Cron,
         id: JobId,
@@ -110,14 +110,14 @@ impl Machine {
             if origin.failed_job.is_some() {
                 if has_health && job.status != Status::Cancelled {
                     let last = &mut cron.lost.health.failure_command;
-                    record_outcome(last, id, job.status, ending.finished_ms, ending.exit_code);
+                    update_last_outcome(last, id, job.status, ending.finished_ms, ending.exit_code);
                     self.crons.put(cron);
                 }
                 continue;
             }
             let lost = &mut cron.lost;
             let earlier_success = lost.last_success_ms();
-            record_outcome(
+            update_last_outcome(
                 &mut lost.last_outcome,
                 id,
                 job.status,
@@ -139,7 +139,7 @@ impl Machine {
                     origin: CronOrigin { failed_job: Some(id), ..CronOrigin::clone(origin) },
                     // As a prerequisite, the failed job is retained for the command to read.
                     after: JobIds::new([id]),
-                    stdin: failure_report(&job, origin, ending, output),
+                    stdin: build_failure_command_stdin(&job, origin, ending, output),
                 };
                 self.submit_failure_command(&mut cron, incident, events);
             }
@@ -148,7 +148,7 @@ impl Machine {
     }
 
     /// Updates a cron's health after a slot, and runs the failure command once per stall.
-    pub(super) fn update_cron_stall_state(
+    pub(super) fn detect_and_report_cron_stall(
         &mut self,
         cron: &mut Cron,
         slot: Millis,
@@ -187,7 +187,7 @@ impl Machine {
         let is_expected = waited_ms < health.usual_ms.saturating_mul(2)
             || awaited_job.is_some_and(|it| {
                 it.status == Status::Running && it.options().timeout_ms.is_some()
-                    || it.awaited_signal().is_some()
+                    || it.awaited_signal_or_sleep().is_some()
             });
         if awaited.is_stalled
             || is_expected
@@ -253,7 +253,7 @@ impl Machine {
             let why = "its on-failure command was rejected: the queue is full or draining";
             cron.last_error = Some(why.into());
             if has_health {
-                record_outcome(
+                update_last_outcome(
                     &mut health.failure_command,
                     id,
                     Status::Failed,
@@ -281,7 +281,7 @@ impl Machine {
 }
 
 /// Replaces the last outcome, and counts consecutive failures.
-fn record_outcome(
+fn update_last_outcome(
     last: &mut Option<CronOutcome>,
     job: JobId,
     status: Status,
@@ -299,7 +299,12 @@ fn record_outcome(
 
 /// Builds the failure command's stdin: a summary, an empty line, and at most the last
 /// [`OUTPUT_BYTES_MAX`] bytes of the failed job's output.
-fn failure_report(failed: &Job, origin: &CronOrigin, ending: &Ending, output: &[u8]) -> Bytes {
+fn build_failure_command_stdin(
+    failed: &Job,
+    origin: &CronOrigin,
+    ending: &Ending,
+    output: &[u8],
+) -> Bytes {
     let (id, error) = (failed.id, ending.error.as_deref().unwrap_or("no error was reported"));
     let mut text = format!("Job {id} of cron {} failed: {error}\n\n", origin.name).into_bytes();
     let mut omitted = output.len().saturating_sub(OUTPUT_BYTES_MAX);

@@ -122,7 +122,7 @@ impl Machine {
                 return CronChangeOutcome::Changed { next_ms: None };
             }
             CronChange::Trigger(id) => {
-                match self.submit_for_cron(&cron, id, self.applied_wall_time(), events) {
+                match self.submit_cron_job(&cron, id, self.applied_wall_time(), events) {
                     SubmitOutcome::Created => {
                         cron.last_job = Some(id);
                         self.record_cron_firing(&cron, None, Ok(id));
@@ -172,7 +172,7 @@ impl Machine {
         let fired = if cron.submits(slot, self.applied_wall_time()) {
             let is_late = self.applied_wall_time().since(slot) >= ON_TIME_MS;
             cron.made_up = if is_late { cron.made_up + 1 } else { 0 };
-            self.submit_slot(&mut cron, slot, events)
+            self.submit_job_for_cron_slot(&mut cron, slot, events)
         } else {
             cron.skipped += 1;
             Fired::Skipped
@@ -194,16 +194,21 @@ impl Machine {
         };
         self.record_cron_firing(&cron, Some(slot), came_to);
         if self.level >= Level::RESILIENCE {
-            self.update_cron_stall_state(&mut cron, slot, fired, events);
+            self.detect_and_report_cron_stall(&mut cron, slot, fired, events);
         }
         self.crons.put(cron);
         fired
     }
 
     /// Submits a slot's job as an ordinary job, and records the outcome.
-    fn submit_slot(&mut self, cron: &mut Cron, slot: Millis, events: &mut Vec<Event>) -> Fired {
+    fn submit_job_for_cron_slot(
+        &mut self,
+        cron: &mut Cron,
+        slot: Millis,
+        events: &mut Vec<Event>,
+    ) -> Fired {
         let id = cron.job_id(slot);
-        let error = match self.submit_for_cron(cron, id, slot, events) {
+        let error = match self.submit_cron_job(cron, id, slot, events) {
             SubmitOutcome::Created | SubmitOutcome::Known => {
                 (cron.last_job, cron.last_error) = (Some(id), None);
                 cron.fired += 1;

@@ -33,7 +33,7 @@ impl Machine {
                 return left_again == 0;
             }
             let is_first = known.is_empty();
-            let looks = self.estimate_visits(*batch, CYCLE_JOBS_MAX);
+            let looks = self.estimate_cycle_search_visits(*batch, CYCLE_JOBS_MAX);
             known.insert(batch, looks);
             left = left.saturating_sub(looks);
             left == 0 && !is_first
@@ -43,12 +43,12 @@ impl Machine {
     /// Returns how many jobs a cycle search may visit when a member joins this batch.
     #[must_use]
     pub fn looks_to_join(&self, batch: JobId) -> usize {
-        self.estimate_visits(batch, CYCLE_JOBS_MAX)
+        self.estimate_cycle_search_visits(batch, CYCLE_JOBS_MAX)
     }
 
     /// Estimates how many jobs a search from `start` visits, up to `max`. The estimate is an upper
     /// bound, because a job may be counted once per path.
-    pub(super) fn estimate_visits(&self, start: JobId, max: usize) -> usize {
+    pub(super) fn estimate_cycle_search_visits(&self, start: JobId, max: usize) -> usize {
         let (mut to_see, mut looks) = (vec![start], 0);
         while let Some(at) = to_see.pop() {
             let callback = self.job(at).and_then(|job| job.batch()).map(|(callback, _)| callback);

@@ -54,7 +54,7 @@ impl Machine {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
                 Status::Pending | Status::Running => resolved.waits |= 1 << bit,
                 Status::Completed => {}
-                Status::Failed | Status::Cancelled if self.is_stopping(*id) => {
+                Status::Failed | Status::Cancelled if self.has_stopping_attempt(*id) => {
                     resolved.waits |= 1 << bit
                 }
                 Status::Failed | Status::Cancelled => {
@@ -72,7 +72,7 @@ impl Machine {
         if job.status.is_final() || members.released || members.is_done() {
             return Err(SubmitOutcome::Untied(Untied::BatchEnded(callback)));
         }
-        if let Some(fault) = job.next_array_element_error(new) {
+        if let Some(fault) = job.error_unless_next_array_element(new) {
             return Err(SubmitOutcome::Invalid(fault));
         }
         match self.find_cycle(callback, options.after.as_slice(), unfinished) {
@@ -87,7 +87,7 @@ impl Machine {
 
     /// Counts a new job in its batch. If a prerequisite has failed, applies the job's failure
     /// policy.
-    pub(in crate::queue) fn link_prerequisites(
+    pub(in crate::queue) fn join_batch_and_propagate_failure(
         &mut self,
         id: JobId,
         resolved: Prerequisites,
@@ -130,14 +130,14 @@ impl Machine {
 
     /// Schedules the notification of a finished job's dependents. `order` is the job's position
     /// among all finished jobs.
-    pub(in crate::queue) fn schedule_notification(
+    pub(in crate::queue) fn enqueue_notification_and_update_batch(
         &mut self,
         job: JobId,
         status: Status,
         order: u64,
         batch: Option<(JobId, u64)>,
     ) {
-        if self.dependencies.is_awaited(job) && !self.is_stopping(job) {
+        if self.dependencies.has_waiters(job) && !self.has_stopping_attempt(job) {
             let below = self.next_sequence;
             self.dependencies.enqueue_notification(order, Due::Ended { job, status, below });
         }
@@ -153,13 +153,17 @@ impl Machine {
     }
 
     /// Notifies the dependents of a job that finished earlier.
-    pub(in crate::queue) fn notify_dependents(&mut self, job: JobId, status: Status) {
-        if self.dependencies.is_awaited(job) {
-            self.enqueue_due_notification(Due::Ended { job, status, below: self.next_sequence });
+    pub(in crate::queue) fn schedule_dependents_notification(
+        &mut self,
+        job: JobId,
+        status: Status,
+    ) {
+        if self.dependencies.has_waiters(job) {
+            self.enqueue_notification(Due::Ended { job, status, below: self.next_sequence });
         }
     }
 
-    fn enqueue_due_notification(&mut self, due: Due) {
+    fn enqueue_notification(&mut self, due: Due) {
         self.dependencies.enqueue_notification(self.next_finish_order, due);
         self.next_finish_order += 1;
     }
@@ -174,23 +178,26 @@ impl Machine {
     ) {
         let Some((callback, place)) = batch else { return };
         let Some(job) = self.jobs.get(&callback) else { return };
-        if job.sequence >= place || !job.is_counting_members() {
+        if job.sequence >= place || !job.is_callback_counting_members() {
             return;
         }
         self.change_job(callback, |job| job.with_members(count));
         self.mark_stale_inputs(callback);
-        self.schedule_callback_if_done(callback);
+        self.schedule_callback_if_batch_done(callback);
     }
 
     /// Schedules the callback's release if its batch is done.
-    pub(in crate::queue) fn schedule_callback_if_done(&mut self, callback: JobId) {
-        if self.jobs.get(&callback).is_some_and(|job| is_releasable(job)) {
-            self.enqueue_due_notification(Due::Batch(callback));
+    pub(in crate::queue) fn schedule_callback_if_batch_done(&mut self, callback: JobId) {
+        if self.jobs.get(&callback).is_some_and(|job| is_callback_releasable(job)) {
+            self.enqueue_notification(Due::Batch(callback));
         }
     }
 
     /// Processes at most [`DEPENDENTS_PER_ENTRY`] pending notifications.
-    pub(in crate::queue) fn process_notifications(&mut self, events: &mut Vec<Event>) {
+    pub(in crate::queue) fn notify_due_dependents_and_callbacks(
+        &mut self,
+        events: &mut Vec<Event>,
+    ) {
         for _ in 0..DEPENDENTS_PER_ENTRY {
             let Some((order, due)) =
                 self.dependencies.due().next().map(|(order, due)| (order, *due))
@@ -203,7 +210,7 @@ impl Machine {
                 }
                 Due::Batch(callback) => {
                     self.dependencies.remove_notification(order);
-                    self.release_callback(callback, events);
+                    self.release_or_fail_callback(callback, events);
                 }
             }
         }
@@ -228,7 +235,8 @@ impl Machine {
         }
         // The first dependent keeps waiting, so it stays in the index. Continue from the last
         // dependent instead, and use `below` as the cursor.
-        let (place, last) = self.dependencies.last_waiter(job, below).unwrap_or(first);
+        let (place, last) =
+            self.dependencies.last_waiter_below_sequence(job, below).unwrap_or(first);
         if !keeps_waiting(last) {
             return self.notify_dependent(last, job, status, events);
         }
@@ -270,13 +278,13 @@ impl Machine {
         let reason = if self.level >= Level::ORDERING {
             format!("{PREREQUISITE}{other} {ended}{purged}")
         } else {
-            OLD_PREREQUISITE.with([&other]) + ended
+            OLD_PREREQUISITE.format_with([&other]) + ended
         };
-        self.finish_by_policy(id, policy, &reason, events);
+        self.fail_or_cancel_by_policy(id, policy, &reason, events);
     }
 
     /// Fails or cancels a job according to its failure policy.
-    fn finish_by_policy(
+    fn fail_or_cancel_by_policy(
         &mut self,
         id: JobId,
         policy: AfterFailed,
@@ -293,8 +301,10 @@ impl Machine {
 
     /// Releases or fails a finished batch's callback. First checks that the batch is still
     /// finished, because a member may have been retried.
-    fn release_callback(&mut self, callback: JobId, events: &mut Vec<Event>) {
-        let Some(job) = self.jobs.get(&callback).filter(|job| is_releasable(job)) else { return };
+    fn release_or_fail_callback(&mut self, callback: JobId, events: &mut Vec<Event>) {
+        let Some(job) = self.jobs.get(&callback).filter(|job| is_callback_releasable(job)) else {
+            return;
+        };
         let Some(members) = job.members().filter(|_| !self.must_callback_keep_waiting(job)) else {
             return;
         };
@@ -307,11 +317,11 @@ impl Machine {
             let counts_members = self.level >= Level::ORDERING;
             return self.change_job(callback, |job| job.release_callback(counts_members));
         }
-        let mut reason = BATCH_FAILED.with([&bad, &all]);
+        let mut reason = BATCH_FAILED.format_with([&bad, &all]);
         if self.level >= Level::RESILIENCE && job.constraints().has_lost_member {
             reason = purged_input_error(&format!("{reason}, and one of them"), callback);
         }
-        self.finish_by_policy(callback, policy, &reason, events);
+        self.fail_or_cancel_by_policy(callback, policy, &reason, events);
     }
 
     /// Returns whether a callback must keep waiting although all its members have finished. A
@@ -320,13 +330,13 @@ impl Machine {
     pub(in crate::queue) fn must_callback_keep_waiting(&self, callback: &Job) -> bool {
         let has_failures = callback.members().is_some_and(|members| members.ended_badly() > 0);
         has_failures && callback.constraints().awaits_retries
-            || self.stopping_member(callback).is_some()
+            || self.stopping_batch_member(callback).is_some()
     }
 
     /// Releases a retried callback whose members have finished, whatever their results. This is the
     /// rule below [`Level::ORDERING`].
     pub(in crate::queue) fn release_retried_callback(&mut self, callback: JobId) {
-        if self.jobs.get(&callback).is_some_and(|job| is_releasable(job)) {
+        if self.jobs.get(&callback).is_some_and(|job| is_callback_releasable(job)) {
             self.change_job(callback, |job| job.with_members(|members| members.released = true));
         }
     }
@@ -339,7 +349,7 @@ impl Machine {
         if !members.closed {
             members.closed = true;
             self.change_job(callback, |job| job.with_members(|members| members.closed = true));
-            self.schedule_callback_if_done(callback);
+            self.schedule_callback_if_batch_done(callback);
         }
         CloseOutcome::Closed(members)
     }
@@ -350,7 +360,7 @@ impl Machine {
     /// `searches_left` limits the number of large searches for one entry. The limit may hide a
     /// cycle, but no job starts early as a result. The jobs in the cycle stay pending, and `raftq
     /// why` shows what each job is waiting for.
-    pub(in crate::queue) fn cycle_on_retry(
+    pub(in crate::queue) fn find_cycle_on_retry(
         &mut self,
         job: &Job,
         unmet: UnmetPrerequisites,
@@ -365,11 +375,11 @@ impl Machine {
         if through_batch.is_some()
             || self.level < Level::ORDERING
             || waits == 0
-            || !self.dependencies.is_awaited(job.id)
+            || !self.dependencies.has_waiters(job.id)
         {
             return through_batch;
         }
-        if self.estimate_visits(job.id, SMALL_SEARCH_VISITS) >= SMALL_SEARCH_VISITS {
+        if self.estimate_cycle_search_visits(job.id, SMALL_SEARCH_VISITS) >= SMALL_SEARCH_VISITS {
             *searches_left = searches_left.checked_sub(1)?;
         }
         // Allow the retry if the search reaches its limit. Otherwise a job with many dependents
@@ -392,7 +402,7 @@ impl Machine {
 }
 
 /// Returns whether a callback is ready to be released.
-fn is_releasable(job: &Job) -> bool {
+fn is_callback_releasable(job: &Job) -> bool {
     let is_done = |members: &Members| !members.released && members.is_done();
     job.status == Status::Pending && job.members().is_some_and(is_done)
 }

@@ -26,7 +26,7 @@ impl DrainingWorkers {
         self.sum.value()
     }
 
-    pub(in crate::queue) fn set(&mut self, worker: &WorkerId, is_draining: bool) {
+    pub(in crate::queue) fn set_draining(&mut self, worker: &WorkerId, is_draining: bool) {
         if self.workers.contains(worker) == is_draining {
             return;
         }
@@ -49,7 +49,7 @@ impl Machine {
 
     /// Records whether a worker reported that it is draining. Only reports from the live
     /// incarnation count.
-    pub(in crate::queue) fn mark_draining(
+    pub(in crate::queue) fn set_worker_draining(
         &mut self,
         worker: &WorkerId,
         incarnation: Incarnation,
@@ -57,7 +57,7 @@ impl Machine {
     ) {
         let known = self.registry.get(worker);
         if known.is_some_and(|it| it.state == WorkerState::Live && it.incarnation == incarnation) {
-            self.draining.set(worker, is_draining);
+            self.draining.set_draining(worker, is_draining);
         }
     }
 }

@@ -28,7 +28,7 @@ impl<'a> EntryJobs<'a> {
     }
 
     /// Returns the name that all jobs of a queue share, and looks up the first queue only once.
-    pub(super) fn shared_queue_name(
+    pub(super) fn intern_queue_name(
         &self,
         name: &QueueName,
         look_up: impl Fn() -> QueueName,

@@ -19,13 +19,13 @@ impl Machine {
         name: &QueueName,
         change: GroupRuleChange,
     ) -> QueueOutcome {
-        if let Some(rejection) = self.rule_rejection(name, change.fault()) {
+        if let Some(rejection) = self.rule_change_rejection(name, change.fault()) {
             return rejection;
         }
-        let before = self.indexes.group_rules(name);
+        let before = self.indexes.default_group_rules(name);
         let after = before.changed(change);
         self.indexes.change_rules(name, |rules| rules.per_group = after);
-        if after != before && self.indexes.groups().count(name) > 0 {
+        if after != before && self.indexes.groups().count_in_queue(name) > 0 {
             self.indexes.set_group_rule_update_cursor(name, None);
         }
         self.record_queue_change(name, None)
@@ -38,7 +38,7 @@ impl Machine {
         group: &GroupName,
         change: ExceptionChange,
     ) -> QueueOutcome {
-        if let Err(error) = self.indexes.change_exception(queue, group, change) {
+        if let Err(error) = self.indexes.change_group_exception(queue, group, change) {
             return QueueOutcome::Invalid(error);
         }
         self.indexes.change_group(queue, group, self.now, |_| {});
@@ -55,7 +55,7 @@ impl Machine {
         job.group().map(|group| self.rules_of_group(&job.queue, group)).unwrap_or_default()
     }
 
-    pub(in crate::queue) fn sweep_groups(&mut self) {
+    pub(in crate::queue) fn propagate_group_rules(&mut self) {
         self.indexes.apply_rules_to_groups(SWEPT_PER_ENTRY_MAX, self.now);
     }
 
@@ -84,12 +84,12 @@ impl Machine {
 
     /// Returns the accounted size of all groups.
     pub(crate) fn group_bytes(&self) -> u64 {
-        self.indexes.groups().bytes()
+        self.indexes.groups().accounted_bytes()
     }
 
     /// Lets a new job share its options with the first pending job of its group, if they are equal.
     /// They often are, and they take as much memory as the rest of a small job.
-    pub(super) fn dedupe_options_with_group(&self, job: &mut Job) {
+    pub(super) fn share_options_with_group_head(&self, job: &mut Job) {
         let first = self.group_of(job).and_then(|group| group.lines().jobs_in_order().get_min());
         if let Some(first) = first.and_then(|(_, id)| self.jobs.get(id))
             && first.extra == job.extra
@@ -99,9 +99,9 @@ impl Machine {
     }
 
     /// Returns whether a ready job's group lets the job start now.
-    pub(in crate::queue) fn group_admits(&self, job: &Job) -> bool {
+    pub(in crate::queue) fn group_allows_start(&self, job: &Job) -> bool {
         let rules = || self.group_rules_for(job);
-        self.group_of(job).is_none_or(|group| group.admits(job, rules(), self.now))
+        self.group_of(job).is_none_or(|group| group.allows_start(job, rules(), self.now))
     }
 
     /// Changes a group. Does nothing if `name` is `None`.

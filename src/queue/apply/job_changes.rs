@@ -18,7 +18,7 @@ impl PriorState {
     }
 
     /// Compares this earlier state with `job`, and returns any user-visible change.
-    pub(in crate::queue) fn diff(self, job: &Job) -> Option<Change> {
+    pub(in crate::queue) fn change_event(self, job: &Job) -> Option<Change> {
         let what = match (self.status, job.status) {
             (Status::Pending, Status::Pending) if self.was_held && !job.is_held() => What::Due,
             (Status::Pending, Status::Running) => What::Assigned,

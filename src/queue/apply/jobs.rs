@@ -14,7 +14,7 @@ use crate::phrases::{CANCELLED, REPLACED, UNSTARTED};
 use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints_failure;
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
-use crate::queue::apply::results::split_report_and_kept_output;
+use crate::queue::apply::results::split_large_output_from_report;
 use crate::queue::job;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::job_extra::Extra;
@@ -26,7 +26,7 @@ use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, JobId, Level, Millis};
 impl Job {
     /// Returns the start time that the submit requested, if any.
     pub(crate) fn requested_start_ms(&self) -> Option<Millis> {
-        self.options().start_ms(self.created_ms)
+        self.options().requested_start_ms(self.created_ms)
     }
 }
 
@@ -63,14 +63,15 @@ impl Machine {
         if let Some(fault) = new.fault() {
             return SubmitOutcome::Invalid(fault);
         }
-        if let Some(other) = self.other_owners_job_named_by(new) {
+        if let Some(other) = self.find_ownership_conflict(new) {
             return SubmitOutcome::Untied(Untied::OtherOwner(other));
         }
         // Older nodes sort the prerequisites, so their order is kept only from `Level::RESULTS` on.
         if self.level < Level::RESULTS
-            && let Some(options) = new.options.as_ref().filter(|it| it.has_non_identity_options())
+            && let Some(options) =
+                new.options.as_ref().filter(|it| it.has_options_ignored_by_dedup())
         {
-            let options = Some(Arc::new(options.identity_options()));
+            let options = Some(Arc::new(options.options_for_dedup()));
             return self.submit_prevalidated(&NewJob { options, ..new.clone() }, entry, events);
         }
         self.submit_prevalidated(new, entry, events)
@@ -107,17 +108,17 @@ impl Machine {
             Err(outcome) => return outcome,
         };
         if let Some(old) =
-            replaced.into_iter().flatten().find(|old| self.is_command_denied_to_caller(*old))
+            replaced.into_iter().flatten().find(|old| self.is_command_job_denied_to_caller(*old))
         {
             return SubmitOutcome::Untied(Untied::HolderIsCommand(old));
         }
-        if self.is_full_for(new) {
+        if self.would_exceed_resident_limit(new) {
             return SubmitOutcome::Exhausted;
         }
         if self.is_draining(&new.queue) {
             return SubmitOutcome::Draining;
         }
-        if let Some(fault) = self.distinct_sizes_limit_error(new) {
+        if let Some(fault) = self.too_many_job_sizes_error(new) {
             return SubmitOutcome::Invalid(fault);
         }
         let tied = options.filter(|options| options.is_tied());
@@ -135,7 +136,7 @@ impl Machine {
         self.next_sequence += 1;
         let mut job = Job {
             id: new.id,
-            queue: entry.shared_queue_name(&new.queue, || self.indexes.shared(&new.queue)),
+            queue: entry.intern_queue_name(&new.queue, || self.indexes.shared(&new.queue)),
             body,
             content,
             sequence,
@@ -147,29 +148,29 @@ impl Machine {
             ending: None,
             extra: options.map(|options| Arc::new(self.build_job_extra(options, resolved))),
         };
-        job.update_shared_line_flag(self.level);
+        job.update_uses_size_class_flag(self.level);
         if job.batch().is_some() {
-            self.hold_surplus_element(&mut job);
+            self.hold_if_over_array_limit(&mut job);
         }
         if job.group().is_some() {
-            self.dedupe_options_with_group(&mut job);
+            self.share_options_with_group_head(&mut job);
         }
-        self.lock_for_duration(&job);
+        self.acquire_timed_unique_key(&job);
         self.record_submitted(&job);
-        self.insert(job);
+        self.insert_job(job);
         self.cache_minimal_job_sizes(new.id, sequence);
         let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released_keys();
         if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
             self.refresh_job_blocked_state(new.id);
         }
         if let Some(resolved) = resolved {
-            self.link_prerequisites(new.id, resolved, events);
+            self.join_batch_and_propagate_failure(new.id, resolved, events);
         }
         SubmitOutcome::Created
     }
 
     /// Returns [`Extra::held_ms`] and [`Extra::expires_ms`] for a job that may start at a log time.
-    pub(super) fn held_and_expiry_times_ms(
+    pub(super) fn hold_and_expiry_times_ms(
         &self,
         start_ms: Option<Millis>,
         options: &Options,
@@ -183,9 +184,10 @@ impl Machine {
 
     /// Builds a new job's `Extra`, converting its options to absolute times.
     fn build_job_extra(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
-        let start_ms =
-            options.start_ms(self.applied_wall_time()).map(|at| self.calendar.to_log(at));
-        let (held_ms, expires_ms) = self.held_and_expiry_times_ms(start_ms, options);
+        let start_ms = options
+            .requested_start_ms(self.applied_wall_time())
+            .map(|at| self.calendar.to_log_time(at));
+        let (held_ms, expires_ms) = self.hold_and_expiry_times_ms(start_ms, options);
         Extra {
             held_ms,
             expires_ms,
@@ -199,7 +201,11 @@ impl Machine {
     /// Assigns jobs and returns the number assigned. The leader chose the pairs from an older
     /// state, so each pair is validated again. Skips invalid pairs, and skips all pairs once the
     /// entry has no fences left.
-    pub(in crate::queue) fn assign(&mut self, pairs: &[Pair], events: &mut Vec<Event>) -> usize {
+    pub(in crate::queue) fn assign_jobs(
+        &mut self,
+        pairs: &[Pair],
+        events: &mut Vec<Event>,
+    ) -> usize {
         let positions = 0..ASSIGNMENTS_PER_ENTRY_MAX;
         let mut held = 0;
         let mut pairs = Cow::Borrowed(pairs);
@@ -209,10 +215,10 @@ impl Machine {
         for (position, pair) in positions.zip(pairs.iter()) {
             let Some(job) = self.jobs.get(&pair.job) else { continue };
             let fence = Fence::new(self.applied, position);
-            let Some(run) = self.validate_assignment(job, pair, fence) else { continue };
-            let deadline_ms = self.deadline_of(job, &run);
+            let Some(run) = self.build_run_if_assignable(job, pair, fence) else { continue };
+            let deadline_ms = self.attempt_deadline(job, &run);
             let lease_ms = self.lease_ms_if_extension_due(job, 0);
-            let size = job.size();
+            let size = job.slots_and_needs();
             let releases_key = job.options().unique_until == UniqueUntil::Started;
             if self.has_stale_checkpoints(job) {
                 self.finish_job(pair.job, stale_checkpoints_failure(pair.job), events);
@@ -255,35 +261,36 @@ impl Machine {
                 self.release_key_on_start(pair.job);
             }
             if let Some(lease_ms) = lease_ms {
-                self.grant_lease(pair.job, fence, lease_ms);
+                self.extend_lease(pair.job, fence, lease_ms);
             }
             self.allocate_job_resources(pair.job, fence, &pair.worker, &size);
-            self.record_queue_job_start(pair.job, &pair.worker);
+            self.advance_round_robin_and_rate(pair.job, &pair.worker);
             held += 1;
         }
         held
     }
 
     /// Returns the assignment for a pair, if it is still valid.
-    fn validate_assignment(&self, job: &Job, pair: &Pair, fence: Fence) -> Option<Run> {
+    fn build_run_if_assignable(&self, job: &Job, pair: &Pair, fence: Fence) -> Option<Run> {
         let worker = self.registry.get(&pair.worker)?;
         let class = job.class();
         let fits = job.is_ready()
             && worker.incarnation == pair.incarnation
-            && self.is_worker_free(worker)
-            && self.accepts_job(worker, job)
-            && self.has_room(worker, &job.size())
-            && (!job.is_suspect() || self.indexes.suspects().on_worker(worker).is_none())
+            && self.has_free_slot_counting_stopping(worker)
+            && self.worker_accepts_job(worker, job)
+            && self.has_free_capacity_for(worker, &job.slots_and_needs())
+            && (!job.is_suspect()
+                || self.indexes.running_suspects().find_on_worker(worker).is_none())
             && self.indexes.queue_with_rules(&job.queue).is_none_or(|it| it.room(self.now) > 0)
             && !self.is_blocked_by_bulk(&job.queue)
-            && self.array_admits(job)
-            && self.group_admits(job);
+            && self.array_allows_start(job)
+            && self.group_allows_start(job);
         fits.then(|| Run {
             worker: worker.id.clone(),
             incarnation: worker.incarnation,
             fence,
             started_ms: self.applied_wall_time(),
-            chosen: self.capacity_at_assignment(worker, &class),
+            chosen: self.worker_load_at_assignment(worker, &class),
         })
     }
 
@@ -298,29 +305,29 @@ impl Machine {
         // the attempt has stopped.
         self.finish_stopping_attempt(update.job, update.fence);
         let Some(job) = self.jobs.get(&update.job) else { return UpdateOutcome::NotFound };
-        if job.is_sealed_report(update, next) {
-            self.apply_sealed_report(update);
+        if job.is_suspension_report(update, next) {
+            self.apply_suspension_report(update);
             return UpdateOutcome::Applied;
         }
         let current = job.fence() == Some(update.fence) || is_planted(Bug::FenceUnchecked);
         let is_open = job.status == Status::Running
             || is_planted(Bug::CompletedAfterCancel) && job.status == Status::Cancelled;
-        if current && is_open && next.is_release() {
+        if current && is_open && next.is_interrupted_or_unstarted() {
             events.extend(withdrawal_event(job));
             if next == NextStep::Unstarted {
-                self.requeue(update.job, Some(UNSTARTED.text()), None);
+                self.requeue_same_attempt(update.job, Some(UNSTARTED.text()), None);
             } else {
-                self.requeue_released(update.job, update.verdict.error.as_deref(), events);
-                self.keep_late_report(update);
+                self.requeue_or_fail_released(update.job, update.verdict.error.as_deref(), events);
+                self.record_late_report(update);
             }
             return UpdateOutcome::Applied;
         }
         if current && is_open {
-            let (update, kept) = split_report_and_kept_output(job, update);
+            let (update, kept) = split_large_output_from_report(job, update);
             self.end_attempt(update.job, End::reported(&update.verdict), next, events);
-            self.keep_output(update.job, kept.as_ref().unwrap_or(&update.verdict));
+            self.store_attempt_output(update.job, kept.as_ref().unwrap_or(&update.verdict));
             if let Some(kept) = kept {
-                self.record_cron_output(update.job, kept.output);
+                self.set_output_of_ended_cron_job(update.job, kept.output);
             }
             return UpdateOutcome::Applied;
         }
@@ -333,7 +340,7 @@ impl Machine {
         }
         let (status, fence, worker) = (job.status, job.fence(), job.worker().cloned());
         if next != NextStep::Unstarted {
-            self.keep_late_report(update);
+            self.record_late_report(update);
         }
         UpdateOutcome::StaleFence { status, fence, worker }
     }

@@ -8,7 +8,7 @@ use crate::types::Millis;
 impl Machine {
     /// Returns the expected state at `now`, once these reports are applied. The result is only for
     /// scheduling: it has no index or digest of its own, and no job is purged.
-    pub(crate) fn predict<'a>(
+    pub(crate) fn predict_state_after<'a>(
         &self,
         now: Millis,
         reports: impl Iterator<Item = &'a StatusUpdate>,
@@ -19,8 +19,8 @@ impl Machine {
         for report in reports {
             predicted.apply_report(report, NextStep::Usual, &mut events);
         }
-        predicted.process_notifications(&mut events);
-        predicted.balance_arrays();
+        predicted.notify_due_dependents_and_callbacks(&mut events);
+        predicted.enforce_array_limits();
         predicted
     }
 }

@@ -21,16 +21,16 @@ impl Machine {
         rule: Option<(&QueueName, Retain)>,
     ) -> ([u64; 3], bool) {
         let mut copy = self.clone();
-        copy.change_clock(ClockChange::KeepJobs(0));
-        copy.now = self.now.max(self.calendar.to_log(now));
+        copy.apply_clock_change(ClockChange::KeepJobs(0));
+        copy.now = self.now.max(self.calendar.to_log_time(now));
         copy.limits = limits.applied_to(self.limits);
         if let Some((queue, rule)) = rule {
             // A rule spares the newest jobs, but only for a moment.
             copy.now = Millis(copy.now.0.saturating_add(RULE_KEEPS_MS + 1));
-            copy.change_queue(queue, QueueChange::Retain(Some(rule)));
+            copy.change_queue_rules(queue, QueueChange::Retain(Some(rule)));
         }
         let queue = rule.map(|(queue, _)| queue);
-        let is_complete = (0..STEPS_MAX).any(|_| copy.run_retention_step(queue));
+        let is_complete = (0..STEPS_MAX).any(|_| copy.purge_once_and_check_done(queue));
         let (before, after) = (self.counts(), copy.counts());
         let counts = [
             before.completed - after.completed,
@@ -41,7 +41,7 @@ impl Machine {
     }
 
     /// Purges as much as one entry does, and returns whether retention has come to rest.
-    fn run_retention_step(&mut self, queue: Option<&QueueName>) -> bool {
+    fn purge_once_and_check_done(&mut self, queue: Option<&QueueName>) -> bool {
         if let Some(queue) = queue {
             self.indexes.touch(queue);
         }
@@ -51,7 +51,7 @@ impl Machine {
         self.forgotten = ForgottenIds::default();
         let next_check = queue.and_then(|queue| self.rules(queue)?.retain?.wakes_ms);
         next_check.is_none_or(|at| at > self.now)
-            && self.oldest_over_limits().is_none()
+            && self.oldest_job_over_retention_limits().is_none()
             && !self.has_inputs_to_release()
     }
 }

@@ -10,7 +10,7 @@ use crate::types::{JobId, Level, QueueName, WorkerId};
 
 impl Machine {
     /// Uses up the turn of a started job's queue, and counts the start against its rate limit.
-    pub(in crate::queue) fn record_queue_job_start(&mut self, id: JobId, worker: &WorkerId) {
+    pub(in crate::queue) fn advance_round_robin_and_rate(&mut self, id: JobId, worker: &WorkerId) {
         let Some(job) = self.jobs.get(&id) else { return };
         if self.level >= Level::GROUPS {
             let reach = || self.registry.get(worker).map(|it| self.registry.job_filter_of(it));
@@ -28,12 +28,12 @@ impl Machine {
     }
 
     /// Changes a queue's rules, even if it has no jobs.
-    pub(in crate::queue) fn change_queue(
+    pub(in crate::queue) fn change_queue_rules(
         &mut self,
         name: &QueueName,
         change: QueueChange,
     ) -> QueueOutcome {
-        if let Some(rejection) = self.rule_rejection(name, change.fault()) {
+        if let Some(rejection) = self.rule_change_rejection(name, change.fault()) {
             return rejection;
         }
         let (now, next_ending) = (self.now, self.next_finish_order);
@@ -54,7 +54,7 @@ impl Machine {
     }
 
     /// Rejects a rule that is invalid, or that would give too many queues rules.
-    pub(super) fn rule_rejection(
+    pub(super) fn rule_change_rejection(
         &self,
         name: &QueueName,
         fault: Option<String>,
@@ -74,7 +74,7 @@ impl Machine {
         self.record_change(Change { queue, rule, ..Change::new(What::QueueChanged) });
         let queue = self.indexes.queues().get(name);
         let (pending, running) =
-            queue.map_or((0, 0), |queue| (queue.counts.pending(), queue.reported_running()));
+            queue.map_or((0, 0), |queue| (queue.counts.pending(), queue.reported_running_count()));
         QueueOutcome::Changed { pending, running }
     }
 }

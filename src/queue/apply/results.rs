@@ -73,12 +73,14 @@ impl Job {
 
 /// Returns a report whose output fits in an ending. If the job's `keep_output` requires a change,
 /// also returns the verdict with the output that the job keeps.
-pub(super) fn split_report_and_kept_output<'a>(
+pub(super) fn split_large_output_from_report<'a>(
     job: &Job,
     update: &'a StatusUpdate,
 ) -> (Cow<'a, StatusUpdate>, Option<Verdict>) {
     let limit = job.options().output_limit();
-    if job.options().keep_output.is_none() || update.verdict.fits(limit.min(OUTPUT_BYTES_MAX)) {
+    if job.options().keep_output.is_none()
+        || update.verdict.output_fits(limit.min(OUTPUT_BYTES_MAX))
+    {
         return (Cow::Borrowed(update), None);
     }
     let kept = update.verdict.clone().truncated_to(limit);
@@ -92,7 +94,7 @@ pub(super) fn split_report_and_kept_output<'a>(
 
 impl Machine {
     /// Keeps the output of an attempt that has just ended, unless the job's ending has all of it.
-    pub(super) fn keep_output(&mut self, id: JobId, verdict: &Verdict) {
+    pub(super) fn store_attempt_output(&mut self, id: JobId, verdict: &Verdict) {
         let is_large = verdict.output.len() > OUTPUT_BYTES_MAX;
         if verdict.completed && !is_large || verdict.output.is_empty() {
             return;
@@ -113,7 +115,11 @@ impl Machine {
     pub(super) fn output_after_retry(&self, job: &Job) -> Option<Arc<KeptOutput>> {
         if let Some(output) = job.extra.as_ref().and_then(|extra| extra.output.as_ref()) {
             let has_room = self.has_room_for_retry_output(output.bytes.len());
-            return Some(if has_room { Arc::clone(output) } else { Arc::new(omitted_output()) });
+            return Some(if has_room {
+                Arc::clone(output)
+            } else {
+                Arc::new(omitted_output_marker())
+            });
         }
         let has_output = |it: &&Ending| self.level >= Level::RESULTS && !it.output().is_empty();
         let ending = job.ending.as_deref().filter(has_output)?;
@@ -129,37 +135,39 @@ impl Machine {
     ) -> KeptOutput {
         match self.has_room_for_retry_output(output.len()) {
             true => KeptOutput::new(output, layout, is_cut),
-            false => omitted_output(),
+            false => omitted_output_marker(),
         }
     }
 
     /// Pending jobs cannot be purged, so their outputs share a budget. It is as large as that of
     /// failed jobs.
     fn has_room_for_retry_output(&self, bytes: usize) -> bool {
-        let budget = self.limits.dead_bytes_max.min(self.limits.ended_memory_bytes_max());
-        self.indexes.results().retry_output_bytes() + bytes as u64 <= budget
+        let budget = self.limits.dead_bytes_max.min(self.limits.finished_memory_bytes_max());
+        self.indexes.retained_results().retry_output_bytes() + bytes as u64 <= budget
     }
 
     /// Retains a finished job if it has a reader and the budget allows it. Returns whether the job
     /// must not be purged yet. To make room, one call evicts at most one job, and the caller comes
     /// back to this job later.
-    pub(super) fn retain_for_dependent(&mut self, id: JobId) -> bool {
+    pub(super) fn try_retain_for_dependent(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status.is_final());
         let Some(job) = job.filter(|_| self.level >= Level::RESULTS) else { return false };
-        let unfinished = self.dependent_using(job, InputUse::Unfinished);
+        let unfinished = self.find_dependent_in_state(job, InputUse::Unfinished);
         let failed = || {
-            self.dependent_using(job, InputUse::Failed).filter(|_| self.keeps_inputs_for_retries())
+            self.find_dependent_in_state(job, InputUse::Failed)
+                .filter(|_| self.keeps_inputs_for_retries())
         };
         let Some(reader) = unfinished.or_else(failed) else { return false };
-        if self.indexes.results().can_retain(job, &self.limits) {
-            self.set_retained_for(id, Some(reader));
+        if self.indexes.retained_results().can_retain(job, &self.limits) {
+            self.set_retaining_dependent(id, Some(reader));
             return true;
         }
         let may_evict_input =
-            unfinished.is_some() && RetainedResults::fits_empty_budget(job, &self.limits);
+            unfinished.is_some() && RetainedResults::fits_budget_alone(job, &self.limits);
         let may_evict_spare = may_evict_input
-            || self.indexes.results().fits_after_evicting_elements(job, &self.limits);
-        may_evict_spare && self.evict_oldest_element() || may_evict_input && self.evict_input()
+            || self.indexes.retained_results().fits_after_evicting_elements(job, &self.limits);
+        may_evict_spare && self.evict_oldest_retained_element()
+            || may_evict_input && self.purge_or_transfer_retained_input()
     }
 
     /// Returns whether failed jobs keep their inputs.
@@ -174,13 +182,13 @@ impl Machine {
     }
 
     /// Returns a job with this use that has `job`, or the array of `job`, as an input.
-    fn dependent_using(&self, job: &Job, usage: InputUse) -> Option<JobId> {
+    fn find_dependent_in_state(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let keeps_elements = self.level >= Level::ELEMENTS && !is_planted(Bug::ElementPurgedEarly);
-        let of_array = || self.direct_dependent_using(self.array_of(job)?, usage);
-        self.direct_dependent_using(job, usage).or_else(|| keeps_elements.then(of_array)?)
+        let of_array = || self.find_direct_dependent(self.array_of(job)?, usage);
+        self.find_direct_dependent(job, usage).or_else(|| keeps_elements.then(of_array)?)
     }
 
-    fn direct_dependent_using(&self, job: &Job, usage: InputUse) -> Option<JobId> {
+    fn find_direct_dependent(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let callback = job.batch().and_then(|(callback, _)| self.jobs.get(&callback));
         let callback = callback.filter(|it| {
             it.sequence < job.sequence && it.members().is_some() && InputUse::from_job(it) == usage
@@ -189,19 +197,21 @@ impl Machine {
     }
 
     /// Returns a job that is retained for a failed reader.
-    fn evictable_input(&self) -> Option<&Arc<Job>> {
-        let reader =
-            self.relations.first_failed_dependent().filter(|_| self.keeps_inputs_for_retries())?;
-        self.jobs.get(&self.indexes.results().first_retained_for(reader)?)
+    fn input_retained_for_failed_dependent(&self) -> Option<&Arc<Job>> {
+        let reader = self
+            .relations
+            .first_failed_job_keeping_inputs()
+            .filter(|_| self.keeps_inputs_for_retries())?;
+        self.jobs.get(&self.indexes.retained_results().oldest_job_retained_for(reader)?)
     }
 
     /// Purges an input of a failed reader, or passes it on to an unfinished reader. Returns `false`
     /// if there is no such input.
-    fn evict_input(&mut self) -> bool {
-        let Some(job) = self.evictable_input() else { return false };
+    fn purge_or_transfer_retained_input(&mut self) -> bool {
+        let Some(job) = self.input_retained_for_failed_dependent() else { return false };
         let (id, is_dead) = (job.id, job.status == Status::Failed);
-        if let reader @ Some(_) = self.dependent_using(job, InputUse::Unfinished) {
-            self.set_retained_for(id, reader);
+        if let reader @ Some(_) = self.find_dependent_in_state(job, InputUse::Unfinished) {
+            self.set_retaining_dependent(id, reader);
         } else {
             self.purge_finished(id);
             self.dead_dropped += u64::from(is_dead);
@@ -210,36 +220,40 @@ impl Machine {
     }
 
     /// Returns a reader that no longer needs the jobs that are retained for it.
-    fn next_job_releasing_inputs(&self) -> Option<JobId> {
-        let failed =
-            self.relations.first_failed_dependent().filter(|_| !self.keeps_inputs_for_retries());
-        min_of_options(failed, self.relations.first_finished_dependent())
+    fn next_job_with_unneeded_inputs(&self) -> Option<JobId> {
+        let failed = self
+            .relations
+            .first_failed_job_keeping_inputs()
+            .filter(|_| !self.keeps_inputs_for_retries());
+        min_of_options(failed, self.relations.first_done_job_keeping_inputs())
     }
 
     /// Returns whether [`Machine::release_retained_inputs`] has work to do.
     pub(in crate::queue) fn has_inputs_to_release(&self) -> bool {
-        self.next_job_releasing_inputs().is_some()
+        self.next_job_with_unneeded_inputs().is_some()
             || self.evictable_element().is_some()
-            || self.indexes.results().exceeds_budget(&self.limits)
-                && self.evictable_input().is_some()
+            || self.indexes.retained_results().exceeds_budget(&self.limits)
+                && self.input_retained_for_failed_dependent().is_some()
     }
 
     /// Returns jobs whose readers have finished to the retention indexes, and then evicts excess
     /// spares, and inputs that exceed a lowered budget. Handles at most `most` jobs.
     pub(super) fn release_retained_inputs(&mut self, most: usize) {
         for _ in 0..most {
-            if let Some(reader) = self.next_job_releasing_inputs() {
-                let id = self.indexes.results().first_retained_for(reader);
-                self.set_retained_for(id.expect("a listed reader has a retained job"), None);
+            if let Some(reader) = self.next_job_with_unneeded_inputs() {
+                let id = self.indexes.retained_results().oldest_job_retained_for(reader);
+                self.set_retaining_dependent(id.expect("a listed reader has a retained job"), None);
             } else if let Some(id) = self.evictable_element() {
                 self.evict_retained_element(id);
-            } else if !(self.indexes.results().exceeds_budget(&self.limits) && self.evict_input()) {
+            } else if !(self.indexes.retained_results().exceeds_budget(&self.limits)
+                && self.purge_or_transfer_retained_input())
+            {
                 return;
             }
         }
     }
 
-    pub(in crate::queue) fn set_retained_for(&mut self, id: JobId, reader: Option<JobId>) {
+    pub(in crate::queue) fn set_retaining_dependent(&mut self, id: JobId, reader: Option<JobId>) {
         self.change_job(id, |job| {
             job.with_extra(|extra| extra.retained_for = reader.map(Box::new))
         });
@@ -254,16 +268,18 @@ impl Machine {
     ) {
         let readers = [before, now].into_iter().flatten().filter_map(|state| state.retained_for);
         for reader in readers.chain([id]) {
-            let has_retained = self.indexes.results().first_retained_for(reader).is_some();
+            let has_retained =
+                self.indexes.retained_results().oldest_job_retained_for(reader).is_some();
             let usage =
                 || self.jobs.get(&reader).map_or(InputUse::Done, |job| InputUse::from_job(job));
-            self.relations.set_input_use(reader, has_retained.then(usage));
-            self.relations.set_has_orphaned_elements(reader, self.has_orphaned_elements(reader));
+            self.relations.set_retained_input_use(reader, has_retained.then(usage));
+            self.relations
+                .set_has_orphaned_elements(reader, self.has_orphaned_retained_elements(reader));
         }
     }
 }
 
 /// Returns the marker for output that was not kept.
-fn omitted_output() -> KeptOutput {
+fn omitted_output_marker() -> KeptOutput {
     KeptOutput::new(&Bytes::new(), &Layout::NONE, true)
 }

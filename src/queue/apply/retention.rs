@@ -50,7 +50,7 @@ impl Limits {
     /// Returns the memory share for completed and cancelled jobs combined. Failed jobs have a
     /// separate share of the same size. Each share is a quarter of the resident limit, so that
     /// finished jobs always leave room for new jobs.
-    pub(crate) fn ended_memory_bytes_max(&self) -> u64 {
+    pub(crate) fn finished_memory_bytes_max(&self) -> u64 {
         self.resident_bytes_max / 4
     }
 }
@@ -62,11 +62,11 @@ impl Machine {
         let most = PURGED_PER_ENTRY_MAX.saturating_add(ended.saturating_mul(2));
         self.release_retained_inputs(most);
         for _ in 0..most {
-            if !self.purge_oldest() {
+            if !self.purge_oldest_if_over_retention_limit() {
                 break;
             }
         }
-        self.enforce_retention_rules(most);
+        self.enforce_queue_retention(most);
         let oldest = self.indexes.finished().get_min();
         let oldest = oldest.and_then(|(order, id)| Some((*order, self.finished_ms(*order, *id)?)));
         self.oldest_finished = Memo(oldest);
@@ -92,15 +92,15 @@ impl Machine {
     }
 
     /// Purges the oldest finished job if a limit requires it. Returns whether it did.
-    fn purge_oldest(&mut self) -> bool {
-        let Some((id, is_dead)) = self.oldest_over_limits() else { return false };
-        self.purge_unless_retained(id, is_dead);
+    fn purge_oldest_if_over_retention_limit(&mut self) -> bool {
+        let Some((id, is_dead)) = self.oldest_job_over_retention_limits() else { return false };
+        self.retain_or_purge(id, is_dead);
         true
     }
 
     /// Purges a job that is beyond a limit, unless it is retained as an input or as a spare.
-    fn purge_unless_retained(&mut self, id: JobId, is_dead: bool) {
-        if !self.retain_for_dependent(id) && !self.retain_array_element(id) {
+    fn retain_or_purge(&mut self, id: JobId, is_dead: bool) {
+        if !self.try_retain_for_dependent(id) && !self.try_retain_array_element(id) {
             self.purge_finished(id);
             self.dead_dropped += u64::from(is_dead);
         }
@@ -110,19 +110,19 @@ impl Machine {
     fn purgeable_counts(&self, name: &QueueName) -> Option<QueueCounts> {
         Some(
             self.indexes
-                .results()
+                .retained_results()
                 .counts_excluding_retained(name, self.indexes.queues().get(name)?.counts),
         )
     }
 
     /// Returns the oldest job beyond the cluster's limits. The flag is `true` for a failed job.
-    pub(in crate::queue) fn oldest_over_limits(&self) -> Option<(JobId, bool)> {
+    pub(in crate::queue) fn oldest_job_over_retention_limits(&self) -> Option<(JobId, bool)> {
         let (limits, indexes) = (&self.limits, &self.indexes);
         // Below `Level::ORDERING`, payloads on disk also count toward the memory share.
         let is_exact = self.level >= Level::ORDERING;
         let is_too_much = |bytes: u64, memory_bytes: u64, bytes_max: u64| {
             let memory_bytes = if is_exact { memory_bytes } else { bytes };
-            bytes > bytes_max || memory_bytes > limits.ended_memory_bytes_max()
+            bytes > bytes_max || memory_bytes > limits.finished_memory_bytes_max()
         };
         let is_too_old = |order, at| {
             self.now > self.retention_expiry_time(order, at, limits.finished_age_ms_max)
@@ -141,7 +141,7 @@ impl Machine {
         let (_, id) = indexes.dead().get_min()?;
         let is_beyond =
             is_too_much(indexes.dead_bytes(), indexes.dead_memory_bytes(), limits.dead_bytes_max)
-                || self.is_older_than(*id, limits.dead_age_ms_max);
+                || self.finished_longer_ago_than(*id, limits.dead_age_ms_max);
         is_beyond.then_some((*id, true))
     }
 
@@ -163,9 +163,20 @@ impl Machine {
         let (finished_now, dead_now) =
             (self.indexes.finished_memory_bytes(), self.indexes.dead_memory_bytes());
         let memory = |job: &Job| job.weight() - job.stored_bytes();
-        let mut named =
-            self.jobs_over_limit(self.indexes.finished(), finished_now, finished, max, memory);
-        named.extend(self.jobs_over_limit(self.indexes.dead(), dead_now, dead, max, memory));
+        let mut named = self.oldest_jobs_over_byte_limit(
+            self.indexes.finished(),
+            finished_now,
+            finished,
+            max,
+            memory,
+        );
+        named.extend(self.oldest_jobs_over_byte_limit(
+            self.indexes.dead(),
+            dead_now,
+            dead,
+            max,
+            memory,
+        ));
         named
     }
 
@@ -174,10 +185,16 @@ impl Machine {
     #[must_use]
     pub fn finished_beyond(&self, bytes: u64, max: usize) -> Vec<JobId> {
         let finished = self.indexes.finished();
-        self.jobs_over_limit(finished, self.indexes.finished_bytes(), bytes, max, Job::weight)
+        self.oldest_jobs_over_byte_limit(
+            finished,
+            self.indexes.finished_bytes(),
+            bytes,
+            max,
+            Job::weight,
+        )
     }
 
-    fn jobs_over_limit(
+    fn oldest_jobs_over_byte_limit(
         &self,
         ended: &Ordered<u64, JobId>,
         mut left: u64,
@@ -200,11 +217,11 @@ impl Machine {
 
     /// Enforces the retention rules of the queues that this entry touched. Purges at most `most`
     /// jobs.
-    fn enforce_retention_rules(&mut self, mut most: usize) {
+    fn enforce_queue_retention(&mut self, mut most: usize) {
         let mut scans = SCANNED_PER_ENTRY_MAX;
         for name in self.indexes.take_touched() {
-            self.build_retention_index(&name, &mut scans);
-            while most > 0 && self.purge_by_rule(&name) {
+            self.backfill_retention_index(&name, &mut scans);
+            while most > 0 && self.purge_oldest_by_queue_rule(&name) {
                 most -= 1;
             }
             let Some(retaining) = self.retention_state(&name) else { continue };
@@ -237,13 +254,13 @@ impl Machine {
     }
 
     /// Indexes the jobs that finished before the queue had a retention rule, in finish order.
-    fn build_retention_index(&mut self, name: &QueueName, scans: &mut usize) {
+    fn backfill_retention_index(&mut self, name: &QueueName, scans: &mut usize) {
         let Some(Retaining { mut scanned, until, .. }) = self.retention_state(name) else { return };
         if scanned == until {
             return;
         }
         while scanned < until && *scans > 0 {
-            if self.level >= Level::ORDERING && self.has_retention_index(name) {
+            if self.level >= Level::ORDERING && self.is_retention_index_complete(name) {
                 scanned = until;
                 break;
             }
@@ -262,15 +279,15 @@ impl Machine {
     }
 
     /// Returns whether a queue's retention index contains all of the queue's finished jobs.
-    fn has_retention_index(&self, name: &QueueName) -> bool {
+    fn is_retention_index_complete(&self, name: &QueueName) -> bool {
         let booked = self.indexes.ended(name).map_or(0, |it| it.finished.len() + it.dead.len());
         self.purgeable_counts(name).is_none_or(|counts| counts.finished() == booked as u64)
     }
 
     /// Purges a queue's oldest finished job if its rule requires it. Returns whether it did.
-    fn purge_by_rule(&mut self, name: &QueueName) -> bool {
+    fn purge_oldest_by_queue_rule(&mut self, name: &QueueName) -> bool {
         let Some((id, is_dead)) = self.oldest_beyond_queue_retention(name) else { return false };
-        self.purge_unless_retained(id, is_dead);
+        self.retain_or_purge(id, is_dead);
         true
     }
 
@@ -288,10 +305,10 @@ impl Machine {
             // An incomplete index may not start with the queue's oldest job.
             let is_first = *order < scanned || scanned == until;
             let is_beyond = is_first && count_max.is_some_and(|most| count > most)
-                || age_ms_max.is_some_and(|age_ms| self.is_older_than(*id, age_ms));
+                || age_ms_max.is_some_and(|age_ms| self.finished_longer_ago_than(*id, age_ms));
             let ending = self.jobs.get(id)?.ending.as_ref()?;
-            let is_spared =
-                self.now <= self.time_when_older_than(*order, ending.finished_ms, RULE_KEEPS_MS);
+            let is_spared = self.now
+                <= self.log_time_when_age_exceeds(*order, ending.finished_ms, RULE_KEEPS_MS);
             (is_beyond && !is_spared).then_some((*id, is_dead))
         })
     }
@@ -314,7 +331,7 @@ impl Machine {
             let is_one_too_many = count_max.is_some_and(|most| count > most);
             let (order, at) = (ending.order, ending.finished_ms);
             let kept_until = match is_one_too_many {
-                true => self.time_when_older_than(order, at, RULE_KEEPS_MS),
+                true => self.log_time_when_age_exceeds(order, at, RULE_KEEPS_MS),
                 false => self.retention_expiry_time(order, at, age_ms?.max(RULE_KEEPS_MS)),
             };
             Some(Millis(kept_until.0.saturating_add(1)))
@@ -323,7 +340,7 @@ impl Machine {
     }
 
     /// Returns whether a job finished more than `age_ms` ago.
-    fn is_older_than(&self, id: JobId, age_ms: u64) -> bool {
+    fn finished_longer_ago_than(&self, id: JobId, age_ms: u64) -> bool {
         let ending = self.jobs.get(&id).and_then(|job| job.ending.as_ref());
         ending.is_some_and(|it| {
             self.now > self.retention_expiry_time(it.order, it.finished_ms, age_ms)
@@ -335,12 +352,12 @@ impl Machine {
     /// # Panics
     /// Panics if the job does not exist or was already purged.
     pub(in crate::queue) fn purge_finished(&mut self, id: JobId) {
-        self.purge_with_tombstone_start(id, self.now);
+        self.purge_and_remember_id_since(id, self.now);
     }
 
     /// Like [`Machine::purge_finished`], but the time for which the id is remembered starts at
     /// `since`.
-    pub(super) fn purge_with_tombstone_start(&mut self, id: JobId, since: Millis) {
+    pub(super) fn purge_and_remember_id_since(&mut self, id: JobId, since: Millis) {
         let expires_ms = Millis(since.0.saturating_add(self.limits.id_kept_ms));
         let job = self.jobs.remove(&id).expect("the job being purged exists");
         self.record_purged(&job);

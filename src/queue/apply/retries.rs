@@ -39,11 +39,11 @@ impl Machine {
         events: &mut Vec<Event>,
     ) {
         if end.status != Status::Failed {
-            let end = self.reject_stale_result(id, end);
+            let end = self.fail_if_inputs_stale(id, end);
             return self.finish_job(id, end, events);
         }
         let Some(job) = self.jobs.get(&id) else { return };
-        let next = next_step(job, &end, next);
+        let next = next_step_after_failure(job, &end, next);
         let delay_ms = next.retry_after_ms();
         let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
         let asks_for_later =
@@ -56,9 +56,9 @@ impl Machine {
         let failed = failed.saturating_sub(job.constraints().timed_retries);
         let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));
         let held = Millis(self.now.0.saturating_add(pause));
-        if next.holds_group() && pause > 0 {
+        if next.delays_whole_group() && pause > 0 {
             let (queue, group) = (job.queue.clone(), job.group().cloned());
-            self.change_group(&queue, group.as_ref(), |group| group.hold(held));
+            self.change_group(&queue, group.as_ref(), |group| group.hold_until(held));
         }
         if is_over {
             return self.finish_job(id, end, events);
@@ -91,9 +91,9 @@ impl Machine {
 
     /// Ends a pending job's delay or backoff, and any hold on its group. The job still waits for
     /// other jobs and for the rules of its queue.
-    pub(in crate::queue) fn run_now(&mut self, id: JobId) -> Result<(), ChangeError> {
-        let job = self.require_changeable_pending(id, "only a pending job has a delay to skip")?;
-        let is_early = self.earliest_start(job).is_some_and(|at| at > self.now);
+    pub(in crate::queue) fn skip_start_delay(&mut self, id: JobId) -> Result<(), ChangeError> {
+        let job = self.require_visible_pending_job(id, "only a pending job has a delay to skip")?;
+        let is_early = self.earliest_start_log_time(job).is_some_and(|at| at > self.now);
         let (queue, group) = (job.queue.clone(), job.group().cloned());
         // The TTL counts from the start time, which is now.
         let ttl_ms = job.options().ttl_ms.filter(|_| is_early);
@@ -113,7 +113,7 @@ impl Machine {
 
     /// Returns a job that the entry's caller may change, if the job is pending. `rule` tells the
     /// user why another status is rejected.
-    pub(in crate::queue) fn require_changeable_pending(
+    pub(in crate::queue) fn require_visible_pending_job(
         &self,
         id: JobId,
         rule: &str,
@@ -157,7 +157,7 @@ impl Machine {
 
     /// Requeues a released job at its old position, for the same attempt. Fails the job instead if
     /// it runs at most once, or if the interruption limit is exceeded. `why` says what happened.
-    pub(in crate::queue) fn requeue_released(
+    pub(in crate::queue) fn requeue_or_fail_released(
         &mut self,
         id: JobId,
         why: Option<&str>,
@@ -179,24 +179,24 @@ impl Machine {
                 1 => "only 1 interruption is",
                 max => &format!("only {max} interruptions are"),
             };
-            let reason = with_cause(&INTERRUPTED.with([&times, &limit]), why);
+            let reason = append_cause(&INTERRUPTED.format_with([&times, &limit]), why);
             // Finish the job first. The job's worker may have left, and a departed worker cannot
             // have a running job.
             self.finish_job(id, End::decided(Status::Failed, &reason), events);
             return self
                 .change_job(id, |job| job.with_extra(|extra| extra.interrupted = interrupted));
         }
-        self.requeue(id, why, Some(interrupted));
+        self.requeue_same_attempt(id, why, Some(interrupted));
     }
 
     /// Requeues a running job for the same attempt, and updates its interruptions if set.
-    pub(in crate::queue) fn requeue(
+    pub(in crate::queue) fn requeue_same_attempt(
         &mut self,
         id: JobId,
         why: Option<&str>,
         interrupted: Option<u32>,
     ) {
-        let (now, error) = (self.applied_wall_time(), with_cause(GIVEN_BACK.text(), why));
+        let (now, error) = (self.applied_wall_time(), append_cause(GIVEN_BACK.text(), why));
         self.change_job(id, |job| {
             let past = attempt_record(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
@@ -210,10 +210,9 @@ impl Machine {
     /// Returns the interruption count that a running job would have after a release now.
     fn interruptions_after_release(&self, job: &Job) -> u32 {
         let before = job.extra.as_ref().map_or(0, |extra| extra.interrupted);
-        let has_begun = job
-            .run
-            .as_ref()
-            .is_some_and(|run| self.now.since(self.started_at(run)) >= INTERRUPTION_MS_MIN);
+        let has_begun = job.run.as_ref().is_some_and(|run| {
+            self.now.since(self.attempt_start_log_time(run)) >= INTERRUPTION_MS_MIN
+        });
         let counts = self.level >= Level::INTERRUPTIONS && has_begun;
         before.saturating_add(u32::from(counts))
     }
@@ -221,7 +220,7 @@ impl Machine {
     /// Retries failed or cancelled jobs, and returns the outcomes in request order.
     ///
     /// The jobs are processed in commit order, so prerequisites come before their dependents.
-    pub(in crate::queue) fn retry(
+    pub(in crate::queue) fn retry_jobs(
         &mut self,
         ids: &[JobId],
         mode: RetryMode,
@@ -231,7 +230,7 @@ impl Machine {
         let place = |id: JobId| {
             self.jobs
                 .get(&id)
-                .map(|job| (!ignores_after && self.must_retry_after_others(job), job.sequence))
+                .map(|job| (!ignores_after && self.must_be_retried_last(job), job.sequence))
         };
         let mut order: Vec<_> =
             ids.iter().enumerate().map(|(at, id)| (place(*id), at, *id)).collect();
@@ -268,7 +267,7 @@ impl Machine {
     /// Returns whether a job is retried after the others. A job with a purged prerequisite fails
     /// again at once, and the dependents that are retried with it must fail too. A callback with
     /// checkpoints is rejected if its members are retried with it.
-    pub(super) fn must_retry_after_others(&self, job: &Job) -> bool {
+    pub(super) fn must_be_retried_last(&self, job: &Job) -> bool {
         self.level >= Level::RESILIENCE && self.unmet_prerequisites(job).purged.is_some()
             || self.retry_may_invalidate_checkpoints(job)
     }
@@ -307,7 +306,7 @@ impl Machine {
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
-        if !restarts && self.retry_has_stale_checkpoints(&job, ignores_after) {
+        if !restarts && self.would_retry_use_stale_checkpoints(&job, ignores_after) {
             return RetryOutcome::Refused(job.status);
         }
         // The key's user may be a later job of the same ordered group, so waiting could deadlock.
@@ -321,7 +320,7 @@ impl Machine {
         } else {
             self.unmet_prerequisites(&job)
         };
-        if let Some(other) = self.cycle_on_retry(&job, unmet, searches_left) {
+        if let Some(other) = self.find_cycle_on_retry(&job, unmet, searches_left) {
             return RetryOutcome::Cycle(other);
         }
         // An array follows its elements, so an element cannot run if its array cannot be retried.
@@ -331,7 +330,7 @@ impl Machine {
                 return outcome;
             }
         }
-        self.make_pending(&job, unmet.unfinished | unmet.failed, ignores_after);
+        self.reset_to_pending(&job, unmet.unfinished | unmet.failed, ignores_after);
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;
         }
@@ -341,18 +340,18 @@ impl Machine {
         } else if let Some(other) = unmet.purged {
             orphans.push((id, other));
         } else {
-            self.reopen_callback(id);
+            self.make_callback_wait_again(id);
         }
         RetryOutcome::Retried
     }
 
     /// Makes a finished job pending again, waiting for the prerequisites in `waits`.
-    fn make_pending(&mut self, ended: &Job, waits: u64, starts_now: bool) {
+    fn reset_to_pending(&mut self, ended: &Job, waits: u64, starts_now: bool) {
         let keeps_order = self.level >= Level::ORDERING;
         let keeps_start = keeps_order && !starts_now && !is_planted(Bug::RetryStartsEarly);
         let retried_at = (keeps_order && waits != 0).then_some(self.next_finish_order);
-        let start_ms = self.earliest_start(ended).filter(|_| keeps_start);
-        let (held_ms, expires_ms) = self.held_and_expiry_times_ms(start_ms, ended.options());
+        let start_ms = self.earliest_start_log_time(ended).filter(|_| keeps_start);
+        let (held_ms, expires_ms) = self.hold_and_expiry_times_ms(start_ms, ended.options());
         let output = self.output_after_retry(ended);
         self.change_job(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
@@ -372,12 +371,12 @@ impl Machine {
                 (extra.output, extra.retained_for) = (output, None);
             });
             job.modify_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
-            job.reopen_last_timeout();
+            job.reopen_timed_out_wait();
         });
         self.mark_member_unfinished(ended.batch(), ended.status);
         if let Some(job) = self.jobs.get(&ended.id).map(Arc::clone) {
             self.lock_key_until_job_ends(&job);
-            self.lock_for_duration(&job);
+            self.acquire_timed_unique_key(&job);
         }
     }
 
@@ -389,7 +388,7 @@ impl Machine {
         if is_dead && self.level >= Level::RESILIENCE {
             return PurgeOutcome::Open(Status::Failed);
         }
-        if self.retain_for_dependent(id) {
+        if self.try_retain_for_dependent(id) {
             return PurgeOutcome::Open(Status::Pending);
         }
         self.dead_dropped += u64::from(is_dead);
@@ -403,7 +402,7 @@ impl Machine {
             Some(job) if !job.status.is_final() => PurgeOutcome::Open(job.status),
             Some(_) => {
                 // An explicit purge also releases the unique key.
-                self.unlock(id);
+                self.unlock_unique_key(id);
                 self.purge_finished(id);
                 PurgeOutcome::Purged
             }
@@ -411,7 +410,7 @@ impl Machine {
     }
 }
 
-fn with_cause(text: &str, cause: Option<&str>) -> String {
+fn append_cause(text: &str, cause: Option<&str>) -> String {
     cause.map_or_else(|| text.into(), |cause| format!("{text}: {cause}"))
 }
 
@@ -425,7 +424,7 @@ pub(in crate::queue) fn unknown_outcome_failure(why: &str) -> End {
 
 /// Decides what follows a failed attempt. The report takes precedence over the job's final exit
 /// codes, which take precedence over the attempt's note.
-fn next_step(job: &Job, end: &End, reported: NextStep) -> NextStep {
+fn next_step_after_failure(job: &Job, end: &End, reported: NextStep) -> NextStep {
     if reported != NextStep::Usual || !end.reported {
         return reported;
     }

@@ -38,7 +38,7 @@ impl Job {
 impl Machine {
     /// Returns a prerequisite unless it was purged. A newer job with the same id is not the
     /// prerequisite.
-    fn prerequisite(&self, job: &Job, id: JobId) -> Option<&Job> {
+    fn stored_prerequisite(&self, job: &Job, id: JobId) -> Option<&Job> {
         self.jobs.get(&id).map(|other| &**other).filter(|other| other.sequence < job.sequence)
     }
 
@@ -52,10 +52,10 @@ impl Machine {
     }
 
     /// Returns the prerequisites of a job that are pending, running or stopping.
-    pub(in crate::queue) fn unfinished_prerequisites(&self, job: &Job) -> u64 {
+    pub(in crate::queue) fn unfinished_prerequisite_mask(&self, job: &Job) -> u64 {
         let is_unfinished = |id: JobId| {
-            self.prerequisite(job, id).is_some_and(|other| !other.status.is_final())
-                || self.is_stopping(id)
+            self.stored_prerequisite(job, id).is_some_and(|other| !other.status.is_final())
+                || self.has_stopping_attempt(id)
         };
         let after = job.options().after.as_slice().iter().enumerate();
         after.filter(|(_, id)| is_unfinished(**id)).fold(0, |bits, (bit, _)| bits | 1 << bit)
@@ -63,7 +63,7 @@ impl Machine {
 
     /// Returns what a finished job must wait for when it is retried.
     pub(in crate::queue) fn unmet_prerequisites(&self, job: &Job) -> UnmetPrerequisites {
-        let unfinished = self.unfinished_prerequisites(job);
+        let unfinished = self.unfinished_prerequisite_mask(job);
         let mut unmet = UnmetPrerequisites { unfinished, ..UnmetPrerequisites::default() };
         if self.level < Level::ORDERING
             || job.options().if_failed() == AfterFailed::Run
@@ -73,7 +73,7 @@ impl Machine {
         }
         let after = job.options().after.as_slice().iter().copied().enumerate();
         for (bit, id) in after.filter(|(bit, _)| unfinished >> bit & 1 == 0) {
-            let kept = self.prerequisite(job, id);
+            let kept = self.stored_prerequisite(job, id);
             let status = kept.map(|it| it.status).or_else(|| self.forgotten.get(id)?.status);
             if status.map_or_else(
                 || job.finished_before_prerequisite(bit, id),
@@ -98,14 +98,14 @@ impl Machine {
     ) -> bool {
         let Some(job) = self.jobs.get(&id) else { return false };
         let Some(retried_at) = job.constraints().retried_at else { return false };
-        let Some(failed) = self.prerequisite(job, failed) else { return false };
+        let Some(failed) = self.stored_prerequisite(job, failed) else { return false };
         job.options().if_failed() != AfterFailed::Run
             && (order < retried_at
                 || failed.ending.as_ref().is_some_and(|it| it.order < retried_at))
     }
 
     /// Makes a retried callback wait for its batch again. Does nothing for any other job.
-    pub(in crate::queue) fn reopen_callback(&mut self, id: JobId) {
+    pub(in crate::queue) fn make_callback_wait_again(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(&id) else { return };
         let (Some(members), constraints) = (job.members(), job.constraints()) else { return };
         // A callback that was released below `Level::ORDERING` no longer counts its members.
@@ -119,7 +119,7 @@ impl Machine {
             job.with_members(|members| members.released = false);
             job.modify_constraints(|it| it.awaits_retries = awaits_retries);
         });
-        self.schedule_callback_if_done(id);
+        self.schedule_callback_if_batch_done(id);
     }
 
     /// Lets a pending job start regardless of its prerequisites, its batch and its start time.
@@ -148,15 +148,15 @@ impl Machine {
             // The other policies release a job only after its prerequisites complete. Completed
             // prerequisites cannot be retried.
             let runs_after_failure = job.options().if_failed() == AfterFailed::Run;
-            let waits = if runs_after_failure { self.unfinished_prerequisites(job) } else { 0 };
+            let waits = if runs_after_failure { self.unfinished_prerequisite_mask(job) } else { 0 };
             let has_unfinished_member = constraints.counts_members
                 && (job.members().is_some_and(|members| members.open > 0)
-                    || self.stopping_member(job).is_some());
+                    || self.stopping_batch_member(job).is_some());
             if waits != 0 {
                 self.change_job(id, |job| job.with_extra(|extra| extra.waits = waits));
             }
             if has_unfinished_member {
-                self.reopen_callback(id);
+                self.make_callback_wait_again(id);
             }
         }
         self.jobs.get(&id).is_some_and(|job| job.is_held())
@@ -169,7 +169,7 @@ impl Machine {
             return;
         }
         if self.stopping.get(job.id).is_none() {
-            self.notify_dependents(job.id, job.status);
+            self.schedule_dependents_notification(job.id, job.status);
         }
         let Some(id) = job.options().batch else { return };
         let is_affected = |callback: &Job| {
@@ -177,16 +177,16 @@ impl Machine {
                 && callback.members().is_some()
                 && !callback.constraints().has_lost_member
         };
-        if self.prerequisite(job, id).is_some_and(is_affected) {
+        if self.stored_prerequisite(job, id).is_some_and(is_affected) {
             self.change_job(id, |callback| {
                 callback.modify_constraints(|it| {
                     (it.has_lost_member, it.awaits_retries) = (true, false);
                 });
             });
-            self.schedule_callback_if_done(id);
+            self.schedule_callback_if_batch_done(id);
         } else if job.is_array() {
             // The callback may have been waiting for the array's elements to stop.
-            self.schedule_callback_if_done(id);
+            self.schedule_callback_if_batch_done(id);
         }
     }
 }

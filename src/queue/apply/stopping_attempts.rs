@@ -10,7 +10,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
-use crate::queue::apply::timeouts::grace_ms;
+use crate::queue::apply::timeouts::stop_grace_ms;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::unique_keys::Place;
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -114,13 +114,13 @@ impl StoppingAttempts {
     }
 
     /// Returns a stopping member of a batch.
-    pub(in crate::queue) fn in_batch(&self, callback: JobId) -> Option<&StoppingAttempt> {
+    pub(in crate::queue) fn first_in_batch(&self, callback: JobId) -> Option<&StoppingAttempt> {
         let ((batch, job), ()) = self.by_batch.range((callback, FIRST_ID)..).next()?;
         self.get(*job).filter(|_| *batch == callback)
     }
 
     /// Iterates over the callbacks of the batches that have a stopping member.
-    fn batches(&self) -> impl Iterator<Item = JobId> {
+    fn batch_ids(&self) -> impl Iterator<Item = JobId> {
         let first = self.by_batch.keys().next().map(|(batch, _)| *batch);
         std::iter::successors(first, move |previous: &JobId| {
             let rest = self.by_batch.range((*previous, JobId([u8::MAX; 16]))..);
@@ -138,7 +138,7 @@ impl StoppingAttempts {
         })
     }
 
-    pub(in crate::queue) fn bytes(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         self.attempts.len() as u64 * ATTEMPT_BYTES
     }
 
@@ -179,18 +179,21 @@ impl StoppingAttempts {
 }
 
 impl Machine {
-    pub(crate) fn stopping(&self) -> &StoppingAttempts {
+    pub(crate) fn stopping_attempts(&self) -> &StoppingAttempts {
         &self.stopping
     }
 
     /// Returns whether a job has a stopping attempt, or is an array with a stopping element.
-    pub(in crate::queue) fn is_stopping(&self, id: JobId) -> bool {
+    pub(in crate::queue) fn has_stopping_attempt(&self, id: JobId) -> bool {
         self.stopping.get(id).is_some() || self.is_stopping_array(id)
     }
 
     /// Returns a stopping member of a batch, or a stopping element of a cancelled array in it.
-    pub(in crate::queue) fn stopping_member(&self, callback: &Job) -> Option<&StoppingAttempt> {
-        let own = self.stopping.in_batch(callback.id);
+    pub(in crate::queue) fn stopping_batch_member(
+        &self,
+        callback: &Job,
+    ) -> Option<&StoppingAttempt> {
+        let own = self.stopping.first_in_batch(callback.id);
         if own.is_some() || self.level < Level::PLACEMENT || callback.members()?.cancelled == 0 {
             return own;
         }
@@ -200,13 +203,15 @@ impl Machine {
                 && job.options().batch == Some(callback.id)
                 && job.sequence > callback.sequence
         };
-        let array =
-            self.stopping.batches().find(|id| self.jobs.get(id).is_some_and(|it| is_member(it)))?;
-        self.stopping.in_batch(array)
+        let array = self
+            .stopping
+            .batch_ids()
+            .find(|id| self.jobs.get(id).is_some_and(|it| is_member(it)))?;
+        self.stopping.first_in_batch(array)
     }
 
     /// Returns how many of a worker's slots are occupied by stopping attempts.
-    pub(in crate::queue) fn stopping_slots(&self, worker: &Worker) -> u32 {
+    pub(in crate::queue) fn slots_held_by_stopping_attempts(&self, worker: &Worker) -> u32 {
         if self.stopping.is_empty()
             || self.level < Level::RESILIENCE
             || worker.state != WorkerState::Live
@@ -220,12 +225,13 @@ impl Machine {
     /// after the level has risen, there may be more attempts than slots.
     pub(crate) fn occupied_slots(&self, worker: &Worker) -> u32 {
         let running = u32::try_from(worker.running.len()).unwrap_or(u32::MAX);
-        let others = self.stopping_slots(worker) + self.allocations.extra_slots(&worker.id);
+        let others = self.slots_held_by_stopping_attempts(worker)
+            + self.allocations.slots_used_beyond_one_per_attempt(&worker.id);
         running.saturating_add(others).min(worker.slots)
     }
 
     /// Like [`Worker::is_free`], but also counts stopping attempts.
-    pub(in crate::queue) fn is_worker_free(&self, worker: &Worker) -> bool {
+    pub(in crate::queue) fn has_free_slot_counting_stopping(&self, worker: &Worker) -> bool {
         worker.is_free() && self.occupied_slots(worker) < worker.slots
     }
 
@@ -244,7 +250,7 @@ impl Machine {
         // A later incarnation may have adopted the attempt.
         let holder =
             self.registry.get(&run.worker).filter(|it| it.running.contains_key(&run.fence));
-        self.add_stopping(StoppingAttempt {
+        self.add_stopping_attempt(StoppingAttempt {
             job: id,
             fence: run.fence,
             worker: run.worker.clone(),
@@ -253,12 +259,12 @@ impl Machine {
             key: options.unique.clone(),
             batch: options.batch,
             withdrawn_ms: self.now,
-            deadline_ms: Millis(self.now.0.saturating_add(grace_ms(options) + lease_ms)),
+            deadline_ms: Millis(self.now.0.saturating_add(stop_grace_ms(options) + lease_ms)),
             group: job.group().cloned(),
         });
     }
 
-    pub(in crate::queue) fn add_stopping(&mut self, attempt: StoppingAttempt) {
+    pub(in crate::queue) fn add_stopping_attempt(&mut self, attempt: StoppingAttempt) {
         self.update_stopping_counts(&attempt, |count| count + 1);
         self.stopping.insert(attempt);
     }
@@ -298,7 +304,7 @@ impl Machine {
             // The job was retried, so its dependents wait for the new attempt.
             Status::Pending | Status::Running => self.refresh_job_blocked_state(id),
             status @ (Status::Completed | Status::Failed | Status::Cancelled) => {
-                self.notify_dependents(id, status);
+                self.schedule_dependents_notification(id, status);
             }
         }
         if let Some(holder) = attempt.unique_key().and_then(|it| self.uniques.holder(&it, self.now))
@@ -306,8 +312,8 @@ impl Machine {
             self.refresh_job_blocked_state(holder);
         }
         if let Some(callback) = attempt.batch {
-            self.schedule_callback_if_done(callback);
-            self.notify_if_array_stopped(callback);
+            self.schedule_callback_if_batch_done(callback);
+            self.notify_dependents_if_array_stopped(callback);
         }
     }
 

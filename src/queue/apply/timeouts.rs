@@ -25,15 +25,15 @@ const PROBATION_ATTEMPT: u32 = 3;
 const PROBATION_DELAY_MS_MAX: u64 = 5000;
 
 /// Returns how long a worker has to stop an attempt and report the result.
-pub(in crate::queue) fn grace_ms(options: &Options) -> u64 {
+pub(in crate::queue) fn stop_grace_ms(options: &Options) -> u64 {
     let kill_after_ms = options.setup.as_ref().and_then(|setup| setup.kill_after_ms);
     kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT).saturating_add(LEASE_MS)
 }
 
 /// Returns the time from an assignment to its deadline, without extensions.
-fn timeout_plus_grace_ms(job: &Job) -> Option<u64> {
+fn assignment_to_deadline_ms(job: &Job) -> Option<u64> {
     let delay_ms = if job.attempt >= PROBATION_ATTEMPT { PROBATION_DELAY_MS_MAX } else { 0 };
-    Some(job.options().timeout_ms?.saturating_add(grace_ms(job.options()) + delay_ms))
+    Some(job.options().timeout_ms?.saturating_add(stop_grace_ms(job.options()) + delay_ms))
 }
 
 /// An attempt that is past its deadline on the log's clock.
@@ -48,8 +48,8 @@ pub(crate) struct OverdueAttempt {
 
 impl Machine {
     /// Returns the deadline of an attempt that is being assigned.
-    pub(in crate::queue) fn deadline_of(&self, job: &Job, run: &Run) -> Option<Millis> {
-        let allowed_ms = timeout_plus_grace_ms(job)?;
+    pub(in crate::queue) fn attempt_deadline(&self, job: &Job, run: &Run) -> Option<Millis> {
+        let allowed_ms = assignment_to_deadline_ms(job)?;
         if self.level < Level::ORDERING || is_planted(Bug::TimeoutUnenforced) {
             return None;
         }
@@ -61,7 +61,11 @@ impl Machine {
     }
 
     /// Returns at most `max` overdue stopping attempts, and at most `max` overdue running attempts.
-    pub(crate) fn overdue(&self, now: Millis, max: usize) -> impl Iterator<Item = OverdueAttempt> {
+    pub(crate) fn overdue_attempts(
+        &self,
+        now: Millis,
+        max: usize,
+    ) -> impl Iterator<Item = OverdueAttempt> {
         let stopping = self.stopping.by_deadline().map(|attempt| OverdueAttempt {
             job: attempt.job,
             fence: attempt.fence,
@@ -71,11 +75,11 @@ impl Machine {
         let running = self.indexes.deadlines().iter().filter_map(|((deadline_ms, job), ())| {
             let running = self.jobs.get(job)?;
             let run = running.run.as_ref()?;
-            let (fence, mut since_ms) = (run.fence, self.started_at(run));
+            let (fence, mut since_ms) = (run.fence, self.attempt_start_log_time(run));
             // An adoption may have moved the deadline past a jump of the log's clock. The leader
             // must not wait for the length of that jump.
             if self.level >= Level::RESILIENCE {
-                let ms = timeout_plus_grace_ms(running)?
+                let ms = assignment_to_deadline_ms(running)?
                     .saturating_add(running.constraints().extension_ms);
                 since_ms = since_ms.max(Millis(deadline_ms.0.saturating_sub(ms)));
             }
@@ -100,7 +104,7 @@ impl Machine {
         }
         let Some(job) = self.jobs.get(&id).filter(|job| job.fence() == Some(fence)) else { return };
         // A detached attempt may have finished in time. Its worker enforces the timeout.
-        if job.deadline_ms().is_none_or(|deadline| deadline > self.now)
+        if job.attempt_deadline_ms().is_none_or(|deadline| deadline > self.now)
             || self.leases.detachment(id).is_some()
         {
             return;
@@ -112,7 +116,7 @@ impl Machine {
         // The deadline is measured from the assignment. After a network delay, the attempt may have
         // only just started. The worker then needs time to stop the attempt.
         self.mark_attempt_stopping(id);
-        if !self.suspend_if_sealed(id) {
+        if !self.suspend_if_attempt_began_wait(id) {
             self.end_attempt(id, End::decided(Status::Failed, &reason), NextStep::Usual, events);
         }
         self.refresh_job_blocked_state(id);
@@ -121,7 +125,12 @@ impl Machine {
     /// Gives a worker that has regained contact time to report an attempt or to extend it.
     pub(in crate::queue) fn extend_deadline_on_reconnect(&mut self, id: JobId) {
         let earliest = Millis(self.now.0.saturating_add(LEASE_MS));
-        if self.jobs.get(&id).and_then(|job| job.deadline_ms()).is_some_and(|at| at < earliest) {
+        if self
+            .jobs
+            .get(&id)
+            .and_then(|job| job.attempt_deadline_ms())
+            .is_some_and(|at| at < earliest)
+        {
             self.change_job(id, |job| {
                 job.modify_constraints(|it| {
                     it.deadline_ms = Some(Millis(earliest.0.saturating_sub(it.extension_ms)));

@@ -19,26 +19,26 @@ impl Machine {
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<Millis> {
         if self.dependencies.is_due()
-            || !self.indexes.arrays().is_balanced()
+            || !self.indexes.arrays().has_nothing_to_hold_or_release()
             || self.has_inputs_to_release()
-            || self.oldest_over_limits().is_some()
+            || self.oldest_job_over_retention_limits().is_some()
         {
             return Some(self.now);
         }
-        let timer = self.first_timer().map(|(at, _)| at);
+        let timer = self.earliest_timer().map(|(at, _)| at);
         let others = [
             self.next_group_deadline_ms(),
             self.next_idle_cleanup_ms(),
-            self.bulk.wake_ms(self.now),
+            self.bulk.next_deadline_ms(self.now),
         ];
         others.into_iter().fold(timer, min_of_options)
     }
 
     /// Returns the timer that expires first, and its log time.
-    fn first_timer(&self) -> Option<(Millis, Timer)> {
+    fn earliest_timer(&self) -> Option<(Millis, Timer)> {
         let timer = self.indexes.timers().get_min().map(|(timer, ())| timer.clone());
-        let date = self.indexes.held_until_dates().get_min();
-        let date = date.map(|((at, id), ())| (self.calendar.to_log(*at), Timer::Job(*id)));
+        let date = self.indexes.jobs_held_until_wall_time().get_min();
+        let date = date.map(|((at, id), ())| (self.calendar.to_log_time(*at), Timer::Job(*id)));
         min_of_options(timer, date)
     }
 
@@ -46,7 +46,7 @@ impl Machine {
     pub(in crate::queue) fn fire_timers(&mut self, events: &mut Vec<Event>) {
         self.fire_due_group_timers();
         for _ in 0..FIRED_PER_ENTRY_MAX {
-            let Some((_, timer)) = self.first_timer().filter(|(at, _)| *at <= self.now) else {
+            let Some((_, timer)) = self.earliest_timer().filter(|(at, _)| *at <= self.now) else {
                 break;
             };
             match timer {
@@ -66,7 +66,8 @@ impl Machine {
         let Some(job) = self.jobs.get(&id) else { return };
         let is_due = |at: Option<Millis>| at.is_some_and(|at| at <= self.now);
         let expires_ms = self.expires_at(job);
-        let held_ms = job.held_until_date().map(|at| self.calendar.to_log(at)).or(job.held_ms());
+        let held_ms =
+            job.held_until_wall_time().map(|at| self.calendar.to_log_time(at)).or(job.held_ms());
         match (job.status, job.extra.as_deref()) {
             (Status::Pending, _) if is_due(expires_ms) => {
                 let ttl = job.options().ttl_ms.unwrap_or_default();

@@ -43,8 +43,8 @@ impl Machine {
     /// Turns a job that has started from its key's holder into the key's user.
     pub(in crate::queue) fn release_key_on_start(&mut self, id: JobId) {
         let Some(place) = self.jobs.get(&id).and_then(|job| held_until_end(job)) else { return };
-        self.unlock(id);
-        self.uniques.set_released(place, id);
+        self.unlock_unique_key(id);
+        self.uniques.mark_key_released(place, id);
     }
 
     /// Checks whether a new job may take its unique key. Returns the pending jobs to replace: the
@@ -58,7 +58,7 @@ impl Machine {
         match self.retrying_job_to_replace(&new.queue, options).filter(|user| Some(*user) != holder)
         {
             Some(user) if self.has_dependents_or_batch(user) => {
-                match self.matches_ignoring_replace_flag(user, new, options) {
+                match self.has_same_content_as_holder(user, new, options) {
                     true => Ok([holder, None]),
                     false => Err(SubmitOutcome::Untied(Untied::HolderAwaited(user))),
                 }
@@ -85,7 +85,7 @@ impl Machine {
     /// Returns whether cancelling a job would affect its dependents or its batch. Such a job is not
     /// replaced.
     fn has_dependents_or_batch(&self, id: JobId) -> bool {
-        self.dependencies.is_awaited(id)
+        self.dependencies.has_waiters(id)
             || self.jobs.get(&id).is_some_and(|job| job.options().hold || job.batch().is_some())
     }
 
@@ -96,7 +96,9 @@ impl Machine {
     ) -> Result<Option<JobId>, SubmitOutcome> {
         let Some(holder) = self.unique_key_holder_for(&new.queue, options) else { return Ok(None) };
         if !options.replace {
-            if self.level >= Level::ORDERING && !self.has_same_dependencies(holder, new, options) {
+            if self.level >= Level::ORDERING
+                && !self.key_holder_has_all_dependencies_of(holder, new, options)
+            {
                 return Err(SubmitOutcome::Untied(Untied::HolderNotTied(holder)));
             }
             return Err(SubmitOutcome::Taken(holder));
@@ -111,18 +113,23 @@ impl Machine {
         };
         // An identical job is a plain duplicate, not an error. Duplicates are common when a user
         // resubmits a corrected file.
-        let is_same = self.matches_ignoring_replace_flag(holder, new, options);
+        let is_same = self.has_same_content_as_holder(holder, new, options);
         Err(if is_same { SubmitOutcome::Taken(holder) } else { SubmitOutcome::Untied(why) })
     }
 
     /// Returns whether the key's holder can substitute for the new job. The holder must have the
     /// new job's prerequisites and batch.
-    fn has_same_dependencies(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
+    fn key_holder_has_all_dependencies_of(
+        &self,
+        holder: JobId,
+        new: &NewJob,
+        options: &Options,
+    ) -> bool {
         if options.after.is_empty() && options.batch.is_none() && !options.hold {
             return true;
         }
         let Some(held) = self.jobs.get(&holder).map(|job| job.options()) else {
-            return self.matches_ignoring_replace_flag(holder, new, options);
+            return self.has_same_content_as_holder(holder, new, options);
         };
         options.after.as_slice().iter().all(|id| held.after.contains(*id))
             && (options.after.is_empty() || options.if_failed() == held.if_failed())
@@ -130,12 +137,7 @@ impl Machine {
             && (held.hold || !options.hold)
     }
 
-    fn matches_ignoring_replace_flag(
-        &self,
-        holder: JobId,
-        new: &NewJob,
-        options: &Options,
-    ) -> bool {
+    fn has_same_content_as_holder(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
         let (kind, body) = job::pack(&new.body);
         let body = body.here().expect("what was packed now is in memory");
         [false, true].into_iter().any(|replace| {
@@ -149,13 +151,13 @@ impl Machine {
     pub(in crate::queue) fn lock_key_until_job_ends(&mut self, job: &Job) {
         let Some(place) = held_until_end(job).filter(|_| !job.status.is_final()) else { return };
         match job.constraints().has_released_key {
-            true => self.uniques.set_released(place, job.id),
+            true => self.uniques.mark_key_released(place, job.id),
             false => self.uniques.lock(place, Lock { job: job.id, until: None }),
         }
     }
 
     /// Acquires a new job's key for `unique_for_ms`.
-    pub(in crate::queue) fn lock_for_duration(&mut self, job: &Job) {
+    pub(in crate::queue) fn acquire_timed_unique_key(&mut self, job: &Job) {
         let options = job.options();
         if let (Some(key), Some(ms)) = (&options.unique, options.unique_for_ms) {
             let until = Some(Millis(self.now.0.saturating_add(ms)));
@@ -165,7 +167,7 @@ impl Machine {
     }
 
     /// Releases a unique key, unless the job no longer holds that key.
-    pub(in crate::queue) fn unlock(&mut self, id: JobId) {
+    pub(in crate::queue) fn unlock_unique_key(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(&id) else { return };
         let Some(key) = job.options().unique.clone() else { return };
         let place = (job.queue.clone(), key);
@@ -185,7 +187,7 @@ impl Machine {
         if holder == Some(id) {
             self.uniques.unlock(&place);
         } else if self.uniques.job_that_released_key(&place) == Some(id) {
-            self.uniques.clear_released(&place);
+            self.uniques.remove_released_key_record(&place);
             holder.into_iter().for_each(|successor| self.refresh_job_blocked_state(successor));
         }
     }

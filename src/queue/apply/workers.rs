@@ -56,7 +56,7 @@ impl Machine {
         claim: &ProcessClaim,
         events: &mut Vec<Event>,
     ) -> Outcome {
-        let outcome = self.register(new, Some(claim), events);
+        let outcome = self.register_worker(new, Some(claim), events);
         // Another process may have registered this incarnation.
         let has_claim = self.leases.process_of(&new.worker) == Some(claim.id);
         match self.registry.get(&new.worker) {
@@ -71,7 +71,7 @@ impl Machine {
 
     /// Registers a worker or a new incarnation, and requeues or detaches the previous incarnation's
     /// jobs.
-    pub(in crate::queue) fn register(
+    pub(in crate::queue) fn register_worker(
         &mut self,
         new: &Registration,
         claim: Option<&ProcessClaim>,
@@ -89,15 +89,16 @@ impl Machine {
                 return RegisterOutcome::Exhausted;
             }
             self.insert_incarnation(new, Fence(0), Intake::Open);
-            self.register_process_and_adopt(&new.worker, claim, events);
+            self.record_claim_and_adopt_attempts(&new.worker, claim, events);
             return RegisterOutcome::Registered;
         };
         if former.incarnation == new.incarnation {
             return match former.state {
                 WorkerState::Live => {
                     // The worker may have registered before the cluster supported leases.
-                    if let Some(claim) = claim.filter(|_| !self.supports_leases(&new.worker)) {
-                        self.record_process_claim(&new.worker, claim);
+                    if let Some(claim) = claim.filter(|_| !self.worker_supports_leases(&new.worker))
+                    {
+                        self.record_process_and_resources(&new.worker, claim);
                     }
                     RegisterOutcome::Registered
                 }
@@ -112,22 +113,22 @@ impl Machine {
             return RegisterOutcome::Superseded;
         }
         let same_process = new.gave_up == Some(former.incarnation);
-        let crash = (!same_process).then(|| CrashEvidence::from_worker(self, &former));
+        let crash = (!same_process).then(|| CrashEvidence::from_crashed_worker(self, &former));
         let former = self.detach_attempts(former, claim, crash);
-        self.preallocate_changes(&former, events);
+        self.reserve_event_capacity(&former, events);
         if let Some(crash) = crash {
             self.requeue_after_crash(&former, crash, WAS_RESTARTED.text(), events);
         } else {
             let why = format!("{LOST_CONTACT}, and the lease expired");
             let why = (self.level >= Level::RESILIENCE).then_some(why.as_str());
             for job in former.running.values() {
-                self.requeue_lost(*job, LossReason::Released { why }, events);
+                self.requeue_or_fail_lost_job(*job, LossReason::Released { why }, events);
             }
         }
-        self.end_incarnation(&former.id);
+        self.clear_incarnation_state(&former.id);
         let intake = former.intake.after_restart(same_process);
         self.insert_incarnation(new, former.last_assigned, intake);
-        self.register_process_and_adopt(&new.worker, claim, events);
+        self.record_claim_and_adopt_attempts(&new.worker, claim, events);
         RegisterOutcome::Registered
     }
 
@@ -163,13 +164,17 @@ impl Machine {
 
     /// Requeues the jobs that a worker releases, and returns the number requeued. Skips a job
     /// unless the worker is running it with the given fence.
-    pub(in crate::queue) fn release(&mut self, given: &Release, events: &mut Vec<Event>) -> usize {
+    pub(in crate::queue) fn requeue_released_jobs(
+        &mut self,
+        given: &Release,
+        events: &mut Vec<Event>,
+    ) -> usize {
         let Some(worker) = self.registry.get(&given.worker).cloned() else { return 0 };
         if worker.incarnation != given.incarnation || worker.state != WorkerState::Live {
             return 0;
         }
         if given.leaving {
-            self.mark_departed(&worker, WorkerState::Left);
+            self.mark_worker_left_or_lost(&worker, WorkerState::Left);
         }
         let mut count = 0;
         for (job, fence) in &given.jobs {
@@ -178,15 +183,15 @@ impl Machine {
                 self.finish_stopping_attempt(*job, *fence);
             }
             if worker.running.get(fence) == Some(job) && self.is_running_with_fence(*job, *fence) {
-                self.requeue_lost(*job, LossReason::Released { why: None }, events);
+                self.requeue_or_fail_lost_job(*job, LossReason::Released { why: None }, events);
                 count += 1;
             }
         }
         if given.leaving {
-            self.preallocate_changes(&worker, events);
+            self.reserve_event_capacity(&worker, events);
             for (fence, job) in &worker.running {
                 if self.is_running_with_fence(*job, *fence) {
-                    self.requeue_lost(*job, LossReason::Released { why: None }, events);
+                    self.requeue_or_fail_lost_job(*job, LossReason::Released { why: None }, events);
                     count += 1;
                 }
             }
@@ -195,7 +200,7 @@ impl Machine {
     }
 
     /// Marks an incarnation as lost. Returns `false` unless the incarnation is current and live.
-    pub(in crate::queue) fn mark_lost(
+    pub(in crate::queue) fn mark_worker_lost(
         &mut self,
         worker: &WorkerId,
         incarnation: Incarnation,
@@ -205,10 +210,10 @@ impl Machine {
         if worker.incarnation != incarnation || worker.state != WorkerState::Live {
             return false;
         }
-        let crash = CrashEvidence::from_worker(self, &worker);
+        let crash = CrashEvidence::from_crashed_worker(self, &worker);
         let worker = self.detach_attempts(worker, None, Some(crash));
-        self.mark_departed(&worker, WorkerState::Lost);
-        self.preallocate_changes(&worker, events);
+        self.mark_worker_left_or_lost(&worker, WorkerState::Lost);
+        self.reserve_event_capacity(&worker, events);
         self.requeue_after_crash(&worker, crash, WAS_LOST.text(), events);
         true
     }
@@ -224,8 +229,12 @@ impl Machine {
         let last = &mut None;
         for id in worker.running.values() {
             let job = self.jobs.get(id).filter(|_| self.level >= Level::RESILIENCE);
-            let blame = job.map_or(Blame::Charged, |job| crash.blame(job));
-            self.requeue_lost(*id, LossReason::Died { blame, cause: fate, last }, events);
+            let blame = job.map_or(Blame::Charged, |job| crash.blame_for(job));
+            self.requeue_or_fail_lost_job(
+                *id,
+                LossReason::Died { blame, cause: fate, last },
+                events,
+            );
         }
     }
 
@@ -233,29 +242,29 @@ impl Machine {
         self.record_change(Change { worker: Some(worker.clone()), ..Change::new(what) });
     }
 
-    fn mark_departed(&mut self, worker: &Worker, state: WorkerState) {
+    fn mark_worker_left_or_lost(&mut self, worker: &Worker, state: WorkerState) {
         let what = match state {
             WorkerState::Left => What::WorkerLeft,
             WorkerState::Lost | WorkerState::Live => What::WorkerLost,
         };
         self.record_worker_change(what, &worker.id);
         self.registry.put(Worker { state, since_ms: self.applied_wall_time(), ..worker.clone() });
-        self.end_incarnation(&worker.id);
+        self.clear_incarnation_state(&worker.id);
     }
 
     /// Drops the state of a worker process that no longer runs anything.
-    fn end_incarnation(&mut self, worker: &WorkerId) {
+    fn clear_incarnation_state(&mut self, worker: &WorkerId) {
         self.finish_stopping_attempts_on(worker);
-        self.draining.set(worker, false);
+        self.draining.set_draining(worker, false);
         self.leases.set_process(worker, None);
         self.allocations.set_declared_resources(worker, Resources::NONE);
-        self.registry.set_selection(worker, Selection::default());
+        self.registry.set_job_selection(worker, Selection::default());
     }
 
-    pub(super) fn record_process_claim(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
+    pub(super) fn record_process_and_resources(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
         self.leases.set_process(worker, Some(claim.id));
         self.allocations.set_declared_resources(worker, claim.resources.clone());
-        self.registry.set_selection(worker, claim.selection.clone());
+        self.registry.set_job_selection(worker, claim.selection.clone());
         self.registry.invalidate_cached_capacity(worker);
     }
 
@@ -266,13 +275,13 @@ impl Machine {
     }
 
     /// Reserves space for the changes and events of a worker's jobs; there may be thousands.
-    fn preallocate_changes(&mut self, worker: &Worker, events: &mut Vec<Event>) {
+    fn reserve_event_capacity(&mut self, worker: &Worker, events: &mut Vec<Event>) {
         self.changes.reserve(worker.running.len());
         events.reserve(worker.running.len());
     }
 
     /// Requeues a running job at its old position. A job with no attempts left fails instead.
-    pub(super) fn requeue_lost(
+    pub(super) fn requeue_or_fail_lost_job(
         &mut self,
         id: JobId,
         loss: LossReason<'_>,
@@ -280,13 +289,13 @@ impl Machine {
     ) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawal_event(job));
-        if job.is_sealed() {
-            self.suspend_if_sealed(id);
+        if job.last_attempt_reached_unresolved_wait() {
+            self.suspend_if_attempt_began_wait(id);
             return;
         }
         let worker = job.worker().map_or("nobody", WorkerId::as_str);
         let (blame, fate, last) = match loss {
-            LossReason::Released { why } => return self.requeue_released(id, why, events),
+            LossReason::Released { why } => return self.requeue_or_fail_released(id, why, events),
             LossReason::Died { blame, cause: fate, last } => (blame, fate, last),
         };
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
@@ -304,14 +313,14 @@ impl Machine {
         }
         if blame != Blame::Charged {
             let why = format!("{WORKER}{worker} {fate}");
-            self.requeue(id, Some(&why), None);
+            self.requeue_same_attempt(id, Some(&why), None);
             if blame == Blame::Unclear {
                 self.change_job(id, Job::record_unattributed_crash);
             }
             return;
         }
         let (used, attempts_max) =
-            (job.attempts_used(), job.attempts_allowed(self.limits.attempts_max));
+            (job.attempts_used(), job.attempt_limit_for_worker_deaths(self.limits.attempts_max));
         let end = match last.take() {
             Some((counts, end)) if counts == (used, attempts_max) => end,
             Some(_) | None => {

@@ -48,28 +48,28 @@ impl Calendar {
     }
 
     /// Returns the entry that last changed the offset.
-    pub(crate) fn last_step_index(&self) -> Option<Index> {
+    pub(crate) fn last_clock_step_index(&self) -> Option<Index> {
         self.steps.last().map(|step| step.index)
     }
 
     /// If the last step went forward after a step back, returns the wall time before both.
-    pub(crate) fn wall_time_before_step_back(&self) -> Option<Millis> {
+    pub(crate) fn wall_time_before_reversed_step(&self) -> Option<Millis> {
         let [back, forward] = self.steps.last_chunk()?;
         (forward.former_offset_ms < back.former_offset_ms.min(self.offset_ms))
             .then(|| shift_time(back.log_ms, back.former_offset_ms))
     }
 
-    pub(crate) fn to_wall(&self, log_ms: Millis) -> Millis {
+    pub(crate) fn to_wall_time(&self, log_ms: Millis) -> Millis {
         shift_time(log_ms, self.offset_ms)
     }
 
-    pub(crate) fn to_log(&self, wall_ms: Millis) -> Millis {
+    pub(crate) fn to_log_time(&self, wall_ms: Millis) -> Millis {
         shift_time(wall_ms, self.offset_ms.saturating_neg())
     }
 
     /// Returns the wall time until which a job is held.
-    pub(crate) fn held_until(&self, job: &Job) -> Option<Millis> {
-        job.held_until_date().or_else(|| Some(self.to_wall(job.held_ms()?)))
+    pub(crate) fn hold_end_wall_time(&self, job: &Job) -> Option<Millis> {
+        job.held_until_wall_time().or_else(|| Some(self.to_wall_time(job.held_ms()?)))
     }
 
     /// Returns the wall time of the entry at `index`.
@@ -82,7 +82,7 @@ impl Calendar {
         shift_time(wall_ms, self.offset_at_event(precedes).saturating_neg())
     }
 
-    pub(in crate::queue) fn started_at(&self, run: &Run) -> Millis {
+    pub(in crate::queue) fn attempt_start_log_time(&self, run: &Run) -> Millis {
         let index = Index(run.fence.0 / ASSIGNMENTS_PER_ENTRY_MAX);
         self.log_time_of_event(run.started_ms, |step| index < step.index)
     }
@@ -115,7 +115,7 @@ fn shift_time(at: Millis, by_ms: i64) -> Millis {
 
 impl Job {
     /// Returns the wall time until which `--at` holds this job. Any other hold is in log time.
-    pub(in crate::queue) fn held_until_date(&self) -> Option<Millis> {
+    pub(in crate::queue) fn held_until_wall_time(&self) -> Option<Millis> {
         let held_ms = self.held_ms().filter(|_| self.status == Status::Pending)?;
         (self.options().at_ms == Some(held_ms)).then_some(held_ms)
     }
@@ -128,10 +128,10 @@ impl Machine {
 
     /// Returns the wall time of the last applied entry.
     pub(crate) fn applied_wall_time(&self) -> Millis {
-        self.calendar.to_wall(self.now)
+        self.calendar.to_wall_time(self.now)
     }
 
-    pub(in crate::queue) fn change_clock(&mut self, change: ClockChange) {
+    pub(in crate::queue) fn apply_clock_change(&mut self, change: ClockChange) {
         let calendar = &mut self.calendar;
         match change {
             ClockChange::Offset(offset_ms) if offset_ms == calendar.offset_ms => {}
@@ -154,18 +154,18 @@ impl Machine {
     }
 
     /// Returns the log time at which an attempt started.
-    pub(crate) fn started_at(&self, run: &Run) -> Millis {
-        self.calendar.started_at(run)
+    pub(crate) fn attempt_start_log_time(&self, run: &Run) -> Millis {
+        self.calendar.attempt_start_log_time(run)
     }
 
     /// Returns the log time before which a job must not start, if its submit asked for one.
-    pub(crate) fn earliest_start(&self, job: &Job) -> Option<Millis> {
-        let start_ms = job.start_ms()?;
+    pub(crate) fn earliest_start_log_time(&self, job: &Job) -> Option<Millis> {
+        let start_ms = job.effective_start_ms()?;
         Some(match job.options().delay_ms {
             Some(_) => {
                 self.calendar.log_time_of_event(start_ms, |it| job.sequence < it.next_sequence)
             }
-            None => self.calendar.to_log(start_ms),
+            None => self.calendar.to_log_time(start_ms),
         })
     }
 
@@ -173,7 +173,7 @@ impl Machine {
     ///
     /// Both clocks must agree on that. Log time ignores a step forward. Wall time corrects a
     /// cluster that started with its clocks ahead, and took the difference for downtime.
-    pub(in crate::queue) fn time_when_older_than(
+    pub(in crate::queue) fn log_time_when_age_exceeds(
         &self,
         order: u64,
         finished_ms: Millis,
@@ -182,35 +182,35 @@ impl Machine {
         let mut finished =
             self.calendar.log_time_of_event(finished_ms, |it| order < it.next_ending);
         if finished_ms <= self.applied_wall_time() {
-            finished = finished.max(self.calendar.to_log(finished_ms));
+            finished = finished.max(self.calendar.to_log_time(finished_ms));
         }
         Millis(finished.0.saturating_add(age_ms))
     }
 
-    /// Like [`Machine::time_when_older_than`], for a limit on age, which [`ClockChange::KeepJobs`]
-    /// suspends.
+    /// Like [`Machine::log_time_when_age_exceeds`], for a limit on age, which
+    /// [`ClockChange::KeepJobs`] suspends.
     pub(in crate::queue) fn retention_expiry_time(
         &self,
         order: u64,
         finished_ms: Millis,
         age_ms: u64,
     ) -> Millis {
-        self.time_when_older_than(order, finished_ms, age_ms).max(self.calendar.keeps_until)
+        self.log_time_when_age_exceeds(order, finished_ms, age_ms).max(self.calendar.keeps_until)
     }
 
     /// Returns the log time at which a pending job's TTL ends.
     pub(in crate::queue) fn expires_at(&self, job: &Job) -> Option<Millis> {
         let stored = job.extra.as_ref()?.expires_ms?;
-        Some(match job.held_until_date().zip(job.options().ttl_ms) {
-            Some((at, ttl_ms)) => Millis(self.calendar.to_log(at).0.saturating_add(ttl_ms)),
+        Some(match job.held_until_wall_time().zip(job.options().ttl_ms) {
+            Some((at, ttl_ms)) => Millis(self.calendar.to_log_time(at).0.saturating_add(ttl_ms)),
             None => stored,
         })
     }
 
     /// Like [`Job::view`], with all times in wall time.
-    pub(crate) fn view_of(&self, job: &Job, with_body: bool) -> JobView {
+    pub(crate) fn job_view_in_wall_time(&self, job: &Job, with_body: bool) -> JobView {
         let mut view = job.view(with_body);
-        view.held_ms = view.held_ms.and_then(|_| self.calendar.held_until(job));
+        view.held_ms = view.held_ms.and_then(|_| self.calendar.hold_end_wall_time(job));
         view
     }
 
@@ -220,7 +220,7 @@ impl Machine {
         for change in changes.iter_mut().filter(|_| self.calendar.offset_ms != 0) {
             let at_ms = change.job.and_then(|id| self.jobs.get(&id)?.options().at_ms);
             if change.held_ms != at_ms {
-                change.held_ms = change.held_ms.map(|at| self.calendar.to_wall(at));
+                change.held_ms = change.held_ms.map(|at| self.calendar.to_wall_time(at));
             }
         }
         changes

@@ -102,7 +102,7 @@ impl Operations {
     }
 
     /// Returns when an operation next needs an entry.
-    pub(in crate::queue) fn wake_ms(&self, now: Millis) -> Option<Millis> {
+    pub(in crate::queue) fn next_deadline_ms(&self, now: Millis) -> Option<Millis> {
         if self.0.is_empty() {
             return None;
         }
@@ -110,7 +110,7 @@ impl Operations {
     }
 
     /// Removes one expired operation, if there is any.
-    pub(in crate::queue) fn expire(&mut self, now: Millis) {
+    pub(in crate::queue) fn remove_one_expired(&mut self, now: Millis) {
         self.remove_oldest(|it| it.expires_ms().is_some_and(|at| at <= now));
     }
 
@@ -148,7 +148,7 @@ impl Operations {
         self.0.is_empty()
     }
 
-    pub(in crate::queue) fn bytes(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         if self.0.is_empty() {
             return 0;
         }
@@ -164,23 +164,23 @@ impl Operations {
         self.0.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
-    pub(in crate::queue) fn records(&self) -> impl Iterator<Item = (OperationId, Record)> {
+    pub(in crate::queue) fn snapshot_records(&self) -> impl Iterator<Item = (OperationId, Record)> {
         self.0.iter().flat_map(|(id, it)| {
             std::iter::once(it.header_record())
-                .chain(it.remaining().map(Record::Remaining))
-                .chain(it.rejected(0).map(Record::Rejected))
+                .chain(it.remaining_jobs().map(Record::Remaining))
+                .chain(it.rejections_from(0).map(Record::Rejected))
                 .chain(it.queues.iter().cloned().map(Record::Queue))
                 .map(|record| (*id, record))
         })
     }
 
     /// Adds a record from a snapshot, and returns whether the record is valid.
-    pub(in crate::queue) fn restore(&mut self, id: OperationId, record: Record) -> bool {
+    pub(in crate::queue) fn restore_record(&mut self, id: OperationId, record: Record) -> bool {
         if let Record::Header(header) = record {
             return self.0.insert(id, Operation::new(*header)).is_none()
                 && self.0.len() <= OPERATIONS_MAX;
         }
-        self.0.get_mut(&id).is_some_and(|operation| operation.add(record))
+        self.0.get_mut(&id).is_some_and(|operation| operation.insert_record(record))
     }
 }
 
@@ -191,7 +191,7 @@ impl Operation {
     }
 
     /// Adds a job, a rejection or a queue, and returns whether it is new.
-    pub(in crate::queue) fn add(&mut self, record: Record) -> bool {
+    pub(in crate::queue) fn insert_record(&mut self, record: Record) -> bool {
         let hash = record.hash();
         let is_new = match record {
             Record::Header(_) => false,
@@ -205,18 +205,21 @@ impl Operation {
         is_new
     }
 
-    pub(in crate::queue) fn remove(&mut self, position: Position) {
+    pub(in crate::queue) fn remove_remaining_job(&mut self, position: Position) {
         if let Some(id) = self.remaining.remove(&position) {
             self.sum.take(Record::Remaining((position, id)).hash());
         }
     }
 
     /// Iterates in order over the jobs that are not changed yet.
-    pub(crate) fn remaining(&self) -> impl Iterator<Item = (Position, JobId)> {
+    pub(crate) fn remaining_jobs(&self) -> impl Iterator<Item = (Position, JobId)> {
         self.remaining.iter().map(|(position, id)| (*position, *id))
     }
 
-    pub(in crate::queue) fn rejected(&self, from: u32) -> impl Iterator<Item = (u32, Rejection)> {
+    pub(in crate::queue) fn rejections_from(
+        &self,
+        from: u32,
+    ) -> impl Iterator<Item = (u32, Rejection)> {
         self.rejected.range(from..).map(|(item, why)| (*item, *why))
     }
 

@@ -17,7 +17,7 @@ use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
 use crate::queue::digest::{Content, Fold, Sum};
 use crate::queue::job;
-use crate::queue::job_extra::hash_annotations;
+use crate::queue::job_extra::hash_non_identity_options;
 use crate::types::{CronName, Index, JobId, Millis};
 
 /// A cron's accounting overhead, excluding its definition.
@@ -136,7 +136,9 @@ impl Cron {
 
     /// Returns the fields that the first release did not have, or `None` if they are unset. Without
     /// these fields, the cron is hashed and stored exactly as in the first release.
-    pub(in crate::queue) fn extension_fields(&self) -> Option<(LostSlots, Option<CronName>)> {
+    pub(in crate::queue) fn lost_slots_and_source_if_set(
+        &self,
+    ) -> Option<(LostSlots, Option<CronName>)> {
         (!self.lost.is_empty() || self.source.is_some()).then(|| (self.lost, self.source.clone()))
     }
 
@@ -155,7 +157,7 @@ impl Cron {
             .u64(self.fired)
             .u64(self.skipped)
             .u64(u64::from(self.made_up));
-        if let Some((lost, source)) = self.extension_fields() {
+        if let Some((lost, source)) = self.lost_slots_and_source_if_set() {
             fold.u64(lost.left_out).u64(number(lost.last_missed_ms));
             fold.u64(lost.refused).u64(number(lost.last_refused_ms));
             fold.bytes(source.as_ref().map_or("", CronName::as_str).as_bytes());
@@ -216,8 +218,8 @@ pub(in crate::queue) fn content_hash(new: &NewCron) -> Content {
         fold.bytes(text.as_bytes());
     }
     // Unlike a job, a cron with other metadata is a different cron.
-    if options.has_non_identity_options() {
-        hash_annotations(options, &mut fold);
+    if options.has_options_ignored_by_dedup() {
+        hash_non_identity_options(options, &mut fold);
     }
     Content::of(fold.id(&job.0))
 }

@@ -27,7 +27,7 @@ pub(in crate::queue) struct CycleSearch {
     last: Option<LastSearch>,
     /// The number of jobs looked up in the state machine.
     looked_up: usize,
-    /// The jobs that uncached walks have expanded (see [`CycleSearch::is_unreachable`]).
+    /// The jobs that uncached walks have expanded (see [`CycleSearch::prove_unreachable`]).
     walked: BTreeSet<JobId>,
     /// The number of times that a walk expanded a job again.
     repeated_expansions: usize,
@@ -88,14 +88,19 @@ struct UnawaitedRange(Option<(JobId, Option<JobId>)>);
 impl UnawaitedRange {
     /// Returns whether a job has no waiters. A job's dependents usually have adjacent ids, so one
     /// lookup covers many dependents.
-    fn has_no_waiters(&mut self, id: JobId, dependencies: &Dependencies, gaps: &mut usize) -> bool {
+    fn check_no_waiters_and_cache_range(
+        &mut self,
+        id: JobId,
+        dependencies: &Dependencies,
+        gaps: &mut usize,
+    ) -> bool {
         let is_within =
             |(from, to): (JobId, Option<JobId>)| from <= id && to.is_none_or(|to| id < to);
         if self.0.is_some_and(is_within) {
             return true;
         }
         *gaps += 1;
-        let next = dependencies.first_awaited(id);
+        let next = dependencies.first_awaited_job_at_or_after(id);
         self.0 = Some((id, next));
         next != Some(id)
     }
@@ -113,18 +118,18 @@ impl CycleSearch {
         start: JobId,
         machine: &Machine,
     ) -> Result<Option<JobId>, SearchLimitExceeded> {
-        if !self.walked.contains(&start) && self.is_unreachable(sought, start, machine) {
+        if !self.walked.contains(&start) && self.prove_unreachable(sought, start, machine) {
             return Ok(None);
         }
         let added = Some(VisitState { search: self.searches, order: ADDED });
-        let is_added = |id: &JobId| self.mark(*id) == added;
+        let is_added = |id: &JobId| self.visit_state(*id) == added;
         let visits = match self.last {
             Some(last) if last.start == start && !sought.iter().any(is_added) => last.visits,
-            Some(_) | None => self.search(start, machine),
+            Some(_) | None => self.visit_all_reachable(start, machine),
         };
         self.last = Some(LastSearch { start, visits });
         let order = |id: &JobId| {
-            let mark = self.mark(*id)?;
+            let mark = self.visit_state(*id)?;
             (mark.search == self.searches && mark.order > 0).then_some((mark.order, *id))
         };
         match sought.iter().filter_map(order).min() {
@@ -142,7 +147,7 @@ impl CycleSearch {
     /// each batch. A search caches every job that it visits. Most visited jobs are leaves, and a
     /// walk needs no lookup for a leaf. The cache pays off only when the same batch is searched
     /// again.
-    fn is_unreachable(&mut self, sought: &[JobId], start: JobId, machine: &Machine) -> bool {
+    fn prove_unreachable(&mut self, sought: &[JobId], start: JobId, machine: &Machine) -> bool {
         let dependencies = machine.dependencies();
         let is_sought = |id: JobId| sought.binary_search(&id).is_ok();
         let (mut seen, mut to_see) = (BTreeSet::from([start]), vec![start]);
@@ -170,7 +175,11 @@ impl CycleSearch {
                     return false;
                 }
                 waiter.batch.into_iter().for_each(&mut go_on);
-                if !gap.has_no_waiters(waiter.id, dependencies, &mut self.waiter_lookups) {
+                if !gap.check_no_waiters_and_cache_range(
+                    waiter.id,
+                    dependencies,
+                    &mut self.waiter_lookups,
+                ) {
                     go_on(waiter.id);
                 }
             }
@@ -178,14 +187,14 @@ impl CycleSearch {
         looks <= CYCLE_JOBS_MAX
     }
 
-    fn mark(&self, id: JobId) -> Option<VisitState> {
+    fn visit_state(&self, id: JobId) -> Option<VisitState> {
         self.marks.get(*self.positions.get(&id)? as usize).copied()
     }
 
     /// Searches the whole graph from `start`, and returns the number of visits. All replicas must
     /// search in the same order. The order determines which job a rejection mentions. It also
     /// determines whether the search finds a cycle within the limit.
-    fn search(&mut self, start: JobId, machine: &Machine) -> usize {
+    fn visit_all_reachable(&mut self, start: JobId, machine: &Machine) -> usize {
         self.searches += 1;
         let start = self.intern(start);
         let search = self.searches;
@@ -242,7 +251,7 @@ impl CycleSearch {
 
     /// Records that a job started or stopped waiting for `other`. `place` is the job's sequence
     /// number. `is_last` means that the job is a leaf: it has no waiters and is in no batch.
-    pub(in crate::queue) fn update_edge(
+    pub(in crate::queue) fn add_or_remove_edge(
         &mut self,
         other: JobId,
         (place, id): (u64, JobId),
@@ -269,14 +278,14 @@ impl CycleSearch {
             Ok(there) if !waits => drop(waiting.remove(there)),
             Ok(_) | Err(_) => return,
         }
-        if !(waits && is_last && self.extend_search(at, new)) {
-            self.invalidate_search(at);
+        if !(waits && is_last && self.try_extend_with_leaf(at, new)) {
+            self.invalidate_if_visited(at);
         }
     }
 
     /// Tries to extend the last search with a new leaf. A leaf only adds one visit. Returns whether
     /// the search was extended.
-    fn extend_search(&mut self, from: u32, to: u32) -> bool {
+    fn try_extend_with_leaf(&mut self, from: u32, to: u32) -> bool {
         let (search, marks) = (self.searches, &mut self.marks);
         let is_on_way = marks.get(from as usize).is_some_and(|mark| mark.search == search);
         let Some(last) =
@@ -298,17 +307,17 @@ impl CycleSearch {
 
     /// Records a new job. A search that stopped at the job's id could now go further, so that
     /// search is invalidated.
-    pub(in crate::queue) fn add(&mut self, id: JobId) {
+    pub(in crate::queue) fn on_job_added(&mut self, id: JobId) {
         let Some(at) = self.positions.get(&id).copied() else { return };
         if let Some(job) = self.jobs.get_mut(at as usize)
             && job.successors.take().is_some()
         {
-            self.invalidate_search(at);
+            self.invalidate_if_visited(at);
         }
     }
 
     /// Invalidates the last search if that search visited the changed job.
-    fn invalidate_search(&mut self, at: u32) {
+    fn invalidate_if_visited(&mut self, at: u32) {
         if self.marks.get(at as usize).is_some_and(|mark| mark.search == self.searches) {
             self.last = None;
         }

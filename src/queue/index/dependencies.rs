@@ -92,14 +92,14 @@ impl Dependencies {
                 false => drop(self.edges.remove(&key)),
             }
             if let Some(ways) = &mut self.cycle_search {
-                ways.update_edge(*id, (job.sequence, job.id), waits, is_last);
+                ways.add_or_remove_edge(*id, (job.sequence, job.id), waits, is_last);
             }
         }
     }
 
     pub(in crate::queue) fn add(&mut self, job: &Job) {
         if let Some(ways) = &mut self.cycle_search {
-            ways.add(job.id);
+            ways.on_job_added(job.id);
         }
         if job.waits() != 0 {
             self.update_edges(job, 0, job.waits());
@@ -145,7 +145,11 @@ impl Dependencies {
     }
 
     /// Returns the last waiter of `id` whose sequence number is less than `below`.
-    pub(in crate::queue) fn last_waiter(&self, id: JobId, below: u64) -> Option<(u64, JobId)> {
+    pub(in crate::queue) fn last_waiter_below_sequence(
+        &self,
+        id: JobId,
+        below: u64,
+    ) -> Option<(u64, JobId)> {
         let ((prerequisite, place), waiter) = self.edges.below(Some(&(id, below))).next()?;
         (*prerequisite == id).then_some((*place, waiter.id))
     }
@@ -158,12 +162,12 @@ impl Dependencies {
     }
 
     /// Returns whether any job waits for this one.
-    pub(in crate::queue) fn is_awaited(&self, id: JobId) -> bool {
+    pub(in crate::queue) fn has_waiters(&self, id: JobId) -> bool {
         !self.edges.is_empty() && self.waiter_ids(id).next().is_some()
     }
 
     /// Returns the lowest job id that has waiters and is at least `from`.
-    pub(in crate::queue) fn first_awaited(&self, from: JobId) -> Option<JobId> {
+    pub(in crate::queue) fn first_awaited_job_at_or_after(&self, from: JobId) -> Option<JobId> {
         self.edges.above(&(from, 0)).next().map(|((id, _), _)| *id)
     }
 

@@ -13,7 +13,7 @@ use crate::types::JobId;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct HashedLane {
     lane: Lane,
-    /// See [`Lane::salt`].
+    /// See [`Lane::digest_salt`].
     salt: u128,
 }
 
@@ -31,7 +31,7 @@ impl GroupLine {
     /// and is shared if it is equal.
     pub(super) fn new(lane: &Lane, turn: Turn, latest: &mut Option<Arc<HashedLane>>) -> Self {
         latest.take_if(|latest| latest.lane != *lane);
-        let salted = || Arc::new(HashedLane { lane: lane.clone(), salt: lane.salt() });
+        let salted = || Arc::new(HashedLane { lane: lane.clone(), salt: lane.digest_salt() });
         Self { lane: Arc::clone(latest.get_or_insert_with(salted)), turn, jobs: SmallJobMap::Empty }
     }
 
@@ -125,7 +125,7 @@ impl GroupLines {
         single.into_iter().chain(mixed.into_iter().flatten())
     }
 
-    pub(in crate::queue) fn count(&self) -> usize {
+    pub(in crate::queue) fn line_count(&self) -> usize {
         match self {
             Self::Empty => 0,
             Self::Single(_) => 1,
@@ -180,7 +180,7 @@ impl GroupLines {
                 let mut mixed = MultiLaneJobs::default();
                 if let Self::Single(line) = std::mem::take(self) {
                     mixed.order = line.jobs.clone();
-                    mixed.put(line);
+                    mixed.insert_line_if_nonempty(line);
                 }
                 mixed.add(job, new_line);
                 *self = Self::Mixed(Box::new(mixed));
@@ -212,13 +212,13 @@ impl GroupLines {
     }
 
     /// Does nothing if the group has no ready job in this lane.
-    pub(super) fn set_turn(&mut self, lane: &Lane, turn: Turn) {
+    pub(super) fn set_round_robin_turn(&mut self, lane: &Lane, turn: Turn) {
         match self {
             Self::Single(line) if line.lane() == lane => line.turn = turn,
             Self::Empty | Self::Single(_) => {}
             Self::Mixed(mixed) => {
-                if let Some(line) = mixed.take(lane) {
-                    mixed.put(GroupLine { turn, ..line });
+                if let Some(line) = mixed.remove_line(lane) {
+                    mixed.insert_line_if_nonempty(GroupLine { turn, ..line });
                 }
             }
         }
@@ -229,21 +229,21 @@ impl MultiLaneJobs {
     fn add(&mut self, job: &PendingJob, new_line: impl FnOnce(&Lane) -> GroupLine) {
         self.order.insert(job.sequence, job.id);
         let Some(lane) = &job.lane else { return };
-        let mut line = self.take(lane).unwrap_or_else(|| new_line(lane));
+        let mut line = self.remove_line(lane).unwrap_or_else(|| new_line(lane));
         line.jobs.insert(job.sequence, job.id);
-        self.put(line);
+        self.insert_line_if_nonempty(line);
     }
 
     fn remove(&mut self, job: &PendingJob) {
         self.order.remove(&job.sequence).expect("a pending job is in its group");
         let Some(lane) = &job.lane else { return };
-        let mut line = self.take(lane).expect("a ready job's line exists");
+        let mut line = self.remove_line(lane).expect("a ready job's line exists");
         line.jobs.remove(&job.sequence).expect("a ready job is in its line");
-        self.put(line);
+        self.insert_line_if_nonempty(line);
     }
 
     /// Removes a line, so that it can be changed.
-    fn take(&mut self, lane: &Lane) -> Option<GroupLine> {
+    fn remove_line(&mut self, lane: &Lane) -> Option<GroupLine> {
         let line = self.lines.remove(lane)?;
         self.fronts.remove(&line.first_sequence().expect("no line is empty"));
         self.turns.take(line.digest_hash());
@@ -251,7 +251,7 @@ impl MultiLaneJobs {
     }
 
     /// Inserts a line, unless it is empty.
-    fn put(&mut self, line: GroupLine) {
+    fn insert_line_if_nonempty(&mut self, line: GroupLine) {
         let Some(first) = line.first_sequence() else { return };
         self.fronts.insert(first, line.lane().clone());
         self.turns.add(line.digest_hash());
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_job_equals_never_adding_it() {
+    fn removing_a_job_leaves_no_trace_in_the_group_index() {
         for set in 0..64 {
             let is_kept = |number: &u8| set >> number & 1 == 1;
             let mut lines = lines_of((0..6).rev());

@@ -75,22 +75,24 @@ impl<V: Clone> GroupTree<V> {
         loop {
             match node {
                 Node::Branch(children) => node = &children.get(child_index(children, key))?.item,
-                Node::Leaf(values) => return Some(&values.get(find(values, key).ok()?)?.item),
+                Node::Leaf(values) => {
+                    return Some(&values.get(binary_search_key(values, key).ok()?)?.item);
+                }
             }
         }
     }
 
     /// Changes a value, which `create` supplies if it is missing. `change` returns the value's new
     /// size, or `None` to remove the value.
-    pub(super) fn change(
+    pub(super) fn upsert_or_remove(
         &mut self,
         key: &GroupKey,
         create: impl FnOnce() -> V,
         change: impl FnOnce(&mut V) -> Option<u64>,
     ) {
         let root = Arc::make_mut(&mut self.root);
-        root.change(key, &mut self.len, create, change);
-        if let Some(right) = root.split() {
+        root.upsert_or_remove(key, &mut self.len, create, change);
+        if let Some(right) = root.split_if_full() {
             let left = std::mem::replace(root, Node::Leaf(Vec::new()));
             *root = Node::Branch(vec![left.into_entry(), right.into_entry()]);
         }
@@ -108,14 +110,14 @@ impl<V: Clone> GroupTree<V> {
         key: Option<&GroupKey>,
     ) -> impl Iterator<Item = &'a V> + use<'a, V> {
         let mut siblings = Vec::new();
-        let mut leaf = self.root.descend(key, &mut siblings);
+        let mut leaf = self.root.descend_to_leaf(key, &mut siblings);
         std::iter::from_fn(move || {
             loop {
                 if let Some(value) = leaf.next() {
                     return Some(&*value.item);
                 }
                 match siblings.last_mut()?.next() {
-                    Some(child) => leaf = child.item.descend(None, &mut siblings),
+                    Some(child) => leaf = child.item.descend_to_leaf(None, &mut siblings),
                     None => _ = siblings.pop(),
                 }
             }
@@ -125,15 +127,15 @@ impl<V: Clone> GroupTree<V> {
     /// Iterates by descending size, then in key order. Each step reads at most one path.
     pub(super) fn largest_first(&self) -> impl Iterator<Item = &V> {
         // The best unvisited entry of each node that has been reached.
-        let mut candidates = BTreeMap::from_iter(self.root.next_ranked_after(None));
+        let mut candidates = BTreeMap::from_iter(self.root.next_largest_entry_after(None));
         std::iter::from_fn(move || {
             loop {
                 let (rank, (node, at)) = candidates.pop_first()?;
-                candidates.extend(node.next_ranked_after(Some(rank)));
+                candidates.extend(node.next_largest_entry_after(Some(rank)));
                 match node {
                     Node::Leaf(values) => return Some(&*values.get(at)?.item),
                     Node::Branch(children) => {
-                        candidates.extend(children.get(at)?.item.next_ranked_after(None));
+                        candidates.extend(children.get(at)?.item.next_largest_entry_after(None));
                     }
                 }
             }
@@ -174,7 +176,7 @@ impl<V: Clone> Node<V> {
     }
 
     /// If the node is full, removes and returns its right half.
-    fn split(&mut self) -> Option<Self> {
+    fn split_if_full(&mut self) -> Option<Self> {
         let half = self.max_entry_count() / 2;
         (self.len() >= self.max_entry_count()).then(|| match self {
             Self::Leaf(values) => Self::Leaf(values.split_off(half)),
@@ -182,8 +184,9 @@ impl<V: Clone> Node<V> {
         })
     }
 
-    /// See [`GroupTree::change`]. Returns how the entry of this node that covers `key` changed.
-    fn change(
+    /// See [`GroupTree::upsert_or_remove`]. Returns how the entry of this node that covers `key`
+    /// changed.
+    fn upsert_or_remove(
         &mut self,
         key: &GroupKey,
         len: &mut usize,
@@ -191,7 +194,9 @@ impl<V: Clone> Node<V> {
         change: impl FnOnce(&mut V) -> Option<u64>,
     ) -> SizeChange {
         let children = match self {
-            Self::Leaf(values) => return change_value(values, key, len, create, change),
+            Self::Leaf(values) => {
+                return upsert_or_remove_in_leaf(values, key, len, create, change);
+            }
             Self::Branch(children) => children,
         };
         let at = child_index(children, key);
@@ -200,16 +205,16 @@ impl<V: Clone> Node<V> {
             entry.key = key.clone();
         }
         let (before, child) = (entry.size, Arc::make_mut(&mut entry.item));
-        let inner = child.change(key, len, create, change);
+        let inner = child.upsert_or_remove(key, len, create, change);
         if inner.after >= before {
             entry.size = inner.after;
         } else if inner.before == before {
             entry.size = child.largest_size();
         }
         let resized = SizeChange { before, after: entry.size };
-        if let Some(right) = child.split() {
+        if let Some(right) = child.split_if_full() {
             entry.size = child.largest_size();
-            insert(children, at + 1, right.into_entry());
+            insert_with_fixed_growth(children, at + 1, right.into_entry());
         } else if child.len() == 0 {
             children.remove(at);
         } else if child.len() < child.max_entry_count() / 4 {
@@ -221,7 +226,7 @@ impl<V: Clone> Node<V> {
 
     /// Returns the values above `key` in the leaf that covers `key`, or those of the first leaf.
     /// Adds the right siblings of each node on the path to `siblings`.
-    fn descend<'a>(
+    fn descend_to_leaf<'a>(
         &'a self,
         key: Option<&GroupKey>,
         siblings: &mut Vec<slice::Iter<'a, Entry<Self>>>,
@@ -236,17 +241,17 @@ impl<V: Clone> Node<V> {
                 let mut rest = children.get(at..).unwrap_or_default().iter();
                 let child = rest.next().expect("a branch has a child");
                 siblings.push(rest);
-                child.item.descend(key, siblings)
+                child.item.descend_to_leaf(key, siblings)
             }
         }
     }
 
     /// Returns the rank and the place of this node's best entry that ranks behind `after`.
-    fn next_ranked_after<'a>(
+    fn next_largest_entry_after<'a>(
         &'a self,
         after: Option<Rank<'a>>,
     ) -> Option<(Rank<'a>, (&'a Self, usize))> {
-        fn best_entry<'a, T>(
+        fn largest_entry_after<'a, T>(
             all: &'a [Entry<T>],
             after: Option<Rank<'a>>,
         ) -> Option<(Rank<'a>, usize)> {
@@ -254,23 +259,27 @@ impl<V: Clone> Node<V> {
             ranks.filter(|(rank, _)| Some(*rank) > after).min()
         }
         let (rank, at) = match self {
-            Self::Leaf(values) => best_entry(values, after),
-            Self::Branch(children) => best_entry(children, after),
+            Self::Leaf(values) => largest_entry_after(values, after),
+            Self::Branch(children) => largest_entry_after(children, after),
         }?;
         Some((rank, (self, at)))
     }
 }
 
-/// Like [`Node::change`], for a leaf.
-fn change_value<V: Clone>(
+/// Like [`Node::upsert_or_remove`], for a leaf.
+fn upsert_or_remove_in_leaf<V: Clone>(
     values: &mut Vec<Entry<V>>,
     key: &GroupKey,
     len: &mut usize,
     create: impl FnOnce() -> V,
     change: impl FnOnce(&mut V) -> Option<u64>,
 ) -> SizeChange {
-    let at = find(values, key).unwrap_or_else(|at| {
-        insert(values, at, Entry { key: key.clone(), size: 0, item: Arc::new(create()) });
+    let at = binary_search_key(values, key).unwrap_or_else(|at| {
+        insert_with_fixed_growth(
+            values,
+            at,
+            Entry { key: key.clone(), size: 0, item: Arc::new(create()) },
+        );
         *len += 1;
         at
     });
@@ -291,11 +300,11 @@ fn child_index<T>(children: &[Entry<T>], key: &GroupKey) -> usize {
 }
 
 /// Returns a key's position, or its insertion point.
-fn find<T>(values: &[Entry<T>], key: &GroupKey) -> Result<usize, usize> {
+fn binary_search_key<T>(values: &[Entry<T>], key: &GroupKey) -> Result<usize, usize> {
     values.binary_search_by(|value| value.key.cmp(key))
 }
 
-fn insert<T>(entries: &mut Vec<Entry<T>>, at: usize, entry: Entry<T>) {
+fn insert_with_fixed_growth<T>(entries: &mut Vec<Entry<T>>, at: usize, entry: Entry<T>) {
     if entries.len() == entries.capacity() {
         entries.reserve_exact(GROWTH);
     }
@@ -384,7 +393,7 @@ mod tests {
             let size = (below(STEPS) > step).then(|| below(4).pow(4) + below(2));
             assert_eq!(tree.get(&key(number)), model.get(&number));
             let resize = |value: &mut Value| size.inspect(|size| value.1 = *size);
-            tree.change(&key(number), || (number, 0), resize);
+            tree.upsert_or_remove(&key(number), || (number, 0), resize);
             match size {
                 Some(size) => model.insert(number, (number, size)),
                 None => model.remove(&number),

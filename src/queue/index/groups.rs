@@ -50,7 +50,7 @@ impl GroupState {
         Rules { limit, rate, next_start_us, rests, ..Rules::default() }
     }
 
-    fn with_changed_limits(self, change: impl FnOnce(&mut Rules)) -> Self {
+    fn with_updated_rate_state(self, change: impl FnOnce(&mut Rules)) -> Self {
         let mut limiter = self.as_queue_rules();
         change(&mut limiter);
         Self { next_start_us: limiter.next_start_us, rests: limiter.rests, ..self }
@@ -64,7 +64,7 @@ impl GroupState {
         let state = match rules.rate {
             // Outside an interval, `next_start_us` may stem from the group's creation, not a start.
             Some(_) if !self.rests => self,
-            Some(rate) => self.with_changed_limits(|limiter| limiter.change_rate(rate, now)),
+            Some(rate) => self.with_updated_rate_state(|limiter| limiter.change_rate(rate, now)),
             None => Self { next_start_us: 0, rests: false, ..self },
         };
         Self { rules, ..state }
@@ -75,7 +75,7 @@ impl GroupState {
         self.rests.then(|| Millis(self.next_start_us.div_ceil(1000)))
     }
 
-    fn wake_ms(&self) -> Option<Millis> {
+    fn next_timer_ms(&self) -> Option<Millis> {
         self.next_start_ms().into_iter().chain(self.held_until_ms).min()
     }
 
@@ -117,7 +117,7 @@ impl PackedState {
     }
 
     /// Returns the limit, and whether the group is ordered.
-    fn limit(&self) -> (Option<u32>, bool) {
+    fn limit_and_ordered_flag(&self) -> (Option<u32>, bool) {
         match self {
             Self::Untimed { limit, ordered } => (*limit, *ordered),
             Self::Timed(state) => (state.rules.limit, state.rules.ordered),
@@ -132,12 +132,12 @@ impl PackedState {
         }
     }
 
-    fn wake_ms(&self) -> Option<Millis> {
-        self.state_if_rate_or_hold()?.wake_ms()
+    fn next_timer_ms(&self) -> Option<Millis> {
+        self.state_if_rate_or_hold()?.next_timer_ms()
     }
 
     /// Returns whether this state is untimed, and the rules would not change it.
-    fn is_current_without_timers(&self, rules: GroupRules) -> bool {
+    fn has_same_rules_and_no_timers(&self, rules: GroupRules) -> bool {
         rules.rate.is_none()
             && *self == Self::Untimed { limit: rules.limit, ordered: rules.ordered }
     }
@@ -174,8 +174,8 @@ impl Member {
                 sequence: job.sequence,
                 id: job.id,
                 lane: (!job.is_held()).then(|| job.lane()),
-                size: job.size(),
-                keeps_order: keeps_order(job),
+                size: job.slots_and_needs(),
+                keeps_order: takes_part_in_ordering(job),
             })),
             Status::Completed | Status::Failed | Status::Cancelled => None,
         }
@@ -183,7 +183,7 @@ impl Member {
 }
 
 /// A batch callback may be waiting for *later* jobs, so it must not block them.
-fn keeps_order(job: &Job) -> bool {
+fn takes_part_in_ordering(job: &Job) -> bool {
     let Some(extra) = &job.extra else { return true };
     let awaits_batch = extra.members.as_ref().is_some_and(|members| !members.released);
     let is_overtaken = extra.held_ms.is_some() && is_planted(Bug::GroupOrderSkipsRetry);
@@ -235,7 +235,7 @@ impl Group {
 
     /// Returns how many more jobs may start now under the queue's current rules.
     pub(in crate::queue) fn starts_allowed_now(&self, rules: GroupRules, now: Millis) -> u64 {
-        if self.state.is_current_without_timers(rules) {
+        if self.state.has_same_rules_and_no_timers(rules) {
             return rules
                 .limit
                 .map_or(u64::MAX, |it| u64::from(it).saturating_sub(self.active_count()));
@@ -248,14 +248,14 @@ impl Group {
     }
 
     /// Returns whether a ready job may start now under the queue's current rules.
-    pub(in crate::queue) fn admits(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
+    pub(in crate::queue) fn allows_start(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
         let is_first =
             || self.lines.jobs_in_order().get_min().is_some_and(|(_, first)| *first == job.id);
         self.starts_allowed_now(rules, now) > 0 && (!rules.ordered || is_first())
     }
 
     /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
-    pub(in crate::queue) fn is_schedulable_lane(&self, lane: &Lane) -> bool {
+    pub(in crate::queue) fn is_among_most_urgent_lanes(&self, lane: &Lane) -> bool {
         self.lines.iter().take(OFFERS_MAX).any(|line| line.lane() == lane)
     }
 
@@ -271,7 +271,7 @@ impl Group {
 
     /// Brings the group under the queue's current rules.
     pub(in crate::queue) fn apply_rules(&mut self, rules: GroupRules, now: Millis) {
-        if self.state.is_current_without_timers(rules) {
+        if self.state.has_same_rules_and_no_timers(rules) {
             return;
         }
         let mut state = self.state().with_rules(rules, now);
@@ -306,16 +306,16 @@ impl Group {
     /// Counts a start against the rate limit, and moves the job's line to the back.
     pub(in crate::queue) fn record_job_start(&mut self, lane: &Lane, turn: Turn, now: Millis) {
         if let Some(state) = self.state.state_if_rate_or_hold() {
-            self.set_state(state.with_changed_limits(|limiter| limiter.started(now)));
+            self.set_state(state.with_updated_rate_state(|limiter| limiter.started(now)));
         }
         if !is_planted(Bug::GroupKeepsTurn) {
-            self.set_turn(lane, turn);
+            self.set_round_robin_turn(lane, turn);
         }
     }
 
     /// Does nothing if the group has no ready job in this lane.
-    pub(in crate::queue) fn set_turn(&mut self, lane: &Lane, turn: Turn) {
-        self.lines.set_turn(lane, turn);
+    pub(in crate::queue) fn set_round_robin_turn(&mut self, lane: &Lane, turn: Turn) {
+        self.lines.set_round_robin_turn(lane, turn);
     }
 
     pub(in crate::queue) fn update_stopping_count(&mut self, change: fn(u64) -> u64) {
@@ -324,7 +324,7 @@ impl Group {
     }
 
     /// Blocks the group until at least this time.
-    pub(in crate::queue) fn hold(&mut self, until: Millis) {
+    pub(in crate::queue) fn hold_until(&mut self, until: Millis) {
         let state = self.state();
         self.set_state(GroupState { held_until_ms: state.held_until_ms.max(Some(until)), ..state });
     }
@@ -342,9 +342,9 @@ impl Group {
     }
 
     fn startable_jobs(&self) -> StartableJobs {
-        let (limit, is_ordered) = self.state.limit();
+        let (limit, is_ordered) = self.state.limit_and_ordered_flag();
         let is_full = limit.is_some_and(|limit| self.active_count() >= u64::from(limit));
-        if is_full || self.state.wake_ms().is_some() {
+        if is_full || self.state.next_timer_ms().is_some() {
             StartableJobs::Few(None)
         } else if is_ordered || !matches!(self.lines, GroupLines::Mixed(_)) {
             StartableJobs::Few(
@@ -373,7 +373,7 @@ impl Group {
             && !self.state.state_if_rate_or_hold().is_some_and(has_timer)
     }
 
-    fn summary(&self) -> Summary {
+    fn size_and_digest_summary(&self) -> Summary {
         if self.is_unused() {
             return Summary::default();
         }
@@ -452,12 +452,12 @@ impl Groups {
         })
     }
 
-    pub(in crate::queue) fn count(&self, queue: &QueueName) -> u64 {
+    pub(in crate::queue) fn count_in_queue(&self, queue: &QueueName) -> u64 {
         self.queues.get(queue).map_or(0, |groups| groups.len() as u64)
     }
 
     /// Iterates over a queue's groups by descending number of unfinished jobs.
-    pub(in crate::queue) fn busiest(
+    pub(in crate::queue) fn iter_busiest_first(
         &self,
         queue: &QueueName,
     ) -> impl Iterator<Item = (&GroupName, &Group)> {
@@ -473,7 +473,7 @@ impl Groups {
         &self.sweeps
     }
 
-    pub(in crate::queue) fn bytes(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -483,7 +483,7 @@ impl Groups {
     }
 
     /// Changes a group, creating or dropping it as needed. The caller updates the ready lines.
-    pub(super) fn change(
+    pub(super) fn update_group(
         &mut self,
         queue: &QueueName,
         name: &GroupName,
@@ -499,17 +499,22 @@ impl Groups {
         let mut offers =
             StartableChange { before: StartableJobs::Few(None), after: StartableJobs::Few(None) };
         let observed_change = |group: &mut Group| {
-            (before, offers.before) = (group.summary(), group.startable_jobs());
+            (before, offers.before) = (group.size_and_digest_summary(), group.startable_jobs());
             change(group);
-            (after, offers.after) = (group.summary(), group.startable_jobs());
+            (after, offers.after) = (group.size_and_digest_summary(), group.startable_jobs());
             after.size
         };
-        groups.change(&GroupKey::new(name), || Group::new(name), observed_change);
+        groups.upsert_or_remove(&GroupKey::new(name), || Group::new(name), observed_change);
         if groups.is_empty() {
             self.queues.remove(queue);
         }
         let timer = |at| (at, queue.clone(), name.clone());
-        move_key(&mut self.timers, before.state.wake_ms(), after.state.wake_ms(), timer);
+        replace_key(
+            &mut self.timers,
+            before.state.next_timer_ms(),
+            after.state.next_timer_ms(),
+            timer,
+        );
         // Most changes keep the state, and then need at most one hash.
         let record = |state: &PackedState, factor: u128| match factor {
             0 => 0,
@@ -533,13 +538,13 @@ impl Groups {
         last: Option<GroupName>,
     ) {
         self.finish_rule_update(queue);
-        self.sum.add(rule_update_hash(queue, last.as_ref()));
+        self.sum.add(rule_update_cursor_hash(queue, last.as_ref()));
         self.sweeps.insert(queue.clone(), last);
     }
 
     fn finish_rule_update(&mut self, queue: &QueueName) {
         if let Some(last) = self.sweeps.remove(queue) {
-            self.sum.take(rule_update_hash(queue, last.as_ref()));
+            self.sum.take(rule_update_cursor_hash(queue, last.as_ref()));
         }
     }
 
@@ -561,13 +566,13 @@ impl Groups {
     }
 }
 
-fn rule_update_hash(queue: &QueueName, last: Option<&GroupName>) -> u128 {
+fn rule_update_cursor_hash(queue: &QueueName, last: Option<&GroupName>) -> u128 {
     let last = last.map_or("", GroupName::as_str);
     Fold::new(b'G').bytes(queue.as_str().as_bytes()).bytes(last.as_bytes()).finish()
 }
 
 /// Replaces the key that was built from `from` with the key built from `to`.
-fn move_key<T: PartialEq, K: Ord + Clone>(
+fn replace_key<T: PartialEq, K: Ord + Clone>(
     set: &mut OrdMap<K, ()>,
     from: Option<T>,
     to: Option<T>,

@@ -64,7 +64,7 @@ impl HardwareIndex {
 
 /// Returns `None` if `names` has every resource that `size` needs. Otherwise returns a higher size
 /// at which an ordered search for such sizes can continue.
-pub(in crate::queue) fn skip_unknown_resources(
+pub(in crate::queue) fn next_size_past_unknown_resource(
     size: &Size,
     names: &BTreeSet<String>,
 ) -> Option<Size> {

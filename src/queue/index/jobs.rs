@@ -106,11 +106,11 @@ pub struct Indexes {
 }
 
 impl Indexes {
-    pub(in crate::queue) fn sizes(&self) -> &JobSizeCounts {
+    pub(in crate::queue) fn size_counts(&self) -> &JobSizeCounts {
         &self.sizes
     }
 
-    pub(in crate::queue) fn tasks(&self) -> &TaskCounts {
+    pub(in crate::queue) fn task_counts(&self) -> &TaskCounts {
         &self.tasks
     }
 
@@ -118,7 +118,7 @@ impl Indexes {
         &self.arrays
     }
 
-    pub(in crate::queue) fn owned(&self) -> &OwnedJobs {
+    pub(in crate::queue) fn owned_jobs(&self) -> &OwnedJobs {
         &self.owned
     }
 
@@ -126,15 +126,15 @@ impl Indexes {
         &self.shared_envs
     }
 
-    pub(in crate::queue) fn exceptions(&self) -> &GroupExceptions {
+    pub(in crate::queue) fn group_exceptions(&self) -> &GroupExceptions {
         &self.exceptions
     }
 
     #[inline]
-    fn count_element_or_owned_job(&mut self, job: &Job, is_added: bool) {
+    fn update_array_and_owner_counts(&mut self, job: &Job, is_added: bool) {
         if job.asked().is_some_and(|options| options.setup.is_some() || options.batch.is_some()) {
-            self.arrays.count(job, is_added);
-            self.owned.count(job, is_added);
+            self.arrays.add_or_remove_job(job, is_added);
+            self.owned.add_or_remove_job(job, is_added);
             if let Some(set) = job.options().shared_env() {
                 self.shared_envs.add_or_remove_job(set, job, is_added);
             }
@@ -154,9 +154,9 @@ impl Indexes {
         if job.extra.is_some() {
             self.results.add(job);
             self.suspects.add(job);
-            self.sizes.count(job, true);
+            self.sizes.add_or_remove_job(job, true);
             self.tasks.add(job);
-            self.count_element_or_owned_job(job, true);
+            self.update_array_and_owner_counts(job, true);
         }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
@@ -166,7 +166,7 @@ impl Indexes {
         let was_open = queue.is_open();
         queue.counts.add(job);
         if was_open != queue.is_open() {
-            self.ready.sync_queue(&job.queue, queue);
+            self.ready.show_or_hide_queue_lines(&job.queue, queue);
         }
         if job.is_ready() && job.group().is_none() {
             self.ready.add_job(&job.lane(), queue, job.sequence, job.id);
@@ -174,10 +174,10 @@ impl Indexes {
         if let Some(at) = job.wakes_ms() {
             self.timers.insert((at, Timer::Job(job.id)), ());
         }
-        if let Some(at) = job.held_until_date() {
+        if let Some(at) = job.held_until_wall_time() {
             self.dates.insert((at, job.id), ());
         }
-        if let Some(at) = job.deadline_ms() {
+        if let Some(at) = job.attempt_deadline_ms() {
             self.deadlines.insert((at, job.id), ());
         }
         match (job.status, &job.ending) {
@@ -252,7 +252,7 @@ impl Indexes {
         [first(&self.finished), first(&self.dead)].into_iter().flatten().min()
     }
 
-    pub(in crate::queue) fn results(&self) -> &RetainedResults {
+    pub(in crate::queue) fn retained_results(&self) -> &RetainedResults {
         &self.results
     }
 
@@ -287,9 +287,9 @@ impl Indexes {
         if job.extra.is_some() {
             self.results.remove(job);
             self.suspects.remove(job);
-            self.sizes.count(job, false);
+            self.sizes.add_or_remove_job(job, false);
             self.tasks.remove(job);
-            self.count_element_or_owned_job(job, false);
+            self.update_array_and_owner_counts(job, false);
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
@@ -312,10 +312,10 @@ impl Indexes {
             let timer = (at, Timer::Job(job.id));
             self.timers.remove(&timer).expect("a job's timer is indexed");
         }
-        if let Some(at) = job.held_until_date() {
+        if let Some(at) = job.held_until_wall_time() {
             self.dates.remove(&(at, job.id)).expect("a job's date is indexed");
         }
-        if let Some(at) = job.deadline_ms() {
+        if let Some(at) = job.attempt_deadline_ms() {
             self.deadlines.remove(&(at, job.id)).expect("an attempt with a deadline is indexed");
         }
         let queue = self.queues.get_mut(&job.queue).expect("a job's queue is indexed");
@@ -326,7 +326,7 @@ impl Indexes {
         }
         queue.counts.take(job);
         if was_open != queue.is_open() {
-            self.ready.sync_queue(&job.queue, queue);
+            self.ready.show_or_hide_queue_lines(&job.queue, queue);
         }
         if queue.is_gone() {
             self.queues.remove(&job.queue);
@@ -348,13 +348,13 @@ impl Indexes {
         now: Millis,
     ) {
         if let Some(name) = job.group() {
-            self.update_named_group(job, name, before, now);
+            self.update_membership_in_named_group(job, name, before, now);
         }
     }
 
     /// Not inlined, so that a job without a group does not pay for this function's stack frame.
     #[inline(never)]
-    fn update_named_group(
+    fn update_membership_in_named_group(
         &mut self,
         job: &Job,
         name: &GroupName,
@@ -369,7 +369,7 @@ impl Indexes {
         let Memo(latest_lane) = &mut self.latest_lane;
         let new_line =
             |lane: &Lane| GroupLine::new(lane, ready.turn_for_new_group(lane), latest_lane);
-        let offers = self.groups.change(&job.queue, name, |group| {
+        let offers = self.groups.update_group(&job.queue, name, |group| {
             group.apply_rules(rules, now);
             before.iter().for_each(|member| group.remove(member));
             if let Some(member) = &after {
@@ -378,7 +378,7 @@ impl Indexes {
             if let (Some(Member::Pending(job)), Some(Member::Running)) = (&before, &after)
                 && let Some(lane) = &job.lane
             {
-                group.record_job_start(lane, ready.next_turn(), now);
+                group.record_job_start(lane, ready.next_round_robin_turn(), now);
             }
         });
         self.update_startable_jobs(&job.queue, name, &offers);
@@ -393,7 +393,7 @@ impl Indexes {
         change: impl FnOnce(&mut Group),
     ) {
         let rules = self.rules_of_group(queue, name);
-        let offers = self.groups.change(queue, name, |group| {
+        let offers = self.groups.update_group(queue, name, |group| {
             group.apply_rules(rules, now);
             change(group);
         });
@@ -416,7 +416,7 @@ impl Indexes {
         let queue = self.queues.get_mut(name).expect("the queue of a group with jobs is indexed");
         // The group may have gained or lost a job behind the one that it offers.
         for offer in sized.filter(|offer| before.contains(offer)) {
-            self.ready.invalidate_group_skyline(offer.lane(), queue, offer.position);
+            self.ready.invalidate_group_job_sizes(offer.lane(), queue, offer.position);
         }
         for offer in after.iter().filter(|offer| !before.contains(offer)) {
             let front = GroupFront { group: group.clone(), job: offer.job };
@@ -433,21 +433,21 @@ impl Indexes {
         queue: &QueueName,
         group: &GroupName,
     ) -> GroupRules {
-        self.exceptions.rules_for(queue, group, self.group_rules(queue))
+        self.exceptions.rules_for(queue, group, self.default_group_rules(queue))
     }
 
     /// Changes an exception, but not yet its group. Returns an error message if that is impossible.
-    pub(in crate::queue) fn change_exception(
+    pub(in crate::queue) fn change_group_exception(
         &mut self,
         queue: &QueueName,
         group: &GroupName,
         change: ExceptionChange,
     ) -> Result<(), String> {
-        self.exceptions.change(queue, group, change)
+        self.exceptions.apply_change(queue, group, change)
     }
 
     /// Returns a queue's rules for the groups that have no exception.
-    pub(in crate::queue) fn group_rules(&self, queue: &QueueName) -> GroupRules {
+    pub(in crate::queue) fn default_group_rules(&self, queue: &QueueName) -> GroupRules {
         self.queue_with_rules(queue)
             .and_then(|it| Some(it.rules.as_ref()?.per_group))
             .unwrap_or_default()
@@ -497,19 +497,19 @@ impl Indexes {
         name: &GroupName,
         state: GroupState,
     ) {
-        let offers = self.groups.change(queue, name, |group| group.set_state(state));
+        let offers = self.groups.update_group(queue, name, |group| group.set_state(state));
         self.update_startable_jobs(queue, name, &offers);
     }
 
     /// Sets the number of starts from an image.
-    pub(in crate::queue) fn restore_start_count(&mut self, starts: u64) {
+    pub(in crate::queue) fn restore_round_robin_counter(&mut self, starts: u64) {
         self.ready.restore_total_start_count(starts);
     }
 
     /// Sets the turns of a line from an image: the queue's, and that of the jobs without a group.
-    pub(in crate::queue) fn restore_turns(&mut self, lane: &Lane, turns: (Turn, Turn)) {
+    pub(in crate::queue) fn restore_round_robin_turns(&mut self, lane: &Lane, turns: (Turn, Turn)) {
         if let Some(queue) = self.queues.get_mut(&lane.queue) {
-            self.ready.restore_turns(lane, queue, turns);
+            self.ready.restore_round_robin_turns(lane, queue, turns);
         }
     }
 
@@ -520,7 +520,9 @@ impl Indexes {
         name: &GroupName,
         turn: Turn,
     ) {
-        let offers = self.groups.change(&lane.queue, name, |group| group.set_turn(lane, turn));
+        let offers = self
+            .groups
+            .update_group(&lane.queue, name, |group| group.set_round_robin_turn(lane, turn));
         self.update_startable_jobs(&lane.queue, name, &offers);
     }
 
@@ -557,7 +559,7 @@ impl Indexes {
             }
             queue.rules = Some(rules);
         }
-        self.refresh_queue_state(name, was_open);
+        self.open_close_or_drop_queue(name, was_open);
     }
 
     /// Changes the number of stopping attempts that count toward a queue's limit.
@@ -569,7 +571,7 @@ impl Indexes {
         let queue = self.queues.entry(name.clone()).or_default();
         let was_open = queue.is_open();
         queue.stopping = change(queue.stopping);
-        self.refresh_queue_state(name, was_open);
+        self.open_close_or_drop_queue(name, was_open);
     }
 
     /// Changes the number of stopping attempts that count toward an array's limit.
@@ -579,14 +581,14 @@ impl Indexes {
         job: JobId,
         change: fn(u64) -> u64,
     ) {
-        self.arrays.count_stopping(batch, job, change);
+        self.arrays.update_stopping_count(batch, job, change);
     }
 
     /// Opens, closes or drops a queue that has just been changed.
-    fn refresh_queue_state(&mut self, name: &QueueName, was_open: bool) {
+    fn open_close_or_drop_queue(&mut self, name: &QueueName, was_open: bool) {
         let Some(queue) = self.queues.get(name) else { return };
         if was_open != queue.is_open() {
-            self.ready.sync_queue(name, queue);
+            self.ready.show_or_hide_queue_lines(name, queue);
         }
         if queue.is_gone() {
             self.queues.remove(name);
@@ -606,19 +608,19 @@ impl Indexes {
 
     #[must_use]
     pub fn fronts(&self) -> &Fronts {
-        self.ready.fronts()
+        self.ready.one_slot_non_suspect_fronts()
     }
 
     #[must_use]
     pub fn wide(&self) -> &OrdMap<QueueName, ()> {
-        self.ready.queues_with_many_lines()
+        self.ready.open_queues_with_many_lines()
     }
 
-    pub(in crate::queue) fn ready(&self) -> &ReadyLines {
+    pub(in crate::queue) fn ready_lines(&self) -> &ReadyLines {
         &self.ready
     }
 
-    pub(in crate::queue) fn suspects(&self) -> &RunningSuspects {
+    pub(in crate::queue) fn running_suspects(&self) -> &RunningSuspects {
         &self.suspects
     }
 
@@ -631,7 +633,7 @@ impl Indexes {
         &self.timers
     }
 
-    pub(in crate::queue) fn held_until_dates(&self) -> &Ordered<(Millis, JobId), ()> {
+    pub(in crate::queue) fn jobs_held_until_wall_time(&self) -> &Ordered<(Millis, JobId), ()> {
         &self.dates
     }
 
@@ -669,9 +671,9 @@ impl Indexes {
     pub fn bytes(&self) -> u64 {
         self.job_bytes
             + self.queues_with_rules as u64 * RULES_BYTES
-            + self.groups.bytes()
-            + self.exceptions.bytes()
-            + self.sizes.bytes()
+            + self.groups.accounted_bytes()
+            + self.exceptions.accounted_bytes()
+            + self.sizes.accounted_bytes()
             + self.shared_envs.total_bytes()
     }
 

@@ -135,12 +135,15 @@ impl Leases {
     }
 
     /// Iterates over the attempts that were detached by entries after `index`, in log order.
-    pub(crate) fn detached_after(&self, index: Index) -> impl Iterator<Item = &LeasedAttempt> {
+    pub(crate) fn attempts_detached_after(
+        &self,
+        index: Index,
+    ) -> impl Iterator<Item = &LeasedAttempt> {
         self.by_detachment.range((index.next(), FIRST_JOB)..).filter_map(|(_, job)| self.get(*job))
     }
 
     /// Iterates over the jobs that are detached from one process of a worker, or from any.
-    pub(crate) fn detached_from(
+    pub(crate) fn jobs_detached_from(
         &self,
         worker: &WorkerId,
         process: Option<ProcessId>,
@@ -172,7 +175,7 @@ impl Leases {
         Some(attempt)
     }
 
-    pub(in crate::queue) fn bytes(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         self.attempts.len() as u64 * RECORD_BYTES
     }
 
@@ -181,13 +184,13 @@ impl Leases {
         self.sum.value()
     }
 
-    pub(in crate::queue) fn records(&self) -> impl Iterator<Item = LeaseRecord> {
+    pub(in crate::queue) fn snapshot_records(&self) -> impl Iterator<Item = LeaseRecord> {
         let processes = self.processes.iter().map(|(it, id)| LeaseRecord::Process(it.clone(), *id));
         let attempts = self.iter().cloned().map(LeaseRecord::Attempt);
         self.default.map(LeaseRecord::Default).into_iter().chain(processes).chain(attempts)
     }
 
-    pub(in crate::queue) fn restore(&mut self, record: LeaseRecord) {
+    pub(in crate::queue) fn restore_record(&mut self, record: LeaseRecord) {
         match record {
             LeaseRecord::Default(lease) => self.set_default(lease),
             LeaseRecord::Process(worker, process) => self.set_process(&worker, Some(process)),

@@ -20,7 +20,7 @@ use crate::collections::CollectExt;
 use crate::jobs::options::{PRIORITY_MAX, Tags};
 use crate::jobs::resources::Size;
 use crate::queue::digest::{Fold, Sum};
-use crate::queue::index::hardware::skip_unknown_resources;
+use crate::queue::index::hardware::next_size_past_unknown_resource;
 use crate::queue::index::sorted_map::{Ordered, min_of_options};
 use crate::queue::queues::Queue;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -53,7 +53,7 @@ impl Class {
     }
 
     /// Returns whether a job of this class and size may run on a dedicated worker.
-    pub(in crate::queue) fn has_requirements(&self, size: &Size) -> bool {
+    pub(in crate::queue) fn has_tags_or_needs(&self, size: &Size) -> bool {
         !self.tags.is_empty() || !size.needs.is_empty()
     }
 }
@@ -66,7 +66,8 @@ pub struct Lane {
     pub rank: u8,
     pub class: Class,
     pub(in crate::queue) is_suspect: bool,
-    /// No job of the line is smaller, and all need the same resources. See [`Size::rounded_down`].
+    /// No job of the line is smaller, and all need the same resources. See
+    /// [`Size::rounded_down_to_size_class`].
     pub(in crate::queue) size: Size,
 }
 
@@ -82,7 +83,7 @@ impl WorkerFilter {
     pub(in crate::queue) fn also_serves_lane(&self, served: &Lane, other: &Lane) -> bool {
         other.class.work == served.class.work
             && other.class.tags.are_among(&self.tags)
-            && (!self.is_dedicated || other.class.has_requirements(&other.size))
+            && (!self.is_dedicated || other.class.has_tags_or_needs(&other.size))
     }
 }
 
@@ -104,7 +105,11 @@ impl Lane {
     }
 
     /// Returns a key between the lines of this class and those of the next.
-    pub(in crate::queue) fn key_after_class(queue: QueueName, rank: u8, class: Class) -> Self {
+    pub(in crate::queue) fn upper_bound_for_class(
+        queue: QueueName,
+        rank: u8,
+        class: Class,
+    ) -> Self {
         let size = Size { extra_slots: u32::MAX, ..Size::PLAIN };
         Self { queue, rank, class, is_suspect: true, size }
     }
@@ -121,9 +126,9 @@ impl Lane {
 
     /// Returns whether a start from this lane can use up the turn of `other`, whatever the worker.
     /// Other jobs must not starve suspects, and small jobs must not starve large ones.
-    pub(in crate::queue) fn shares_round_robin_with(&self, other: &Self, is_wide: bool) -> bool {
+    pub(in crate::queue) fn start_consumes_turn_of(&self, other: &Self, is_wide: bool) -> bool {
         let has_size = other.size.is_one_slot_without_needs()
-            || self.size.covers(&other.size) && (!is_wide || self.class == other.class)
+            || self.size.is_at_least(&other.size) && (!is_wide || self.class == other.class)
             || is_planted(Bug::SmallJobsUseTurn);
         (self.is_suspect || !other.is_suspect) && has_size
     }
@@ -135,7 +140,7 @@ impl Lane {
 
     /// Returns an odd hash. Multiplying a turn by it adds the turn to the digest without hashing
     /// again at every start. Turn 0 adds nothing, as the lower feature levels require.
-    pub(in crate::queue) fn salt(&self) -> u128 {
+    pub(in crate::queue) fn digest_salt(&self) -> u128 {
         let mut fold = Fold::new(b't');
         fold.bytes(self.queue.as_str().as_bytes()).u8(self.rank);
         fold.u8(u8::from(self.class.work == Work::Commands));
@@ -160,7 +165,7 @@ impl Lane {
 pub(crate) struct Turn(u64);
 
 impl Turn {
-    fn for_start(number: u64) -> Self {
+    fn from_start_number(number: u64) -> Self {
         Self(2 * number + 1)
     }
 
@@ -210,10 +215,10 @@ pub struct Line {
 impl Line {
     fn new(lane: &Lane, turn: Turn) -> Self {
         let (jobs, groups) = (Ordered::new(), Ordered::new());
-        Self { jobs, groups, turn, ungrouped_turn: Turn(0), front: None, salt: lane.salt() }
+        Self { jobs, groups, turn, ungrouped_turn: Turn(0), front: None, salt: lane.digest_salt() }
     }
 
-    pub(in crate::queue) fn jobs(&self) -> &Ordered<u64, JobId> {
+    pub(in crate::queue) fn ungrouped_jobs(&self) -> &Ordered<u64, JobId> {
         &self.jobs
     }
 
@@ -221,7 +226,7 @@ impl Line {
         &self.groups
     }
 
-    pub(in crate::queue) fn turn(&self) -> Turn {
+    pub(in crate::queue) fn round_robin_turn(&self) -> Turn {
         self.turn
     }
 
@@ -229,12 +234,12 @@ impl Line {
         self.ungrouped_turn
     }
 
-    pub(in crate::queue) fn front(&self) -> Option<Position> {
+    pub(in crate::queue) fn front_position(&self) -> Option<Position> {
         self.front
     }
 
     /// Recomputes the fields that depend on the line's contents.
-    fn recompute(&mut self, rank: u8) {
+    fn recompute_derived_fields(&mut self, rank: u8) {
         let job = self.jobs.get_min().map(|(sequence, _)| *sequence);
         let group = (!self.groups.is_empty()).then(|| self.groups.get_min()).flatten();
         let first = min_of_options(job, group.map(|(position, _)| position.sequence));
@@ -289,7 +294,7 @@ impl ReadyLines {
 
     /// Returns the lines of one queue, priority and class, from `first` on, whose jobs need no
     /// resources other than `names`. The other lines cost nothing each.
-    pub(in crate::queue) fn lines_within_resources(
+    pub(in crate::queue) fn lines_needing_only_resources(
         &self,
         first: &Lane,
         names: &BTreeSet<String>,
@@ -300,7 +305,7 @@ impl ReadyLines {
         {
             #[cfg(test)]
             crate::queue::step_counter::count_one_step();
-            match skip_unknown_resources(&lane.size, names) {
+            match next_size_past_unknown_resource(&lane.size, names) {
                 Some(size) => rest = self.lines.range(Lane { size, ..lane.clone() }..),
                 None => found.push((lane, line)),
             }
@@ -308,7 +313,7 @@ impl ReadyLines {
         found
     }
 
-    pub(in crate::queue) fn fronts(&self) -> &Fronts {
+    pub(in crate::queue) fn one_slot_non_suspect_fronts(&self) -> &Fronts {
         &self.fronts
     }
 
@@ -323,17 +328,17 @@ impl ReadyLines {
         after: Option<Position>,
     ) {
         if !lane.is_suspect && lane.size.is_one_slot_without_needs() {
-            return move_front(&mut self.fronts, lane, before, after);
+            return update_front_position(&mut self.fronts, lane, before, after);
         }
         let key = (lane.is_suspect, lane.size.clone());
         let fronts = self.other_fronts.entry(key.clone()).or_default();
-        move_front(fronts, lane, before, after);
+        update_front_position(fronts, lane, before, after);
         if fronts.is_empty() {
             self.other_fronts.remove(&key);
         }
     }
 
-    pub(in crate::queue) fn queues_with_many_lines(&self) -> &OrdMap<QueueName, ()> {
+    pub(in crate::queue) fn open_queues_with_many_lines(&self) -> &OrdMap<QueueName, ()> {
         &self.wide_queues
     }
 
@@ -347,13 +352,16 @@ impl ReadyLines {
     }
 
     /// Returns the turn that the next start gives.
-    pub(in crate::queue) fn next_turn(&self) -> Turn {
-        Turn::for_start(self.starts + 1)
+    pub(in crate::queue) fn next_round_robin_turn(&self) -> Turn {
+        Turn::from_start_number(self.starts + 1)
     }
 
     /// Returns the turn of a group that joins a line now.
     pub(in crate::queue) fn turn_for_new_group(&self, lane: &Lane) -> Turn {
-        self.lines.get(lane).map_or(Turn::for_start(self.starts), Line::turn).for_new_participant()
+        self.lines
+            .get(lane)
+            .map_or(Turn::from_start_number(self.starts), Line::round_robin_turn)
+            .for_new_participant()
     }
 
     /// Adds a job that has no group.
@@ -374,7 +382,7 @@ impl ReadyLines {
             line.jobs.insert(sequence, id);
             return;
         }
-        self.change(lane, queue, IfMissing::Create, |line| {
+        self.update_line(lane, queue, IfMissing::Create, |line| {
             if line.jobs.is_empty() {
                 line.ungrouped_turn = line.turn.for_new_participant();
             }
@@ -383,7 +391,7 @@ impl ReadyLines {
     }
 
     pub(in crate::queue) fn remove_job(&mut self, lane: &Lane, queue: &mut Queue, sequence: u64) {
-        self.change(lane, queue, IfMissing::Create, |line| {
+        self.update_line(lane, queue, IfMissing::Create, |line| {
             line.jobs.remove(&sequence).expect("a ready job is in its line");
         });
     }
@@ -395,18 +403,20 @@ impl ReadyLines {
         position: Position,
         front: GroupFront,
     ) {
-        self.change(lane, queue, IfMissing::Create, |line| _ = line.groups.insert(position, front));
+        self.update_line(lane, queue, IfMissing::Create, |line| {
+            _ = line.groups.insert(position, front)
+        });
     }
 
     /// Records that the sizes of a group's jobs may have changed.
-    pub(in crate::queue) fn invalidate_group_skyline(
+    pub(in crate::queue) fn invalidate_group_job_sizes(
         &mut self,
         lane: &Lane,
         queue: &mut Queue,
         at: Position,
     ) {
-        self.change(lane, queue, IfMissing::Skip, |line| {
-            line.groups.invalidate_cached_skyline(&at)
+        self.update_line(lane, queue, IfMissing::Skip, |line| {
+            line.groups.invalidate_cached_pareto_front(&at)
         });
     }
 
@@ -416,14 +426,14 @@ impl ReadyLines {
         queue: &mut Queue,
         position: Position,
     ) {
-        self.change(lane, queue, IfMissing::Create, |line| {
+        self.update_line(lane, queue, IfMissing::Create, |line| {
             line.groups.remove(&position).expect("an open group is in its line");
         });
     }
 
     /// Records a start from `lane`. Every line of the same queue and priority that the worker could
     /// have served moves to the back, so that a queue gains nothing from using several tags.
-    /// [`Lane::shares_round_robin_with`] has the exceptions.
+    /// [`Lane::start_consumes_turn_of`] has the exceptions.
     pub(in crate::queue) fn rotate_round_robin(
         &mut self,
         lane: &Lane,
@@ -431,7 +441,7 @@ impl ReadyLines {
         is_grouped: bool,
         reach: impl FnOnce() -> WorkerFilter,
     ) {
-        let turn = self.next_turn();
+        let turn = self.next_round_robin_turn();
         self.starts += 1;
         let move_back = |line: &mut Line| {
             line.turn = turn;
@@ -444,16 +454,21 @@ impl ReadyLines {
         }
         // The started job has left its line, so `tagged_lines` may no longer count that line.
         if queue.tagged_lines == 0 && !lane.has_tags_or_size() && !lane.is_suspect {
-            return self.change(lane, queue, IfMissing::Skip, move_back);
+            return self.update_line(lane, queue, IfMissing::Skip, move_back);
         }
-        for lane in self.lanes_sharing_turn(lane, queue, &reach()) {
-            self.change(&lane, queue, IfMissing::Skip, move_back);
+        for lane in self.lanes_losing_turn_on_start(lane, queue, &reach()) {
+            self.update_line(&lane, queue, IfMissing::Skip, move_back);
         }
     }
 
     /// Returns the lanes whose turn a start from `lane` on a worker with this reach uses up. To
     /// bound the work, a wide queue omits the lanes of other classes with several tags or a size.
-    fn lanes_sharing_turn(&self, lane: &Lane, queue: &Queue, reach: &WorkerFilter) -> Vec<Lane> {
+    fn lanes_losing_turn_on_start(
+        &self,
+        lane: &Lane,
+        queue: &Queue,
+        reach: &WorkerFilter,
+    ) -> Vec<Lane> {
         let work = &lane.class.work;
         let first = |tags| {
             Lane::min_key_for_class(
@@ -467,20 +482,20 @@ impl ReadyLines {
             let plain = single.chain([Tags::default(), lane.class.tags.clone()]).map(first);
             let own = (!lane.size.is_one_slot_without_needs()).then(|| {
                 let names = lane.size.needs.iter().map(|(name, _)| name.to_owned()).collect_set();
-                self.lines_within_resources(&first(lane.class.tags.clone()), &names)
+                self.lines_needing_only_resources(&first(lane.class.tags.clone()), &names)
             });
             let own = own.into_iter().flatten().map(|(other, _)| other.clone());
             let all = plain.flat_map(Lane::normal_and_suspect_lanes).chain(own);
             return all
                 .filter(|it| {
-                    lane.shares_round_robin_with(it, true) && reach.also_serves_lane(lane, it)
+                    lane.start_consumes_turn_of(it, true) && reach.also_serves_lane(lane, it)
                 })
                 .collect();
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
         let lanes =
             lanes.filter(|other| other.rank == lane.rank && reach.also_serves_lane(lane, other));
-        lanes.filter(|other| lane.shares_round_robin_with(other, false)).cloned().collect()
+        lanes.filter(|other| lane.start_consumes_turn_of(other, false)).cloned().collect()
     }
 
     /// Sets the number of starts from an image.
@@ -489,17 +504,19 @@ impl ReadyLines {
     }
 
     /// Sets a line's turns from an image. Does nothing if there is no such line.
-    pub(in crate::queue) fn restore_turns(
+    pub(in crate::queue) fn restore_round_robin_turns(
         &mut self,
         lane: &Lane,
         queue: &mut Queue,
         turns: (Turn, Turn),
     ) {
-        self.change(lane, queue, IfMissing::Skip, |line| (line.turn, line.ungrouped_turn) = turns);
+        self.update_line(lane, queue, IfMissing::Skip, |line| {
+            (line.turn, line.ungrouped_turn) = turns
+        });
     }
 
     /// Changes a line, updates `fronts` and the digest, and drops the line if it becomes empty.
-    fn change(
+    fn update_line(
         &mut self,
         lane: &Lane,
         queue: &mut Queue,
@@ -510,15 +527,15 @@ impl ReadyLines {
             (Some(line), _) => line,
             (None, IfMissing::Skip) => return,
             (None, IfMissing::Create) => {
-                self.update_line_count(lane, queue, true);
-                let turn = Turn::for_start(self.starts).for_new_participant();
+                self.count_tagged_or_sized_line(lane, queue, true);
+                let turn = Turn::from_start_number(self.starts).for_new_participant();
                 self.lines.entry(lane.clone()).or_insert(Line::new(lane, turn))
             }
         };
         let before = line.front;
         self.sum.take(line.digest_hash());
         change(line);
-        line.recompute(lane.rank);
+        line.recompute_derived_fields(lane.rank);
         self.sum.add(line.digest_hash());
         let after = line.front;
         if queue.is_open() && (!lane.has_tags_or_size() || !queue.is_wide()) {
@@ -526,14 +543,14 @@ impl ReadyLines {
         }
         if after.is_none() {
             self.lines.remove(lane);
-            self.update_line_count(lane, queue, false);
+            self.count_tagged_or_sized_line(lane, queue, false);
         }
     }
 
     /// Updates a queue's line count. Call this before adding a line or after removing a line. If
     /// the queue becomes wide or stops being wide, also updates `fronts` for the queue's other
     /// lines.
-    fn update_line_count(&mut self, lane: &Lane, queue: &mut Queue, is_new: bool) {
+    fn count_tagged_or_sized_line(&mut self, lane: &Lane, queue: &mut Queue, is_new: bool) {
         if !lane.has_tags_or_size() {
             return;
         }
@@ -552,7 +569,7 @@ impl ReadyLines {
     }
 
     /// Shows or hides a queue's lines, after [`Queue::is_open`] has changed.
-    pub(in crate::queue) fn sync_queue(&mut self, name: &QueueName, queue: &Queue) {
+    pub(in crate::queue) fn show_or_hide_queue_lines(&mut self, name: &QueueName, queue: &Queue) {
         let is_open = queue.is_open();
         if !queue.is_wide() {
             let all = self.lines_of(name).map(|(lane, line)| (lane.clone(), line.front)).collect();
@@ -583,20 +600,25 @@ impl ReadyLines {
     }
 }
 
-/// What [`ReadyLines::change`] does if the line does not exist.
+/// What [`ReadyLines::update_line`] does if the line does not exist.
 #[derive(Clone, Copy)]
 enum IfMissing {
     Create,
     Skip,
 }
 
-fn move_front(fronts: &mut Fronts, lane: &Lane, before: Option<Position>, after: Option<Position>) {
+fn update_front_position(
+    fronts: &mut Fronts,
+    lane: &Lane,
+    before: Option<Position>,
+    after: Option<Position>,
+) {
     if before == after {
         // The sizes of the line's jobs may have changed.
         if let Some(position) = after.filter(|_| !lane.size.is_one_slot_without_needs())
             && let Some(lines) = fronts.get_mut(&lane.class)
         {
-            lines.invalidate_cached_skyline(&position);
+            lines.invalidate_cached_pareto_front(&position);
         }
         return;
     }

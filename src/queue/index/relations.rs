@@ -64,7 +64,7 @@ impl Relations {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.insert((cron.name.clone(), job.id), ());
         }
-        self.update_dependent(job);
+        self.reindex_dependent(job);
     }
 
     /// Removes a finished job.
@@ -79,15 +79,15 @@ impl Relations {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.remove(&(cron.name.clone(), job.id));
         }
-        self.set_dependent(job, None);
+        self.set_dependent_edges(job, None);
     }
 
     /// Updates the dependents after a job's [`InputUse`] has changed.
-    pub(in crate::queue) fn update_dependent(&mut self, job: &Job) {
-        self.set_dependent(job, Some(InputUse::from_job(job)));
+    pub(in crate::queue) fn reindex_dependent(&mut self, job: &Job) {
+        self.set_dependent_edges(job, Some(InputUse::from_job(job)));
     }
 
-    fn set_dependent(&mut self, job: &Job, usage: Option<InputUse>) {
+    fn set_dependent_edges(&mut self, job: &Job, usage: Option<InputUse>) {
         let id_if = |wanted| (usage == Some(wanted)).then_some(job.id);
         for id in job.options().after.as_slice() {
             let key = (*id, job.sequence);
@@ -133,7 +133,7 @@ impl Relations {
     }
 
     /// Iterates over a batch's members whose sequence numbers are below `before`, newest first.
-    pub(in crate::queue) fn members_before(
+    pub(in crate::queue) fn batch_members_before(
         &self,
         callback: JobId,
         before: u64,
@@ -161,7 +161,11 @@ impl Relations {
     }
 
     /// Records a reader's use of the jobs that are retained for it, or `None` if there are none.
-    pub(in crate::queue) fn set_input_use(&mut self, reader: JobId, usage: Option<InputUse>) {
+    pub(in crate::queue) fn set_retained_input_use(
+        &mut self,
+        reader: JobId,
+        usage: Option<InputUse>,
+    ) {
         insert_or_remove(
             &mut self.failed_readers,
             reader,
@@ -182,11 +186,11 @@ impl Relations {
         self.arrays_with_orphans.get_min().map(|(id, ())| *id)
     }
 
-    pub(in crate::queue) fn first_failed_dependent(&self) -> Option<JobId> {
+    pub(in crate::queue) fn first_failed_job_keeping_inputs(&self) -> Option<JobId> {
         self.failed_readers.get_min().map(|(id, ())| *id)
     }
 
-    pub(in crate::queue) fn first_finished_dependent(&self) -> Option<JobId> {
+    pub(in crate::queue) fn first_done_job_keeping_inputs(&self) -> Option<JobId> {
         self.finished_readers.get_min().map(|(id, ())| *id)
     }
 }

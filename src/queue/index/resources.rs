@@ -35,11 +35,11 @@ impl Grant {
     fn digest_hash(&self) -> u128 {
         let mut fold = Fold::new(b'G');
         fold.id(&self.job.0).fence(self.fence).u64(self.extra_slots.into());
-        digest_hash(fold, &self.worker, &self.resources)
+        hash_worker_resources(fold, &self.worker, &self.resources)
     }
 }
 
-fn digest_hash(mut fold: Fold, worker: &WorkerId, resources: &Resources) -> u128 {
+fn hash_worker_resources(mut fold: Fold, worker: &WorkerId, resources: &Resources) -> u128 {
     fold.bytes(worker.as_str().as_bytes());
     for (name, resource) in resources.iter() {
         fold.bytes(name.as_bytes()).u64(resource.amount()).u64(resource.devices().len() as u64);
@@ -49,7 +49,7 @@ fn digest_hash(mut fold: Fold, worker: &WorkerId, resources: &Resources) -> u128
 }
 
 fn accounted_bytes(resources: &Resources) -> u64 {
-    RECORD_BYTES + resources.memory_bytes() as u64
+    RECORD_BYTES + resources.footprint_bytes_max() as u64
 }
 
 /// The sum of the grants of one worker name. No number in a map is 0.
@@ -62,7 +62,7 @@ struct AllocatedTotals {
 }
 
 impl AllocatedTotals {
-    fn count(&mut self, grant: &Grant, is_added: bool) {
+    fn add_or_remove_grant(&mut self, grant: &Grant, is_added: bool) {
         fn adjust_count<K: Ord + Clone>(
             all: &mut BTreeMap<K, u64>,
             key: &K,
@@ -89,7 +89,7 @@ impl AllocatedTotals {
 
     /// Returns the part of an offered resource that is free. Devices come in the order in which
     /// they are granted: those with the fewest holders first, so that a job gets distinct ones.
-    fn free(&self, name: &str, offered: &Resource) -> Resource {
+    fn unallocated_part(&self, name: &str, offered: &Resource) -> Resource {
         let held = self.amounts.get(name).copied().unwrap_or_default();
         let amount = offered.amount().saturating_sub(held);
         let Resource::Devices(devices) = offered else { return Resource::Amount(amount) };
@@ -140,11 +140,11 @@ impl Allocations {
     }
 
     /// Iterates by worker.
-    pub(crate) fn offers(&self) -> impl Iterator<Item = (&WorkerId, &Resources)> {
+    pub(crate) fn all_declared_resources(&self) -> impl Iterator<Item = (&WorkerId, &Resources)> {
         self.offers.iter().map(|(worker, offer)| (worker, &**offer))
     }
 
-    pub(in crate::queue) fn hardware(
+    pub(in crate::queue) fn cached_hardware_index(
         &self,
         compute: impl FnOnce() -> HardwareIndex,
     ) -> &HardwareIndex {
@@ -154,11 +154,11 @@ impl Allocations {
     pub(in crate::queue) fn set_declared_resources(&mut self, worker: &WorkerId, offer: Resources) {
         self.hardware = Memo::default();
         if let Some(former) = self.offers.remove(worker) {
-            self.sum.take(digest_hash(Fold::new(b'O'), worker, &former));
+            self.sum.take(hash_worker_resources(Fold::new(b'O'), worker, &former));
             self.bytes -= accounted_bytes(&former);
         }
         if !offer.is_empty() {
-            self.sum.add(digest_hash(Fold::new(b'O'), worker, &offer));
+            self.sum.add(hash_worker_resources(Fold::new(b'O'), worker, &offer));
             self.bytes += accounted_bytes(&offer);
             self.offers.insert(worker.clone(), Arc::new(offer));
         }
@@ -176,19 +176,21 @@ impl Allocations {
 
     /// Returns how many slots a worker's attempts hold beyond one each.
     #[inline]
-    pub(in crate::queue) fn extra_slots(&self, worker: &WorkerId) -> u32 {
+    pub(in crate::queue) fn slots_used_beyond_one_per_attempt(&self, worker: &WorkerId) -> u32 {
         if self.held.is_empty() { 0 } else { self.held.get(worker).map_or(0, |it| it.extra_slots) }
     }
 
     /// Returns the free part of every resource that a worker offers.
-    pub(crate) fn free(&self, worker: &WorkerId) -> Resources {
+    pub(crate) fn free_resources(&self, worker: &WorkerId) -> Resources {
         let nothing = AllocatedTotals::default();
         let held = self.held.get(worker).map_or(&nothing, |held| held);
         let offered = self.declared_resources_of(worker).into_iter().flat_map(Resources::iter);
-        offered.map(|(name, resource)| (name.to_owned(), held.free(name, resource))).collect()
+        offered
+            .map(|(name, resource)| (name.to_owned(), held.unallocated_part(name, resource)))
+            .collect()
     }
 
-    /// Returns the amounts of [`Allocations::free`], with this many slots.
+    /// Returns the amounts of [`Allocations::free_resources`], with this many slots.
     pub(in crate::queue) fn free_capacity(&self, worker: &WorkerId, slots: u32) -> WorkerCapacity {
         let mut room = WorkerCapacity::new(
             slots,
@@ -208,7 +210,7 @@ impl Allocations {
         worker: &WorkerId,
         needs: &Needs,
     ) -> Option<Resources> {
-        let free = self.free(worker);
+        let free = self.free_resources(worker);
         let part = |(name, amount): (&str, u64)| {
             let part = match free.get(name).filter(|free| free.amount() >= amount)? {
                 Resource::Amount(_) => Resource::Amount(amount),
@@ -222,7 +224,7 @@ impl Allocations {
     }
 
     /// Returns whether a grant from an image can be added to its worker's sums.
-    pub(in crate::queue) fn can_add(&self, grant: &Grant) -> bool {
+    pub(in crate::queue) fn can_add_without_overflow(&self, grant: &Grant) -> bool {
         self.held.get(&grant.worker).is_none_or(|held| {
             held.extra_slots <= u32::MAX / 2 && held.amounts.values().all(|it| *it <= u64::MAX / 2)
         })
@@ -233,7 +235,8 @@ impl Allocations {
         self.remove(grant.job);
         self.sum.add(grant.digest_hash());
         self.bytes += accounted_bytes(&grant.resources);
-        Arc::make_mut(self.held.entry(grant.worker.clone()).or_default()).count(&grant, true);
+        Arc::make_mut(self.held.entry(grant.worker.clone()).or_default())
+            .add_or_remove_grant(&grant, true);
         self.grants.insert(grant.job, Arc::new(grant));
     }
 
@@ -245,13 +248,13 @@ impl Allocations {
         self.sum.take(grant.digest_hash());
         self.bytes -= accounted_bytes(&grant.resources);
         let held = Arc::make_mut(self.held.get_mut(&grant.worker).expect("a grant is counted"));
-        held.count(&grant, false);
+        held.add_or_remove_grant(&grant, false);
         if *held == AllocatedTotals::default() {
             self.held.remove(&grant.worker);
         }
     }
 
-    pub(in crate::queue) fn bytes(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -285,7 +288,7 @@ impl WorkerCapacity {
     /// Like [`WorkerCapacity::fits`], for a point with the same names as `names`.
     pub(in crate::queue) fn fits_vector(&self, names: &Size, point: &ResourceVector) -> bool {
         point.slots() <= u64::from(self.slots)
-            && point.needs(names).all(|(name, amount)| amount <= self.amount(name))
+            && point.named_amounts(names).all(|(name, amount)| amount <= self.amount(name))
     }
 
     pub(in crate::queue) fn amounts(&self) -> impl Iterator<Item = (&str, u64)> {
@@ -301,7 +304,7 @@ impl WorkerCapacity {
     }
 
     /// Measures how much is missing for a size: the sum of the missing fractions, in millionths.
-    pub(in crate::queue) fn shortfall(&self, size: &Size) -> u128 {
+    pub(in crate::queue) fn shortfall_ppm(&self, size: &Size) -> u128 {
         let slots = (u64::from(size.slots()), u64::from(self.slots));
         let amounts = size.needs.iter().map(|(name, needed)| (needed, self.amount(name)));
         let missing = |(needed, free): (u64, u64)| {
@@ -321,7 +324,7 @@ pub(in crate::queue) struct JobSizeCounts {
 
 impl JobSizeCounts {
     /// Returns the number of exact sizes.
-    pub(in crate::queue) fn len(&self) -> usize {
+    pub(in crate::queue) fn distinct_exact_size_count(&self) -> usize {
         self.exact.len()
     }
 
@@ -329,17 +332,17 @@ impl JobSizeCounts {
         self.exact.is_empty() && self.rounded.is_empty()
     }
 
-    pub(in crate::queue) fn contains(&self, size: &Size) -> bool {
+    pub(in crate::queue) fn contains_exact_size(&self, size: &Size) -> bool {
         self.exact.contains_key(size)
     }
 
     /// Only the resident limit bounds the number of rounded sizes, so they count toward it.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn accounted_bytes(&self) -> u64 {
         self.rounded.len() as u64 * LINE_BYTES
     }
 
-    pub(super) fn count(&mut self, job: &Job, is_added: bool) {
-        if job.status.is_final() || job.size().is_one_slot_without_needs() {
+    pub(super) fn add_or_remove_job(&mut self, job: &Job, is_added: bool) {
+        if job.status.is_final() || job.slots_and_needs().is_one_slot_without_needs() {
             return;
         }
         let is_shared = job.constraints().line.is_shared;

@@ -28,7 +28,8 @@ pub(in crate::queue) struct RetainedResults {
     spares: Ordered<u64, JobId>,
     array_spares: Ordered<(JobId, u64), JobId>,
     spare_size: RetainedSize,
-    /// The number of retained jobs for each set of shared variables. Each set is in `retained_size`.
+    /// The number of retained jobs for each set of shared variables. Each set is in
+    /// `retained_size`.
     shared_env_users: Ordered<u64, u64>,
 }
 
@@ -61,8 +62,8 @@ impl RetainedSize {
         }
     }
 
-    fn fits(self, limits: &Limits) -> bool {
-        self.memory_bytes <= limits.ended_memory_bytes_max()
+    fn is_within_limits(self, limits: &Limits) -> bool {
+        self.memory_bytes <= limits.finished_memory_bytes_max()
             && self.disk_output_bytes <= limits.resident_bytes_max
     }
 }
@@ -122,7 +123,7 @@ impl RetainedResults {
     }
 
     /// Iterates over the ids of the jobs that have a kept output.
-    pub(in crate::queue) fn outputs(&self) -> impl Iterator<Item = JobId> {
+    pub(in crate::queue) fn jobs_with_kept_output(&self) -> impl Iterator<Item = JobId> {
         self.outputs.iter().map(|(id, ())| *id)
     }
 
@@ -142,7 +143,7 @@ impl RetainedResults {
     /// so without a budget the results of one large batch could fill every node's memory or disk.
     pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
         job.retaining_dependent_id().is_some()
-            || self.retained_size.plus(self.marginal_size(job)).fits(limits)
+            || self.retained_size.plus(self.marginal_size(job)).is_within_limits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if there were no spares.
@@ -151,36 +152,39 @@ impl RetainedResults {
         job: &Job,
         limits: &Limits,
     ) -> bool {
-        self.retained_size.minus(self.spare_size).plus(self.marginal_size(job)).fits(limits)
+        self.retained_size
+            .minus(self.spare_size)
+            .plus(self.marginal_size(job))
+            .is_within_limits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if no other job were retained.
-    pub(in crate::queue) fn fits_empty_budget(job: &Job, limits: &Limits) -> bool {
-        RetainedSize::from_job(job).fits(limits)
+    pub(in crate::queue) fn fits_budget_alone(job: &Job, limits: &Limits) -> bool {
+        RetainedSize::from_job(job).is_within_limits(limits)
     }
 
     /// Returns whether the budget was lowered below the size of the retained jobs.
     pub(in crate::queue) fn exceeds_budget(&self, limits: &Limits) -> bool {
-        !self.retained_size.fits(limits)
+        !self.retained_size.is_within_limits(limits)
     }
 
     /// Iterates over (reader, retained job). A spare is its own reader.
-    pub(in crate::queue) fn retained(&self) -> impl Iterator<Item = (JobId, JobId)> {
+    pub(in crate::queue) fn dependent_input_pairs(&self) -> impl Iterator<Item = (JobId, JobId)> {
         let inputs = self.retained.iter().map(|((reader, _), id)| (*reader, *id));
-        inputs.chain(self.retained_elements().map(|id| (id, id)))
+        inputs.chain(self.retained_array_elements().map(|id| (id, id)))
     }
 
-    pub(in crate::queue) fn retained_len(&self) -> usize {
+    pub(in crate::queue) fn retained_job_count(&self) -> usize {
         self.retained.len() + self.spares.len()
     }
 
     /// Returns the oldest job that is retained for a reader.
-    pub(in crate::queue) fn first_retained_for(&self, reader: JobId) -> Option<JobId> {
+    pub(in crate::queue) fn oldest_job_retained_for(&self, reader: JobId) -> Option<JobId> {
         oldest_job_for_key(&self.retained, reader)
     }
 
     /// Iterates over the spares, oldest first.
-    pub(in crate::queue) fn retained_elements(&self) -> impl Iterator<Item = JobId> {
+    pub(in crate::queue) fn retained_array_elements(&self) -> impl Iterator<Item = JobId> {
         self.spares.values().copied()
     }
 

@@ -52,7 +52,7 @@ impl ResourceVector {
 
     /// Names the amounts of a point from [`ResourceVector::from_size`], given a size with the same
     /// names.
-    pub(in crate::queue) fn needs<'a>(
+    pub(in crate::queue) fn named_amounts<'a>(
         &self,
         names: &'a Size,
     ) -> impl Iterator<Item = (&'a str, u64)> + use<'a> {
@@ -90,7 +90,7 @@ impl SkylineKind {
     }
 
     /// Adds a point to a skyline.
-    pub(in crate::queue) fn add(
+    pub(in crate::queue) fn add_point(
         self,
         skyline: &mut Vec<ResourceVector>,
         mut point: ResourceVector,
@@ -144,7 +144,7 @@ mod tests {
             let point = |&(a, b): &(u64, u64)| ResourceVector([a, b, 80 - a - b, 0, 0, 0, 0, 0, 0]);
             for side in [SkylineKind::Smallest, SkylineKind::Largest] {
                 let mut skyline = Vec::new();
-                amounts.iter().for_each(|it| side.add(&mut skyline, point(it)));
+                amounts.iter().for_each(|it| side.add_point(&mut skyline, point(it)));
                 prop_assert!(skyline.len() <= POINTS_MAX);
                 let is_hidden = |it| skyline.iter().any(|kept| side.dominates(kept, &point(it)));
                 prop_assert!(amounts.iter().all(is_hidden));

@@ -75,7 +75,7 @@ impl<K, V> Link<K, V> {
         &mut own.node
     }
 
-    fn skyline<P: VectorSource<K, V>>(&self, points: &P) -> &[ResourceVector] {
+    fn pareto_front<P: VectorSource<K, V>>(&self, points: &P) -> &[ResourceVector] {
         #[cfg(test)]
         crate::queue::step_counter::count_one_step();
         if let Some(known) = self.0.skyline.get() {
@@ -84,7 +84,7 @@ impl<K, V> Link<K, V> {
         // Another thread may be at the same node, so no lock is held meanwhile.
         let mut skyline = Vec::new();
         let mut add = |point: &ResourceVector| {
-            P::SIDE.add(&mut skyline, *point);
+            P::SIDE.add_point(&mut skyline, *point);
             false
         };
         match &self.0.node {
@@ -92,7 +92,7 @@ impl<K, V> Link<K, V> {
                 pairs.iter().any(|(key, value)| points.any(key, value, &mut add));
             }
             Node::Branch(children) => {
-                children.iter().flat_map(|(_, child)| child.skyline(points)).any(add);
+                children.iter().flat_map(|(_, child)| child.pareto_front(points)).any(add);
             }
         }
         self.0.skyline.get_or_init(|| skyline.into())
@@ -148,7 +148,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
             match node {
                 Node::Branch(children) => node = &*children.get(child_index(children, key))?.1,
                 Node::Leaf(pairs) => {
-                    let at = find(pairs, key).ok()?;
+                    let at = binary_search_key(pairs, key).ok()?;
                     return pairs.get(at).map(|(_, value)| value);
                 }
             }
@@ -175,7 +175,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
                     node = Link::make_mut(&mut children.get_mut(at)?.1);
                 }
                 Node::Leaf(pairs) => {
-                    let at = find(pairs, key).ok()?;
+                    let at = binary_search_key(pairs, key).ok()?;
                     return pairs.get_mut(at).map(|(_, value)| value);
                 }
             }
@@ -227,7 +227,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
 
     pub fn iter(&self) -> Iter<'_, K, V> {
         let mut iter = Iter { above: Vec::new(), leaf: [].iter() };
-        iter.descend(&self.root, None::<&K>);
+        iter.seek_first_after(&self.root, None::<&K>);
         iter
     }
 
@@ -237,7 +237,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
         K: Borrow<Q>,
     {
         let mut iter = Iter { above: Vec::new(), leaf: [].iter() };
-        iter.descend(&self.root, Some(key));
+        iter.seek_first_after(&self.root, Some(key));
         iter
     }
 
@@ -247,7 +247,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
         K: Borrow<Q>,
     {
         let mut down = Down { below: Vec::new(), leaf: [].iter() };
-        down.descend(&self.root, key);
+        down.seek_last_before(&self.root, key);
         down
     }
 
@@ -265,12 +265,15 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     }
 
     /// Returns the skyline of all entries. This reads only the nodes that have changed.
-    pub(in crate::queue) fn skyline(&self, points: &impl VectorSource<K, V>) -> &[ResourceVector] {
-        self.root.skyline(points)
+    pub(in crate::queue) fn pareto_front(
+        &self,
+        points: &impl VectorSource<K, V>,
+    ) -> &[ResourceVector] {
+        self.root.pareto_front(points)
     }
 
     /// Records that the points of an entry have changed.
-    pub(in crate::queue) fn invalidate_cached_skyline(&mut self, key: &K) {
+    pub(in crate::queue) fn invalidate_cached_pareto_front(&mut self, key: &K) {
         self.get_mut(key);
     }
 
@@ -300,7 +303,10 @@ fn child_index<K: Borrow<Q>, Q: Ord + ?Sized, C>(children: &[(K, C)], key: &Q) -
 }
 
 /// Returns a key's position, or its insertion point.
-fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(pairs: &[(K, V)], key: &Q) -> Result<usize, usize> {
+fn binary_search_key<K: Borrow<Q>, Q: Ord + ?Sized, V>(
+    pairs: &[(K, V)],
+    key: &Q,
+) -> Result<usize, usize> {
     #[cfg(test)]
     crate::queue::step_counter::count_one_step();
     // A new key is usually the highest so far.
@@ -360,7 +366,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             Self::Leaf(pairs) => {
                 let Some(left) = leaves.checked_sub(1) else { return false };
                 *leaves = left;
-                let (Ok(below) | Err(below)) = find(pairs, key);
+                let (Ok(below) | Err(below)) = binary_search_key(pairs, key);
                 *count += below as u64;
                 true
             }
@@ -374,7 +380,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     /// `is_last` means that this node is the last at its depth.
     fn insert(&mut self, key: K, value: V, is_last: bool) -> Inserted<K, V> {
         match self {
-            Self::Leaf(pairs) => match find(pairs, &key) {
+            Self::Leaf(pairs) => match binary_search_key(pairs, &key) {
                 Ok(at) => {
                     let (_, there) = pairs.get_mut(at).expect("it was found there");
                     Inserted::Replaced(std::mem::replace(there, value))
@@ -405,7 +411,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     {
         match self {
             Self::Leaf(pairs) => {
-                let at = find(pairs, key).ok()?;
+                let at = binary_search_key(pairs, key).ok()?;
                 Some(pairs.remove(at).1)
             }
             Self::Branch(children) => {
@@ -485,7 +491,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
                 return Some(key);
             }
             match self.above.last_mut()?.next() {
-                Some((_, child)) => self.descend(child, None::<&K>),
+                Some((_, child)) => self.seek_first_after(child, None::<&K>),
                 None => _ = self.above.pop(),
             }
         }
@@ -515,7 +521,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
                 self.leaf.next();
             }
             let Some(siblings) = self.above.last_mut() else { return };
-            let found = siblings.find(|(_, it)| it.skyline(points).iter().any(&mut *wanted));
+            let found = siblings.find(|(_, it)| it.pareto_front(points).iter().any(&mut *wanted));
             match found.map(|(_, child)| &child.0.node) {
                 Some(Node::Leaf(pairs)) => self.leaf = pairs.iter(),
                 Some(Node::Branch(children)) => self.above.push(children.iter()),
@@ -525,14 +531,14 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
     }
 
     /// Descends to a node's first key. If `after` is set, finds the first key above `after`.
-    fn descend<Q: Ord + ?Sized>(&mut self, mut node: &'a Node<K, V>, after: Option<&Q>)
+    fn seek_first_after<Q: Ord + ?Sized>(&mut self, mut node: &'a Node<K, V>, after: Option<&Q>)
     where
         K: Borrow<Q>,
     {
         loop {
             match node {
                 Node::Leaf(pairs) => {
-                    let from = after.map_or(0, |key| match find(pairs, key) {
+                    let from = after.map_or(0, |key| match binary_search_key(pairs, key) {
                         Ok(at) => at + 1,
                         Err(at) => at,
                     });
@@ -563,7 +569,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Iter<'a, K, V> {
                 return Some((key, value));
             }
             match self.above.last_mut()?.next() {
-                Some((_, child)) => self.descend(child, None::<&K>),
+                Some((_, child)) => self.seek_first_after(child, None::<&K>),
                 None => _ = self.above.pop(),
             }
         }
@@ -579,16 +585,17 @@ pub struct Down<'a, K, V> {
 
 impl<'a, K: Ord + Clone, V: Clone> Down<'a, K, V> {
     /// Descends to a node's last key. If `before` is set, finds the last key below `before`.
-    fn descend<Q: Ord + ?Sized>(&mut self, mut node: &'a Node<K, V>, before: Option<&Q>)
+    fn seek_last_before<Q: Ord + ?Sized>(&mut self, mut node: &'a Node<K, V>, before: Option<&Q>)
     where
         K: Borrow<Q>,
     {
         loop {
             match node {
                 Node::Leaf(pairs) => {
-                    let to = before.map_or(pairs.len(), |key| match find(pairs, key) {
-                        Ok(at) | Err(at) => at,
-                    });
+                    let to =
+                        before.map_or(pairs.len(), |key| match binary_search_key(pairs, key) {
+                            Ok(at) | Err(at) => at,
+                        });
                     self.leaf = pairs.get(..to).unwrap_or_default().iter();
                     return;
                 }
@@ -617,7 +624,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Down<'a, K, V> {
                 return Some((key, value));
             }
             match self.below.last_mut()?.next_back() {
-                Some((_, child)) => self.descend(child, None::<&K>),
+                Some((_, child)) => self.seek_last_before(child, None::<&K>),
                 None => _ = self.below.pop(),
             }
         }

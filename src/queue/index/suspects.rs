@@ -62,7 +62,7 @@ pub(crate) struct CrashEvidence {
 }
 
 impl CrashEvidence {
-    pub(crate) fn from_worker(machine: &Machine, worker: &Worker) -> Self {
+    pub(crate) fn from_crashed_worker(machine: &Machine, worker: &Worker) -> Self {
         let prefetches = machine.level() >= Level::ELEMENTS
             && worker.tags.as_slice().iter().any(|tag| tag.as_str() == PREFETCH_TAG);
         let mut crash = Self {
@@ -96,7 +96,7 @@ impl CrashEvidence {
         self.held_count.is_none_or(|count| is_reported || count == 1 && job.attempt == 1)
     }
 
-    pub(crate) fn blame(self, job: &Job) -> Blame {
+    pub(crate) fn blame_for(self, job: &Job) -> Blame {
         if !self.counts_as_started(job) {
             Blame::Prefetched
         } else if self.is_unclear {
@@ -105,7 +105,7 @@ impl CrashEvidence {
             Blame::Spared
         } else if self.is_repeated
             && !job.is_suspect()
-            && job.attempts_used() >= job.attempts_allowed(self.attempts_max)
+            && job.attempts_used() >= job.attempt_limit_for_worker_deaths(self.attempts_max)
         {
             // The job would fail before it was ever separated from the others.
             Blame::Unclear
@@ -117,7 +117,7 @@ impl CrashEvidence {
 
 impl Job {
     /// Returns how many attempts worker deaths may use up, given the cluster's limit.
-    pub(in crate::queue) fn attempts_allowed(&self, attempts_max: u32) -> u32 {
+    pub(in crate::queue) fn attempt_limit_for_worker_deaths(&self, attempts_max: u32) -> u32 {
         attempts_max.max(self.options().retries.saturating_add(1))
     }
 
@@ -129,13 +129,13 @@ impl Job {
             let next = extra.past.iter().skip(1).map(|past| past.attempt).chain([self.attempt]);
             let deaths = extra.past.iter().zip(next).filter(|(past, next)| {
                 // A wait raises the attempt number without a record, also after a release.
-                let is_release = self.has_signals() && GIVEN_BACK.is_in(&past.error);
+                let is_release = self.has_waits_or_signals() && GIVEN_BACK.occurs_in(&past.error);
                 !past.reported
                     && past.worker.is_some()
                     && past.attempt < *next
                     && past.attempt > extra.forgiven
-                    && !TIMED_OUT.trimmed().is_in(&past.error)
-                    && !PREFETCHED.is_in(&past.error)
+                    && !TIMED_OUT.without_trailing_space().occurs_in(&past.error)
+                    && !PREFETCHED.occurs_in(&past.error)
                     && !is_release
             });
             deaths.map(|(past, _)| past)
@@ -180,7 +180,7 @@ pub(in crate::queue) struct RunningSuspects(OrdMap<(WorkerId, Fence), JobId>);
 
 impl RunningSuspects {
     /// Returns the suspect that a worker is running. A detached attempt counts once it is adopted.
-    pub(in crate::queue) fn on_worker(&self, worker: &Worker) -> Option<JobId> {
+    pub(in crate::queue) fn find_on_worker(&self, worker: &Worker) -> Option<JobId> {
         if self.0.is_empty() {
             return None;
         }
@@ -190,19 +190,19 @@ impl RunningSuspects {
     }
 
     pub(super) fn add(&mut self, job: &Job) {
-        if let Some(key) = key_of(job) {
+        if let Some(key) = running_suspect_key(job) {
             self.0.insert(key, job.id);
         }
     }
 
     pub(super) fn remove(&mut self, job: &Job) {
-        if let Some(key) = key_of(job) {
+        if let Some(key) = running_suspect_key(job) {
             self.0.remove(&key).expect("a running suspect is indexed");
         }
     }
 }
 
-fn key_of(job: &Job) -> Option<(WorkerId, Fence)> {
+fn running_suspect_key(job: &Job) -> Option<(WorkerId, Fence)> {
     let run = job.run.as_ref().filter(|_| job.status == Status::Running && job.is_suspect())?;
     Some((run.worker.clone(), run.fence))
 }

@@ -73,14 +73,14 @@ impl Uniques {
         self.released.get(place).copied()
     }
 
-    pub(in crate::queue) fn set_released(&mut self, place: Place, job: JobId) {
+    pub(in crate::queue) fn mark_key_released(&mut self, place: Place, job: JobId) {
         let bytes = accounted_bytes(&place);
         if self.released.insert(place, job).is_none() {
             self.bytes += bytes;
         }
     }
 
-    pub(in crate::queue) fn clear_released(&mut self, place: &Place) {
+    pub(in crate::queue) fn remove_released_key_record(&mut self, place: &Place) {
         if self.released.remove(place).is_some() {
             self.bytes -= accounted_bytes(place);
         }

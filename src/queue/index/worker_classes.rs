@@ -30,7 +30,7 @@ pub(in crate::queue) fn assignable_job_classes<'a, T>(
 ) -> Vec<(&'a Class, T)> {
     let (mut found, mut from) = (Vec::new(), Bound::Unbounded);
     while let Some((class, of_class)) = next(from.as_ref()) {
-        from = match examine_class(registry, class) {
+        from = match scan_step_for_class(registry, class) {
             ScanStep::Offered => {
                 found.push((class, of_class));
                 Bound::Excluded(class.clone())
@@ -42,7 +42,7 @@ pub(in crate::queue) fn assignable_job_classes<'a, T>(
     found
 }
 
-fn examine_class(registry: &Registry, class: &Class) -> ScanStep {
+fn scan_step_for_class(registry: &Registry, class: &Class) -> ScanStep {
     #[cfg(test)]
     crate::queue::step_counter::count_one_step();
     let (offers, free_tags) = (registry.offers(), registry.free_tags());
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn class_scan_skips_ranges_that_no_worker_serves() {
+    fn scan_skips_queue_and_tag_combinations_that_no_worker_serves() {
         let mut registry = Registry::default();
         put(&mut registry, "a", Serves::Commands, &["gpu", "host=m"]);
         let queue = QueueName::new("mail").unwrap();

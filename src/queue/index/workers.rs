@@ -314,23 +314,25 @@ impl Registry {
     }
 
     /// Returns whether a free worker accepts every command.
-    pub(in crate::queue) fn has_unrestricted_worker(&self) -> bool {
+    pub(in crate::queue) fn has_free_worker_for_any_command(&self) -> bool {
         self.offers.get(&Work::Commands).is_some_and(|count| *count > self.free_selective)
     }
 
     #[inline]
-    pub(in crate::queue) fn selection(&self, id: &WorkerId) -> Option<&Selection> {
+    pub(in crate::queue) fn job_selection(&self, id: &WorkerId) -> Option<&Selection> {
         if self.selections.is_empty() { None } else { self.selections.get(id).map(|it| &**it) }
     }
 
     /// Iterates by worker.
-    pub(in crate::queue) fn selections(&self) -> impl Iterator<Item = (&WorkerId, &Selection)> {
+    pub(in crate::queue) fn job_filters_by_worker(
+        &self,
+    ) -> impl Iterator<Item = (&WorkerId, &Selection)> {
         self.selections.iter().map(|(id, selection)| (id, &**selection))
     }
 
     /// Returns whether a worker accepts jobs of this queue and class that need these resources, in
     /// any amount. `None` is a queue that the worker does not name.
-    pub(in crate::queue) fn accepts(
+    pub(in crate::queue) fn worker_accepts(
         &self,
         worker: &Worker,
         queue: Option<&QueueName>,
@@ -339,23 +341,23 @@ impl Registry {
     ) -> bool {
         let selects = |Selection { queues, dedicated }: &Selection| {
             (queues.is_empty() || queue.is_some_and(|queue| queues.contains(queue)))
-                && (!dedicated || class.has_requirements(size))
+                && (!dedicated || class.has_tags_or_needs(size))
         };
-        worker.takes(class) && self.selection(&worker.id).is_none_or(selects)
+        worker.takes(class) && self.job_selection(&worker.id).is_none_or(selects)
     }
 
     pub(in crate::queue) fn accepts_lane(&self, worker: &Worker, lane: &Lane) -> bool {
-        self.accepts(worker, Some(&lane.queue), &lane.class, &lane.size)
+        self.worker_accepts(worker, Some(&lane.queue), &lane.class, &lane.size)
     }
 
     pub(in crate::queue) fn job_filter_of(&self, worker: &Worker) -> WorkerFilter {
-        let is_dedicated = self.selection(&worker.id).is_some_and(|it| it.dedicated);
+        let is_dedicated = self.job_selection(&worker.id).is_some_and(|it| it.dedicated);
         WorkerFilter { tags: worker.tags.clone(), is_dedicated }
     }
 
     /// Replaces a worker's selection.
-    pub(in crate::queue) fn set_selection(&mut self, id: &WorkerId, selection: Selection) {
-        if selection.is_empty() && self.selection(id).is_none() {
+    pub(in crate::queue) fn set_job_selection(&mut self, id: &WorkerId, selection: Selection) {
+        if selection.is_empty() && self.job_selection(id).is_none() {
             return;
         }
         let free = self.workers.get(id).filter(|worker| worker.is_free()).cloned();
@@ -390,7 +392,7 @@ impl Registry {
     }
 
     /// Iterates over the live workers that have a tag.
-    pub(in crate::queue) fn with_tag<'a>(
+    pub(in crate::queue) fn live_workers_with_tag<'a>(
         &'a self,
         tag: &'a Tag,
     ) -> impl Iterator<Item = &'a Arc<Worker>> {
@@ -451,7 +453,7 @@ impl Registry {
     /// # Panics
     /// Panics unless the worker is known, has a free slot and does not yet hold this fence.
     pub fn hold(&mut self, id: &WorkerId, fence: Fence, job: JobId) {
-        self.change(id, |worker| {
+        self.update_worker(id, |worker| {
             assert!(worker.has_slot(), "worker {} has no free slot", worker.id);
             worker.last_assigned = worker.last_assigned.max(fence);
             let former = worker.running.insert(fence, job);
@@ -464,13 +466,13 @@ impl Registry {
     /// # Panics
     /// Panics if the worker did not hold the job.
     pub fn release(&mut self, id: &WorkerId, fence: Fence) {
-        self.change(id, |worker| {
+        self.update_worker(id, |worker| {
             let held = worker.running.remove(&fence);
             assert!(held.is_some(), "worker {} has no job with fence {fence}", worker.id);
         });
     }
 
-    fn change(&mut self, id: &WorkerId, change: impl FnOnce(&mut Worker)) {
+    fn update_worker(&mut self, id: &WorkerId, change: impl FnOnce(&mut Worker)) {
         let Self { workers, free, sum, .. } = self;
         let slot = workers.get_mut(id).expect("a running job's worker is registered");
         let before = slot.is_free().then(|| slot.place());

@@ -91,7 +91,7 @@ impl Machine {
             let resources = grant.map(|grant| grant.resources.clone()).unwrap_or_default();
             bytes = bytes.saturating_add(
                 job.body.len()
-                    + resources.memory_bytes()
+                    + resources.footprint_bytes_max()
                     + job
                         .asked()
                         .map_or(0, |it| it.full_setup_memory() + it.meta.encoded_bytes_max()),

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use crate::jobs::dependencies::AFTER_MAX;
-use crate::jobs::dependencies::inputs::{INPUTS_BYTES_MAX, Input, InputPage, input_bytes_max};
+use crate::jobs::dependencies::inputs::{
+    INPUTS_BYTES_MAX, Input, InputPage, encoded_input_bytes_max,
+};
 use crate::jobs::job::Status;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -16,7 +18,12 @@ const MEMBERS_FROM: u64 = AFTER_MAX as u64;
 impl Machine {
     /// Returns a page of at most `limit` inputs, and may block on disk reads. The error is the id
     /// of a job whose output is unreadable.
-    pub(crate) fn inputs(&self, job: &Job, cursor: u64, limit: usize) -> Result<InputPage, JobId> {
+    pub(crate) fn read_input_page(
+        &self,
+        job: &Job,
+        cursor: u64,
+        limit: usize,
+    ) -> Result<InputPage, JobId> {
         let prerequisites = self.stored_prerequisites(job).filter(|(at, _)| *at >= cursor);
         let after = cursor.saturating_sub(MEMBERS_FROM + 1).max(job.sequence);
         let members = self.relations.members_after(job.id, after);
@@ -27,12 +34,12 @@ impl Machine {
         let mut bytes = 0;
         for (position, other) in prerequisites.chain(members) {
             let in_memory = usize::try_from(other.told_bytes()).unwrap_or(INPUTS_BYTES_MAX);
-            bytes += input_bytes_max(in_memory + other.on_disk_output_len());
+            bytes += encoded_input_bytes_max(in_memory + other.on_disk_output_len());
             if page.inputs.len() >= limit || bytes > INPUTS_BYTES_MAX && !page.inputs.is_empty() {
                 page.next = Some(position);
                 break;
             }
-            page.inputs.push(input_of(other).ok_or(other.id)?);
+            page.inputs.push(read_job_as_input(other).ok_or(other.id)?);
         }
         Ok(page)
     }
@@ -55,7 +62,7 @@ impl Machine {
         let prerequisites = (named - self.stored_prerequisites(job).count()) as u64;
         let members = job.members().map_or(0, |members| {
             // Older jobs belong to a purged batch that had the same id.
-            let older = self.relations.members_before(job.id, job.sequence).count() as u64;
+            let older = self.relations.batch_members_before(job.id, job.sequence).count() as u64;
             members.submitted().saturating_sub(self.relations.member_count(job.id) - older)
         });
         prerequisites + members
@@ -75,7 +82,7 @@ impl Machine {
 }
 
 /// Returns `None` if the job's output is unreadable.
-fn input_of(job: &Job) -> Option<Input> {
+fn read_job_as_input(job: &Job) -> Option<Input> {
     let (id, status, is_array) = (job.id, job.status, job.is_array());
     if !status.is_final() {
         let result = Bytes::new();

@@ -91,7 +91,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    fn matches_job(&self, job: &Job) -> bool {
+    fn matches_job_except_text(&self, job: &Job) -> bool {
         self.status.is_none_or(|status| job.status == status)
             && self.queue.as_ref().is_none_or(|queue| job.queue == *queue)
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
@@ -101,7 +101,7 @@ impl Filter {
                 .cron
                 .as_ref()
                 .is_none_or(|name| job.options().cron.as_ref().is_some_and(|it| it.name == *name))
-            && (self.meta.is_empty() || job.options().meta.includes(&self.meta))
+            && (self.meta.is_empty() || job.options().meta.contains_all(&self.meta))
             && self.is_past_cursor(job.id)
             && self.id_part.is_none_or(|part| part.fits(job.id))
             && self.since.is_none_or(|since| job.created_ms >= since)
@@ -114,13 +114,13 @@ impl Filter {
         self.after.is_none_or(|after| if self.newest { id < after } else { id > after })
     }
 
-    fn is_by_sequence(&self) -> bool {
+    fn is_ordered_by_sequence(&self) -> bool {
         self.by_submission || self.batch.is_some()
     }
 
     /// Returns the cursor that continues this list after `job`.
     pub(crate) fn cursor_of(&self, job: &Job) -> JobId {
-        if self.is_by_sequence() {
+        if self.is_ordered_by_sequence() {
             JobId((SEQUENCE_CURSOR | u128::from(job.sequence)).to_be_bytes())
         } else {
             job.id
@@ -167,30 +167,30 @@ impl Machine {
     /// method on an image, outside the Raft thread.
     #[must_use]
     pub fn page(&self, filter: &Filter) -> Page {
-        self.search(filter).page
+        self.search_jobs(filter).page
     }
 
     /// Like [`Machine::page`], but also reports a damaged payload that the search had to skip.
-    pub(crate) fn search(&self, filter: &Filter) -> ListOutcome {
+    pub(crate) fn search_jobs(&self, filter: &Filter) -> ListOutcome {
         if let Some(queue) = &filter.queue
             && !self.indexes.queues().contains_key(queue)
         {
             return ListOutcome::default();
         }
-        if !filter.is_by_sequence() {
-            return self.search_by_id(filter);
+        if !filter.is_ordered_by_sequence() {
+            return self.search_in_id_order(filter);
         }
         match filter.after.map(|after| self.cursor_to_sequence(after)) {
             Some(None) if self.cursor_error(filter).is_some() => ListOutcome::default(),
-            Some(None) => self.search_by_id(filter),
-            cursor => self.search_by_sequence(filter, cursor.flatten()),
+            Some(None) => self.search_in_id_order(filter),
+            cursor => self.search_in_sequence_order(filter, cursor.flatten()),
         }
     }
 
     /// Returns an error message if a filter's cursor has no position in the order of submission.
     /// Outside a batch, a generated id keeps the position that its time gives it.
     pub(crate) fn cursor_error(&self, filter: &Filter) -> Option<String> {
-        let after = filter.after.filter(|_| filter.is_by_sequence())?;
+        let after = filter.after.filter(|_| filter.is_ordered_by_sequence())?;
         let is_generated =
             after < JobId::new(Millis(self.applied_wall_time().0.saturating_add(ID_SKEW_MS)), 0);
         if self.cursor_to_sequence(after).is_some() || (is_generated && filter.batch.is_none()) {
@@ -210,18 +210,21 @@ impl Machine {
         encoded.filter(|sequence| *sequence <= SEQUENCE_MAX).or_else(of_job).or(encoded)
     }
 
-    fn search_by_id(&self, filter: &Filter) -> ListOutcome {
+    fn search_in_id_order(&self, filter: &Filter) -> ListOutcome {
         let cursor = filter.after.as_ref();
         if let Some(cron) = &filter.cron {
-            self.page_of(filter, self.relations.jobs_of_cron(cron, filter.after, filter.newest))
+            self.page_from_ids(
+                filter,
+                self.relations.jobs_of_cron(cron, filter.after, filter.newest),
+            )
         } else if let Some(ids) = self.candidate_ids_if_few(filter) {
             let rest = ids.into_iter().filter(|id| filter.is_past_cursor(*id));
-            self.page_of(
+            self.page_from_ids(
                 filter,
                 ids_in_page_order(filter, rest.map(|id| (u128::from_be_bytes(id.0), id))),
             )
         } else if filter.status == Some(Status::Failed) {
-            self.page_of(
+            self.page_from_ids(
                 filter,
                 filter.iter_past_cursor(self.indexes.dead_ids(), cursor).map(|(id, ())| *id),
             )
@@ -234,27 +237,33 @@ impl Machine {
         }
     }
 
-    fn search_by_sequence(&self, filter: &Filter, cursor: Option<u64>) -> ListOutcome {
+    fn search_in_sequence_order(&self, filter: &Filter, cursor: Option<u64>) -> ListOutcome {
         let others = Filter { after: None, ..filter.clone() };
         let start = cursor.unwrap_or(if filter.newest { u64::MAX } else { 0 });
         let mut search = if let Some(callback) = filter.batch {
-            self.search_batch(callback, &others, start)
+            self.list_batch_members(callback, &others, start)
         } else if let Some(cron) = &filter.cron {
             let key = (cron.clone(), start);
             let rest = filter.iter_past_cursor(self.submissions.cron_jobs(), Some(&key));
-            self.page_of(&others, rest.take_while(|((name, _), _)| name == cron).map(|(_, id)| *id))
+            self.page_from_ids(
+                &others,
+                rest.take_while(|((name, _), _)| name == cron).map(|(_, id)| *id),
+            )
         } else if let Some(ids) = self.candidate_ids_if_few(filter) {
             let jobs = ids.iter().filter_map(|id| self.jobs.get(id));
             let rest = jobs.filter(|job| {
                 if filter.newest { job.sequence < start } else { job.sequence > start }
             });
             let keyed = rest.map(|job| (u128::from(job.sequence), job.id));
-            self.page_of(&others, ids_in_page_order(filter, keyed))
+            self.page_from_ids(&others, ids_in_page_order(filter, keyed))
         } else {
             let is_dead = filter.status == Some(Status::Failed);
             let all =
                 if is_dead { self.indexes.dead_by_sequence() } else { self.submissions.all() };
-            self.page_of(&others, filter.iter_past_cursor(all, Some(&start)).map(|(_, id)| *id))
+            self.page_from_ids(
+                &others,
+                filter.iter_past_cursor(all, Some(&start)).map(|(_, id)| *id),
+            )
         };
         search.page.next = search.page.next.map(|last| match self.jobs.get(&last) {
             Some(job) => filter.cursor_of(job),
@@ -264,15 +273,15 @@ impl Machine {
     }
 
     /// Lists a batch's members, starting past the sequence number `start`.
-    fn search_batch(&self, callback: JobId, filter: &Filter, start: u64) -> ListOutcome {
+    fn list_batch_members(&self, callback: JobId, filter: &Filter, start: u64) -> ListOutcome {
         // Jobs that are older than the callback belong to a purged batch with the same id.
         let first = self.jobs.get(&callback).map_or(0, |job| job.sequence);
         if filter.newest {
-            let members = self.relations.members_before(callback, start);
-            self.page_of(filter, members.take_while(|(at, _)| *at > first).map(|(_, id)| id))
+            let members = self.relations.batch_members_before(callback, start);
+            self.page_from_ids(filter, members.take_while(|(at, _)| *at > first).map(|(_, id)| id))
         } else {
             let members = self.relations.members_after(callback, start.max(first));
-            self.page_of(filter, members.map(|(_, id)| id))
+            self.page_from_ids(filter, members.map(|(_, id)| id))
         }
     }
 
@@ -291,17 +300,19 @@ impl Machine {
                 Some(ids.chain(self.detached_jobs().map(|job| job.id)).collect())
             }
             (Some(Status::Completed | Status::Cancelled), _)
-                if self.indexes.finished().len() + self.indexes.results().retained_len()
+                if self.indexes.finished().len()
+                    + self.indexes.retained_results().retained_job_count()
                     < COLLECTED_MAX.min(self.jobs.len() / 8) =>
             {
-                let retained = self.indexes.results().retained().map(|(_, id)| id);
+                let retained =
+                    self.indexes.retained_results().dependent_input_pairs().map(|(_, id)| id);
                 Some(self.indexes.finished().values().copied().chain(retained).collect())
             }
             _ => None,
         }
     }
 
-    fn page_of(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> ListOutcome {
+    fn page_from_ids(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> ListOutcome {
         build_page(self, filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
     }
 }
@@ -317,7 +328,7 @@ fn ids_in_page_order(
     std::iter::from_fn(move || heap.pop().map(|(_, id)| id))
 }
 
-fn preview(job: &Job) -> String {
+fn body_preview(job: &Job) -> String {
     let start = job.preview(PREVIEW_BYTES);
     let is_binary =
         job.kind == Kind::Payload && start.contains([char::REPLACEMENT_CHARACTER, '\0']);
@@ -340,7 +351,7 @@ fn build_page<'a>(
             break;
         }
         looked += 1;
-        let mut takes = filter.matches_job(job);
+        let mut takes = filter.matches_job_except_text(job);
         if takes && filter.text.is_some() {
             searched += if job.body.here().is_some() {
                 job.body.len()
@@ -348,7 +359,7 @@ fn build_page<'a>(
                 job.body.len().max(READ_BYTES)
             };
             let found = filter.matches_text(job);
-            if found.is_none() && !job.body.is_released() {
+            if found.is_none() && !job.body.is_file_released() {
                 damaged = Some(job.id);
             }
             takes = found == Some(true);
@@ -361,8 +372,8 @@ fn build_page<'a>(
                 break;
             }
             page.jobs.push(JobView {
-                preview: filter.previews.then(|| preview(job)),
-                ..machine.view_of(job, false)
+                preview: filter.previews.then(|| body_preview(job)),
+                ..machine.job_view_in_wall_time(job, false)
             });
         }
         next = Some(job.id);

@@ -11,13 +11,13 @@ impl Machine {
         let job = self.job(id)?;
         let lease = || RunningLease::from_reasons(self.lease_reason(job).as_slice());
         Some(JobRecord {
-            job: self.view_of(job, true),
+            job: self.job_view_in_wall_time(job, true),
             lease: (job.status == Status::Running).then(lease),
             usage: Some(self.job_usage(job)),
             checkpoints: job.checkpoints(),
-            stale_inputs: self.has_stale_work(job),
+            stale_inputs: self.has_stale_result_or_steps(job),
             signals: self.signals_of(job),
-            wait: self.open_wait(job),
+            wait: self.current_wait(job),
         })
     }
 }

@@ -27,11 +27,11 @@ impl Machine {
 
     /// Returns the oldest job at the front of a queue's ready lines. Of the groups, only those that
     /// are next in turn are examined.
-    pub(crate) fn first_ready(&self, queue: &QueueName) -> Option<&Arc<Job>> {
-        let lines = self.indexes.ready().lines_of(queue).take(LINES_MAX);
+    pub(crate) fn approximate_oldest_ready_job(&self, queue: &QueueName) -> Option<&Arc<Job>> {
+        let lines = self.indexes.ready_lines().lines_of(queue).take(LINES_MAX);
         let firsts = lines.flat_map(|(_, line)| {
             let grouped = line.groups().get_min().map(|(_, front)| &front.job);
-            line.jobs().get_min().map(|(_, id)| id).into_iter().chain(grouped)
+            line.ungrouped_jobs().get_min().map(|(_, id)| id).into_iter().chain(grouped)
         });
         firsts.filter_map(|id| self.jobs.get(id)).min_by_key(|job| job.created_ms)
     }
@@ -41,10 +41,13 @@ impl Machine {
     #[must_use]
     pub fn first_waiting(&self, queue: &QueueName) -> Option<&Arc<Job>> {
         // A group at its limit offers nothing to the ready lines, but its jobs are still waiting.
-        let groups = self.indexes.groups().busiest(queue).take(GROUPS_MAX);
+        let groups = self.indexes.groups().iter_busiest_first(queue).take(GROUPS_MAX);
         let group_lines = groups.flat_map(|(_, group)| group.lines().iter()).take(LINES_MAX);
         let firsts = group_lines.filter_map(|line| self.jobs.get(line.jobs.get_min()?.1));
-        self.first_ready(queue).into_iter().chain(firsts).min_by_key(|job| job.created_ms)
+        self.approximate_oldest_ready_job(queue)
+            .into_iter()
+            .chain(firsts)
+            .min_by_key(|job| job.created_ms)
     }
 
     /// Returns a queue's rules for groups, and up to `limit` of its busiest groups. `limit` is
@@ -52,17 +55,17 @@ impl Machine {
     #[must_use]
     pub fn groups(&self, queue: &QueueName, limit: usize) -> QueueGroups {
         let groups = self.indexes.groups();
-        let busiest = groups.busiest(queue).take(limit.min(LIST_GROUPS_MAX));
+        let busiest = groups.iter_busiest_first(queue).take(limit.min(LIST_GROUPS_MAX));
         let in_wall_time = |view: GroupView| GroupView {
-            held_until_ms: view.held_until_ms.map(|at| self.calendar.to_wall(at)),
-            next_start_ms: view.next_start_ms.map(|at| self.calendar.to_wall(at)),
+            held_until_ms: view.held_until_ms.map(|at| self.calendar.to_wall_time(at)),
+            next_start_ms: view.next_start_ms.map(|at| self.calendar.to_wall_time(at)),
             ..view
         };
-        let exceptions = self.indexes.exceptions().iter().filter(|(name, _)| *name == queue);
+        let exceptions = self.indexes.group_exceptions().iter().filter(|(name, _)| *name == queue);
         QueueGroups {
             queue: queue.clone(),
-            rules: self.indexes.group_rules(queue),
-            count: groups.count(queue),
+            rules: self.indexes.default_group_rules(queue),
+            count: groups.count_in_queue(queue),
             busiest: busiest.map(|(name, group)| in_wall_time(group.view(name))).collect(),
             exceptions: exceptions.map(|(_, exception)| exception.clone()).collect(),
         }

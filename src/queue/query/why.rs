@@ -19,14 +19,14 @@ impl Machine {
     /// Explains a job's state. The result omits what only the leader knows, such as a missed
     /// heartbeat. Call this method on an image, outside the Raft thread, because it reads every
     /// worker and part of a ready line.
-    pub(crate) fn explain(&self, id: JobId) -> Option<DetailedExplanation> {
+    pub(crate) fn explain_job(&self, id: JobId) -> Option<DetailedExplanation> {
         let job = self.jobs.get(&id)?;
         let interrupted = interrupted_reason(job);
         let mut reasons: Vec<JobReason> = match job.status {
             // An array runs no attempt, so no worker and no rule of its queue delays it.
             Status::Pending if job.is_array() => {
-                let stopping = self.stopping_member(job).map(|it| stopping_reason(self, it));
-                [self.deadlock_reason(job), batch_reason(job), stopping]
+                let stopping = self.stopping_batch_member(job).map(|it| stopping_reason(self, it));
+                [self.deadlock_reason(job), waiting_for_batch_reason(job), stopping]
                     .into_iter()
                     .flatten()
                     .collect()
@@ -38,11 +38,11 @@ impl Machine {
                 .collect(),
             Status::Completed | Status::Failed | Status::Cancelled => {
                 let stopping = self.stopping.get(id).map(|it| stopping_reason(self, it));
-                let contact = self.lease_of(id).and_then(|lease| self.detached_reason(&lease));
+                let contact = self.long_lease_of(id).and_then(|lease| self.detached_reason(&lease));
                 [finished_reason(job), stopping, contact].into_iter().flatten().collect()
             }
         };
-        self.explain_elements(job, &mut reasons);
+        self.add_array_element_reasons(job, &mut reasons);
         Some(DetailedExplanation {
             id,
             queue: job.queue.clone(),
@@ -54,7 +54,7 @@ impl Machine {
     }
 
     /// Captures the state of the candidates for an assignment.
-    pub(in crate::queue) fn capacity_at_assignment(
+    pub(in crate::queue) fn worker_load_at_assignment(
         &self,
         worker: &Worker,
         class: &Class,
@@ -74,8 +74,8 @@ impl Machine {
         let rules = known.and_then(|queue| queue.rules.as_deref()).copied().unwrap_or_default();
         let running = known.map_or(0, Queue::active_count);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
-        let rate = rules.wakes_ms().map(|at| self.calendar.to_wall(at)).zip(rules.rate);
-        let (lack, full) = match self.availability_for(job) {
+        let rate = rules.wakes_ms().map(|at| self.calendar.to_wall_time(at)).zip(rules.rate);
+        let (lack, full) = match self.worker_availability_for(job) {
             Availability::None(reason) => (Some(reason), None),
             Availability::Full(reason) => (None, Some(reason)),
             Availability::Free => (None, None),
@@ -91,12 +91,13 @@ impl Machine {
         let found = [
             self.has_stale_checkpoints(job).then(|| stale_inputs_reason(job.id)),
             self.deadlock_reason(job),
-            self.wait_reason(job).or_else(|| delay_reason(job, self.calendar.held_until(job))),
+            self.signal_or_sleep_reason(job)
+                .or_else(|| delay_reason(job, self.calendar.hold_end_wall_time(job))),
             self.prerequisite_reason(job),
-            batch_reason(job),
+            waiting_for_batch_reason(job),
             self.stopping
                 .blocker_of(job)
-                .or_else(|| self.stopping_member(job))
+                .or_else(|| self.stopping_batch_member(job))
                 .map(|it| stopping_reason(self, it)),
             self.started_job_with_same_key(job).map(key_in_use_reason),
             rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),
@@ -104,11 +105,11 @@ impl Machine {
             self.array_limit_reason(job),
             self.group_hold_reason(job),
             self.group_order_reason(job),
-            self.group_tag_limit_reason(job),
+            self.group_lane_limit_reason(job),
             group_limit,
             self.group_rate_reason(job),
-            self.reserved_slot_reason(job),
-            self.other_suspects_reason(job),
+            self.last_slot_reserved_reason(job),
+            self.suspect_isolation_reason(job),
             self.is_blocked_by_bulk(&job.queue).then(bulk_operation_reason),
             limit.map(|limit| JobReason::AtLimit { running, limit }),
             rate.map(|(until_ms, rate)| JobReason::Rate { until_ms, rate }),
@@ -120,17 +121,20 @@ impl Machine {
             self.round_robin_reason(job, shortage),
         ];
         let mut reasons: Vec<JobReason> = found.into_iter().flatten().collect();
-        if !reasons.iter().any(|it| it.holds() || matches!(it, JobReason::Behind { .. })) {
+        if !reasons
+            .iter()
+            .any(|it| it.blocks_assignment() || matches!(it, JobReason::Behind { .. }))
+        {
             reasons.push(JobReason::Next);
         }
-        let expires = self.expires_at(job).map(|at| self.calendar.to_wall(at));
+        let expires = self.expires_at(job).map(|at| self.calendar.to_wall_time(at));
         reasons.extend(expires.map(|until_ms| JobReason::Expires { until_ms }));
         reasons
     }
 
     /// Describes the signal or the sleep that a job waits for.
-    fn wait_reason(&self, job: &Job) -> Option<JobReason> {
-        let wait = self.open_wait(job)?;
+    fn signal_or_sleep_reason(&self, job: &Job) -> Option<JobReason> {
+        let wait = self.current_wait(job)?;
         let (name, until_ms) = (wait.name, wait.until_ms?);
         let until = format_utc(until_ms);
         if wait.sleep {
@@ -171,8 +175,8 @@ impl Machine {
     }
 
     /// Finds out whether any live worker can take a job.
-    fn availability_for(&self, job: &Job) -> Availability {
-        let (class, size) = (job.class(), job.size());
+    fn worker_availability_for(&self, job: &Job) -> Availability {
+        let (class, size) = (job.class(), job.slots_and_needs());
         let work = Class::untagged(class.work.clone());
         let all = self.registry.iter().filter(|it| it.state == WorkerState::Live);
         // Quiet and draining workers cannot take the job, but the user should know about them.
@@ -180,7 +184,7 @@ impl Machine {
         let serving: Vec<&Worker> =
             live.into_iter().map(|worker| &**worker).filter(|it| it.takes(&work)).collect();
         let suits = |worker: &Worker| {
-            self.accepts_job(worker, job) && self.fits_on_idle_worker(worker, &size)
+            self.worker_accepts_job(worker, job) && self.fits_on_idle_worker(worker, &size)
         };
         let fitting = serving.iter().filter(|it| suits(it)).count();
         let closed = closed.iter().filter(|it| suits(it)).count() as u64;
@@ -199,7 +203,7 @@ impl Machine {
             let reason = JobReason::NoWorkerWithTags { tags: class.tags, missing, workers };
             return Availability::None(reason);
         }
-        if let Some(reason) = self.not_selected_reason(job, &fitting) {
+        if let Some(reason) = self.worker_queue_restriction_reason(job, &fitting) {
             return Availability::None(reason);
         }
         fitting.retain(|worker| suits(worker));
@@ -214,7 +218,7 @@ impl Machine {
         if let Some(reason) = self.resources_busy_reason(job, &fitting) {
             return Availability::Full(reason);
         }
-        if fitting.iter().any(|worker| self.is_worker_free(worker)) {
+        if fitting.iter().any(|worker| self.has_free_slot_counting_stopping(worker)) {
             return Availability::Free;
         }
         Availability::Full(JobReason::Full {
@@ -272,7 +276,7 @@ fn delay_reason(job: &Job, until_ms: Option<Millis>) -> Option<JobReason> {
 }
 
 /// Describes the batch that a callback waits for.
-fn batch_reason(job: &Job) -> Option<JobReason> {
+fn waiting_for_batch_reason(job: &Job) -> Option<JobReason> {
     let members = job.members().filter(|members| !members.released)?;
     let (open, submitted) = (members.open, members.submitted());
     if members.is_done() && members.ended_badly() > 0 {
@@ -316,7 +320,7 @@ fn key_in_use_reason(user: JobId) -> JobReason {
 
 fn interrupted_reason(job: &Job) -> Option<JobReason> {
     let extra = job.extra.as_ref().filter(|extra| extra.interrupted > 0)?;
-    let given_back = extra.past.iter().rev().filter(|past| GIVEN_BACK.is_in(&past.error));
+    let given_back = extra.past.iter().rev().filter(|past| GIVEN_BACK.occurs_in(&past.error));
     let lasted_ms = given_back
         .map(|past| past.ended_ms.since(past.started_ms))
         .find(|ms| *ms >= INTERRUPTION_MS_MIN);

@@ -29,16 +29,19 @@ impl Machine {
         let (ahead, has_all_ahead) = match self.group_of(job) {
             Some(_) if self.group_rules_for(job).ordered => (0, true),
             Some(group) => group.lines().get(&own)?.jobs.count_below(sequence, leaves_max),
-            None => self.indexes.lines().get(&own)?.jobs().count_below(sequence, leaves_max),
+            None => {
+                self.indexes.lines().get(&own)?.ungrouped_jobs().count_below(sequence, leaves_max)
+            }
         };
         let (higher, has_all_higher) = self.count_higher_priority(job, shortage);
         // Earlier jobs of other sizes are also ahead, but are not counted.
         let lines =
             self.indexes.lines().range(Lane::min_key_for_rank(job.queue.clone(), own.rank)..);
         let mut peers = lines.take_while(|(it, _)| it.queue == own.queue && it.rank == own.rank);
-        let has_other_sizes = !self.indexes.sizes().is_empty()
+        let has_other_sizes = !self.indexes.size_counts().is_empty()
             && peers.any(|(lane, line)| {
-                lane.size != own.size && line.jobs().iter().next().is_some_and(|it| it.0 < sequence)
+                lane.size != own.size
+                    && line.ungrouped_jobs().iter().next().is_some_and(|it| it.0 < sequence)
             });
         let is_more = !(has_all_ahead && has_all_higher) || has_other_sizes;
         let priority = job.options().priority;
@@ -53,8 +56,8 @@ impl Machine {
         let (mut count, mut names) = (0, BTreeSet::new());
         let lines = self.indexes.lines().range(Lane::first_of(queue.clone())..);
         for (lane, line) in lines.take_while(|(it, _)| it.queue == *queue && it.rank < own.rank) {
-            if rivals.includes(lane) {
-                count += line.jobs().len() as u64;
+            if rivals.is_higher_priority_rival(lane) {
+                count += line.ungrouped_jobs().len() as u64;
                 let room = if names.len() > GROUPS_MAX { 0 } else { GROUPS_MAX + 1 };
                 names.extend(line.groups().values().take(room).map(|front| &front.group));
             }
@@ -74,8 +77,15 @@ impl Machine {
         let others = others.filter(|(group, _)| group.state().held_until_ms.is_none());
         let own_group = self.group_of(job).map(|group| (group, self.group_rules_for(job)));
         for (group, rules) in others.chain(own_group.filter(|(_, rules)| !rules.ordered)) {
-            if !rules.ordered || self.first_lane(group).is_some_and(|it| rivals.includes(&it)) {
-                let lines = group.lines().iter().filter(|line| rivals.includes(line.lane()));
+            if !rules.ordered
+                || self
+                    .lane_of_first_job(group)
+                    .is_some_and(|it| rivals.is_higher_priority_rival(&it))
+            {
+                let lines = group
+                    .lines()
+                    .iter()
+                    .filter(|line| rivals.is_higher_priority_rival(line.lane()));
                 count += lines.map(|line| line.jobs.len() as u64).sum::<u64>();
             }
         }
@@ -83,7 +93,7 @@ impl Machine {
     }
 
     /// Returns the lane of a group's first job, if that job is ready.
-    fn first_lane(&self, group: &Group) -> Option<Lane> {
+    fn lane_of_first_job(&self, group: &Group) -> Option<Lane> {
         let first = self.jobs.get(group.lines().jobs_in_order().get_min()?.1)?;
         first.is_ready().then(|| first.lane())
     }
@@ -111,7 +121,7 @@ impl<'a> CompetingLanes<'a> {
         Self { own, workers: live.filter(is_shared).take(WORKERS_MAX).collect(), served }
     }
 
-    fn includes(&mut self, lane: &Lane) -> bool {
+    fn is_higher_priority_rival(&mut self, lane: &Lane) -> bool {
         let is_served = || self.workers.iter().any(|it| it.takes(&lane.class));
         lane.rank < self.own.rank
             && *self.served.entry(lane.class.clone()).or_insert_with(is_served)

@@ -17,7 +17,7 @@ impl Job {
 impl Machine {
     /// Iterates over an array's elements that have this status. This reads every element, so call
     /// it on an image.
-    pub(crate) fn elements_in<'a>(
+    pub(crate) fn elements_with_status<'a>(
         &'a self,
         array: &'a Job,
         status: Status,
@@ -35,13 +35,14 @@ impl Machine {
 
     /// Explains that an element waits for a place under its array's limit.
     pub(super) fn array_limit_reason(&self, element: &Job) -> Option<JobReason> {
-        let places = self.indexes.arrays().of_element(element)?;
+        let places = self.indexes.arrays().get_for_element(element)?;
         let (job, limit, running) = (element.options().batch?, places.limit?, places.active);
-        let is_next_in_line = !element.awaits_array_place() && places.starts_allowed() > 0;
-        if is_next_in_line || places.has_free_place() || element.has_start_condition() {
+        let is_next_in_line =
+            !element.is_held_by_array_limit() && places.remaining_concurrency() > 0;
+        if is_next_in_line || places.can_admit_element() || element.has_unmet_start_condition() {
             return None;
         }
-        let ready = places.ready.get_min().filter(|_| places.starts_allowed() > 0);
+        let ready = places.ready.get_min().filter(|_| places.remaining_concurrency() > 0);
         let ready = ready.map(|(_, id)| {
             format!(", and the other places go to earlier elements, such as job {id}")
         });
@@ -57,16 +58,16 @@ impl Machine {
 
     /// Adds an array's counts, its first failed, running and pending elements, and the reasons why
     /// that pending element waits. Does nothing for any other job.
-    pub(super) fn explain_elements(&self, array: &Job, reasons: &mut Vec<JobReason>) {
+    pub(super) fn add_array_element_reasons(&self, array: &Job, reasons: &mut Vec<JobReason>) {
         let (Some(members), Some(size)) = (array.members(), array.options().array_size()) else {
             return;
         };
-        let running = self.elements_in(array, Status::Running).count() as u64;
+        let running = self.elements_with_status(array, Status::Running).count() as u64;
         let text = describe_counts(array, members, size.into(), running);
         let (submitted, failed) = (members.submitted(), members.failed);
         reasons.push(JobReason::Array { text, submitted, running, failed });
         for status in [Status::Failed, Status::Running, Status::Pending] {
-            let Some(element) = self.elements_in(array, status).next() else { continue };
+            let Some(element) = self.elements_with_status(array, status).next() else { continue };
             let (job, word) = (element.id, status.as_str());
             // The caller's token may not allow another queue.
             if element.queue != array.queue {

@@ -75,7 +75,8 @@ impl Machine {
     /// by the last.
     fn find_wait_cycle<'a>(&'a self, start: &'a Job) -> Option<Vec<(WaitKind, &'a Job)>> {
         // The stack has one more item than the path, which omits `start`.
-        let (mut stack, mut path) = (vec![self.blockers(start)], Vec::<(WaitKind, &Job)>::new());
+        let (mut stack, mut path) =
+            (vec![self.blocking_jobs(start)], Vec::<(WaitKind, &Job)>::new());
         // A visited job has a depth for as long as it is on the stack.
         let mut depths = BTreeMap::from([(start.id, Some(0))]);
         for _ in 0..WAITS_MAX {
@@ -94,7 +95,7 @@ impl Machine {
                 }
                 None => {
                     depths.insert(id, Some(stack.len()));
-                    stack.push(self.blockers(job));
+                    stack.push(self.blocking_jobs(job));
                     path.push((wait, job));
                 }
             }
@@ -103,7 +104,7 @@ impl Machine {
     }
 
     /// Iterates over jobs that must start or finish before a pending job can start.
-    fn blockers<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (WaitKind, JobId)> + 'a {
+    fn blocking_jobs<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (WaitKind, JobId)> + 'a {
         let after = job.options().after.as_slice().iter().enumerate();
         let after = after.filter(|(bit, _)| job.waits() >> bit & 1 == 1);
         let group = self.group_of(job).filter(|_| self.group_rules_for(job).ordered);

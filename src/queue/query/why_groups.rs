@@ -16,7 +16,7 @@ const EXAMINED_MAX: usize = 4096;
 
 impl Machine {
     pub(super) fn group_hold_reason(&self, job: &Job) -> Option<JobReason> {
-        let until_ms = self.calendar.to_wall(self.group_of(job)?.state().held_until_ms?);
+        let until_ms = self.calendar.to_wall_time(self.group_of(job)?.state().held_until_ms?);
         let target = self.suggest_job_for_run_now(job);
         let advice = match target {
             Some(it) if it.held_ms().is_none() => {
@@ -29,7 +29,7 @@ impl Machine {
             "is on hold until {}, at the request of a failed attempt. {advice}",
             format_utc(until_ms)
         );
-        let (group, text) = group_sentence(job, &text)?;
+        let (group, text) = group_and_sentence_about_it(job, &text)?;
         Some(JobReason::GroupHeld { text, group, until_ms, job: target.map(|it| it.id) })
     }
 
@@ -42,7 +42,7 @@ impl Machine {
             let others = ready.chain(lines.jobs_in_order().iter()).take(EXAMINED_MAX);
             std::iter::once(job).chain(others.filter_map(|(_, id)| Some(&**self.jobs.get(id)?)))
         };
-        let is_due = |it: &&Job| self.earliest_start(it).is_none_or(|at| at <= self.now);
+        let is_due = |it: &&Job| self.earliest_start_log_time(it).is_none_or(|at| at <= self.now);
         candidates().find(|it| it.held_ms().is_none()).or_else(|| candidates().find(is_due))
     }
 
@@ -54,7 +54,7 @@ impl Machine {
         }
         let first = self.jobs.get(order.get_min()?.1).filter(|it| it.sequence < job.sequence)?;
         let (ahead, is_all) = order.count_below(&job.sequence, AHEAD_LEAVES_MAX);
-        let waits = match self.calendar.held_until(first) {
+        let waits = match self.calendar.hold_end_wall_time(first) {
             Some(at) if first.is_suspended() => format!(", which waits until {}", format_utc(at)),
             Some(at) if first.run.is_some() => format!(", which is retried at {}", format_utc(at)),
             Some(at) => format!(", which is scheduled for {}", format_utc(at)),
@@ -67,26 +67,27 @@ impl Machine {
             format_count(ahead, "job is", "jobs are"),
             first.id
         );
-        let (group, text) = group_sentence(job, &text)?;
-        let (job, until_ms) = (first.id, self.calendar.held_until(first));
+        let (group, text) = group_and_sentence_about_it(job, &text)?;
+        let (job, until_ms) = (first.id, self.calendar.hold_end_wall_time(first));
         Some(JobReason::GroupOrder { text, group, ahead, is_more: !is_all, job, until_ms })
     }
 
     /// Explains that a ready job's lane is beyond the lanes that its group offers.
-    pub(super) fn group_tag_limit_reason(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn group_lane_limit_reason(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
         let is_ordered = self.group_rules_for(job).ordered;
-        if is_ordered || job.is_held() || group.is_schedulable_lane(&job.lane()) {
+        if is_ordered || job.is_held() || group.is_among_most_urgent_lanes(&job.lane()) {
             return None;
         }
         let text = format!(
             "has ready jobs with {} combinations of priority, tags and kind of size. Only the \
              first {OFFERS_MAX} are considered, and this job's is not among them. Start workers \
              for the other jobs, or cancel them.",
-            group.lines().count()
+            group.lines().line_count()
         );
-        let (combinations, limit) = (group.lines().count() as u64, u32::try_from(OFFERS_MAX).ok()?);
-        let (group, text) = group_sentence(job, &text)?;
+        let (combinations, limit) =
+            (group.lines().line_count() as u64, u32::try_from(OFFERS_MAX).ok()?);
+        let (group, text) = group_and_sentence_about_it(job, &text)?;
         Some(JobReason::GroupTagLimit { text, group, combinations, limit })
     }
 
@@ -119,26 +120,27 @@ impl Machine {
             "is at its limit: {active} of {limit} jobs are running: {}.",
             holders.join(", ")
         );
-        let (group, text) = group_sentence(job, &text)?;
+        let (group, text) = group_and_sentence_about_it(job, &text)?;
         Some(JobReason::GroupAtLimit { text, group, running: active, limit, jobs })
     }
 
     pub(super) fn group_rate_reason(&self, job: &Job) -> Option<JobReason> {
         let state = self.group_of(job)?.state().with_rules(self.group_rules_for(job), self.now);
-        let (rate, until_ms) = (state.rules.rate?, self.calendar.to_wall(state.next_start_ms()?));
+        let (rate, until_ms) =
+            (state.rules.rate?, self.calendar.to_wall_time(state.next_start_ms()?));
         let next = format_utc(until_ms);
         let text = format!(
             "starts at most {} in {}; the next starts at {next}.",
             format_count(u64::from(rate.count), "job", "jobs"),
             format_ms(rate.per_ms)
         );
-        let (group, text) = group_sentence(job, &text)?;
+        let (group, text) = group_and_sentence_about_it(job, &text)?;
         Some(JobReason::GroupRate { text, group, until_ms, rate })
     }
 }
 
 /// Returns the job's group, and a sentence with that group as its subject.
-fn group_sentence(job: &Job, predicate: &str) -> Option<(GroupName, String)> {
+fn group_and_sentence_about_it(job: &Job, predicate: &str) -> Option<(GroupName, String)> {
     let group = job.group()?;
     Some((group.clone(), format!("Group '{group}' {predicate}")))
 }

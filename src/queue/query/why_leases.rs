@@ -12,13 +12,14 @@ use crate::types::Index;
 impl Machine {
     /// Iterates over the running jobs that no worker lists, because their attempts are detached.
     pub(super) fn detached_jobs(&self) -> impl Iterator<Item = &Job> {
-        let jobs = self.leases().detached_after(Index(0)).filter_map(|it| self.jobs.get(&it.job));
+        let jobs =
+            self.leases().attempts_detached_after(Index(0)).filter_map(|it| self.jobs.get(&it.job));
         jobs.map(|job| &**job).filter(|job| job.status == Status::Running)
     }
 
     /// Explains the lease of a running attempt, unless it is an ordinary one as expected.
     pub(super) fn lease_reason(&self, job: &Job) -> Option<JobReason> {
-        let Some(lease) = self.lease_of(job.id).filter(|it| !it.is_stopping) else {
+        let Some(lease) = self.long_lease_of(job.id).filter(|it| !it.is_stopping) else {
             return self.lease_unsupported_reason(job);
         };
         self.detached_reason(&lease).or_else(|| {
@@ -51,10 +52,10 @@ impl Machine {
 
     /// Notes that an attempt would have a longer lease on another worker.
     fn lease_unsupported_reason(&self, job: &Job) -> Option<JobReason> {
-        let run = job.run.as_ref().filter(|run| !self.supports_leases(&run.worker))?;
+        let run = job.run.as_ref().filter(|run| !self.worker_supports_leases(&run.worker))?;
         let own = job.options().setup.as_ref().and_then(|setup| setup.lease);
         let wanted = own.unwrap_or_else(|| self.default_lease());
-        let age_ms = self.now.since(self.started_at(run));
+        let age_ms = self.now.since(self.attempt_start_log_time(run));
         // If `auto` is only the default, a short job has lost nothing.
         let wants_more =
             own == Some(Lease::Auto) || self.lease_ms_if_extension_due(job, age_ms).is_some();

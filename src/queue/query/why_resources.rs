@@ -9,21 +9,22 @@ use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::{Reservation, reservations};
+use crate::queue::scheduler::{Reservation, simulate_reservations};
 use crate::types::{QueueName, WorkerId};
 
 /// Maximum number of declared resources that a message lists.
 const NAMED_MAX: usize = 8;
 
-/// Maximum number of lines in which [`Machine::first_unschedulable`] looks, and of jobs in each.
+/// Maximum number of lines in which [`Machine::first_unschedulable_job`] looks, and of jobs in
+/// each.
 const UNSCHEDULABLE_LINES_MAX: usize = 256;
 const UNSCHEDULABLE_JOBS_MAX: usize = 16;
 
 impl Machine {
     /// Returns a ready job that no live worker could run even if it were idle, and the reason. Only
     /// the fronts of the lines are examined, which is where such jobs end up.
-    pub(crate) fn first_unschedulable(&self) -> Option<(&Job, String)> {
-        if self.indexes.sizes().is_empty() {
+    pub(crate) fn first_unschedulable_job(&self) -> Option<(&Job, String)> {
+        if self.indexes.size_counts().is_empty() {
             return None;
         }
         let sized =
@@ -31,28 +32,35 @@ impl Machine {
         let fronts = sized.take(UNSCHEDULABLE_LINES_MAX).flat_map(|(_, line)| {
             let grouped =
                 line.groups().values().map(|front| &front.job).take(UNSCHEDULABLE_JOBS_MAX);
-            line.jobs().values().take(UNSCHEDULABLE_JOBS_MAX).chain(grouped)
+            line.ungrouped_jobs().values().take(UNSCHEDULABLE_JOBS_MAX).chain(grouped)
         });
         let has_model = |job: &Job| {
-            let (class, size) = (job.class(), job.size());
-            let models = self.hardware().profiles();
+            let (class, size) = (job.class(), job.slots_and_needs());
+            let models = self.hardware_index().profiles();
             let models = models.filter(|(capacity, it)| capacity.fits(&size) && it.may_run(&class));
             let mut workers = models.flat_map(|(_, model)| &model.workers);
-            workers.any(|id| self.worker(id).is_some_and(|worker| self.accepts_job(worker, job)))
+            workers.any(|id| {
+                self.worker(id).is_some_and(|worker| self.worker_accepts_job(worker, job))
+            })
         };
         let job = fronts.filter_map(|id| self.job(*id)).find(|job| !has_model(job))?;
-        Some((&**job, self.explain_no_fit(&job.queue, &job.class(), &job.size())?))
+        Some((
+            &**job,
+            self.explain_why_no_worker_fits(&job.queue, &job.class(), &job.slots_and_needs())?,
+        ))
     }
 
     /// Says why no live worker could run a job of this queue, class and size, even if it were idle.
     /// For a plain size, only the workers' selections count as a reason.
-    pub(crate) fn explain_no_fit(
+    pub(crate) fn explain_why_no_worker_fits(
         &self,
         queue: &QueueName,
         class: &Class,
         size: &Size,
     ) -> Option<String> {
-        if size.is_one_slot_without_needs() && self.registry.selections().next().is_none() {
+        if size.is_one_slot_without_needs()
+            && self.registry.job_filters_by_worker().next().is_none()
+        {
             return None;
         }
         let all = self.registry.iter().map(|worker| &**worker);
@@ -60,7 +68,7 @@ impl Machine {
         let mut selective = Vec::new();
         for worker in all.filter(|it| it.state == WorkerState::Live && it.takes(class)) {
             match (
-                self.registry.accepts(worker, Some(queue), class, size),
+                self.registry.worker_accepts(worker, Some(queue), class, size),
                 self.fits_on_idle_worker(worker, size),
             ) {
                 (true, true) => return None,
@@ -75,13 +83,13 @@ impl Machine {
         if size.is_one_slot_without_needs() {
             return None;
         }
-        let rooms: Vec<WorkerCapacity> = serving.iter().map(|it| self.capacity(it)).collect();
+        let rooms: Vec<WorkerCapacity> = serving.iter().map(|it| self.total_capacity(it)).collect();
         let slots = rooms.iter().map(|room| room.slots).max();
         let lacking = size.needs.iter().find_map(|(name, needed)| {
             match rooms.iter().map(|room| room.amount(name)).max().unwrap_or_default() {
                 0 => Some(format!(
                     "none declares the resource `{name}`{}",
-                    self.format_worker_resources(&serving)
+                    self.declared_resources_hint(&serving)
                 )),
                 most if most < needed => {
                     Some(format!("the largest has {name}={}", format_amount(name, most)))
@@ -89,7 +97,8 @@ impl Machine {
                 _ => None,
             }
         });
-        let is_old = |it: &&Worker| it.slots >= size.slots() && !self.supports_leases(&it.id);
+        let is_old =
+            |it: &&Worker| it.slots >= size.slots() && !self.worker_supports_leases(&it.id);
         let why = match (slots, lacking) {
             (None, _) => "none serves its queue and tags".into(),
             (Some(_), Some(lacking)) => lacking,
@@ -110,7 +119,7 @@ impl Machine {
         worker: &Worker,
         others: usize,
     ) -> String {
-        let queues = self.worker_job_selection(&worker.id).queues;
+        let queues = self.worker_job_filter(&worker.id).queues;
         let why = match queues.is_empty() || queues.contains(queue) {
             true => "runs only jobs that ask for its tags or resources (--dedicated)".into(),
             false => format!("does not serve queue '{queue}' (--queue)"),
@@ -123,11 +132,15 @@ impl Machine {
     }
 
     /// Returns a reason if the workers that could run a job are kept for other jobs.
-    pub(super) fn not_selected_reason(&self, job: &Job, workers: &[&Worker]) -> Option<JobReason> {
-        let size = job.size();
+    pub(super) fn worker_queue_restriction_reason(
+        &self,
+        job: &Job,
+        workers: &[&Worker],
+    ) -> Option<JobReason> {
+        let size = job.slots_and_needs();
         let mut able = workers.iter().filter(|it| self.fits_on_idle_worker(it, &size)).peekable();
         let first = *able.peek()?;
-        if able.clone().any(|it| self.accepts_job(it, job)) {
+        if able.clone().any(|it| self.worker_accepts_job(it, job)) {
             return None;
         }
         let workers = able.count();
@@ -137,7 +150,7 @@ impl Machine {
     }
 
     /// Lists the resources of some workers, which reveals a misspelled name.
-    fn format_worker_resources(&self, workers: &[&Worker]) -> String {
+    fn declared_resources_hint(&self, workers: &[&Worker]) -> String {
         let offers = workers.iter().filter_map(|it| self.allocations.declared_resources_of(&it.id));
         let names = offers.flat_map(Resources::iter).map(|(name, _)| name).collect_set();
         let names: Vec<_> = names.into_iter().take(NAMED_MAX).collect();
@@ -147,7 +160,7 @@ impl Machine {
     /// Returns a reason if a job is too large for all of the workers that serve it.
     pub(super) fn too_large_reason(&self, job: &Job) -> Option<JobReason> {
         let class = job.class();
-        let misfit = self.explain_no_fit(&job.queue, &class, &job.size())?;
+        let misfit = self.explain_why_no_worker_fits(&job.queue, &class, &job.slots_and_needs())?;
         let serving =
             self.registry.iter().filter(|it| it.state == WorkerState::Live && it.takes(&class));
         let text = format!("It waits for a larger worker, because {misfit}.");
@@ -160,9 +173,9 @@ impl Machine {
         job: &Job,
         workers: &[&Worker],
     ) -> Option<JobReason> {
-        let size = job.size();
+        let size = job.slots_and_needs();
         let rooms = workers.iter().map(|worker| (self.free_capacity(worker), &worker.id));
-        let (room, worker) = rooms.min_by_key(|(room, _)| room.shortfall(&size))?;
+        let (room, worker) = rooms.min_by_key(|(room, _)| room.shortfall_ppm(&size))?;
         if size.is_one_slot_without_needs() || room.fits(&size) {
             return None;
         }
@@ -183,10 +196,10 @@ impl Machine {
 
     /// Names the worker that is reserved for a ready job, or the job for which its room is.
     pub(super) fn reservation_reason(&self, job: &Job) -> Option<JobReason> {
-        if !job.is_ready() || self.indexes.sizes().is_empty() {
+        if !job.is_ready() || self.indexes.size_counts().is_empty() {
             return None;
         }
-        let (all, is_waiting) = reservations(self, job.id);
+        let (all, is_waiting) = simulate_reservations(self, job.id);
         let mut own = all.iter().filter(|it| it.job == job.id).map(|it| &it.worker);
         if let Some(worker) = own.next() {
             let mut text = format!(
@@ -198,11 +211,11 @@ impl Machine {
             }
             return Some(JobReason::HasReservation { text, worker: worker.clone() });
         }
-        let size = job.size();
+        let size = job.slots_and_needs();
         let has_room = |it: &&Reservation| {
-            self.registry
-                .get(&it.worker)
-                .is_some_and(|it| self.accepts_job(it, job) && self.has_room(it, &size))
+            self.registry.get(&it.worker).is_some_and(|it| {
+                self.worker_accepts_job(it, job) && self.has_free_capacity_for(it, &size)
+            })
         };
         let shares_limit = |it: &&Reservation| {
             let rules = self.rules(&job.queue);
@@ -220,7 +233,7 @@ impl Machine {
         let who = id.map_or("a job of another queue".into(), |id| format!("job {id}"));
         let text = format!(
             "Worker {worker} is reserved for {who}, which comes first and needs {}.",
-            other.size()
+            other.slots_and_needs()
         );
         Some(JobReason::WorkerReserved { text, worker: worker.clone(), job: id })
     }

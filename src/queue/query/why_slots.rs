@@ -43,7 +43,7 @@ impl Machine {
     }
 
     /// Names the job for which a ready job's group or queue reserves its last slot.
-    pub(super) fn reserved_slot_reason(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn last_slot_reserved_reason(&self, job: &Job) -> Option<JobReason> {
         let queue = self.queue(&job.queue).filter(|_| job.is_ready())?;
         let (rules, lane) = (self.group_rules_for(job), job.lane());
         let queue_limit = queue.rules.as_ref().and_then(|rules| rules.limit);
@@ -53,13 +53,14 @@ impl Machine {
         let group = self
             .group_of(job)
             .filter(|it| !rules.ordered && is_last(rules.limit, it.active_count()));
-        let (urgent, group) = match group.and_then(|group| slots.group_reservation(group, &lane)) {
-            Some(urgent) => (urgent, job.group().cloned()),
-            None if is_last(queue_limit, queue.active_count()) => {
-                (slots.queue_reservation(&lane)?, None)
-            }
-            None => return None,
-        };
+        let (urgent, group) =
+            match group.and_then(|group| slots.job_reserving_group_slot(group, &lane)) {
+                Some(urgent) => (urgent, job.group().cloned()),
+                None if is_last(queue_limit, queue.active_count()) => {
+                    (slots.job_reserving_queue_slot(&lane)?, None)
+                }
+                None => return None,
+            };
         let owner = group
             .as_ref()
             .map_or_else(|| format!("Queue '{}'", job.queue), |group| format!("Group '{group}'"));
@@ -87,7 +88,7 @@ impl Machine {
             let awaited = holder.constraints().awaits_job.and_then(|id| self.jobs.get(&id));
             let Some(awaited) = awaited.filter(|it| !it.status.is_final()) else { continue };
             let is_sibling = holder.queue == job.queue;
-            let holds_slot = shortage.workers && self.accepts_job(worker, job)
+            let holds_slot = shortage.workers && self.worker_accepts_job(worker, job)
                 || shortage.queue_limit && is_sibling
                 || shortage.group_limit && is_sibling && holder.group() == job.group();
             total += u64::from(holds_slot);
@@ -120,15 +121,17 @@ impl Machine {
         let running = self.owner_active_count(job)?;
         let live = self.registry.iter().filter(|it| it.state == WorkerState::Live);
         let workers: Vec<_> = live
-            .filter(|it| shares_limit || self.accepts_job(it, job))
+            .filter(|it| shares_limit || self.worker_accepts_job(it, job))
             .take(EXAMINED_MAX)
             .collect();
-        let lines = self.indexes.ready().lines_of(&job.queue).take(EXAMINED_MAX);
+        let lines = self.indexes.ready_lines().lines_of(&job.queue).take(EXAMINED_MAX);
         let rivals = lines.filter(|(lane, _)| {
-            lane.rank == job.rank() && workers.iter().any(|it| self.registry.accepts_lane(it, lane))
+            lane.rank == job.priority_rank()
+                && workers.iter().any(|it| self.registry.accepts_lane(it, lane))
         });
         let fronts = rivals.flat_map(|(_, line)| line.groups().values()).take(EXAMINED_MAX);
-        let ahead = fronts.filter(|it| self.front_active_count(it).is_some_and(|it| it < running));
+        let ahead = fronts
+            .filter(|it| self.active_count_of_first_job_owner(it).is_some_and(|it| it < running));
         let groups = ahead.map(|front| &front.group).collect_set().len() as u64;
         let text = format!(
             "Its owner '{owner}' has {} in this queue; {} first.",
@@ -140,10 +143,10 @@ impl Machine {
 
     /// Returns the number of attempts by which a job's owner is compared with other owners.
     fn owner_active_count(&self, job: &Job) -> Option<u64> {
-        Some(self.indexes.groups().get(&job.queue, job.sharing_owner()?)?.active_count())
+        Some(self.indexes.groups().get(&job.queue, job.fair_share_owner()?)?.active_count())
     }
 
-    fn front_active_count(&self, front: &GroupFront) -> Option<u64> {
+    fn active_count_of_first_job_owner(&self, front: &GroupFront) -> Option<u64> {
         self.owner_active_count(self.jobs.get(&front.job)?)
     }
 
@@ -154,10 +157,10 @@ impl Machine {
             return None;
         }
         let lane = job.lane();
-        let front = self.indexes.lines().get(&lane)?.front()?;
-        let (groups, has_all_groups) = self.groups_ahead(job, &lane)?;
+        let front = self.indexes.lines().get(&lane)?.front_position()?;
+        let (groups, has_all_groups) = self.count_groups_ahead(job, &lane)?;
         let (queues, has_all_queues) =
-            if shortage.workers { self.queues_ahead(&lane, front) } else { (0, true) };
+            if shortage.workers { self.count_queues_ahead(&lane, front) } else { (0, true) };
         let ahead = [
             (groups > 0).then(|| {
                 format!("{} of its queue", format_count(groups, "other group", "other groups"))
@@ -173,9 +176,9 @@ impl Machine {
 
     /// Counts the groups that are ahead of a ready job in its line. The jobs without a group count
     /// as one group. Also returns whether the count is complete.
-    fn groups_ahead(&self, job: &Job, lane: &Lane) -> Option<(u64, bool)> {
+    fn count_groups_ahead(&self, job: &Job, lane: &Lane) -> Option<(u64, bool)> {
         let line = self.indexes.lines().get(lane)?;
-        let ungrouped = line.jobs().get_min().map(|(sequence, _)| Position {
+        let ungrouped = line.ungrouped_jobs().get_min().map(|(sequence, _)| Position {
             rank: lane.rank,
             turn: line.ungrouped_turn(),
             sequence: *sequence,
@@ -188,15 +191,16 @@ impl Machine {
         // Between two owners, the turn only breaks a tie.
         let own_count = self.owner_active_count(job);
         let ahead = line.groups().iter().take(EXAMINED_MAX).take_while(|(it, _)| **it < own);
-        let counts =
-            ahead.filter_map(|(_, front)| Some((own_count?, self.front_active_count(front)?)));
+        let counts = ahead.filter_map(|(_, front)| {
+            Some((own_count?, self.active_count_of_first_job_owner(front)?))
+        });
         let groups = groups - counts.filter(|(own, other)| own != other).count() as u64;
         Some((groups + u64::from(ungrouped.is_some_and(|it| it < own)), is_all))
     }
 
     /// Counts the other queues that are ahead of a line and share workers with it. Also returns
     /// whether the count is complete.
-    fn queues_ahead(&self, lane: &Lane, front: Position) -> (u64, bool) {
+    fn count_queues_ahead(&self, lane: &Lane, front: Position) -> (u64, bool) {
         let live = self.registry.iter().filter(|it| it.state == WorkerState::Live);
         let workers: Vec<_> =
             live.filter(|it| self.registry.accepts_lane(it, lane)).take(EXAMINED_MAX).collect();
@@ -209,7 +213,7 @@ impl Machine {
         let lines: Vec<_> = lines.take(EXAMINED_MAX).collect();
         let is_all = workers.len().max(fronts.len()).max(lines.len()) < EXAMINED_MAX;
         let is_rival = |&(class, queue): &(&Class, &QueueName)| {
-            let accepts = |it| self.registry.accepts(it, Some(queue), class, &Size::PLAIN);
+            let accepts = |it| self.registry.worker_accepts(it, Some(queue), class, &Size::PLAIN);
             *queue != lane.queue && workers.iter().map(|it| &***it).any(accepts)
         };
         let queues: BTreeSet<_> = lines.into_iter().filter(is_rival).map(|(_, it)| it).collect();

@@ -54,17 +54,18 @@ impl Machine {
         let position = |job: &Job| jobs.binary_search_by_key(&job.sequence, |it| it.sequence).ok();
         let readers: Vec<Vec<usize>> = jobs
             .iter()
-            .map(|job| self.dependent_jobs(job).filter_map(position).collect())
+            .map(|job| self.dependents_and_callback_of(job).filter_map(position).collect())
             .collect();
-        let stages = stages(&jobs, &readers);
-        let is_stale = |job: &&Job| job.status == Status::Completed && self.has_stale_work(job);
+        let stages = group_into_stages(&jobs, &readers);
+        let is_stale =
+            |job: &&Job| job.status == Status::Completed && self.has_stale_result_or_steps(job);
         let stale = jobs.iter().copied().filter(is_stale).collect();
         Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale })
     }
 
     /// Returns up to `limit` workflows, and the `before` of the next page. A workflow's position is
     /// the sequence number of its newest dependent or callback, and the highest comes first.
-    pub(crate) fn workflows(
+    pub(crate) fn list_workflows(
         &self,
         before: Option<u64>,
         limit: usize,
@@ -95,7 +96,7 @@ impl Machine {
         let (mut jobs, mut seen) = (vec![origin], BTreeSet::from([origin.sequence]));
         let mut visited = 0;
         while let Some(&job) = jobs.get(visited) {
-            for other in self.inputs_of(job).chain(self.dependent_jobs(job)) {
+            for other in self.inputs_of(job).chain(self.dependents_and_callback_of(job)) {
                 if seen.insert(other.sequence) {
                     if jobs.len() == WORKFLOW_JOBS_MAX {
                         return (jobs, true);
@@ -110,12 +111,12 @@ impl Machine {
 
     /// Returns whether any stored job is connected to this one.
     pub(crate) fn is_in_workflow(&self, job: &Job) -> bool {
-        self.inputs_of(job).chain(self.dependent_jobs(job)).next().is_some()
+        self.inputs_of(job).chain(self.dependents_and_callback_of(job)).next().is_some()
     }
 
     /// Returns the failure that keeps a job from running: the first among its direct and indirect
     /// inputs. The search passes only through jobs that have not run either.
-    pub(crate) fn failed_input<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
+    pub(crate) fn first_upstream_failure<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
         let (mut open, mut seen, mut found) = (vec![job], BTreeSet::new(), Vec::new());
         let mut budget = WORKFLOW_JOBS_MAX;
         while let Some(reader) = open.pop() {
@@ -123,13 +124,15 @@ impl Machine {
                 budget -= 1;
                 if input.status != Status::Completed && seen.insert(input.sequence) {
                     found.push(input);
-                    open.extend((input.ended_while_waiting() || input.is_held()).then_some(input));
+                    open.extend(
+                        (input.ended_waiting_for_inputs() || input.is_held()).then_some(input),
+                    );
                 }
             }
         }
         // A job that failed because of an input explains nothing.
-        first_failure(&found)
-            .filter(|it| it.status == Status::Cancelled || !it.ended_while_waiting())
+        primary_failure(&found)
+            .filter(|it| it.status == Status::Cancelled || !it.ended_waiting_for_inputs())
     }
 
     /// Returns the inputs of `job` that did not complete, and theirs if those have not run either.
@@ -140,7 +143,7 @@ impl Machine {
                 if seen.insert(input.sequence) {
                     found.push(input);
                     open.extend(
-                        (input.ended_while_waiting() && !input.was_cancelled_by_user())
+                        (input.ended_waiting_for_inputs() && !input.was_cancelled_by_user())
                             .then_some(input),
                     );
                 }
@@ -151,17 +154,17 @@ impl Machine {
 
     /// Returns the other jobs that did not complete because of `causes`, directly or not. An array
     /// is left out: it follows its elements, and its own retry would repeat all of them.
-    pub(crate) fn failed_because_of<'a>(&'a self, causes: &[&'a Job]) -> Vec<&'a Job> {
+    pub(crate) fn jobs_failed_because_of<'a>(&'a self, causes: &[&'a Job]) -> Vec<&'a Job> {
         let mut seen: BTreeSet<u64> = causes.iter().map(|job| job.sequence).collect();
         let (mut open, mut found) = (causes.to_vec(), Vec::<&'a Job>::new());
         while let Some(job) = open.pop() {
-            for reader in self.dependent_jobs(job) {
+            for reader in self.dependents_and_callback_of(job) {
                 // A callback runs despite a failed array, but cannot read all of its results.
                 let lacks_results = job.is_array()
                     && job.status != Status::Completed
                     && reader.status == Status::Failed;
                 let is_consequence = lacks_results
-                    || reader.ended_while_waiting() && !reader.was_cancelled_by_user();
+                    || reader.ended_waiting_for_inputs() && !reader.was_cancelled_by_user();
                 if is_consequence && seen.insert(reader.sequence) {
                     open.push(reader);
                     found.extend((!reader.is_array()).then_some(reader));
@@ -180,7 +183,7 @@ impl Machine {
     }
 
     /// Iterates over a job's dependents, and the callback of its batch.
-    fn dependent_jobs<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+    fn dependents_and_callback_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
         let callback = job.options().batch.and_then(|id| self.jobs.get(&id));
         let callback = callback.filter(|it| it.sequence < job.sequence && it.members().is_some());
         let dependents = self.relations.dependents_of(job).filter_map(|id| self.jobs.get(&id));
@@ -190,8 +193,8 @@ impl Machine {
 
 /// Groups jobs by depth and name. `readers` has the positions of each job's readers.
 #[expect(clippy::indexing_slicing, reason = "all positions are below the number of jobs")]
-fn stages<'a>(jobs: &[&'a Job], readers: &[Vec<usize>]) -> Vec<Stage<'a>> {
-    let depths = depths(readers);
+fn group_into_stages<'a>(jobs: &[&'a Job], readers: &[Vec<usize>]) -> Vec<Stage<'a>> {
+    let depths = dependency_depths(readers);
     let mut order: Vec<usize> = (0..jobs.len()).collect();
     collections::sort_by_key(&mut order, |at| depths[*at]);
     let (mut stages, mut positions) = (Vec::new(), BTreeMap::new());
@@ -215,7 +218,7 @@ fn stages<'a>(jobs: &[&'a Job], readers: &[Vec<usize>]) -> Vec<Stage<'a>> {
 /// Returns the length of the longest path to each job (Kahn's algorithm). A cancelled job can close
 /// a cycle, whose jobs keep the depth that they have from outside it.
 #[expect(clippy::indexing_slicing, reason = "all positions are below the number of jobs")]
-fn depths(readers: &[Vec<usize>]) -> Vec<u32> {
+fn dependency_depths(readers: &[Vec<usize>]) -> Vec<u32> {
     let (mut depths, mut inputs) = (vec![0_u32; readers.len()], vec![0_usize; readers.len()]);
     readers.iter().flatten().for_each(|reader| inputs[*reader] += 1);
     let mut ready: Vec<usize> = (0..readers.len()).filter(|at| inputs[*at] == 0).collect();
@@ -254,7 +257,7 @@ impl Job {
 
     /// Returns whether the job ended while it was waiting for its inputs, and so never ran. That
     /// includes an array with an element that did not complete.
-    pub(crate) fn ended_while_waiting(&self) -> bool {
+    pub(crate) fn ended_waiting_for_inputs(&self) -> bool {
         let is_tied_up = self.extra.as_ref().is_some_and(|extra| extra.is_tied_up());
         let follows_element =
             || self.is_array() && self.members().is_some_and(|it| it.ended_badly() > 0);
@@ -264,9 +267,9 @@ impl Job {
 
 /// Returns the job that best explains why these jobs did not all complete. See
 /// [`Workflow::first_failure`].
-pub(crate) fn first_failure<'a>(jobs: &[&'a Job]) -> Option<&'a Job> {
+pub(crate) fn primary_failure<'a>(jobs: &[&'a Job]) -> Option<&'a Job> {
     let rank = |job: &Job| match job.status {
-        Status::Failed if !job.ended_while_waiting() => 0,
+        Status::Failed if !job.ended_waiting_for_inputs() => 0,
         Status::Cancelled => 1,
         Status::Failed | Status::Pending | Status::Running | Status::Completed => 2,
     };
@@ -286,7 +289,7 @@ pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
 
 impl WorkflowGraph<'_> {
     /// Returns [`Workflow::related`] and [`Workflow::has_unrelated`].
-    fn related_jobs(&self, machine: &Machine) -> (Vec<JobId>, bool) {
+    fn jobs_related_to_array(&self, machine: &Machine) -> (Vec<JobId>, bool) {
         if !self.origin.is_array() {
             return (Vec::new(), false);
         }
@@ -294,7 +297,7 @@ impl WorkflowGraph<'_> {
         let id_for_retry = |job: &Job| machine.array_of(job).map_or(job.id, |array| array.id);
         let mut related = BTreeSet::from([self.origin.id]);
         let (before, after) =
-            (machine.failure_causes(self.origin), machine.failed_because_of(&[self.origin]));
+            (machine.failure_causes(self.origin), machine.jobs_failed_because_of(&[self.origin]));
         let ids = before.into_iter().chain(after).map(id_for_retry);
         let mut ids: Vec<JobId> = ids.filter(|id| related.insert(*id)).collect();
         ids.truncate(RELATED_MAX);
@@ -304,7 +307,7 @@ impl WorkflowGraph<'_> {
     }
 
     pub(crate) fn summary(&self, machine: &Machine) -> Workflow {
-        let (related, has_unrelated) = self.related_jobs(machine);
+        let (related, has_unrelated) = self.jobs_related_to_array(machine);
         let ids = |is_wanted: fn(&Job) -> bool| {
             self.jobs.iter().filter(|job| is_wanted(job)).map(|job| job.id).collect()
         };
@@ -327,7 +330,7 @@ impl WorkflowGraph<'_> {
             counts: status_counts(&self.jobs),
             stages: self.stages.iter().take(STAGES_MAX).filter_map(Stage::summary).collect(),
             omitted_stages: self.stages.len().saturating_sub(STAGES_MAX) as u64,
-            first_failure: first_failure(&self.jobs).map(failure),
+            first_failure: primary_failure(&self.jobs).map(failure),
             retryable: ids(is_retryable),
             unfinished: ids(|job| !job.status.is_final()),
             too_large: self.is_too_large,
@@ -349,7 +352,7 @@ impl Stage<'_> {
             name: self.name.into(),
             depth: self.depth,
             counts: status_counts(&self.jobs),
-            job: first_failure(&self.jobs).or(self.jobs.first().copied())?.id,
+            job: primary_failure(&self.jobs).or(self.jobs.first().copied())?.id,
             after: self.after.iter().filter_map(|at| u32::try_from(*at).ok()).collect(),
         })
     }
@@ -361,6 +364,6 @@ mod tests {
 
     #[test]
     fn depth_calculation_terminates_on_a_cycle() {
-        assert_eq!(depths(&[vec![1], vec![2], vec![1]]), [0, 1, 0]);
+        assert_eq!(dependency_depths(&[vec![1], vec![2], vec![1]]), [0, 1, 0]);
     }
 }

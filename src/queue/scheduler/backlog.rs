@@ -7,7 +7,7 @@ use crate::queue::index::workers::Place;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Choice;
 use crate::queue::scheduler::candidates::Demand;
-use crate::queue::scheduler::fair_share::{Contender, first_contender};
+use crate::queue::scheduler::fair_share::{Contender, fair_share_winner};
 use crate::queue::scheduler::memory::KeptTurn;
 use crate::queue::scheduler::open_line::{Key, ReadyJobScan, ScanContext};
 use crate::queue::scheduler::proposed::{Proposed, ProposedStart};
@@ -46,15 +46,19 @@ impl<'a> Backlog<'a> {
     ) -> Self {
         let mut open = Vec::new();
         for (lane, line) in lines {
-            let Some(pool) = workers.pool_of(Demand::from_lane(machine, lane)) else { continue };
+            let Some(pool) = workers.pool_index_of(Demand::from_lane(machine, lane)) else {
+                continue;
+            };
             let source = ScanContext { machine, proposed, lane, pool, is_kept: false };
             open.push(ReadyJobScan::new(source, line));
-            let kept = workers.memory.kept_turns().iter().filter(|(_, kept)| kept.lane == *lane);
-            open.extend(
-                kept.filter_map(|(job, kept)| {
-                    ReadyJobScan::from_kept_turn(source, *job, kept, quota)
-                }),
-            );
+            let kept = workers
+                .memory
+                .kept_round_robin_turns()
+                .iter()
+                .filter(|(_, kept)| kept.lane == *lane);
+            open.extend(kept.filter_map(|(job, kept)| {
+                ReadyJobScan::for_job_with_kept_turn(source, *job, kept, quota)
+            }));
         }
         let (may_lose_worker, reserving) = (Vec::new(), Vec::new());
         let mut backlog = Self {
@@ -67,8 +71,9 @@ impl<'a> Backlog<'a> {
             preferred_line: None,
         };
         if let Some(lane) = backlog.lines.first().map(|line| line.source.lane) {
-            backlog.contenders = machine.indexes.owned().has_pending(&lane.queue).then(Vec::new);
-            for (start, number) in proposed.starts(&lane.queue) {
+            backlog.contenders =
+                machine.indexes.owned_jobs().has_pending(&lane.queue).then(Vec::new);
+            for (start, number) in proposed.unapplied_starts(&lane.queue) {
                 backlog.rotate_round_robin(start, *number);
             }
         }
@@ -77,7 +82,7 @@ impl<'a> Backlog<'a> {
 
     /// Drops the lines that cannot start a job, and returns the queue's key among queues. A round
     /// never frees slots or capacity, so a dropped line stays unusable.
-    pub(super) fn refresh(
+    pub(super) fn prune_lines_and_get_sort_key(
         &mut self,
         quota: &mut Quota<'a>,
         workers: &mut FreeWorkers<'a>,
@@ -85,23 +90,24 @@ impl<'a> Backlog<'a> {
         if quota.is_exhausted() {
             return None;
         }
-        self.lines.retain_mut(|line| line.refresh(quota, workers));
+        self.lines.retain_mut(|line| line.find_next_jobs(quota, workers));
         if self.contenders.is_some() {
-            self.preferred_line = self.prefer_first_contender(quota, workers);
+            self.preferred_line = self.choose_line_by_fair_share(quota, workers);
         }
         if self.lines.len() <= 1 {
-            return self.lines.first()?.key();
+            return self.lines.first()?.sort_key();
         }
-        self.may_lose_worker = self.lines.iter().map(|it| it.may_lose_worker(workers)).collect();
+        self.may_lose_worker =
+            self.lines.iter().map(|it| it.may_lose_worker_to_reservation(workers)).collect();
         if self.may_run_out.is_none() {
             self.may_run_out = Some(self.may_exhaust_quota(quota));
         }
-        let (at, is_grouped) = self.next_line()?;
-        self.earliest_usable_turn(at, is_grouped, ReadyJobScan::key)
+        let (at, is_grouped) = self.line_of_next_job()?;
+        self.earliest_usable_turn_key(at, is_grouped, ReadyJobScan::sort_key)
     }
 
     /// Chooses the next group in a queue that owners share, and returns its line.
-    fn prefer_first_contender(
+    fn choose_line_by_fair_share(
         &mut self,
         quota: &mut Quota<'a>,
         workers: &mut FreeWorkers<'a>,
@@ -109,10 +115,10 @@ impl<'a> Backlog<'a> {
         let all = self.contenders.as_mut()?;
         all.clear();
         for (at, line) in self.lines.iter_mut().enumerate() {
-            line.list_contenders(at, quota, workers, all);
+            line.collect_fair_share_contenders(at, quota, workers, all);
         }
-        let first = first_contender(all, self.machine, workers.memory)?;
-        self.lines.get_mut(first.line)?.prefer(first);
+        let first = fair_share_winner(all, self.machine, workers.memory)?;
+        self.lines.get_mut(first.line)?.set_preferred_group(first);
         Some(first.line)
     }
 
@@ -140,8 +146,8 @@ impl<'a> Backlog<'a> {
     /// - A line for other workers gets its own start later in the round, unless the queue reaches
     ///   its limit first or its worker is reserved first.
     /// - A kept turn belongs to its job alone.
-    /// - See also [`Lane::shares_round_robin_with`].
-    fn earliest_usable_turn(
+    /// - See also [`Lane::start_consumes_turn_of`].
+    fn earliest_usable_turn_key(
         &self,
         at: usize,
         is_grouped: bool,
@@ -154,7 +160,7 @@ impl<'a> Backlog<'a> {
         let (own, may_run_out) = (next.source.lane, self.may_run_out == Some(true));
         let is_wide = self.machine.indexes.wide().contains_key(&own.queue);
         let matters = may_run_out || is_wide || self.may_lose_worker.contains(&true);
-        let target = next.target(is_grouped).filter(|_| matters);
+        let target = next.next_start_or_reservation(is_grouped).filter(|_| matters);
         let reach = target.map(|target| self.machine.registry.job_filter_of(target.worker));
         let lends_turn = |(line, may_lose_worker): &(&ReadyJobScan<'a>, &bool)| {
             let lane = line.source.lane;
@@ -165,49 +171,51 @@ impl<'a> Backlog<'a> {
                 }
                 Some(_) => !may_run_out && !**may_lose_worker,
             };
-            is_used_up && !line.source.is_kept && own.shares_round_robin_with(lane, is_wide)
+            is_used_up && !line.source.is_kept && own.start_consumes_turn_of(lane, is_wide)
         };
         let lenders = self.lines.iter().zip(&self.may_lose_worker).filter(lends_turn);
         lenders.map(|(line, _)| line).chain([next]).filter_map(key).min()
     }
 
-    /// Assigns the job whose turn it is, or reserves workers for it. Call [`Backlog::refresh`]
-    /// first.
-    pub(super) fn next_choice(
+    /// Assigns the job whose turn it is, or reserves workers for it. Call
+    /// [`Backlog::prune_lines_and_get_sort_key`] first.
+    pub(super) fn assign_or_reserve_next(
         &mut self,
         quota: &mut Quota<'a>,
         workers: &mut FreeWorkers<'a>,
     ) -> Option<Choice> {
-        let (at, is_grouped) = self.next_line()?;
+        let (at, is_grouped) = self.line_of_next_job()?;
         let is_alone = self.lines.len() == 1;
         let line = self.lines.get_mut(at)?;
         let ScanContext { lane, pool, .. } = line.source;
-        let (target, (job, group)) = (line.target(is_grouped)?, line.next_job(is_grouped)?);
+        let (target, (job, group)) =
+            (line.next_start_or_reservation(is_grouped)?, line.next_job(is_grouped)?);
         let is_plain = lane.size.is_one_slot_without_needs();
-        let size = if is_plain { Size::PLAIN } else { self.machine.job(job)?.size() };
+        let size = if is_plain { Size::PLAIN } else { self.machine.job(job)?.slots_and_needs() };
         let turns = (!is_plain).then(|| line.round_robin_position(is_grouped));
         if target.is_reserving {
-            workers.reserve(pool, job, size);
-            if self.contenders.iter().flatten().any(|it| it.has_lost_worker(workers)) {
+            workers.add_reservation(pool, job, size);
+            if self.contenders.iter().flatten().any(|it| it.is_blocked_by_reservation(workers)) {
                 workers.memory.make_reservation_firm(job);
             }
-            if quota.is_limited_for(group) && workers.reservations().iter().any(|it| it.job == job)
+            if quota.has_limit_or_rate_for(group)
+                && workers.resolve_reservations().iter().any(|it| it.job == job)
             {
-                quota.reserve(group);
+                quota.reserve_start(group);
             }
             self.reserving.push((job, turns?));
             return Some(Choice::Reserve);
         }
-        let worker = workers.best_alternative_worker(pool, job, &size).unwrap_or(target.worker);
-        let number = workers.allocate(pool, worker, &size)?;
-        quota.count_start(group);
-        let overtaken = line.start(is_grouped, number, workers);
-        let loses_turn = |(_, it): &mut (JobId, KeptTurn)| lane.size.covers(&it.lane.size);
+        let worker = workers.best_non_declining_worker(pool, job, &size).unwrap_or(target.worker);
+        let number = workers.allocate_capacity(pool, worker, &size)?;
+        quota.record_start(group);
+        let overtaken = line.advance_past_started_job(is_grouped, number, workers);
+        let loses_turn = |(_, it): &mut (JobId, KeptTurn)| lane.size.is_at_least(&it.lane.size);
         for (job, turns) in self.reserving.extract_if(.., loses_turn) {
-            workers.memory.keep_turn(job, turns, true);
+            workers.memory.keep_round_robin_turn(job, turns, true);
         }
         if let Some((job, turns)) = overtaken.zip(turns) {
-            workers.memory.keep_turn(job, turns, false);
+            workers.memory.keep_round_robin_turn(job, turns, false);
         }
         if self.machine.level() >= Level::GROUPS {
             // The worker's other tags matter only if there are other lines.
@@ -226,15 +234,17 @@ impl<'a> Backlog<'a> {
 
     /// Returns the line of the next job, and whether that job has a group. The jobs without a group
     /// share one turn across all lines, so that they start in commit order.
-    fn next_line(&self) -> Option<(usize, bool)> {
+    fn line_of_next_job(&self) -> Option<(usize, bool)> {
         let lines = || self.lines.iter().enumerate();
-        let oldest = lines().filter_map(|(at, line)| Some((line.first_ungrouped()?.1, at))).min();
+        let oldest =
+            lines().filter_map(|(at, line)| Some((line.first_ungrouped_key()?.1, at))).min();
         let ungrouped = oldest.and_then(|(sequence, at)| {
-            let (turn, _) = self.earliest_usable_turn(at, false, ReadyJobScan::first_ungrouped)?;
+            let (turn, _) =
+                self.earliest_usable_turn_key(at, false, ReadyJobScan::first_ungrouped_key)?;
             Some(((turn, sequence), at, false))
         });
         let grouped = lines().filter(|(at, _)| self.preferred_line.is_none_or(|it| it == *at));
-        let grouped = grouped.filter_map(|(at, line)| Some((line.first_group()?, at, true)));
+        let grouped = grouped.filter_map(|(at, line)| Some((line.first_group_key()?, at, true)));
         grouped.chain(ungrouped).min().map(|(_, at, is_grouped)| (at, is_grouped))
     }
 
@@ -244,7 +254,7 @@ impl<'a> Backlog<'a> {
         for line in self.lines.iter_mut().filter(|line| !line.source.is_kept) {
             let lane = line.source.lane;
             if lane.rank == start.lane.rank
-                && start.lane.shares_round_robin_with(lane, is_wide)
+                && start.lane.start_consumes_turn_of(lane, is_wide)
                 && start.reach.also_serves_lane(&start.lane, lane)
             {
                 line.move_to_back_of_rotation(start.is_grouped, number);

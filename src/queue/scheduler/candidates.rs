@@ -29,10 +29,15 @@ pub(super) struct Demand<'a> {
 impl<'a> Demand<'a> {
     pub(super) fn from_lane(machine: &Machine, lane: &'a Lane) -> Self {
         let Lane { queue, class, size, is_suspect, .. } = lane;
-        Self { is_suspect: *is_suspect, size, class, queue: None }.in_queue(machine, queue)
+        Self { is_suspect: *is_suspect, size, class, queue: None }
+            .with_queue_if_worker_names_it(machine, queue)
     }
 
-    pub(super) fn in_queue(self, machine: &Machine, queue: &'a QueueName) -> Self {
+    pub(super) fn with_queue_if_worker_names_it(
+        self,
+        machine: &Machine,
+        queue: &'a QueueName,
+    ) -> Self {
         let is_named = self.class.work == Work::Commands
             && machine.registry.queues_named_by_free_workers().contains_key(queue);
         Self { queue: is_named.then_some(queue), ..self }
@@ -40,7 +45,7 @@ impl<'a> Demand<'a> {
 
     /// Returns whether a worker accepts such jobs, and is large enough for the smallest.
     pub(super) fn is_met_by(self, machine: &Machine, worker: &Worker) -> bool {
-        machine.registry.accepts(worker, self.queue, self.class, self.size)
+        machine.registry.worker_accepts(worker, self.queue, self.class, self.size)
             && machine.fits_on_idle_worker(worker, self.size)
     }
 
@@ -49,7 +54,7 @@ impl<'a> Demand<'a> {
         self.class.tags.as_slice().iter().find_map(|tag| {
             let all: Vec<&Worker> = machine
                 .registry
-                .with_tag(tag)
+                .live_workers_with_tag(tag)
                 .take(TAGGED_WORKERS_MAX + 1)
                 .map(|it| &**it)
                 .collect();
@@ -76,7 +81,7 @@ pub(super) struct WorkerRank<'a> {
 
 impl<'a> WorkerRank<'a> {
     /// Returns the rank without proposals, stopping attempts and extra slots, which only worsen it.
-    pub(super) fn best_case(place: &'a Place) -> Self {
+    pub(super) fn optimistic_rank(place: &'a Place) -> Self {
         let chosen = LastChosen::Applied(place.last_assigned);
         Self { load: place.load, chosen, worker: &place.worker }
     }
@@ -96,13 +101,13 @@ pub(super) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    pub(super) fn admits(&self, demand: Demand<'_>) -> bool {
+    pub(super) fn can_run_without_second_suspect(&self, demand: Demand<'_>) -> bool {
         !(demand.is_suspect && self.has_suspect)
     }
 
     /// Returns whether a job with this demand and size can start here.
-    pub(super) fn fits(&self, demand: Demand<'_>, point: &ResourceVector) -> bool {
-        self.admits(demand) && self.room.fits_vector(demand.size, point)
+    pub(super) fn can_start_job(&self, demand: Demand<'_>, point: &ResourceVector) -> bool {
+        self.can_run_without_second_suspect(demand) && self.room.fits_vector(demand.size, point)
     }
 
     /// Takes the room for the proposal with this number.
@@ -162,7 +167,8 @@ impl<'a> Candidates<'a> {
         }
         let mut load = Load { running: self.machine.occupied_slots(worker), slots: worker.slots };
         let mut chosen = LastChosen::Applied(worker.last_assigned);
-        let mut has_suspect = self.machine.indexes.suspects().on_worker(worker).is_some();
+        let mut has_suspect =
+            self.machine.indexes.running_suspects().find_on_worker(worker).is_some();
         let taken = self.proposed.for_worker(&worker.id, worker.incarnation);
         if let Some(taken) = taken {
             load.running += taken.slots;

@@ -37,48 +37,55 @@ pub(super) struct Contender<'a> {
 
 impl<'a> Contender<'a> {
     /// Returns whether the job could start before the latest reservation, and no longer can.
-    pub(super) fn has_lost_worker(&self, workers: &mut FreeWorkers<'a>) -> bool {
+    pub(super) fn is_blocked_by_reservation(&self, workers: &mut FreeWorkers<'a>) -> bool {
         !self.target.is_reserving
             && workers
-                .best_worker(self.pool, &ResourceVector::from_size(&self.job.size()))
+                .least_loaded_fitting_worker(
+                    self.pool,
+                    &ResourceVector::from_size(&self.job.slots_and_needs()),
+                )
                 .is_none()
     }
 
     /// Returns whether this is a large job whose turn comes before that of `rival`.
-    fn keeps_turn_before(&self, rival: &Self, machine: &Machine) -> bool {
+    fn is_larger_and_ahead_of(&self, rival: &Self, machine: &Machine) -> bool {
         let Some(owner) = self.job.owner().filter(|_| self.key < rival.key) else { return false };
-        let size = self.job.size();
+        let size = self.job.slots_and_needs();
         let fits_worse = self.target.is_reserving && !rival.target.is_reserving;
-        (fits_worse || is_much_larger(&size, &rival.job.size())) && {
-            let running = machine.indexes.owned().running_sizes(&self.job.queue, owner);
-            running.take(SIZES_COMPARED_MAX).all(|other| is_much_larger(&size, other))
-        }
+        (fits_worse || needs_at_least_double_of_any_resource(&size, &rival.job.slots_and_needs()))
+            && {
+                let running = machine.indexes.owned_jobs().running_sizes(&self.job.queue, owner);
+                running
+                    .take(SIZES_COMPARED_MAX)
+                    .all(|other| needs_at_least_double_of_any_resource(&size, other))
+            }
     }
 }
 
 /// Returns the contender that goes first.
-pub(super) fn first_contender<'a, 'b>(
+pub(super) fn fair_share_winner<'a, 'b>(
     all: &'b [Contender<'a>],
     machine: &Machine,
     memory: &RoundHints,
 ) -> Option<&'b Contender<'a>> {
-    let owners = || all.iter().filter(|it| it.job.sharing_owner().is_some());
+    let owners = || all.iter().filter(|it| it.job.fair_share_owner().is_some());
     let firm = owners().filter(|it| memory.has_firm_reservation(it.job.id)).min_by_key(|it| it.key);
     let firm = firm.map(|firm| {
-        let size = firm.job.size();
-        let heirs = owners().filter(|it| it.active < firm.active && it.job.size().covers(&size));
+        let size = firm.job.slots_and_needs();
+        let heirs = owners()
+            .filter(|it| it.active < firm.active && it.job.slots_and_needs().is_at_least(&size));
         heirs.min_by_key(|it| (it.active, it.key)).unwrap_or(firm)
     });
     let owner = firm.or_else(|| {
         let least_busy = owners().min_by_key(|it| (it.active, it.key))?;
-        let large = owners().filter(|it| it.keeps_turn_before(least_busy, machine));
+        let large = owners().filter(|it| it.is_larger_and_ahead_of(least_busy, machine));
         large.min_by_key(|it| it.key).or(Some(least_busy))
     });
-    all.iter().filter(|it| it.job.sharing_owner().is_none()).chain(owner).min_by_key(|it| it.key)
+    all.iter().filter(|it| it.job.fair_share_owner().is_none()).chain(owner).min_by_key(|it| it.key)
 }
 
 /// Returns whether `size` needs at least twice as much of something as `other`.
-fn is_much_larger(size: &Size, other: &Size) -> bool {
+fn needs_at_least_double_of_any_resource(size: &Size, other: &Size) -> bool {
     size.slots() / 2 >= other.slots()
         || size.needs.iter().any(|(name, amount)| amount / 2 >= other.needs.get(name))
 }

@@ -33,7 +33,7 @@ const RECHECK_MS: u64 = 60_000;
 
 impl Machine {
     /// Returns when the log clock must advance so that a reservation can lapse.
-    pub(crate) fn reservation_wake_ms(&self) -> Option<Millis> {
+    pub(crate) fn next_reservation_check_ms(&self) -> Option<Millis> {
         let may_reserve = self.level() >= Level::RESILIENCE
             && self.indexes.totals().running > 0
             && (self.indexes.lines().len() > 1 || self.has_ready_sized_jobs())
@@ -70,12 +70,12 @@ impl<'a> SlotReservations<'a> {
     ///
     /// Only the first group of a line reserves a slot. The other groups keep working until their
     /// turn comes, and a round skips at most one group for each such line.
-    pub(in crate::queue) fn group_reservation(
+    pub(in crate::queue) fn job_reserving_group_slot(
         &mut self,
         group: &'a Group,
         lane: &Lane,
     ) -> Option<JobId> {
-        if self.machine.level() < Level::RESILIENCE || group.lines().count() < 2 {
+        if self.machine.level() < Level::RESILIENCE || group.lines().line_count() < 2 {
             return None;
         }
         let own = group.lines().get(lane)?.next_startable_job()?.position;
@@ -94,13 +94,13 @@ impl<'a> SlotReservations<'a> {
 
     /// Returns the job for which a queue withholds its last slot from the jobs of `lane`. Only a
     /// higher priority counts, because a reservation would override the turns of the groups.
-    pub(in crate::queue) fn queue_reservation(&mut self, lane: &Lane) -> Option<JobId> {
+    pub(in crate::queue) fn job_reserving_queue_slot(&mut self, lane: &Lane) -> Option<JobId> {
         if self.machine.level() < Level::RESILIENCE {
             return None;
         }
-        let lines = self.machine.indexes.ready().lines_of(&lane.queue).take(OFFERS_MAX);
+        let lines = self.machine.indexes.ready_lines().lines_of(&lane.queue).take(OFFERS_MAX);
         lines.take_while(|(other, _)| other.rank < lane.rank).find_map(|(other, line)| {
-            let ungrouped = line.jobs().get_min().map(|(_, job)| *job);
+            let ungrouped = line.ungrouped_jobs().get_min().map(|(_, job)| *job);
             let job = ungrouped.or_else(|| line.groups().get_min().map(|(_, front)| front.job))?;
             self.withholds_last_slot(other, None, job, lane).then_some(job)
         })
@@ -117,7 +117,7 @@ impl<'a> SlotReservations<'a> {
         let job = Some(job)
             .filter(|_| !lane.size.is_one_slot_without_needs())
             .and_then(|id| self.machine.job(id));
-        let size = job.map_or(Size::PLAIN, |job| job.size());
+        let size = job.map_or(Size::PLAIN, |job| job.slots_and_needs());
         if !may_need_different_worker(lane, &size, rival) {
             return false;
         }
@@ -129,21 +129,21 @@ impl<'a> SlotReservations<'a> {
 
     /// Returns whether a reserved slot is both necessary and sufficient to start a job of `lane`.
     fn needs_reserved_slot(&self, lane: &Lane, size: &Size, group: Option<&GroupName>) -> bool {
-        let workers = self.workers_for(lane, size);
+        let workers = self.eligible_workers(lane, size);
         // When such a job ends, it frees both slots at once.
         let shares_limit =
             |job: &Job| job.queue == lane.queue && (group.is_none() || job.group() == group);
-        !workers.iter().flat_map(|it| self.jobs_of(it)).take(EXAMINED_MAX).any(shares_limit)
-            && workers
-                .iter()
-                .any(|it| !self.is_full_of_waiting_jobs(it) && !self.has_more_urgent_work(it, lane))
+        !workers.iter().flat_map(|it| self.running_jobs_of(it)).take(EXAMINED_MAX).any(shares_limit)
+            && workers.iter().any(|it| {
+                !self.all_jobs_may_await_reserved_slot(it) && !self.has_more_urgent_work(it, lane)
+            })
     }
 
     /// Returns the workers that would take a job of `lane` if they had a free slot.
-    fn workers_for<'b>(&'b self, lane: &'b Lane, size: &Size) -> Vec<&'b Worker> {
+    fn eligible_workers<'b>(&'b self, lane: &'b Lane, size: &Size) -> Vec<&'b Worker> {
         let registry = &self.machine.registry;
         let workers: Box<dyn Iterator<Item = _>> = match lane.class.tags.as_slice().first() {
-            Some(tag) => Box::new(registry.with_tag(tag)),
+            Some(tag) => Box::new(registry.live_workers_with_tag(tag)),
             None => Box::new(registry.iter()),
         };
         let is_suitable = |worker: &&Worker| {
@@ -151,28 +151,28 @@ impl<'a> SlotReservations<'a> {
                 && worker.intake.is_open()
                 && registry.accepts_lane(worker, lane)
                 && self.machine.fits_on_idle_worker(worker, size)
-                && (!lane.is_suspect || self.machine.indexes.suspects().on_worker(worker).is_none())
+                && (!lane.is_suspect
+                    || self.machine.indexes.running_suspects().find_on_worker(worker).is_none())
                 && !self.machine.is_worker_draining(&worker.id)
                 && (self.alive)(&worker.id, worker.incarnation)
         };
         workers.take(WORKERS_MAX).map(|it| &**it).filter(is_suitable).take(EXAMINED_MAX).collect()
     }
 
-    fn jobs_of<'b>(&'b self, worker: &'b Worker) -> impl Iterator<Item = &'b Job> {
+    fn running_jobs_of<'b>(&'b self, worker: &'b Worker) -> impl Iterator<Item = &'b Job> {
         worker.running.values().filter_map(|id| Some(&**self.machine.job(*id)?))
     }
 
     /// Returns whether a worker is full of jobs that may be waiting for the reserved slot.
-    fn is_full_of_waiting_jobs(&self, worker: &Worker) -> bool {
+    fn all_jobs_may_await_reserved_slot(&self, worker: &Worker) -> bool {
         let waits = |job: &Job| {
-            let ran_ms = job
-                .run
-                .as_ref()
-                .map_or(0, |run| self.machine.now().since(self.machine.started_at(run)));
+            let ran_ms = job.run.as_ref().map_or(0, |run| {
+                self.machine.now().since(self.machine.attempt_start_log_time(run))
+            });
             job.constraints().awaits_job.is_some() || ran_ms >= AWAITED_ATTEMPT_MS_MAX
         };
         self.machine.occupied_slots(worker) == worker.slots
-            && self.jobs_of(worker).take(EXAMINED_MAX).all(waits)
+            && self.running_jobs_of(worker).take(EXAMINED_MAX).all(waits)
     }
 
     /// Returns whether a worker's next slot goes to a higher priority than that of `lane`.
@@ -180,7 +180,12 @@ impl<'a> SlotReservations<'a> {
         self.machine.indexes.fronts().iter().take(EXAMINED_MAX).any(|(class, lines)| {
             lines.get_min().is_some_and(|(first, queue)| {
                 first.rank < lane.rank
-                    && self.machine.registry.accepts(worker, Some(queue), class, &Size::PLAIN)
+                    && self.machine.registry.worker_accepts(
+                        worker,
+                        Some(queue),
+                        class,
+                        &Size::PLAIN,
+                    )
             })
         })
     }
@@ -191,5 +196,5 @@ fn may_need_different_worker(urgent: &Lane, size: &Size, lane: &Lane) -> bool {
     urgent.class.work != lane.class.work
         || !urgent.class.tags.are_among(&lane.class.tags)
         || urgent.is_suspect && !lane.is_suspect
-        || !lane.size.covers(size)
+        || !lane.size.is_at_least(size)
 }

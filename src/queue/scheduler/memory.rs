@@ -37,7 +37,7 @@ pub(crate) struct RoundHints {
 
 impl RoundHints {
     /// Drops what no longer applies to `machine`.
-    pub(super) fn expire(&mut self, machine: &Machine) {
+    pub(super) fn drop_stale_hints(&mut self, machine: &Machine) {
         self.returns.sweep_finished_jobs(machine);
         self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_INTERVAL_MS);
         if !self.firm.is_empty() {
@@ -49,12 +49,17 @@ impl RoundHints {
         });
     }
 
-    pub(super) fn kept_turns(&self) -> &BTreeMap<JobId, KeptTurn> {
+    pub(super) fn kept_round_robin_turns(&self) -> &BTreeMap<JobId, KeptTurn> {
         &self.kept_turns
     }
 
     /// Lets a job keep its turn, unless it has kept an earlier one.
-    pub(super) fn keep_turn(&mut self, job: JobId, turn: KeptTurn, has_reservation: bool) {
+    pub(super) fn keep_round_robin_turn(
+        &mut self,
+        job: JobId,
+        turn: KeptTurn,
+        has_reservation: bool,
+    ) {
         if self.kept_turns.len() < if has_reservation { KEPT_MAX } else { KEPT_MAX / 2 } {
             self.kept_turns.entry(job).or_insert(turn);
         }
@@ -74,7 +79,7 @@ impl RoundHints {
         self.reserved.get(&job).map(|(_, workers)| workers.as_slice())
     }
 
-    pub(super) fn set_reserved(&mut self, job: JobId, workers: Vec<WorkerId>, now: Millis) {
+    pub(super) fn set_reserved_workers(&mut self, job: JobId, workers: Vec<WorkerId>, now: Millis) {
         self.reserved.entry(job).or_insert((now, Vec::new())).1 = workers;
     }
 }

@@ -30,9 +30,9 @@
 //!
 //! 1. `Round::new` lists the demands that free workers may meet, and makes a pool for each. It puts
 //!    each pool's first line into a heap, which is ordered by rank and then by turn.
-//! 2. `Round::next_choice` takes the first line. If no worker of its pool is usable, the round
-//!    drops all of that pool's lines. Otherwise it opens the queue's `Backlog` with its `Quota`,
-//!    and puts the backlog and the pool's next line into the heap.
+//! 2. `Round::assign_or_reserve_next` takes the first line. If no worker of its pool is usable, the
+//!    round drops all of that pool's lines. Otherwise it opens the queue's `Backlog` with its
+//!    `Quota`, and puts the backlog and the pool's next line into the heap.
 //! 3. When a backlog is first, it chooses the job whose turn it is. `FreeWorkers` finds the least
 //!    loaded worker on which the job fits, preferring one that has not returned the job.
 //! 4. A sized job that fits nowhere *reserves* a worker instead. For the rest of the round, other
@@ -68,7 +68,7 @@ use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::skyline::ResourceVector;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::Demand;
-use crate::queue::scheduler::neutral_options::are_neutral;
+use crate::queue::scheduler::neutral_options::are_scheduling_neutral;
 use crate::queue::scheduler::round::Round;
 use crate::queue::scheduler::workers::FreeWorkers;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -131,10 +131,10 @@ pub(crate) fn schedule_with_hints(
     }
     let mut round = Round::new(machine, alive, proposed, memory, &[]);
     while pairs.len() < most {
-        match round.next_choice() {
+        match round.assign_or_reserve_next() {
             Some(Choice::Start(pair)) => pairs.push(pair),
             // Reservations matter only to the starts that follow them.
-            Some(Choice::Reserve) if round.may_start_any() => {}
+            Some(Choice::Reserve) if round.may_start_any_job() => {}
             Some(Choice::Reserve) | None => break,
         }
     }
@@ -143,19 +143,19 @@ pub(crate) fn schedule_with_hints(
 
 /// Returns the reservations of a round in which every worker is alive, and whether `job` is still
 /// waiting after that round.
-pub(crate) fn reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, bool) {
+pub(crate) fn simulate_reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, bool) {
     let is_alive = |worker: &WorkerId, _| !machine.is_worker_draining(worker);
     let (proposed, mut memory) = (Proposed::default(), RoundHints::default());
     let mut round = Round::new(machine, &is_alive, &proposed, &mut memory, &[]);
     let mut is_waiting = true;
     for _ in 0..ASSIGNMENTS_PER_ENTRY_MAX {
-        match round.next_choice() {
+        match round.assign_or_reserve_next() {
             Some(Choice::Start(pair)) => is_waiting &= pair.job != job,
             Some(Choice::Reserve) => {}
             None => break,
         }
     }
-    let all = round.into_workers().reservations().to_vec();
+    let all = round.into_workers().resolve_reservations().to_vec();
     (all, is_waiting)
 }
 
@@ -178,12 +178,13 @@ pub(crate) fn may_preassign(machine: &Machine, jobs: &[NewJob]) -> bool {
     // A round alternates between queues, so it would start their jobs in another order.
     let is_neutral = |job: &NewJob| {
         jobs.first().is_some_and(|first| first.queue == job.queue)
-            && job.options.as_deref().is_none_or(are_neutral)
+            && job.options.as_deref().is_none_or(are_scheduling_neutral)
     };
-    !machine.registry.offers().is_empty() && (!have_options(jobs) || jobs.iter().all(is_neutral))
+    !machine.registry.offers().is_empty()
+        && (!any_job_has_options(jobs) || jobs.iter().all(is_neutral))
 }
 
-fn have_options(jobs: &[NewJob]) -> bool {
+fn any_job_has_options(jobs: &[NewJob]) -> bool {
     jobs.iter().any(|job| job.options.is_some())
 }
 
@@ -217,7 +218,8 @@ pub(crate) fn preassign_with_hints(
     }
     let of_jobs = jobs.iter().zip(&classes).map(|(job, class)| {
         // A new job is never a suspect.
-        Demand { is_suspect: false, size: &PLAIN, class, queue: None }.in_queue(machine, &job.queue)
+        Demand { is_suspect: false, size: &PLAIN, class, queue: None }
+            .with_queue_if_worker_names_it(machine, &job.queue)
     });
     let mut demands: Vec<Demand<'_>> = Vec::new();
     for demand in of_jobs.clone() {
@@ -226,12 +228,12 @@ pub(crate) fn preassign_with_hints(
         }
     }
     collections::sort_by(&mut demands, Ord::cmp);
-    let has_sizes = !machine.indexes.sizes().is_empty();
+    let has_sizes = !machine.indexes.size_counts().is_empty();
     // A slot may have become free for another queue since the last round.
-    let has_rivals = has_sizes || !machine.indexes.lines().is_empty() && have_options(jobs);
+    let has_rivals = has_sizes || !machine.indexes.lines().is_empty() && any_job_has_options(jobs);
     let mut workers = if has_rivals && !is_planted(Bug::PlaceIgnoresReservation) {
         let mut round = Round::new(machine, alive, proposed, memory, &demands);
-        while let Some(choice) = round.next_choice() {
+        while let Some(choice) = round.assign_or_reserve_next() {
             if matches!(choice, Choice::Start(_)) {
                 return None;
             }
@@ -242,9 +244,10 @@ pub(crate) fn preassign_with_hints(
     };
     let mut pairs = Vec::with_capacity(jobs.len());
     for (job, demand) in jobs.iter().zip(of_jobs) {
-        let pool = workers.pool_of(demand)?;
-        let worker = workers.best_worker(pool, &ResourceVector::from_size(&PLAIN))?;
-        workers.allocate(pool, worker, &PLAIN)?;
+        let pool = workers.pool_index_of(demand)?;
+        let worker =
+            workers.least_loaded_fitting_worker(pool, &ResourceVector::from_size(&PLAIN))?;
+        workers.allocate_capacity(pool, worker, &PLAIN)?;
         pairs.push(Pair {
             job: job.id,
             worker: worker.id.clone(),

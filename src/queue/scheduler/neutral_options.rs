@@ -7,7 +7,7 @@ use crate::jobs::options::{Options, PRIORITY_DEFAULT, UniqueUntil};
 ///
 /// The patterns name every field, so that a new option does not compile until it is classified. An
 /// option that is matched by `_` is neutral.
-pub(super) fn are_neutral(options: &Options) -> bool {
+pub(super) fn are_scheduling_neutral(options: &Options) -> bool {
     let Options {
         ttl_ms: _,
         timeout_ms: _,
@@ -37,10 +37,10 @@ pub(super) fn are_neutral(options: &Options) -> bool {
     else {
         return false;
     };
-    tags.is_empty() && after.is_empty() && setup.as_deref().is_none_or(is_neutral_setup)
+    tags.is_empty() && after.is_empty() && setup.as_deref().is_none_or(is_scheduling_neutral_setup)
 }
 
-fn is_neutral_setup(setup: &Setup) -> bool {
+fn is_scheduling_neutral_setup(setup: &Setup) -> bool {
     let Setup {
         chdir: _,
         env: _,

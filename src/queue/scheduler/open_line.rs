@@ -51,12 +51,12 @@ impl<'a> Cursor<'a> {
         Self { turn: Recency::Applied(turn), first: None, rest: jobs(), unstarted }
     }
 
-    fn single(turn: Turn, first: Option<(u64, JobId)>) -> Self {
+    fn for_single_job(turn: Turn, first: Option<(u64, JobId)>) -> Self {
         Self { turn: Recency::Applied(turn), first, rest: Iter::from_slice(&[]), unstarted: None }
     }
 
     /// Moves to the next unproposed job. Returns the number of the latest proposal skipped.
-    fn advance(&mut self, proposed: &Proposed) -> Option<u64> {
+    fn advance_to_unproposed(&mut self, proposed: &Proposed) -> Option<u64> {
         let mut latest = None;
         let next = self.rest.find(|(_, id)| {
             let number = proposed.proposal_number_of(**id);
@@ -67,12 +67,12 @@ impl<'a> Cursor<'a> {
         latest
     }
 
-    fn key(&self) -> Option<Key> {
+    fn sort_key(&self) -> Option<Key> {
         self.first.map(|(sequence, _)| (self.turn, sequence))
     }
 
     /// Moves to the first sized job that has a target, and returns the target.
-    fn find_target(
+    fn seek_startable_or_reservable_job(
         &mut self,
         source: ScanContext<'a>,
         workers: &mut FreeWorkers<'a>,
@@ -80,22 +80,24 @@ impl<'a> Cursor<'a> {
         let sizes = JobSizes(source.machine);
         loop {
             let (_, job) = self.first?;
-            if (source.is_kept || !workers.memory.kept_turns().contains_key(&job))
-                && let Some(target) =
-                    workers.find_start_or_reservation(source.pool, &sizes.resource_vector_of(job)?)
+            if (source.is_kept || !workers.memory.kept_round_robin_turns().contains_key(&job))
+                && let Some(target) = workers.find_worker_to_start_on_or_reserve(
+                    source.pool,
+                    &sizes.resource_vector_of(job)?,
+                )
             {
                 return Some(target);
             }
             let mut has_target = |point: &ResourceVector| {
-                workers.find_start_or_reservation(source.pool, point).is_some()
+                workers.find_worker_to_start_on_or_reserve(source.pool, point).is_some()
             };
             self.rest.skip_to_matching_vector(&sizes, &mut has_target);
-            self.advance(source.proposed);
+            self.advance_to_unproposed(source.proposed);
         }
     }
 
     /// Returns the oldest job that the start of `first` overtakes, and that some worker could run.
-    fn overtaken_job(
+    fn find_overtaken_job(
         &mut self,
         source: ScanContext<'a>,
         workers: &mut FreeWorkers<'a>,
@@ -124,7 +126,7 @@ pub(super) struct ReadyJobScan<'a> {
     /// The groups that this round has not examined, in turn order.
     unexamined: Iter<'a, Position, GroupFront>,
     groups: BTreeMap<Key, (&'a GroupName, Cursor<'a>)>,
-    /// The target of the next job without a group, as of the last [`ReadyJobScan::refresh`].
+    /// The target of the next job without a group, as of the last [`ReadyJobScan::find_next_jobs`].
     ungrouped_target: Option<StartOrReserve<'a>>,
     /// The same for the first of `groups`.
     group_target: Option<StartOrReserve<'a>>,
@@ -137,15 +139,16 @@ pub(super) struct ReadyJobScan<'a> {
 
 impl<'a> ReadyJobScan<'a> {
     pub(super) fn new(source: ScanContext<'a>, line: &'a Line) -> Self {
-        let mut ungrouped = Cursor::new(line.ungrouped_turn(), source.lane, || line.jobs().iter());
-        ungrouped.advance(source.proposed);
+        let mut ungrouped =
+            Cursor::new(line.ungrouped_turn(), source.lane, || line.ungrouped_jobs().iter());
+        ungrouped.advance_to_unproposed(source.proposed);
         let smallest = match source.lane.size.is_one_slot_without_needs() {
             true => Vec::new(),
             false => minimal_job_sizes(source.machine, source.lane, line),
         };
         Self {
             source,
-            turn: Recency::Applied(line.turn()),
+            turn: Recency::Applied(line.round_robin_turn()),
             smallest,
             ungrouped,
             unexamined: line.groups().iter(),
@@ -158,7 +161,7 @@ impl<'a> ReadyJobScan<'a> {
     }
 
     /// Creates the line of a job that has kept its turn, unless the job has been proposed.
-    pub(super) fn from_kept_turn(
+    pub(super) fn for_job_with_kept_turn(
         source: ScanContext<'a>,
         id: JobId,
         kept: &KeptTurn,
@@ -166,17 +169,18 @@ impl<'a> ReadyJobScan<'a> {
     ) -> Option<Self> {
         let job =
             source.machine.job(id).filter(|_| source.proposed.proposal_number_of(id).is_none())?;
-        let mut ungrouped = Cursor::single(kept.group_turn, Some((job.sequence, id)));
+        let mut ungrouped = Cursor::for_single_job(kept.group_turn, Some((job.sequence, id)));
         let mut groups = BTreeMap::new();
         if let Some(name) = job.group() {
-            quota.track_group(name)?;
-            let cursor = std::mem::replace(&mut ungrouped, Cursor::single(kept.group_turn, None));
-            groups.insert(cursor.key()?, (name, cursor));
+            quota.track_group_if_below_limit(name)?;
+            let cursor =
+                std::mem::replace(&mut ungrouped, Cursor::for_single_job(kept.group_turn, None));
+            groups.insert(cursor.sort_key()?, (name, cursor));
         }
         Some(Self {
             source: ScanContext { is_kept: true, ..source },
             turn: Recency::Applied(kept.queue_turn),
-            smallest: vec![ResourceVector::from_size(&job.size())],
+            smallest: vec![ResourceVector::from_size(&job.slots_and_needs())],
             ungrouped,
             unexamined: Iter::from_slice(&[]),
             groups,
@@ -188,10 +192,14 @@ impl<'a> ReadyJobScan<'a> {
     }
 
     /// Finds the next jobs and their targets. Returns `false` if there is none.
-    pub(super) fn refresh(&mut self, quota: &mut Quota<'a>, workers: &mut FreeWorkers<'a>) -> bool {
+    pub(super) fn find_next_jobs(
+        &mut self,
+        quota: &mut Quota<'a>,
+        workers: &mut FreeWorkers<'a>,
+    ) -> bool {
         let ScanContext { lane, pool, .. } = self.source;
         self.preferred = None;
-        let version = (workers.reservation_count(pool), quota.version());
+        let version = (workers.reservation_count(pool), quota.version_stamp());
         if self.reserves_at == Some(version) {
             return true;
         }
@@ -200,21 +208,21 @@ impl<'a> ReadyJobScan<'a> {
             return false;
         }
         let any = match lane.size.is_one_slot_without_needs() {
-            true => {
-                workers.find_start_or_reservation(pool, &ResourceVector::from_size(&Size::PLAIN))
-            }
+            true => workers
+                .find_worker_to_start_on_or_reserve(pool, &ResourceVector::from_size(&Size::PLAIN)),
             false => self
                 .smallest
                 .iter()
-                .find_map(|point| workers.find_start_or_reservation(pool, point)),
+                .find_map(|point| workers.find_worker_to_start_on_or_reserve(pool, point)),
         };
         let Some(any) = any.filter(|_| !quota.withholds_last_slot_from(lane)) else { return false };
         let plain = lane.size.is_one_slot_without_needs().then_some(any);
-        self.ungrouped_target = plain.or_else(|| self.ungrouped.find_target(self.source, workers));
+        self.ungrouped_target =
+            plain.or_else(|| self.ungrouped.seek_startable_or_reservable_job(self.source, workers));
         self.group_target = self.find_next_group(quota, workers, plain);
         let mut targets = [self.ungrouped_target, self.group_target].into_iter().flatten();
         self.reserves_at = targets.all(|it| it.is_reserving).then_some(version);
-        self.key().is_some()
+        self.sort_key().is_some()
     }
 
     /// Examines groups until the first of `groups` is the one whose turn it is. `plain` is the
@@ -229,12 +237,12 @@ impl<'a> ReadyJobScan<'a> {
         loop {
             if plain.is_none() {
                 let mut has_target = |point: &ResourceVector| {
-                    workers.find_start_or_reservation(pool, point).is_some()
+                    workers.find_worker_to_start_on_or_reserve(pool, point).is_some()
                 };
                 self.unexamined
                     .skip_to_matching_vector(&GroupSizes(machine, lane), &mut has_target);
             }
-            let first = self.first_group();
+            let first = self.first_group_key();
             let is_earlier = |it: &Position| {
                 first.is_none_or(|first| (Recency::Applied(it.turn), it.sequence) < first)
             };
@@ -245,22 +253,23 @@ impl<'a> ReadyJobScan<'a> {
                 continue;
             }
             let mut first = self.groups.first_entry()?;
-            let target = plain.or_else(|| first.get_mut().1.find_target(source, workers));
-            let (name, key) = (first.get().0, first.get().1.key());
+            let target = plain
+                .or_else(|| first.get_mut().1.seek_startable_or_reservable_job(source, workers));
+            let (name, key) = (first.get().0, first.get().1.sort_key());
             if key != Some(*first.key()) {
                 let moved = first.remove();
                 self.groups.extend(key.map(|key| (key, moved)));
-            } else if quota.admits(name, lane, first.key().1) {
+            } else if quota.group_may_start_job(name, lane, first.key().1) {
                 return target;
             } else {
-                quota.record_skipped_group(name);
+                quota.count_if_group_rules_outdated(name);
                 first.remove();
             }
         }
     }
 
     /// Appends the next groups in turn to `all`. `line` is this line's position in its backlog.
-    pub(super) fn list_contenders(
+    pub(super) fn collect_fair_share_contenders(
         &mut self,
         line: usize,
         quota: &mut Quota<'a>,
@@ -284,39 +293,40 @@ impl<'a> ReadyJobScan<'a> {
     }
 
     /// Makes one of the line's contenders its next group.
-    pub(super) fn prefer(&mut self, contender: &Contender<'a>) {
+    pub(super) fn set_preferred_group(&mut self, contender: &Contender<'a>) {
         self.preferred = Some((contender.key, contender.target));
     }
 
     fn add_group_cursor(&mut self, name: &'a GroupName, quota: &mut Quota<'a>) {
         let ScanContext { lane, proposed, .. } = self.source;
-        let Some(line) = quota.track_group(name).and_then(|it| it.lines().get(lane)) else {
+        let Some(line) = quota.track_group_if_below_limit(name).and_then(|it| it.lines().get(lane))
+        else {
             return;
         };
         let mut cursor = Cursor::new(line.turn, lane, || line.jobs.iter());
-        if let Some(number) = cursor.advance(proposed) {
+        if let Some(number) = cursor.advance_to_unproposed(proposed) {
             cursor.turn = Recency::Proposed(number);
         }
-        self.groups.extend(cursor.key().map(|key| (key, (name, cursor))));
+        self.groups.extend(cursor.sort_key().map(|key| (key, (name, cursor))));
     }
 
-    pub(super) fn first_group(&self) -> Option<Key> {
+    pub(super) fn first_group_key(&self) -> Option<Key> {
         self.preferred
             .map(|(key, _)| key)
             .or_else(|| self.groups.first_key_value().map(|(key, _)| *key))
     }
 
-    pub(super) fn first_ungrouped(&self) -> Option<Key> {
-        self.ungrouped.key()
+    pub(super) fn first_ungrouped_key(&self) -> Option<Key> {
+        self.ungrouped.sort_key()
     }
 
     /// Returns the line's key among lines, or `None` if it has no job that may start.
-    pub(super) fn key(&self) -> Option<Key> {
-        let firsts = self.ungrouped.key().into_iter().chain(self.first_group());
+    pub(super) fn sort_key(&self) -> Option<Key> {
+        let firsts = self.ungrouped.sort_key().into_iter().chain(self.first_group_key());
         firsts.map(|(_, sequence)| (self.turn, sequence)).min()
     }
 
-    pub(super) fn target(&self, is_grouped: bool) -> Option<StartOrReserve<'a>> {
+    pub(super) fn next_start_or_reservation(&self, is_grouped: bool) -> Option<StartOrReserve<'a>> {
         if is_grouped {
             self.preferred.map(|(_, target)| target).or(self.group_target)
         } else {
@@ -325,7 +335,7 @@ impl<'a> ReadyJobScan<'a> {
     }
 
     /// Returns whether a reservation later in the round may take the line's worker away.
-    pub(super) fn may_lose_worker(&self, workers: &FreeWorkers<'a>) -> bool {
+    pub(super) fn may_lose_worker_to_reservation(&self, workers: &FreeWorkers<'a>) -> bool {
         let mut targets = [self.ungrouped_target, self.group_target].into_iter().flatten();
         targets.any(|it| it.is_reserving || workers.is_reservable(it.worker))
     }
@@ -345,16 +355,18 @@ impl<'a> ReadyJobScan<'a> {
     pub(super) fn round_robin_position(&self, is_grouped: bool) -> KeptTurn {
         let applied = |turn| match turn {
             Recency::Applied(turn) => turn,
-            Recency::Proposed(_) => self.source.machine.indexes.ready().next_turn(),
+            Recency::Proposed(_) => {
+                self.source.machine.indexes.ready_lines().next_round_robin_turn()
+            }
         };
-        let group = self.first_group().filter(|_| is_grouped);
+        let group = self.first_group_key().filter(|_| is_grouped);
         let group_turn = applied(group.map_or(self.ungrouped.turn, |(turn, _)| turn));
         KeptTurn { lane: self.source.lane.clone(), queue_turn: applied(self.turn), group_turn }
     }
 
     /// Moves past the next job, which starts as the proposal with this number. Returns the job that
     /// it overtakes.
-    pub(super) fn start(
+    pub(super) fn advance_past_started_job(
         &mut self,
         is_grouped: bool,
         number: u64,
@@ -362,18 +374,18 @@ impl<'a> ReadyJobScan<'a> {
     ) -> Option<JobId> {
         let source = self.source;
         if !is_grouped {
-            let overtaken = self.ungrouped.overtaken_job(source, workers);
-            self.ungrouped.advance(source.proposed);
+            let overtaken = self.ungrouped.find_overtaken_job(source, workers);
+            self.ungrouped.advance_to_unproposed(source.proposed);
             return overtaken;
         }
         let (name, mut cursor) = match self.preferred.take() {
             Some((key, _)) => self.groups.remove(&key)?,
             None => self.groups.pop_first()?.1,
         };
-        let overtaken = cursor.overtaken_job(source, workers);
+        let overtaken = cursor.find_overtaken_job(source, workers);
         cursor.turn = Recency::Proposed(number);
-        cursor.advance(source.proposed);
-        self.groups.extend(cursor.key().map(|key| (key, (name, cursor))));
+        cursor.advance_to_unproposed(source.proposed);
+        self.groups.extend(cursor.sort_key().map(|key| (key, (name, cursor))));
         overtaken
     }
 

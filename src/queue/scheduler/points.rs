@@ -17,7 +17,7 @@ pub(super) struct JobSizes<'a>(pub(super) &'a Machine);
 
 impl JobSizes<'_> {
     pub(super) fn resource_vector_of(&self, job: JobId) -> Option<ResourceVector> {
-        self.0.job(job).map(|job| ResourceVector::from_size(&job.size()))
+        self.0.job(job).map(|job| ResourceVector::from_size(&job.slots_and_needs()))
     }
 }
 
@@ -41,7 +41,7 @@ impl VectorSource<Position, GroupFront> for GroupSizes<'_> {
         let line = group.filter(|it| !it.state().rules.ordered).and_then(|it| it.lines().get(lane));
         match line.map(|line| &line.jobs) {
             Some(SmallJobMap::Many { all, .. }) => {
-                all.skyline(&JobSizes(machine)).iter().any(wanted)
+                all.pareto_front(&JobSizes(machine)).iter().any(wanted)
             }
             Some(SmallJobMap::Empty | SmallJobMap::One(_)) | None => {
                 JobSizes(machine).any(&position.sequence, &front.job, wanted)
@@ -71,9 +71,9 @@ pub(super) fn minimal_job_sizes(
     lane: &Lane,
     line: &Line,
 ) -> Vec<ResourceVector> {
-    let mut skyline = line.jobs().skyline(&JobSizes(machine)).to_vec();
-    for point in line.groups().skyline(&GroupSizes(machine, lane)) {
-        SkylineKind::Smallest.add(&mut skyline, *point);
+    let mut skyline = line.ungrouped_jobs().pareto_front(&JobSizes(machine)).to_vec();
+    for point in line.groups().pareto_front(&GroupSizes(machine, lane)) {
+        SkylineKind::Smallest.add_point(&mut skyline, *point);
     }
     skyline
 }
@@ -87,7 +87,8 @@ impl VectorSource<Place, CachedRoom> for FreeCapacities<'_> {
     fn any(&self, place: &Place, cached: &CachedRoom, wanted: &mut PointFilter<'_>) -> bool {
         let machine = self.0;
         wanted(cached.0.get_or_init(|| {
-            let worker = machine.worker(&place.worker).filter(|it| machine.supports_leases(&it.id));
+            let worker =
+                machine.worker(&place.worker).filter(|it| machine.worker_supports_leases(&it.id));
             let room = worker.map(|worker| machine.free_capacity(worker)).unwrap_or_default();
             ResourceVector::from_hashed_names(room.slots.into(), room.amounts())
         }))
@@ -111,7 +112,7 @@ impl Machine {
     }
 
     /// Computes the skylines of all lines of a restored state.
-    pub(in crate::queue) fn precompute_all_skylines(&self) {
+    pub(in crate::queue) fn cache_all_minimal_job_sizes(&self) {
         for (lane, line) in
             self.indexes.lines().iter().filter(|(it, _)| !it.size.is_one_slot_without_needs())
         {

@@ -75,12 +75,12 @@ impl Proposed {
             }
             let job = machine.job(pair.job);
             if let Some(job) = job {
-                self.add_to_queue(job, &pair.worker, machine);
+                self.count_proposal_in_queue(job, &pair.worker, machine);
             }
             let queue = job.map(|job| job.queue.clone());
             let group = job.and_then(|job| job.group().cloned());
             let is_suspect = job.is_some_and(|job| job.is_suspect());
-            let size = job.map_or(Size::PLAIN, |job| job.size());
+            let size = job.map_or(Size::PLAIN, |job| job.slots_and_needs());
             let taken = self.workers.entry((pair.worker.clone(), pair.incarnation)).or_default();
             taken.suspects += u32::from(is_suspect);
             taken.slots += size.slots();
@@ -91,7 +91,7 @@ impl Proposed {
         }
     }
 
-    fn add_to_queue(&mut self, job: &Job, worker: &WorkerId, machine: &Machine) {
+    fn count_proposal_in_queue(&mut self, job: &Job, worker: &WorkerId, machine: &Machine) {
         let queue = self.queues.entry(job.queue.clone()).or_default();
         queue.count += 1;
         if let Some(group) = job.group() {
@@ -122,7 +122,7 @@ impl Proposed {
             };
             self.last_removed = self.last_removed.max(number);
             if let Some(queue) = queue {
-                self.remove_from_queue(&queue, group.as_ref());
+                self.decrement_queue_and_group_counts(&queue, group.as_ref());
             }
             let start = (pair.worker.clone(), pair.incarnation);
             if let Some(taken) = self.workers.get_mut(&start) {
@@ -138,7 +138,7 @@ impl Proposed {
         }
     }
 
-    fn remove_from_queue(&mut self, name: &QueueName, group: Option<&GroupName>) {
+    fn decrement_queue_and_group_counts(&mut self, name: &QueueName, group: Option<&GroupName>) {
         let Some(queue) = self.queues.get_mut(name) else { return };
         queue.count -= 1;
         if queue.count == 0 {
@@ -194,7 +194,10 @@ impl Proposed {
     }
 
     /// Iterates over a queue's starts that are not yet part of the state, oldest first.
-    pub(super) fn starts(&self, queue: &QueueName) -> impl Iterator<Item = &(ProposedStart, u64)> {
+    pub(super) fn unapplied_starts(
+        &self,
+        queue: &QueueName,
+    ) -> impl Iterator<Item = &(ProposedStart, u64)> {
         let starts = self.queues.get(queue).into_iter().flat_map(|queue| &queue.starts);
         starts.filter(|(_, number)| *number > self.last_removed)
     }

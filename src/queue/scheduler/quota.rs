@@ -53,7 +53,7 @@ struct OrderedJobs<'a> {
 }
 
 impl OrderedJobs<'_> {
-    fn advance(&mut self, proposed: &Proposed) {
+    fn advance_to_unproposed(&mut self, proposed: &Proposed) {
         let next = self.rest.find(|(_, id)| proposed.proposal_number_of(**id).is_none());
         self.first = next.map(|(sequence, _)| *sequence);
     }
@@ -104,17 +104,17 @@ impl<'a> Quota<'a> {
     }
 
     /// Returns a number that changes whenever a job takes or reserves a part of the quota.
-    pub(super) fn version(&self) -> u64 {
+    pub(super) fn version_stamp(&self) -> u64 {
         self.starts_left
     }
 
     /// Returns whether a limit or a rate applies to the jobs of a group.
-    pub(super) fn is_limited_for(&self, group: Option<&GroupName>) -> bool {
+    pub(super) fn has_limit_or_rate_for(&self, group: Option<&GroupName>) -> bool {
         self.is_limited || group.is_some_and(|name| !self.rules_of(name).is_empty())
     }
 
     fn rules_of(&self, group: &GroupName) -> GroupRules {
-        self.machine.indexes.exceptions().rules_for(self.queue, group, self.rules)
+        self.machine.indexes.group_exceptions().rules_for(self.queue, group, self.rules)
     }
 
     /// Returns the number of running, stopping and proposed attempts of an examined group.
@@ -127,7 +127,7 @@ impl<'a> Quota<'a> {
     }
 
     /// Starts tracking a group, and returns the group unless proposals have filled its limit.
-    pub(super) fn track_group(&mut self, name: &GroupName) -> Option<&'a Group> {
+    pub(super) fn track_group_if_below_limit(&mut self, name: &GroupName) -> Option<&'a Group> {
         let key = GroupKey::new(name);
         if let Some(known) = self.groups.get(&key) {
             return Some(known.group);
@@ -143,7 +143,7 @@ impl<'a> Quota<'a> {
         let mut order = rules
             .ordered
             .then(|| OrderedJobs { first: None, rest: group.lines().jobs_in_order().iter() });
-        order.iter_mut().for_each(|order| order.advance(self.proposed));
+        order.iter_mut().for_each(|order| order.advance_to_unproposed(self.proposed));
         let active = group.active_count() + proposed;
         let slots = slots_left(rules.limit, active);
         self.groups.insert(key, GroupQuota { group, rules, active, starts_left, slots, order });
@@ -152,41 +152,47 @@ impl<'a> Quota<'a> {
 
     /// Returns whether the queue has only one slot left, and reserves it for another lane.
     pub(super) fn withholds_last_slot_from(&mut self, lane: &Lane) -> bool {
-        self.slots == 1 && self.last_slots.queue_reservation(lane).is_some()
+        self.slots == 1 && self.last_slots.job_reserving_queue_slot(lane).is_some()
     }
 
     /// Returns whether an examined group may start the job with this lane and sequence number.
-    pub(super) fn admits(&mut self, name: &GroupName, lane: &Lane, sequence: u64) -> bool {
+    pub(super) fn group_may_start_job(
+        &mut self,
+        name: &GroupName,
+        lane: &Lane,
+        sequence: u64,
+    ) -> bool {
         let quota = self.groups.get(&GroupKey::new(name)).filter(|quota| quota.starts_left > 0);
         quota.is_some_and(|quota| match &quota.order {
             Some(order) => order.first == Some(sequence),
             None => {
-                quota.slots > 1 || self.last_slots.group_reservation(quota.group, lane).is_none()
+                quota.slots > 1
+                    || self.last_slots.job_reserving_group_slot(quota.group, lane).is_none()
             }
         })
     }
 
     /// Records that a line listed a group which cannot start its job.
-    pub(super) fn record_skipped_group(&mut self, name: &GroupName) {
+    pub(super) fn count_if_group_rules_outdated(&mut self, name: &GroupName) {
         let is_outdated = |quota: &GroupQuota<'_>| quota.group.state().rules != quota.rules;
         self.outdated +=
             usize::from(self.groups.get(&GroupKey::new(name)).is_some_and(is_outdated));
     }
 
     /// Counts a start.
-    pub(super) fn count_start(&mut self, group: Option<&GroupName>) {
-        self.reserve(group);
+    pub(super) fn record_start(&mut self, group: Option<&GroupName>) {
+        self.reserve_start(group);
         let quota = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name)));
         let Some(quota) = quota else { return };
         quota.active += 1;
         if let Some(order) = &mut quota.order {
-            order.advance(self.proposed);
+            order.advance_to_unproposed(self.proposed);
         }
     }
 
     /// Keeps room for a job that cannot start yet. Otherwise other jobs could reach the limit, and
     /// the job would lose its worker's reservation.
-    pub(super) fn reserve(&mut self, group: Option<&GroupName>) {
+    pub(super) fn reserve_start(&mut self, group: Option<&GroupName>) {
         self.starts_left -= 1;
         self.slots -= 1;
         if let Some(quota) = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name))) {

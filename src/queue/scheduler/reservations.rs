@@ -64,7 +64,7 @@ struct EligibleProfile<'a> {
 
 impl<'a> EligibleHardware<'a> {
     pub(super) fn new(machine: &'a Machine, demand: Demand<'a>) -> Self {
-        let suitable = machine.hardware().profiles().filter(|(capacity, model)| {
+        let suitable = machine.hardware_index().profiles().filter(|(capacity, model)| {
             #[cfg(test)]
             crate::queue::step_counter::count_one_step();
             capacity.fits(demand.size) && model.may_run(demand.class)
@@ -82,7 +82,7 @@ impl<'a> EligibleHardware<'a> {
 
     /// Returns a worker that is large enough for a job. Unless `may_be_claimed`, it must be too
     /// small for the jobs that reserve already.
-    pub(super) fn find(
+    pub(super) fn find_large_enough_worker(
         &mut self,
         candidates: &Candidates<'a>,
         point: &ResourceVector,
@@ -120,7 +120,7 @@ impl<'a> EligibleHardware<'a> {
     }
 
     /// Records that a job of this size reserves.
-    pub(super) fn record_reserved_size(&mut self, size: &Size) {
+    pub(super) fn claim_hardware_large_enough_for(&mut self, size: &Size) {
         self.all.iter_mut().for_each(|known| known.is_claimed |= known.capacity.fits(size));
     }
 }
@@ -142,7 +142,8 @@ impl PendingReservation<'_> {
     fn may_reserve(&self, candidate: &Candidate<'_>) -> bool {
         let room = &candidate.room;
         let has_rest = room.slots > 0 && self.size.needs.iter().all(|it| room.amount(it.0) > 0);
-        candidate.admits(self.demand) && (candidate.reserved.is_empty() || has_rest)
+        candidate.can_run_without_second_suspect(self.demand)
+            && (candidate.reserved.is_empty() || has_rest)
     }
 }
 
@@ -184,7 +185,7 @@ impl<'a> Reservations<'a> {
 
     /// Chooses the workers of the undecided reservations, and returns all reservations. `wanted` is
     /// a worker that another job is about to take.
-    pub(super) fn resolve(
+    pub(super) fn resolve_pending_reservations(
         &mut self,
         candidates: &mut Candidates<'a>,
         memory: &mut RoundHints,
@@ -204,7 +205,7 @@ impl<'a> Reservations<'a> {
                         machine.registry.free().filter_map(|it| named(&it.worker)).collect()
                     }),
                 };
-            let chosen = choose_workers(machine, &waiter, &workers, candidates);
+            let chosen = choose_workers_to_reserve(machine, &waiter, &workers, candidates);
             for worker in &chosen {
                 if let Some(candidate) = candidates.get_mut(worker) {
                     candidate.room.subtract(&waiter.size);
@@ -214,7 +215,7 @@ impl<'a> Reservations<'a> {
                 }
             }
             if is_large {
-                memory.set_reserved(waiter.job, chosen, machine.now());
+                memory.set_reserved_workers(waiter.job, chosen, machine.now());
             }
         }
         &self.resolved
@@ -222,7 +223,7 @@ impl<'a> Reservations<'a> {
 }
 
 /// Returns the workers that a job reserves.
-fn choose_workers<'a>(
+fn choose_workers_to_reserve<'a>(
     machine: &Machine,
     waiter: &PendingReservation<'_>,
     workers: &[&'a Worker],
@@ -232,12 +233,12 @@ fn choose_workers<'a>(
     for &worker in workers.iter().filter(|it| waiter.can_run_on(machine, it)) {
         let candidate =
             candidates.get_or_build_candidate(worker).filter(|it| waiter.may_reserve(it));
-        ranked.extend(candidate.map(|it| (it.room.shortfall(&waiter.size), &worker.id)));
+        ranked.extend(candidate.map(|it| (it.room.shortfall_ppm(&waiter.size), &worker.id)));
     }
     collections::sort_by(&mut ranked, Ord::cmp);
     let (mut chosen, mut below_ms) = (Vec::new(), u64::MAX);
     for candidate in ranked.into_iter().filter_map(|(_, worker)| candidates.get(worker)) {
-        let age_ms = blocker_age_ms(machine, candidate, &waiter.size);
+        let age_ms = oldest_blocking_attempt_age_ms(machine, candidate, &waiter.size);
         if age_ms < below_ms && reservable_capacity(machine, candidate.worker).fits(&waiter.size) {
             chosen.push(candidate.worker.id.clone());
             if age_ms < BLOCKER_AGE_MS_MIN || is_planted(Bug::ReservationPinned) {
@@ -251,22 +252,27 @@ fn choose_workers<'a>(
 
 /// Returns the age of the oldest attempt that must end before a job fits, if the youngest attempts
 /// end first.
-fn blocker_age_ms(machine: &Machine, candidate: &Candidate<'_>, size: &Size) -> u64 {
-    let mut room = machine.capacity(candidate.worker);
+fn oldest_blocking_attempt_age_ms(
+    machine: &Machine,
+    candidate: &Candidate<'_>,
+    size: &Size,
+) -> u64 {
+    let mut room = machine.total_capacity(candidate.worker);
     candidate.reserved.iter().for_each(|size| room.subtract(size));
     let mut jobs = candidate.worker.running.values().filter_map(|id| machine.job(*id));
     let blocker = jobs.find(|job| {
-        room.subtract(&job.size());
+        room.subtract(&job.slots_and_needs());
         !room.fits(size)
     });
-    let started = blocker.and_then(|job| job.run.as_ref()).map(|run| machine.started_at(run));
+    let started =
+        blocker.and_then(|job| job.run.as_ref()).map(|run| machine.attempt_start_log_time(run));
     let since = started.or_else(|| earliest_detach_time(machine, candidate.worker));
     since.map_or(0, |at| machine.now().since(at))
 }
 
 /// Returns since when detached attempts hold a part of a worker. Their leases may last for days.
 fn earliest_detach_time(machine: &Machine, worker: &Worker) -> Option<Millis> {
-    let detached = machine.leases.detached_from(&worker.id, None).take(EXAMINED_MAX);
+    let detached = machine.leases.jobs_detached_from(&worker.id, None).take(EXAMINED_MAX);
     let sized = detached.filter(|job| machine.allocations().grant_of(*job).is_some());
     sized.filter_map(|job| Some(machine.leases.detachment(job)?.at_ms)).min()
 }
@@ -274,11 +280,11 @@ fn earliest_detach_time(machine: &Machine, worker: &Worker) -> Option<Millis> {
 /// Returns what a reservation can collect on a worker. A job that waits for another job keeps what
 /// it holds, because the reservation could keep that other job from starting.
 fn reservable_capacity(machine: &Machine, worker: &Worker) -> WorkerCapacity {
-    let mut room = machine.capacity(worker);
+    let mut room = machine.total_capacity(worker);
     for job in worker.running.values().take(EXAMINED_MAX).filter_map(|it| machine.job(*it)) {
         let awaited = job.constraints().awaits_job.and_then(|id| machine.job(id));
         if awaited.is_some_and(|awaited| !awaited.status.is_final()) {
-            room.subtract(&job.size());
+            room.subtract(&job.slots_and_needs());
         }
     }
     room

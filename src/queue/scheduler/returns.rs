@@ -30,7 +30,7 @@ pub(super) struct DeclineHistory {
 
 impl DeclineHistory {
     /// Takes the workers that have returned a job, including that of its last attempt.
-    pub(super) fn take(&mut self, job: &Job) -> Option<DeclinedBy> {
+    pub(super) fn take_declining_workers(&mut self, job: &Job) -> Option<DeclinedBy> {
         let run = job.run.as_ref()?;
         let (delays, mut workers) = self.remove(job.id).unzip();
         if was_declined(job, delays) {
@@ -39,9 +39,9 @@ impl DeclineHistory {
         workers
     }
 
-    /// Stores the result of [`DeclineHistory::take`]. If there is no room, the jobs with the
-    /// highest ids are forgotten, so that the others still get through all workers.
-    pub(super) fn put(&mut self, job: &Job, workers: DeclinedBy) {
+    /// Stores the result of [`DeclineHistory::take_declining_workers`]. If there is no room, the
+    /// jobs with the highest ids are forgotten, so that the others still get through all workers.
+    pub(super) fn store_declining_workers(&mut self, job: &Job, workers: DeclinedBy) {
         self.insert(job.id, job.extra.as_ref().map_or(0, |extra| extra.put_off), workers);
     }
 
@@ -80,12 +80,12 @@ fn was_declined(job: &Job, delays_before: Option<u32>) -> bool {
     let Some(error) = extra.past.back().map(|last| &last.error) else { return false };
     // A delay would fail such a job, so it is returned as unstarted.
     if job.options().is_at_most_once() {
-        return UNSTARTED.is_in(error);
+        return UNSTARTED.occurs_in(error);
     }
     // Python puts its phrase last, where the history may have cut it off.
     let may_be_cut = error.len() + size_of::<char>() > PAST_ERROR_BYTES_MAX;
     let was_delayed = extra.put_off > 0 && Some(extra.put_off) != delays_before;
-    was_delayed && (may_be_cut || phrases::is_declined(error))
+    was_delayed && (may_be_cut || phrases::is_decline_error(error))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use crate::collections::{self, CollectExt};
 use crate::jobs::options::PRIORITY_MAX;
 use crate::jobs::resources::Size;
-use crate::queue::index::hardware::skip_unknown_resources;
+use crate::queue::index::hardware::next_size_past_unknown_resource;
 use crate::queue::index::ready_lines::{Class, Fronts, Lane, Line, Position, Turn};
 use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::sorted_map::{Iter, Ordered};
@@ -71,11 +71,11 @@ impl<'a> Round<'a> {
         memory: &'a mut RoundHints,
         more: &[Demand<'a>],
     ) -> Self {
-        memory.expire(machine);
-        let has_sizes = !machine.indexes.sizes().is_empty();
-        let names = if has_sizes { machine.hardware().resource_names() } else { &NO_NAMES };
+        memory.drop_stale_hints(machine);
+        let has_sizes = !machine.indexes.size_counts().is_empty();
+        let names = if has_sizes { machine.hardware_index().resource_names() } else { &NO_NAMES };
         let mut demands = satisfiable_demands(machine, names);
-        let unlisted = unindexed_backlogs(machine, names);
+        let unlisted = lines_of_unindexed_queues(machine, names);
         if !unlisted.is_empty() || !more.is_empty() {
             let of_lines =
                 unlisted.iter().flatten().map(|&(lane, _)| Demand::from_lane(machine, lane));
@@ -88,13 +88,14 @@ impl<'a> Round<'a> {
             FreeWorkers::new(machine, alive, proposed, memory, demands.iter().map(|(it, _)| *it));
         for (pool, &(demand, lines)) in demands.iter().enumerate() {
             if let Some(lines) = lines.filter(|_| !demand.size.is_one_slot_without_needs()) {
-                workers.add_minimal_job_sizes(pool, lines.skyline(&LineSizes(machine, demand)));
+                workers
+                    .add_minimal_job_sizes(pool, lines.pareto_front(&LineSizes(machine, demand)));
             }
         }
         for &(lane, line) in
             unlisted.iter().flatten().filter(|(it, _)| !it.size.is_one_slot_without_needs())
         {
-            if let Some(pool) = workers.pool_of(Demand::from_lane(machine, lane)) {
+            if let Some(pool) = workers.pool_index_of(Demand::from_lane(machine, lane)) {
                 workers.add_minimal_job_sizes(pool, &minimal_job_sizes(machine, lane, line));
             }
         }
@@ -102,8 +103,8 @@ impl<'a> Round<'a> {
         let fronts = demands.iter().map(|&(demand, lines)| (demand, iter(lines))).collect();
         let (queues, heads) = (BTreeMap::new(), BinaryHeap::new());
         let mut round = Self { machine, alive, proposed, workers, fronts, queues, heads };
-        (0..demands.len()).for_each(|pool| round.push_next_line(pool));
-        round.add_overtaken_jobs();
+        (0..demands.len()).for_each(|pool| round.enqueue_next_ready_line(pool));
+        round.enqueue_overtaken_jobs();
         for lines in unlisted {
             if let Some(&(lane, _)) = lines.first() {
                 let key = (lane.rank, (Recency::Applied(Turn::default()), 0));
@@ -113,9 +114,9 @@ impl<'a> Round<'a> {
         round
     }
 
-    /// See [`FreeWorkers::may_start_any`].
-    pub(super) fn may_start_any(&mut self) -> bool {
-        self.workers.may_start_any()
+    /// See [`FreeWorkers::may_start_any_job`].
+    pub(super) fn may_start_any_job(&mut self) -> bool {
+        self.workers.may_start_any_job()
     }
 
     pub(super) fn into_workers(self) -> FreeWorkers<'a> {
@@ -123,14 +124,14 @@ impl<'a> Round<'a> {
     }
 
     /// Adds a pool's next line to `heads`, skipping sized lines in which no job has a target.
-    fn push_next_line(&mut self, pool: usize) {
+    fn enqueue_next_ready_line(&mut self, pool: usize) {
         let Some((demand, lines)) = self.fronts.get_mut(pool) else { return };
         if !demand.size.is_one_slot_without_needs() {
             if lines.peek().is_none() || !self.workers.may_start_or_reserve(pool) {
                 return;
             }
             let mut has_target = |point: &ResourceVector| {
-                self.workers.find_start_or_reservation(pool, point).is_some()
+                self.workers.find_worker_to_start_on_or_reserve(pool, point).is_some()
             };
             lines.skip_to_matching_vector(&LineSizes(self.machine, *demand), &mut has_target);
         }
@@ -141,13 +142,13 @@ impl<'a> Round<'a> {
     }
 
     /// Adds the jobs that have kept their turns to `heads`.
-    fn add_overtaken_jobs(&mut self) {
+    fn enqueue_overtaken_jobs(&mut self) {
         let machine = self.machine;
-        for kept in self.workers.memory.kept_turns().values() {
+        for kept in self.workers.memory.kept_round_robin_turns().values() {
             let Some((lane, _)) = machine.indexes.lines().get_key_value(&kept.lane) else {
                 continue;
             };
-            if let Some(pool) = self.workers.pool_of(Demand::from_lane(machine, lane)) {
+            if let Some(pool) = self.workers.pool_index_of(Demand::from_lane(machine, lane)) {
                 let key = (lane.rank, (Recency::Applied(kept.queue_turn), 0));
                 self.heads.push(Reverse((key, StartCandidate::Kept(pool, &lane.queue))));
             }
@@ -174,7 +175,7 @@ impl<'a> Round<'a> {
     }
 
     /// Chooses the next job and its worker.
-    pub(super) fn next_choice(&mut self) -> Option<Choice> {
+    pub(super) fn assign_or_reserve_next(&mut self) -> Option<Choice> {
         while let Some(Reverse((key @ (rank, _), head))) = self.heads.pop() {
             match head {
                 // If the pool has no suitable worker, all its lines are dropped from the round.
@@ -182,7 +183,7 @@ impl<'a> Round<'a> {
                     if !self.workers.may_start_or_reserve(pool) => {}
                 StartCandidate::Front(pool, queue) | StartCandidate::Kept(pool, queue) => {
                     if matches!(head, StartCandidate::Front(..)) {
-                        self.push_next_line(pool);
+                        self.enqueue_next_ready_line(pool);
                     }
                     let all = self.machine.indexes.lines();
                     self.open_queue_backlog(queue, key, || {
@@ -193,12 +194,16 @@ impl<'a> Round<'a> {
                 StartCandidate::Open(queue) => {
                     let VisitedQueue { quota, backlogs } = self.queues.get_mut(queue)?;
                     let (_, backlog) = backlogs.iter_mut().find(|(open, _)| *open == rank)?;
-                    let Some(current) = backlog.refresh(quota, &mut self.workers) else { continue };
+                    let Some(current) =
+                        backlog.prune_lines_and_get_sort_key(quota, &mut self.workers)
+                    else {
+                        continue;
+                    };
                     let key = (rank, current);
                     let is_next = self.heads.peek().is_none_or(|Reverse((next, _))| key <= *next);
                     self.heads.push(Reverse((key, head)));
                     if is_next {
-                        return backlog.next_choice(quota, &mut self.workers);
+                        return backlog.assign_or_reserve_next(quota, &mut self.workers);
                     }
                 }
             }
@@ -221,12 +226,12 @@ fn satisfiable_demands<'a>(
             demands.push((Demand { is_suspect, size, class, queue: None }, Some(lines)));
         }
     };
-    let ready = machine.indexes.ready();
-    add(ready.fronts(), false, &PLAIN);
+    let ready = machine.indexes.ready_lines();
+    add(ready.one_slot_non_suspect_fronts(), false, &PLAIN);
     if !ready.sized_or_suspect_fronts().is_empty() {
         let mut rest = ready.sized_or_suspect_fronts().range((false, Size::PLAIN)..);
         while let Some(((is_suspect, size), fronts)) = rest.next() {
-            match skip_unknown_resources(size, names) {
+            match next_size_past_unknown_resource(size, names) {
                 Some(next) => rest = ready.sized_or_suspect_fronts().range((*is_suspect, next)..),
                 None => add(fronts, *is_suspect, size),
             }
@@ -256,13 +261,13 @@ fn queues_selected_by_workers(machine: &Machine) -> Vec<&QueueName> {
 /// Returns the lines that free workers may be able to serve, for the queues that the index of
 /// fronts does not describe: those that are wide, or have workers of their own. The lines are
 /// grouped by queue and priority, and no group is empty.
-fn unindexed_backlogs<'a>(
+fn lines_of_unindexed_queues<'a>(
     machine: &'a Machine,
     names: &BTreeSet<String>,
 ) -> Vec<Vec<(&'a Lane, &'a Line)>> {
-    let (ready, mut backlogs) = (machine.indexes.ready(), Vec::new());
+    let (ready, mut backlogs) = (machine.indexes.ready_lines(), Vec::new());
     for queue in ready
-        .queues_with_many_lines()
+        .open_queues_with_many_lines()
         .keys()
         .chain(queues_selected_by_workers(machine))
         .collect_set()
@@ -275,15 +280,16 @@ fn unindexed_backlogs<'a>(
                         Lane::min_key_for_class(queue.clone(), rank, class.clone())
                     }
                     Bound::Excluded(class) => {
-                        Lane::key_after_class(queue.clone(), rank, class.clone())
+                        Lane::upper_bound_for_class(queue.clone(), rank, class.clone())
                     }
                 };
                 let (lane, _) = ready.lines().range(start..).next()?;
                 (lane.queue == *queue && lane.rank == rank).then_some((&lane.class, lane))
             };
             let classes = assignable_job_classes(&machine.registry, next).into_iter();
-            let lines: Vec<_> =
-                classes.flat_map(|(_, first)| ready.lines_within_resources(first, names)).collect();
+            let lines: Vec<_> = classes
+                .flat_map(|(_, first)| ready.lines_needing_only_resources(first, names))
+                .collect();
             if !lines.is_empty() {
                 backlogs.push(lines);
             }

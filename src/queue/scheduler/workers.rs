@@ -57,18 +57,20 @@ struct Search<'a> {
 }
 
 impl<'a> WorkerPool<'a> {
-    fn has_job_for(&self, candidate: &Candidate<'_>) -> bool {
+    fn has_job_that_fits(&self, candidate: &Candidate<'_>) -> bool {
         match self.demand.size.is_one_slot_without_needs() {
-            true => candidate.room.slots > 0 && candidate.admits(self.demand),
-            false => self.smallest.iter().any(|point| candidate.fits(self.demand, point)),
+            true => {
+                candidate.room.slots > 0 && candidate.can_run_without_second_suspect(self.demand)
+            }
+            false => self.smallest.iter().any(|point| candidate.can_start_job(self.demand, point)),
         }
     }
 
     /// Refreshes ranks until the top worker's rank is current, and returns that rank.
-    fn top_rank(&mut self, candidates: &Candidates<'a>) -> Option<WorkerRank<'a>> {
+    fn refresh_best_rank(&mut self, candidates: &Candidates<'a>) -> Option<WorkerRank<'a>> {
         loop {
             let Reverse(first) = *self.workers.peek()?;
-            let candidate = candidates.get(first.worker).filter(|it| self.has_job_for(it));
+            let candidate = candidates.get(first.worker).filter(|it| self.has_job_that_fits(it));
             let mut top = self.workers.peek_mut()?;
             match candidate {
                 None => _ = PeekMut::pop(top),
@@ -85,9 +87,9 @@ impl<'a> WorkerPool<'a> {
         }
     }
 
-    fn start_search(&mut self, machine: &'a Machine, candidates: &mut Candidates<'a>) {
+    fn start_worker_search(&mut self, machine: &'a Machine, candidates: &mut Candidates<'a>) {
         let hashed: Vec<ResourceVector> =
-            self.smallest.iter().map(|it| to_hashed_vector(self.demand, it)).collect();
+            self.smallest.iter().map(|it| vector_by_resource_name_hash(self.demand, it)).collect();
         let free = machine.registry.free_workers();
         let may_fit = any_job_may_fit(machine, &hashed);
         let few =
@@ -101,13 +103,13 @@ impl<'a> WorkerPool<'a> {
 }
 
 /// Makes the point of a job comparable with the workers' rooms.
-fn to_hashed_vector(demand: Demand<'_>, point: &ResourceVector) -> ResourceVector {
-    ResourceVector::from_hashed_names(point.slots(), point.needs(demand.size))
+fn vector_by_resource_name_hash(demand: Demand<'_>, point: &ResourceVector) -> ResourceVector {
+    ResourceVector::from_hashed_names(point.slots(), point.named_amounts(demand.size))
 }
 
 /// Returns `false` if no free worker has room for any of these sized jobs.
 fn any_job_may_fit(machine: &Machine, hashed: &[ResourceVector]) -> bool {
-    let largest = machine.registry.free_workers().skyline(&FreeCapacities(machine));
+    let largest = machine.registry.free_workers().pareto_front(&FreeCapacities(machine));
     largest.iter().any(|room| hashed.iter().any(|it| it.is_within(room)))
 }
 
@@ -161,14 +163,16 @@ impl<'a> FreeWorkers<'a> {
     }
 
     /// Returns the position of a demand's pool.
-    pub(super) fn pool_of(&self, demand: Demand<'a>) -> Option<usize> {
+    pub(super) fn pool_index_of(&self, demand: Demand<'a>) -> Option<usize> {
         self.pools.binary_search_by(|pool| pool.demand.cmp(&demand)).ok()
     }
 
     /// Announces the skyline of some of a pool's sized jobs. This must precede all searches.
     pub(super) fn add_minimal_job_sizes(&mut self, pool: usize, skyline: &[ResourceVector]) {
         if let Some(pool) = self.pools.get_mut(pool) {
-            skyline.iter().for_each(|point| SkylineKind::Smallest.add(&mut pool.smallest, *point));
+            skyline
+                .iter()
+                .for_each(|point| SkylineKind::Smallest.add_point(&mut pool.smallest, *point));
         }
     }
 
@@ -176,18 +180,20 @@ impl<'a> FreeWorkers<'a> {
     pub(super) fn may_start_or_reserve(&mut self, pool: usize) -> bool {
         let Some(known) = self.pools.get(pool) else { return false };
         if known.demand.size.is_one_slot_without_needs() {
-            return self.least_loaded(pool).is_some();
+            return self.find_least_loaded(pool).is_some();
         }
         known
             .smallest
             .clone()
             .iter()
-            .any(|point| self.find_start_or_reservation(pool, point).is_some())
+            .any(|point| self.find_worker_to_start_on_or_reserve(pool, point).is_some())
     }
 
     /// Returns `false` if no job of any pool fits now, so that jobs could only reserve.
-    pub(super) fn may_start_any(&mut self) -> bool {
-        while self.full_pools < self.pools.len() && self.least_loaded(self.full_pools).is_none() {
+    pub(super) fn may_start_any_job(&mut self) -> bool {
+        while self.full_pools < self.pools.len()
+            && self.find_least_loaded(self.full_pools).is_none()
+        {
             self.full_pools += 1;
         }
         self.full_pools < self.pools.len()
@@ -199,24 +205,24 @@ impl<'a> FreeWorkers<'a> {
     }
 
     /// Returns what a job of a pool can do.
-    pub(super) fn find_start_or_reservation(
+    pub(super) fn find_worker_to_start_on_or_reserve(
         &mut self,
         pool: usize,
         point: &ResourceVector,
     ) -> Option<StartOrReserve<'a>> {
-        if let Some(worker) = self.best_worker(pool, point) {
+        if let Some(worker) = self.least_loaded_fitting_worker(pool, point) {
             return Some(StartOrReserve { worker, is_reserving: false });
         }
-        let worker = self.find_large_enough(pool, point, false)?;
+        let worker = self.find_large_enough_worker(pool, point, false)?;
         (!is_planted(Bug::NoReservation)).then_some(StartOrReserve { worker, is_reserving: true })
     }
 
     /// Returns whether a sized job of a pool would fit on a worker that has nothing else to do.
     pub(super) fn fits_an_idle_worker(&mut self, pool: usize, point: &ResourceVector) -> bool {
-        self.find_large_enough(pool, point, true).is_some()
+        self.find_large_enough_worker(pool, point, true).is_some()
     }
 
-    fn find_large_enough(
+    fn find_large_enough_worker(
         &mut self,
         pool: usize,
         point: &ResourceVector,
@@ -228,13 +234,17 @@ impl<'a> FreeWorkers<'a> {
             return None;
         }
         let models = models.get_or_insert_with(|| EligibleHardware::new(machine, *demand));
-        models.find(&self.candidates, point, any)
+        models.find_large_enough_worker(&self.candidates, point, any)
     }
 
     /// Returns the least loaded worker on which a job of a pool fits now.
-    pub(super) fn best_worker(&mut self, at: usize, point: &ResourceVector) -> Option<&'a Worker> {
+    pub(super) fn least_loaded_fitting_worker(
+        &mut self,
+        at: usize,
+        point: &ResourceVector,
+    ) -> Option<&'a Worker> {
         if !self.has_sizes {
-            let first = self.least_loaded(at)?;
+            let first = self.find_least_loaded(at)?;
             return self.candidates.get(first.worker).map(|it| it.worker);
         }
         let pool = self.pools.get(at)?;
@@ -252,16 +262,16 @@ impl<'a> FreeWorkers<'a> {
     }
 
     /// If workers have returned a job, returns the least loaded other worker on which it fits now.
-    pub(super) fn best_alternative_worker(
+    pub(super) fn best_non_declining_worker(
         &mut self,
         pool: usize,
         job: JobId,
         size: &Size,
     ) -> Option<&'a Worker> {
         let job = self.machine.job(job)?;
-        let returners = self.memory.returns.take(job)?;
+        let returners = self.memory.returns.take_declining_workers(job)?;
         let found = self.find_fitting_worker(pool, &ResourceVector::from_size(size), &returners);
-        self.memory.returns.put(job, returners);
+        self.memory.returns.store_declining_workers(job, returners);
         found
     }
 
@@ -273,22 +283,29 @@ impl<'a> FreeWorkers<'a> {
     ) -> Option<&'a Worker> {
         let (demand, mut skipped, mut found) = (self.pools.get(at)?.demand, Vec::new(), None);
         while found.is_none()
-            && let Some(first) = self.least_loaded(at)
+            && let Some(first) = self.find_least_loaded(at)
         {
             let candidate = self.candidates.get(first.worker)?;
             let worker = candidate.worker;
             if !avoided.is_empty() && avoided.contains(&(worker.incarnation, worker.id.clone())) {
                 skipped.extend(self.pools.get_mut(at)?.workers.pop());
-            } else if !candidate.fits(demand, point) {
+            } else if !candidate.can_start_job(demand, point) {
                 // One small job makes every worker a candidate for the large jobs of its pool.
                 if skipped.is_empty()
-                    && !any_job_may_fit(self.machine, &[to_hashed_vector(demand, point)])
+                    && !any_job_may_fit(
+                        self.machine,
+                        &[vector_by_resource_name_hash(demand, point)],
+                    )
                 {
                     break;
                 }
                 skipped.extend(self.pools.get_mut(at)?.workers.pop());
             } else if self.reservations.may_block_start(candidate, demand, point) {
-                self.reservations.resolve(&mut self.candidates, self.memory, Some(worker));
+                self.reservations.resolve_pending_reservations(
+                    &mut self.candidates,
+                    self.memory,
+                    Some(worker),
+                );
             } else {
                 found = Some(worker);
             }
@@ -298,24 +315,24 @@ impl<'a> FreeWorkers<'a> {
     }
 
     /// Finds the best worker on which any job of a pool fits, and leaves it on top of the heap.
-    fn least_loaded(&mut self, at: usize) -> Option<WorkerRank<'a>> {
+    fn find_least_loaded(&mut self, at: usize) -> Option<WorkerRank<'a>> {
         let machine = self.machine;
         let pool = self.pools.get_mut(at)?;
         let Demand { size, class, queue, .. } = pool.demand;
         if !size.is_one_slot_without_needs() && pool.search.is_none() {
-            pool.start_search(machine, &mut self.candidates);
+            pool.start_worker_search(machine, &mut self.candidates);
         }
         let is_ordinary =
             size.is_one_slot_without_needs() && queue.is_none() && class.tags.is_empty();
         if is_ordinary
             && class.work == Work::Commands
-            && !machine.registry.has_unrestricted_worker()
+            && !machine.registry.has_free_worker_for_any_command()
         {
             return None;
         }
         loop {
             let pool = self.pools.get_mut(at)?;
-            let first = pool.top_rank(&self.candidates);
+            let first = pool.refresh_best_rank(&self.candidates);
             let rest = match &mut pool.search {
                 Some(Search { rest, hashed }) => {
                     let mut may_fit =
@@ -325,7 +342,8 @@ impl<'a> FreeWorkers<'a> {
                 }
                 None => &mut self.rest,
             };
-            let may_be_better = |it: &Place| first.is_none_or(|f| WorkerRank::best_case(it) <= f);
+            let may_be_better =
+                |it: &Place| first.is_none_or(|f| WorkerRank::optimistic_rank(it) <= f);
             let Some((place, _)) = rest.next_if(may_be_better) else { return first };
             let Some(worker) = machine.worker(&place.worker) else { continue };
             if !size.is_one_slot_without_needs() {
@@ -344,7 +362,7 @@ impl<'a> FreeWorkers<'a> {
     pub(super) fn is_reservable(&self, worker: &Worker) -> bool {
         let suits = |pool: &WorkerPool<'_>| {
             !pool.smallest.is_empty() && pool.demand.is_met_by(self.machine, worker) && {
-                let capacity = self.machine.capacity(worker);
+                let capacity = self.machine.total_capacity(worker);
                 pool.smallest.iter().any(|point| capacity.fits_vector(pool.demand.size, point))
             }
         };
@@ -352,23 +370,28 @@ impl<'a> FreeWorkers<'a> {
     }
 
     /// Lets a job reserve workers, after its [`StartOrReserve`] said that it may.
-    pub(super) fn reserve(&mut self, pool: usize, job: JobId, size: Size) {
+    pub(super) fn add_reservation(&mut self, pool: usize, job: JobId, size: Size) {
         if let Some(WorkerPool { demand, models: Some(models), claims, .. }) =
             self.pools.get_mut(pool)
         {
             *claims += 1;
-            models.record_reserved_size(&size);
+            models.claim_hardware_large_enough_for(&size);
             self.reservations.add(job, *demand, size);
         }
     }
 
     /// Returns the reservations so far. A job gets no worker if none has a free slot.
-    pub(super) fn reservations(&mut self) -> &[Reservation] {
-        self.reservations.resolve(&mut self.candidates, self.memory, None)
+    pub(super) fn resolve_reservations(&mut self) -> &[Reservation] {
+        self.reservations.resolve_pending_reservations(&mut self.candidates, self.memory, None)
     }
 
     /// Takes the room for a job of a pool, and returns the number of the proposal.
-    pub(super) fn allocate(&mut self, pool: usize, worker: &Worker, size: &Size) -> Option<u64> {
+    pub(super) fn allocate_capacity(
+        &mut self,
+        pool: usize,
+        worker: &Worker,
+        size: &Size,
+    ) -> Option<u64> {
         let demand = self.pools.get(pool)?.demand;
         self.last += 1;
         self.candidates.get_mut(&worker.id)?.allocate_capacity(demand, size, self.last);

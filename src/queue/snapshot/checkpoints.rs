@@ -1,6 +1,8 @@
 //! Writes and restores the snapshot records of checkpoints.
 
-use crate::jobs::checkpoints::limits::{job_totals_limit_error, name_error, oversized_value_error};
+use crate::jobs::checkpoints::limits::{
+    checkpoint_quota_error, invalid_name_error, oversized_value_error,
+};
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -15,7 +17,7 @@ impl Machine {
     }
 
     /// Iterates over the records of all checkpoints, by job and name.
-    pub(super) fn checkpoint_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
+    pub(super) fn encode_checkpoint_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
         let jobs = self.jobs_with_checkpoints();
         let jobs = jobs.filter_map(|job| Some((job.id, job.checkpoint_records()?)));
         let mut all = jobs.flat_map(|(id, all)| all.records().map(move |record| (id, record)));
@@ -41,11 +43,11 @@ impl Machine {
             let (count, bytes) =
                 job.checkpoint_records().map_or((0, 0), Checkpoints::count_and_value_bytes);
             job.checkpoint(&saved.name).is_none()
-                && job_totals_limit_error(&saved.name, count + 1, bytes + saved.value.len())
+                && checkpoint_quota_error(&saved.name, count + 1, bytes + saved.value.len())
                     .is_none()
         };
         let is_valid = self.level >= Level::RESILIENCE
-            && name_error(&saved.name).is_none()
+            && invalid_name_error(&saved.name).is_none()
             && oversized_value_error(saved.kind.as_str(), &saved.name, saved.value.len()).is_none()
             && is_issued_fence(self, saved.fence)
             && self.jobs.get(&id).is_some_and(|job| has_room(job));

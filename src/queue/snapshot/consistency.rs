@@ -27,13 +27,13 @@ impl Machine {
     /// Recomputes the digest, including the hashes of bodies and outputs. Reads the entire state.
     #[must_use]
     pub fn recount(&self) -> Digest {
-        self.rebuilt().digest()
+        self.copy_with_rebuilt_indexes().digest()
     }
 
     /// Panics if any invariant is broken. This rebuilds the whole state, so it is for tests and
     /// diagnosis.
     pub fn assert_consistent(&self) {
-        let rebuilt = self.rebuilt();
+        let rebuilt = self.copy_with_rebuilt_indexes();
         assert!(rebuilt.jobs == self.jobs, "a body does not match its stored hash");
         assert_eq!(rebuilt.indexes, self.indexes, "the indexes do not match the jobs");
         assert_eq!(rebuilt.registry, self.registry, "the registry does not match its workers");
@@ -52,9 +52,13 @@ impl Machine {
         assert_eq!(rebuilt.leases, self.leases, "the index of leases is inconsistent");
         assert_eq!(self.check_leases(), Ok(()));
         assert_eq!(rebuilt.allocations, self.allocations, "the sums of grants are inconsistent");
-        assert!(self.allocations.grants().all(|grant| self.has_attempt_for(grant)));
-        assert!(self.allocations.offers().all(|(worker, _)| self.supports_leases(worker)));
-        self.assert_no_endless_waits();
+        assert!(self.allocations.grants().all(|grant| self.grant_has_active_attempt(grant)));
+        assert!(
+            self.allocations
+                .all_declared_resources()
+                .all(|(worker, _)| self.worker_supports_leases(worker))
+        );
+        self.assert_waits_and_batches_valid();
         assert_eq!(rebuilt.crons, self.crons, "the cron index is inconsistent");
         assert_eq!(rebuilt.digest(), self.digest());
         for job in self.jobs.values() {
@@ -78,7 +82,10 @@ impl Machine {
                 let run = job.run.as_ref().expect("a running job has an assignment");
                 let worker = self.registry.get(&run.worker).expect("its worker is registered");
                 assert_eq!(worker.state, WorkerState::Live);
-                assert!(worker.incarnation == run.incarnation || self.supports_leases(&worker.id));
+                assert!(
+                    worker.incarnation == run.incarnation
+                        || self.worker_supports_leases(&worker.id)
+                );
                 assert_eq!(worker.running.get(&run.fence), Some(&job.id));
             }
         }
@@ -92,7 +99,7 @@ impl Machine {
     }
 
     /// Checks that no job would wait forever, and that batch counts are correct.
-    fn assert_no_endless_waits(&self) {
+    fn assert_waits_and_batches_valid(&self) {
         for (id, place, waiting) in self.dependencies.edges() {
             let is_open = self.is_awaitable_prerequisite(id, place);
             let hears = |due: &Due| match due {
@@ -112,7 +119,7 @@ impl Machine {
         }
         for job in self.jobs.values() {
             assert_eq!(job.members().is_some(), job.options().hold, "job {}", job.id);
-            let Some(members) = job.members().filter(|_| job.is_counting_members()) else {
+            let Some(members) = job.members().filter(|_| job.is_callback_counting_members()) else {
                 continue;
             };
             let counted = open.get(&job.id).copied().unwrap_or_default();
@@ -127,7 +134,7 @@ impl Machine {
     }
 
     /// Rebuilds the state from its jobs, workers and ids.
-    fn rebuilt(&self) -> Self {
+    fn copy_with_rebuilt_indexes(&self) -> Self {
         let mut rebuilt = Self {
             jobs: Ordered::new(),
             indexes: Indexes::default(),
@@ -144,16 +151,16 @@ impl Machine {
             crons: Crons::default(),
             ..self.clone()
         };
-        self.leases.records().for_each(|record| rebuilt.leases.restore(record));
+        self.leases.snapshot_records().for_each(|record| rebuilt.leases.restore_record(record));
         self.resource_records().for_each(|record| rebuilt.apply_resource_record(record));
         for (order, due) in self.dependencies.due() {
             rebuilt.dependencies.enqueue_notification(order, *due);
         }
         for attempt in self.stopping.iter() {
-            rebuilt.add_stopping(attempt.clone());
+            rebuilt.add_stopping_attempt(attempt.clone());
         }
         for worker in self.draining.iter() {
-            rebuilt.draining.set(worker, true);
+            rebuilt.draining.set_draining(worker, true);
         }
         for (place, lock) in self.uniques.timed() {
             rebuilt.uniques.lock(place.clone(), *lock);
@@ -176,15 +183,18 @@ impl Machine {
             if let Some(ending) = job.ending.as_mut().map(Arc::make_mut) {
                 ending.content = job::ending_content(&ending.printed, ending.error.as_deref());
             }
-            rebuilt.insert(job);
+            rebuilt.insert_job(job);
         }
-        assert_eq!(rebuilt.restore_exceptions(self.exception_records().collect()), Ok(()));
+        assert_eq!(
+            rebuilt.restore_group_exceptions(self.group_exception_records().collect()),
+            Ok(())
+        );
         self.group_records().for_each(|group| rebuilt.restore_group(&group));
         for (queue, last) in self.indexes.groups().rule_update_cursors() {
             rebuilt.indexes.set_group_rule_update_cursor(queue, last.clone());
         }
-        rebuilt.indexes.restore_start_count(self.indexes.ready().total_start_count());
-        self.turn_records().for_each(|turn| rebuilt.restore_turn(turn));
+        rebuilt.indexes.restore_round_robin_counter(self.indexes.ready_lines().total_start_count());
+        self.round_robin_records().for_each(|turn| rebuilt.restore_round_robin_turn(turn));
         for (id, forgotten) in self.forgotten.iter() {
             rebuilt.forgotten.keep(id, forgotten);
         }

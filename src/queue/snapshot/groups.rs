@@ -73,10 +73,11 @@ impl Machine {
     }
 
     /// Returns the turns that are not 0. A restore starts every turn at 0.
-    pub(super) fn turn_records(&self) -> impl Iterator<Item = TurnRecord> {
+    pub(super) fn round_robin_records(&self) -> impl Iterator<Item = TurnRecord> {
         let of_queues = self.indexes.lines().iter();
-        let of_queues = of_queues
-            .map(|(lane, line)| TurnRecord::new(lane, None, line.turn(), line.ungrouped_turn()));
+        let of_queues = of_queues.map(|(lane, line)| {
+            TurnRecord::new(lane, None, line.round_robin_turn(), line.ungrouped_turn())
+        });
         let of_groups = self.indexes.groups().iter().flat_map(|(_, name, group)| {
             let lines = group.lines().iter();
             lines.map(move |line| {
@@ -86,8 +87,8 @@ impl Machine {
         of_queues.chain(of_groups).filter(|it| it.turn.max(it.ungrouped_turn) > Turn::default())
     }
 
-    pub(super) fn exception_records(&self) -> impl Iterator<Item = ExceptionRecord> {
-        self.indexes.exceptions().iter().flat_map(|(queue, it)| {
+    pub(super) fn group_exception_records(&self) -> impl Iterator<Item = ExceptionRecord> {
+        self.indexes.group_exceptions().iter().flat_map(|(queue, it)| {
             let limit = it.overrides_limit.then_some(ExceptionChange::Limit(it.limit));
             let rate = it.overrides_rate.then_some(ExceptionChange::Rate(it.rate));
             limit.into_iter().chain(rate).map(move |rule| (queue.clone(), it.group.clone(), rule))
@@ -95,7 +96,7 @@ impl Machine {
     }
 
     /// Leaves the groups unchanged, because their own records have their rules.
-    pub(super) fn restore_exceptions(
+    pub(super) fn restore_group_exceptions(
         &mut self,
         records: Vec<ExceptionRecord>,
     ) -> Result<(), ImageError> {
@@ -104,7 +105,7 @@ impl Machine {
                 return Err(inconsistency_error("exceptions need a higher feature level"));
             }
             self.indexes
-                .change_exception(&queue, &group, rule)
+                .change_group_exception(&queue, &group, rule)
                 .map_err(|it| inconsistency_error(&it))
         })
     }
@@ -114,7 +115,7 @@ impl Machine {
         self.indexes.restore_group(&queue, &record.name, record.state);
     }
 
-    pub(super) fn restore_turn(&mut self, record: TurnRecord) {
+    pub(super) fn restore_round_robin_turn(&mut self, record: TurnRecord) {
         let TurnRecord { queue, rank, is_payload, tags, group, turn, ungrouped_turn, shape } =
             record;
         let (is_suspect, size) = shape;
@@ -122,7 +123,7 @@ impl Machine {
         let lane = Lane { queue, rank, class: Class { work, tags }, is_suspect, size };
         match group {
             Some(name) => self.indexes.restore_group_turn(&lane, &name, turn),
-            None => self.indexes.restore_turns(&lane, (turn, ungrouped_turn)),
+            None => self.indexes.restore_round_robin_turns(&lane, (turn, ungrouped_turn)),
         }
     }
 }

@@ -22,7 +22,9 @@ use crate::jobs::command::Limits;
 use crate::jobs::cron::{LostSlots, NewCron};
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::Serves;
-use crate::jobs::options::{Options, Tags, deserialize_strict_options, deserialize_strict_value};
+use crate::jobs::options::{
+    Options, Tags, deserialize_strict_options, deserialize_strict_without_arc,
+};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
 use crate::jobs::resources::AttemptUsage;
@@ -49,11 +51,11 @@ use crate::types::{
 /// The image version of the first level. Each later level adds one.
 pub const IMAGE_VERSION: u32 = 5;
 
-pub(in crate::queue) fn version_of(level: Level) -> u32 {
+pub(in crate::queue) fn image_version_for_level(level: Level) -> u32 {
     IMAGE_VERSION.saturating_add(level.0).saturating_sub(Level::FIRST.0)
 }
 
-pub(in crate::queue) fn level_of(version: u32) -> Result<Level, ImageError> {
+pub(in crate::queue) fn level_for_image_version(version: u32) -> Result<Level, ImageError> {
     let above = version.checked_sub(IMAGE_VERSION).ok_or(ImageError::Version(version))?;
     let level = Level(above.saturating_add(Level::FIRST.0));
     if level > Level::NEWEST { Err(ImageError::Newer(level)) } else { Ok(level) }
@@ -247,7 +249,7 @@ pub(in crate::queue) struct JobRecord<'a> {
 
 #[derive(Serialize, Deserialize)]
 pub(in crate::queue) struct ExtraRecord<'a> {
-    #[serde(deserialize_with = "deserialize_strict_value")]
+    #[serde(deserialize_with = "deserialize_strict_without_arc")]
     pub(in crate::queue) options: Option<Options>,
     pub(in crate::queue) held_ms: Option<Millis>,
     pub(in crate::queue) expires_ms: Option<Millis>,
@@ -270,7 +272,7 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "deserialize_some_list"
+        deserialize_with = "deserialize_list_as_some"
     )]
     pub(in crate::queue) usage: Option<Vec<AttemptUsage>>,
     /// From [`Level::PLACEMENT`] on. The field is omitted if it is unset and no later field is set.
@@ -295,7 +297,7 @@ fn deserialize_some_options<'de, D: Deserializer<'de>>(
     deserialize_strict_options(deserializer).map(Some)
 }
 
-fn deserialize_some_list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+fn deserialize_list_as_some<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<T>>, D::Error> {
     list(deserializer).map(Some)
@@ -433,7 +435,8 @@ impl Machine {
         let mut crons = self.crons.after(None).peekable();
         let mut workers = self.registry.iter().peekable();
         let shared_envs = self.indexes.shared_envs().iter().map(|it| encode_part(SHARED_ENV, it));
-        let mut before_jobs = chunked_parts(LEASES, self.leases.records()).chain(shared_envs);
+        let mut before_jobs =
+            encode_in_chunks(LEASES, self.leases.snapshot_records()).chain(shared_envs);
         let mut jobs = self.jobs.values().peekable();
         let mut forgotten = self.forgotten.iter().peekable();
         let mut uniques = self.uniques.timed().peekable();
@@ -473,7 +476,10 @@ impl Machine {
             }
             if forgotten.peek().is_none() && uniques.peek().is_none() {
                 due.peek()?;
-                let group = due.by_ref().take(GROUP_DUE).map(|(order, due)| due_record(order, due));
+                let group = due
+                    .by_ref()
+                    .take(GROUP_DUE)
+                    .map(|(order, due)| notification_record(order, due));
                 return Some(encode_part(DUE, &group.collect::<Vec<_>>()));
             }
             if forgotten.peek().is_none() {
@@ -496,27 +502,33 @@ impl Machine {
             .chain(
                 encode_token_records(&keys).into_iter().map(|record| Ok(Part::from_record(record))),
             )
-            .chain(chunked_parts(STOPPING, self.stopping.iter()))
-            .chain(chunked_parts(DRAINING, self.draining.iter()))
-            .chain(self.output_parts())
-            .chain(chunked_parts(RETAINED, self.indexes.results().retained()))
-            .chain(self.checkpoint_parts())
-            .chain(self.signal_parts())
-            .chain(self.group_parts())
-            .chain(chunked_parts(BULK, self.bulk.records()))
+            .chain(encode_in_chunks(STOPPING, self.stopping.iter()))
+            .chain(encode_in_chunks(DRAINING, self.draining.iter()))
+            .chain(self.encode_output_parts())
+            .chain(encode_in_chunks(
+                RETAINED,
+                self.indexes.retained_results().dependent_input_pairs(),
+            ))
+            .chain(self.encode_checkpoint_parts())
+            .chain(self.encode_signal_parts())
+            .chain(self.encode_group_parts())
+            .chain(encode_in_chunks(BULK, self.bulk.snapshot_records()))
             .chain(
                 (self.calendar != Calendar::default())
                     .then(|| encode_part(CALENDAR, &self.calendar)),
             )
-            .chain(parts_in_chunks_of(RESOURCES, GROUP_WORKERS, self.resource_records()))
-            .chain(keys.has_recorded_owners().then(|| encode_part(OWNERS, &keys.records_owners())))
-            .chain(chunked_parts(EXCEPTIONS, self.exception_records()))
+            .chain(encode_in_chunks_of(RESOURCES, GROUP_WORKERS, self.resource_records()))
+            .chain(
+                keys.was_owner_recording_ever_set()
+                    .then(|| encode_part(OWNERS, &keys.is_recording_owners())),
+            )
+            .chain(encode_in_chunks(EXCEPTIONS, self.group_exception_records()))
             .chain(std::iter::once_with(move || encode_part(TRAILER, &trailer)))
     }
 
     fn image_header(&self) -> Header {
         Header {
-            version: version_of(self.level),
+            version: image_version_for_level(self.level),
             applied: self.applied,
             now: self.now,
             limits: self.limits,
@@ -529,24 +541,24 @@ impl Machine {
         }
     }
 
-    fn group_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> {
-        let starts = self.indexes.ready().total_start_count();
-        chunked_parts(GROUPS, self.group_records())
-            .chain(chunked_parts(SWEEPS, self.indexes.groups().rule_update_cursors().iter()))
+    fn encode_group_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> {
+        let starts = self.indexes.ready_lines().total_start_count();
+        encode_in_chunks(GROUPS, self.group_records())
+            .chain(encode_in_chunks(SWEEPS, self.indexes.groups().rule_update_cursors().iter()))
             .chain((starts > 0).then(|| encode_part(STARTS, &starts)))
-            .chain(chunked_parts(TURNS, self.turn_records()))
+            .chain(encode_in_chunks(TURNS, self.round_robin_records()))
     }
 }
 
 /// Writes small items in records of [`GROUP_ATTEMPTS`].
-fn chunked_parts<T: Serialize>(
+fn encode_in_chunks<T: Serialize>(
     code: u8,
     items: impl Iterator<Item = T>,
 ) -> impl Iterator<Item = Result<Part, JobId>> {
-    parts_in_chunks_of(code, GROUP_ATTEMPTS, items)
+    encode_in_chunks_of(code, GROUP_ATTEMPTS, items)
 }
 
-fn parts_in_chunks_of<T: Serialize>(
+fn encode_in_chunks_of<T: Serialize>(
     code: u8,
     count: usize,
     mut items: impl Iterator<Item = T>,
@@ -617,7 +629,7 @@ fn body_offsets(record: &[u8]) -> Result<Vec<usize>, PackError> {
     Ok(bodies)
 }
 
-fn due_record(order: u64, due: &Due) -> DueRecord {
+fn notification_record(order: u64, due: &Due) -> DueRecord {
     match *due {
         Due::Ended { job, status, below } => {
             DueRecord { order, job, status: Some(job::status_code(status)), below }
@@ -639,7 +651,7 @@ fn cron_record(cron: &Cron) -> CronRecord {
         fired: cron.fired,
         skipped: cron.skipped,
         made_up: cron.made_up,
-        additions: cron.extension_fields(),
+        additions: cron.lost_slots_and_source_if_set(),
     }
 }
 
@@ -690,7 +702,7 @@ fn job_record<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
             .extra
             .as_deref()
             .filter(|extra| needs_extra_record(extra))
-            .map(|extra| Box::new(extra_record(extra))),
+            .map(|extra| Box::new(job_extra_to_record(extra))),
     }
 }
 
@@ -707,7 +719,7 @@ fn needs_extra_record(extra: &Extra) -> bool {
         .is_empty()
 }
 
-fn extra_record(extra: &Extra) -> ExtraRecord<'_> {
+fn job_extra_to_record(extra: &Extra) -> ExtraRecord<'_> {
     let past = extra.past.iter().map(|past| PastRecord {
         attempt: past.attempt,
         worker: past.worker.as_ref().map(WorkerId::as_str),

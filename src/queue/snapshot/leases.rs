@@ -24,7 +24,7 @@ impl Machine {
         if !is_valid || self.level < Level::RESILIENCE {
             return Err(inconsistency_error("a lease is invalid"));
         }
-        self.leases.restore(record);
+        self.leases.restore_record(record);
         Ok(())
     }
 
@@ -38,7 +38,7 @@ impl Machine {
             running.or(stopping) == Some((lease.fence, &lease.worker))
                 && (lease.detachment.is_some()
                     || running.is_none()
-                    || self.supports_leases(&lease.worker))
+                    || self.worker_supports_leases(&lease.worker))
         };
         match self.leases.iter().find(|lease| !is_valid(lease)) {
             Some(lease) => {

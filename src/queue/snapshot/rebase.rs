@@ -80,7 +80,7 @@ impl Machine {
     /// jobs, except those with long leases. The log clock is set, and the index jumps forward.
     pub fn rebase(mut self, how: Rebase) -> Result<(Self, Rebased), RebaseError> {
         let start = self.rebased_start_index(how)?;
-        let how = Rebase { now: self.calendar.to_log(how.now), ..how };
+        let how = Rebase { now: self.calendar.to_log_time(how.now), ..how };
         let interrupted = self.counts().running;
         self.detach_leased_for_restore();
         self.fail_at_most_once_jobs(how.now);
@@ -88,10 +88,10 @@ impl Machine {
         let live: Vec<_> = live.map(|worker| (worker.id.clone(), worker.incarnation)).collect();
         for (worker, incarnation) in live {
             let release = Release { worker, incarnation, jobs: Vec::new(), leaving: true };
-            self.apply_next(how.now, Command::ReleaseJob(release));
+            self.apply_as_next_entry(how.now, Command::ReleaseJob(release));
         }
-        let paused = if how.pause { self.pause_all(how.now)? } else { Vec::new() };
-        self.apply_next(how.now, Command::Tick);
+        let paused = if how.pause { self.pause_all_queues(how.now)? } else { Vec::new() };
+        self.apply_as_next_entry(how.now, Command::Tick);
         self.applied = self.applied.max(start);
         self.digests.clear();
         let fence_floor = Fence::new(self.applied, 0);
@@ -132,14 +132,14 @@ impl Machine {
         if start > START_INDEX_MAX { Err(RebaseError::TooHigh) } else { Ok(Index(start)) }
     }
 
-    fn pause_all(&mut self, now: Millis) -> Result<Vec<QueueName>, RebaseError> {
+    fn pause_all_queues(&mut self, now: Millis) -> Result<Vec<QueueName>, RebaseError> {
         let of_crons = self.crons.after(None).map(|cron| &cron.new.queue);
         let all = self.queues().map(|(name, _)| name).chain(of_crons);
         let open = all.filter(|name| self.rules(name).is_none_or(|it| it.paused_ms.is_none()));
         let open = open.cloned().collect_set();
         for name in &open {
-            let outcome =
-                self.apply_next(now, Command::ChangeQueue(name.clone(), QueueChange::Pause));
+            let outcome = self
+                .apply_as_next_entry(now, Command::ChangeQueue(name.clone(), QueueChange::Pause));
             if outcome == Outcome::QueueChanged(QueueOutcome::Exhausted) {
                 return Err(RebaseError::TooManyQueues);
             }
@@ -147,7 +147,7 @@ impl Machine {
         Ok(open.into_iter().collect())
     }
 
-    fn apply_next(&mut self, now: Millis, command: Command) -> Outcome {
+    fn apply_as_next_entry(&mut self, now: Millis, command: Command) -> Outcome {
         self.apply(self.applied.next(), &Stamped { now, command }).outcome
     }
 }

@@ -9,9 +9,9 @@ use crate::types::Level;
 
 impl Machine {
     pub(super) fn resource_records(&self) -> impl Iterator<Item = ResourceRecord> {
-        let offers = self.allocations.offers();
+        let offers = self.allocations.all_declared_resources();
         let offers = offers.map(|(it, offer)| ResourceRecord::Offer(it.clone(), offer.clone()));
-        let selections = self.registry.selections();
+        let selections = self.registry.job_filters_by_worker();
         let selections =
             selections.map(|(id, it)| ResourceRecord::Selection(id.clone(), it.clone()));
         offers
@@ -26,7 +26,7 @@ impl Machine {
             }
             ResourceRecord::Grant(grant) => self.allocations.put(grant),
             ResourceRecord::Selection(worker, selection) => {
-                self.registry.set_selection(&worker, selection)
+                self.registry.set_job_selection(&worker, selection)
             }
         }
     }
@@ -34,7 +34,7 @@ impl Machine {
     pub(super) fn restore_resources(&mut self, record: ResourceRecord) -> Result<(), ImageError> {
         let is_valid = match &record {
             ResourceRecord::Offer(worker, offer) => {
-                self.supports_leases(worker)
+                self.worker_supports_leases(worker)
                     && !offer.is_empty()
                     && offer.validation_error().is_none()
             }
@@ -42,12 +42,12 @@ impl Machine {
                 grant.extra_slots < WORKER_SLOTS_MAX
                     && (grant.extra_slots > 0 || !grant.resources.is_empty())
                     && grant.resources.validation_error().is_none()
-                    && self.has_attempt_for(grant)
-                    && self.allocations.can_add(grant)
+                    && self.grant_has_active_attempt(grant)
+                    && self.allocations.can_add_without_overflow(grant)
             }
             ResourceRecord::Selection(worker, selection) => {
                 self.level >= Level::PLACEMENT
-                    && self.supports_leases(worker)
+                    && self.worker_supports_leases(worker)
                     && self.worker(worker).is_some_and(|it| it.serves == Serves::Commands)
                     && !selection.is_empty()
                     && selection.validation_error().is_none()
@@ -61,7 +61,7 @@ impl Machine {
     }
 
     /// Returns whether a grant belongs to a running or stopping attempt.
-    pub(super) fn has_attempt_for(&self, grant: &Grant) -> bool {
+    pub(super) fn grant_has_active_attempt(&self, grant: &Grant) -> bool {
         let job = self.jobs.get(&grant.job).filter(|job| job.status == Status::Running);
         let running = job.and_then(|job| job.run.as_ref()).map(|it| (it.fence, &it.worker));
         let stopping = self.stopping.get(grant.job).map(|it| (it.fence, &it.worker));

@@ -36,10 +36,10 @@ use crate::queue::snapshot::image::{
     EXCEPTIONS, FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord,
     KEYS, LEASES, OUTPUTS, OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED,
     SHARED_ENV, SIGNALS, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn,
-    WORKERS, WorkerRecord, level_of,
+    WORKERS, WorkerRecord, level_for_image_version,
 };
 use crate::queue::snapshot::restore_job::{
-    SharedNames, check_consistent, decode_ending, inconsistency_error, is_issued_fence,
+    SharedNames, check_job_consistent, decode_ending, inconsistency_error, is_issued_fence,
 };
 use crate::queue::snapshot::results::OutputRecord;
 use crate::queue::tokens::{Keys, REVOKED_MAX, Revocations, Token};
@@ -124,87 +124,92 @@ impl Restore {
     fn restore_record(&mut self, code: u8, file: &Placed<'_>) -> Result<(), ImageError> {
         let record = file.bytes;
         match code {
-            HEADER => self.restore_header(decode(record)?),
+            HEADER => self.restore_header(decode_record_argument(record)?),
             QUEUES => {
                 // Without the box, a full record would exceed the decoder's memory allowance.
-                let List::<(QueueName, Box<Rules>)>(group) = decode(record)?;
+                let List::<(QueueName, Box<Rules>)>(group) = decode_record_argument(record)?;
                 group.into_iter().try_for_each(|(name, rules)| self.restore_queue(name, *rules))
             }
             CRONS => {
-                let List::<CronRecord>(group) = decode(record)?;
+                let List::<CronRecord>(group) = decode_record_argument(record)?;
                 group.into_iter().try_for_each(|cron| self.restore_cron(cron))
             }
             WORKERS => {
-                let List::<WorkerRecord>(group) = decode(record)?;
+                let List::<WorkerRecord>(group) = decode_record_argument(record)?;
                 group.into_iter().try_for_each(|worker| self.restore_worker(worker))
             }
             JOBS => {
-                let List::<JobRecord<'_>>(group) = decode(record)?;
+                let List::<JobRecord<'_>>(group) = decode_record_argument(record)?;
                 group.into_iter().try_for_each(|job| self.restore_job(&job, file))
             }
             FORGOTTEN => {
-                let List::<ForgottenRecord>(group) = decode(record)?;
+                let List::<ForgottenRecord>(group) = decode_record_argument(record)?;
                 group.into_iter().try_for_each(|it| self.restore_purged_id(&it))
             }
             UNIQUES => {
-                let List::<UniqueIn>(group) = decode(record)?;
+                let List::<UniqueIn>(group) = decode_record_argument(record)?;
                 group.into_iter().try_for_each(|it| self.restore_unique_key(it))
             }
             DUE => {
-                let List::<DueRecord>(group) = decode(record)?;
-                group.into_iter().try_for_each(|it| self.restore_notification(&it))
+                let List::<DueRecord>(group) = decode_record_argument(record)?;
+                group.into_iter().try_for_each(|it| self.restore_dependency_notification(&it))
             }
             KEYS => {
-                let (is_required, List::<Token>(group)) = decode(record)?;
+                let (is_required, List::<Token>(group)) = decode_record_argument(record)?;
                 self.restore_tokens(is_required, group)
             }
             REVOKED => {
-                let (is_complete, List::<TokenId>(ids)) = decode(record)?;
+                let (is_complete, List::<TokenId>(ids)) = decode_record_argument(record)?;
                 self.restore_revocations(is_complete, &ids)
             }
             STOPPING => {
-                let List::<StoppingAttempt>(group) = decode(record)?;
+                let List::<StoppingAttempt>(group) = decode_record_argument(record)?;
                 group.into_iter().try_for_each(|attempt| self.restore_stopping_attempt(attempt))
             }
             DRAINING => {
-                let List::<WorkerId>(group) = decode(record)?;
-                group.iter().try_for_each(|worker| self.restore_draining(worker))
+                let List::<WorkerId>(group) = decode_record_argument(record)?;
+                group.iter().try_for_each(|worker| self.restore_draining_worker(worker))
             }
-            GROUPS | SWEEPS | STARTS | TURNS => self.restore_groups(code, record),
+            GROUPS | SWEEPS | STARTS | TURNS => self.restore_group_or_turn_record(code, record),
             LEASES => {
-                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
+                let (machine, List(records)) =
+                    (require_machine(&mut self.machine)?, decode_record_argument(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_lease(it))
             }
             RESOURCES => {
-                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
+                let (machine, List(records)) =
+                    (require_machine(&mut self.machine)?, decode_record_argument(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_resources(it))
             }
             CHECKPOINTS => {
-                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
+                let (machine, List(records)) =
+                    (require_machine(&mut self.machine)?, decode_record_argument(record)?);
                 records.into_iter().try_for_each(|(id, it)| machine.restore_checkpoint(id, it))
             }
             SIGNALS => {
-                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
+                let (machine, List(records)) =
+                    (require_machine(&mut self.machine)?, decode_record_argument(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_signals(it))
             }
-            SHARED_ENV => self.restore_shared_env(decode(record)?),
-            OWNERS => self.restore_owners(decode(record)?),
-            EXCEPTIONS => {
-                machine_mut(&mut self.machine)?.restore_exceptions(decode::<List<_>>(record)?.0)
-            }
+            SHARED_ENV => self.restore_shared_env(decode_record_argument(record)?),
+            OWNERS => self.restore_owners_setting(decode_record_argument(record)?),
+            EXCEPTIONS => require_machine(&mut self.machine)?
+                .restore_group_exceptions(decode_record_argument::<List<_>>(record)?.0),
             BULK => self.restore_bulk_operations(record),
-            CALENDAR => self.restore_calendar(decode(record)?),
+            CALENDAR => self.restore_calendar(decode_record_argument(record)?),
             OUTPUTS => {
                 let (machine, List::<OutputRecord<'_>>(group)) =
-                    (machine_mut(&mut self.machine)?, decode(record)?);
+                    (require_machine(&mut self.machine)?, decode_record_argument(record)?);
                 group.iter().try_for_each(|it| machine.restore_output(it, file))
             }
             RETAINED => {
                 let (machine, List::<(JobId, JobId)>(group)) =
-                    (machine_mut(&mut self.machine)?, decode(record)?);
-                group.into_iter().try_for_each(|(reader, id)| machine.restore_retained(reader, id))
+                    (require_machine(&mut self.machine)?, decode_record_argument(record)?);
+                group
+                    .into_iter()
+                    .try_for_each(|(reader, id)| machine.restore_retained_job(reader, id))
             }
-            TRAILER => self.restore_trailer(&decode(record)?),
+            TRAILER => self.verify_state_and_store_digest(&decode_record_argument(record)?),
             code => Err(ImageError::Malformed(format!("unknown record kind {code}"))),
         }
     }
@@ -218,7 +223,7 @@ impl Restore {
         // All sums were recomputed from the records.
         let restored = machine.digest();
         if restored == written {
-            machine.precompute_all_skylines();
+            machine.cache_all_minimal_job_sizes();
             Ok(machine)
         } else {
             Err(ImageError::Digest { written, restored })
@@ -226,7 +231,7 @@ impl Restore {
     }
 
     fn restore_header(&mut self, header: Header) -> Result<(), ImageError> {
-        let level = level_of(header.version)?;
+        let level = level_for_image_version(header.version)?;
         // Larger counters could overflow, and no log is that long.
         let far =
             header.applied.0 | header.next_sequence | header.next_ending | header.dead_dropped;
@@ -259,7 +264,7 @@ impl Restore {
     }
 
     fn restore_calendar(&mut self, calendar: Calendar) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         if !calendar.is_valid() || machine.level < Level::RESILIENCE {
             return Err(inconsistency_error("the calendar is invalid"));
         }
@@ -267,17 +272,17 @@ impl Restore {
         Ok(())
     }
 
-    fn restore_owners(&mut self, enabled: bool) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+    fn restore_owners_setting(&mut self, enabled: bool) -> Result<(), ImageError> {
+        let machine = require_machine(&mut self.machine)?;
         if machine.level < Level::OWNERS {
             return Err(inconsistency_error("owners need a higher feature level"));
         }
-        Arc::make_mut(&mut machine.keys).set_owners(enabled);
+        Arc::make_mut(&mut machine.keys).set_owner_recording(enabled);
         Ok(())
     }
 
     fn restore_shared_env(&mut self, set: SharedEnv) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         if machine.level < Level::SHARED_ENV
             || set.id >= machine.next_sequence
             || self.shared_envs.insert(set.id, Arc::new(set)).is_some()
@@ -288,7 +293,7 @@ impl Restore {
     }
 
     fn restore_queue(&mut self, name: QueueName, rules: Rules) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         check_increasing(&mut self.last_rules_queue, name.clone(), "queues by name")?;
         let fits = !rules.is_empty()
             && machine.indexes.ruled() < RULED_QUEUES_MAX
@@ -309,7 +314,7 @@ impl Restore {
     }
 
     fn restore_cron(&mut self, it: CronRecord) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         check_increasing(&mut self.last_cron, it.new.name.clone(), "crons by name")?;
         let error_bytes = it.last_error.as_ref().map_or(0, |error| error.len());
         let (lost, source) = it.additions.unwrap_or_default();
@@ -340,7 +345,7 @@ impl Restore {
     }
 
     fn restore_worker(&mut self, it: WorkerRecord) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         check_increasing(&mut self.last_worker, it.id.clone(), "workers by name")?;
         let state = WorkerState::from_code(it.state)
             .ok_or_else(|| inconsistency_error("a worker has an unknown state"))?;
@@ -372,7 +377,7 @@ impl Restore {
     }
 
     fn restore_job(&mut self, it: &JobRecord<'_>, file: &Placed<'_>) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         check_increasing(&mut self.last_job, it.id, "jobs by id")?;
         let wrong = |what: &str| inconsistency_error(&format!("job {} has {what}", it.id));
         let queue = match &self.last_queue {
@@ -432,7 +437,7 @@ impl Restore {
         if !is_plain && let Some(fault) = fault() {
             return Err(wrong(&fault));
         }
-        check_consistent(machine, &job).map_err(wrong)?;
+        check_job_consistent(machine, &job).map_err(wrong)?;
         if let Some(place) = unique_keys::held_until_end(&job).filter(|_| !job.status.is_final()) {
             let other = match job.constraints().has_released_key {
                 true => machine.uniques.job_that_released_key(&place),
@@ -449,15 +454,15 @@ impl Restore {
         if let Some((callback, place)) = job.batch().filter(|_| !job.status.is_final()) {
             self.members.entry(callback).or_default().push(place);
         }
-        if let Some(members) = job.members().filter(|_| job.is_counting_members()) {
+        if let Some(members) = job.members().filter(|_| job.is_callback_counting_members()) {
             self.callbacks.push((job.id, job.sequence, members.open));
         }
-        machine.insert(job);
+        machine.insert_job(job);
         Ok(())
     }
 
     fn restore_purged_id(&mut self, it: &ForgottenRecord) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         check_increasing(&mut self.last_purged, it.id, "purged ids")?;
         if machine.jobs.contains_key(&it.id) {
             return Err(inconsistency_error(&format!("job {} is both present and purged", it.id)));
@@ -475,7 +480,7 @@ impl Restore {
     }
 
     fn restore_unique_key(&mut self, it: UniqueIn) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         let place = (it.queue, it.key);
         check_increasing(&mut self.last_unique, place.clone(), "unique keys by queue and text")?;
         if it.until.is_none() || machine.uniques.holder(&place, Millis(0)).is_some() {
@@ -485,8 +490,8 @@ impl Restore {
         Ok(())
     }
 
-    fn restore_notification(&mut self, it: &DueRecord) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+    fn restore_dependency_notification(&mut self, it: &DueRecord) -> Result<(), ImageError> {
+        let machine = require_machine(&mut self.machine)?;
         check_increasing(&mut self.last_due, it.order, "notifications")?;
         let due = match it.status.map(job::status_from_code) {
             None => Due::Batch(it.job),
@@ -505,7 +510,7 @@ impl Restore {
     }
 
     fn restore_tokens(&mut self, is_required: bool, group: Vec<Token>) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         let mut tokens: BTreeMap<TokenId, Token> =
             machine.keys.iter().map(|token| (token.new.id, token.clone())).collect();
         for token in group {
@@ -524,7 +529,7 @@ impl Restore {
         is_complete: bool,
         ids: &[TokenId],
     ) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         let keys = &machine.keys;
         if machine.level < Level::ACCESS
             || *keys.revocations() != Revocations::default()
@@ -540,7 +545,7 @@ impl Restore {
     }
 
     fn restore_stopping_attempt(&mut self, attempt: StoppingAttempt) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+        let machine = require_machine(&mut self.machine)?;
         let id = attempt.job;
         if machine.level < Level::ORDERING
             || machine.stopping.get(id).is_some()
@@ -549,61 +554,63 @@ impl Restore {
         {
             return Err(inconsistency_error(&format!("job {id} has an invalid stopping attempt")));
         }
-        machine.add_stopping(attempt);
+        machine.add_stopping_attempt(attempt);
         Ok(())
     }
 
-    fn restore_draining(&mut self, id: &WorkerId) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+    fn restore_draining_worker(&mut self, id: &WorkerId) -> Result<(), ImageError> {
+        let machine = require_machine(&mut self.machine)?;
         let is_live = machine.registry.get(id).is_some_and(|it| it.state == WorkerState::Live);
         if machine.level < Level::ORDERING || !is_live {
             return Err(inconsistency_error(&format!("worker {id} is draining but is not live")));
         }
-        machine.draining.set(id, true);
+        machine.draining.set_draining(id, true);
         Ok(())
     }
 
     /// Restores one of the records in [`crate::queue::snapshot::groups`].
-    fn restore_groups(&mut self, code: u8, record: &[u8]) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+    fn restore_group_or_turn_record(&mut self, code: u8, record: &[u8]) -> Result<(), ImageError> {
+        let machine = require_machine(&mut self.machine)?;
         if machine.level < Level::GROUPS {
             return Err(inconsistency_error("groups and turns need a higher feature level"));
         }
         match code {
             GROUPS => {
-                let List::<GroupRecord>(groups) = decode(record)?;
+                let List::<GroupRecord>(groups) = decode_record_argument(record)?;
                 if !groups.iter().all(|group| group.state.is_valid()) {
                     return Err(inconsistency_error("a group has invalid rules"));
                 }
                 groups.iter().for_each(|group| machine.restore_group(group));
             }
             SWEEPS => {
-                let List::<(QueueName, Option<GroupName>)>(sweeps) = decode(record)?;
+                let List::<(QueueName, Option<GroupName>)>(sweeps) =
+                    decode_record_argument(record)?;
                 sweeps.into_iter().for_each(|(queue, last)| {
                     machine.indexes.set_group_rule_update_cursor(&queue, last)
                 });
             }
-            STARTS => match decode(record)? {
-                starts @ ..=COUNTER_MAX => machine.indexes.restore_start_count(starts),
+            STARTS => match decode_record_argument(record)? {
+                starts @ ..=COUNTER_MAX => machine.indexes.restore_round_robin_counter(starts),
                 _ => return Err(inconsistency_error("a counter is out of bounds")),
             },
             _ => {
-                let List::<TurnRecord>(turns) = decode(record)?;
-                turns.into_iter().for_each(|turn| machine.restore_turn(turn));
+                let List::<TurnRecord>(turns) = decode_record_argument(record)?;
+                turns.into_iter().for_each(|turn| machine.restore_round_robin_turn(turn));
             }
         }
         Ok(())
     }
 
     fn restore_bulk_operations(&mut self, record: &[u8]) -> Result<(), ImageError> {
-        let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
+        let (machine, List(records)) =
+            (require_machine(&mut self.machine)?, decode_record_argument(record)?);
         let is_valid = machine.level >= Level::RESILIENCE
-            && records.into_iter().all(|(id, record)| machine.bulk.restore(id, record));
+            && records.into_iter().all(|(id, record)| machine.bulk.restore_record(id, record));
         if is_valid { Ok(()) } else { Err(inconsistency_error("a bulk operation is invalid")) }
     }
 
     /// Checks that no job would wait forever.
-    fn check_no_endless_waits(&self, machine: &Machine) -> Result<(), ImageError> {
+    fn check_waits_and_batch_counts(&self, machine: &Machine) -> Result<(), ImageError> {
         let mut due = BTreeMap::new();
         for (_, it) in machine.dependencies.due() {
             if let Due::Ended { job, below, .. } = it {
@@ -628,8 +635,8 @@ impl Restore {
         Ok(())
     }
 
-    fn restore_trailer(&mut self, trailer: &Trailer) -> Result<(), ImageError> {
-        let machine = machine_mut(&mut self.machine)?;
+    fn verify_state_and_store_digest(&mut self, trailer: &Trailer) -> Result<(), ImageError> {
+        let machine = require_machine(&mut self.machine)?;
         let restored = (machine.jobs.len() as u64, machine.registry.len(), machine.forgotten.len());
         if restored != (trailer.jobs, trailer.workers, trailer.forgotten) {
             return Err(inconsistency_error("the record counts do not match the trailer"));
@@ -638,7 +645,7 @@ impl Restore {
             return Err(inconsistency_error("the cron count does not match the trailer"));
         }
         if let Some(machine) = &self.machine {
-            self.check_no_endless_waits(machine)?;
+            self.check_waits_and_batch_counts(machine)?;
             machine.check_leases()?;
         }
         self.digest = Some(trailer.digest);
@@ -647,13 +654,13 @@ impl Restore {
 }
 
 /// Decodes the argument of a record whose code is already known.
-fn decode<'de, T: Deserialize<'de>>(record: &'de [u8]) -> Result<T, ImageError> {
+fn decode_record_argument<'de, T: Deserialize<'de>>(record: &'de [u8]) -> Result<T, ImageError> {
     let (_, argument): (u8, T) =
         codec::decode_value(record).map_err(|error| ImageError::Malformed(error.to_string()))?;
     Ok(argument)
 }
 
-fn machine_mut(machine: &mut Option<Machine>) -> Result<&mut Machine, ImageError> {
+fn require_machine(machine: &mut Option<Machine>) -> Result<&mut Machine, ImageError> {
     machine.as_mut().ok_or(ImageError::Order("the header must come first"))
 }
 

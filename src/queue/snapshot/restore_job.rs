@@ -16,7 +16,10 @@ use crate::queue::snapshot::image::{
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, Level, WorkerId};
 
 /// Checks that a job is consistent with the state restored so far.
-pub(in crate::queue) fn check_consistent(machine: &Machine, job: &Job) -> Result<(), &'static str> {
+pub(in crate::queue) fn check_job_consistent(
+    machine: &Machine,
+    job: &Job,
+) -> Result<(), &'static str> {
     if job.attempt == 0 || job.attempts_used() == 0 {
         return Err("no attempt");
     }
@@ -32,7 +35,7 @@ pub(in crate::queue) fn check_consistent(machine: &Machine, job: &Job) -> Result
     if job.members().is_some() != job.options().hold {
         return Err("batch counts without the `hold` option, or `hold` without batch counts");
     }
-    if job.awaits_array_place()
+    if job.is_held_by_array_limit()
         && (job.status != Status::Pending || machine.level < Level::ARRAY_RESULTS)
     {
         return Err("an impossible wait for a place in its array");
@@ -60,7 +63,7 @@ pub(in crate::queue) fn check_consistent(machine: &Machine, job: &Job) -> Result
     }
     let holds = machine.registry.get(&run.worker).is_some_and(|worker| {
         let is_adopted = worker.incarnation != run.incarnation;
-        (!is_adopted || machine.supports_leases(&worker.id))
+        (!is_adopted || machine.worker_supports_leases(&worker.id))
             && worker.has_slot()
             && worker.takes(&job.class())
             && worker.last_assigned >= run.fence

@@ -29,11 +29,12 @@ pub(super) struct OutputRecord<'a> {
 
 impl Machine {
     /// Iterates over the records of the kept outputs. An unreadable output yields its job's id.
-    pub(super) fn output_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
-        let mut outputs = self.indexes.results().outputs().filter_map(|id| {
-            let job = self.jobs.get(&id)?;
-            Some((&**job, job.kept_output()?))
-        });
+    pub(super) fn encode_output_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
+        let mut outputs =
+            self.indexes.retained_results().jobs_with_kept_output().filter_map(|id| {
+                let job = self.jobs.get(&id)?;
+                Some((&**job, job.kept_output()?))
+            });
         std::iter::from_fn(move || {
             let (mut group, mut bytes) = (Vec::new(), 0);
             while bytes < GROUP_BYTES as u64
@@ -70,7 +71,11 @@ impl Machine {
         Ok(())
     }
 
-    pub(super) fn restore_retained(&mut self, reader: JobId, id: JobId) -> Result<(), ImageError> {
+    pub(super) fn restore_retained_job(
+        &mut self,
+        reader: JobId,
+        id: JobId,
+    ) -> Result<(), ImageError> {
         let may_be_retained = |job: &Arc<Job>| {
             let may_be_spare = self.level >= Level::ARRAY_RESULTS && job.batch().is_some();
             job.retaining_dependent_id().is_none()
@@ -82,7 +87,7 @@ impl Machine {
                 "job {id} cannot be retained for job {reader}"
             )));
         }
-        self.set_retained_for(id, Some(reader));
+        self.set_retaining_dependent(id, Some(reader));
         self.indexes.take_touched();
         Ok(())
     }

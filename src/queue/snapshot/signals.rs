@@ -24,7 +24,7 @@ pub(super) struct JobSignalsRecord {
 }
 
 impl Machine {
-    pub(super) fn signal_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
+    pub(super) fn encode_signal_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
         let mut jobs = self.jobs.values().filter_map(|job| Some((job, job.signals()?)));
         std::iter::from_fn(move || {
             let (mut group, mut bytes) = (Vec::new(), 0);
@@ -45,7 +45,7 @@ impl Machine {
             && (1..=WAITS_MAX + EARLY_SIGNALS_MAX).contains(&records.len())
             && records.iter().all(|it| invalid_signal_error(&it.name, it.value_bytes()).is_none())
             && records.iter().map(|it| it.value_bytes()).sum::<usize>() <= JOB_SIGNAL_BYTES_MAX
-            && self.jobs.get(&id).is_some_and(|job| !job.has_signals());
+            && self.jobs.get(&id).is_some_and(|job| !job.has_waits_or_signals());
         if !is_valid {
             return Err(inconsistency_error(&format!("job {id} has invalid signals")));
         }

@@ -111,7 +111,7 @@ fn wrong_boot_clock_purges_nothing_if_corrected_in_time() {
 }
 
 #[test]
-fn count_limit_applies_while_age_limits_are_suspended() {
+fn retention_by_count_applies_while_retention_by_age_is_suspended() {
     let mut rig = with_finished_job();
     rig.apply_after(YEAR, Command::ChangeClock(ClockChange::KeepJobs(HOUR)));
     let rule = QueueChange::Retain(Some(Retain { count: Some(0), ..Retain::default() }));

@@ -62,7 +62,7 @@ fn failure_commands(rig: &Rig) -> Vec<JobView> {
 }
 
 #[test]
-fn failure_command_bypasses_ttl_and_queue_rules_from_level_8() {
+fn on_failure_command_bypasses_ttl_and_queue_rules_from_level_8() {
     let rate = QueueChange::Rate(Some(Rate { count: 1, per_ms: HOUR_MS }));
     for level in [Level::GROUPS, Level::RESILIENCE] {
         for rule in [QueueChange::Limit(Some(1)), rate, QueueChange::Drain] {
@@ -134,7 +134,7 @@ fn cron_is_reported_stalled_once_after_three_rejected_runs_from_level_8() {
 }
 
 #[test]
-fn cron_stalls_after_an_hour_plus_its_delay_unless_paused() {
+fn unpaused_cron_counts_as_stalled_after_an_hour_plus_its_job_delay() {
     let delayed = Options { delay_ms: Some(5_000), ..Options::default() };
     for (options, limit_ms) in
         [(Options::default(), HOUR_MS), (unique_options(), HOUR_MS), (delayed, HOUR_MS + 5_000)]
@@ -173,7 +173,7 @@ fn last_success_survives_an_upgrade_and_a_failure() {
 }
 
 #[test]
-fn full_page_of_short_crons_is_decoded() {
+fn full_page_of_minimal_cron_views_round_trips() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 1);
     let short = rig.machine.crons().after(None).next().unwrap().view(false);

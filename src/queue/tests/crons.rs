@@ -116,7 +116,7 @@ fn repeated_proposals_fire_a_slot_once() {
 }
 
 #[test]
-fn early_or_out_of_order_slot_is_stale() {
+fn cron_run_proposed_early_or_out_of_order_is_ignored() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     rig.now = 10_999;
@@ -155,7 +155,7 @@ fn removed_and_recreated_cron_has_a_new_identity() {
 }
 
 #[test]
-fn slot_is_missed_once_it_is_a_minute_late() {
+fn cron_run_counts_as_missed_once_it_is_a_minute_late() {
     for (late, fires) in [(0, true), (ON_TIME_MS - 1, true), (ON_TIME_MS, false)] {
         let mut rig = Rig::new();
         add(&mut rig, cron("c", Missed::Skip), 11_000);
@@ -167,7 +167,7 @@ fn slot_is_missed_once_it_is_a_minute_late() {
 }
 
 #[test]
-fn missed_slots_follow_the_policy() {
+fn missed_cron_slots_follow_the_skip_once_or_all_policy() {
     // Slots are 10 s apart from 11,000, and there is no leader until 205,000. The 14 slots up to
     // 141,000 are late, and the 6 from 151,000 to 201,000 are on time.
     for (missed, jobs, entries, skipped) in
@@ -192,7 +192,7 @@ fn missed_slots_follow_the_policy() {
 }
 
 #[test]
-fn catch_up_is_bounded() {
+fn catch_up_of_missed_runs_is_bounded() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::All), 11_000);
     rig.now = 11_000 + 10_000 * 2_000_000;
@@ -232,7 +232,7 @@ fn paused_cron_does_not_fire_and_resumes_without_catching_up() {
 }
 
 #[test]
-fn trigger_uses_the_given_job_id() {
+fn manual_cron_trigger_is_idempotent_by_job_id() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     let next_ms = Some(Millis(11_000));
@@ -248,7 +248,7 @@ fn trigger_uses_the_given_job_id() {
 }
 
 #[test]
-fn rejected_slot_records_its_reason() {
+fn rejected_cron_job_sets_the_last_error_of_its_cron() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Drain));
@@ -286,7 +286,7 @@ fn crons_are_bounded_in_number_and_in_bytes() {
 }
 
 #[test]
-fn invalid_cron_is_rejected_deterministically() {
+fn invalid_cron_is_rejected_with_a_reason() {
     let plain = || cron("c", Missed::Skip);
     let options = |options| Options::shared(options);
     for (wrong, why) in [

@@ -34,15 +34,18 @@ fn apply_as(rig: &mut Rig, name: &str, command: Command) -> Outcome {
 }
 
 #[test]
-fn switch_survives_token_changes_and_snapshots() {
+fn owner_tracking_setting_survives_token_changes_and_snapshots() {
     let mut rig = shared_cluster();
-    assert!(rig.machine.keys().records_owners());
+    assert!(rig.machine.keys().is_recording_owners());
     rig.apply(Command::SetOwners(false));
-    assert!(!rig.machine.keys().records_owners() && rig.machine.keys().has_recorded_owners());
+    assert!(
+        !rig.machine.keys().is_recording_owners()
+            && rig.machine.keys().was_owner_recording_ever_set()
+    );
 }
 
 #[test]
-fn cancel_skips_other_owners_jobs_even_with_the_switch_off() {
+fn cancel_skips_jobs_of_other_owners_even_with_owner_tracking_off() {
     let mut rig = shared_cluster();
     let plain = Options::default;
     rig.submit_all([owned(1, "bob", plain()), owned(2, "alice", plain()), command(3)]);
@@ -57,7 +60,7 @@ fn cancel_skips_other_owners_jobs_even_with_the_switch_off() {
 }
 
 #[test]
-fn submit_cannot_name_another_owners_id_key_or_batch() {
+fn submit_cannot_use_the_id_key_or_batch_of_another_owner() {
     let plain = Options::default;
     let key = || Options { unique: "key".parse().ok(), ..plain() };
     let until_started = || Options { unique_until: UniqueUntil::Started, ..key() };
@@ -80,7 +83,7 @@ fn submit_cannot_name_another_owners_id_key_or_batch() {
 }
 
 #[test]
-fn owner_is_in_the_digest_but_not_in_the_identity() {
+fn owner_affects_the_state_digest_but_not_submit_idempotency() {
     let [alice, bob] = ["alice", "bob"].map(|name| {
         let mut rig = shared_cluster();
         rig.submit(owned(1, name, Options::default()));

@@ -491,7 +491,7 @@ proptest! {
     }
 
     #[test]
-    fn jobs_of_a_class_are_scheduled_by_priority_and_in_commit_order(ops in ops()) {
+    fn jobs_needing_the_same_workers_start_by_priority_then_commit_order(ops in ops()) {
         let mut machine = Machine::new();
         run(&mut machine, &ops, &mut |_, _, _| {});
         let pairs = schedule(&machine, &|_, _| true, &Proposed::default(), 4096);

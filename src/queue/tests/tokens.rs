@@ -46,7 +46,7 @@ fn add(rig: &mut Rig, new: NewToken) -> KeyOutcome {
 /// A new cluster requires tokens from its first entry. An upgraded cluster stays open until they
 /// are enabled.
 #[test]
-fn bootstrap_requires_tokens_but_upgrade_does_not() {
+fn new_cluster_requires_tokens_but_an_upgraded_one_must_opt_in() {
     let new = Rig::at_level(Level::NEWEST).machine;
     assert!(new.keys().are_required());
     assert_eq!(snapshot_round_trip(&new), new);
@@ -125,7 +125,7 @@ fn entries_and_workers_record_their_token() {
 }
 
 #[test]
-fn revocations_persist_from_the_access_level() {
+fn revoked_token_cannot_be_added_again_at_newer_feature_levels() {
     for (level, added_again) in
         [(Level::MEMBERS, KeyOutcome::Changed), (Level::ACCESS, KeyOutcome::Taken)]
     {
@@ -178,7 +178,7 @@ fn command_jobs_need_the_commands_right_from_level_8() {
 }
 
 #[test]
-fn an_update_needs_the_rights_of_a_submit() {
+fn update_requires_the_same_permissions_as_submit() {
     let mut rig = Rig::at_level(Level::PLACEMENT);
     add(&mut rig, NewToken { commands: false, ..numbered_token(1) });
     let command = NewJob { body: Body::Command(vec!["true".into()]), ..payload(3, "mail.a", b"") };

@@ -54,8 +54,11 @@ impl CredentialWatch {
 
     /// Returns the token state and its freshness if either has changed. Call this method after
     /// every turn, before sending the turn's responses.
-    pub(crate) fn poll<W>(&mut self, replica: &Replica<W>) -> Option<(Arc<Keys>, Freshness)> {
-        let mut freshness = self.assess_freshness(replica);
+    pub(crate) fn poll_token_changes<W>(
+        &mut self,
+        replica: &Replica<W>,
+    ) -> Option<(Arc<Keys>, Freshness)> {
+        let mut freshness = self.update_token_state_freshness(replica);
         let applied = replica.machine.keys();
         let is_same_keys = Arc::ptr_eq(&self.applied, applied);
         let mut keys = None;
@@ -80,7 +83,7 @@ impl CredentialWatch {
         Some((keys.unwrap_or_else(|| Arc::clone(applied)), freshness))
     }
 
-    fn assess_freshness<W>(&mut self, replica: &Replica<W>) -> Freshness {
+    fn update_token_state_freshness<W>(&mut self, replica: &Replica<W>) -> Freshness {
         let (raft, now) = (&replica.raft, replica.now);
         let age = |since: Ticks| now.0.saturating_sub(since.0);
         if raft.is_healing() {

@@ -14,7 +14,7 @@ use crate::queue::index::workers::WorkerState;
 use crate::queue::tokens::{Keys, Token};
 use crate::raft::core::Role as RaftRole;
 use crate::replica::core::Replica;
-use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied_error, dependency_rejection};
+use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied_error, job_reference_rejection};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, Index, JobId, Level, NodeId, Term, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal, Request};
@@ -73,7 +73,7 @@ fn name_taken_error(worker: &WorkerId) -> Refusal {
 
 /// Returns a new job's references to other jobs. Each reference comes with the error to report if
 /// the other job is missing.
-fn references(job: &NewJob) -> impl Iterator<Item = (JobId, Untied)> {
+fn referenced_jobs(job: &NewJob) -> impl Iterator<Item = (JobId, Untied)> {
     job.options.iter().flat_map(|options| {
         let after = options.after.as_slice().iter().map(|id| (*id, Untied::NoPrerequisite(*id)));
         after.chain(options.batch.map(|id| (id, Untied::NoBatch(id))))
@@ -81,19 +81,19 @@ fn references(job: &NewJob) -> impl Iterator<Item = (JobId, Untied)> {
 }
 
 /// Returns whether a submit refers to or replaces jobs that `token` may have no access to.
-fn has_restricted_references(keys: &Keys, token: &Token, request: &Request) -> bool {
+fn needs_job_reference_check(keys: &Keys, token: &Token, request: &Request) -> bool {
     let jobs = request.new_jobs();
     let has_key_or_batch = |job: &NewJob| {
         job.options.as_ref().is_some_and(|it| it.unique.is_some() || it.batch.is_some())
     };
-    if keys.has_recorded_owners()
+    if keys.was_owner_recording_ever_set()
         && token.new.role != Role::Admin
-        && (request.submits_command() || jobs.iter().any(has_key_or_batch))
+        && (request.submits_command_job() || jobs.iter().any(has_key_or_batch))
     {
         return true;
     }
     let replaces = |job: &NewJob| job.options.as_ref().is_some_and(|options| options.replace);
-    !token.new.queues.is_empty() && jobs.iter().flat_map(references).next().is_some()
+    !token.new.queues.is_empty() && jobs.iter().flat_map(referenced_jobs).next().is_some()
         || !token.allows_commands() && jobs.iter().any(replaces)
 }
 
@@ -141,7 +141,7 @@ impl<W> Replica<W> {
         };
         let token = caller.or(connection).and_then(|id| self.machine.keys().get(&id));
         let restricted =
-            token.filter(|token| has_restricted_references(self.machine.keys(), token, &request));
+            token.filter(|token| needs_job_reference_check(self.machine.keys(), token, &request));
         let Some(Token { new, .. }) = restricted else {
             self.callers.by = named.map(|by| By { token: caller.filter(|id| id.is_token()), ..by });
             self.handle_request(request, waiter, arrived);
@@ -166,17 +166,21 @@ impl<W> Replica<W> {
         let is_signed = if command.is_submit() {
             self.callers.checks_references && level >= Level::ACCESS
         } else {
-            command.records_author() && self.level_rejection(Level::KEYS).is_none()
+            command.records_author() && self.level_too_low_rejection(Level::KEYS).is_none()
         };
         if is_signed { Command::By(by.clone(), Box::new(command)) } else { command }
     }
 
     /// Remembers a proposed revocation, so that the leader proposes no more writes with that
     /// credential.
-    pub(in crate::replica) fn record_revocation(&mut self, index: Index, command: &Command) {
+    pub(in crate::replica) fn record_pending_revocation(
+        &mut self,
+        index: Index,
+        command: &Command,
+    ) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command revokes access")]
         let id = match command {
-            Command::By(_, command) => return self.record_revocation(index, command),
+            Command::By(_, command) => return self.record_pending_revocation(index, command),
             Command::ChangeKeys(KeyChange::Revoke(id)) => *id,
             Command::ChangeKeys(KeyChange::Required(true)) => TokenId::ANONYMOUS,
             _ => return,
@@ -188,21 +192,23 @@ impl<W> Replica<W> {
 
     /// Rejects a job if it refers to another job outside the queues of the caller's token, or
     /// replaces a command that the token may not change.
-    pub(in crate::replica) fn hidden_reference_error(&self, job: &NewJob) -> Option<Refusal> {
+    pub(in crate::replica) fn forbidden_reference_error(&self, job: &NewJob) -> Option<Refusal> {
         let by = self.callers.by.as_ref().filter(|_| self.callers.checks_references)?;
         let token = self.machine.keys().get(&by.token?)?;
-        if let Some(old) = self.machine.denied_replacement_target(token, job) {
+        if let Some(old) = self.machine.find_forbidden_replace_target(token, job) {
             return Some(command_denied_error(old));
         }
-        references(job)
-            .find(|(id, _)| self.is_hidden(token, *id))
-            .map(|(_, why)| dependency_rejection(why))
+        referenced_jobs(job)
+            .find(|(id, _)| self.is_job_hidden_from(token, *id))
+            .map(|(_, why)| job_reference_rejection(why))
     }
 
     /// Checks the caller again after a read is confirmed. This node may have applied a revocation
     /// while the read was waiting.
     pub(in crate::replica) fn recheck_reader_credential(&self, waiter: &W) -> Result<(), Refusal> {
-        self.callers.credential_of(waiter).map_or(Ok(()), |id| self.check_applied_credential(id))
+        self.callers
+            .credential_of(waiter)
+            .map_or(Ok(()), |id| self.check_credential_in_applied_state(id))
     }
 
     fn authorize(
@@ -241,18 +247,19 @@ impl<W> Replica<W> {
         );
         let changes_jobs = call.needs == Right::Submit && !is_submit;
         let ids = if changes_jobs { request.jobs() } else { Vec::new() };
-        if let Some(id) = ids.iter().find(|id| self.is_hidden(token, **id)) {
+        if let Some(id) = ids.iter().find(|id| self.is_job_hidden_from(token, **id)) {
             return Err(Refusal::not_found(format!(
                 "no job {id} in the queues that this token allows"
             )));
         }
         // A bulk operation rejects only the commands among its jobs.
         if !matches!(request, Request::StageJobs { .. })
-            && let Some(id) = ids.iter().find(|id| self.machine.is_command_denied_to(token, **id))
+            && let Some(id) =
+                ids.iter().find(|id| self.machine.is_command_job_denied_to(token, **id))
         {
             return Err(command_denied_error(*id));
         }
-        self.restrict_to_owner(Owner::Token(id), request)
+        self.restrict_request_to_owner(Owner::Token(id), request)
     }
 
     /// Lets a removed node finish its running commands, and rejects all its other requests.
@@ -271,7 +278,7 @@ impl<W> Replica<W> {
         if let Request::Heartbeat { draining, .. } = &mut request {
             *draining = true;
         }
-        self.restrict_to_owner(Owner::RemovedNode(node), request)
+        self.restrict_request_to_owner(Owner::RemovedNode(node), request)
     }
 
     /// Checks, as leader, that a credential is valid at the end of the log.
@@ -294,7 +301,7 @@ impl<W> Replica<W> {
                 "the leader does not know this token: it is either very new or revoked",
             ));
         }
-        self.check_applied_credential(id)?;
+        self.check_credential_in_applied_state(id)?;
         let is_pending = |(term, index): &(Term, Index)| {
             *term == self.raft.term() && *index > self.machine.applied_index()
         };
@@ -305,7 +312,7 @@ impl<W> Replica<W> {
     }
 
     /// Checks a credential against the applied state.
-    fn check_applied_credential(&self, id: TokenId) -> Result<(), Refusal> {
+    fn check_credential_in_applied_state(&self, id: TokenId) -> Result<(), Refusal> {
         let keys = self.machine.keys();
         let fault = match keys.get(&id) {
             Some(token)
@@ -326,20 +333,24 @@ impl<W> Replica<W> {
         Err(Refusal::new(Code::Unauthenticated, fault))
     }
 
-    fn is_hidden(&self, token: &Token, id: JobId) -> bool {
-        self.machine.job(id).is_some_and(|job| !token.allows(&job.queue))
+    fn is_job_hidden_from(&self, token: &Token, id: JobId) -> bool {
+        self.machine.job(id).is_some_and(|job| !token.allows_queue(&job.queue))
     }
 
     /// Restricts a worker request to the workers and attempts that belong to `owner`.
-    fn restrict_to_owner(&self, owner: Owner, request: Request) -> Result<Request, Refusal> {
+    fn restrict_request_to_owner(
+        &self,
+        owner: Owner,
+        request: Request,
+    ) -> Result<Request, Refusal> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the others name neither")]
         match request {
             Request::RegisterWorker(ref new) | Request::RegisterProcess(ref new, _) => {
                 let known = self.machine.worker(&new.worker);
                 let is_free = known.is_none_or(|it| it.state != WorkerState::Live);
                 // While a name has detached attempts, it stays with the tokens that may run them.
-                let detached = self.machine.leases().detached_from(&new.worker, None).next();
-                if detached.is_some_and(|job| !self.may_run(owner, job)) {
+                let detached = self.machine.leases().jobs_detached_from(&new.worker, None).next();
+                if detached.is_some_and(|job| !self.may_run_job(owner, job)) {
                     Err(name_taken_error(&new.worker))
                 } else if is_free {
                     Ok(request)
@@ -354,58 +365,58 @@ impl<W> Replica<W> {
                 self.check_worker_ownership(owner, &release.worker).map(|()| request)
             }
             Request::UpdateJobStatus(update) => {
-                Ok(Request::UpdateJobStatus(self.clear_foreign_report_fence(owner, update)?))
+                Ok(Request::UpdateJobStatus(self.invalidate_report_if_not_owned(owner, update)?))
             }
             Request::BatchUpdateJobStatus(updates) => {
                 let own = updates
                     .into_iter()
-                    .map(|update| self.clear_foreign_report_fence(owner, update));
+                    .map(|update| self.invalidate_report_if_not_owned(owner, update));
                 Ok(Request::BatchUpdateJobStatus(own.collect::<Result<_, _>>()?))
             }
             Request::ReportAttempts(mut reports) => {
                 for report in &mut reports {
                     let update = &mut report.update;
-                    update.fence = self.clear_fence_if_foreign(owner, update.job, update.fence)?;
+                    update.fence = self.zero_fence_if_not_owned(owner, update.job, update.fence)?;
                 }
                 Ok(Request::ReportAttempts(reports))
             }
             Request::NoteAttempt(mut note) => {
-                note.fence = self.clear_fence_if_foreign(owner, note.job, note.fence)?;
+                note.fence = self.zero_fence_if_not_owned(owner, note.job, note.fence)?;
                 Ok(Request::NoteAttempt(note))
             }
             Request::WriteCheckpoint(mut write) => {
-                write.fence = self.clear_fence_if_foreign(owner, write.job, write.fence)?;
+                write.fence = self.zero_fence_if_not_owned(owner, write.job, write.fence)?;
                 Ok(Request::WriteCheckpoint(write))
             }
             Request::WaitForSignal(mut wait) => {
-                wait.fence = self.clear_fence_if_foreign(owner, wait.job, wait.fence)?;
+                wait.fence = self.zero_fence_if_not_owned(owner, wait.job, wait.fence)?;
                 Ok(Request::WaitForSignal(wait))
             }
             Request::ReadCheckpoints { id, fence: Some(fence), name } => {
-                let fence = Some(self.clear_fence_if_foreign(owner, id, fence)?);
+                let fence = Some(self.zero_fence_if_not_owned(owner, id, fence)?);
                 Ok(Request::ReadCheckpoints { id, fence, name })
             }
             Request::ReportProgress(mut report) => {
-                report.fence = self.clear_fence_if_foreign(owner, report.job, report.fence)?;
+                report.fence = self.zero_fence_if_not_owned(owner, report.job, report.fence)?;
                 Ok(Request::ReportProgress(report))
             }
             Request::ReadInputs(mut read) => {
                 read.fence = read
                     .fence
-                    .map(|it| self.clear_fence_if_foreign(owner, read.id, it))
+                    .map(|it| self.zero_fence_if_not_owned(owner, read.id, it))
                     .transpose()?;
                 Ok(Request::ReadInputs(read))
             }
             Request::ExtendAttempt(mut extension) => {
                 extension.fence =
-                    self.clear_fence_if_foreign(owner, extension.job, extension.fence)?;
+                    self.zero_fence_if_not_owned(owner, extension.job, extension.fence)?;
                 Ok(Request::ExtendAttempt(extension))
             }
             request => Ok(request),
         }
     }
 
-    fn owns(&self, owner: Owner, worker: &WorkerId) -> bool {
+    fn owns_worker(&self, owner: Owner, worker: &WorkerId) -> bool {
         match owner {
             Owner::Token(id) => self.machine.worker(worker).is_some_and(|it| it.owner == Some(id)),
             Owner::RemovedNode(node) => *worker == WorkerId::built_in(node),
@@ -414,32 +425,33 @@ impl<W> Replica<W> {
 
     /// Checks that a worker belongs to the owner. An unknown worker passes the check.
     fn check_worker_ownership(&self, owner: Owner, worker: &WorkerId) -> Result<(), Refusal> {
-        if self.machine.worker(worker).is_none() || self.owns(owner, worker) {
+        if self.machine.worker(worker).is_none() || self.owns_worker(owner, worker) {
             return Ok(());
         }
         Err(name_taken_error(worker))
     }
 
     /// Returns whether the owner's token allows a job's queue and kind.
-    fn may_run(&self, owner: Owner, job: JobId) -> bool {
+    fn may_run_job(&self, owner: Owner, job: JobId) -> bool {
         let Owner::Token(id) = owner else { return true };
         self.machine.keys().get(&id).is_some_and(|token| {
-            !self.is_hidden(token, job) && !self.machine.is_command_denied_to(token, job)
+            !self.is_job_hidden_from(token, job)
+                && !self.machine.is_command_job_denied_to(token, job)
         })
     }
 
     /// Clears a report's fence if the attempt belongs to another owner. The report is then rejected
     /// as stale.
-    fn clear_foreign_report_fence(
+    fn invalidate_report_if_not_owned(
         &self,
         owner: Owner,
         update: StatusUpdate,
     ) -> Result<StatusUpdate, Refusal> {
-        let fence = self.clear_fence_if_foreign(owner, update.job, update.fence)?;
+        let fence = self.zero_fence_if_not_owned(owner, update.job, update.fence)?;
         Ok(StatusUpdate { fence, ..update })
     }
 
-    fn clear_fence_if_foreign(
+    fn zero_fence_if_not_owned(
         &self,
         owner: Owner,
         job: JobId,
@@ -452,16 +464,17 @@ impl<W> Replica<W> {
             ));
         }
         // An attempt may still be stopping after its job was purged.
-        let stopping = self.machine.stopping().get(job).filter(|attempt| attempt.fence == fence);
+        let stopping =
+            self.machine.stopping_attempts().get(job).filter(|attempt| attempt.fence == fence);
         let worker = self.machine.job(job).and_then(|job| job.worker_under(fence));
         let worker = worker.or(stopping.map(|attempt| &attempt.worker));
         let lease = self.machine.leases().get(job).filter(|attempt| attempt.fence == fence);
         let is_own = match (owner, lease.and_then(|attempt| attempt.detachment)) {
             // Another token may have registered the worker's name since.
             (Owner::Token(id), Some(detachment)) => detachment.owner == Some(id),
-            _ => worker.is_some_and(|worker| self.owns(owner, worker)),
+            _ => worker.is_some_and(|worker| self.owns_worker(owner, worker)),
         };
-        match (self.may_run(owner, job), is_own) {
+        match (self.may_run_job(owner, job), is_own) {
             (true, true) => Ok(fence),
             // After a token change, the result of a long job must not be dropped as stale.
             (true, false) if lease.is_some() && matches!(owner, Owner::Token(_)) => Err(

@@ -11,7 +11,7 @@ use crate::wire::message::{Code, Refusal};
 
 impl<W> Replica<W> {
     /// Sets a job's owner, or rejects an owner or group that its submitter may not choose.
-    pub(in crate::replica) fn record_owner(
+    pub(in crate::replica) fn set_or_check_owner(
         &self,
         job: &mut NewJob,
         waiter: &W,
@@ -20,7 +20,7 @@ impl<W> Replica<W> {
         if !matches!(job.body, Body::Command(_)) {
             return Ok(());
         }
-        if !self.machine.keys().records_owners() {
+        if !self.machine.keys().is_recording_owners() {
             let text = "this cluster records no owners: omit the owner, or run `raftq auth owners \
                         on`";
             return options.owner().map_or(Ok(()), |_| Err(Refusal::failed_precondition(text)));

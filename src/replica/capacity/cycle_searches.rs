@@ -30,7 +30,7 @@ pub(in crate::replica) fn batch_needing_cycle_search(job: &NewJob) -> Option<Job
     options.batch.filter(|_| !options.after.is_empty())
 }
 
-pub(in crate::replica) fn cycle_search_rejection(mut batches: Vec<JobId>) -> Refusal {
+pub(in crate::replica) fn too_many_batches_rejection(mut batches: Vec<JobId>) -> Refusal {
     batches.sort_unstable();
     batches.dedup();
     Refusal::invalid(format!(

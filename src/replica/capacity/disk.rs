@@ -41,11 +41,11 @@ const TIGHT_SEGMENTS: u64 = 5;
 const RECLAIM_TICKS: u64 = 2_000 / TICK_MS;
 
 /// Returns the free space below which a node with a queue of this size cannot accept a job.
-pub(crate) fn needed_bytes(total_bytes: u64, queue_bytes: u64) -> u64 {
-    queue_bytes.saturating_add(reserve_bytes(total_bytes, queue_bytes, SEGMENT_BYTES))
+pub(crate) fn min_free_bytes(total_bytes: u64, queue_bytes: u64) -> u64 {
+    queue_bytes.saturating_add(safety_reserve_bytes(total_bytes, queue_bytes, SEGMENT_BYTES))
 }
 
-fn reserve_bytes(total_bytes: u64, queue_bytes: u64, segment_bytes: u64) -> u64 {
+fn safety_reserve_bytes(total_bytes: u64, queue_bytes: u64, segment_bytes: u64) -> u64 {
     (total_bytes / RESERVE_DIVISOR)
         .min(RESERVE_BYTES_MAX)
         .min(queue_bytes.saturating_mul(RESERVE_PER_BYTE))
@@ -82,7 +82,7 @@ pub(in crate::replica) struct Usage {
 
 impl Usage {
     /// Returns the log bytes written since `earlier`.
-    fn written_since(self, earlier: Self) -> u64 {
+    fn log_bytes_since(self, earlier: Self) -> u64 {
         self.log_bytes - earlier.log_bytes
     }
 
@@ -94,23 +94,23 @@ impl Usage {
 
 impl DiskRoom {
     /// Returns how much space is missing if `extra` bytes should remain beyond the reserve.
-    pub(super) fn missing_bytes(&self, extra: u64) -> u64 {
-        self.needed_bytes().saturating_add(extra).saturating_sub(self.free_bytes)
+    pub(super) fn shortfall_bytes(&self, extra: u64) -> u64 {
+        self.snapshot_plus_reserve_bytes().saturating_add(extra).saturating_sub(self.free_bytes)
     }
 
-    pub(in crate::replica) fn needed_bytes(&self) -> u64 {
+    pub(in crate::replica) fn snapshot_plus_reserve_bytes(&self) -> u64 {
         self.snapshot_bytes.saturating_add(self.reserve_bytes)
     }
 
     /// Returns whether there is too little space for more jobs. Purging jobs frees no inodes, so a
     /// lack of them does not count as missing space.
-    pub(in crate::replica) fn is_short(&self) -> bool {
-        self.missing_bytes(0) > 0 || self.lacks_inodes
+    pub(in crate::replica) fn lacks_space_or_inodes(&self) -> bool {
+        self.shortfall_bytes(0) > 0 || self.lacks_inodes
     }
 
     /// Estimates a peer's room, which it reported when the leader's usage was `then`.
     pub(super) fn adjusted_for_usage_change(self, then: Usage, now: Usage) -> Self {
-        let written = now.written_since(then);
+        let written = now.log_bytes_since(then);
         Self {
             free_bytes: self.free_bytes.saturating_sub(written),
             snapshot_bytes: now.adjust_for_queue_growth(then, self.snapshot_bytes),
@@ -154,22 +154,23 @@ impl Default for OwnDisk {
 
 impl OwnDisk {
     /// Estimates the current room. Returns `None` if no limit is known.
-    fn room(&self, usage: Usage) -> Option<DiskRoom> {
+    fn estimate_headroom(&self, usage: Usage) -> Option<DiskRoom> {
         let unlimited =
             DiskSpace { total_bytes: u64::MAX, free_bytes: u64::MAX / 4, half_written_bytes: 0 };
         let (space, sampled) = self.sample.or(self.lacks_inodes.then_some((unlimited, usage)))?;
         let grown = usage.queue_bytes.saturating_sub(sampled.queue_bytes);
-        let free_bytes = space.free_bytes.saturating_sub(usage.written_since(sampled).max(grown));
+        let free_bytes = space.free_bytes.saturating_sub(usage.log_bytes_since(sampled).max(grown));
         let snapshot_bytes = usage.queue_bytes.saturating_sub(space.half_written_bytes);
-        let reserve_bytes = reserve_bytes(space.total_bytes, usage.queue_bytes, self.segment_bytes);
+        let reserve_bytes =
+            safety_reserve_bytes(space.total_bytes, usage.queue_bytes, self.segment_bytes);
         // Below a floor, jobs may use half a segment. They may continue as long as they shrink the
         // queue by what they add to the log, so that a backlog drains on a disk that others filled.
         let allowance = self.segment_bytes / 2;
         let above_floor = free_bytes.saturating_sub(self.segment_bytes);
-        let written = |floor: Option<Usage>| usage.written_since(floor.unwrap_or(usage));
+        let written = |floor: Option<Usage>| usage.log_bytes_since(floor.unwrap_or(usage));
         let for_log = (above_floor + allowance).saturating_sub(written(self.log_floor));
         let (spent, gained) = self.snapshot_floor.map_or((0, 0), |floor| {
-            (usage.written_since(floor) + usage.queue_bytes, floor.queue_bytes)
+            (usage.log_bytes_since(floor) + usage.queue_bytes, floor.queue_bytes)
         });
         let for_both =
             (above_floor.saturating_sub(snapshot_bytes) + allowance + gained).saturating_sub(spent);
@@ -186,7 +187,7 @@ impl OwnDisk {
     }
 
     fn update_low_space_baselines(&mut self, usage: Usage) {
-        let Some(room) = self.room(usage) else { return };
+        let Some(room) = self.estimate_headroom(usage) else { return };
         let floor = |former: Option<Usage>, needed: u64| {
             (room.free_bytes < needed + self.segment_bytes).then(|| former.unwrap_or(usage))
         };
@@ -195,17 +196,17 @@ impl OwnDisk {
     }
 
     /// Returns whether a node has used up so much of its allowance that it should get no entries.
-    pub(in crate::replica) fn is_full(&self, room: &DiskRoom) -> bool {
+    pub(in crate::replica) fn is_too_full_for_entries(&self, room: &DiskRoom) -> bool {
         room.output_bytes < self.segment_bytes / 8
     }
 
     /// Returns how many bytes the queue must lose for a node to be a segment clear of a shortage.
     pub(super) fn queue_bytes_to_free(&self, room: &DiskRoom) -> u64 {
-        room.missing_bytes(self.segment_bytes)
+        room.shortfall_bytes(self.segment_bytes)
     }
 
     fn is_near_shortage(&self, room: &DiskRoom) -> bool {
-        room.missing_bytes(TIGHT_SEGMENTS * self.segment_bytes) > 0
+        room.shortfall_bytes(TIGHT_SEGMENTS * self.segment_bytes) > 0
     }
 }
 
@@ -234,8 +235,8 @@ impl<W> Replica<W> {
     }
 
     /// Returns this node's room, without [`DiskRoom::is_reclaiming`].
-    pub(in crate::replica) fn disk_room(&self) -> Option<DiskRoom> {
-        self.capacity.disk.room(self.disk_usage())
+    pub(in crate::replica) fn own_disk_headroom(&self) -> Option<DiskRoom> {
+        self.capacity.disk.estimate_headroom(self.disk_usage())
     }
 
     /// Returns whether this node expects to gain space without losing any job.
@@ -246,12 +247,13 @@ impl<W> Replica<W> {
 
     #[must_use]
     pub fn is_disk_short(&self) -> bool {
-        self.disk_room().is_some_and(|room| room.is_short())
+        self.own_disk_headroom().is_some_and(|room| room.lacks_space_or_inodes())
     }
 
     /// Returns whether completed jobs would be purged unless this node gains space.
     pub(crate) fn needs_disk_space(&self) -> bool {
-        self.disk_room().is_some_and(|room| self.capacity.disk.queue_bytes_to_free(&room) > 0)
+        self.own_disk_headroom()
+            .is_some_and(|room| self.capacity.disk.queue_bytes_to_free(&room) > 0)
     }
 
     /// Notes the thresholds that this node has crossed.
@@ -259,10 +261,11 @@ impl<W> Replica<W> {
         let usage = self.disk_usage();
         let disk = &mut self.capacity.disk;
         disk.update_low_space_baselines(usage);
-        let is_tight = disk.room(usage).is_some_and(|room| disk.is_near_shortage(&room));
+        let is_tight =
+            disk.estimate_headroom(usage).is_some_and(|room| disk.is_near_shortage(&room));
         if is_tight != disk.reclaimed_at.is_some() {
             disk.reclaimed_at = is_tight.then_some(self.now);
-            self.drop_images_if_disk_tight();
+            self.drop_old_images_if_disk_low();
         }
     }
 
@@ -273,38 +276,38 @@ impl<W> Replica<W> {
             space.half_written_bytes = 0;
         }
         disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
-        self.drop_images_if_disk_tight();
+        self.drop_old_images_if_disk_low();
     }
 
     /// If space is tight, drops the old images of the queue, which keep deleted files open.
-    fn drop_images_if_disk_tight(&mut self) {
+    fn drop_old_images_if_disk_low(&mut self) {
         if self.capacity.disk.reclaimed_at.is_some() {
             self.drop_old_images();
-            self.request_cleanup();
+            self.request_cleanup_if_disk_low();
         }
     }
 
     /// Requests the deletion of spare files if space is tight.
-    pub(in crate::replica) fn request_cleanup(&mut self) {
+    pub(in crate::replica) fn request_cleanup_if_disk_low(&mut self) {
         if self.capacity.disk.reclaimed_at.is_some() {
             let closes_sent_files = self.is_disk_short() || !self.raft.is_sending_snapshot();
-            let up_to = self.releasable_index().min(self.raft.durable_index());
+            let up_to = self.last_deletable_log_index().min(self.raft.durable_index());
             self.capacity.disk.cleanup = Some(Cleanup { up_to, closes_sent_files });
         }
     }
 
     /// Returns a request that the caller must pass to storage, after the turn's output.
-    pub(crate) fn take_cleanup(&mut self) -> Option<Cleanup> {
+    pub(crate) fn take_cleanup_request(&mut self) -> Option<Cleanup> {
         self.capacity.disk.cleanup.take()
     }
 
     /// Returns whether a snapshot of the current queue would fit.
     pub(in crate::replica) fn snapshot_fits_on_disk(&self) -> bool {
-        self.disk_room().is_none_or(|room| room.snapshot_bytes <= room.free_bytes)
+        self.own_disk_headroom().is_none_or(|room| room.snapshot_bytes <= room.free_bytes)
     }
 
     /// Returns whether space is tight, and a snapshot of `size` bytes is worth its gain.
-    pub(in crate::replica) fn is_snapshot_worthwhile(&self, size: u64, gain: u64) -> bool {
+    pub(in crate::replica) fn should_snapshot_for_space(&self, size: u64, gain: u64) -> bool {
         let disk = &self.capacity.disk;
         disk.reclaimed_at.is_some()
             && gain >= disk.segment_bytes
@@ -331,11 +334,11 @@ mod tests {
     }
 
     fn is_short(disk: &OwnDisk, queue: u64) -> bool {
-        disk.room(usage(0, queue)).is_some_and(|room| room.is_short())
+        disk.estimate_headroom(usage(0, queue)).is_some_and(|room| room.lacks_space_or_inodes())
     }
 
     #[test]
-    fn queue_grows_as_long_as_its_next_snapshot_fits() {
+    fn disk_is_sufficient_while_the_next_snapshot_fits() {
         assert!(!is_short(&OwnDisk::default(), u64::MAX), "there is no sample yet");
         let disk = disk(9 * GIB, 0, 8 * GIB);
         assert!(!is_short(&disk, 8 * GIB));
@@ -350,7 +353,7 @@ mod tests {
 
     #[test]
     fn small_queue_accepts_jobs_on_a_nearly_full_disk() {
-        let disk = disk(needed_bytes(100 * GIB, 100), 0, 100);
+        let disk = disk(min_free_bytes(100 * GIB, 100), 0, 100);
         assert!(!is_short(&disk, 100));
         assert!(is_short(&disk, 101));
     }
@@ -359,8 +362,8 @@ mod tests {
     fn lack_of_inodes_stops_submits_but_purges_no_job() {
         for disk in [disk(9 * GIB, 0, MIB), OwnDisk::default()] {
             let disk = OwnDisk { lacks_inodes: true, ..disk };
-            let room = disk.room(usage(0, MIB)).unwrap();
-            assert!(room.is_short() && !disk.is_full(&room));
+            let room = disk.estimate_headroom(usage(0, MIB)).unwrap();
+            assert!(room.lacks_space_or_inodes() && !disk.is_too_full_for_entries(&room));
             assert_eq!(disk.queue_bytes_to_free(&room), 0);
         }
     }
@@ -368,18 +371,20 @@ mod tests {
     #[test]
     fn output_storage_leaves_room_for_the_snapshot() {
         let (mut disk, mut stored) = (disk(500 * MIB, 0, 0), 0);
-        while disk.room(usage(stored, stored)).unwrap().output_bytes >= MIB {
+        while disk.estimate_headroom(usage(stored, stored)).unwrap().output_bytes >= MIB {
             stored += MIB;
             disk.update_low_space_baselines(usage(stored, stored));
         }
-        let room = disk.room(usage(stored, stored)).unwrap();
+        let room = disk.estimate_headroom(usage(stored, stored)).unwrap();
         assert!((4 * MIB..16 * MIB).contains(&(room.free_bytes - room.snapshot_bytes)), "{room:?}");
     }
 
     #[test]
-    fn backlog_drains_on_a_disk_without_room_for_a_snapshot() {
+    fn shrinking_queue_can_store_output_without_disk_room_for_a_snapshot() {
         let disk = disk(100 * MIB, 0, 500 * MIB);
-        let output = |log, queue| disk.room(usage(log * MIB, queue * MIB)).unwrap().output_bytes;
+        let output = |log, queue| {
+            disk.estimate_headroom(usage(log * MIB, queue * MIB)).unwrap().output_bytes
+        };
         assert!(output(50, 400) > 16 * MIB, "the queue has lost more than the log has gained");
         assert_eq!(output(8, 500), 0);
     }

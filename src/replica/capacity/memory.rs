@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn critical_memory_threshold_is_below_the_reserve() {
+    fn memory_is_critical_below_16_mib_free_of_512() {
         assert!(!cgroup_memory(512, 16).is_at_the_brink());
         assert!(cgroup_memory(512, 15).is_at_the_brink());
     }

@@ -25,7 +25,7 @@ impl Capacity {
     /// Returns `true` for at most one submit per tick. The leader proposes that submit even though
     /// the queue is full. The entry advances the log clock, which lets old jobs expire. The other
     /// submits are rejected without being proposed, so that an overload causes no disk writes.
-    pub(super) fn admit_one_submit_per_tick(&mut self, now: Ticks) -> bool {
+    pub(super) fn try_admit_one_submit_per_tick(&mut self, now: Ticks) -> bool {
         self.probed_at.replace(now) != Some(now)
     }
 }

@@ -17,21 +17,23 @@ const PURGE_DIVISOR: u64 = 8;
 
 impl<W> Replica<W> {
     /// Estimates a member's room, if it is known.
-    pub(in crate::replica) fn disk_room_of(&self, id: NodeId) -> Option<DiskRoom> {
+    pub(in crate::replica) fn disk_headroom_of(&self, id: NodeId) -> Option<DiskRoom> {
         if id == self.raft.id() {
-            return self.disk_room();
+            return self.own_disk_headroom();
         }
-        match self.health.report_of(id, self.now) {
+        match self.health.recent_report_of(id, self.now) {
             Some(report) => Some(
                 report.condition.disk?.adjusted_for_usage_change(report.usage, self.disk_usage()),
             ),
             // An older node reports only that it is short. Its queue must be able to drain.
-            None => self.capacity.older_full_disks.contains(id, self.now).then(|| DiskRoom {
-                reserve_bytes: self.capacity.disk.segment_bytes,
-                snapshot_bytes: self.machine.bytes(),
-                output_bytes: u64::MAX,
-                ..DiskRoom::default()
-            }),
+            None => {
+                self.capacity.older_full_disks.has_recent_shortage(id, self.now).then(|| DiskRoom {
+                    reserve_bytes: self.capacity.disk.segment_bytes,
+                    snapshot_bytes: self.machine.bytes(),
+                    output_bytes: u64::MAX,
+                    ..DiskRoom::default()
+                })
+            }
         }
     }
 
@@ -40,7 +42,7 @@ impl<W> Replica<W> {
     }
 
     fn is_short_of_disk(&self, id: NodeId) -> bool {
-        self.disk_room_of(id).is_some_and(|room| room.is_short())
+        self.disk_headroom_of(id).is_some_and(|room| room.lacks_space_or_inodes())
     }
 
     /// Returns whether the voters that keep up and satisfy `is_fit` are a majority.
@@ -53,7 +55,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns the smallest `cost` that no voter of some majority exceeds.
-    fn cheapest_majority_cost(&self, cost: impl Fn(NodeId) -> u64) -> u64 {
+    fn lowest_cost_for_majority(&self, cost: impl Fn(NodeId) -> u64) -> u64 {
         let mut costs: Vec<u64> =
             self.voter_ids().filter(|id| self.is_keeping_up(*id)).map(cost).collect();
         costs.sort_unstable();
@@ -71,9 +73,9 @@ impl<W> Replica<W> {
     }
 
     /// Rejects a submit unless this node and a majority have room.
-    pub(super) fn disk_rejection(&self) -> Option<Refusal> {
+    pub(super) fn low_disk_rejection(&self) -> Option<Refusal> {
         let id = self.node_blocking_submits()?;
-        let what = match self.disk_room_of(id).is_some_and(|room| room.lacks_inodes) {
+        let what = match self.disk_headroom_of(id).is_some_and(|room| room.lacks_inodes) {
             true => "is nearly full of files: free some inodes there",
             false => {
                 "is nearly full: free some space there, purge failed jobs, or retry when there are \
@@ -87,19 +89,21 @@ impl<W> Replica<W> {
     /// Rejects a checkpoint only if there is no room for output either. Jobs that save steps can
     /// therefore drain a queue that has filled the disks.
     pub(in crate::replica) fn checkpoint_disk_rejection(&self, bytes: usize) -> Option<Refusal> {
-        self.disk_rejection().filter(|_| self.quorum_free_output_bytes() < bytes as u64)
+        self.low_disk_rejection()
+            .filter(|_| self.quorum_disk_bytes_free_for_output() < bytes as u64)
     }
 
     /// Returns how many bytes of completed jobs to purge for a majority to have room. A node that
     /// is still deleting its own files needs none, and a lone leader hands over instead.
     pub(super) fn bytes_to_purge(&self) -> u64 {
         let deficit = |id| {
-            self.disk_room_of(id).map_or(0, |room| self.capacity.disk.queue_bytes_to_free(&room))
+            self.disk_headroom_of(id)
+                .map_or(0, |room| self.capacity.disk.queue_bytes_to_free(&room))
         };
         if self.voter_ids().all(|id| deficit(id) == 0) {
             return 0;
         }
-        match self.cheapest_majority_cost(|id| {
+        match self.lowest_cost_for_majority(|id| {
             if self.is_node_reclaiming_space(id) { 0 } else { deficit(id) }
         }) {
             0 => 0,
@@ -110,25 +114,25 @@ impl<W> Replica<W> {
     fn is_node_reclaiming_space(&self, id: NodeId) -> bool {
         match id == self.raft.id() {
             true => self.is_reclaiming_space(),
-            false => self.disk_room_of(id).is_some_and(|room| room.is_reclaiming),
+            false => self.disk_headroom_of(id).is_some_and(|room| room.is_reclaiming),
         }
     }
 
     /// Returns whether a node could lead without rejecting submits or purging jobs.
     pub(in crate::replica) fn has_disk_space_to_lead(&self, id: NodeId) -> bool {
-        self.disk_room_of(id)
+        self.disk_headroom_of(id)
             .is_none_or(|it| !it.lacks_inodes && self.capacity.disk.queue_bytes_to_free(&it) == 0)
     }
 
-    fn free_output_bytes(&self, id: NodeId) -> u64 {
-        self.disk_room_of(id).map_or(u64::MAX, |room| room.output_bytes)
+    fn disk_bytes_free_for_output(&self, id: NodeId) -> u64 {
+        self.disk_headroom_of(id).map_or(u64::MAX, |room| room.output_bytes)
     }
 
     /// Returns how much output this node and a majority can store.
-    fn quorum_free_output_bytes(&self) -> u64 {
-        let of_majority =
-            u64::MAX - self.cheapest_majority_cost(|id| u64::MAX - self.free_output_bytes(id));
-        of_majority.min(self.free_output_bytes(self.raft.id()))
+    fn quorum_disk_bytes_free_for_output(&self) -> u64 {
+        let of_majority = u64::MAX
+            - self.lowest_cost_for_majority(|id| u64::MAX - self.disk_bytes_free_for_output(id));
+        of_majority.min(self.disk_bytes_free_for_output(self.raft.id()))
     }
 
     /// Returns whether there is room for the largest outputs of all attempts, and of `more`.
@@ -136,22 +140,23 @@ impl<W> Replica<W> {
         let proposed = self.leader.as_ref().map_or(0, |leader| leader.assignments.len());
         let attempts = self.machine.counts().running + (proposed + more) as u64;
         let bytes = attempts.saturating_mul(KEEP_OUTPUT_BYTES_MAX as u64);
-        self.voter_ids().all(|id| self.free_output_bytes(id) >= bytes)
-            || self.quorum_free_output_bytes() >= bytes
+        self.voter_ids().all(|id| self.disk_bytes_free_for_output(id) >= bytes)
+            || self.quorum_disk_bytes_free_for_output() >= bytes
     }
 
     /// Returns how many of these jobs may start, if every attempt may produce all the output that
     /// its job keeps. Counts those jobs as started.
-    pub(in crate::replica) fn count_jobs_whose_output_fits(&mut self, pairs: &[Pair]) -> usize {
+    pub(in crate::replica) fn reserve_output_space(&mut self, pairs: &[Pair]) -> usize {
         let bound = self.leader.as_mut().and_then(|leader| leader.output_bytes_bound.take());
         if self.has_room_for_max_outputs(pairs.len()) {
             return pairs.len();
         }
-        let room = self.quorum_free_output_bytes();
+        let room = self.quorum_disk_bytes_free_for_output();
         let wanted: u64 = pairs.iter().map(|pair| self.output_limit(pair.job)).sum();
         // The bound includes finished attempts. Only when it is in the way are all counted again.
-        let mut bytes =
-            bound.filter(|it| it + wanted <= room).unwrap_or_else(|| self.total_output_limit());
+        let mut bytes = bound
+            .filter(|it| it + wanted <= room)
+            .unwrap_or_else(|| self.sum_of_active_attempt_output_limits());
         let fits = |pair: &&Pair| {
             bytes += self.output_limit(pair.job);
             bytes <= room
@@ -162,9 +167,9 @@ impl<W> Replica<W> {
     }
 
     /// Returns the total output that the running and the proposed attempts may keep.
-    fn total_output_limit(&self) -> u64 {
+    fn sum_of_active_attempt_output_limits(&self) -> u64 {
         let running = self.machine.workers().flat_map(|worker| worker.running.values().copied());
-        let proposed = self.leader.iter().flat_map(|leader| leader.assignments.pairs());
+        let proposed = self.leader.iter().flat_map(|leader| leader.assignments.job_worker_pairs());
         running.chain(proposed.map(|pair| pair.job)).map(|id| self.output_limit(id)).sum()
     }
 
@@ -175,14 +180,16 @@ impl<W> Replica<W> {
     }
 
     /// Stops sending entries to followers whose disks are full, unless the quorum needs them.
-    pub(in crate::replica) fn pause_full_followers(&mut self) {
+    pub(in crate::replica) fn pause_or_resume_for_disk_space(&mut self) {
         let members = self.raft.configuration().members().map(|member| member.id);
         let changes: Vec<_> = members
             .filter(|id| *id != self.raft.id())
-            .filter(|id| self.should_pause_follower(*id) != self.raft.is_replication_paused(*id))
+            .filter(|id| {
+                self.should_pause_for_full_disk(*id) != self.raft.is_replication_paused(*id)
+            })
             .collect();
         for id in changes {
-            self.raft.pause_replication(id, !self.raft.is_replication_paused(id));
+            self.raft.set_replication_paused(id, !self.raft.is_replication_paused(id));
         }
     }
 
@@ -192,7 +199,7 @@ impl<W> Replica<W> {
         let members = self.raft.configuration().members().map(|member| member.id);
         let paused: Vec<_> = members.filter(|id| self.raft.is_replication_paused(*id)).collect();
         for id in paused {
-            let report = self.health.report_of(id, self.now);
+            let report = self.health.recent_report_of(id, self.now);
             let Some(room) = report.and_then(|it| it.condition.disk) else { continue };
             let bytes_max = room.snapshot_bytes.min(room.free_bytes);
             let fits = |bytes: u64| bytes + self.capacity.disk.segment_bytes <= bytes_max;
@@ -205,11 +212,16 @@ impl<W> Replica<W> {
         }
     }
 
-    fn should_pause_follower(&self, id: NodeId) -> bool {
-        let Some(room) = self.disk_room_of(id).filter(DiskRoom::is_short) else { return false };
+    fn should_pause_for_full_disk(&self, id: NodeId) -> bool {
+        let Some(room) = self.disk_headroom_of(id).filter(DiskRoom::lacks_space_or_inodes) else {
+            return false;
+        };
         match self.raft.is_replication_paused(id) {
             true => self.has_in_sync_majority_where(|other| other != id),
-            false => self.capacity.disk.is_full(&room) && self.node_blocking_submits().is_none(),
+            false => {
+                self.capacity.disk.is_too_full_for_entries(&room)
+                    && self.node_blocking_submits().is_none()
+            }
         }
     }
 }

@@ -43,12 +43,12 @@ impl PeerShortages {
     }
 
     /// Returns whether a peer has recently reported a shortage.
-    pub(in crate::replica) fn contains(&self, peer: NodeId, now: Ticks) -> bool {
+    pub(in crate::replica) fn has_recent_shortage(&self, peer: NodeId, now: Ticks) -> bool {
         self.0.get(&peer).is_some_and(|at| now.0.saturating_sub(at.0) < PEER_SHORT_TICKS)
     }
 
-    fn any(&self, now: Ticks) -> Option<NodeId> {
-        self.0.keys().copied().find(|peer| self.contains(*peer, now))
+    fn find_peer_with_shortage(&self, now: Ticks) -> Option<NodeId> {
+        self.0.keys().copied().find(|peer| self.has_recent_shortage(*peer, now))
     }
 }
 
@@ -69,7 +69,7 @@ pub(in crate::replica) struct Shortage {
 impl<W> Replica<W> {
     /// Records a memory sample. During a shortage, drops the images for point-in-time reads. Those
     /// images keep purged jobs in memory.
-    pub(in crate::replica) fn observe_memory(&mut self, memory: Memory) {
+    pub(in crate::replica) fn record_memory_sample(&mut self, memory: Memory) {
         self.capacity.memory.room.look(memory, self.machine.memory_bytes());
         if self.capacity.memory.room.is_full() {
             self.out.discard.extend(self.reads.past.reset(&self.machine));
@@ -79,16 +79,19 @@ impl<W> Replica<W> {
     /// Returns whether this node has no memory for more jobs.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.exhausted_memory().is_some()
+        self.memory_sample_if_low().is_some()
     }
 
-    pub(in crate::replica) fn exhausted_memory(&self) -> Option<Memory> {
+    pub(in crate::replica) fn memory_sample_if_low(&self) -> Option<Memory> {
         self.capacity.memory.room.short_of(self.machine.memory_bytes())
     }
 
     /// Rejects a submit if this node or another voter is short of memory.
-    pub(super) fn memory_rejection(&self) -> Option<Refusal> {
-        let text = match (self.exhausted_memory(), self.capacity.memory.peers.any(self.now)) {
+    pub(super) fn low_memory_rejection(&self) -> Option<Refusal> {
+        let text = match (
+            self.memory_sample_if_low(),
+            self.capacity.memory.peers.find_peer_with_shortage(self.now),
+        ) {
             (Some(memory), _) => {
                 format!("node {} has too little left of {memory}", self.config.raft.id)
             }
@@ -103,7 +106,7 @@ impl<W> Replica<W> {
     }
 
     pub(in crate::replica) fn capacity_rejection(&self) -> Option<Refusal> {
-        self.memory_rejection().or_else(|| self.disk_rejection())
+        self.low_memory_rejection().or_else(|| self.low_disk_rejection())
     }
 
     /// Rejects a new job if memory or disk space is low. A job that is already in the queue is not
@@ -113,8 +116,8 @@ impl<W> Replica<W> {
     }
 
     /// Proposes purges of completed and cancelled jobs while memory or disk space is low.
-    pub(in crate::replica) fn purge_for_space(&mut self) {
-        if self.memory_rejection().is_none() {
+    pub(in crate::replica) fn purge_if_memory_or_disk_low(&mut self) {
+        if self.low_memory_rejection().is_none() {
             self.capacity.memory.initial_bytes = None;
             return self.purge_for_disk_space();
         }
@@ -123,7 +126,7 @@ impl<W> Replica<W> {
             return;
         }
         let ids = self.machine.ended_beyond(room / FINISHED_DIVISOR, u64::MAX, PURGED_MAX);
-        self.propose_purge(ids, "memory");
+        self.purge_retained_elements_else_jobs(ids, "memory");
     }
 
     fn purge_for_disk_space(&mut self) {
@@ -137,7 +140,10 @@ impl<W> Replica<W> {
             false => segment_bytes * FINISHED_SEGMENTS_KEPT,
         };
         let kept = self.machine.counts().finished_bytes.saturating_sub(bytes).max(least);
-        self.propose_purge(self.machine.finished_beyond(kept, PURGED_MAX), "disk");
+        self.purge_retained_elements_else_jobs(
+            self.machine.finished_beyond(kept, PURGED_MAX),
+            "disk",
+        );
     }
 
     /// Returns whether a job has just had to wait, because the disks had no room for its output.
@@ -152,7 +158,7 @@ impl<W> Replica<W> {
     }
 
     /// Proposes to purge these jobs. While there are spare elements, it purges those instead.
-    fn propose_purge(&mut self, ids: Vec<JobId>, scarce: &str) {
+    fn purge_retained_elements_else_jobs(&mut self, ids: Vec<JobId>, scarce: &str) {
         let spares = self.machine.oldest_retained_elements(PURGED_MAX);
         let ids = if spares.is_empty() { ids } else { spares };
         if !ids.is_empty() {
@@ -163,12 +169,12 @@ impl<W> Replica<W> {
             };
             self.capacity.memory.purge_index = self.propose(command, self.now, Waits::Nobody);
         } else if self.capacity_rejection().is_some() {
-            self.advance_clock_periodically();
+            self.propose_clock_tick_if_due();
         }
     }
 
     /// Advances the log's clock, so that old jobs expire.
-    fn advance_clock_periodically(&mut self) {
+    fn propose_clock_tick_if_due(&mut self) {
         if self.now.0.saturating_sub(self.capacity.memory.clock_advanced_at.0) >= CLOCK_TICKS {
             self.capacity.memory.clock_advanced_at = self.now;
             self.propose(Command::Tick, self.now, Waits::Nobody);

@@ -23,7 +23,7 @@ impl<W> Replica<W> {
     /// Returns the cluster's status with its findings. Only a leader knows all of them.
     pub(crate) fn cluster_health(&self) -> Health {
         let mut health = Health::from_status(self.cluster_status());
-        if self.reported_commit_wait_ms().is_some() {
+        if self.leader_reported_commit_wait_ms().is_some() {
             health.findings.retain(|it| it.kind != kinds::NO_LEADER);
         }
         for member in self.raft.configuration().members() {
@@ -41,7 +41,7 @@ impl<W> Replica<W> {
                 self.node_clock_skew_finding(id),
                 self.outdated_address_finding(member),
                 self.lag_finding(member).filter(|_| !is_explained),
-                self.admin_commands_finding(id),
+                self.commands_run_as_admin_finding(id),
             ];
             health.findings.extend(disk.into_iter().chain(others).flatten());
         }
@@ -51,7 +51,7 @@ impl<W> Replica<W> {
                 self.clock_disagreement_finding(),
                 self.cluster_time_skew_finding(),
                 self.full_queue_finding(),
-                self.saturation_finding(),
+                self.write_saturation_finding(),
             ];
             health.findings.extend(others.into_iter().flatten());
         }
@@ -60,9 +60,9 @@ impl<W> Replica<W> {
     }
 
     /// Reports a node on which any submitter's command can bypass the rules for owners.
-    fn admin_commands_finding(&self, id: NodeId) -> Option<Finding> {
+    fn commands_run_as_admin_finding(&self, id: NodeId) -> Option<Finding> {
         let applies =
-            self.machine.keys().records_owners() && self.condition_of(id)?.commands_are_admins;
+            self.machine.keys().is_recording_owners() && self.condition_of(id)?.commands_are_admins;
         applies.then(|| {
             let cause = format!(
                 "Node {id} runs commands as its own user, so they are admins and can change \
@@ -87,8 +87,10 @@ impl<W> Replica<W> {
         }
         let lag_ticks = self.raft.lag_ticks(id);
         (lag_ticks > self.config.raft.liveness_ticks).then(|| {
-            let cause =
-                format!("Node {id} is {} behind the leader.", format_rounded(lag_ticks * TICK_MS));
+            let cause = format!(
+                "Node {id} is {} behind the leader.",
+                format_rounded_duration(lag_ticks * TICK_MS)
+            );
             let remedy = "If it does not catch up, check its disk and its network.";
             let is_problem = self.is_critical_voter_lagging(id);
             Finding { is_problem, ..Finding::warning(kinds::LAGGING, Some(id), cause, remedy) }
@@ -115,9 +117,9 @@ impl<W> Replica<W> {
     }
 
     fn full_disk_finding(&self, id: NodeId) -> Option<Finding> {
-        let room = self.disk_room_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
+        let room = self.disk_headroom_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
         let is_blocking_outputs = self.jobs_await_disk_space() && id == self.raft.id();
-        if !room.is_short() {
+        if !room.lacks_space_or_inodes() {
             let cause = "Fewer jobs run at once, because the disks could not store all the output \
                          that they may keep.";
             let remedy = "Free or add disk space, or lower --keep-output.";
@@ -144,7 +146,7 @@ impl<W> Replica<W> {
             "The disk of node {id} is nearly full: {} MiB are free, and its next snapshot and the \
              log need {} MiB.{effect}",
             room.free_bytes >> 20,
-            room.needed_bytes() >> 20
+            room.snapshot_plus_reserve_bytes() >> 20
         );
         let dead_mib = self.machine.counts().dead_bytes >> 20;
         let purge = match dead_mib {
@@ -162,7 +164,7 @@ impl<W> Replica<W> {
             let cause = format!(
                 "A write to the disk of node {id} has been outstanding for {}. The node neither \
                  votes nor counts towards a quorum.",
-                format_rounded(condition.writing_ms)
+                format_rounded_duration(condition.writing_ms)
             );
             let remedy = "Check whether its volume is frozen, failing or full.";
             return Some(Finding::problem(kinds::DISK_STALLED, Some(id), cause, remedy));
@@ -177,9 +179,9 @@ impl<W> Replica<W> {
 
     fn low_memory_finding(&self, id: NodeId) -> Option<Finding> {
         let is_low = self.condition_of(id).is_some_and(|it| it.is_short_of_memory)
-            || self.capacity.memory.peers.contains(id, self.now);
+            || self.capacity.memory.peers.has_recent_shortage(id, self.now);
         is_low.then(|| {
-            let own = self.exhausted_memory().filter(|_| id == self.raft.id());
+            let own = self.memory_sample_if_low().filter(|_| id == self.raft.id());
             let left = own.map_or(String::new(), |memory| {
                 format!(": only {} MiB of {memory} are free", memory.free_bytes >> 20)
             });
@@ -194,7 +196,7 @@ impl<W> Replica<W> {
     fn node_clock_skew_finding(&self, id: NodeId) -> Option<Finding> {
         let clock =
             if id == self.raft.id() { self.wall } else { self.clock.peer_clock(id, self.now)? };
-        let error_ms = self.clock_error_ms(clock);
+        let error_ms = self.skew_from_majority_ms(clock);
         (error_ms.unsigned_abs() >= CLOCK_ERROR_MS_MIN).then(|| {
             let cause =
                 format!("The clock of node {id} is {} a majority.", format_clock_error(error_ms));
@@ -209,7 +211,7 @@ impl<W> Replica<W> {
         (disagreement_ms >= CLOCK_ERROR_MS_MIN).then(|| {
             let cause = format!(
                 "The clocks of the reachable nodes differ by {}.",
-                format_rounded(disagreement_ms)
+                format_rounded_duration(disagreement_ms)
             );
             let remedy = "Synchronize them, for example with NTP.";
             Finding::warning(kinds::CLOCK_WRONG, None, cause, remedy)
@@ -217,7 +219,7 @@ impl<W> Replica<W> {
     }
 
     fn cluster_time_skew_finding(&self) -> Option<Finding> {
-        let error_ms = self.clock_error_ms(self.wall_time());
+        let error_ms = self.skew_from_majority_ms(self.current_wall_time());
         if error_ms == 0 || !self.raft.own_term_applied() {
             return None;
         }
@@ -242,7 +244,7 @@ impl<W> Replica<W> {
         })
     }
 
-    fn saturation_finding(&self) -> Option<Finding> {
+    fn write_saturation_finding(&self) -> Option<Finding> {
         let (at, voter) = self.backlog.saturation?;
         self.is_recent(Some(at)).then(|| {
             let why = match voter {
@@ -256,12 +258,12 @@ impl<W> Replica<W> {
 }
 
 /// Rounds a duration to the largest unit of which it has at least two.
-pub(in crate::replica) fn format_rounded(ms: u64) -> String {
+pub(in crate::replica) fn format_rounded_duration(ms: u64) -> String {
     let unit = [86_400_000, 3_600_000, 60_000].into_iter().find(|it| ms / 2 >= *it).unwrap_or(1000);
     format_ms(ms.saturating_add(unit / 2) / unit * unit)
 }
 
 fn format_clock_error(error_ms: i64) -> String {
     let direction = if error_ms > 0 { "ahead of" } else { "behind" };
-    format!("{} {direction}", format_rounded(error_ms.unsigned_abs()))
+    format!("{} {direction}", format_rounded_duration(error_ms.unsigned_abs()))
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::raft::ReceiveReport;
 use crate::replica::core::Replica;
-use crate::replica::health::format_rounded;
+use crate::replica::health::format_rounded_duration;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, Level, NodeId, TICK_MS, Term, Ticks};
 use crate::wire::health::{Finding, kinds};
@@ -49,8 +49,8 @@ pub(super) struct LinkHealth {
 
 impl<W> Replica<W> {
     /// Steps down if entries no longer reach a majority (`raft/progress.rs`).
-    pub(in crate::replica) fn resign_if_stalled(&mut self) {
-        if self.raft.resign_if_stalled() {
+    pub(in crate::replica) fn step_down_if_quorum_stalled(&mut self) {
+        if self.raft.step_down_if_quorum_stalled() {
             let resignation =
                 Resignation { node: self.raft.id(), term: self.raft.term(), age_ms: 0 };
             self.health.links.resignation = Some((resignation, self.now));
@@ -58,11 +58,11 @@ impl<W> Replica<W> {
     }
 
     /// Records that a part of a message arrived at the time `at`. Call this before a turn.
-    pub(crate) fn record_partial_arrival(&mut self, from: NodeId, at: Ticks) {
-        self.raft.record_partial_message(from, at, self.now);
+    pub(crate) fn count_partial_message_as_contact(&mut self, from: NodeId, at: Ticks) {
+        self.raft.count_partial_message_as_contact(from, at, self.now);
     }
 
-    pub(super) fn track_commits_and_elections(&mut self) {
+    pub(super) fn track_commit_wait_and_elections(&mut self) {
         let (raft, links) = (&self.raft, &mut self.health.links);
         let commit_index = raft.commit_index();
         let waiting = links.uncommitted.filter(|(index, _)| *index == commit_index);
@@ -77,7 +77,7 @@ impl<W> Replica<W> {
     }
 
     /// Notes since when a link has been broken. This is part of the periodic check.
-    pub(super) fn track_links(&mut self) {
+    pub(super) fn track_broken_links(&mut self) {
         let since = self.health.links.broken_since.unwrap_or(self.now);
         let is_broken = !self.broken_links(&self.caught_up_voters()).is_empty();
         self.health.links.broken_since = is_broken.then_some(since);
@@ -91,14 +91,14 @@ impl<W> Replica<W> {
             unheard: voters.filter(|id| self.has_stopped_reporting(*id)).collect(),
             last_index: self.raft.last_index(),
             commit_wait_ms: self.own_commit_wait_ms(),
-            resignation: self.resignation(),
+            resignation: self.recent_resignation(),
             ..Links::default()
         }
     }
 
     /// Returns whether a node's reports have stopped arriving. Nodes before level 8 send none.
     pub(super) fn has_stopped_reporting(&self, id: NodeId) -> bool {
-        let report = self.health.report_of(id, self.now);
+        let report = self.health.recent_report_of(id, self.now);
         let silence = report.map_or(u64::MAX, |it| self.now.0 - it.received_at.0);
         id != self.raft.id()
             && silence > self.config.raft.liveness_ticks
@@ -122,14 +122,14 @@ impl<W> Replica<W> {
         }
     }
 
-    fn resignation(&self) -> Option<Resignation> {
+    fn recent_resignation(&self) -> Option<Resignation> {
         let (resignation, learned_at) = self.health.links.resignation?;
         let age_ms = resignation.age_ms.saturating_add((self.now.0 - learned_at.0) * TICK_MS);
         (age_ms < HISTORY_TICKS * TICK_MS).then_some(Resignation { age_ms, ..resignation })
     }
 
-    pub(in crate::replica) fn has_resigned(&self, id: NodeId) -> bool {
-        self.resignation().is_some_and(|it| it.node == id)
+    pub(in crate::replica) fn has_recently_resigned(&self, id: NodeId) -> bool {
+        self.recent_resignation().is_some_and(|it| it.node == id)
     }
 
     /// On a leader, returns how long entries have waited since the last commit, in any term.
@@ -140,15 +140,15 @@ impl<W> Replica<W> {
 
     /// Returns [`Links::commit_wait_ms`] of a node that has just reported as the leader. A follower
     /// on a full link can miss heartbeats, although the cluster has a leader.
-    pub(super) fn reported_commit_wait_ms(&self) -> Option<u64> {
+    pub(super) fn leader_reported_commit_wait_ms(&self) -> Option<u64> {
         let reports = self.health.reports.values();
         let recent = reports.filter(|it| self.now.0 - it.received_at.0 <= LEADER_REPORT_TICKS_MAX);
         recent.filter_map(|it| it.condition.links.as_ref()?.commit_wait_ms).min()
     }
 
     /// Returns how long the cluster has committed nothing, if requests are timing out for it.
-    pub(crate) fn commit_stall_ms(&self) -> Option<u64> {
-        let wait_ms = self.own_commit_wait_ms().or_else(|| self.reported_commit_wait_ms());
+    pub(crate) fn commit_wait_ms_if_stalled(&self) -> Option<u64> {
+        let wait_ms = self.own_commit_wait_ms().or_else(|| self.leader_reported_commit_wait_ms());
         wait_ms.filter(|ms| *ms >= COMMIT_WAIT_MS_MAX)
     }
 
@@ -158,7 +158,7 @@ impl<W> Replica<W> {
         let is_follower = |id: &&NodeId| **id != self.raft.id() && voters.contains(id);
         let mut broken = Vec::new();
         for to in voters.iter().filter(is_follower).filter(|_| !is_planted(Bug::LinksAssumed)) {
-            let report = self.health.report_of(*to, self.now);
+            let report = self.health.recent_report_of(*to, self.now);
             let links = report.and_then(|it| it.condition.links.as_ref());
             let unheard = links.into_iter().flat_map(|it| &it.unheard).filter(is_follower);
             broken.extend(unheard.map(|from| (*from, *to)));
@@ -185,7 +185,7 @@ impl<W> Replica<W> {
     }
 
     fn commit_stall_finding(&self) -> Option<Finding> {
-        let stall = format_rounded(self.commit_stall_ms()?);
+        let stall = format_rounded_duration(self.commit_wait_ms_if_stalled()?);
         let cause =
             format!("No entry has committed for {stall}, so no job is accepted or started.");
         let remedy =
@@ -194,7 +194,7 @@ impl<W> Replica<W> {
     }
 
     fn resignation_finding(&self) -> Option<Finding> {
-        let Resignation { node, age_ms, .. } = self.resignation()?;
+        let Resignation { node, age_ms, .. } = self.recent_resignation()?;
         let cause =
             format!("Node {node} stepped down, because its entries did not reach a majority.");
         let finding = Finding::problem(kinds::LEADER_RESIGNED, None, cause, CHECK_MTU);
@@ -202,7 +202,7 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn stalled_link_finding(&self, id: NodeId) -> Option<Finding> {
-        self.raft.is_stalled(id).then(|| {
+        self.raft.is_follower_stalled(id).then(|| {
             let cause = format!("The entries of node {} do not reach node {id}.", self.raft.id());
             Finding::problem(kinds::LINK_STALLED, Some(id), cause, CHECK_MTU)
         })

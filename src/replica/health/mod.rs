@@ -6,7 +6,7 @@ mod links;
 
 use std::collections::BTreeMap;
 
-pub(super) use findings::format_rounded;
+pub(super) use findings::format_rounded_duration;
 
 use crate::replica::capacity::disk::Usage;
 use crate::replica::core::Replica;
@@ -55,14 +55,14 @@ pub(super) struct HealthState {
 }
 
 impl HealthState {
-    pub(super) fn report_of(&self, id: NodeId, now: Ticks) -> Option<&Report> {
+    pub(super) fn recent_report_of(&self, id: NodeId, now: Ticks) -> Option<&Report> {
         self.reports.get(&id).filter(|it| now.0 - it.received_at.0 <= REPORT_TICKS_MAX)
     }
 }
 
 impl<W> Replica<W> {
     /// Records a peer's report. Call this method between turns.
-    pub(crate) fn receive_condition(&mut self, from: NodeId, dir: DirId, condition: Condition) {
+    pub(crate) fn record_peer_condition(&mut self, from: NodeId, dir: DirId, condition: Condition) {
         let member = self.raft.configuration().member(from);
         if member.is_none_or(|member| member.dir.is_some_and(|known| known != dir)) {
             return;
@@ -76,34 +76,34 @@ impl<W> Replica<W> {
         self.health.reports.insert(from, report);
         if was_unheard {
             // Until the leader knows of this link, it lets no other node stop.
-            self.report_condition();
+            self.prepare_own_condition_report();
         }
     }
 
     /// Records whether this node runs commands as its own user.
-    pub(crate) fn set_commands_are_admins(&mut self, are_admins: bool) {
+    pub(crate) fn set_commands_run_as_admin(&mut self, are_admins: bool) {
         self.health.commands_are_admins = are_admins;
     }
 
     /// Tells the other nodes at once that this node has stopped leading.
-    pub(super) fn report_handover(&mut self, handover: Handover) {
+    pub(super) fn announce_end_of_leadership(&mut self, handover: Handover) {
         self.health.handover = Some((handover, self.now));
-        self.report_condition();
+        self.prepare_own_condition_report();
     }
 
     /// Returns what the leader of a term reported when that term ended.
-    pub(super) fn handover_of(&self, term: Term) -> Option<&Handover> {
+    pub(super) fn handover_report_for(&self, term: Term) -> Option<&Handover> {
         let reported = self.health.reports.values().flat_map(|it| &it.condition.handover);
         self.health.handover.iter().map(|(own, _)| own).chain(reported).find(|it| it.term == term)
     }
 
     /// Returns a report that the caller must send to all members.
-    pub(crate) fn take_condition_report(&mut self) -> Option<Condition> {
+    pub(crate) fn take_outgoing_health_report(&mut self) -> Option<Condition> {
         self.health.outgoing.take()
     }
 
-    /// Prepares a report for [`Self::take_condition_report`].
-    pub(crate) fn report_condition(&mut self) {
+    /// Prepares a report for [`Self::take_outgoing_health_report`].
+    pub(crate) fn prepare_own_condition_report(&mut self) {
         self.health.outgoing = Some(self.own_condition());
     }
 
@@ -117,46 +117,49 @@ impl<W> Replica<W> {
             commands_are_admins: self.health.commands_are_admins,
             wall_ms: self.wall,
             sync_ms: self.raft.min_recent_sync_ticks() * TICK_MS,
-            writing_ms: self.raft.current_write_ticks() * TICK_MS,
+            writing_ms: self.raft.pending_write_age_ticks() * TICK_MS,
             is_short_of_memory: self.is_short(),
-            disk: self.disk_room().map(|room| DiskRoom { is_reclaiming, ..room }),
+            disk: self.own_disk_headroom().map(|room| DiskRoom { is_reclaiming, ..room }),
         }
     }
 
     fn condition_of(&self, id: NodeId) -> Option<Condition> {
         match id == self.raft.id() {
             true => Some(self.own_condition()),
-            false => self.health.report_of(id, self.now).map(|report| report.condition.clone()),
+            false => {
+                self.health.recent_report_of(id, self.now).map(|report| report.condition.clone())
+            }
         }
     }
 
     /// Runs the periodic check. A change of the disk's state is reported at once.
-    pub(super) fn check_health(&mut self) {
+    pub(super) fn run_periodic_health_check(&mut self) {
         self.track_disk_thresholds();
-        self.track_commits_and_elections();
-        let room = self.disk_room();
-        let levels =
-            room.map_or((false, false), |it| (it.is_short(), self.capacity.disk.is_full(&it)));
+        self.track_commit_wait_and_elections();
+        let room = self.own_disk_headroom();
+        let levels = room.map_or((false, false), |it| {
+            (it.lacks_space_or_inodes(), self.capacity.disk.is_too_full_for_entries(&it))
+        });
         let is_due = self.health.checked_at.is_none_or(|at| self.now.0 - at.0 >= CHECK_TICKS);
         if std::mem::replace(&mut self.health.reported_levels, levels) != levels || is_due {
-            self.report_condition();
+            self.prepare_own_condition_report();
         }
         if is_due {
             self.health.checked_at = Some(self.now);
             let now = self.now;
             self.health.reports.retain(|_, it| now.0 - it.received_at.0 <= REPORT_TICKS_MAX);
-            self.track_links();
-            self.track_lags();
+            self.track_broken_links();
+            self.track_lagging_voters();
             self.refresh_log_clock();
-            self.release_entries();
-            self.request_cleanup();
+            self.release_log_entries();
+            self.request_cleanup_if_disk_low();
             self.send_snapshots_to_paused_peers();
-            self.log_findings();
+            self.log_finding_changes();
             self.hand_over_if_disk_slow_or_full();
         }
     }
 
-    fn track_lags(&mut self) {
+    fn track_lagging_voters(&mut self) {
         let former = std::mem::take(&mut self.health.lagging_since);
         let ticks_max = self.config.raft.liveness_ticks;
         for id in self.raft.configuration().voters.iter().map(|voter| voter.id) {
@@ -168,7 +171,7 @@ impl<W> Replica<W> {
     }
 
     /// Logs each finding when it begins and ends. A follower leaves other nodes to the leader.
-    fn log_findings(&mut self) {
+    fn log_finding_changes(&mut self) {
         let (own, is_follower) =
             (self.raft.id(), self.leader.is_none() && self.raft.leader().is_some());
         let mut findings = self.cluster_health().findings;
@@ -213,7 +216,7 @@ impl<W> Replica<W> {
         let is_better = |id| {
             id != self.raft.id()
                 && self.is_keeping_up(id)
-                && !self.has_resigned(id)
+                && !self.has_recently_resigned(id)
                 && self.has_disk_space_to_lead(id)
                 && (is_full || self.condition_of(id).is_some_and(is_faster))
         };

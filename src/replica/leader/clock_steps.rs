@@ -6,7 +6,7 @@ use crate::jobs::job::NewJob;
 use crate::queue::index::crons::Cron;
 use crate::raft::core::Role;
 use crate::replica::core::Replica;
-use crate::replica::health::format_rounded;
+use crate::replica::health::format_rounded_duration;
 use crate::replica::log_clock::{Offset, TOLERANCE_MS};
 use crate::replica::waiters::Waits;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -47,15 +47,15 @@ impl<W> Replica<W> {
     }
 
     /// Returns the log time that an entry proposed now would get.
-    pub(in crate::replica) fn log_time(&self) -> Millis {
+    pub(in crate::replica) fn current_log_time(&self) -> Millis {
         self.clock.peek(self.wall, self.now, self.voter_count())
     }
 
     /// Returns the wall time that an entry proposed now would get.
-    pub(crate) fn wall_time(&self) -> Millis {
+    pub(crate) fn current_wall_time(&self) -> Millis {
         let offset_ms =
             self.unapplied_clock_offset().unwrap_or(self.machine.calendar().offset_ms());
-        Millis(self.log_time().0.saturating_add_signed(offset_ms))
+        Millis(self.current_log_time().0.saturating_add_signed(offset_ms))
     }
 
     fn unapplied_clock_offset(&self) -> Option<i64> {
@@ -64,13 +64,13 @@ impl<W> Replica<W> {
     }
 
     /// Returns how far a time is ahead of a majority of the clocks, or 0 if it agrees with them.
-    pub(in crate::replica) fn clock_error_ms(&self, time: Millis) -> i64 {
-        self.clock.error_ms(time, self.wall, self.now, self.voter_count())
+    pub(in crate::replica) fn skew_from_majority_ms(&self, time: Millis) -> i64 {
+        self.clock.skew_from_majority_ms(time, self.wall, self.now, self.voter_count())
     }
 
-    /// Like [`Replica::clock_error_ms`], for this node's own clock.
+    /// Like [`Replica::skew_from_majority_ms`], for this node's own clock.
     pub(crate) fn own_clock_error_ms(&self) -> i64 {
-        self.clock_error_ms(self.wall)
+        self.skew_from_majority_ms(self.wall)
     }
 
     /// Returns this node's clock, corrected if a majority contradicts it.
@@ -96,7 +96,7 @@ impl<W> Replica<W> {
         if self.leader.is_some() {
             self.clock.stamp(self.wall, self.now, self.voter_count());
         }
-        self.clock.remember_time_if_agreed(self.wall, self.now, self.voter_count());
+        self.clock.remember_log_time_if_clocks_agree(self.wall, self.now, self.voter_count());
     }
 
     /// Returns the timestamp for a new entry, and a command that must precede the entry, if any.
@@ -110,26 +110,26 @@ impl<W> Replica<W> {
     }
 
     /// Rejects a job that would start early, because wall time is ahead of the clocks.
-    pub(in crate::replica) fn early_start_rejection(&self, job: &NewJob) -> Option<Refusal> {
+    pub(in crate::replica) fn clock_ahead_rejection(&self, job: &NewJob) -> Option<Refusal> {
         let at_ms = job.options.as_ref()?.at_ms?;
-        let now = self.wall_time();
-        let ahead_ms = u64::try_from(self.clock_error_ms(now)).ok()?;
+        let now = self.current_wall_time();
+        let ahead_ms = u64::try_from(self.skew_from_majority_ms(now)).ok()?;
         (at_ms <= now && now.since(at_ms) < ahead_ms).then(|| {
             let text = format!(
                 "the cluster's time is {} ahead of its clocks, so the job would start early; retry, \
                  or see `raftq cluster status`",
-                format_rounded(ahead_ms)
+                format_rounded_duration(ahead_ms)
             );
             Refusal { retry_after_ms: Some(BACKWARD_TICKS * TICK_MS), ..Refusal::unavailable(text) }
         })
     }
 
     /// Proposes a new offset once a majority of the clocks has contradicted wall time long enough.
-    pub(super) fn propose_clock_offset(&mut self) {
+    pub(super) fn propose_clock_offset_if_skewed(&mut self) {
         if self.machine.level() < Level::RESILIENCE || self.unapplied_clock_offset().is_some() {
             return;
         }
-        let error_ms = self.clock_error_ms(self.wall_time());
+        let error_ms = self.skew_from_majority_ms(self.current_wall_time());
         let Some(steps) = self.leader.as_mut().map(|it| &mut it.clock_steps) else { return };
         let is_ahead = error_ms > 0;
         steps.wrong_since.take_if(|(was_ahead, _)| error_ms == 0 || *was_ahead != is_ahead);
@@ -150,7 +150,7 @@ impl<W> Replica<W> {
             log::warn!(
                 "setting the cluster's time {} by {}, to follow a majority of the clocks",
                 if is_ahead { "back" } else { "forward" },
-                format_rounded(error_ms.unsigned_abs())
+                format_rounded_duration(error_ms.unsigned_abs())
             );
         }
     }
@@ -164,16 +164,16 @@ impl<W> Replica<W> {
         {
             return false;
         }
-        let step = self.machine.calendar().last_step_index();
+        let step = self.machine.calendar().last_clock_step_index();
         if steps.checked_step == step {
             return true;
         }
         let crons = self.machine.crons().after(steps.cursor.as_ref());
         let crons: Vec<_> = crons.take(CRONS_PER_TURN_MAX).collect();
         let cursor = crons.get(CRONS_PER_TURN_MAX - 1).map(|cron| cron.new.name.clone());
-        let now = self.wall_time();
+        let now = self.current_wall_time();
         let moves: Vec<_> =
-            crons.iter().filter_map(|cron| self.cron_correction(cron, now)).collect();
+            crons.iter().filter_map(|cron| self.cron_move_after_clock_step(cron, now)).collect();
         let index = match moves.is_empty() {
             true => Some(Index(0)),
             false => self.propose(Command::MoveCrons(moves), self.now, Waits::Nobody),
@@ -188,13 +188,13 @@ impl<W> Replica<W> {
         false
     }
 
-    fn cron_correction(&self, cron: &Cron, now: Millis) -> Option<CronMove> {
-        let after = |at| self.slot_after(cron, at, at).flatten();
+    fn cron_move_after_clock_step(&self, cron: &Cron, now: Millis) -> Option<CronMove> {
+        let after = |at| self.next_cron_slot_after(cron, at, at).flatten();
         let (from_ms, first) = (cron.next_ms?, after(now)?);
         let has_run =
             |slot| cron.last_slot_ms == Some(slot) && cron.last_job == Some(cron.job_id(slot));
         // A slot that was moved back with the clocks is at most slightly later than this time.
-        let reached = self.machine.calendar().wall_time_before_step_back();
+        let reached = self.machine.calendar().wall_time_before_reversed_step();
         let reached = reached.filter(|at| from_ms.since(*at) <= TOLERANCE_MS && *at <= now);
         let to_ms = match (cron.last_slot_ms, reached) {
             // The clocks were behind for a while, and the slots that they repeated have fired.

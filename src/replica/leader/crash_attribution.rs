@@ -24,8 +24,8 @@ pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) ->
     if !is_live || machine.level() >= Level::RESILIENCE {
         return None;
     }
-    let crash = CrashEvidence::from_worker(machine, start);
-    let may_release = |id| machine.job(id).is_some_and(|job| crash.blame(job) == Blame::Spared);
+    let crash = CrashEvidence::from_crashed_worker(machine, start);
+    let may_release = |id| machine.job(id).is_some_and(|job| crash.blame_for(job) == Blame::Spared);
     let held = start.running.iter().map(|(fence, id)| (*id, *fence));
     let jobs: Vec<_> = held.filter(|(id, _)| may_release(*id)).collect();
     let worker = worker.clone();
@@ -43,7 +43,11 @@ pub fn deaths_of(job: &Job) -> Deaths {
 
 impl<W> Replica<W> {
     /// After a worker crashes, releases the jobs that probably did not cause the crash.
-    pub(super) fn release_non_suspects(&mut self, worker: &WorkerId, incarnation: Incarnation) {
+    pub(super) fn release_jobs_unrelated_to_crash(
+        &mut self,
+        worker: &WorkerId,
+        incarnation: Incarnation,
+    ) {
         let Some(release) = spared(&self.machine, worker, incarnation) else { return };
         log::info!(
             "{worker} crashed while running jobs that were also running in earlier crashes, so its \
@@ -53,9 +57,10 @@ impl<W> Replica<W> {
         self.propose(Command::ReleaseJob(release), self.now, Waits::Nobody);
     }
 
-    /// Calls `spare` for the previous incarnation when a worker registers again. Does nothing if
-    /// the worker has not crashed: it has stopped its jobs itself, or has kept some.
-    pub(in crate::replica) fn release_non_suspects_on_restart(
+    /// Calls `release_non_suspects` for the previous incarnation when a worker registers again.
+    /// Does nothing if the worker has not crashed: it has stopped its jobs itself, or has kept
+    /// some.
+    pub(in crate::replica) fn release_non_suspects_if_worker_crashed(
         &mut self,
         new: &Registration,
         has_kept: bool,
@@ -69,7 +74,7 @@ impl<W> Replica<W> {
             if let Some(leader) = &mut self.leader {
                 leader.liveness.distrust(&new.worker);
             }
-            self.release_non_suspects(&new.worker, former);
+            self.release_jobs_unrelated_to_crash(&new.worker, former);
         }
     }
 }

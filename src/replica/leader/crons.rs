@@ -10,7 +10,7 @@ use crate::queue::cron_slots::following;
 use crate::queue::index::crons::Cron;
 use crate::queue::machine::Machine;
 use crate::replica::core::Replica;
-use crate::replica::outcomes::{RETRY_AFTER_MS, submit_result};
+use crate::replica::outcomes::{RETRY_AFTER_MS, result_of_submit};
 use crate::replica::waiters::Waits;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{CronName, Level, Millis, Ticks};
@@ -40,15 +40,15 @@ impl<W> Replica<W> {
         if let Some(fault) = cron.fault() {
             return self.reject(waiter, Refusal::invalid(fault));
         }
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        if let Some(refusal) = self.level_rejection(cron.level(&placing)) {
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        if let Some(refusal) = self.level_too_low_rejection(cron.level(&placing)) {
             return self.reject(waiter, refusal);
         }
         let Some(zone) = self.zones.zone(&cron.tz) else {
             let text = format!("unknown time zone `{}`: use a name like Europe/Berlin", cron.tz);
             return self.reject(waiter, Refusal::invalid(text));
         };
-        let now = self.wall_time();
+        let now = self.current_wall_time();
         let next_ms = Spec::parse(&cron.spec).ok().and_then(|it| following(&it, &zone, now, now));
         if next_ms.is_none() {
             let text = format!("`{}` does not match any time in the next forty years", cron.spec);
@@ -60,7 +60,7 @@ impl<W> Replica<W> {
             return self.reject(waiter, refusal);
         }
         let add = AddCron { cron: Arc::new(cron), next_ms, placing };
-        self.flush_and_propose(Command::AddCron(add), arrived, Waits::Whole { waiter });
+        self.flush_buffered_then_propose(Command::AddCron(add), arrived, Waits::Whole { waiter });
         if let Some(leader) = self.leader.as_mut().filter(|_| replace) {
             leader.cron_replaced_index = Some(self.raft.last_index());
         }
@@ -75,8 +75,8 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        let now = self.wall_time();
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        let now = self.current_wall_time();
         // The leader computes the next slot from the applied cron, but an unapplied entry may
         // replace that cron.
         let replaced = self.leader.as_ref().and_then(|leader| leader.cron_replaced_index);
@@ -89,7 +89,8 @@ impl<W> Replica<W> {
         }
         let known = self.machine.crons().get(&name);
         let next_ms = match change {
-            CronChange::Resume => match known.map(|cron| self.slot_after(cron, now, now)) {
+            CronChange::Resume => match known.map(|cron| self.next_cron_slot_after(cron, now, now))
+            {
                 Some(Some(next_ms)) => next_ms,
                 Some(None) => {
                     let text = "the leader does not know the time zone of this cron";
@@ -108,7 +109,7 @@ impl<W> Replica<W> {
         // Propose the change even for an unknown cron, because an unapplied entry may add that
         // cron. If no entry adds the cron, the state machine rejects the change.
         let command = Command::ChangeCron(name, change, next_ms);
-        self.flush_and_propose(command, arrived, Waits::Cron { waiter, change });
+        self.flush_buffered_then_propose(command, arrived, Waits::Cron { waiter, change });
     }
 
     /// Fires the slots whose time has come. Waits until the previous `FireCron` entry is applied,
@@ -129,7 +130,7 @@ impl<W> Replica<W> {
         if self.capacity_rejection().is_some() {
             return;
         }
-        let now = self.wall_time();
+        let now = self.current_wall_time();
         let mut fires = Vec::new();
         let (mut bytes, mut counted) = (0usize, 0);
         // A cron with an unknown zone is skipped. `CRONS_MAX` bounds the number of crons that can
@@ -139,7 +140,7 @@ impl<W> Replica<W> {
                 break;
             }
             let after = cron.resumes_after(slot_ms, now);
-            let Some(next_ms) = self.slot_after(cron, slot_ms, after) else { continue };
+            let Some(next_ms) = self.next_cron_slot_after(cron, slot_ms, after) else { continue };
             bytes = bytes.saturating_add(cron.new.body.len());
             let (name, created) = (cron.new.name.clone(), cron.created);
             let left_out = self.count_missed_slots(cron, slot_ms, after);
@@ -156,7 +157,7 @@ impl<W> Replica<W> {
 
     /// Computes a cron's next slot after a time. The outer `None` means that this node does not
     /// know the time zone. The cron then waits for a leader that knows the zone.
-    pub(super) fn slot_after(
+    pub(super) fn next_cron_slot_after(
         &self,
         cron: &Cron,
         slot: Millis,
@@ -187,7 +188,7 @@ pub(in crate::replica) fn list_crons(machine: &Machine, filter: &CronFilter) -> 
     if let Some(name) = &filter.name {
         return match crons.get(name) {
             Some(cron) => Reply::Crons { crons: vec![machine.cron_view(cron, true)], more: false },
-            None => Reply::Refused(no_such_cron()),
+            None => Reply::Refused(no_such_cron_error()),
         };
     }
     let limit = usize::try_from(filter.limit).unwrap_or(LIST_CRONS_MAX).clamp(1, LIST_CRONS_MAX);
@@ -209,8 +210,8 @@ pub(in crate::replica) fn cron_change_reply(
             };
             Reply::CronChanged(CronChanged { next_ms: *next_ms, job })
         }
-        CronChangeOutcome::NotFound => Reply::Refused(no_such_cron()),
-        CronChangeOutcome::Refused(id, outcome) => match submit_result(*id, outcome) {
+        CronChangeOutcome::NotFound => Reply::Refused(no_such_cron_error()),
+        CronChangeOutcome::Refused(id, outcome) => match result_of_submit(*id, outcome) {
             Err(refusal) => Reply::Refused(refusal),
             Ok(submitted) => {
                 Reply::CronChanged(CronChanged { next_ms: None, job: Some(submitted.id) })
@@ -219,6 +220,6 @@ pub(in crate::replica) fn cron_change_reply(
     }
 }
 
-fn no_such_cron() -> Refusal {
+fn no_such_cron_error() -> Refusal {
     Refusal::not_found("no such cron; `cron list` shows their names")
 }

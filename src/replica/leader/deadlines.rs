@@ -34,7 +34,7 @@ pub(in crate::replica) struct Deadlines {
 impl Deadlines {
     /// Compares the clocks. Every node compares them once per tick, because any node may become the
     /// leader later. The leader also does so before it expires attempts.
-    pub(in crate::replica) fn observe(&mut self, log_ms: Millis, now: Ticks) {
+    pub(in crate::replica) fn detect_clock_jump(&mut self, log_ms: Millis, now: Ticks) {
         let is_steady = self.previous.is_some_and(|(previous_ms, previous)| {
             log_ms.since(previous_ms) <= elapsed_ms(previous, now) + STEP_MS_MIN
         });
@@ -44,11 +44,11 @@ impl Deadlines {
         self.previous = Some((log_ms, now));
     }
 
-    pub(super) fn has_observed(&self, now: Ticks) -> bool {
+    pub(super) fn has_compared_clocks_at(&self, now: Ticks) -> bool {
         self.previous.is_some_and(|(_, previous)| previous == now)
     }
 
-    pub(super) fn begin_term(&mut self, now: Ticks) {
+    pub(super) fn start_term(&mut self, now: Ticks) {
         (self.proposed, self.elected) = (Index(0), now);
     }
 
@@ -70,16 +70,16 @@ fn elapsed_ms(since: Ticks, now: Ticks) -> u64 {
 impl<W> Replica<W> {
     /// Proposes entries that expire overdue attempts, change leases, and record which workers are
     /// draining.
-    pub(super) fn propose_supervision_entries(&mut self) {
+    pub(super) fn propose_expiries_leases_and_drains(&mut self) {
         if self.machine.level() < Level::ORDERING
             || self.deadlines.proposed > self.machine.applied_index()
         {
             return;
         }
         let Some(leader) = &self.leader else { return };
-        let log_ms = self.log_time();
-        self.deadlines.observe(log_ms, self.now);
-        let overdue = self.machine.overdue(log_ms, PER_ENTRY_MAX);
+        let log_ms = self.current_log_time();
+        self.deadlines.detect_clock_jump(log_ms, self.now);
+        let overdue = self.machine.overdue_attempts(log_ms, PER_ENTRY_MAX);
         let overdue =
             overdue.filter(|attempt| self.deadlines.has_timeout_elapsed(attempt, self.now));
         let overdue: Vec<_> = overdue.map(|attempt| (attempt.job, attempt.fence)).collect();
@@ -89,7 +89,7 @@ impl<W> Replica<W> {
             (!overdue.is_empty()).then_some(Command::ExpireAttempts(overdue)),
             (!draining.is_empty()).then_some(Command::MarkDraining(draining)),
         ];
-        for command in commands.into_iter().chain(self.lease_commands()).flatten() {
+        for command in commands.into_iter().chain(self.take_due_lease_commands()).flatten() {
             if let Some(index) = self.propose(command, self.now, Waits::Nobody) {
                 self.deadlines.proposed = index;
             }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn new_leader_waits_one_lease_for_reports() {
         let mut deadlines = Deadlines::default();
-        deadlines.begin_term(Ticks(1000));
+        deadlines.start_term(Ticks(1000));
         assert!(!deadlines.has_timeout_elapsed(&attempt(0, 1), Ticks(1000 + LOST_TICKS - 1)));
         assert!(deadlines.has_timeout_elapsed(&attempt(0, 1), Ticks(1000 + LOST_TICKS)));
     }
@@ -118,11 +118,11 @@ mod tests {
     #[test]
     fn clock_jump_does_not_shorten_an_attempt() {
         let mut deadlines = Deadlines::default();
-        deadlines.observe(Millis(1000), Ticks(0));
-        deadlines.observe(Millis(11_000), Ticks(1000));
+        deadlines.detect_clock_jump(Millis(1000), Ticks(0));
+        deadlines.detect_clock_jump(Millis(11_000), Ticks(1000));
         assert!(deadlines.has_timeout_elapsed(&attempt(2000, 11_000), Ticks(1000)));
 
-        deadlines.observe(Millis(3_600_000), Ticks(1001));
+        deadlines.detect_clock_jump(Millis(3_600_000), Ticks(1001));
         let before_the_step = attempt(10_000, 20_000);
         assert!(!deadlines.has_timeout_elapsed(&before_the_step, Ticks(2000)));
         assert!(deadlines.has_timeout_elapsed(&before_the_step, Ticks(2001)));

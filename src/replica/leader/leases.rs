@@ -31,7 +31,11 @@ pub(in crate::replica) struct LeaseTimers {
 
 impl LeaseTimers {
     /// Starts the timers of new detachments. Every node calls this in every turn.
-    pub(in crate::replica) fn observe(&mut self, machine: &Machine, now: Ticks) {
+    pub(in crate::replica) fn start_detached_lease_timers(
+        &mut self,
+        machine: &Machine,
+        now: Ticks,
+    ) {
         let leases = machine.leases();
         if self.timers.len() > 2 * leases.detached_count() {
             self.timers.retain(|(_, job, index)| {
@@ -42,14 +46,20 @@ impl LeaseTimers {
         if leases.detached_count() == 0 {
             return;
         }
-        for attempt in leases.detached_after(since) {
+        for attempt in leases.attempts_detached_after(since) {
             let end = Ticks(now.0 + attempt.lease_ms.div_ceil(TICK_MS));
             self.timers.extend(attempt.detachment.map(|it| (end, attempt.job, it.index)));
         }
     }
 
-    fn expired(&self, machine: &Machine, now: Ticks, wall_ms: Millis) -> Vec<(JobId, Index)> {
-        let is_over = |job| machine.lease_of(job).and_then(|it| it.expires_ms) <= Some(wall_ms);
+    fn expired_leases(
+        &self,
+        machine: &Machine,
+        now: Ticks,
+        wall_ms: Millis,
+    ) -> Vec<(JobId, Index)> {
+        let is_over =
+            |job| machine.long_lease_of(job).and_then(|it| it.expires_ms) <= Some(wall_ms);
         let due = self.timers.iter().take_while(|(end, job, _)| {
             if is_planted(Bug::ExpiryByWallClock) { is_over(*job) } else { *end <= now }
         });
@@ -69,7 +79,7 @@ pub(in crate::replica) struct PendingLeases {
 }
 
 impl PendingLeases {
-    pub(in crate::replica) fn record_successor(
+    pub(in crate::replica) fn record_new_incarnation(
         &mut self,
         worker: WorkerId,
         incarnation: Incarnation,
@@ -80,7 +90,7 @@ impl PendingLeases {
     }
 
     /// Returns whether a proposed registration ends this incarnation.
-    pub(in crate::replica) fn has_successor(
+    pub(in crate::replica) fn has_newer_incarnation(
         &self,
         worker: &WorkerId,
         incarnation: Incarnation,
@@ -94,21 +104,24 @@ impl PendingLeases {
 impl<W> Replica<W> {
     /// Returns the committed long leases among the attempts in a heartbeat, and the leases that
     /// should grow.
-    pub(in crate::replica) fn committed_and_growing_leases(
+    pub(in crate::replica) fn long_leases_and_due_extensions(
         &self,
         worker: &Worker,
         held: &[(JobId, Fence)],
     ) -> (Vec<AttemptLease>, Vec<(JobId, AttemptLease)>) {
         let (mut leases, mut growing) = (Vec::new(), Vec::new());
-        if held.is_empty() || !self.machine.supports_leases(&worker.id) {
+        if held.is_empty() || !self.machine.worker_supports_leases(&worker.id) {
             return (leases, growing);
         }
-        let now = self.log_time();
+        let now = self.current_log_time();
         for &(_, fence) in held {
             let job = worker.running.get(&fence).and_then(|id| self.machine.job(*id));
             let Some(job) = job else { continue };
             let lease = |lease_ms| AttemptLease { fence, lease_ms };
-            let age_ms = job.run.as_ref().map_or(0, |run| now.since(self.machine.started_at(run)));
+            let age_ms = job
+                .run
+                .as_ref()
+                .map_or(0, |run| now.since(self.machine.attempt_start_log_time(run)));
             let longer = self.machine.lease_ms_if_extension_due(job, age_ms).map(lease);
             let granted = self.machine.leases().get(job.id).map(|it| lease(it.lease_ms));
             leases.extend(longer.filter(|_| is_planted(Bug::LeaseBeforeCommit)).or(granted));
@@ -117,7 +130,10 @@ impl<W> Replica<W> {
         (leases, growing)
     }
 
-    pub(in crate::replica) fn plan_lease_growth(&mut self, growing: Vec<(JobId, AttemptLease)>) {
+    pub(in crate::replica) fn queue_lease_extensions(
+        &mut self,
+        growing: Vec<(JobId, AttemptLease)>,
+    ) {
         if let Some(leader) = &mut self.leader {
             let growing = growing.into_iter().map(|(job, it)| (it.fence, (job, it.lease_ms)));
             leader.leases.growing.extend(growing);
@@ -125,8 +141,8 @@ impl<W> Replica<W> {
     }
 
     /// Returns the commands that expire and grow leases, if any are due.
-    pub(super) fn lease_commands(&mut self) -> [Option<Command>; 2] {
-        let expired = self.lease_timers.expired(&self.machine, self.now, self.wall);
+    pub(super) fn take_due_lease_commands(&mut self) -> [Option<Command>; 2] {
+        let expired = self.lease_timers.expired_leases(&self.machine, self.now, self.wall);
         let Some(leader) = &mut self.leader else { return [None, None] };
         let PendingLeases { growing, successors } = &mut leader.leases;
         successors.retain(|_, (_, index)| *index > self.machine.applied_index());

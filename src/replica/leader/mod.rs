@@ -79,7 +79,7 @@ impl PendingAssignments {
         self.all.len()
     }
 
-    pub(super) fn pairs(&self) -> impl Iterator<Item = &Pair> {
+    pub(super) fn job_worker_pairs(&self) -> impl Iterator<Item = &Pair> {
         self.by_index.values().flatten()
     }
 

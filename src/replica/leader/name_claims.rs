@@ -31,7 +31,7 @@ const RETURN_TICKS: u64 = 10_000 / TICK_MS;
 pub(in crate::replica) struct NameClaims(BTreeMap<(WorkerId, Incarnation), Ticks>);
 
 impl NameClaims {
-    fn first_seen(&mut self, new: &Registration, now: Ticks) -> Ticks {
+    fn get_or_set_first_seen(&mut self, new: &Registration, now: Ticks) -> Ticks {
         if self.0.len() >= CLAIMS_MAX {
             self.0.clear();
         }
@@ -49,10 +49,10 @@ impl<W> Replica<W> {
         new: &Registration,
         process: Option<ProcessId>,
     ) -> Option<Refusal> {
-        let (name, now) = (&new.worker, self.lease_clock());
+        let (name, now) = (&new.worker, self.lease_clock_now());
         let holder = self.machine.worker(name)?;
         let leases = self.machine.leases();
-        let has_detached = |process| leases.detached_from(name, process).next().is_some();
+        let has_detached = |process| leases.jobs_detached_from(name, process).next().is_some();
         let is_lost = holder.state == WorkerState::Lost;
         let is_held_by_another = match is_lost {
             true => has_detached(None) && process.is_none_or(|it| !has_detached(Some(it))),
@@ -65,7 +65,7 @@ impl<W> Replica<W> {
             && self.machine.is_succeeded_by(new)
             && self.machine.level() >= Level::PLACEMENT;
         let leader = self.leader.as_mut().filter(|_| is_rival)?;
-        let since = leader.name_claims.first_seen(new, now);
+        let since = leader.name_claims.get_or_set_first_seen(new, now);
         if is_lost && now.0 >= since.0 + RETURN_TICKS {
             return None;
         }

@@ -63,7 +63,11 @@ impl UnappliedEntries {
 
     /// Records how a new entry may change which job is next.
     #[expect(clippy::wildcard_enum_match_arm, reason = "an unknown command prevents refills")]
-    pub(in crate::replica) fn record_proposed(&mut self, index: Index, command: &Command) {
+    pub(in crate::replica) fn record_effect_on_job_order(
+        &mut self,
+        index: Index,
+        command: &Command,
+    ) {
         match command {
             Command::SubmitJob(jobs)
             | Command::SubmitAtomic(jobs)
@@ -86,7 +90,7 @@ impl UnappliedEntries {
             | Command::Tick => {}
             Command::ReportAttempts(all) if all.iter().all(|it| it.next == NextStep::Usual) => {}
             Command::WaitForSignal(wait) if !wait.stop => {}
-            Command::By(_, command) => self.record_proposed(index, command),
+            Command::By(_, command) => self.record_effect_on_job_order(index, command),
             _ => self.reordered = index,
         }
     }
@@ -103,7 +107,7 @@ impl UnappliedEntries {
 
 impl<W> Replica<W> {
     /// Proposes assignments for the slots that this turn's reports will free.
-    pub(in crate::replica) fn refill_slots(&mut self) {
+    pub(in crate::replica) fn assign_freed_slots(&mut self) {
         let Some(leader) = &mut self.leader else { return };
         let applied = self.machine.applied_index();
         if !std::mem::take(&mut leader.refills.has_new)
@@ -115,7 +119,7 @@ impl<W> Replica<W> {
         }
         let Some(leader) = &self.leader else { return };
         let reports = leader.refills.updates.iter().map(|(_, update)| update);
-        let predicted = self.machine.predict(self.log_time(), reports);
+        let predicted = self.machine.predict_state_after(self.current_log_time(), reports);
         let mut pairs = self.choose_assignments(Some(&predicted));
         let Some(leader) = &self.leader else { return };
         pairs.retain(|pair| {
@@ -125,7 +129,7 @@ impl<W> Replica<W> {
             })
         });
         if !pairs.is_empty() {
-            self.assign(pairs);
+            self.propose_assignments(pairs);
         }
     }
 }

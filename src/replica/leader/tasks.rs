@@ -49,27 +49,27 @@ type IsAvailable<'a> = dyn Fn(&WorkerId, Incarnation) -> bool + 'a;
 
 impl<W> Replica<W> {
     /// Creates or drops the leader's state when the role has changed.
-    pub(in crate::replica) fn sync_leader_state(&mut self) {
+    pub(in crate::replica) fn update_state_for_role(&mut self) {
         self.update_clock_offset();
-        if !self.deadlines.has_observed(self.now) {
-            self.deadlines.observe(self.log_time(), self.now);
+        if !self.deadlines.has_compared_clocks_at(self.now) {
+            self.deadlines.detect_clock_jump(self.current_log_time(), self.now);
         }
-        self.lease_timers.observe(&self.machine, self.now);
+        self.lease_timers.start_detached_lease_timers(&self.machine, self.now);
         let term = self.raft.term();
         if self.raft.role() != Role::Leader {
             self.cluster.has_seen_leader |= self.raft.leader().is_some();
             if let Some(leader) = self.leader.take() {
                 self.proposal_cache.clear();
-                let silent_ms = leader.liveness.silent_workers(self.lease_clock());
-                self.report_handover(Handover { term: leader.term, silent_ms });
+                let silent_ms = leader.liveness.silent_workers(self.lease_clock_now());
+                self.announce_end_of_leadership(Handover { term: leader.term, silent_ms });
             }
         } else if self.leader.as_ref().is_none_or(|leader| leader.term != term) {
             let awaited_handover = self.raft.previous_leader_term();
             self.leader = Some(LeaderState { term, awaited_handover, ..LeaderState::default() });
-            self.deadlines.begin_term(self.now);
-            self.rates.begin_own_term(term);
+            self.deadlines.start_term(self.now);
+            self.rates.record_leader_term(term);
             self.clock.observe(self.machine.now(), self.now);
-            if let Err(error) = self.initialize_cluster() {
+            if let Err(error) = self.initialize_cluster_if_new() {
                 log::debug!("cannot assign the cluster id yet: {error}");
             }
         }
@@ -79,7 +79,7 @@ impl<W> Replica<W> {
     /// of its own term. The leader acknowledges no heartbeat during that wait, so every worker's
     /// lease starts when the wait ends.
     pub(in crate::replica) fn run_leader_tasks(&mut self) {
-        let lease_now = self.lease_clock();
+        let lease_now = self.lease_clock_now();
         let Some(leader) = self.leader.as_mut().filter(|_| self.raft.own_term_applied()) else {
             return;
         };
@@ -93,22 +93,22 @@ impl<W> Replica<W> {
         }
         self.inherit_worker_leases(lease_now);
         self.propose_missing_dir_ids();
-        self.raise_level();
+        self.raise_level_if_ready();
         self.promote_and_readdress_members();
-        self.propose_clock_offset();
-        self.expire_workers();
+        self.propose_clock_offset_if_skewed();
+        self.expire_workers_and_attempts();
         self.schedule_jobs();
         self.fire_crons();
-        self.purge_for_space();
-        self.pause_full_followers();
-        self.advance_log_clock();
+        self.purge_if_memory_or_disk_low();
+        self.pause_or_resume_for_disk_space();
+        self.advance_clock_if_timer_due();
     }
 
     /// Lets the leases of silent workers continue where the previous leader left them. Otherwise,
     /// frequent elections would keep a dead worker alive.
     fn inherit_worker_leases(&mut self, lease_now: Ticks) {
         let term = self.leader.as_ref().and_then(|leader| leader.awaited_handover);
-        let handover = term.and_then(|term| self.handover_of(term)).cloned();
+        let handover = term.and_then(|term| self.handover_report_for(term)).cloned();
         if let Some((leader, handover)) = self.leader.as_mut().zip(handover) {
             leader.awaited_handover = None;
             leader.liveness.inherit_lease_ages(&handover.silent_ms, lease_now);
@@ -125,7 +125,7 @@ impl<W> Replica<W> {
         }
         let pairs = self.choose_assignments(None);
         if !pairs.is_empty() {
-            self.assign(pairs);
+            self.propose_assignments(pairs);
         } else if let Some(leader) = &mut self.leader {
             leader.idle_at = applied;
         }
@@ -133,13 +133,13 @@ impl<W> Replica<W> {
 
     /// Runs the scheduler on the applied state, or on a prediction.
     pub(super) fn choose_assignments(&mut self, predicted: Option<&Machine>) -> Vec<Pair> {
-        self.with_scheduler(|machine, is_available, proposed, memory| {
+        self.run_with_scheduler_state(|machine, is_available, proposed, memory| {
             let machine = predicted.unwrap_or(machine);
             schedule_with_hints(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
         })
     }
 
-    fn with_scheduler(
+    fn run_with_scheduler_state(
         &mut self,
         choose: impl FnOnce(&Machine, &IsAvailable<'_>, &Proposed, &mut RoundHints) -> Vec<Pair>,
     ) -> Vec<Pair> {
@@ -147,7 +147,7 @@ impl<W> Replica<W> {
         let mut memory = std::mem::take(&mut leader.scheduler);
         let Some(leader) = &self.leader else { return Vec::new() };
         let is_available =
-            |worker: &WorkerId, incarnation| self.accepts_jobs(leader, worker, incarnation);
+            |worker: &WorkerId, incarnation| self.may_assign_to_worker(leader, worker, incarnation);
         let pairs = choose(&self.machine, &is_available, &leader.assignments.all, &mut memory);
         if let Some(leader) = &mut self.leader {
             leader.scheduler = memory;
@@ -155,8 +155,8 @@ impl<W> Replica<W> {
         pairs
     }
 
-    pub(super) fn assign(&mut self, mut pairs: Vec<Pair>) -> Option<Index> {
-        let fitting = self.count_jobs_whose_output_fits(&pairs);
+    pub(super) fn propose_assignments(&mut self, mut pairs: Vec<Pair>) -> Option<Index> {
+        let fitting = self.reserve_output_space(&pairs);
         if fitting < pairs.len() {
             pairs.truncate(fitting);
             self.leader.as_mut()?.output_blocked_at = Some(self.now);
@@ -181,32 +181,32 @@ impl<W> Replica<W> {
         if !may_preassign(&self.machine, jobs) {
             return Vec::new();
         }
-        let is_due = self.machine.next_wake_ms().is_some_and(|at| at <= self.log_time());
+        let is_due = self.machine.next_wake_ms().is_some_and(|at| at <= self.current_log_time());
         if is_due || jobs.len() > ASSIGNMENTS_MAX || !self.has_room_for_max_outputs(jobs.len()) {
             return Vec::new();
         }
-        self.with_scheduler(|machine, is_available, proposed, memory| {
+        self.run_with_scheduler_state(|machine, is_available, proposed, memory| {
             preassign_with_hints(machine, is_available, proposed, memory, jobs).unwrap_or_default()
         })
     }
 
     /// Returns whether a worker may be assigned jobs. The built-in worker of a removed node gets no
     /// jobs.
-    fn accepts_jobs(
+    fn may_assign_to_worker(
         &self,
         leader: &LeaderState,
         worker: &WorkerId,
         incarnation: Incarnation,
     ) -> bool {
         let is_removed = |node| self.raft.configuration().was_removed(node) && worker.is_built_in();
-        leader.liveness.takes_jobs(worker, incarnation, self.lease_clock())
-            && !worker.node().is_some_and(is_removed)
+        leader.liveness.takes_jobs(worker, incarnation, self.lease_clock_now())
+            && !worker.parse_node_id().is_some_and(is_removed)
     }
 
     /// Assigns the jobs that were just proposed.
     pub(in crate::replica) fn propose_preassignments(&mut self, pairs: Vec<Pair>) {
         if !pairs.is_empty()
-            && let Some(index) = self.assign(pairs)
+            && let Some(index) = self.propose_assignments(pairs)
             && let Some(leader) = &mut self.leader
         {
             leader.placed_index = index;
@@ -214,21 +214,21 @@ impl<W> Replica<W> {
     }
 
     /// Advances the log clock if a timer has expired and no other entry is in flight.
-    fn advance_log_clock(&mut self) {
+    fn advance_clock_if_timer_due(&mut self) {
         if self.raft.last_index() > self.machine.applied_index() {
             return;
         }
-        let timers = [self.machine.next_wake_ms(), self.machine.reservation_wake_ms()];
-        if timers.into_iter().flatten().any(|at| at <= self.log_time()) {
+        let timers = [self.machine.next_wake_ms(), self.machine.next_reservation_check_ms()];
+        if timers.into_iter().flatten().any(|at| at <= self.current_log_time()) {
             self.propose(Command::Tick, self.now, Waits::Nobody);
         }
     }
 
     /// Returns whether a timer or a cron is due within `ticks`.
-    pub(in crate::replica) fn has_timer_within(&self, ticks: u64) -> bool {
-        let horizon = || Millis(self.log_time().0.saturating_add(ticks * TICK_MS));
+    pub(in crate::replica) fn is_timer_or_cron_due_within(&self, ticks: u64) -> bool {
+        let horizon = || Millis(self.current_log_time().0.saturating_add(ticks * TICK_MS));
         let is_cron_due = || {
-            let horizon = self.machine.calendar().to_wall(horizon());
+            let horizon = self.machine.calendar().to_wall_time(horizon());
             self.machine.crons().due(horizon).next().is_some()
                 && self.capacity_rejection().is_none()
         };
@@ -237,7 +237,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns the clock for worker leases, which is monotonic and never the time of day.
-    pub(in crate::replica) fn lease_clock(&self) -> Ticks {
+    pub(in crate::replica) fn lease_clock_now(&self) -> Ticks {
         match is_planted(Bug::LeaseByWallClock) {
             true => Ticks(self.wall.0 / TICK_MS),
             false => self.now,
@@ -246,22 +246,22 @@ impl<W> Replica<W> {
 
     /// Expires workers and attempts. This method scans all workers, so it runs only every
     /// [`LEASE_CHECK_TICKS`].
-    fn expire_workers(&mut self) {
-        let (now, lease_now) = (self.now, self.lease_clock());
+    fn expire_workers_and_attempts(&mut self) {
+        let (now, lease_now) = (self.now, self.lease_clock_now());
         let Some(leader) = &mut self.leader else { return };
         if leader.leases_checked_at.is_some_and(|at| now.0.saturating_sub(at.0) < LEASE_CHECK_TICKS)
         {
             return;
         }
         (leader.leases_checked_at, leader.idle_at) = (Some(now), None);
-        self.propose_supervision_entries();
+        self.propose_expiries_leases_and_drains();
         let Some(leader) = &mut self.leader else { return };
         let lost = leader.liveness.lost(&self.machine, lease_now, LOST_MAX, LOST_JOBS_MAX);
         if lost.is_empty() {
             return;
         }
         for (worker, incarnation) in &lost {
-            self.release_non_suspects(worker, *incarnation);
+            self.release_jobs_unrelated_to_crash(worker, *incarnation);
         }
         let index = self.propose(Command::WorkerLost(lost.clone()), now, Waits::Nobody);
         let Some(leader) = &mut self.leader else { return };
@@ -280,7 +280,8 @@ impl<W> Replica<W> {
     /// just resigned, because its links are probably still broken.
     pub(in crate::replica) fn pick_transfer_target(&self) -> Option<NodeId> {
         let least = self.raft.commit_index().0.saturating_sub(SUCCESSOR_LAG_MAX);
-        let is_ready = |id| self.cluster.has_applied(id, Index(least)) && !self.has_resigned(id);
+        let is_ready =
+            |id| self.cluster.has_applied(id, Index(least)) && !self.has_recently_resigned(id);
         self.raft.successor(is_ready)
     }
 

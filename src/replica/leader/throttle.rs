@@ -50,21 +50,21 @@ struct Limit {
 
 impl Throttle {
     /// Returns the voter for which writes have to wait now.
-    pub(in crate::replica) fn blocking_voter(&self) -> Option<NodeId> {
+    pub(in crate::replica) fn voter_blocking_writes(&self) -> Option<NodeId> {
         self.limit.filter(|limit| limit.allowance_bytes < 0).map(|limit| limit.voter)
     }
 
     pub(in crate::replica) fn record_admitted_bytes(&mut self, bytes: usize, now: Ticks) {
         if let Some(limit) = &mut self.limit {
             limit.allowance_bytes = limit.allowance_bytes.saturating_sub_unsigned(bytes as u64);
-        } else if self.admitted.is_empty(now.0) {
+        } else if self.admitted.has_no_recent_bytes(now.0) {
             // The time before the load or the term began says nothing about the rate.
             self.since = now;
         }
         self.admitted.add(bytes as u64, now.0);
     }
 
-    pub(in crate::replica) fn update(&mut self, raft: &Raft, now: Ticks) {
+    pub(in crate::replica) fn update_rate_limit(&mut self, raft: &Raft, now: Ticks) {
         let elapsed = now.0 - std::mem::replace(&mut self.updated_at, now).0;
         let lasted = now.0 - self.since.0;
         match &mut self.limit {
@@ -72,11 +72,14 @@ impl Throttle {
             Some(_) if lasted >= LIMITED_TICKS => (self.limit, self.since) = (None, now),
             Some(limit) => {
                 let voter = raft.lagging_voters().find(|(id, _)| *id == limit.voter);
-                limit.refill(voter.map(|(_, stored_bytes_per_s)| stored_bytes_per_s), elapsed);
+                limit.refill_allowance(
+                    voter.map(|(_, stored_bytes_per_s)| stored_bytes_per_s),
+                    elapsed,
+                );
             }
             None if lasted < FREE_TICKS => {}
             None => {
-                self.limit = self.needed_limit(raft, now);
+                self.limit = self.limit_for_slowest_voter(raft, now);
                 if self.limit.is_some() {
                     self.since = now;
                 }
@@ -85,7 +88,7 @@ impl Throttle {
     }
 
     /// Returns a limit for the slowest voter that needs one and can catch up with it.
-    fn needed_limit(&self, raft: &Raft, now: Ticks) -> Option<Limit> {
+    fn limit_for_slowest_voter(&self, raft: &Raft, now: Ticks) -> Option<Limit> {
         let can_gain = |(_, stored): &(NodeId, u64)| {
             let committed = raft.committed_bytes_per_s();
             (committed / RATE_FLOOR_DIVISOR..committed.saturating_mul(2)).contains(stored)
@@ -105,7 +108,7 @@ impl Throttle {
 impl Limit {
     /// Adds the allowance for `elapsed` ticks. `stored_bytes_per_s` is `None` once the voter no
     /// longer lags.
-    fn refill(&mut self, stored_bytes_per_s: Option<u64>, elapsed: u64) {
+    fn refill_allowance(&mut self, stored_bytes_per_s: Option<u64>, elapsed: u64) {
         let committed = u128::from(self.committed_bytes_per_s);
         let wanted = stored_bytes_per_s.map_or(committed, |stored| u128::from(stored / 2));
         if wanted >= committed {

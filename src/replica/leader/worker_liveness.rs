@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeat_silence_accumulates_across_terms() {
+    fn time_since_the_last_heartbeat_accumulates_across_terms() {
         let worker = WorkerId::new("w").unwrap();
         let silent = presumed_liveness(&worker, 1000).silent_workers(Ticks(1100));
         let mut next = presumed_liveness(&worker, 5000);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_silence_reported_late_by_the_old_leader_is_not_counted_twice() {
+    fn heartbeat_age_received_after_an_election_is_not_counted_twice() {
         let worker = WorkerId::new("w").unwrap();
         let mut next = presumed_liveness(&worker, 1115);
         next.inherit_lease_ages(&[(worker.clone(), Incarnation(7), 1550)], Ticks(1200));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_heartbeat_suspends_assignments_until_the_next() {
+    fn missed_heartbeat_suspends_assignments_until_the_next_heartbeat() {
         let (worker, start) = (WorkerId::new("w").unwrap(), Incarnation(7));
         let mut liveness = Liveness::default();
         assert!(!liveness.takes_jobs(&worker, start, Ticks(0)), "never heard");

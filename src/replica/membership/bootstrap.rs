@@ -72,7 +72,7 @@ fn poll_periodic_timer(at: &mut Option<Ticks>, now: Ticks, first: u64, again: u6
 }
 
 impl<W> Replica<W> {
-    pub(in crate::replica) fn record_peer(&mut self, who: NodeId, met: Met) {
+    pub(in crate::replica) fn record_peer_handshake(&mut self, who: NodeId, met: Met) {
         self.record_peer_level(who, &met);
         self.record_addresses(&met);
         if self.raft.founding().is_none() {
@@ -109,7 +109,7 @@ impl<W> Replica<W> {
                 log::warn!(
                     "this node is a member of the cluster, but no leader has contacted it yet. \
                      If the others cannot reach it at {}, restart it with --advertise HOST:PORT",
-                    self.addr(self.raft.id())
+                    self.address_of(self.raft.id())
                 );
             }
             return;
@@ -130,7 +130,7 @@ impl<W> Replica<W> {
                 NO_LOG_WARNING_TICKS,
                 NO_LOG_REPEAT_TICKS,
             ) {
-                log::warn!("{}", self.no_log_warning(id, &met));
+                log::warn!("{}", self.empty_data_dir_warning(id, &met));
             }
         } else if founding.ticks_left > 0
             && !founding.unheard.is_empty()
@@ -141,8 +141,11 @@ impl<W> Replica<W> {
     }
 
     fn bootstrap_wait_message(&self, founding: &FoundingStatus) -> String {
-        let unheard: Vec<String> =
-            founding.unheard.iter().map(|id| format!("node {id} at {}", self.addr(*id))).collect();
+        let unheard: Vec<String> = founding
+            .unheard
+            .iter()
+            .map(|id| format!("node {id} at {}", self.address_of(*id)))
+            .collect();
         let seconds = (founding.ticks_left * TICK_MS).div_ceil(1000);
         format!(
             "the data directory of this node is empty. This node is waiting for {}, in case a \
@@ -151,8 +154,8 @@ impl<W> Replica<W> {
         )
     }
 
-    fn no_log_warning(&self, id: NodeId, met: &Met) -> String {
-        let (me, addr) = (self.config.raft.id, self.addr(id));
+    fn empty_data_dir_warning(&self, id: NodeId, met: &Met) -> String {
+        let (me, addr) = (self.config.raft.id, self.address_of(id));
         let reach =
             met.last_index.map_or(String::new(), |last| format!(", with a log up to {last}"));
         if met.is_healing && met.cluster.is_unknown() {
@@ -188,8 +191,8 @@ impl<W> Replica<W> {
         )
     }
 
-    fn addr(&self, id: NodeId) -> String {
-        self.route(id).map(|route| route.addr).unwrap_or_default()
+    fn address_of(&self, id: NodeId) -> String {
+        self.route_to(id).map(|route| route.addr).unwrap_or_default()
     }
 
     /// As the first leader, sets the cluster's limits and id, and records all known directory ids.
@@ -197,7 +200,7 @@ impl<W> Replica<W> {
     /// These entries precede all other proposals. If a node has any job, it therefore also knows
     /// the cluster id. The node also knows which members must not vote with an empty directory. The
     /// limits precede the id in the log, so that a cluster with an id always has limits.
-    pub(in crate::replica) fn initialize_cluster(&mut self) -> Result<(), ProposeError> {
+    pub(in crate::replica) fn initialize_cluster_if_new(&mut self) -> Result<(), ProposeError> {
         if self.raft.role() != Role::Leader || !self.raft.configuration().cluster.is_unknown() {
             return Ok(());
         }

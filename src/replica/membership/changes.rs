@@ -39,8 +39,8 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        match self.propose_change(change) {
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        match self.propose_member_change(change) {
             Err(refusal) => self.reject(waiter, refusal),
             Ok(done) if !done.changed => self.respond(waiter, Reply::MembersChanged(done)),
             Ok(done) => {
@@ -50,13 +50,14 @@ impl<W> Replica<W> {
         }
     }
 
-    fn propose_change(&mut self, change: &MemberChange) -> Result<MembersChanged, Refusal> {
+    fn propose_member_change(&mut self, change: &MemberChange) -> Result<MembersChanged, Refusal> {
         if !self.raft.may_change_members() {
             return Err(self.proposal_error(&ProposeError::Reconfiguring));
         }
         let peers = self.raft.status().peers;
-        let (id, next) = decide(self.raft.configuration(), change, &|id| self.health(id, &peers))?;
-        if let Some(refusal) = self.level_rejection(Level::MEMBERS) {
+        let (id, next) =
+            decide(self.raft.configuration(), change, &|id| self.member_health(id, &peers))?;
+        if let Some(refusal) = self.level_too_low_rejection(Level::MEMBERS) {
             let rises = self.raise_level_to_unblock_change(id, &peers);
             return Err(if rises { Refusal::unavailable(refusal.message) } else { refusal });
         }
@@ -89,14 +90,14 @@ impl<W> Replica<W> {
     /// retry of the change may succeed. If member `id` is dead, the leader ignores all dead members
     /// when it checks support for the new level. A lost host will never be upgraded.
     fn raise_level_to_unblock_change(&mut self, id: NodeId, peers: &[PeerStatus]) -> bool {
-        let health = |id| self.health(id, peers);
+        let health = |id| self.member_health(id, peers);
         let is_member = self.raft.configuration().member(id).is_some();
         let is_lost = is_member && matches!(health(id), Health::Gone | Health::Unsure);
         let older =
             self.other_members().filter(|other| self.announced_level(*other) < Level::MEMBERS);
         let older: Vec<Health> = older.map(health).collect();
         let may_be_left = |it: &Health| is_lost && matches!(it, Health::Gone | Health::Unsure);
-        if self.is_level_held() || !older.iter().all(may_be_left) {
+        if self.is_level_upgrade_on_hold() || !older.iter().all(may_be_left) {
             return false;
         }
         let next = self.raft.configuration().level.next();
@@ -106,7 +107,7 @@ impl<W> Replica<W> {
         true
     }
 
-    fn health(&self, id: NodeId, peers: &[PeerStatus]) -> Health {
+    fn member_health(&self, id: NodeId, peers: &[PeerStatus]) -> Health {
         let silence = self.raft.silence_of(id).unwrap_or_default();
         let is_behind = |peer: &PeerStatus| {
             peer.is_healing || peer.state == PeerState::Snapshot || !self.is_keeping_up(id)
@@ -179,7 +180,7 @@ impl<W> Replica<W> {
         {
             log::info!("node {id} has caught up, and is now a voter");
         }
-        if let Some((id, addr)) = self.moved_member()
+        if let Some((id, addr)) = self.find_member_with_new_address()
             && self.propose_configuration(|next| next.set_address(id, &addr))
         {
             log::info!("node {id} has moved to {addr}");
@@ -188,7 +189,7 @@ impl<W> Replica<W> {
 
     /// Finds a member that advertises a new address and was reached at that address. If the cluster
     /// has only one member, advertising the address is enough.
-    fn moved_member(&self) -> Option<(NodeId, String)> {
+    fn find_member_with_new_address(&self) -> Option<(NodeId, String)> {
         let known = self.raft.configuration();
         let is_alone = known.members().count() == 1;
         known.members().find_map(|member| {

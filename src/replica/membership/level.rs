@@ -59,7 +59,7 @@ impl<W> Replica<W> {
     }
 
     /// Forgets a disconnected node's level, because the node may return with another version.
-    pub(in crate::replica) fn clear_peer_level(&mut self, who: NodeId) {
+    pub(in crate::replica) fn forget_peer_feature_level(&mut self, who: NodeId) {
         if let Some(facts) = self.cluster.peers.get_mut(&who) {
             facts.level_max = Level::FIRST;
         }
@@ -82,7 +82,7 @@ impl<W> Replica<W> {
 
     /// Returns the nodes that block the next level. Each of these nodes is unreachable or does not
     /// support that level.
-    pub(in crate::replica) fn level_blockers(&self) -> Vec<NodeId> {
+    pub(in crate::replica) fn nodes_blocking_next_level(&self) -> Vec<NodeId> {
         let next = self.raft.configuration().level.next();
         if self.raft.role() != Role::Leader || next > self.config.level_max {
             return Vec::new();
@@ -94,15 +94,15 @@ impl<W> Replica<W> {
             .collect()
     }
 
-    pub(in crate::replica) fn is_level_held(&self) -> bool {
-        self.raft.configuration().is_held || self.has_lost_level_hold()
+    pub(in crate::replica) fn is_level_upgrade_on_hold(&self) -> bool {
+        self.raft.configuration().is_held || self.is_level_hold_known_only_to_peers()
     }
 
     /// Returns whether this node has lost its record of a hold on the level, although other nodes
     /// report the hold. This happens if an older version omitted the hold from this node's
     /// snapshot. A peer's report is ignored if the peer's log ended before this node's
     /// configuration entry. Such a peer may not know that the hold was released.
-    fn has_lost_level_hold(&self) -> bool {
+    fn is_level_hold_known_only_to_peers(&self) -> bool {
         let since = self.raft.configuration_index();
         let knows = |id| {
             self.cluster
@@ -115,7 +115,7 @@ impl<W> Replica<W> {
     }
 
     /// As leader, raises the level once all nodes have supported the next level for a while.
-    pub(in crate::replica) fn raise_level(&mut self) {
+    pub(in crate::replica) fn raise_level_if_ready(&mut self) {
         let (now, level) = (self.now, self.raft.configuration().level);
         let Some(LeaderState { level_upgrade: rise, .. }) = &mut self.leader else { return };
         let is_early = rise.checked_at.is_some_and(|at| now.0.saturating_sub(at.0) < CHECK_TICKS);
@@ -123,14 +123,18 @@ impl<W> Replica<W> {
             return;
         }
         rise.checked_at = Some(now);
-        if self.has_lost_level_hold() && self.propose_configuration(|it| it.is_held = true) {
+        if self.is_level_hold_known_only_to_peers()
+            && self.propose_configuration(|it| it.is_held = true)
+        {
             log::info!(
                 "another node reports that the feature level is on hold; restoring the hold"
             );
         }
         let is_unasked = is_planted(Bug::LevelUnasked);
-        if !is_unasked && (self.is_level_held() || !self.level_blockers().is_empty()) {
-            return self.restart_level_wait();
+        if !is_unasked
+            && (self.is_level_upgrade_on_hold() || !self.nodes_blocking_next_level().is_empty())
+        {
+            return self.reset_level_upgrade_timer();
         }
         let Some(leader) = &mut self.leader else { return };
         let since = *leader.level_upgrade.steady_since.get_or_insert(now);
@@ -139,32 +143,32 @@ impl<W> Replica<W> {
         }
         let next = level.next();
         if self.propose_configuration(|it| it.level = next) {
-            self.restart_level_wait();
+            self.reset_level_upgrade_timer();
             log::info!("all nodes support level {next}: raising the cluster to that level");
         }
     }
 
-    fn restart_level_wait(&mut self) {
+    fn reset_level_upgrade_timer(&mut self) {
         if let Some(leader) = &mut self.leader {
             leader.level_upgrade.steady_since = None;
         }
     }
 
     /// Sets or releases the hold on the level.
-    pub(in crate::replica) fn hold_level(&mut self, hold: bool, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+    pub(in crate::replica) fn set_level_hold(&mut self, hold: bool, waiter: W, arrived: Ticks) {
+        let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         if !self.propose_configuration(|it| it.is_held = hold) {
             let busy = "the configuration cannot be changed right now; retry in a moment";
             return self.reject(waiter, Refusal::unavailable(busy));
         }
         self.cluster.peers.values_mut().for_each(|facts| facts.holds_level = None);
-        self.restart_level_wait();
+        self.reset_level_upgrade_timer();
         let (index, term) = (self.raft.last_index(), self.raft.term());
         self.waiters.add(index, term, arrived, Waits::Level { waiter, hold });
     }
 
     /// Rejects a request that needs a higher level than the cluster has.
-    pub(in crate::replica) fn level_rejection(&self, needed: Level) -> Option<Refusal> {
+    pub(in crate::replica) fn level_too_low_rejection(&self, needed: Level) -> Option<Refusal> {
         let level = self.raft.configuration().level;
         if needed <= level || is_planted(Bug::BelowLevel) {
             return None;

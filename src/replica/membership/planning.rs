@@ -38,8 +38,8 @@ pub fn decide(
 ) -> Result<(NodeId, Configuration), Refusal> {
     let places = Planner { known, health };
     match change {
-        MemberChange::Join(new) => places.join(new),
-        MemberChange::Remove(id) => Ok((*id, places.remove(*id)?)),
+        MemberChange::Join(new) => places.plan_join(new),
+        MemberChange::Remove(id) => Ok((*id, places.plan_removal(*id)?)),
     }
 }
 
@@ -48,13 +48,13 @@ struct Planner<'a> {
     health: &'a dyn Fn(NodeId) -> Health,
 }
 
-fn rejection(why: String) -> Refusal {
+fn precondition_error(why: String) -> Refusal {
     Refusal::new(Code::FailedPrecondition, why)
 }
 
 impl Planner<'_> {
-    fn join(&self, new: &Applicant) -> Result<(NodeId, Configuration), Refusal> {
-        self.check_applicant(new)?;
+    fn plan_join(&self, new: &Applicant) -> Result<(NodeId, Configuration), Refusal> {
+        self.check_joining_node(new)?;
         let known = self.known;
         let again = known.members().find(|member| member.dir == Some(new.dir));
         let place = again.or_else(|| known.member(new.id?));
@@ -66,14 +66,14 @@ impl Planner<'_> {
             self.check_replacement(new, member)?;
         }
         let mut next = known.clone();
-        self.claim_address(&mut next, &new.addr, place.map(|member| member.id))?;
-        let Some(member) = place else { return self.add(new, next) };
+        self.reclaim_or_reject_used_address(&mut next, &new.addr, place.map(|member| member.id))?;
+        let Some(member) = place else { return self.plan_new_member(new, next) };
         next.replace(member.id, new.dir);
         next.set_address(member.id, &new.addr);
         Ok((member.id, next))
     }
 
-    fn check_applicant(&self, new: &Applicant) -> Result<(), Refusal> {
+    fn check_joining_node(&self, new: &Applicant) -> Result<(), Refusal> {
         if !is_address(&new.addr) {
             return Err(Refusal::invalid("a node's address must have the form HOST:PORT"));
         }
@@ -81,14 +81,14 @@ impl Planner<'_> {
             return Err(Refusal::invalid(format!("a node's id must be 1 to {PEER_NUMBER_MAX}")));
         }
         if new.level_max < self.known.level {
-            return Err(rejection(format!(
+            return Err(precondition_error(format!(
                 "this version of raftq supports up to level {}, but the cluster has level {}: use \
                  the same version as the other nodes",
                 new.level_max, self.known.level
             )));
         }
         match self.known.retired.iter().find(|retired| retired.dir == Some(new.dir)) {
-            Some(retired) => Err(rejection(format!(
+            Some(retired) => Err(precondition_error(format!(
                 "this data directory belonged to node {}, which has left the cluster permanently: \
                  use an empty directory",
                 retired.id
@@ -101,7 +101,7 @@ impl Planner<'_> {
     fn check_replacement(&self, new: &Applicant, member: Member<'_>) -> Result<(), Refusal> {
         let Member { id, addr, .. } = member;
         if new.id.is_some_and(|wanted| wanted != id) {
-            return Err(rejection(format!(
+            return Err(precondition_error(format!(
                 "this data directory has joined as node {id}: use --id {id}"
             )));
         }
@@ -111,18 +111,20 @@ impl Planner<'_> {
         // If an initial member was never reached, no directory is recorded for it, so there is
         // nothing to replace.
         if !new.replace && member.dir.is_some() {
-            return Err(rejection(format!(
+            return Err(precondition_error(format!(
                 "there is a node {id} already, at {addr}. If its data is lost, add --replace. To \
                  add a node, use another id or omit --id"
             )));
         }
         if new.observer && !member.is_observer {
-            return Err(rejection(format!("node {id} is not an observer: leave out --observer")));
+            return Err(precondition_error(format!(
+                "node {id} is not an observer: leave out --observer"
+            )));
         }
         match (self.health)(id) {
             Health::Gone => Ok(()),
             Health::Unsure => Err(unknown_liveness_error(id)),
-            Health::Responsive | Health::Behind => Err(rejection(format!(
+            Health::Responsive | Health::Behind => Err(precondition_error(format!(
                 "node {id} is running, at {addr}, so it cannot be replaced. Check --id, or stop \
                  that node first"
             ))),
@@ -131,7 +133,7 @@ impl Planner<'_> {
 
     /// Ensures that no other member has this address. If a dead learner has the address, removes
     /// that learner.
-    fn claim_address(
+    fn reclaim_or_reject_used_address(
         &self,
         next: &mut Configuration,
         addr: &str,
@@ -148,7 +150,7 @@ impl Planner<'_> {
             }
             Health::Unsure if !is_voter => Err(unknown_liveness_error(id)),
             Health::Gone | Health::Unsure | Health::Behind | Health::Responsive => {
-                Err(rejection(format!(
+                Err(precondition_error(format!(
                     "{addr} is the address of node {id}. To replace that node, use --id {id} \
                      --replace; otherwise use another address"
                 )))
@@ -156,14 +158,14 @@ impl Planner<'_> {
         }
     }
 
-    fn add(
+    fn plan_new_member(
         &self,
         new: &Applicant,
         mut next: Configuration,
     ) -> Result<(NodeId, Configuration), Refusal> {
         let id = new.id.unwrap_or_else(|| next.next_id());
         if next.was_removed(id) {
-            return Err(rejection(format!(
+            return Err(precondition_error(format!(
                 "node {id} was removed, and ids are never reused: use --id {}, or omit --id",
                 next.next_id()
             )));
@@ -177,14 +179,14 @@ impl Planner<'_> {
             };
             let full =
                 format!("a cluster has at most {max} {what}: run `raftq cluster remove ID` first");
-            let gone = alike().find(gives_way).ok_or_else(|| rejection(full))?.id;
+            let gone = alike().find(gives_way).ok_or_else(|| precondition_error(full))?.id;
             next.remove(gone);
         }
         next.add(Learner { id, addr: new.addr.clone(), dir: new.dir, is_observer: new.observer });
         Ok((id, next))
     }
 
-    fn remove(&self, id: NodeId) -> Result<Configuration, Refusal> {
+    fn plan_removal(&self, id: NodeId) -> Result<Configuration, Refusal> {
         let mut next = self.known.clone();
         match self.known.member(id) {
             None if self.known.was_removed(id) => return Ok(next),
@@ -197,7 +199,7 @@ impl Planner<'_> {
             }
         }
         if next.voters.is_empty() {
-            return Err(rejection(format!(
+            return Err(precondition_error(format!(
                 "node {id} is the last voter: a cluster needs at least one"
             )));
         }
@@ -210,7 +212,7 @@ impl Planner<'_> {
         if let Some(id) = with(Health::Unsure).next() {
             return Err(unknown_liveness_error(id));
         }
-        Err(rejection(format!(
+        Err(precondition_error(format!(
             "without node {id} there would be no majority: {needed} of the nodes {} must be \
              available, but node {} is down or catching up. Bring that node back first, or remove \
              that node instead",

@@ -116,7 +116,7 @@ impl<W> Replica<W> {
 
     /// Returns the routes to all nodes, including this node, sorted by id. Also forgets retired
     /// nodes.
-    pub(in crate::replica) fn routes(&mut self) -> Vec<Route> {
+    pub(in crate::replica) fn prune_and_list_routes(&mut self) -> Vec<Route> {
         let (known, committed) = (self.raft.configuration(), self.raft.committed_configuration());
         self.cluster.peers.retain(|id, facts| {
             facts.dir.is_none_or(|dir| committed.retirement(*id, dir).is_none())
@@ -126,10 +126,10 @@ impl<W> Replica<W> {
             known.members().map(|member| member.id).chain(speakers).collect();
         ids.sort_unstable();
         ids.dedup();
-        ids.into_iter().filter_map(|id| self.route(id)).collect()
+        ids.into_iter().filter_map(|id| self.route_to(id)).collect()
     }
 
-    pub(in crate::replica) fn route(&self, id: NodeId) -> Option<Route> {
+    pub(in crate::replica) fn route_to(&self, id: NodeId) -> Option<Route> {
         let member = self.raft.configuration().member(id);
         let speaker = match self.raft.role() {
             _ if id == self.raft.id() => Some(self.config.dir),

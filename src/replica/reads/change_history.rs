@@ -98,7 +98,7 @@ impl History {
         while self.bytes > self.bytes_max && self.entries.len() > 1 {
             let Some(oldest) = self.entries.pop_front() else { break };
             self.bytes -= oldest.bytes;
-            self.first = oldest.end();
+            self.first = oldest.end_position();
         }
     }
 
@@ -110,7 +110,7 @@ impl History {
         if after < self.first() {
             return Err(self.first());
         }
-        let from = self.entries.partition_point(|entry| entry.end() <= after);
+        let from = self.entries.partition_point(|entry| entry.end_position() <= after);
         let mut looked = 0usize;
         let mut entries = Vec::new();
         let mut next = Position::before(applied.next()).max(after);
@@ -143,7 +143,7 @@ impl EntryChanges {
     }
 
     /// Returns the position after the last change.
-    fn end(&self) -> Position {
+    fn end_position(&self) -> Position {
         Position { index: self.index, n: self.changes.len() }
     }
 }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_advances_the_first_position() {
+    fn eviction_advances_the_oldest_readable_position() {
         let mut history = History::new(Index(0), 4000);
         for index in 1..=100 {
             history.push(Index(index), Millis(1), changes(3));

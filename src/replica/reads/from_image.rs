@@ -26,7 +26,7 @@ use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
 };
-use crate::wire::reply::did_not_fit_error;
+use crate::wire::reply::job_omitted_for_size_error;
 use crate::wire::rights::job_not_found;
 
 /// Maximum bytes of jobs in a response to `Reserve`. One job is always included.
@@ -40,12 +40,12 @@ const LIST_JOBS_DEFAULT: usize = 100;
 /// Responds to a request that needs only an image.
 #[must_use]
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
-    respond_within_scope(machine, request, None).into_released()
+    build_reply_for_caller(machine, request, None).into_legacy_form()
 }
 
 /// Like [`answer`], but a wait treats the jobs outside the queues of `pass` as unknown. The caller
 /// must still filter other responses.
-pub(crate) fn respond_within_scope(
+pub(crate) fn build_reply_for_caller(
     machine: &Machine,
     request: &Request,
     pass: Option<&Pass>,
@@ -61,7 +61,7 @@ pub(crate) fn respond_within_scope(
             list_jobs(machine, &JobFilter { owner, by_submission: true, ..job_filter(filter) })
         }
         Request::GetOwners => Reply::Owners(OwnerSettings {
-            enabled: machine.keys().records_owners(),
+            enabled: machine.keys().is_recording_owners(),
             caller: pass.map(|pass| pass.name.to_string()).unwrap_or_default(),
             is_admin: pass.is_some_and(|pass| pass.role == Role::Admin),
         }),
@@ -87,7 +87,7 @@ pub(crate) fn respond_within_scope(
         Request::CheckNeeds { queue, command, tags, slots, need } => {
             let work = if *command { Work::Commands } else { Work::Payloads(queue.clone()) };
             let class = Class { work, tags: tags.clone() };
-            Reply::NeedsChecked(machine.explain_no_fit(
+            Reply::NeedsChecked(machine.explain_why_no_worker_fits(
                 queue,
                 &class,
                 &Size::new(*slots, need.clone()),
@@ -130,17 +130,19 @@ pub(crate) fn respond_within_scope(
                 machine.assignments_within(worker, *incarnation, *after, max, RESERVE_BYTES_MAX);
             match machine.assigned_jobs(worker, *incarnation, *after).next() {
                 Some((_, job)) if assignments.is_empty() && max > 0 => {
-                    Reply::Refused(unreadable_error(job.id, StoredPart::Payload))
+                    Reply::Refused(damaged_job_data_error(job.id, StoredPart::Payload))
                 }
                 Some(_) | None => Reply::Reserved(assignments),
             }
         }
         Request::WaitJobs { ids, .. } => wait_reply(machine, ids, pass),
-        Request::WhyJob { id } => match machine.explain(*id) {
+        Request::WhyJob { id } => match machine.explain_job(*id) {
             Some(explanation) => Reply::ExplainedInDetail(Box::new(explanation)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
-        Request::ReadAt { read, .. } => read_at(machine, respond_within_scope(machine, read, pass)),
+        Request::ReadAt { read, .. } => {
+            read_at(machine, build_reply_for_caller(machine, read, pass))
+        }
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
 }
@@ -154,8 +156,8 @@ pub(crate) fn job_record(machine: &Machine, id: JobId) -> Result<JobRecord, Refu
 fn list_leases(machine: &Machine, job: Option<JobId>, worker: Option<&WorkerId>) -> Reply {
     let is_wanted = |lease: &LeaseView| worker.is_none_or(|worker| *worker == lease.worker);
     let mut attempts: Vec<_> = match job {
-        Some(job) => machine.lease_of(job).filter(is_wanted).into_iter().collect(),
-        None => machine.lease_views().filter(is_wanted).take(ATTEMPTS_MAX + 1).collect(),
+        Some(job) => machine.long_lease_of(job).filter(is_wanted).into_iter().collect(),
+        None => machine.long_lease_views().filter(is_wanted).take(ATTEMPTS_MAX + 1).collect(),
     };
     let more = attempts.len() > ATTEMPTS_MAX;
     attempts.truncate(ATTEMPTS_MAX);
@@ -166,9 +168,9 @@ fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
     if let Some(fault) = machine.cursor_error(filter) {
         return Reply::Refused(Refusal::failed_precondition(fault));
     }
-    match machine.search(filter) {
+    match machine.search_jobs(filter) {
         ListOutcome { damaged: Some(id), .. } => {
-            Reply::Refused(unreadable_error(id, StoredPart::Payload))
+            Reply::Refused(damaged_job_data_error(id, StoredPart::Payload))
         }
         ListOutcome { page, damaged: None } => {
             Reply::Jobs { jobs: page.jobs, more: page.next.is_some(), after: page.next }
@@ -177,7 +179,11 @@ fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
 }
 
 /// Looks up a job. If `fence` is set, it must be that of the running attempt.
-fn job_of_attempt(machine: &Machine, id: JobId, fence: Option<Fence>) -> Result<&Job, Refusal> {
+fn find_job_if_fence_is_current(
+    machine: &Machine,
+    id: JobId,
+    fence: Option<Fence>,
+) -> Result<&Job, Refusal> {
     // A worker may not learn anything about other jobs, not even whether they exist.
     let is_running = |fence: Fence| {
         machine.job(id).is_some_and(|it| it.status == Status::Running && it.fence() == Some(fence))
@@ -196,9 +202,9 @@ fn checkpoints_reply(
     fence: Option<Fence>,
     name: Option<&str>,
 ) -> Result<Reply, Refusal> {
-    let job = job_of_attempt(machine, id, fence)?;
+    let job = find_job_if_fence_is_current(machine, id, fence)?;
     let named = |name| job.checkpoint(name).cloned().into_iter().collect();
-    let mut listing = job.to_listing(name.map_or_else(|| job.checkpoints(), named));
+    let mut listing = job.checkpoint_listing(name.map_or_else(|| job.checkpoints(), named));
     if name.is_none() {
         listing.signals = machine.signals_of(job);
     }
@@ -215,7 +221,7 @@ fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> 
             machine.level()
         )));
     }
-    let job = job_of_attempt(machine, id, fence)?;
+    let job = find_job_if_fence_is_current(machine, id, fence)?;
     let purged = machine.count_purged_inputs(job);
     if purged > 0 && !partial {
         return Err(Refusal::failed_precondition(format!(
@@ -224,9 +230,9 @@ fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> 
         )));
     }
     let limit = limit.filter(|limit| *limit > 0).map_or(INPUTS_MAX, |limit| limit.min(INPUTS_MAX));
-    let page = machine.inputs(job, cursor.unwrap_or(0), limit as usize);
+    let page = machine.read_input_page(job, cursor.unwrap_or(0), limit as usize);
     page.map(|page| Reply::Inputs(Box::new(page)))
-        .map_err(|id| unreadable_error(id, StoredPart::Output))
+        .map_err(|id| damaged_job_data_error(id, StoredPart::Output))
 }
 
 /// Adds the read's log index to a response. Rejections and responses that already have an index are
@@ -247,7 +253,7 @@ pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
 
 /// Looks up an awaited job. A hidden job must be rejected before its output is counted or read,
 /// because the resulting errors would reveal its state.
-pub(crate) fn visible_job<'a>(
+pub(crate) fn find_visible_job<'a>(
     machine: &'a Machine,
     id: JobId,
     pass: Option<&Pass>,
@@ -261,15 +267,16 @@ pub(crate) fn visible_job<'a>(
 fn wait_reply(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
     let mut bytes_left = WAITED_BYTES_MAX;
     let job = |id: &JobId| {
-        let job = visible_job(machine, *id, pass)?;
+        let job = find_visible_job(machine, *id, pass)?;
         // Omit the bodies, because a thousand bodies would not fit in a frame.
-        let view = machine.view_of(job, false);
+        let view = machine.job_view_in_wall_time(job, false);
         if !job.status.is_final() {
             return Ok(view);
         }
-        bytes_left =
-            bytes_left.checked_sub(job.on_disk_output_len()).ok_or_else(did_not_fit_error)?;
-        job.add_output_to_view(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
+        bytes_left = bytes_left
+            .checked_sub(job.on_disk_output_len())
+            .ok_or_else(job_omitted_for_size_error)?;
+        job.add_output_to_view(view).ok_or_else(|| damaged_job_data_error(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().map(job).collect())
 }
@@ -282,15 +289,15 @@ pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
         Some(output) if output.read().is_none() => (StoredPart::Output, Some(&output.bytes)),
         Some(_) | None => (StoredPart::Payload, job.map(|job| &job.body)),
     };
-    if kept.is_some_and(|kept| !kept.is_released()) {
-        return unreadable_error(id, part);
+    if kept.is_some_and(|kept| !kept.is_file_released()) {
+        return damaged_job_data_error(id, part);
     }
     let (index, part) = (machine.applied_index(), part.as_str());
     let text = format!("the {part} that job {id} had at entry {index} is no longer stored");
     Refusal::new(Code::FailedPrecondition, text)
 }
 
-pub(crate) fn unreadable_error(id: JobId, part: StoredPart) -> Refusal {
+pub(crate) fn damaged_job_data_error(id: JobId, part: StoredPart) -> Refusal {
     Refusal::unavailable(format!(
         "the {} of job {id} is damaged on this node; use another node, or retry after the repair",
         part.as_str()
@@ -370,7 +377,7 @@ pub fn queue_view(name: &QueueName, queue: &Queue) -> QueueView {
         name: name.clone(),
         pending: counts.pending(),
         held: counts.held,
-        running: queue.reported_running(),
+        running: queue.reported_running_count(),
         completed: counts.completed,
         failed: counts.failed,
         cancelled: counts.cancelled,

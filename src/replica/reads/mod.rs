@@ -143,7 +143,7 @@ impl<W> Rounds<W> {
 
     /// Takes the confirmed reads whose index is at most `applied`.
     pub fn ready(&mut self, applied: Index) -> Vec<Read<W>> {
-        self.take_due(|round| round.index.is_some_and(|index| index <= applied))
+        self.take_reads_where(|round| round.index.is_some_and(|index| index <= applied))
     }
 
     #[must_use]
@@ -152,7 +152,7 @@ impl<W> Rounds<W> {
     }
 
     pub fn expired(&mut self, now: Ticks) -> Vec<Read<W>> {
-        self.take_due(|round| now.0.saturating_sub(round.requested_at.0) >= READ_TICKS_MAX)
+        self.take_reads_where(|round| now.0.saturating_sub(round.requested_at.0) >= READ_TICKS_MAX)
     }
 
     #[must_use]
@@ -160,7 +160,7 @@ impl<W> Rounds<W> {
         self.rounds.len()
     }
 
-    fn take_due(&mut self, due: impl Fn(&Round<W>) -> bool) -> Vec<Read<W>> {
+    fn take_reads_where(&mut self, due: impl Fn(&Round<W>) -> bool) -> Vec<Read<W>> {
         if self.rounds.is_empty() || !self.rounds.values().any(&due) {
             return Vec::new();
         }
@@ -198,7 +198,7 @@ pub enum Parked {
 }
 
 impl Parked {
-    fn jobs_count(&self) -> usize {
+    fn awaited_job_count(&self) -> usize {
         match self {
             Self::Jobs { ids, .. } => ids.len(),
             Self::Worker { .. } | Self::Changes(_) => 0,
@@ -244,14 +244,14 @@ impl<W> Lot<W> {
     pub fn park(&mut self, waiter: W, parked: Parked, deadline: Ticks) -> Result<(), W> {
         let is_watch = matches!(parked, Parked::Changes(_));
         if self.parked.len() >= PARKED_MAX
-            || self.jobs + parked.jobs_count() > PARKED_JOBS_MAX
+            || self.jobs + parked.awaited_job_count() > PARKED_JOBS_MAX
             || is_watch && self.watchers.len() >= WATCHERS_MAX
         {
             return Err(waiter);
         }
         let number = self.next;
         self.next += 1;
-        self.jobs += parked.jobs_count();
+        self.jobs += parked.awaited_job_count();
         match &parked {
             Parked::Jobs { open, .. } => {
                 self.by_job.extend(open.iter().map(|id| (*id, number)));
@@ -336,7 +336,7 @@ impl<W> Lot<W> {
 
     fn remove(&mut self, number: u64) -> Option<(W, Parked, Ticks)> {
         let (waiter, parked, deadline) = self.parked.remove(&number)?;
-        self.jobs -= parked.jobs_count();
+        self.jobs -= parked.awaited_job_count();
         self.by_deadline.remove(&(deadline, number));
         match &parked {
             Parked::Jobs { open, .. } => {
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn awaited_jobs_are_bounded() {
+    fn total_job_ids_in_pending_wait_requests_are_bounded() {
         let mut lot = Lot::default();
         let wait = |count: usize| {
             let ids = vec![JobId([1; 16]); count];

@@ -49,7 +49,7 @@ impl<W> Default for OldEntries<W> {
 }
 
 impl<W> Replica<W> {
-    pub(in crate::replica) fn list_log(&mut self, from: Index, limit: u32, waiter: W) {
+    pub(in crate::replica) fn serve_log_listing(&mut self, from: Index, limit: u32, waiter: W) {
         let limit = u64::from(limit.clamp(1, LOG_LINES_MAX));
         let from = from.max(self.raft.status().first_index).max(Index(1));
         let last = self.machine.applied_index();
@@ -67,16 +67,22 @@ impl<W> Replica<W> {
         request: Request,
         waiter: W,
     ) {
-        let Some(machine) = self.image_before(index) else {
-            return self.reject_point_in_time_read(index, waiter);
+        let Some(machine) = self.image_at_or_before(index) else {
+            return self.reject_too_old_point_in_time(index, waiter);
         };
         let image = Box::new(Image::from(machine.clone()));
-        self.replay_entries(image, index, request, waiter);
+        self.continue_point_in_time_read(image, index, request, waiter);
     }
 
     /// Responds if the image has reached `to`, and otherwise fetches the missing entries.
-    fn replay_entries(&mut self, image: Box<Image>, to: Index, request: Request, waiter: W) {
-        let from = image.index().next();
+    fn continue_point_in_time_read(
+        &mut self,
+        image: Box<Image>,
+        to: Index,
+        request: Request,
+        waiter: W,
+    ) {
+        let from = image.index_after_replay().next();
         if from > to {
             self.out.answers.push((waiter, Answer::Image { image, request }));
             return;
@@ -89,7 +95,7 @@ impl<W> Replica<W> {
         );
     }
 
-    fn reject_point_in_time_read(&mut self, index: Index, waiter: W) {
+    fn reject_too_old_point_in_time(&mut self, index: Index, waiter: W) {
         let first = self.reads.past.first_index().unwrap_or(self.machine.applied_index());
         let text = format!(
             "entry {index} is too old: the earliest entry that this node can read is {first}"
@@ -109,7 +115,7 @@ impl<W> Replica<W> {
             return self.on_entries_fetched(wanted, entries);
         }
         if self.reads.old_entries.pending.len() >= IN_FLIGHT_MAX {
-            return self.reject_busy(wanted);
+            return self.reject_log_read(wanted);
         }
         let token = self.reads.old_entries.next;
         self.reads.old_entries.next += 1;
@@ -117,7 +123,7 @@ impl<W> Replica<W> {
         self.out.read_log.push(ReadLog { token, from, to, bytes_max });
     }
 
-    fn reject_busy(&mut self, wanted: ReadPurpose<W>) {
+    fn reject_log_read(&mut self, wanted: ReadPurpose<W>) {
         let (ReadPurpose::Lines(waiter) | ReadPurpose::Past { waiter, .. }) = wanted;
         let refusal = match self.cluster.damaged.contains(&self.config.raft.id) {
             true => Refusal::unavailable("this node is repairing its log; use another node"),
@@ -137,8 +143,8 @@ impl<W> Replica<W> {
                 self.respond(waiter, Reply::Log(lines));
             }
             ReadPurpose::Past { mut image, to, request, waiter } => {
-                image.replay_entries(entries);
-                self.replay_entries(image, to, request, waiter);
+                image.add_pending_entries(entries);
+                self.continue_point_in_time_read(image, to, request, waiter);
             }
         }
     }
@@ -155,7 +161,7 @@ impl<W> Replica<W> {
         let Some(wanted) = self.reads.old_entries.pending.remove(&token) else { return };
         match (result, wanted) {
             // The disk thread was too busy.
-            (Ok(entries), wanted) if entries.is_empty() => self.reject_busy(wanted),
+            (Ok(entries), wanted) if entries.is_empty() => self.reject_log_read(wanted),
             (Ok(entries), wanted) => self.on_entries_fetched(wanted, entries),
             (Err(gone), ReadPurpose::Lines(waiter)) => {
                 let text =
@@ -163,7 +169,7 @@ impl<W> Replica<W> {
                 self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
             }
             (Err(_), ReadPurpose::Past { to, waiter, .. }) => {
-                self.reject_point_in_time_read(to, waiter)
+                self.reject_too_old_point_in_time(to, waiter)
             }
         }
     }

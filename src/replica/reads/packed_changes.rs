@@ -45,7 +45,7 @@ impl Packer {
         let count = u32::try_from(changes.len()).expect("the change count fits in a u32");
         let mut rare = Vec::new();
         for change in changes {
-            if self.add(&change).is_none() {
+            if self.try_pack_change(&change).is_none() {
                 self.bytes.push(RARE);
                 rare.push(change);
             }
@@ -64,7 +64,7 @@ impl Packer {
     }
 
     /// Appends a change, or returns `None` if it has no packed form.
-    fn add(&mut self, change: &Change) -> Option<()> {
+    fn try_pack_change(&mut self, change: &Change) -> Option<()> {
         let Change {
             what,
             job: Some(job),
@@ -149,14 +149,14 @@ pub(in crate::replica) struct ChangeIter<'a> {
 }
 
 impl ChangeIter<'_> {
-    fn take<const N: usize>(&mut self) -> [u8; N] {
+    fn read_bytes<const N: usize>(&mut self) -> [u8; N] {
         let (taken, rest) = self.bytes.split_first_chunk().expect(EXPECT_WELL_FORMED);
         self.bytes = rest;
         *taken
     }
 
-    fn byte(&mut self) -> u8 {
-        let [byte] = self.take();
+    fn read_byte(&mut self) -> u8 {
+        let [byte] = self.read_bytes();
         byte
     }
 }
@@ -168,26 +168,27 @@ impl Iterator for ChangeIter<'_> {
         if self.bytes.is_empty() {
             return None;
         }
-        let what = self.byte();
+        let what = self.read_byte();
         if what == RARE {
             return Some(self.rare.next().expect(EXPECT_WELL_FORMED).clone());
         }
-        let flags = self.byte();
+        let flags = self.read_byte();
         let mut change = Change::new(*What::ALL.get(usize::from(what)).expect(EXPECT_WELL_FORMED));
-        change.job = Some(JobId(self.take()));
-        change.queue = Some(name(&self.packed.queues, self.byte()));
+        change.job = Some(JobId(self.read_bytes()));
+        change.queue = Some(interned_name(&self.packed.queues, self.read_byte()));
         let has = |flag| flags & flag != 0;
-        change.worker = has(has::WORKER).then(|| name(&self.packed.workers, self.byte()));
-        change.fence = has(has::FENCE).then(|| Fence(u64::from_ne_bytes(self.take())));
-        change.attempt = has(has::ATTEMPT).then(|| u32::from_ne_bytes(self.take()));
-        change.priority = has(has::PRIORITY).then(|| self.byte());
-        change.exit_code = has(has::EXIT_CODE).then(|| i32::from_ne_bytes(self.take()));
-        change.held_ms = has(has::HELD).then(|| Millis(u64::from_ne_bytes(self.take())));
+        change.worker =
+            has(has::WORKER).then(|| interned_name(&self.packed.workers, self.read_byte()));
+        change.fence = has(has::FENCE).then(|| Fence(u64::from_ne_bytes(self.read_bytes())));
+        change.attempt = has(has::ATTEMPT).then(|| u32::from_ne_bytes(self.read_bytes()));
+        change.priority = has(has::PRIORITY).then(|| self.read_byte());
+        change.exit_code = has(has::EXIT_CODE).then(|| i32::from_ne_bytes(self.read_bytes()));
+        change.held_ms = has(has::HELD).then(|| Millis(u64::from_ne_bytes(self.read_bytes())));
         Some(change)
     }
 }
 
-fn name<T: Clone>(names: &[T], place: u8) -> T {
+fn interned_name<T: Clone>(names: &[T], place: u8) -> T {
     names.get(usize::from(place)).expect(EXPECT_WELL_FORMED).clone()
 }
 

@@ -68,7 +68,7 @@ impl ImageHistory {
     }
 
     /// Returns the last image that is no later than `index`.
-    pub(in crate::replica) fn image_before(&self, index: Index) -> Option<&Machine> {
+    pub(in crate::replica) fn image_at_or_before(&self, index: Index) -> Option<&Machine> {
         let count = self.marks.partition_point(|mark| mark.machine.applied_index() <= index);
         self.marks.get(count.checked_sub(1)?).map(|mark| &mark.machine)
     }
@@ -101,7 +101,7 @@ impl ImageHistory {
 
     /// Records that the log now starts at `first`. Returns the images that cannot be rolled
     /// forward.
-    pub(in crate::replica) fn release_before(&mut self, first: Index) -> Vec<Machine> {
+    pub(in crate::replica) fn remove_images_before(&mut self, first: Index) -> Vec<Machine> {
         let gone = self.marks.partition_point(|mark| mark.machine.applied_index().next() < first);
         self.marks.drain(..gone).map(|mark| mark.machine).collect()
     }
@@ -129,11 +129,11 @@ impl From<Machine> for Image {
 
 impl Image {
     /// Returns the image's index after its pending entries are applied.
-    pub(in crate::replica) fn index(&self) -> Index {
+    pub(in crate::replica) fn index_after_replay(&self) -> Index {
         self.pending_entries.last().map_or(self.machine.applied_index(), |entry| entry.index)
     }
 
-    pub(super) fn replay_entries(&mut self, entries: Vec<Entry>) {
+    pub(super) fn add_pending_entries(&mut self, entries: Vec<Entry>) {
         self.pending_entries.extend(entries);
     }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     fn image_index_before(past: &ImageHistory, index: u64) -> Option<u64> {
-        past.image_before(Index(index)).map(|machine| machine.applied_index().0)
+        past.image_at_or_before(Index(index)).map(|machine| machine.applied_index().0)
     }
 
     #[test]
@@ -225,21 +225,21 @@ mod tests {
             apply_until(&mut past, &mut machine, to, STEP / 4);
             let first = past.first_index().unwrap();
             assert!(first.0 + 16 <= to && first.0 + 24 > to, "{first} at {to}");
-            assert!(first == Index(0) || past.image_before(first.prev()).is_none());
+            assert!(first == Index(0) || past.image_at_or_before(first.prev()).is_none());
             assert!(past.marks.len() as u64 <= IMAGES + 2);
         }
     }
 
     #[test]
-    fn image_is_dropped_when_its_following_entries_are_released() {
+    fn past_state_is_dropped_when_the_log_after_it_is_compacted() {
         let mut machine = Machine::new();
         let mut past = ImageHistory::new(&machine, 4 * STEP_BYTES_MIN / HISTORY_FACTOR);
         apply_until(&mut past, &mut machine, 10, STEP);
         assert_eq!(past.first_index(), Some(Index(6)));
         // Image 7 needs the log from entry 8.
-        assert_eq!(past.release_before(Index(8)).len(), 1);
+        assert_eq!(past.remove_images_before(Index(8)).len(), 1);
         assert_eq!((past.first_index(), image_index_before(&past, 6)), (Some(Index(7)), None));
-        assert_eq!(past.release_before(Index(40)).len(), 4);
+        assert_eq!(past.remove_images_before(Index(40)).len(), 4);
         assert_eq!(past.first_index(), None);
         apply_until(&mut past, &mut machine, 11, 1);
         assert_eq!(past.first_index(), Some(Index(11)));

@@ -32,7 +32,7 @@ const ROUTINE_HEARTBEATS_MAX: usize = 256;
 impl<W> Replica<W> {
     /// Returns whether a heartbeat from this worker may wait for Raft's next heartbeat. A worker
     /// with jobs never waits, because it needs its whole lease to outlast an election.
-    pub(in crate::replica) fn is_routine_heartbeat(
+    pub(in crate::replica) fn may_delay_heartbeat(
         &self,
         worker: &WorkerId,
         incarnation: Incarnation,
@@ -40,7 +40,7 @@ impl<W> Replica<W> {
         let Some(leader) = &self.leader else { return false };
         self.reads.routine_count < ROUTINE_HEARTBEATS_MAX
             && self.machine.worker(worker).is_some_and(|it| it.running.is_empty())
-            && leader.liveness.is_periodic_renewal(worker, incarnation, self.lease_clock())
+            && leader.liveness.is_periodic_renewal(worker, incarnation, self.lease_clock_now())
     }
 
     /// Requests one read index for all reads that have arrived, unless all of them may wait.
@@ -51,7 +51,7 @@ impl<W> Replica<W> {
         }
         self.reads.routine_count = 0;
         let mut reads = std::mem::take(&mut self.reads.arriving);
-        if self.is_held_back_by_disk() {
+        if self.is_lagging_due_to_disk() {
             for read in reads.extract_if(.., |read| matches!(read, Read::Client { .. })) {
                 let Read::Client { waiter, .. } = read else { continue };
                 let text = "this node's disk is full or hung, so it is behind; ask another node";
@@ -63,8 +63,8 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether this follower lags for a reason that will outlast a read's deadline.
-    fn is_held_back_by_disk(&self) -> bool {
-        let is_hung = self.raft.current_write_ticks() > self.config.raft.disk_hung_ticks;
+    fn is_lagging_due_to_disk(&self) -> bool {
+        let is_hung = self.raft.pending_write_age_ticks() > self.config.raft.disk_hung_ticks;
         self.leader.is_none() && !self.readiness.is_ready() && (is_hung || self.is_disk_short())
     }
 
@@ -81,7 +81,7 @@ impl<W> Replica<W> {
                 Read::Heartbeat { waiter, worker, incarnation, draining, held, .. } => {
                     self.acknowledge_heartbeat(waiter, &worker, incarnation, draining, &held);
                 }
-                Read::Ready => self.on_ready_confirmed(),
+                Read::Ready => self.on_readiness_confirmed(),
             }
         }
     }
@@ -159,7 +159,7 @@ impl<W> Replica<W> {
                     job.body.len() <= INLINE_BODY_BYTES_MAX
                         && job.body.here().is_some()
                         && job.on_disk_output_len() == 0
-                        && !(wants_record && (job.has_checkpoints() || job.has_signals()))
+                        && !(wants_record && (job.has_checkpoints() || job.has_waits_or_signals()))
                 };
                 if !self.machine.job(*id).is_none_or(is_short) {
                     return self.respond_from_image(waiter, request);
@@ -168,12 +168,12 @@ impl<W> Replica<W> {
                 self.respond(waiter, reply);
             }
             Request::WaitJobs { ids, wait_ms } => {
-                self.serve_job_wait(waiter, ids.clone(), deadline(arrived, *wait_ms));
+                self.serve_job_wait(waiter, ids.clone(), long_poll_deadline(arrived, *wait_ms));
             }
             Request::PreviewPurge { limits, queue, retain, at_ms } => {
                 // The clock of an image stands at its last entry, which may be days old. On a
                 // restarted follower, the log clock lags too.
-                let at_ms = at_ms.or_else(|| Some(self.wall_time().max(self.wall)));
+                let at_ms = at_ms.or_else(|| Some(self.current_wall_time().max(self.wall)));
                 let (limits, queue, retain) = (limits.clone(), queue.clone(), retain.clone());
                 self.respond_from_image(
                     waiter,
@@ -218,7 +218,7 @@ impl<W> Replica<W> {
         let token = self.callers.credential_of(&waiter).and_then(|id| self.machine.keys().get(&id));
         let is_open = |id: &JobId| {
             self.machine.job(*id).is_some_and(|job| {
-                !job.status.is_final() && token.is_none_or(|token| token.allows(&job.queue))
+                !job.status.is_final() && token.is_none_or(|token| token.allows_queue(&job.queue))
             })
         };
         let open: BTreeSet<JobId> = ids.iter().copied().filter(is_open).collect();
@@ -277,7 +277,7 @@ impl<W> Replica<W> {
         self.serve_assignment_poll(waiter, parked, deadline);
     }
 
-    pub(in crate::replica) fn begin_watch(&mut self, asked: Watch, waiter: W, arrived: Ticks) {
+    pub(in crate::replica) fn start_watch(&mut self, asked: Watch, waiter: W, arrived: Ticks) {
         let Watch { after, oldest, queue, job, no_progress, wait_ms } = asked;
         let here = Position::before(self.machine.applied_index().next());
         let Some(after) = after.or_else(|| oldest.then(|| self.reads.history.first())) else {
@@ -286,11 +286,11 @@ impl<W> Replica<W> {
                 .respond(waiter, Reply::Watched(Watched { events: Vec::new(), next: here }));
         };
         let watch = change_history::Watch { after, queue, job, no_progress };
-        self.watch(waiter, watch, deadline(arrived, wait_ms));
+        self.serve_or_park_watch(waiter, watch, long_poll_deadline(arrived, wait_ms));
     }
 
     /// Responds to a watch, or parks it until something changes.
-    pub(in crate::replica) fn watch(
+    pub(in crate::replica) fn serve_or_park_watch(
         &mut self,
         waiter: W,
         watch: change_history::Watch,
@@ -320,6 +320,6 @@ impl<W> Replica<W> {
     }
 }
 
-pub(in crate::replica) fn deadline(arrived: Ticks, wait_ms: u64) -> Ticks {
+pub(in crate::replica) fn long_poll_deadline(arrived: Ticks, wait_ms: u64) -> Ticks {
     Ticks(arrived.0 + wait_ms.min(WAIT_MS_MAX).div_ceil(TICK_MS))
 }

@@ -41,22 +41,22 @@ impl Access {
     }
 
     /// Checks a node's newly persisted entries and its accepted tokens after a turn.
-    pub(in crate::sim) fn after_turn<W>(
+    pub(in crate::sim) fn check_tokens_after_turn<W>(
         &mut self,
         node: NodeId,
         replica: &Replica<W>,
         persist: Option<&Persist>,
     ) -> Result<(), Violation> {
         if let Some(batch) = persist {
-            self.checker.check_entries(replica.raft(), &batch.entries)?;
+            self.checker.check_entries_for_revoked_writers(replica.raft(), &batch.entries)?;
         }
         let started = || NodeCredentials { watch: CredentialWatch::new(), published: None };
         let NodeCredentials { watch, published } = self.nodes.entry(node).or_insert_with(started);
-        if let Some(changed) = watch.poll(replica) {
+        if let Some(changed) = watch.poll_token_changes(replica) {
             *published = Some(changed);
         }
         published.as_ref().map_or(Ok(()), |(keys, freshness)| {
-            self.checker.check_credentials(node, replica.raft(), keys, *freshness)
+            self.checker.check_revoked_tokens_denied(node, replica.raft(), keys, *freshness)
         })
     }
 }

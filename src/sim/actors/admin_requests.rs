@@ -17,12 +17,16 @@ use crate::wire::message::Request;
 const WORKERS_MAX: u64 = 10;
 
 /// Occasionally generates a request.
-pub(in crate::sim) fn random_request(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Request> {
-    if workflows::is_workflow_period(now) && rng.bool() {
-        return Some(workflows::random_request(now, may_hang, rng));
+pub(in crate::sim) fn maybe_admin_or_workflow_request(
+    now: u64,
+    may_hang: bool,
+    rng: &mut Rng,
+) -> Option<Request> {
+    if workflows::is_workflow_workload_active(now) && rng.bool() {
+        return Some(workflows::random_workflow_request(now, may_hang, rng));
     }
-    if groups::is_group_period(now) && rng.bool() {
-        return Some(groups::random_request(now, rng));
+    if groups::is_group_workload_active(now) && rng.bool() {
+        return Some(groups::random_group_workload_request(now, rng));
     }
     if rng.u32(0..60) == 0 {
         let request = crons::draw(rng);
@@ -37,13 +41,13 @@ pub(in crate::sim) fn random_request(now: u64, may_hang: bool, rng: &mut Rng) ->
         return Some(leases::random_default_lease_change(rng));
     }
     (rng.u32(0..40) == 0).then(|| {
-        let queue = queue(if rng.bool() { "a" } else { "b" });
-        Request::ChangeQueue { queue, change: random_change(rng) }
+        let queue = queue_name(if rng.bool() { "a" } else { "b" });
+        Request::ChangeQueue { queue, change: random_queue_change(rng) }
     })
 }
 
 /// Returns whether a request is one of these changes.
-pub(super) fn is_admin_request(request: &Request) -> bool {
+pub(super) fn is_admin_or_workflow_request(request: &Request) -> bool {
     matches!(
         request,
         Request::ChangeQueue { .. }
@@ -57,22 +61,22 @@ pub(super) fn is_admin_request(request: &Request) -> bool {
 }
 
 /// Undoes every possible change, so that all jobs can finish.
-pub(super) fn undo_requests() -> impl Iterator<Item = Request> {
+pub(super) fn requests_to_undo_changes() -> impl Iterator<Item = Request> {
     let changes = [QueueChange::Resume, QueueChange::Limit(None), QueueChange::Rate(None)];
     let queues = ["a", "b"].into_iter().flat_map(move |name| {
-        changes.map(|change| Request::ChangeQueue { queue: queue(name), change })
+        changes.map(|change| Request::ChangeQueue { queue: queue_name(name), change })
     });
     let workers = (0..WORKERS_MAX)
         .map(|number| Request::ChangeWorker { worker: worker::name(number), intake: Intake::Open });
     queues.chain(workers).chain(crons::removals()).chain(groups::rule_removal_requests())
 }
 
-fn queue(name: &str) -> QueueName {
+fn queue_name(name: &str) -> QueueName {
     QueueName::new(name).unwrap_or_default()
 }
 
 /// Generates a change of a queue's rules.
-fn random_change(rng: &mut Rng) -> QueueChange {
+fn random_queue_change(rng: &mut Rng) -> QueueChange {
     match rng.u32(0..8) {
         0 => QueueChange::Pause,
         1 => QueueChange::Resume,

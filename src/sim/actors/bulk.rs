@@ -29,7 +29,7 @@ impl BulkCaller {
         if ids.len() < 2 || rng.u32(0..3) > 0 {
             return request;
         }
-        let requests = staging_requests(action, ids, rng);
+        let requests = requests_to_stage_and_run(action, ids, rng);
         self.requests = requests.to_vec();
         let [first, ..] = requests;
         first
@@ -45,7 +45,7 @@ impl BulkCaller {
 }
 
 /// Returns the requests that stage an operation in two parts, and then run it.
-pub(in crate::sim) fn staging_requests(
+pub(in crate::sim) fn requests_to_stage_and_run(
     action: Action,
     ids: &[JobId],
     rng: &mut Rng,

@@ -88,7 +88,7 @@ impl<T: Clone> Calling<T> {
     pub fn new(nodes: u64, seed: u64) -> Self {
         Self {
             nodes,
-            cluster: known_cluster(nodes, seed),
+            cluster: cluster_with_all_addresses(nodes, seed),
             pending: BTreeMap::new(),
             next: 1,
             done: Vec::new(),
@@ -97,7 +97,7 @@ impl<T: Clone> Calling<T> {
 
     /// Forgets everything about the cluster except its nodes.
     pub fn meet_anew(&mut self, seed: u64) {
-        self.cluster = known_cluster(self.nodes, seed);
+        self.cluster = cluster_with_all_addresses(self.nodes, seed);
     }
 
     pub fn begin(&mut self, tag: T, request: Request, now: u64, timeout: Duration, began: u64) {
@@ -175,12 +175,12 @@ impl<T: Clone> Calling<T> {
             if let Stage::Sent { to, .. } = &flight.stage {
                 flight.call.unanswered(&mut self.cluster, to, true, now);
             }
-            self.advance(number, flight, now, up, sendings);
+            self.run_call_until_blocked(number, flight, now, up, sendings);
         }
     }
 
     /// Advances one call until it blocks or finishes.
-    fn advance(
+    fn run_call_until_blocked(
         &mut self,
         number: u64,
         mut flight: PendingCall<T>,
@@ -201,7 +201,7 @@ impl<T: Clone> Calling<T> {
                     return;
                 }
                 Step::Reach(addrs) => {
-                    let Some((addr, node)) = first_reachable(cluster, &addrs, now, up) else {
+                    let Some((addr, node)) = find_reachable_node(cluster, &addrs, now, up) else {
                         flight.call.unreached(
                             cluster,
                             "the node is not running".into(),
@@ -279,7 +279,7 @@ impl<T: Clone> Calling<T> {
     }
 }
 
-fn known_cluster(nodes: u64, seed: u64) -> Cluster {
+fn cluster_with_all_addresses(nodes: u64, seed: u64) -> Cluster {
     Cluster::new((1..=nodes).map(|id| addr_of(NodeId(id))), seed)
 }
 
@@ -299,7 +299,7 @@ fn finished_call<T>(
 }
 
 /// Finds the first node that accepts a connection. Marks each unreachable node as failed.
-fn first_reachable(
+fn find_reachable_node(
     cluster: &mut Cluster,
     addrs: &[Addr],
     now: Moment,

@@ -14,8 +14,8 @@ use crate::sim::actors::admin_requests;
 use crate::sim::actors::bulk::BulkCaller;
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::crons;
-use crate::sim::actors::leases::with_lease_options;
-use crate::sim::actors::resources::with_size;
+use crate::sim::actors::leases::maybe_with_lease_options;
+use crate::sim::actors::resources::maybe_with_size;
 use crate::sim::actors::steps;
 use crate::sim::history::generate::{seen, tagged};
 use crate::sim::history::job_model::{Asks, Cancelled, Op, Submitted};
@@ -109,7 +109,7 @@ impl Client {
         }
     }
 
-    pub(super) fn use_checkpoints(&mut self) {
+    pub(super) fn enable_checkpoints(&mut self) {
         self.uses_checkpoints = true;
     }
 
@@ -124,13 +124,13 @@ impl Client {
     ) {
         self.record_finished_calls(now, recorder);
         self.quiet_since = if more { None } else { self.quiet_since.or(Some(now)) };
-        if now >= self.undo_changes_at() && self.calls.is_empty() {
-            self.undo_changes(now, recorder);
+        if now >= self.undo_changes_at_ms() && self.calls.is_empty() {
+            self.undo_admin_changes(now, recorder);
         }
         if more && now >= self.next_at {
             self.next_at = now + self.next_pause_ms(now);
             if self.calls.len() < CALLS_MAX {
-                self.begin_call(now, recorder);
+                self.start_random_call(now, recorder);
             }
         }
         self.calls.step(now, up, sendings);
@@ -144,7 +144,7 @@ impl Client {
             (true, _) => self.next_at,
             // Remaining changes are undone once all calls have finished.
             (false, true) if self.quiet_since.is_none() => 0,
-            (false, true) if self.calls.is_empty() => self.undo_changes_at(),
+            (false, true) if self.calls.is_empty() => self.undo_changes_at_ms(),
             (false, _) => u64::MAX,
         };
         own.min(self.calls.wake_at())
@@ -152,7 +152,7 @@ impl Client {
 
     /// Returns when the client should undo its changes. The delay lets crons fire in the healed
     /// world.
-    fn undo_changes_at(&self) -> u64 {
+    fn undo_changes_at_ms(&self) -> u64 {
         match self.quiet_since {
             Some(since) if self.rules_changed => since + crons::OBSERVED_MS,
             Some(_) | None => u64::MAX,
@@ -188,10 +188,14 @@ impl Client {
         quiet
     }
 
-    fn begin_call(&mut self, now: u64, recorder: &mut Recorder) {
+    fn start_random_call(&mut self, now: u64, recorder: &mut Recorder) {
         let change = match self.uses_checkpoints && self.rng.u32(0..3) == 0 {
-            true => Some(steps::random_request(now, &mut self.rng)),
-            false => admin_requests::random_request(now, self.enforces_timeouts, &mut self.rng),
+            true => Some(steps::random_checkpoint_job_request(now, &mut self.rng)),
+            false => admin_requests::maybe_admin_or_workflow_request(
+                now,
+                self.enforces_timeouts,
+                &mut self.rng,
+            ),
         };
         if let Some(request) = change {
             let began = recorder.moment(now);
@@ -202,9 +206,9 @@ impl Client {
         let draw = self.rng.u32(0..100);
         let is_new = draw < self.pace.new_percent && recorder.jobs().len() < ROUND_JOBS_MAX;
         let request = if is_new {
-            self.submit_new(now, recorder)
+            self.random_submit_request(now, recorder)
         } else {
-            self.request_for_known_jobs(recorder)
+            self.random_known_job_request(recorder)
         };
         let Some(request) = request else { return };
         let timeout = match self.rng.u32(0..100) < self.pace.impatient_percent {
@@ -219,15 +223,15 @@ impl Client {
     }
 
     /// Undoes the client's changes, so that all jobs can finish.
-    fn undo_changes(&mut self, now: u64, recorder: &mut Recorder) {
-        for request in admin_requests::undo_requests() {
+    fn undo_admin_changes(&mut self, now: u64, recorder: &mut Recorder) {
+        for request in admin_requests::requests_to_undo_changes() {
             let began = recorder.moment(now);
             self.calls.begin((), request, now, CALL_TIMEOUT, began);
         }
         self.rules_changed = false;
     }
 
-    fn submit_new(&mut self, now: u64, recorder: &mut Recorder) -> Option<Request> {
+    fn random_submit_request(&mut self, now: u64, recorder: &mut Recorder) -> Option<Request> {
         let mut draw = || {
             let id = new_id(now, &mut self.rng);
             recorder.add_job(id, 0);
@@ -236,7 +240,7 @@ impl Client {
         let (first, second) = (draw()?, draw());
         let third = draw();
         // A job's prerequisites precede it in the same request.
-        let tied: Vec<NewJob> = prerequisite_ids(first.id)
+        let tied: Vec<NewJob> = related_ids_to_submit_first(first.id)
             .filter(|id| {
                 recorder.add_job(*id, 0);
                 recorder.open(*id)
@@ -262,7 +266,7 @@ impl Client {
         }
         // Some batches must be rejected entirely, because of a conflicting id or unique key.
         if self.rng.u32(0..4) == 0
-            && let Some(id) = self.choose_job(recorder)
+            && let Some(id) = self.pick_job_and_start_history_op(recorder)
         {
             match jobs.iter().any(|job| job.id == id) {
                 true => recorder.close(id),
@@ -273,9 +277,9 @@ impl Client {
     }
 
     /// Generates a request about known job ids, preferring recent ones.
-    fn request_for_known_jobs(&mut self, recorder: &mut Recorder) -> Option<Request> {
-        let id = self.choose_job(recorder)?;
-        if let Some(callback) = callback_of(id).filter(|_| self.rng.bool()) {
+    fn random_known_job_request(&mut self, recorder: &mut Recorder) -> Option<Request> {
+        let id = self.pick_job_and_start_history_op(recorder)?;
+        if let Some(callback) = batch_callback_of(id).filter(|_| self.rng.bool()) {
             recorder.close(id);
             return Some(Request::CloseBatch { id: callback });
         }
@@ -285,10 +289,15 @@ impl Client {
                 let content = u64::from(self.rng.u32(0..10) == 0);
                 Some(Request::SubmitJob(new_job(id, content)))
             }
-            60..75 => Some(Request::CancelJobs { ids: self.choose_jobs(id, recorder) }),
+            60..75 => Some(Request::CancelJobs {
+                ids: self.pick_jobs_and_start_history_ops(id, recorder),
+            }),
             75..92 => {
                 let wait_ms = if self.rng.bool() { 0 } else { self.rng.u64(0..3000) };
-                Some(Request::WaitJobs { ids: self.choose_jobs(id, recorder), wait_ms })
+                Some(Request::WaitJobs {
+                    ids: self.pick_jobs_and_start_history_ops(id, recorder),
+                    wait_ms,
+                })
             }
             _ => {
                 recorder.close(id);
@@ -304,7 +313,7 @@ impl Client {
     }
 
     /// Opens an operation on a job of this round.
-    fn choose_job(&mut self, recorder: &mut Recorder) -> Option<JobId> {
+    fn pick_job_and_start_history_op(&mut self, recorder: &mut Recorder) -> Option<JobId> {
         let count = recorder.jobs().len();
         let from = if self.rng.u32(0..3) > 0 { count.saturating_sub(12) } else { 0 };
         let at = (from < count).then(|| self.rng.usize(from..count))?;
@@ -312,10 +321,14 @@ impl Client {
         recorder.open(id).then_some(id)
     }
 
-    fn choose_jobs(&mut self, first: JobId, recorder: &mut Recorder) -> Vec<JobId> {
+    fn pick_jobs_and_start_history_ops(
+        &mut self,
+        first: JobId,
+        recorder: &mut Recorder,
+    ) -> Vec<JobId> {
         let mut ids = vec![first];
         while self.rng.u32(0..3) == 0 && ids.len() < 5 {
-            match self.choose_job(recorder) {
+            match self.pick_job_and_start_history_op(recorder) {
                 Some(id) if !ids.contains(&id) => ids.push(id),
                 Some(id) => recorder.close(id),
                 None => break,
@@ -327,7 +340,7 @@ impl Client {
     /// Records the finished calls.
     fn record_finished_calls(&mut self, now: u64, recorder: &mut Recorder) {
         for done in self.calls.take_done() {
-            if admin_requests::is_admin_request(&done.request) {
+            if admin_requests::is_admin_or_workflow_request(&done.request) {
                 if done.result.is_ok()
                     && let Some(next) = self.bulk.next_request(&done.request)
                 {
@@ -338,7 +351,7 @@ impl Client {
                 self.rules_changed |= done
                     .result
                     .as_ref()
-                    .is_err_and(|error| !is_definite_rejection(&done.request, error));
+                    .is_err_and(|error| !rejection_leaves_nothing_to_undo(&done.request, error));
                 continue;
             }
             let (acknowledged, reads) = write_down(self.number, &done, now, recorder);
@@ -350,7 +363,7 @@ impl Client {
 
 /// Returns whether the state machine or the cluster's level rejected the request. In that case
 /// there is nothing to undo.
-fn is_definite_rejection(request: &Request, error: &Error) -> bool {
+fn rejection_leaves_nothing_to_undo(request: &Request, error: &Error) -> bool {
     let CallFailure::Rejected(code) = classify_error(error) else { return false };
     matches!(code, Code::NotFound | Code::AlreadyExists)
         || code == Code::FailedPrecondition && matches!(request, Request::ChangeGroupRules { .. })
@@ -358,7 +371,7 @@ fn is_definite_rejection(request: &Request, error: &Error) -> bool {
 
 /// Records a finished call. Returns the counts of acknowledged submits and completed reads.
 pub fn write_down(client: u64, done: &Done<()>, now: u64, recorder: &mut Recorder) -> (u64, u64) {
-    OutcomeRecorder { client, started_at: done.began, now, recorder }.record(done)
+    OutcomeRecorder { client, started_at: done.began, now, recorder }.record_finished_call(done)
 }
 
 /// Records one call's outcome.
@@ -371,21 +384,21 @@ struct OutcomeRecorder<'a> {
 
 impl OutcomeRecorder<'_> {
     /// Records a known outcome.
-    fn record_known(&mut self, job: JobId, op: Op) {
+    fn record_known_outcome(&mut self, job: JobId, op: Op) {
         self.recorder.close(job);
         self.recorder.write(self.client, job, self.started_at, Some(self.now), op);
     }
 
-    fn record_unknown(&mut self, job: JobId, op: Op) {
+    fn record_unknown_outcome(&mut self, job: JobId, op: Op) {
         self.recorder.write(self.client, job, self.started_at, None, op);
     }
 
-    fn record(&mut self, done: &Done<()>) -> (u64, u64) {
+    fn record_finished_call(&mut self, done: &Done<()>) -> (u64, u64) {
         let repeated = done.sent > 1;
         match (&*done.request, &done.result) {
             (Request::SubmitJob(job), result) => {
                 let result = match result {
-                    Ok(Reply::Submitted(submitted)) => Ok(outcome_of(job, submitted)),
+                    Ok(Reply::Submitted(submitted)) => Ok(submit_outcome_of(job, submitted)),
                     Ok(_) => return (0, 0),
                     Err(error) => Err(classify_error(error)),
                 };
@@ -398,7 +411,7 @@ impl OutcomeRecorder<'_> {
                 let is_atomic = matches!(*done.request, Request::SubmitAtomic(_));
                 let each = jobs.iter().zip(results).map(|(job, result)| {
                     let result = match result {
-                        Ok(submitted) => Ok(outcome_of(job, submitted)),
+                        Ok(submitted) => Ok(submit_outcome_of(job, submitted)),
                         Err(_) if is_atomic => Err(CallFailure::Unknown),
                         // If this request was sent before, the outcome of that send is unknown.
                         Err(refusal) => Err(classify_rejection(refusal, repeated)),
@@ -444,19 +457,21 @@ impl OutcomeRecorder<'_> {
             (Request::GetJob { id }, Ok(Reply::Job(job))) => self.record_read(*id, Some(job)),
             (Request::GetJob { id }, Err(error)) => match classify_error(error) {
                 CallFailure::Rejected(Code::NotFound) => self.record_read(*id, None),
-                CallFailure::Rejected(_) | CallFailure::Unknown => self.record_no_effect(&[*id]),
+                CallFailure::Rejected(_) | CallFailure::Unknown => {
+                    self.close_ops_without_recording(&[*id])
+                }
             },
             (Request::WaitJobs { ids, .. }, Ok(Reply::Waited(results))) => {
                 for (id, result) in ids.iter().zip(results) {
                     match result {
                         Ok(job) => self.record_read(*id, Some(job)),
                         Err(no) if no.code == Code::NotFound => self.record_read(*id, None),
-                        Err(_) => self.record_no_effect(&[*id]),
+                        Err(_) => self.close_ops_without_recording(&[*id]),
                     };
                 }
                 (0, ids.len() as u64)
             }
-            (Request::WaitJobs { ids, .. }, Err(_)) => self.record_no_effect(ids),
+            (Request::WaitJobs { ids, .. }, Err(_)) => self.close_ops_without_recording(ids),
             (Request::ListJobs(filter), Ok(Reply::Jobs { jobs, more, .. })) => {
                 self.record_list(filter, jobs, *more)
             }
@@ -464,7 +479,7 @@ impl OutcomeRecorder<'_> {
         }
     }
 
-    fn record_no_effect(&mut self, ids: &[JobId]) -> (u64, u64) {
+    fn close_ops_without_recording(&mut self, ids: &[JobId]) -> (u64, u64) {
         ids.iter().for_each(|id| self.recorder.close(*id));
         (0, 0)
     }
@@ -478,12 +493,12 @@ impl OutcomeRecorder<'_> {
         let content = body_variant_of(job);
         let op = |outcome| Op::Submit { content, repeated, outcome };
         match result {
-            Ok(outcome) => self.record_known(job.id, op(Some(outcome))),
+            Ok(outcome) => self.record_known_outcome(job.id, op(Some(outcome))),
             Err(CallFailure::Rejected(Code::AlreadyExists)) => {
-                self.record_known(job.id, op(Some(Submitted::AlreadyExists)));
+                self.record_known_outcome(job.id, op(Some(Submitted::AlreadyExists)));
             }
             Err(CallFailure::Rejected(_)) => self.recorder.close(job.id),
-            Err(CallFailure::Unknown) => self.record_unknown(job.id, op(None)),
+            Err(CallFailure::Unknown) => self.record_unknown_outcome(job.id, op(None)),
         }
         u64::from(result.is_ok())
     }
@@ -496,22 +511,22 @@ impl OutcomeRecorder<'_> {
     ) {
         let op = |outcome| Op::Cancel { repeated, outcome };
         match result {
-            Ok(Ok(_)) => self.record_known(id, op(Some(Cancelled::Cancelled))),
+            Ok(Ok(_)) => self.record_known_outcome(id, op(Some(Cancelled::Cancelled))),
             Ok(Err(no)) if no.code == Code::NotFound => {
-                self.record_known(id, op(Some(Cancelled::NotFound)))
+                self.record_known_outcome(id, op(Some(Cancelled::NotFound)))
             }
             Ok(Err(no)) if no.code == Code::FailedPrecondition => {
                 let is_mentioned = |status: &Status| no.message.contains(status.as_str());
                 let status = Status::ALL.into_iter().find(is_mentioned);
-                self.record_known(id, op(Some(Cancelled::Ended(status))));
+                self.record_known_outcome(id, op(Some(Cancelled::Ended(status))));
             }
             Err(CallFailure::Rejected(_)) => self.recorder.close(id),
-            Ok(Err(_)) | Err(CallFailure::Unknown) => self.record_unknown(id, op(None)),
+            Ok(Err(_)) | Err(CallFailure::Unknown) => self.record_unknown_outcome(id, op(None)),
         }
     }
 
     fn record_read(&mut self, id: JobId, job: Option<&JobView>) -> (u64, u64) {
-        self.record_known(id, Op::Look { seen: job.map(seen) });
+        self.record_known_outcome(id, Op::Look { seen: job.map(seen) });
         (0, 1)
     }
 
@@ -588,16 +603,16 @@ pub fn new_job(id: JobId, content: u64) -> NewJob {
         payload.push(u8::try_from(content).unwrap_or(u8::MAX));
         Body::Payload(Bytes::from(payload))
     };
-    NewJob { id, queue: queue_of(id), body, options: Options::shared(options_of(id)) }
+    NewJob { id, queue: queue_of(id), body, options: Options::shared(options_from_id(id)) }
 }
 
 /// Derives a job's options from its id.
-fn options_of(id: JobId) -> Options {
+fn options_from_id(id: JobId) -> Options {
     let [.., draw, _, _, _] = id.0;
-    with_size(with_lease_options(scheduling_options_of(id), draw), draw)
+    maybe_with_size(maybe_with_lease_options(scheduling_options_from_id(id), draw), draw)
 }
 
-fn scheduling_options_of(id: JobId) -> Options {
+fn scheduling_options_from_id(id: JobId) -> Options {
     let none = Options::default();
     let [.., draw, _, _] = id.0;
     match draw % 20 {
@@ -611,19 +626,28 @@ fn scheduling_options_of(id: JobId) -> Options {
         7 => Options { ttl_ms: Some(700), ..none },
         8 => Options { ttl_ms: Some(300), delay_ms: Some(200), ..none },
         9 => Options { tags: tagged(), ..none },
-        10 | 11 => Options { unique: key(id), ..none },
-        12 => Options { unique: key(id), unique_for_ms: Some(900), retries: 1, ..none },
-        13 => Options { after: JobIds::new([related_id(id, BASE)]), ..none },
+        10 | 11 => Options { unique: unique_key_for(id), ..none },
+        12 => Options { unique: unique_key_for(id), unique_for_ms: Some(900), retries: 1, ..none },
+        13 => Options { after: JobIds::new([id_with_last_random_byte(id, BASE)]), ..none },
         14 => {
             let after_failed = Some(AfterFailed::Run);
-            Options { after: JobIds::new([related_id(id, BASE)]), after_failed, ..none }
+            Options {
+                after: JobIds::new([id_with_last_random_byte(id, BASE)]),
+                after_failed,
+                ..none
+            }
         }
         // The batch may never be closed, so it needs a ttl in order to finish.
         15 => Options { hold: true, ttl_ms: Some(BATCH_TTL_MS), ..none },
-        16 => Options { batch: Some(related_id(id, CALLBACK)), ..none },
+        16 => Options { batch: Some(id_with_last_random_byte(id, CALLBACK)), ..none },
         17 => {
-            let after = JobIds::new([related_id(id, MEMBER)]);
-            Options { batch: Some(related_id(id, CALLBACK)), after, retries: 1, ..none }
+            let after = JobIds::new([id_with_last_random_byte(id, MEMBER)]);
+            Options {
+                batch: Some(id_with_last_random_byte(id, CALLBACK)),
+                after,
+                retries: 1,
+                ..none
+            }
         }
         18 => Options { interruptions: Some(u32::from(draw) % 3), ..none },
         _ => none,
@@ -640,7 +664,7 @@ const BATCH_TTL_MS: u64 = 5000;
 
 /// Returns `id` with its last random byte replaced. The ids of related jobs can therefore be
 /// derived from each other.
-fn related_id(id: JobId, draw: u8) -> JobId {
+fn id_with_last_random_byte(id: JobId, draw: u8) -> JobId {
     let mut bytes = id.0;
     let [.., own, _, _] = &mut bytes;
     *own = draw;
@@ -648,7 +672,7 @@ fn related_id(id: JobId, draw: u8) -> JobId {
 }
 
 /// Returns the jobs that a job depends on, in the order in which they must be submitted.
-fn prerequisite_ids(id: JobId) -> impl Iterator<Item = JobId> {
+fn related_ids_to_submit_first(id: JobId) -> impl Iterator<Item = JobId> {
     let [.., draw, _, _] = id.0;
     let kins: &[u8] = match draw % 20 {
         13 | 14 => &[BASE],
@@ -656,21 +680,23 @@ fn prerequisite_ids(id: JobId) -> impl Iterator<Item = JobId> {
         17 => &[CALLBACK, MEMBER],
         _ => &[],
     };
-    kins.iter().filter(move |kin| **kin != draw).map(move |draw| related_id(id, *draw))
+    kins.iter()
+        .filter(move |kin| **kin != draw)
+        .map(move |draw| id_with_last_random_byte(id, *draw))
 }
 
 /// Returns the callback of a job's batch. For a callback job, returns the job's own id.
-fn callback_of(id: JobId) -> Option<JobId> {
+fn batch_callback_of(id: JobId) -> Option<JobId> {
     let [.., draw, _, _] = id.0;
     match draw % 20 {
         15 => Some(id),
-        16 | 17 => Some(related_id(id, CALLBACK)),
+        16 | 17 => Some(id_with_last_random_byte(id, CALLBACK)),
         _ => None,
     }
 }
 
 /// Returns one of two unique keys.
-fn key(id: JobId) -> Option<UniqueKey> {
+fn unique_key_for(id: JobId) -> Option<UniqueKey> {
     let [.., last] = id.0;
     UniqueKey::new(if last.is_multiple_of(2) { "one" } else { "other" }).ok()
 }
@@ -678,7 +704,7 @@ fn key(id: JobId) -> Option<UniqueKey> {
 /// Returns the options that the job model needs.
 #[must_use]
 pub fn asks_of(id: JobId) -> Asks {
-    let options = options_of(id);
+    let options = options_from_id(id);
     let is_bound = !options.after.is_empty() && options.if_failed() == AfterFailed::Fail;
     Asks {
         retries: options.retries,
@@ -690,7 +716,7 @@ pub fn asks_of(id: JobId) -> Asks {
 }
 
 /// Interprets the response to a submit.
-fn outcome_of(job: &NewJob, answer: &wire::message::Submitted) -> Submitted {
+fn submit_outcome_of(job: &NewJob, answer: &wire::message::Submitted) -> Submitted {
     match answer.created {
         true => Submitted::Created,
         false if answer.id == job.id => Submitted::Known,

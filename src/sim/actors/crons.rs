@@ -36,19 +36,19 @@ pub fn is_of_cron(queue: &QueueName) -> bool {
     [QUEUE, ON_FAILURE_QUEUE].contains(&queue.as_str())
 }
 
-fn name(which: bool) -> CronName {
+fn cron_name(which: bool) -> CronName {
     CronName::new(if which { "x" } else { "y" }).expect("the name is valid")
 }
 
 /// Generates a cron request.
 #[must_use]
 pub fn draw(rng: &mut Rng) -> Request {
-    let name = name(rng.bool());
+    let name = cron_name(rng.bool());
     let change = match rng.u32(0..8) {
         0 => CronChange::Pause,
         1 => CronChange::Resume,
         2 => CronChange::Remove,
-        _ => return Request::AddCron(Box::new(new_cron(name, rng)), Placing::default()),
+        _ => return Request::AddCron(Box::new(random_cron(name, rng)), Placing::default()),
     };
     Request::ChangeCron { name, change }
 }
@@ -63,7 +63,7 @@ pub(super) fn with_failure_command(mut request: Request) -> Request {
     request
 }
 
-fn new_cron(name: CronName, rng: &mut Rng) -> NewCron {
+fn random_cron(name: CronName, rng: &mut Rng) -> NewCron {
     let missed = Missed::ALL.get(rng.usize(0..Missed::ALL.len())).copied().unwrap_or_default();
     // The TTL ensures that the cron's jobs finish even if no worker runs commands.
     let options = Options { ttl_ms: Some(PERIOD_MS), ..Options::default() };
@@ -81,7 +81,7 @@ fn new_cron(name: CronName, rng: &mut Rng) -> NewCron {
 /// Removes every cron that a client may have added.
 pub fn removals() -> impl Iterator<Item = Request> {
     [true, false]
-        .map(|which| (name(which), CronChange::Remove))
+        .map(|which| (cron_name(which), CronChange::Remove))
         .into_iter()
         .map(|(name, change)| Request::ChangeCron { name, change })
 }
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn overdue_cron_slot_is_detected() {
         let cron = |next| {
-            let new = Arc::new(new_cron(name(true), &mut Rng::with_seed(1)));
+            let new = Arc::new(random_cron(cron_name(true), &mut Rng::with_seed(1)));
             Arc::new(Cron { next_ms: next, ..Cron::new(new, Index(1), Millis(1)) })
         };
         let waits = [cron(Some(Millis(5)))];
@@ -238,11 +238,11 @@ mod tests {
         fired: Fired,
         now: u64,
     ) -> Result<(), Violation> {
-        let new = Arc::new(new_cron(name(true), &mut Rng::with_seed(1)));
+        let new = Arc::new(random_cron(cron_name(true), &mut Rng::with_seed(1)));
         let cron = Cron { next_ms: Some(Millis(slot)), ..Cron::new(new, Index(1), Millis(1)) };
         let (slot_ms, next_ms) = (Millis(slot), Some(Millis(next)));
         let fire =
-            CronFire { name: name(true), created: Index(1), slot_ms, next_ms, left_out: None };
+            CronFire { name: cron_name(true), created: Index(1), slot_ms, next_ms, left_out: None };
         watch.slot(Some(&cron), &fire, fired, Millis(now))
     }
 

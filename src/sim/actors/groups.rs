@@ -12,7 +12,7 @@ use crate::jobs::job::{Body, NewJob, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
 use crate::jobs::queue_rules::Rate;
-use crate::sim::actors::workflows::{PERIOD_MS, id, is_workflow};
+use crate::sim::actors::workflows::{PERIOD_MS, is_workflow_job, workflow_job_id};
 use crate::sim::history::generate::tagged;
 use crate::types::{GroupName, JobId, QueueName, UniqueKey};
 use crate::wire::message::Request;
@@ -27,20 +27,24 @@ const BEHIND_FLOOD: u8 = 136;
 const TTL_MS: u64 = 5000;
 
 /// Returns whether groups are currently active: in every fifth period.
-pub(super) fn is_group_period(now: u64) -> bool {
+pub(super) fn is_group_workload_active(now: u64) -> bool {
     now / PERIOD_MS % 5 == 2
 }
 
-pub(super) fn random_request(now: u64, rng: &mut Rng) -> Request {
+pub(super) fn random_group_workload_request(now: u64, rng: &mut Rng) -> Request {
     let side = rng.u8(0..2);
-    let some = |rng: &mut Rng| (0..12).map(|_| id(now, rng.u8(SINGLES.start..FLOOD.end))).collect();
+    let some = |rng: &mut Rng| {
+        (0..12).map(|_| workflow_job_id(now, rng.u8(SINGLES.start..FLOOD.end))).collect()
+    };
     match rng.u32(0..20) {
-        0..5 => random_rule_change(queue(side), now / PERIOD_MS / 5 + 2 * u64::from(side), rng),
-        5 => random_rule_change(queue(side), rng.u64(..), rng),
-        6..8 => {
-            Request::SubmitBatch(FLOOD.filter(|it| it % 2 == side).map(|it| job(now, it)).collect())
+        0..5 => {
+            random_rule_change(queue_name(side), now / PERIOD_MS / 5 + 2 * u64::from(side), rng)
         }
-        8..15 => Request::SubmitBatch((0..2).map(|_| job(now, rng.u8(SINGLES))).collect()),
+        5 => random_rule_change(queue_name(side), rng.u64(..), rng),
+        6..8 => Request::SubmitBatch(
+            FLOOD.filter(|it| it % 2 == side).map(|it| numbered_job(now, it)).collect(),
+        ),
+        8..15 => Request::SubmitBatch((0..2).map(|_| numbered_job(now, rng.u8(SINGLES))).collect()),
         15..17 => Request::CancelJobs { ids: some(rng) },
         17 => Request::RetryJobs { ids: some(rng) },
         _ => Request::RunNow { ids: some(rng) },
@@ -64,14 +68,14 @@ fn random_rule_change(queue: QueueName, mode: u64, rng: &mut Rng) -> Request {
 pub(super) fn rule_removal_requests() -> impl Iterator<Item = Request> {
     let changes = [GroupRuleChange::Limit(None), GroupRuleChange::Rate(None)];
     (0..2).flat_map(move |side| {
-        changes.map(|change| Request::ChangeGroupRules { queue: queue(side), change })
+        changes.map(|change| Request::ChangeGroupRules { queue: queue_name(side), change })
     })
 }
 
 /// Draws what a handler requests after an attempt.
-pub(super) fn random_next_step(job: JobId, verdict: &Verdict, rng: &mut Rng) -> NextStep {
+pub(super) fn random_retry_directive(job: JobId, verdict: &Verdict, rng: &mut Rng) -> NextStep {
     let [.., number] = job.0;
-    if verdict.completed || !is_workflow(job) || number < SINGLES.start {
+    if verdict.completed || !is_workflow_job(job) || number < SINGLES.start {
         return NextStep::Usual;
     }
     match rng.u32(0..6) {
@@ -82,11 +86,11 @@ pub(super) fn random_next_step(job: JobId, verdict: &Verdict, rng: &mut Rng) -> 
     }
 }
 
-fn queue(number: u8) -> QueueName {
+fn queue_name(number: u8) -> QueueName {
     QueueName::new(if number.is_multiple_of(2) { "a" } else { "b" }).unwrap_or_default()
 }
 
-fn job(now: u64, number: u8) -> NewJob {
+fn numbered_job(now: u64, number: u8) -> NewJob {
     let is_flood = (FLOOD.start..BEHIND_FLOOD).contains(&number);
     let group = if is_flood { "flood".into() } else { format!("tenant {}", number / 2 % 3) };
     let base = Options {
@@ -118,5 +122,10 @@ fn job(now: u64, number: u8) -> NewJob {
         true => Body::Command(vec!["true".into()]),
         false => Body::Payload(Bytes::new()),
     };
-    NewJob { id: id(now, number), queue: queue(number), body, options: Options::shared(options) }
+    NewJob {
+        id: workflow_job_id(now, number),
+        queue: queue_name(number),
+        body,
+        options: Options::shared(options),
+    }
 }

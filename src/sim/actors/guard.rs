@@ -58,7 +58,7 @@ impl Script {
     const SLEEP: &str = "sleep";
     const KILL_GUARD: &str = "kill-guard-after";
 
-    pub(in crate::sim) fn body(self) -> Body {
+    pub(in crate::sim) fn to_body(self) -> Body {
         let program = if self.kills_guard { Self::KILL_GUARD } else { Self::SLEEP };
         Body::Command(vec![program.into(), self.runs_ms.to_string()])
     }
@@ -97,7 +97,7 @@ struct Command {
 impl Command {
     /// Returns when the command gets `SIGTERM` and `SIGKILL` for its long lease, unless that has
     /// expired. No simulated job sets its own grace period.
-    fn lease_signal_times(&self, base: u64) -> Option<(u64, u64)> {
+    fn lease_sigterm_and_sigkill_times(&self, base: u64) -> Option<(u64, u64)> {
         let overtime = LeaseDeadlines::new(self.lease_ms.filter(|_| !self.has_expired), None)?;
         let at = |overtime| base.saturating_add(ceil_ms(overtime));
         Some((at(overtime.stop), at(overtime.kill)))
@@ -155,7 +155,7 @@ impl Guard {
     }
 
     /// Kills commands without the guard's help or knowledge.
-    pub(super) fn kill_bypassing_guard(&mut self, fences: &[Fence], now: u64) {
+    pub(super) fn kill_commands_externally(&mut self, fences: &[Fence], now: u64) {
         let commands = self.commands.iter_mut().filter(|(fence, _)| fences.contains(fence));
         commands.for_each(|(_, command)| command.exit_no_later_than(now, 9));
     }
@@ -169,7 +169,7 @@ impl Guard {
             .for_each(|it| it.exit_no_later_than(now, 15));
     }
 
-    pub(in crate::sim) fn step(&mut self, now: u64) {
+    pub(in crate::sim) fn run_timers_and_orders(&mut self, now: u64) {
         if self.commands.values().any(|it| it.is_poison && it.ends <= now) {
             self.crash();
         }
@@ -182,7 +182,7 @@ impl Guard {
         self.expire_long_leases(now);
         while let Some(message) = self.orders.pop_front() {
             match message {
-                Message::Order(order) => self.execute(order, now),
+                Message::Order(order) => self.execute_order(order, now),
                 Message::Prolong(Prolong { fence, lease_ms }) => {
                     if let Some(command) = self.commands.get_mut(&fence) {
                         command.lease_ms = command.lease_ms.max(Some(lease_ms));
@@ -208,17 +208,18 @@ impl Guard {
 
     /// Returns the first time after `now` at which the guard or a command has an event.
     pub(in crate::sim) fn wake_at(&self, now: u64) -> u64 {
-        let stop =
-            |command: &Command| command.lease_signal_times(self.lease_end).map(|(stop, _)| stop);
+        let stop = |command: &Command| {
+            command.lease_sigterm_and_sigkill_times(self.lease_end).map(|(stop, _)| stop)
+        };
         let commands =
             self.commands.values().flat_map(|it| [Some(it.ends), it.times_out, stop(it)]);
         let all = commands.chain([self.lease, Some(self.frozen_until)]).flatten();
         all.filter(|at| *at > now).min().unwrap_or(u64::MAX)
     }
 
-    fn execute(&mut self, order: Order, now: u64) {
+    fn execute_order(&mut self, order: Order, now: u64) {
         match order {
-            Order::Start(start) => self.start(&start, now),
+            Order::Start(start) => self.start_command(&start, now),
             Order::Kill { fence, grace } => {
                 if let Some(command) = self.commands.get_mut(&fence).filter(|it| now < it.ends) {
                     command.is_withdrawn = true;
@@ -236,7 +237,7 @@ impl Guard {
         }
     }
 
-    fn start(&mut self, start: &Start, now: u64) {
+    fn start_command(&mut self, start: &Start, now: u64) {
         let Start { fence, job, timeout_ms, .. } = *start;
         if self.lease.is_none() {
             let verdict = Verdict::failed("lease lost".into());
@@ -263,7 +264,10 @@ impl Guard {
             ends,
             times_out: timeout_ms.map(|timeout| now + timeout),
             is_poison: script.kills_guard,
-            verdict: with_large_output(self.behaviour.verdict(fence, &mut self.rng), start),
+            verdict: pad_output_if_job_keeps_it(
+                self.behaviour.random_verdict(fence, &mut self.rng),
+                start,
+            ),
             is_withdrawn: false,
             lease_ms: start.lease_ms,
             has_expired: false,
@@ -274,8 +278,9 @@ impl Guard {
 
     fn expire_long_leases(&mut self, now: u64) {
         for command in self.commands.values_mut().filter(|it| now < it.ends) {
-            if let Some((_, kill)) =
-                command.lease_signal_times(self.lease_end).filter(|(stop, _)| *stop <= now)
+            if let Some((_, kill)) = command
+                .lease_sigterm_and_sigkill_times(self.lease_end)
+                .filter(|(stop, _)| *stop <= now)
             {
                 (command.is_withdrawn, command.has_expired) = (true, true);
                 command.terminate(kill.saturating_sub(now), now, &mut self.rng);
@@ -295,7 +300,7 @@ impl Guard {
 }
 
 /// Gives a job that keeps large output enough of it to be stored on disk.
-fn with_large_output(verdict: Verdict, start: &Start) -> Verdict {
+fn pad_output_if_job_keeps_it(verdict: Verdict, start: &Start) -> Verdict {
     if start.keep_output.is_none() {
         return verdict;
     }

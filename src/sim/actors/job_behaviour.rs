@@ -68,7 +68,7 @@ impl JobBehaviour {
     }
 
     /// Generates a unique result for an attempt. Its output is one complete line.
-    pub(in crate::sim) fn verdict(self, fence: Fence, rng: &mut Rng) -> Verdict {
+    pub(in crate::sim) fn random_verdict(self, fence: Fence, rng: &mut Rng) -> Verdict {
         let completed = rng.u32(0..100) >= self.fail_percent;
         Verdict {
             completed,

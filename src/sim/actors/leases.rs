@@ -14,7 +14,7 @@ use crate::wire::message::Request;
 const FIXED_MS: Range<u64> = 3500..20_000;
 
 /// Gives about a quarter of all `draw` values a lease, `at_most_once`, or both.
-pub(super) fn with_lease_options(options: Options, draw: u8) -> Options {
+pub(super) fn maybe_with_lease_options(options: Options, draw: u8) -> Options {
     let share = u64::from(draw / 16);
     let fixed = Lease::Fixed(FIXED_MS.start + (FIXED_MS.end - FIXED_MS.start) * share / 16);
     let (lease, at_most_once) = match draw % 16 {

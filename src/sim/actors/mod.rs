@@ -76,13 +76,13 @@ impl Actors {
                 .collect(),
             watchers: (0..watchers).map(|_| Watcher::new(newcomers.u64(..), nodes)).collect(),
             // There must be at least one worker of each kind, or some jobs never finish.
-            workers: numbers.map(|n| worker(n, rng, nodes)).collect(),
+            workers: numbers.map(|n| new_worker(n, rng, nodes)).collect(),
         }
     }
 
     /// Generates only the workers with these numbers.
     pub(super) fn with_workers(numbers: &[u64], rng: &mut Rng, nodes: u64) -> Self {
-        let workers = numbers.iter().map(|number| worker(*number, rng, nodes)).collect();
+        let workers = numbers.iter().map(|number| new_worker(*number, rng, nodes)).collect();
         Self { clients: Vec::new(), newcomers: Vec::new(), workers, watchers: Vec::new() }
     }
 
@@ -104,7 +104,7 @@ impl Actors {
         for (worker, begun) in begins {
             worker.hold(&begun, holders)?;
         }
-        self.forward_observations(checks)?;
+        self.run_checks_on_worker_events(checks)?;
         let (recorder, _) = checks.outside();
         let mut all = Vec::new();
         let mut sendings = Vec::new();
@@ -134,21 +134,24 @@ impl Actors {
     }
 
     /// Tells the checks what has happened to the workers' attempts.
-    pub(super) fn forward_observations(&mut self, checks: &mut Checks) -> Result<(), Violation> {
-        let mut observations = self.workers.iter_mut().flat_map(Worker::take_observations);
-        observations.try_for_each(|observation| checks.observe(observation))?;
+    pub(super) fn run_checks_on_worker_events(
+        &mut self,
+        checks: &mut Checks,
+    ) -> Result<(), Violation> {
+        let mut observations = self.workers.iter_mut().flat_map(Worker::take_lease_events);
+        observations.try_for_each(|observation| checks.check_worker_lease_event(observation))?;
         let mut steps = self.workers.iter_mut().flat_map(Worker::take_step_events);
-        steps.try_for_each(|event| checks.observe_step(event))
+        steps.try_for_each(|event| checks.check_step_event(event))
     }
 
     /// Makes the clients submit jobs that save checkpoints.
-    pub(super) fn use_checkpoints(&mut self) {
-        self.clients.iter_mut().for_each(Client::use_checkpoints);
+    pub(super) fn enable_checkpoints(&mut self) {
+        self.clients.iter_mut().for_each(Client::enable_checkpoints);
     }
 
     /// Sets whether new attempts may run for many seconds.
-    pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
-        self.workers.iter_mut().for_each(|worker| worker.allow_long_attempts(are_allowed));
+    pub(super) fn set_long_attempts_allowed(&mut self, are_allowed: bool) {
+        self.workers.iter_mut().for_each(|worker| worker.set_long_attempts_allowed(are_allowed));
     }
 
     /// Returns the time of the next actor step after `now`.
@@ -260,7 +263,7 @@ impl Actors {
     /// Kills or pauses a random worker. The pause may outlast its lease. Some hosts are replaced.
     pub fn trouble_a_worker(&mut self, now: u64, rng: &mut Rng, checks: &mut Checks) {
         let (recorder, holders) = checks.outside();
-        let Some(worker) = self.choose_victim(now, rng) else { return };
+        let Some(worker) = self.choose_worker_for_fault(now, rng) else { return };
         if worker.sleeps(now) {
             return;
         }
@@ -276,28 +279,28 @@ impl Actors {
     }
 
     /// Disconnects a random worker from all nodes.
-    pub(super) fn disconnect_a_worker(&mut self, now: u64, for_ms: u64, rng: &mut Rng) {
-        if let Some(worker) = self.choose_victim(now, rng) {
-            worker.disconnect(now + for_ms);
+    pub(super) fn disconnect_random_worker(&mut self, now: u64, for_ms: u64, rng: &mut Rng) {
+        if let Some(worker) = self.choose_worker_for_fault(now, rng) {
+            worker.disconnect_until(now + for_ms);
         }
     }
 
     /// Picks a worker for a fault. Few attempts have long leases, so their workers are preferred.
-    fn choose_victim(&mut self, now: u64, rng: &mut Rng) -> Option<&mut Worker> {
-        let has_lease = |worker: &Worker| worker.has_leased_attempt(now);
+    fn choose_worker_for_fault(&mut self, now: u64, rng: &mut Rng) -> Option<&mut Worker> {
+        let has_lease = |worker: &Worker| worker.is_connected_with_long_lease(now);
         let needs_lease = rng.u32(0..4) > 0 && self.workers.iter().any(has_lease);
         let workers = self.workers.iter_mut().filter(|worker| !needs_lease || has_lease(worker));
         rng.choice(workers.collect::<Vec<_>>())
     }
 
     pub(super) fn reconnect_workers(&mut self) {
-        self.workers.iter_mut().for_each(|worker| worker.disconnect(0));
+        self.workers.iter_mut().for_each(|worker| worker.disconnect_until(0));
     }
 
     /// Kills or freezes a random guard. Some freezes are brief, and some outlast the lease. The
     /// longest freezes end when the worker kills the guard.
     pub fn trouble_a_guard(&mut self, now: u64, rng: &mut Rng) {
-        if let Some(worker) = self.choose_victim(now, rng) {
+        if let Some(worker) = self.choose_worker_for_fault(now, rng) {
             worker.trouble_guard((rng.u32(0..3) > 0).then(|| now + rng.u64(0..14_000)));
         }
     }
@@ -348,7 +351,7 @@ impl Actors {
 
 /// Creates a worker. Each node gets at most one built-in command worker. One command worker stays
 /// separate, so that commands still run during a long node outage.
-fn worker(number: u64, rng: &mut Rng, nodes: u64) -> Worker {
+fn new_worker(number: u64, rng: &mut Rng, nodes: u64) -> Worker {
     let worker = Worker::new(number, rng.u64(..), nodes);
     let (kind, place) = (number % 3, number / 3);
     match kind == 0 && place > 0 && place <= nodes {

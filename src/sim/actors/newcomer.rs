@@ -65,15 +65,15 @@ impl Newcomer {
         recorder: &mut Recorder,
         sendings: &mut Vec<Sending>,
     ) {
-        self.record_finished_calls(now, recorder);
+        self.record_calls_and_probe_old_leader(now, recorder);
         if more && now >= self.next_at {
             self.next_at = now + self.rng.u64(1..=self.gap_ms * 2);
             if self.calls.len() < CALLS_MAX && recorder.jobs().len() < ROUND_JOBS_MAX {
-                self.submit(now, recorder);
+                self.submit_as_new_client(now, recorder);
             }
         }
         self.calls.step(now, up, sendings);
-        self.record_finished_calls(now, recorder);
+        self.record_calls_and_probe_old_leader(now, recorder);
     }
 
     /// Returns the time of the next step.
@@ -103,7 +103,7 @@ impl Newcomer {
         (self.acknowledged, self.reads)
     }
 
-    fn submit(&mut self, now: u64, recorder: &mut Recorder) {
+    fn submit_as_new_client(&mut self, now: u64, recorder: &mut Recorder) {
         let id = new_id(now, &mut self.rng);
         recorder.add_job(id, 0);
         if !recorder.open(id) {
@@ -117,7 +117,7 @@ impl Newcomer {
 
     /// Records finished calls. If a new leader acknowledged a job, reads that job from the old
     /// leader.
-    fn record_finished_calls(&mut self, now: u64, recorder: &mut Recorder) {
+    fn record_calls_and_probe_old_leader(&mut self, now: u64, recorder: &mut Recorder) {
         for done in self.calls.take_done() {
             let (acknowledged, reads) = write_down(self.number, &done, now, recorder);
             self.acknowledged += acknowledged;

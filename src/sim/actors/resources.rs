@@ -24,12 +24,12 @@ pub(super) fn worker_resources(number: u64) -> Resources {
 }
 
 /// Gives a job the largest size.
-pub(in crate::sim) fn with_largest_size(options: Options) -> Options {
-    with_size(options, 2)
+pub(in crate::sim) fn with_largest_resource_request(options: Options) -> Options {
+    maybe_with_size(options, 2)
 }
 
 /// Gives about an eighth of all `draw` values one of three kinds of size, with any lease options.
-pub(super) fn with_size(options: Options, draw: u8) -> Options {
+pub(super) fn maybe_with_size(options: Options, draw: u8) -> Options {
     // Jobs that differ only in these amounts share a ready line.
     let bytes = (1 + u64::from(draw) % 5) << 30;
     let (slots, needs): (_, &[(&str, u64)]) = match draw % 23 {
@@ -38,11 +38,11 @@ pub(super) fn with_size(options: Options, draw: u8) -> Options {
         2 => (Some(LARGE_SLOTS), &[("gpu", 2), (MEMORY, 6 << 30)]),
         _ => return options,
     };
-    with_needs(options, slots, needs)
+    with_slots_and_needs(options, slots, needs)
 }
 
 /// Gives a job these slots and needs.
-pub(in crate::sim) fn with_needs(
+pub(in crate::sim) fn with_slots_and_needs(
     options: Options,
     slots: Option<u32>,
     needs: &[(&str, u64)],

@@ -31,18 +31,18 @@ const CURSOR: &str = "cursor";
 /// Maximum number of runs or assignments that a worker remembers.
 const RUNS_MAX: usize = 256;
 
-fn saves_steps(id: JobId) -> bool {
-    workflows::is_workflow(id) && id.0.last().is_some_and(|number| NUMBERS.contains(number))
+fn is_checkpointing_job(id: JobId) -> bool {
+    workflows::is_workflow_job(id) && id.0.last().is_some_and(|number| NUMBERS.contains(number))
 }
 
 /// Draws a client's request.
-pub(super) fn random_request(now: u64, rng: &mut Rng) -> Request {
+pub(super) fn random_checkpoint_job_request(now: u64, rng: &mut Rng) -> Request {
     let number = rng.u8(NUMBERS);
-    let ids = vec![workflows::id(now, number)];
+    let ids = vec![workflows::workflow_job_id(now, number)];
     match rng.u32(0..16) {
         0..5 => {
             let numbers = prerequisite_of(number).into_iter().chain([number]);
-            Request::SubmitBatch(numbers.map(|number| job(now, number)).collect())
+            Request::SubmitBatch(numbers.map(|number| numbered_job(now, number)).collect())
         }
         5..8 => Request::CancelJobs { ids },
         8..13 => Request::RetryJobs { ids },
@@ -56,13 +56,15 @@ fn prerequisite_of(number: u8) -> Option<u8> {
     number.checked_sub((NUMBERS.end - NUMBERS.start) / 2).filter(|other| NUMBERS.contains(other))
 }
 
-fn job(now: u64, number: u8) -> NewJob {
+fn numbered_job(now: u64, number: u8) -> NewJob {
     let lease = number.is_multiple_of(4).then_some(Lease::Fixed(12_000));
     let options = Options {
         ttl_ms: Some(3000),
         retries: u32::from(number % 3),
         backoff_ms: 50,
-        after: JobIds::new(prerequisite_of(number).map(|other| workflows::id(now, other))),
+        after: JobIds::new(
+            prerequisite_of(number).map(|other| workflows::workflow_job_id(now, other)),
+        ),
         after_failed: prerequisite_of(number).map(|_| AfterFailed::Run),
         setup: Setup { lease, ..Setup::default() }.shared(),
         ..Options::default()
@@ -72,7 +74,12 @@ fn job(now: u64, number: u8) -> NewJob {
         false => Body::Command(vec!["true".into()]),
     };
     let queue = QueueName::new("b").unwrap_or_default();
-    NewJob { id: workflows::id(now, number), queue, body, options: Options::shared(options) }
+    NewJob {
+        id: workflows::workflow_job_id(now, number),
+        queue,
+        body,
+        options: Options::shared(options),
+    }
 }
 
 /// The code of one attempt. Like a handler that ignores its cancellation, it continues until the
@@ -104,20 +111,20 @@ pub(super) struct StepRunner {
 
 impl StepRunner {
     pub(super) fn on_assigned(&mut self, assignment: &Assignment) {
-        if saves_steps(assignment.id) {
+        if is_checkpointing_job(assignment.id) {
             self.has_checkpoints.insert(assignment.fence, assignment.details().has_checkpoints);
             trim_to_highest_keys(&mut self.has_checkpoints, RUNS_MAX);
         }
     }
 
-    pub(super) fn start(&mut self, job: JobId, fence: Fence, now: u64, rng: &mut Rng) {
+    pub(super) fn start_attempt(&mut self, job: JobId, fence: Fence, now: u64, rng: &mut Rng) {
         let Some(has_checkpoints) = self.has_checkpoints.remove(&fence) else { return };
         let run = Run { job, is_script: rng.bool(), saved: None, step: 0, version: 0, next: None };
         if has_checkpoints {
             let read = Request::ReadCheckpoints { id: job, fence: Some(fence), name: None };
             self.runs.insert(fence, Run { next: Some((now, read)), ..run });
         } else {
-            self.begin_step(fence, Run { saved: Some(BTreeSet::new()), ..run }, now, rng);
+            self.start_next_step(fence, Run { saved: Some(BTreeSet::new()), ..run }, now, rng);
         }
         trim_to_highest_keys(&mut self.runs, RUNS_MAX);
     }
@@ -137,7 +144,7 @@ impl StepRunner {
     }
 
     /// Returns the requests that are due, each with the fence of the run that awaits its response.
-    pub(super) fn take_due(&mut self, now: u64) -> Vec<(Option<Fence>, Request)> {
+    pub(super) fn take_due_requests(&mut self, now: u64) -> Vec<(Option<Fence>, Request)> {
         let strays =
             self.late_requests.extract_if(.., |(at, _)| *at <= now).map(|(_, it)| (None, it));
         let own = self.runs.iter_mut().filter_map(|(fence, run)| {
@@ -167,28 +174,28 @@ impl StepRunner {
             let cursor = found.iter().find(|it| it.name == CURSOR);
             run.version = cursor.map_or(0, |it| it.version);
             run.saved = Some(found.iter().map(|it: &Checkpoint| it.name.clone()).collect_set());
-            return self.begin_step(fence, run, now, rng);
+            return self.start_next_step(fence, run, now, rng);
         };
         if write.operation != Operation::ClaimStep {
             self.events.push(StepEvent::Acknowledged((**write).clone()));
             self.maybe_schedule_late_write(write, now, rng);
         }
         match write.operation {
-            Operation::ClaimStep if found.is_empty() => self.execute(fence, run, now, rng),
+            Operation::ClaimStep if found.is_empty() => self.execute_step(fence, run, now, rng),
             Operation::SaveStep => {
                 run.version += 1;
                 let write = CheckpointWrite::new((run.job, fence), Operation::SaveCursor, CURSOR);
                 let write =
                     CheckpointWrite { value: random_value(rng), version: run.version, ..write };
-                self.send(fence, run, now, write);
+                self.schedule_write(fence, run, now, write);
             }
             Operation::ClaimStep | Operation::SaveCursor => {
-                self.begin_step(fence, Run { step: run.step + 1, ..run }, now, rng);
+                self.start_next_step(fence, Run { step: run.step + 1, ..run }, now, rng);
             }
         }
     }
 
-    fn begin_step(&mut self, fence: Fence, mut run: Run, now: u64, rng: &mut Rng) {
+    fn start_next_step(&mut self, fence: Fence, mut run: Run, now: u64, rng: &mut Rng) {
         let is_saved = |run: &Run| run.saved.iter().any(|all| all.contains(&step_name(run.step)));
         while !run.is_script && is_saved(&run) {
             run.step += 1;
@@ -198,17 +205,17 @@ impl StepRunner {
             step if run.is_script => {
                 let claim =
                     CheckpointWrite::new((run.job, fence), Operation::ClaimStep, &step_name(step));
-                self.send(fence, run, now, claim);
+                self.schedule_write(fence, run, now, claim);
             }
-            _ => self.execute(fence, run, now, rng),
+            _ => self.execute_step(fence, run, now, rng),
         }
     }
 
-    fn execute(&mut self, fence: Fence, run: Run, now: u64, rng: &mut Rng) {
+    fn execute_step(&mut self, fence: Fence, run: Run, now: u64, rng: &mut Rng) {
         let name = step_name(run.step);
         let write = CheckpointWrite::new((run.job, fence), Operation::SaveStep, &name);
         self.events.push(StepEvent::Executed(fence, name));
-        self.send(
+        self.schedule_write(
             fence,
             run,
             now + rng.u64(0..60),
@@ -216,7 +223,7 @@ impl StepRunner {
         );
     }
 
-    fn send(&mut self, fence: Fence, run: Run, at: u64, write: CheckpointWrite) {
+    fn schedule_write(&mut self, fence: Fence, run: Run, at: u64, write: CheckpointWrite) {
         let next = Some((at, Request::WriteCheckpoint(Box::new(write))));
         self.runs.insert(fence, Run { next, ..run });
     }

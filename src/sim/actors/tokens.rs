@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const JOB_TTL_MS: u64 = 2000;
 
 /// Returns whether a queue is reserved for the token user. Other clients do not write to it.
-pub(in crate::sim) fn is_token_queue(queue: &QueueName) -> bool {
+pub(in crate::sim) fn is_token_user_queue(queue: &QueueName) -> bool {
     [SCOPED_QUEUE, OTHER_QUEUE].contains(&queue.as_str())
 }
 
@@ -107,7 +107,7 @@ impl TokenUser {
 
     /// Processes responses, and starts the next call if `more` is set. Returns each outgoing
     /// request with the credential of its connection. `level` is the cluster's committed level.
-    pub(in crate::sim) fn step(
+    pub(in crate::sim) fn poll_requests(
         &mut self,
         now: u64,
         more: bool,
@@ -116,7 +116,7 @@ impl TokenUser {
         checker: &mut RevocationChecker,
     ) -> Result<Vec<(Sending, Option<TokenId>)>, Violation> {
         for done in self.calls.take_done() {
-            self.process_finished_call(&done)?;
+            self.on_call_finished(&done)?;
         }
         if more && now >= self.next_at {
             self.advance_phase(now, level, checker);
@@ -157,7 +157,7 @@ impl TokenUser {
                 3
             }
             Phase::Valid { writes_left } => {
-                self.begin_random_write(now, level, checker);
+                self.start_random_write(now, level, checker);
                 self.phase = Phase::Valid { writes_left: writes_left - 1 };
                 if writes_left == 1 { 3 } else { 200 }
             }
@@ -166,7 +166,7 @@ impl TokenUser {
                 1500
             }
             Phase::Revoking { writes_left } => {
-                self.begin_random_write(now, level, checker);
+                self.start_random_write(now, level, checker);
                 self.phase = Phase::Revoking { writes_left: writes_left - 1 };
                 // The delay can be shorter than a disk sync or longer than an election.
                 1 << self.rng.u32(1..10)
@@ -193,7 +193,7 @@ impl TokenUser {
         self.phase = Phase::Adding;
     }
 
-    fn begin_random_write(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
+    fn start_random_write(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
         if self.calls.len() >= CALLS_MAX {
             return;
         }
@@ -252,7 +252,7 @@ impl TokenUser {
         }
     }
 
-    fn process_finished_call(&mut self, done: &Done<Purpose>) -> Result<(), Violation> {
+    fn on_call_finished(&mut self, done: &Done<Purpose>) -> Result<(), Violation> {
         let code = done.result.as_ref().err().and_then(Error::refusal).map(|refusal| refusal.code);
         let is_ok = done.result.is_ok();
         let coverage = &mut self.coverage;

@@ -115,7 +115,7 @@ impl Watcher {
         history: &Told,
         sendings: &mut Vec<Sending>,
     ) -> Result<(), Violation> {
-        self.process_finished_calls(history)?;
+        self.check_finished_calls(history)?;
         if more && now >= self.next_at && self.calls.is_empty() {
             self.next_at = now + self.rng.u64(1..200);
             let request = if self.rng.u32(0..4) == 0 {
@@ -128,10 +128,10 @@ impl Watcher {
             self.calls.begin_at((), request, Some(node), now, REQUEST_TIMEOUT, 0);
         }
         self.calls.step(now, up, sendings);
-        self.process_finished_calls(history)
+        self.check_finished_calls(history)
     }
 
-    fn process_finished_calls(&mut self, history: &Told) -> Result<(), Violation> {
+    fn check_finished_calls(&mut self, history: &Told) -> Result<(), Violation> {
         for done in self.calls.take_done() {
             match done.result {
                 Ok(Reply::Watched(watched)) => self.check_response(&watched, history)?,

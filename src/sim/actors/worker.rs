@@ -14,7 +14,7 @@ use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
-use crate::node::worker_host::{not_ready, requires_ready_node};
+use crate::node::worker_host::{not_ready_error, requires_ready_node};
 use crate::replica::view::{Notice, View};
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::job_behaviour::JobBehaviour;
@@ -239,7 +239,7 @@ impl Worker {
         }
         holders.leave_all(self.number);
         if let Some(process) = self.process.take().filter(|_| self.host_node.is_some()) {
-            self.inherited = process.into_inherited(self.leaves);
+            self.inherited = process.into_inherited_state(self.leaves);
         }
         self.keep_node();
         self.leases.reset();
@@ -265,25 +265,25 @@ impl Worker {
     }
 
     /// Returns whether the worker is in contact, and has an attempt with a long lease.
-    pub(super) fn has_leased_attempt(&self, now: u64) -> bool {
-        self.leases.has_protected_attempts() && self.disconnected_until <= now
+    pub(super) fn is_connected_with_long_lease(&self, now: u64) -> bool {
+        self.leases.has_long_leased_attempts() && self.disconnected_until <= now
     }
 
     /// Drops all of the worker's requests and responses until the given time.
-    pub(super) fn disconnect(&mut self, until: u64) {
+    pub(super) fn disconnect_until(&mut self, until: u64) {
         self.disconnected_until = until;
     }
 
-    pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
+    pub(super) fn set_long_attempts_allowed(&mut self, are_allowed: bool) {
         self.behaviour.allows_long_attempts = are_allowed;
         if let Some(process) = &mut self.process {
-            process.allow_long_attempts(are_allowed);
+            process.set_long_attempts_allowed(are_allowed);
         }
     }
 
     /// Returns what the checks of leases must learn before the cluster's next step.
-    pub(super) fn take_observations(&mut self) -> Vec<Observation> {
-        self.leases.take_observations()
+    pub(super) fn take_lease_events(&mut self) -> Vec<Observation> {
+        self.leases.take_lease_events()
     }
 
     pub(super) fn take_step_events(&mut self) -> Vec<StepEvent> {
@@ -304,7 +304,7 @@ impl Worker {
     /// Freezes the guard until the given time. With `None`, kills the guard. Does nothing without a
     /// guard.
     pub fn trouble_guard(&mut self, frozen_until: Option<u64>) {
-        let Some(guard) = self.process.as_mut().and_then(Process::guard) else { return };
+        let Some(guard) = self.process.as_mut().and_then(Process::guard_mut) else { return };
         match frozen_until {
             Some(until) => guard.frozen_until = self.clock.to_local(until),
             None => guard.crash(),
@@ -318,7 +318,7 @@ impl Worker {
         let (Some(process), Some(home)) = (&mut self.process, &mut self.host_node) else {
             return false;
         };
-        if let Some(guard) = process.guard().filter(|_| signals_all) {
+        if let Some(guard) = process.guard_mut().filter(|_| signals_all) {
             guard.sigterm_guard_and_shells(self.clock.to_local(now));
         }
         home.is_stopping = true;
@@ -374,7 +374,7 @@ impl Worker {
         let local = clock.to_local(now);
         self.mark_attempts_at_risk(now);
         if is_awake {
-            self.start_and_collect_inputs(now, recorder)?;
+            self.ensure_started_and_poll(now, recorder)?;
         }
         let Some(process) = &mut self.process else {
             self.due = self.asleep_until;
@@ -387,21 +387,21 @@ impl Worker {
             .try_for_each(|(_, fence, _)| process.check_lease(*fence, lease_ms(*fence), local))
             .map_err(named)?;
         let calls = if is_awake {
-            let calls = process.step(local).map_err(named)?;
+            let calls = process.run_inputs_and_timers(local).map_err(named)?;
             self.due = clock.to_simulated(process.wake_at(local));
             calls
         } else {
-            process.step_while_paused(local);
-            let guard = process.guard().map_or(u64::MAX, |guard| guard.wake_at(local));
+            process.run_guard_while_paused(local);
+            let guard = process.guard_mut().map_or(u64::MAX, |guard| guard.wake_at(local));
             self.due = clock.to_simulated(guard).min(self.asleep_until);
             Vec::new()
         };
         let (running, has_ended) = (process.running_attempts(is_awake, local), process.has_ended());
-        calls.into_iter().for_each(|call| self.call(call, now, recorder));
-        let started = self.update_running(running, now, holders);
+        calls.into_iter().for_each(|call| self.start_call(call, now, recorder));
+        let started = self.update_running_attempts(running, now, holders);
         for (job, fence, _) in self.running.iter().filter(|it| started.contains(&it.1)) {
             self.leases.on_started(*fence);
-            self.steps.start(*job, *fence, now, &mut self.rng);
+            self.steps.start_attempt(*job, *fence, now, &mut self.rng);
         }
         self.mark_attempts_at_risk(now);
         self.running
@@ -424,7 +424,7 @@ impl Worker {
             true => u64::MAX,
             false => self.clock.to_local(now.max(self.asleep_until)),
         };
-        self.leases.mark_at_risk(self.running.iter().map(|(_, fence, _)| *fence), until);
+        self.leases.mark_attempts_at_risk(self.running.iter().map(|(_, fence, _)| *fence), until);
     }
 
     /// Checks its running attempts. The attempts in `started` have just started.
@@ -464,7 +464,7 @@ impl Worker {
     }
 
     /// Starts the worker's process if necessary, and collects its inputs.
-    fn start_and_collect_inputs(
+    fn ensure_started_and_poll(
         &mut self,
         now: u64,
         recorder: &mut Recorder,
@@ -495,15 +495,15 @@ impl Worker {
                 Notice::End { .. } | Notice::Leader => &[],
             };
             self.record_assignments(assignments, recorder.moment(now), now, recorder);
-            self.deliver(Input::Notice(notice));
+            self.deliver_input(Input::Notice(notice));
         }
         if let Some((_, worker)) = self.replaced.take_if(|(at, _)| *at <= now) {
             let (request, began) = (Request::ForgetWorker { worker }, recorder.moment(now));
             self.calls.begin(Purpose::Forget, request, now, Duration::from_secs(6), began);
         }
         self.send_late_reports(now, recorder);
-        self.report_progress(now, recorder);
-        for (fence, request) in self.steps.take_due(now) {
+        self.maybe_report_progress(now, recorder);
+        for (fence, request) in self.steps.take_due_requests(now) {
             let (purpose, began) = (Purpose::Checkpoint(fence), recorder.moment(now));
             self.calls.begin(purpose, request, now, Duration::from_secs(2), began);
         }
@@ -513,7 +513,7 @@ impl Worker {
         Ok(())
     }
 
-    fn deliver(&mut self, input: Input) {
+    fn deliver_input(&mut self, input: Input) {
         if let Some(process) = &mut self.process {
             process.inputs.push(input);
             self.due = 0;
@@ -523,15 +523,15 @@ impl Worker {
     fn request_stop(&mut self) {
         self.leaves = true;
         let grace = Duration::from_millis(self.rng.u64(0..GRACE_MS_MAX));
-        self.deliver(Input::Stop(grace));
+        self.deliver_input(Input::Stop(grace));
     }
 
     /// Makes a call as a real worker's runtime does.
-    fn call(&mut self, (tag, request, timeout): Call, now: u64, recorder: &mut Recorder) {
+    fn start_call(&mut self, (tag, request, timeout): Call, now: u64, recorder: &mut Recorder) {
         if self.host_node.as_ref().is_some_and(|home| !home.is_ready)
             && requires_ready_node(&request)
         {
-            return self.deliver(Input::Response(tag, Err(not_ready(&request))));
+            return self.deliver_input(Input::Response(tag, Err(not_ready_error(&request))));
         }
         if let CallTag::Register { incarnation, .. } = tag {
             self.incarnation = Some(incarnation);
@@ -541,7 +541,7 @@ impl Worker {
     }
 
     /// Updates the running attempts, and returns the attempts that started since the last step.
-    fn update_running(
+    fn update_running_attempts(
         &mut self,
         running: Vec<(JobId, Fence, bool)>,
         now: u64,
@@ -555,7 +555,7 @@ impl Worker {
             }
             if still.is_none() {
                 self.leases.on_stopped(fence);
-                self.schedule_late_report(job, fence, now);
+                self.maybe_schedule_late_report(job, fence, now);
                 if self.rng.u32(0..1000) < self.behaviour.leave_permille {
                     self.request_stop();
                 }
@@ -566,7 +566,7 @@ impl Worker {
     }
 
     /// Occasionally schedules a late duplicate report, sometimes with a wrong fence.
-    fn schedule_late_report(&mut self, job: JobId, fence: Fence, now: u64) {
+    fn maybe_schedule_late_report(&mut self, job: JobId, fence: Fence, now: u64) {
         if self.late.len() >= LATE_MAX || self.rng.u32(0..100) >= self.behaviour.late_percent {
             return;
         }
@@ -575,7 +575,7 @@ impl Worker {
             1 => Fence(fence.0 + 1),
             _ => fence,
         };
-        let verdict = self.behaviour.verdict(fence, &mut self.rng);
+        let verdict = self.behaviour.random_verdict(fence, &mut self.rng);
         let at = now + self.rng.u64(0..5000);
         self.late.push((at, StatusUpdate { job, fence, verdict }));
     }
@@ -593,7 +593,7 @@ impl Worker {
     }
 
     /// Reports progress for a random handler, which may be stale. The response is ignored.
-    fn report_progress(&mut self, now: u64, recorder: &mut Recorder) {
+    fn maybe_report_progress(&mut self, now: u64, recorder: &mut Recorder) {
         if self.running.is_empty() || self.rng.u32(0..PROGRESS_ONE_IN) > 0 {
             return;
         }
@@ -622,11 +622,11 @@ impl Worker {
                 self.steps.on_response(fence, &done.request, &done.result, now, &mut self.rng);
             }
             if let Purpose::Protocol(tag) = done.tag {
-                self.check_lease_grant(tag, &done.result, now)?;
+                self.check_lease_not_expired_early(tag, &done.result, now)?;
                 if let Ok(reply) = &done.result {
                     self.track_leases(tag, &done.request, reply, now);
                 }
-                self.deliver(Input::Response(tag, done.result));
+                self.deliver_input(Input::Response(tag, done.result));
             }
         }
         Ok(())
@@ -651,7 +651,7 @@ impl Worker {
             }
         }
         if let Reply::Updated(results) = reply {
-            for ((update, _), result) in reports(request).into_iter().zip(results) {
+            for ((update, _), result) in reports_in_request(request).into_iter().zip(results) {
                 if result
                     .as_ref()
                     .err()
@@ -664,7 +664,7 @@ impl Worker {
     }
 
     /// An acknowledged request grants a 3 s lease from its send time, even if the leader changes.
-    fn check_lease_grant(
+    fn check_lease_not_expired_early(
         &mut self,
         tag: CallTag,
         result: &Result<Reply, Error>,
@@ -723,14 +723,14 @@ impl Worker {
     /// have accepted these reports.
     pub fn end_round(&self, recorder: &mut Recorder) {
         for (request, began) in self.calls.under_way() {
-            for report in reports(request) {
+            for report in reports_in_request(request) {
                 self.record_report(recorder, report, began, None, None);
             }
         }
     }
 
     fn record_reports(&mut self, done: &Done<Purpose>, now: u64, recorder: &mut Recorder) {
-        let updates = reports(&done.request);
+        let updates = reports_in_request(&done.request);
         for (at, (update, next)) in updates.iter().enumerate() {
             let outcome = match &done.result {
                 Ok(Reply::Updated(results)) => match results.get(at) {
@@ -745,7 +745,7 @@ impl Worker {
                 Err(_) => Outcome::Unknown,
             };
             let is_applied = outcome == Outcome::Known(Reported::Applied);
-            self.reports += u64::from(is_applied && !next.is_release());
+            self.reports += u64::from(is_applied && !next.is_interrupted_or_unstarted());
             let mut write = |returned, outcome| {
                 self.record_report(recorder, (*update, *next), done.began, returned, outcome);
             };
@@ -772,7 +772,7 @@ impl Worker {
         let result = result_of(verdict.exit_code, &verdict.output);
         let op = Op::Report { fence, completed: verdict.completed, result, outcome };
         recorder.write(self.history_client_id(), job, began, returned, op);
-        if next.is_release() {
+        if next.is_interrupted_or_unstarted() {
             let has_started = next != NextStep::Unstarted;
             recorder.add_release(Release { job, fence, result, has_started });
         }
@@ -812,7 +812,7 @@ fn new_secret(rng: &mut Rng) -> ProcessSecret {
 }
 
 /// Returns the reports in a request.
-fn reports(request: &Request) -> Vec<(&StatusUpdate, NextStep)> {
+fn reports_in_request(request: &Request) -> Vec<(&StatusUpdate, NextStep)> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else reports")]
     match request {
         Request::BatchUpdateJobStatus(updates) => {

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timer_fires_as_soon_as_the_clock_reaches_it() {
+    fn local_deadline_converts_to_the_earliest_simulated_time() {
         for clock in [9_900, 10_000, 10_037, 10_100].map(|rate| WorkerClock { rate }) {
             for local_ms in 100_000_000..100_000_300 {
                 let at = clock.to_simulated(local_ms);

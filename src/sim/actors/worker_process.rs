@@ -11,7 +11,7 @@ use crate::client::worker_protocol::{
     CallTag, DriverAction, ProtocolConfig, RunnerKind, WorkerProtocol,
 };
 use crate::jobs::job::Serves;
-use crate::sim::actors::groups::random_next_step;
+use crate::sim::actors::groups::random_retry_directive;
 use crate::sim::actors::guard::{Guard, Message};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::sim::actors::workflows::is_hanging_job;
@@ -99,9 +99,9 @@ impl Process {
         Self { rng, behaviour, runtime, lingering: BTreeMap::new(), inputs: Vec::new() }
     }
 
-    pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
+    pub(super) fn set_long_attempts_allowed(&mut self, are_allowed: bool) {
         self.behaviour.allows_long_attempts = are_allowed;
-        if let Some(guard) = self.guard() {
+        if let Some(guard) = self.guard_mut() {
             guard.behaviour.allows_long_attempts = are_allowed;
         }
     }
@@ -121,15 +121,20 @@ impl Process {
     }
 
     /// Processes its inputs and timers.
-    pub(in crate::sim) fn step(&mut self, now: u64) -> Result<Vec<Call>, Violation> {
+    pub(in crate::sim) fn run_inputs_and_timers(
+        &mut self,
+        now: u64,
+    ) -> Result<Vec<Call>, Violation> {
         let Self { rng, behaviour, runtime, lingering, inputs } = self;
         let (protocol, handlers) = match runtime {
-            Runtime::Commands(commands) => return commands.step(inputs, *behaviour, rng, now),
+            Runtime::Commands(commands) => {
+                return commands.run_until_idle(inputs, *behaviour, rng, now);
+            }
             Runtime::Handlers(protocol, handlers) => (protocol, handlers),
         };
         for input in inputs.drain(..) {
             if let Input::Stop(grace) = input {
-                protocol.stop(Moment(now).after(grace));
+                protocol.start_shutdown(Moment(now).after(grace));
             } else if let Input::Response(tag, mut answer) = input {
                 if let Ok(Reply::Reserved(jobs)) = &mut answer {
                     jobs.iter_mut()
@@ -140,8 +145,8 @@ impl Process {
             }
         }
         for (fence, (job, _)) in handlers.extract_if(.., |_, (_, ends)| *ends <= now) {
-            let verdict = behaviour.verdict(fence, rng);
-            let next = random_next_step(job, &verdict, rng);
+            let verdict = behaviour.random_verdict(fence, rng);
+            let next = random_retry_directive(job, &verdict, rng);
             protocol.finish_with_next_step(fence, verdict, next, Moment(now));
         }
         let mut calls = Vec::new();
@@ -149,7 +154,7 @@ impl Process {
             for (fence, _) in lingering.extract_if(.., |_, (_, stops)| *stops <= now) {
                 protocol.on_stopped(fence);
             }
-            for order in protocol.step(Moment(now)) {
+            for order in protocol.poll_actions(Moment(now)) {
                 match order {
                     DriverAction::Call { tag, request, timeout } => {
                         calls.push((tag, request, timeout))
@@ -186,10 +191,10 @@ impl Process {
     }
 
     /// Advances time during a pause. The guard is a separate process and keeps running.
-    pub(in crate::sim) fn step_while_paused(&mut self, now: u64) {
+    pub(in crate::sim) fn run_guard_while_paused(&mut self, now: u64) {
         let Runtime::Commands(commands) = &mut self.runtime else { return };
         let Some(guard) = &mut commands.guard else { return };
-        guard.step(now);
+        guard.run_timers_and_orders(now);
         if now < guard.frozen_until {
             commands.unattended = guard.live_commands(now).map(|(_, fence)| fence).collect();
         }
@@ -230,7 +235,7 @@ impl Process {
         }
     }
 
-    pub(in crate::sim) fn guard(&mut self) -> Option<&mut Guard> {
+    pub(in crate::sim) fn guard_mut(&mut self) -> Option<&mut Guard> {
         match &mut self.runtime {
             Runtime::Handlers(..) => None,
             Runtime::Commands(commands) => commands.guard.as_mut(),
@@ -259,19 +264,20 @@ impl Process {
     }
 
     /// Ends the process, and returns the state that the node's next process inherits.
-    pub(super) fn into_inherited(self, was_stopping: bool) -> InheritedState {
+    pub(super) fn into_inherited_state(self, was_stopping: bool) -> InheritedState {
         let has_ended = self.has_ended();
         let has_heard = !self.inputs.iter().any(|input| matches!(input, Input::Stop(_)));
         let Runtime::Commands(commands) = self.runtime else { return InheritedState::default() };
         let InheritedState { saved_reports, conduct } = commands.inherited;
-        let conduct = (was_stopping && has_heard).then(|| conduct.inherited_state(has_ended));
+        let conduct =
+            (was_stopping && has_heard).then(|| conduct.state_for_next_process(has_ended));
         InheritedState { saved_reports, conduct: conduct.unwrap_or_default() }
     }
 }
 
 impl CommandRuntime {
     /// Exchanges messages between the worker and the guard until both are idle.
-    fn step(
+    fn run_until_idle(
         &mut self,
         inputs: &mut Vec<Input>,
         behaviour: JobBehaviour,
@@ -281,11 +287,11 @@ impl CommandRuntime {
         let mut calls = Vec::new();
         // A real worker may read its guard's events before or after it checks the clock.
         if rng.bool() {
-            self.read_guard(inputs, now);
+            self.collect_guard_events(inputs, now);
         }
         loop {
             for input in inputs.drain(..) {
-                self.inherited.conduct.observe_input(
+                self.inherited.conduct.record_input(
                     &input,
                     self.supervisor.incarnation(),
                     Moment(now),
@@ -307,7 +313,7 @@ impl CommandRuntime {
                     }
                     (Action::KillCommands(commands), Some(guard)) => {
                         let fences: Vec<_> = commands.into_iter().map(|(fence, _)| fence).collect();
-                        guard.kill_bypassing_guard(&fences, now);
+                        guard.kill_commands_externally(&fences, now);
                         inputs.push(Input::CommandsKilled(fences));
                     }
                     (Action::KillGuard, Some(guard)) => guard.crash(),
@@ -323,16 +329,16 @@ impl CommandRuntime {
                     }
                 }
             }
-            self.read_guard(inputs, now);
+            self.collect_guard_events(inputs, now);
             if inputs.is_empty() {
                 return Ok(calls);
             }
         }
     }
 
-    fn read_guard(&mut self, inputs: &mut Vec<Input>, now: u64) {
+    fn collect_guard_events(&mut self, inputs: &mut Vec<Input>, now: u64) {
         let Some(guard) = &mut self.guard else { return };
-        guard.step(now);
+        guard.run_timers_and_orders(now);
         inputs.extend(guard.events.drain(..).map(Input::Guard));
         if self.guard.take_if(|guard| guard.is_dead).is_some() {
             self.has_lost_guard = true;

@@ -10,7 +10,7 @@ use crate::sim::checks::ordering::OrderChecker;
 use crate::sim::violation::Violation;
 
 /// Checks the jobs that an entry has assigned.
-pub(super) fn check_assignments(
+pub(super) fn check_array_limits(
     machine: &Machine,
     events: &[Event],
     order: &OrderChecker,

@@ -16,7 +16,7 @@ pub(super) struct BulkStep(Vec<(Action, BTreeSet<JobId>)>);
 impl BulkStep {
     /// Examines the state before an entry. If the entry starts an operation, checks its result and
     /// adds one to `comparisons`. That is impossible while another operation is running.
-    pub(super) fn before_entry(
+    pub(super) fn check_before_entry(
         machine: &Machine,
         command: &Command,
         comparisons: &mut u64,
@@ -30,7 +30,9 @@ impl BulkStep {
         });
         let active = operations.running().map(|(.., operation)| operation).chain(starting);
         let step = Self(
-            active.map(|it| (it.header.action, it.remaining().map(|it| it.1).collect())).collect(),
+            active
+                .map(|it| (it.header.action, it.remaining_jobs().map(|it| it.1).collect()))
+                .collect(),
         );
         if let (Some(run), Some(operation), [(action, ids)]) = (run, starting, step.0.as_slice()) {
             let start = match operation.header.by.clone() {
@@ -38,7 +40,7 @@ impl BulkStep {
                 None => command.clone(),
             };
             // An entry expires one idle operation, so the extra entry may remove this one.
-            let machine = final_state(machine, Command::Tick);
+            let machine = state_after_command_and_ticks(machine, Command::Tick);
             if machine.bulk_operations().get(run.operation).is_some() {
                 compare_with_single_entry(&machine, start, *action, ids)?;
                 *comparisons += 1;
@@ -48,7 +50,7 @@ impl BulkStep {
     }
 
     /// Checks that no job started while an operation had yet to change a job of its queue.
-    pub(super) fn check_no_premature_starts(
+    pub(super) fn check_no_starts_during_operation(
         &self,
         machine: &Machine,
         events: &[Event],
@@ -56,7 +58,7 @@ impl BulkStep {
         let queue = |id: &JobId| machine.job(*id).map(|job| &job.queue);
         for event in events {
             if let Event::Assigned { job, .. } = event
-                && let Some(other) = self.jobs().find(|other| queue(other) == queue(job))
+                && let Some(other) = self.job_ids().find(|other| queue(other) == queue(job))
             {
                 return Err(format!(
                     "job {job} started before a bulk operation changed job {other}; expected its \
@@ -67,7 +69,7 @@ impl BulkStep {
         Ok(())
     }
 
-    pub(super) fn jobs(&self) -> impl Iterator<Item = JobId> {
+    pub(super) fn job_ids(&self) -> impl Iterator<Item = JobId> {
         self.0.iter().flat_map(|(_, ids)| ids.iter().copied())
     }
 }
@@ -79,8 +81,11 @@ fn compare_with_single_entry(
     action: Action,
     ids: &BTreeSet<JobId>,
 ) -> Result<(), Violation> {
-    let whole = single_entry(action, ids.iter().rev().copied().collect());
-    let (stepwise, at_once) = (final_state(machine, start), final_state(machine, whole));
+    let whole = equivalent_non_bulk_command(action, ids.iter().rev().copied().collect());
+    let (stepwise, at_once) = (
+        state_after_command_and_ticks(machine, start),
+        state_after_command_and_ticks(machine, whole),
+    );
     for id in ids {
         let state = |machine: &Machine| {
             let pending = machine.job(*id).filter(|job| !job.status.is_final());
@@ -97,7 +102,7 @@ fn compare_with_single_entry(
     Ok(())
 }
 
-fn single_entry(action: Action, ids: Vec<JobId>) -> Command {
+fn equivalent_non_bulk_command(action: Action, ids: Vec<JobId>) -> Command {
     match action {
         Action::Cancel => Command::CancelJob(ids),
         Action::Retry => Command::RetryJob(ids),
@@ -110,7 +115,7 @@ fn single_entry(action: Action, ids: Vec<JobId>) -> Command {
 }
 
 /// Returns the state after a command and all its consequences, with the clock stopped.
-fn final_state(machine: &Machine, mut command: Command) -> Machine {
+fn state_after_command_and_ticks(machine: &Machine, mut command: Command) -> Machine {
     let mut machine = machine.clone();
     loop {
         machine.apply(machine.applied_index().next(), &Stamped { now: machine.now(), command });

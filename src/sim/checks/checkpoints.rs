@@ -47,7 +47,10 @@ pub(super) struct CheckpointChecker {
 }
 
 /// Returns the running attempt of each job that a command writes to.
-pub(super) fn running_fences(machine: &Machine, command: &Command) -> Vec<Option<Fence>> {
+pub(super) fn fences_of_checkpointed_jobs(
+    machine: &Machine,
+    command: &Command,
+) -> Vec<Option<Fence>> {
     let Command::WriteCheckpoints(writes) = command else { return Vec::new() };
     let running = |id| machine.job(id).filter(|job| job.status == Status::Running)?.fence();
     writes.iter().map(|write| running(write.job)).collect()
@@ -59,7 +62,7 @@ fn stored_checkpoints(machine: &Machine, id: JobId) -> Saved {
 }
 
 impl CheckpointChecker {
-    pub(super) fn counts(&self) -> (u64, u64) {
+    pub(super) fn saved_and_resumed_counts(&self) -> (u64, u64) {
         self.counts
     }
 
@@ -72,7 +75,8 @@ impl CheckpointChecker {
             .collect_map();
     }
 
-    /// Follows one entry. `running` is the result of [`running_fences`] before the entry.
+    /// Follows one entry. `running` is the result of [`fences_of_checkpointed_jobs`] before the
+    /// entry.
     pub(super) fn on_applied(
         &mut self,
         machine: &Machine,
@@ -170,7 +174,7 @@ impl CheckpointChecker {
         Ok(())
     }
 
-    pub(super) fn observe(&self, event: StepEvent) -> Result<(), Violation> {
+    pub(super) fn check_step_event(&self, event: StepEvent) -> Result<(), Violation> {
         match event {
             StepEvent::Executed(fence, name) => {
                 if self.inherited.get(&fence).is_some_and(|names| names.contains(&name)) {

@@ -30,7 +30,7 @@ impl ExpiryChecker {
         if machine.leases().detached_count() == 0 {
             return;
         }
-        let ends = machine.leases().detached_after(Index(0)).filter_map(|attempt| {
+        let ends = machine.leases().attempts_detached_after(Index(0)).filter_map(|attempt| {
             let key = (attempt.job, attempt.detachment?.index);
             let end = known.as_ref().and_then(|(_, ends)| ends.get(&key).copied());
             Some((key, end.unwrap_or(now + attempt.lease_ms)))
@@ -39,7 +39,7 @@ impl ExpiryChecker {
     }
 
     /// Checks the leader of a cluster that has been able to commit since `stable_since`.
-    pub(in crate::sim) fn check(
+    pub(in crate::sim) fn check_no_overdue_expiry(
         &self,
         leader: NodeId,
         stable_since: u64,

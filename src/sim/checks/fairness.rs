@@ -38,12 +38,12 @@ pub(super) struct FairnessChecker {
 
 impl FairnessChecker {
     /// Records that a job is no longer ready.
-    pub(super) fn remove(&mut self, job: JobId) {
+    pub(super) fn remove_ready_job(&mut self, job: JobId) {
         self.waiting.remove(&job);
     }
 
     /// Records that the leader has given a turn to this job's queue and group.
-    pub(super) fn record_scheduling_turn(&mut self, job: &Job) {
+    pub(super) fn reset_overtakes_after_turn(&mut self, job: &Job) {
         for passes in self.waiting.values_mut().filter(|it| it.queue == job.queue) {
             let is_own_group = passes.group.as_ref() == job.group();
             passes.by.retain(|rival, _| !is_own_group && matches!(rival, Competitor::Group(..)));
@@ -52,7 +52,7 @@ impl FairnessChecker {
 
     /// Checks that `started` may get a worker that could also have run `waiting`. Without turns,
     /// jobs of one priority start in commit order.
-    pub(super) fn check_overtake(
+    pub(super) fn check_overtake_is_fair(
         &mut self,
         waiting: &Job,
         started: &Job,
@@ -73,7 +73,7 @@ impl FairnessChecker {
                 false => Ok(()),
             };
         }
-        if started.is_suspect() || !started.size().is_one_slot_without_needs() {
+        if started.is_suspect() || !started.slots_and_needs().is_one_slot_without_needs() {
             // Suspects and sized jobs have turns of their own.
             return Ok(());
         }

@@ -22,7 +22,7 @@ const RATE_SLACK_MS: u64 = 10;
 
 type Key = (QueueName, GroupName);
 
-fn key_of(job: &Job) -> Option<Key> {
+fn group_key_of(job: &Job) -> Option<Key> {
     Some((job.queue.clone(), job.group()?.clone()))
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Failures(Vec<(Arc<Job>, NextStep)>);
 
 impl Failures {
     /// Call this before the command is applied.
-    pub(super) fn from_command(machine: &Machine, command: &Command) -> Self {
+    pub(super) fn capture_before_entry(machine: &Machine, command: &Command) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is a report")]
         let reports: Vec<(&StatusUpdate, NextStep)> = match command {
             Command::UpdateJobStatus(update) => vec![(update, NextStep::Usual)],
@@ -112,7 +112,7 @@ impl GroupChecker {
     }
 
     /// Call this whenever a job may have changed its status.
-    pub(super) fn track(&mut self, job: &Job) {
+    pub(super) fn track_job_status(&mut self, job: &Job) {
         if job.status.is_final() {
             self.unfinished.remove(&job.id);
             self.not_before.remove(&job.id);
@@ -143,13 +143,13 @@ impl GroupChecker {
             let jobs = ids.iter().filter_map(|id| machine.job(*id));
             for job in jobs.filter(|job| job.status == Status::Pending) {
                 self.not_before.remove(&job.id);
-                key_of(job).and_then(|key| self.held_until.remove(&key));
+                group_key_of(job).and_then(|key| self.held_until.remove(&key));
             }
         }
-        failures.0.iter().try_for_each(|(job, next)| self.on_failed(machine, job, *next))
+        failures.0.iter().try_for_each(|(job, next)| self.check_failed_attempt(machine, job, *next))
     }
 
-    fn on_failed(
+    fn check_failed_attempt(
         &mut self,
         machine: &Machine,
         before: &Job,
@@ -171,7 +171,7 @@ impl GroupChecker {
         }
         let until = Millis(machine.now().0 + delay_ms);
         self.not_before.insert(id, until);
-        if let (NextStep::HoldGroup(_), Some(key)) = (next, key_of(before)) {
+        if let (NextStep::HoldGroup(_), Some(key)) = (next, group_key_of(before)) {
             let held = self.held_until.entry(key).or_default();
             *held = until.max(*held);
         }
@@ -196,8 +196,8 @@ impl GroupChecker {
                 ));
             }
             self.check_unique_key_exclusion(machine, job)?;
-            if let Some(key) = key_of(job) {
-                let started = self.check_group(machine, job, &key, order);
+            if let Some(key) = group_key_of(job) {
+                let started = self.check_group_allows_start(machine, job, &key, order);
                 started.map_err(|why| {
                     format!(
                         "job {} started; expected it to wait, because group '{}' {why}",
@@ -210,7 +210,7 @@ impl GroupChecker {
     }
 
     /// Returns the other unfinished jobs of a job's queue.
-    fn other_jobs<'a>(
+    fn other_jobs_in_queue<'a>(
         &self,
         machine: &'a Machine,
         job: &Job,
@@ -224,7 +224,8 @@ impl GroupChecker {
             job.options().unique.clone().filter(|_| job.options().unique_for_ms.is_none())
         };
         let Some(own) = key(job) else { return Ok(()) };
-        let mut running = self.other_jobs(machine, job).filter(|it| it.status == Status::Running);
+        let mut running =
+            self.other_jobs_in_queue(machine, job).filter(|it| it.status == Status::Running);
         running.find(|other| key(other).as_ref() == Some(&own)).map_or(Ok(()), |other| {
             Err(format!(
                 "jobs {} and {} are both running with unique key '{own}'; expected at most one",
@@ -233,7 +234,7 @@ impl GroupChecker {
         })
     }
 
-    fn check_group(
+    fn check_group_allows_start(
         &mut self,
         machine: &Machine,
         job: &Job,
@@ -244,10 +245,11 @@ impl GroupChecker {
         if self.held_until.get(key).is_some_and(|until| *until > now) {
             return Err("is on hold".into());
         }
-        let others = self.other_jobs(machine, job).filter(|it| it.group() == job.group());
+        let others = self.other_jobs_in_queue(machine, job).filter(|it| it.group() == job.group());
         let others: Vec<_> = others.collect();
         let running = others.iter().filter(|it| it.status == Status::Running).count();
-        let stopping = order.stopping_jobs().filter(|it| key_of(it).as_ref() == Some(key)).count();
+        let stopping =
+            order.stopping_jobs().filter(|it| group_key_of(it).as_ref() == Some(key)).count();
         if rules.limit.is_some_and(|limit| running + stopping >= limit as usize) {
             return Err(format!("is at its limit: {running} running, {stopping} stopping"));
         }

@@ -37,7 +37,7 @@ impl HealingRequests {
     }
 
     /// Checks an outgoing message. `committed` is the newest committed entry.
-    pub(in crate::sim) fn check_outgoing(
+    pub(in crate::sim) fn check_outgoing_message(
         &mut self,
         from: NodeId,
         to: NodeId,
@@ -86,7 +86,7 @@ impl HealingRequests {
     }
 
     /// Records an incoming message, with the last index of the recipient's log.
-    pub(in crate::sim) fn record_incoming(
+    pub(in crate::sim) fn record_incoming_message(
         &mut self,
         from: NodeId,
         to: NodeId,
@@ -141,7 +141,7 @@ impl HealingRequests {
 /// Checks a message from a node whose disk is marked as healing. The node may only act as a
 /// follower and send requests. Its acknowledgements must be marked as not counting toward a quorum
 /// (`raft/healing.rs`).
-pub(super) fn check_healing_message(
+pub(super) fn check_healing_node_avoids_quorum(
     from: NodeId,
     to: NodeId,
     message: &Message,
@@ -187,9 +187,9 @@ mod tests {
     /// A node whose request reached the leader at index 4.
     fn with_pending_request() -> HealingRequests {
         let mut questions = HealingRequests::default();
-        questions.check_outgoing(HEALING_NODE, LEADER, &request(7), COMMITTED).unwrap();
-        questions.record_incoming(HEALING_NODE, LEADER, &request(7), Index(4));
-        questions.record_incoming(HEALING_NODE, LEADER, &request(7), Index(6));
+        questions.check_outgoing_message(HEALING_NODE, LEADER, &request(7), COMMITTED).unwrap();
+        questions.record_incoming_message(HEALING_NODE, LEADER, &request(7), Index(4));
+        questions.record_incoming_message(HEALING_NODE, LEADER, &request(7), Index(6));
         questions
     }
 
@@ -211,24 +211,24 @@ mod tests {
     }
 
     #[test]
-    fn healing_response_needs_a_newer_committed_entry() {
+    fn healing_response_without_a_new_committed_entry_is_detected() {
         assert!(
             with_pending_request()
-                .check_outgoing(LEADER, HEALING_NODE, &response(4), (Index(9), Term(5)))
+                .check_outgoing_message(LEADER, HEALING_NODE, &response(4), (Index(9), Term(5)))
                 .is_err()
         );
         assert!(
             with_pending_request()
-                .check_outgoing(LEADER, HEALING_NODE, &response(5), (Index(4), Term(5)))
+                .check_outgoing_message(LEADER, HEALING_NODE, &response(5), (Index(4), Term(5)))
                 .is_err()
         );
         assert!(
             with_pending_request()
-                .check_outgoing(NodeId(3), HEALING_NODE, &response(5), (Index(9), Term(5)))
+                .check_outgoing_message(NodeId(3), HEALING_NODE, &response(5), (Index(9), Term(5)))
                 .is_err()
         );
         assert_eq!(
-            with_pending_request().check_outgoing(
+            with_pending_request().check_outgoing_message(
                 LEADER,
                 HEALING_NODE,
                 &response(5),
@@ -248,7 +248,7 @@ mod tests {
         let told = || {
             let mut questions = with_pending_request();
             questions
-                .check_outgoing(LEADER, HEALING_NODE, &response(5), (Index(5), Term(5)))
+                .check_outgoing_message(LEADER, HEALING_NODE, &response(5), (Index(5), Term(5)))
                 .unwrap();
             questions
         };
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn healing_node_must_not_vote_or_acknowledge_normally() {
+    fn vote_or_normal_ack_from_a_node_recovering_its_log_is_detected() {
         let outcome = AppendOutcome::Accepted { match_index: Index(1) };
         let reply = |healing| Message::AppendReply {
             term: Term(5),
@@ -287,12 +287,12 @@ mod tests {
         };
         let poll = |term| Message::PreVote { term, last_index: Index(0), last_term: Term(0) };
         for allowed in [request(7), reply(Some(7)), poll(Term(0))] {
-            assert_eq!(check_healing_message(HEALING_NODE, LEADER, &allowed), Ok(()));
+            assert_eq!(check_healing_node_avoids_quorum(HEALING_NODE, LEADER, &allowed), Ok(()));
         }
         let vote = Message::VoteReply { term: Term(5), granted: false };
         for forbidden in [vote, reply(None), poll(Term(1)), response(5)] {
             assert!(
-                check_healing_message(HEALING_NODE, LEADER, &forbidden).is_err(),
+                check_healing_node_avoids_quorum(HEALING_NODE, LEADER, &forbidden).is_err(),
                 "{forbidden:?}"
             );
         }

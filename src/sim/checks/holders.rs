@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::sim::actors::workflows::is_workflow;
+use crate::sim::actors::workflows::is_workflow_job;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId};
 
@@ -38,8 +38,8 @@ impl Holders {
     /// under another fence.
     pub fn hold(&mut self, worker: u64, job: JobId, fence: Fence) -> Result<(), Violation> {
         let (holder, held) = *self.held.entry(job).or_insert((worker, fence));
-        let is_exclusive =
-            !is_workflow(job) || self.exclusive_from.is_some_and(|from| held.min(fence) >= from);
+        let is_exclusive = !is_workflow_job(job)
+            || self.exclusive_from.is_some_and(|from| held.min(fence) >= from);
         if is_exclusive && (holder, held) != (worker, fence) {
             return Err(format!(
                 "two workers are running job {job}: {holder} under fence {held}, and {worker} \
@@ -55,7 +55,7 @@ impl Holders {
     }
 
     /// Returns the worker that is running an attempt.
-    pub(super) fn holder_of(&self, job: JobId, fence: Fence) -> Option<u64> {
+    pub(super) fn worker_running_attempt(&self, job: JobId, fence: Fence) -> Option<u64> {
         self.held.get(&job).filter(|(_, held)| *held == fence).map(|(worker, _)| *worker)
     }
 
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn job_is_free_once_its_worker_finishes_or_freezes() {
+    fn job_may_restart_once_its_worker_finishes_or_freezes() {
         let mut holders = Holders::default();
         holders.begin(1, JOB, Fence(10)).unwrap();
         holders.leave(2, JOB);

@@ -79,7 +79,8 @@ pub(super) struct LeaseChecker {
     /// Lower fences may have been granted leases by skipped entries.
     checked_from: Fence,
     protected: BTreeMap<Fence, JobId>,
-    /// The attempts whose leases have ended since the last [`LeaseChecker::take_ended`].
+    /// The attempts whose leases have ended since the last
+    /// [`LeaseChecker::take_ended_long_leases`].
     ended: Vec<(JobId, Fence)>,
     permits: BTreeMap<Fence, StartPermit>,
     used_permits: BTreeMap<StartPermit, Fence>,
@@ -91,7 +92,7 @@ impl LeaseChecker {
         self.counts
     }
 
-    pub(super) fn take_ended(&mut self) -> Vec<(JobId, Fence)> {
+    pub(super) fn take_ended_long_leases(&mut self) -> Vec<(JobId, Fence)> {
         std::mem::take(&mut self.ended)
     }
 
@@ -103,7 +104,11 @@ impl LeaseChecker {
     }
 
     /// Checks what a worker has observed. `machine` has every entry that any node has applied.
-    pub(super) fn observe(&mut self, machine: &Machine, it: Observation) -> Result<(), Violation> {
+    pub(super) fn check_worker_lease_event(
+        &mut self,
+        machine: &Machine,
+        it: Observation,
+    ) -> Result<(), Violation> {
         match it {
             Observation::LeaseGranted(fence, lease_ms) => {
                 let granted_ms = self.granted.get(&fence).copied().unwrap_or(LEASE_MS_MIN);
@@ -144,9 +149,9 @@ impl LeaseChecker {
         events: &[Event],
     ) -> Result<(), Violation> {
         self.record_at_most_once_starts(machine, events);
-        self.check_protected_attempts_kept(machine, command)?;
+        self.check_leased_attempts_not_lost(machine, command)?;
         if matches!(command, Command::WorkerLost(_)) {
-            check_running_jobs_have_owner(machine)?;
+            check_no_orphaned_attempts(machine)?;
         }
         if machine.leases().iter().count() == self.attempts.len()
             && machine.leases().iter().all(|it| self.attempts.get(&it.fence) == Some(it))
@@ -163,9 +168,10 @@ impl LeaseChecker {
             )?;
             self.attempts.insert(attempt.fence, attempt.clone());
         }
-        self.counts.expired += count_if(matches!(command, Command::ExpireLeases(_)), before.len());
+        self.counts.expired +=
+            count_or_zero(matches!(command, Command::ExpireLeases(_)), before.len());
         self.counts.forgotten +=
-            count_if(matches!(command, Command::ForgetWorker(_)), before.len());
+            count_or_zero(matches!(command, Command::ForgetWorker(_)), before.len());
         self.ended.extend(before.values().map(|it| (it.job, it.fence)));
         Ok(())
     }
@@ -184,15 +190,16 @@ impl LeaseChecker {
         }
     }
 
-    fn check_protected_attempts_kept(
+    fn check_leased_attempts_not_lost(
         &mut self,
         machine: &Machine,
         command: &Command,
     ) -> Result<(), Violation> {
         let ended = self.protected.extract_if(.., |fence, job| !is_running(machine, *job, *fence));
         for (fence, job) in ended {
-            let is_withdrawn = machine.stopping().get(job).is_some_and(|it| it.fence == fence);
-            if !is_withdrawn && !reports_attempt_result(command, fence) {
+            let is_withdrawn =
+                machine.stopping_attempts().get(job).is_some_and(|it| it.fence == fence);
+            if !is_withdrawn && !has_result_for_attempt(command, fence) {
                 return Err(format!(
                     "job {job} lost its attempt with fence {fence} within the lease; expected it \
                      to keep running after {command:?}"
@@ -235,7 +242,7 @@ impl LeaseChecker {
     }
 }
 
-fn count_if(condition: bool, count: usize) -> u64 {
+fn count_or_zero(condition: bool, count: usize) -> u64 {
     if condition { count as u64 } else { 0 }
 }
 
@@ -244,7 +251,7 @@ fn is_running(machine: &Machine, job: JobId, fence: Fence) -> bool {
 }
 
 /// Returns whether a command reports that an attempt ended by itself.
-fn reports_attempt_result(command: &Command, fence: Fence) -> bool {
+fn has_result_for_attempt(command: &Command, fence: Fence) -> bool {
     let is_own = |update: &StatusUpdate| update.fence == fence;
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is a report")]
     match command {
@@ -260,7 +267,8 @@ fn reports_attempt_result(command: &Command, fence: Fence) -> bool {
 /// Checks a new or grown lease against the job's own option.
 fn check_lease_duration(machine: &Machine, attempt: &LeasedAttempt) -> Result<(), Violation> {
     let Some(job) = machine.job(attempt.job) else { return Ok(()) };
-    let age_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
+    let age_ms =
+        job.run.as_ref().map_or(0, |run| machine.now().since(machine.attempt_start_log_time(run)));
     let is_allowed = match job.options().setup.as_ref().and_then(|setup| setup.lease) {
         None => true,
         Some(Lease::Auto) => attempt.lease_ms <= age_ms,
@@ -276,7 +284,7 @@ fn check_lease_duration(machine: &Machine, attempt: &LeasedAttempt) -> Result<()
 }
 
 /// Checks that each running job has a live worker or a long lease.
-fn check_running_jobs_have_owner(machine: &Machine) -> Result<(), Violation> {
+fn check_no_orphaned_attempts(machine: &Machine) -> Result<(), Violation> {
     let live = machine.workers().filter(|worker| worker.state == WorkerState::Live);
     let attached: usize = live.map(|worker| worker.running.len()).sum();
     let detached = machine.leases().iter().filter(|it| it.detachment.is_some());

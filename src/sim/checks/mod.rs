@@ -32,15 +32,15 @@ use crate::queue::query::list::Filter;
 use crate::replica::core::Replica;
 use crate::sim::actors::client::asks_of;
 use crate::sim::actors::crons::is_of_cron;
-use crate::sim::actors::tokens::is_token_queue;
+use crate::sim::actors::tokens::is_token_user_queue;
 use crate::sim::actors::watcher::Told;
-use crate::sim::actors::workflows::is_workflow;
+use crate::sim::actors::workflows::is_workflow_job;
 use crate::sim::checks::checkpoints::StepEvent;
 use crate::sim::checks::holders::Holders;
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::reference::Reference;
 use crate::sim::checks::worker_leases::Observation;
-use crate::sim::history::check_with_releases;
+use crate::sim::history::check_linearizability_with_job_releases;
 use crate::sim::history::generate::seen;
 use crate::sim::history::job_model::{JobModel, Op, Seen};
 use crate::sim::history::linearizability::STEPS_MAX;
@@ -73,8 +73,8 @@ impl Checks {
             self.holders.forbid_overlapping_attempts(Fence::new(machine.applied_index(), 0));
         }
         self.reference.follow(node, replica)?;
-        for (job, fence) in self.reference.take_ended_leases() {
-            if let Some(worker) = self.holders.holder_of(job, fence) {
+        for (job, fence) in self.reference.take_ended_long_leases() {
+            if let Some(worker) = self.holders.worker_running_attempt(job, fence) {
                 return Err(format!(
                     "the lease of job {job} with fence {fence} expired while worker {worker} was \
                      running it; expected the worker to stop it first"
@@ -85,16 +85,19 @@ impl Checks {
     }
 
     /// Checks what a worker has observed about one of its attempts.
-    pub(super) fn observe(&mut self, observation: Observation) -> Result<(), Violation> {
-        self.reference.observe(observation)
+    pub(super) fn check_worker_lease_event(
+        &mut self,
+        observation: Observation,
+    ) -> Result<(), Violation> {
+        self.reference.check_worker_lease_event(observation)
     }
 
-    pub(super) fn observe_step(&self, event: StepEvent) -> Result<(), Violation> {
-        self.reference.observe_step(event)
+    pub(super) fn check_step_event(&self, event: StepEvent) -> Result<(), Violation> {
+        self.reference.check_step_event(event)
     }
 
-    pub(super) fn lease_counts(&self) -> LeaseCounts {
-        LeaseCounts { releases_checked: self.releases_checked, ..self.reference.lease_counts() }
+    pub(super) fn coverage_counts(&self) -> LeaseCounts {
+        LeaseCounts { releases_checked: self.releases_checked, ..self.reference.coverage_counts() }
     }
 
     /// Returns the expected events, for checking watchers.
@@ -134,7 +137,8 @@ impl Checks {
             asks: asks_of,
             ..JobModel::default()
         };
-        let checked = check_with_releases(&model, &records, &releases, STEPS_MAX);
+        let checked =
+            check_linearizability_with_job_releases(&model, &records, &releases, STEPS_MAX);
         if let Some(fault) = checked.fault() {
             return Err(fault);
         }
@@ -167,9 +171,10 @@ impl Checks {
             let filter = Filter { after, limit: PAGE, ..Filter::default() };
             let (jobs, more) = machine.list(&filter);
             after = jobs.last().map(|job| job.id).filter(|_| more);
-            let asked =
-                jobs.iter().filter(|job| !is_of_cron(&job.queue) && !is_token_queue(&job.queue));
-            end.extend(asked.filter(|job| !is_workflow(job.id)).map(|job| (job.id, seen(job))));
+            let asked = jobs
+                .iter()
+                .filter(|job| !is_of_cron(&job.queue) && !is_token_user_queue(&job.queue));
+            end.extend(asked.filter(|job| !is_workflow_job(job.id)).map(|job| (job.id, seen(job))));
         }
     }
 

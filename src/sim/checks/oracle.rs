@@ -53,13 +53,18 @@ pub(in crate::sim) struct Oracle {
 
 impl Oracle {
     /// Records a machine's node id and directory.
-    pub(in crate::sim) fn record_disk(&mut self, machine: NodeId, name: NodeId, dir: DirId) {
+    pub(in crate::sim) fn record_node_identity(
+        &mut self,
+        machine: NodeId,
+        name: NodeId,
+        dir: DirId,
+    ) {
         self.disks.insert(machine, (name, dir));
     }
 
     /// Returns the newest committed configuration. Before the first commit, the result has no
     /// voters.
-    pub(in crate::sim) fn members(&self) -> &Configuration {
+    pub(in crate::sim) fn committed_configuration(&self) -> &Configuration {
         &self.members
     }
 
@@ -69,7 +74,7 @@ impl Oracle {
     }
 
     /// Checks a batch written to disk: an index and a term must always identify the same entry.
-    pub(in crate::sim) fn check_written(
+    pub(in crate::sim) fn check_written_entries(
         &mut self,
         node: NodeId,
         batch: &Persist,
@@ -89,7 +94,7 @@ impl Oracle {
     }
 
     /// Checks the entries that a node read from its disk at startup.
-    pub(in crate::sim) fn check_recovered(
+    pub(in crate::sim) fn check_recovered_entries(
         &self,
         node: NodeId,
         entries: &[Entry],
@@ -130,7 +135,7 @@ impl Oracle {
     }
 
     /// Checks an outgoing message: a node votes for one candidate per term, even across restarts.
-    pub(in crate::sim) fn check_outgoing(
+    pub(in crate::sim) fn check_one_vote_per_term(
         &mut self,
         from: NodeId,
         name: NodeId,
@@ -151,7 +156,7 @@ impl Oracle {
     }
 
     /// Checks a replica after its turn. `durable` holds the state known to be on each node's disk.
-    pub(in crate::sim) fn after_turn<W>(
+    pub(in crate::sim) fn check_after_turn<W>(
         &mut self,
         node: NodeId,
         replica: &Replica<W>,
@@ -184,7 +189,7 @@ impl Oracle {
                         ));
                     }
                 }
-                Some(_) | None => self.check_leader(node, replica)?,
+                Some(_) | None => self.check_leader_safety(node, replica)?,
             }
             seen.led = Some((term, last));
         } else {
@@ -219,7 +224,7 @@ impl Oracle {
             ));
         }
         if applied != seen.applied_index {
-            self.check_applied(node, replica, seen.applied_index)?;
+            self.check_state_digests_match(node, replica, seen.applied_index)?;
             seen.applied_index = applied;
         }
         self.seen.insert(node, seen);
@@ -228,7 +233,9 @@ impl Oracle {
 
     /// Checks a node's active configuration.
     fn check_configuration(&mut self, node: NodeId, raft: &Raft) -> Result<(), Violation> {
-        self.disks.get(&node).map_or(Ok(()), |(_, dir)| quorums::check_candidate(raft, *dir))?;
+        self.disks
+            .get(&node)
+            .map_or(Ok(()), |(_, dir)| quorums::check_candidate_is_voter(raft, *dir))?;
         let since = (raft.term(), raft.configuration_index());
         if raft.role() != Role::Leader
             || self.leader_configurations.get(&node).is_some_and(|(known, _)| *known == since)
@@ -236,12 +243,16 @@ impl Oracle {
             return Ok(());
         }
         self.leader_configurations.insert(node, (since, raft.configuration().clone()));
-        quorums::check_leader(raft, &self.members, self.last_committed.1)
+        quorums::check_leader_configuration(raft, &self.members, self.last_committed.1)
     }
 
     /// Checks that each term has at most one leader, and that the leader has every committed entry
     /// (Raft paper §5.4.3).
-    fn check_leader<W>(&mut self, node: NodeId, replica: &Replica<W>) -> Result<(), Violation> {
+    fn check_leader_safety<W>(
+        &mut self,
+        node: NodeId,
+        replica: &Replica<W>,
+    ) -> Result<(), Violation> {
         let raft = replica.raft();
         let term = raft.term();
         let leader = *self.leaders.entry(term).or_insert(node);
@@ -327,7 +338,7 @@ impl Oracle {
     }
 
     /// Checks that replicas at the same index have the same state.
-    fn check_applied<W>(
+    fn check_state_digests_match<W>(
         &mut self,
         node: NodeId,
         replica: &Replica<W>,
@@ -380,7 +391,7 @@ pub(in crate::sim) fn check_sent_state_is_durable(
     };
     let term = message.term();
     if disk.healing {
-        healing::check_healing_message(from, to, message)?;
+        healing::check_healing_node_avoids_quorum(from, to, message)?;
     }
     if matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. }) {
         return Ok(());

@@ -15,7 +15,7 @@ use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::queues::Rules;
-use crate::sim::actors::workflows::is_workflow;
+use crate::sim::actors::workflows::is_workflow_job;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId, Level, Millis};
 
@@ -32,7 +32,7 @@ pub(in crate::sim) struct PriorState {
 }
 
 impl PriorState {
-    pub(in crate::sim) fn from_command(machine: &Machine, command: &Command) -> Self {
+    pub(in crate::sim) fn capture_before_entry(machine: &Machine, command: &Command) -> Self {
         let running =
             |id: &JobId| machine.job(*id).filter(|it| it.status == Status::Running).cloned();
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is compared")]
@@ -144,14 +144,15 @@ impl OrderChecker {
             let Some(job) = machine.job(*job) else { continue };
             self.check_stopping_conflicts(machine, job)?;
             // Below this level, a retried job did not wait for its prerequisites.
-            if is_workflow(job.id) && self.since_ms.is_none_or(|since| job.created_ms <= since) {
+            if is_workflow_job(job.id) && self.since_ms.is_none_or(|since| job.created_ms <= since)
+            {
                 continue;
             }
             if job.constraints().ignores_after || job.constraints().skips_start_time {
                 continue;
             }
             let options = job.options();
-            if machine.earliest_start(job).is_some_and(|start| start > machine.now()) {
+            if machine.earliest_start_log_time(job).is_some_and(|start| start > machine.now()) {
                 return Err(format!(
                     "job {} started early; expected it to wait for its start time",
                     job.id
@@ -239,7 +240,10 @@ fn has_live_worker(machine: &Machine, job: &Job) -> bool {
 /// Checks that no attempt expired before its timeout and grace period had passed.
 fn check_no_early_timeouts(machine: &Machine, before: &[Arc<Job>]) -> Result<(), Violation> {
     for job in before.iter().filter(|job| !is_running(machine, job)) {
-        let ran_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
+        let ran_ms = job
+            .run
+            .as_ref()
+            .map_or(0, |run| machine.now().since(machine.attempt_start_log_time(run)));
         if job.options().timeout_ms.is_none_or(|timeout_ms| ran_ms < timeout_ms + GRACE_MS) {
             return Err(format!(
                 "job {} timed out after {ran_ms} ms; expected at least its timeout plus \

@@ -7,7 +7,7 @@ use crate::sim::violation::Violation;
 use crate::types::{DirId, Index, Term};
 
 /// Checks that every candidate or leader is a voter and is using its recorded directory.
-pub(super) fn check_candidate(raft: &Raft, dir: DirId) -> Result<(), Violation> {
+pub(super) fn check_candidate_is_voter(raft: &Raft, dir: DirId) -> Result<(), Violation> {
     let own = raft.configuration().voter(raft.id());
     if raft.role() == Role::Follower || own.is_some_and(|own| own.dir.is_none_or(|it| it == dir)) {
         return Ok(());
@@ -22,7 +22,7 @@ pub(super) fn check_candidate(raft: &Raft, dir: DirId) -> Result<(), Violation> 
 
 /// Checks a leader after its election or a configuration change. `committed` is the newest
 /// configuration committed on any node. `term` is the term of the newest committed entry.
-pub(super) fn check_leader(
+pub(super) fn check_leader_configuration(
     raft: &Raft,
     committed: &Configuration,
     term: Term,

@@ -22,7 +22,7 @@ use crate::sim::actors::watcher::Told;
 use crate::sim::checks::array_limits;
 use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::bulk::BulkStep;
-use crate::sim::checks::checkpoints::{CheckpointChecker, StepEvent, running_fences};
+use crate::sim::checks::checkpoints::{CheckpointChecker, StepEvent, fences_of_checkpointed_jobs};
 use crate::sim::checks::fairness::FairnessChecker;
 use crate::sim::checks::groups::{Failures, GroupChecker};
 use crate::sim::checks::inputs::InputChecker;
@@ -64,7 +64,7 @@ struct Progress {
 struct AtomicJobs<'a>(Vec<(&'a JobId, bool)>);
 
 impl<'a> AtomicJobs<'a> {
-    fn before_entry(machine: &Machine, command: &'a Command) -> Self {
+    fn capture_before_entry(machine: &Machine, command: &'a Command) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is all or nothing")]
         let jobs = match command {
             Command::SubmitAtomic(jobs) | Command::SubmitElements(jobs, _) => jobs.as_slice(),
@@ -92,7 +92,7 @@ impl<'a> AtomicJobs<'a> {
 }
 
 /// Returns the command inside a [`Command::By`], or else the command itself.
-fn without_author(command: &Command) -> &Command {
+fn without_caller(command: &Command) -> &Command {
     if let Command::By(_, inner) = command { inner } else { command }
 }
 
@@ -177,21 +177,24 @@ impl Reference {
         self.crons.fired()
     }
 
-    pub(super) fn observe(&mut self, observation: Observation) -> Result<(), Violation> {
-        self.leases.observe(&self.machine, observation)
+    pub(super) fn check_worker_lease_event(
+        &mut self,
+        observation: Observation,
+    ) -> Result<(), Violation> {
+        self.leases.check_worker_lease_event(&self.machine, observation)
     }
 
-    pub(super) fn observe_step(&self, event: StepEvent) -> Result<(), Violation> {
-        self.checkpoints.observe(event)
+    pub(super) fn check_step_event(&self, event: StepEvent) -> Result<(), Violation> {
+        self.checkpoints.check_step_event(event)
     }
 
     /// Returns the attempts whose long leases have ended since the last call.
-    pub(super) fn take_ended_leases(&mut self) -> Vec<(JobId, Fence)> {
-        self.leases.take_ended()
+    pub(super) fn take_ended_long_leases(&mut self) -> Vec<(JobId, Fence)> {
+        self.leases.take_ended_long_leases()
     }
 
-    pub(super) fn lease_counts(&self) -> LeaseCounts {
-        let (checkpoints_saved, resumed) = self.checkpoints.counts();
+    pub(super) fn coverage_counts(&self) -> LeaseCounts {
+        let (checkpoints_saved, resumed) = self.checkpoints.saved_and_resumed_counts();
         let (sized_starts, bulk_comparisons) =
             (self.resources.sized_job_start_count(), self.bulk_comparisons);
         LeaseCounts {
@@ -242,28 +245,31 @@ impl Reference {
                         format!("entry {} cannot be decoded: {error}", entry.index)
                     })?;
                     let crons = self.machine.crons().clone();
-                    let command = without_author(&stamped.command);
-                    let together = AtomicJobs::before_entry(&self.machine, command);
-                    let before = PriorState::from_command(&self.machine, command);
-                    let failures = Failures::from_command(&self.machine, command);
-                    let bulk =
-                        BulkStep::before_entry(&self.machine, command, &mut self.bulk_comparisons)?;
-                    let running = running_fences(&self.machine, command);
-                    self.signals.before_entry(&self.machine, command);
+                    let command = without_caller(&stamped.command);
+                    let together = AtomicJobs::capture_before_entry(&self.machine, command);
+                    let before = PriorState::capture_before_entry(&self.machine, command);
+                    let failures = Failures::capture_before_entry(&self.machine, command);
+                    let bulk = BulkStep::check_before_entry(
+                        &self.machine,
+                        command,
+                        &mut self.bulk_comparisons,
+                    )?;
+                    let running = fences_of_checkpointed_jobs(&self.machine, command);
+                    self.signals.track_job_before_entry(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.signals.on_applied(&self.machine, command, &applied.outcome)?;
                     self.checkpoints.on_applied(&self.machine, command, &running, &applied)?;
                     self.stale_inputs.on_applied(&self.machine, &applied.events)?;
-                    bulk.check_no_premature_starts(&self.machine, &applied.events)?;
+                    bulk.check_no_starts_during_operation(&self.machine, &applied.events)?;
                     self.leases.on_applied(&self.machine, command, &applied.events)?;
                     self.order.on_applied(&self.machine, command, before)?;
                     self.inputs.on_applied(&self.machine, command)?;
                     self.order.check_assignments(&self.machine, &applied.events, &self.members)?;
                     self.groups.on_applied(&self.machine, command, failures)?;
                     self.groups.check_assignments(&self.machine, &applied.events, &self.order)?;
-                    array_limits::check_assignments(&self.machine, &applied.events, &self.order)?;
+                    array_limits::check_array_limits(&self.machine, &applied.events, &self.order)?;
                     self.reposition_affected_jobs(command, entry.index);
-                    bulk.jobs().for_each(|job| self.update_ready_position(job, entry.index));
+                    bulk.job_ids().for_each(|job| self.update_ready_position(job, entry.index));
                     self.event_history.push(
                         entry.index,
                         self.machine.applied_wall_time(),
@@ -310,7 +316,7 @@ impl Reference {
                     }
                 }
             }
-            self.record_rules(entry.index);
+            self.record_queue_rules_and_group_holds(entry.index);
             self.digests.insert(entry.index, self.machine.digest().0);
         }
         trim_to_highest_keys(&mut self.digests, REMEMBERED_MAX);
@@ -335,7 +341,7 @@ impl Reference {
             Command::AssignJob(pairs) => {
                 pairs.iter().for_each(|pair| self.update_ready_position(pair.job, index));
                 let jobs = pairs.iter().filter_map(|pair| self.machine.job(pair.job));
-                jobs.for_each(|job| self.fairness.record_scheduling_turn(job));
+                jobs.for_each(|job| self.fairness.reset_overtakes_after_turn(job));
             }
             _ => {}
         }
@@ -369,7 +375,7 @@ impl Reference {
         if self.machine.dependencies().is_due() {
             return Ok(());
         }
-        let stopping = self.machine.stopping();
+        let stopping = self.machine.stopping_attempts();
         for job in self.held.iter().filter_map(|id| self.machine.job(*id)) {
             // If a prerequisite fails, only a retried job keeps waiting for the prerequisite's
             // retry.
@@ -409,7 +415,7 @@ impl Reference {
         self.machine = machine.clone();
         self.groups.reset_to(machine);
         self.event_history.jump(self.machine.applied_index());
-        self.record_rules(self.machine.applied_index());
+        self.record_queue_rules_and_group_holds(self.machine.applied_index());
         self.line.clear();
         self.held.clear();
         self.ready_members.clear();
@@ -440,12 +446,12 @@ impl Reference {
     fn update_ready_position(&mut self, id: JobId, since: Index) {
         let Some(job) = self.machine.job(id) else { return };
         let place = job.place();
-        self.groups.track(job);
+        self.groups.track_job_status(job);
         if job.status != Status::Pending || job.is_held() {
             self.line.remove(&place);
             self.ready_members.remove(&id);
-            self.fairness.remove(id);
-            self.resources.remove(id);
+            self.fairness.remove_ready_job(id);
+            self.resources.remove_ready_job(id);
         } else {
             self.line.entry(place).or_insert(ReadyJob { job: id, since });
             self.ready_members.extend(job.batch().map(|_| id));
@@ -461,7 +467,7 @@ impl Reference {
         let is_held = |id: &JobId| self.machine.job(*id).is_some_and(|job| job.is_held());
         let released = self.held.iter().filter(|id| !is_held(id));
         let lost_place =
-            |id: &&JobId| self.machine.job(**id).is_some_and(|job| job.awaits_array_place());
+            |id: &&JobId| self.machine.job(**id).is_some_and(|job| job.is_held_by_array_limit());
         let moved: Vec<JobId> =
             released.chain(self.ready_members.iter().filter(lost_place)).copied().collect();
         for id in moved {
@@ -471,7 +477,7 @@ impl Reference {
     }
 
     /// Records which queues have rules, and which groups are on hold.
-    fn record_rules(&mut self, index: Index) {
+    fn record_queue_rules_and_group_holds(&mut self, index: Index) {
         if self.machine.level() < Level::GROUPS {
             self.without_turns = index;
         }
@@ -493,7 +499,7 @@ impl Reference {
     }
 
     /// Returns whether a rule or a hold may have blocked a ready job at or after `index`.
-    fn may_be_blocked(&self, job: &Job, index: Index) -> bool {
+    fn may_be_blocked_by_rule_or_hold(&self, job: &Job, index: Index) -> bool {
         let applies = |last: Option<&Index>| last.is_some_and(|last| *last >= index);
         applies(self.last_rules_index.get(&job.queue))
             || job.group().is_some_and(|group| {
@@ -580,21 +586,21 @@ impl Reference {
             if waiting.since <= knew
                 && !is_named
                 && let Some(job) = self.machine.job(waiting.job)
-                && !self.may_be_blocked(job, knew)
+                && !self.may_be_blocked_by_rule_or_hold(job, knew)
                 && !job.is_suspect()
-                && job.size().is_one_slot_without_needs()
+                && job.slots_and_needs().is_one_slot_without_needs()
                 && worker.takes(&job.class())
             {
-                self.fairness.check_overtake(job, started, index, has_turns)?;
+                self.fairness.check_overtake_is_fair(job, started, index, has_turns)?;
             }
         }
         let machine = &self.machine;
         let ready = self.line.values().filter_map(|waiting| {
             let job = &**machine.job(waiting.job)?;
-            Some((job, waiting.since <= knew && !self.may_be_blocked(job, knew)))
+            Some((job, waiting.since <= knew && !self.may_be_blocked_by_rule_or_hold(job, knew)))
         });
         let ready: Vec<_> = ready.collect();
-        self.resources.check_reservation(machine, &ready, (started, worker, index))
+        self.resources.check_large_job_not_starved(machine, &ready, (started, worker, index))
     }
 }
 
@@ -664,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn skipping_an_unknown_or_proposed_job_is_allowed() {
+    fn order_check_lets_the_leader_skip_an_unseen_or_already_proposed_job() {
         assert_eq!(assign(&mut reference(), &[2], 1), Ok(()));
         let mut reference = reference();
         reference.last_assignment_index.insert(id(1), Index(5));
@@ -678,7 +684,7 @@ mod tests {
         };
         let command = Command::SubmitAtomic(vec![job(1), job(4)]);
         let before = reference();
-        let together = AtomicJobs::before_entry(&before.machine, &command);
+        let together = AtomicJobs::capture_before_entry(&before.machine, &command);
         let all = Outcome::SubmittedAtomic(Ok(vec![false, true]));
         let none = Outcome::SubmittedAtomic(Err(NotTaken {
             position: 1,

@@ -54,7 +54,7 @@ impl ResourceChecker {
     }
 
     /// Records that a job is no longer ready.
-    pub(super) fn remove(&mut self, job: JobId) {
+    pub(super) fn remove_ready_job(&mut self, job: JobId) {
         self.passes.remove(&job);
     }
 
@@ -68,11 +68,11 @@ impl ResourceChecker {
             machine
                 .job(*job)
                 .is_some_and(|it| it.status == Status::Running && it.fence() == Some(*fence))
-                || machine.stopping().get(*job).is_some_and(|it| it.fence == *fence)
+                || machine.stopping_attempts().get(*job).is_some_and(|it| it.fence == *fence)
         });
         for event in events {
             let Event::Assigned { worker, incarnation, job, fence } = event else { continue };
-            let size = machine.job(*job).map(|job| job.size()).unwrap_or_default();
+            let size = machine.job(*job).map(|job| job.slots_and_needs()).unwrap_or_default();
             if !size.is_one_slot_without_needs() {
                 let assignments = machine.assignments(worker, *incarnation, Fence(fence.0 - 1), 1);
                 // The payload may be on a simulated disk that the reference cannot read.
@@ -92,12 +92,14 @@ impl ResourceChecker {
                 let place = |id| machine.job(id).map(|job| job.place());
                 self.passes.retain(|waiting, _| place(*waiting) < place(job));
             }
-            machine.worker(worker).map_or(Ok(()), |worker| self.check_worker(machine, worker))?;
+            machine
+                .worker(worker)
+                .map_or(Ok(()), |worker| self.check_worker_capacity(machine, worker))?;
         }
         Ok(())
     }
 
-    fn check_worker(&self, machine: &Machine, worker: &Worker) -> Result<(), Violation> {
+    fn check_worker_capacity(&self, machine: &Machine, worker: &Worker) -> Result<(), Violation> {
         let own = || self.holdings.values().filter(|it| it.worker == worker.id);
         let slots = own().map(|it| it.slots as usize - 1).sum::<usize>() + worker.running.len();
         if slots > worker.slots as usize {
@@ -134,22 +136,23 @@ impl ResourceChecker {
     /// Checks a start against the ready jobs, which are in queue order. A job's flag says that the
     /// leader knew of it, and that no rule blocked it. If a large job is first in its queue, and
     /// only this worker can run it, the worker must keep the slots that it has collected.
-    pub(super) fn check_reservation(
+    pub(super) fn check_large_job_not_starved(
         &mut self,
         machine: &Machine,
         ready: &[(&Job, bool)],
         (started, worker, index): (&Job, &Worker, Index),
     ) -> Result<(), Violation> {
         let suits = |worker: &Worker, job: &Job| {
-            worker.takes(&job.class()) && machine.fits_on_idle_worker(worker, &job.size())
+            worker.takes(&job.class())
+                && machine.fits_on_idle_worker(worker, &job.slots_and_needs())
         };
-        let mut sized = ready
-            .iter()
-            .filter(|(job, _)| !job.size().is_one_slot_without_needs() && suits(worker, job));
+        let mut sized = ready.iter().filter(|(job, _)| {
+            !job.slots_and_needs().is_one_slot_without_needs() && suits(worker, job)
+        });
         let Some(&(large, true)) = sized.next() else { return Ok(()) };
         let mut live = machine.workers().filter(|it| it.state == WorkerState::Live);
         let mut running = worker.running.values().filter_map(|id| machine.job(*id));
-        let is_due = sized.all(|(other, _)| other.size() == large.size())
+        let is_due = sized.all(|(other, _)| other.slots_and_needs() == large.slots_and_needs())
             && ready
                 .iter()
                 .find(|(job, _)| job.queue == large.queue)
@@ -160,7 +163,9 @@ impl ResourceChecker {
             && (started.queue != large.queue || started.place() > large.place())
             && live.all(|other| other.id == worker.id || !suits(other, large))
             && running.all(|job| job.constraints().awaits_job.is_none());
-        if !is_due || worker.slots - machine.occupied_slots(worker) >= large.size().slots() {
+        if !is_due
+            || worker.slots - machine.occupied_slots(worker) >= large.slots_and_needs().slots()
+        {
             return Ok(());
         }
         let rival = (started.queue.clone(), started.group().cloned());

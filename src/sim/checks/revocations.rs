@@ -58,20 +58,23 @@ impl RevocationChecker {
     }
 
     /// Checks the entries that a node hands to its disk.
-    pub(in crate::sim) fn check_entries(
+    pub(in crate::sim) fn check_entries_for_revoked_writers(
         &mut self,
         raft: &Raft,
         entries: &[Entry],
     ) -> Result<(), Violation> {
         for entry in entries {
             let previous = Index(entry.index.0.saturating_sub(1));
-            self.check_entry(raft.term_at(previous).map(|term| (previous, term)), entry)?;
+            self.check_entry_for_revoked_writer(
+                raft.term_at(previous).map(|term| (previous, term)),
+                entry,
+            )?;
         }
         Ok(())
     }
 
     /// Checks that a node accepts no revoked token. `freshness` selects the log entries that count.
-    pub(in crate::sim) fn check_credentials(
+    pub(in crate::sim) fn check_revoked_tokens_denied(
         &mut self,
         node: NodeId,
         raft: &Raft,
@@ -99,7 +102,7 @@ impl RevocationChecker {
         Ok(())
     }
 
-    fn check_entry(
+    fn check_entry_for_revoked_writer(
         &mut self,
         previous: Option<(Index, Term)>,
         entry: &Entry,
@@ -130,7 +133,7 @@ impl RevocationChecker {
             EntryKind::Command => {
                 let decoded = codec::decode(&entry.data);
                 let command = decoded.map_err(|error| unreadable(error.to_string()))?.command;
-                self.check_command(&mut log, entry, &command)?;
+                self.check_no_revoked_writer(&mut log, entry, &command)?;
             }
         }
         self.logs.insert((index, term), log);
@@ -139,7 +142,7 @@ impl RevocationChecker {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "tokens write nothing else here")]
-    fn check_command(
+    fn check_no_revoked_writer(
         &mut self,
         log: &mut Arc<LogState>,
         entry: &Entry,
@@ -161,7 +164,7 @@ impl RevocationChecker {
             Command::By(by, command) => {
                 check_author(by.token.as_ref())?;
                 self.signed_submits += u64::from(command.is_submit());
-                self.check_command(log, entry, command)?;
+                self.check_no_revoked_writer(log, entry, command)?;
             }
             Command::SubmitJob(jobs)
             | Command::SubmitAtomic(jobs)
@@ -215,7 +218,7 @@ mod tests {
         let data = codec::encode(&Stamped { now: Millis(0), command });
         let entry =
             Entry { index: Index(index + 1), term: Term(term), kind: EntryKind::Command, data };
-        checker.check_entry(Some((Index(index), Term(previous_term))), &entry)
+        checker.check_entry_for_revoked_writer(Some((Index(index), Term(previous_term))), &entry)
     }
 
     /// Returns a checker whose log has a submit at index 1 and the revocation at index 2.
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_by_another_caller_is_accepted() {
+    fn write_by_an_unrevoked_caller_passes_the_check() {
         assert_eq!(append(&mut after_revocation(), (2, 1), 1, submit(JobId([2; 16]))), Ok(()));
     }
 

@@ -47,14 +47,14 @@ struct SealedAttempt {
 }
 
 impl SignalWatch {
-    pub(super) fn before_entry(&mut self, machine: &Machine, command: &Command) {
+    pub(super) fn track_job_before_entry(&mut self, machine: &Machine, command: &Command) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command adds a wait")]
         let id = match command {
             Command::WaitForSignal(request) => request.job,
             Command::SendSignal(signal) => signal.job,
             _ => return,
         };
-        if machine.job(id).is_some_and(|job| !job.has_signals()) {
+        if machine.job(id).is_some_and(|job| !job.has_waits_or_signals()) {
             self.0.entry(id).or_default();
         }
     }

@@ -38,9 +38,9 @@ impl StaleInputChecker {
         }
         for event in events {
             match *event {
-                Event::Assigned { job, .. } => self.record_start(machine, job),
+                Event::Assigned { job, .. } => self.record_input_states_at_start(machine, job),
                 Event::Ended { job, status: Status::Completed } => {
-                    self.check_completed(machine, job)?
+                    self.check_inputs_unchanged(machine, job)?
                 }
                 Event::Ended { .. } | Event::Withdrawn { .. } => {}
             }
@@ -49,22 +49,22 @@ impl StaleInputChecker {
         Ok(())
     }
 
-    fn record_start(&mut self, machine: &Machine, id: JobId) {
+    fn record_input_states_at_start(&mut self, machine: &Machine, id: JobId) {
         let Some(job) = machine.job(id).filter(|job| job.has_inputs()) else { return };
         if job.constraints().ignores_after {
             // The user has asked for a run with whatever the inputs are.
             self.0.remove(&job.sequence);
         } else if !job.has_checkpoints() {
-            let inputs = machine.inputs_of(job).map(|input| observe_input(machine, input.id));
+            let inputs = machine.inputs_of(job).map(|input| current_input_state(machine, input.id));
             self.0.insert(job.sequence, inputs.flatten().collect());
         }
     }
 
-    fn check_completed(&mut self, machine: &Machine, id: JobId) -> Result<(), Violation> {
+    fn check_inputs_unchanged(&mut self, machine: &Machine, id: JobId) -> Result<(), Violation> {
         let Some(job) = machine.job(id) else { return Ok(()) };
         let inputs = self.0.remove(&job.sequence).filter(|_| job.has_checkpoints());
         let has_changed = |then: &ObservedInput| {
-            observe_input(machine, then.id)
+            current_input_state(machine, then.id)
                 .is_some_and(|now| now.sequence == then.sequence && now != *then)
         };
         match inputs.into_iter().flatten().find(has_changed) {
@@ -78,7 +78,7 @@ impl StaleInputChecker {
     }
 }
 
-fn observe_input(machine: &Machine, id: JobId) -> Option<ObservedInput> {
+fn current_input_state(machine: &Machine, id: JobId) -> Option<ObservedInput> {
     let job = machine.job(id)?;
     let is_completed = job.status == Status::Completed;
     Some(ObservedInput { id, sequence: job.sequence, fence: job.fence(), is_completed })

@@ -47,7 +47,7 @@ pub(in crate::sim) struct ProtocolChecker {
 
 impl ProtocolChecker {
     /// Observes an input before the worker handles it. `own` is the worker's incarnation.
-    pub(in crate::sim) fn observe_input(&mut self, input: &Input, own: Incarnation, now: Moment) {
+    pub(in crate::sim) fn record_input(&mut self, input: &Input, own: Incarnation, now: Moment) {
         match input {
             Input::Response(tag, answer) => self.on_response(*tag, answer, own),
             Input::Measured(..) => {}
@@ -152,10 +152,12 @@ impl ProtocolChecker {
     fn check_request(&mut self, request: &Request) -> Result<(), Violation> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else decides about jobs")]
         match request {
-            Request::BatchUpdateJobStatus(updates) => self.check_reports(updates.iter()),
+            Request::BatchUpdateJobStatus(updates) => {
+                self.check_no_interrupted_job_completed(updates.iter())
+            }
             Request::ReportAttempts(reports) => {
                 self.bystanders.retain(|fence| reports.iter().all(|it| it.update.fence != *fence));
-                self.check_reports(reports.iter().map(|it| &it.update))
+                self.check_no_interrupted_job_completed(reports.iter().map(|it| &it.update))
             }
             Request::ReleaseJobs(release) if !release.leaving => {
                 self.bystanders.retain(|fence| release.jobs.iter().all(|(_, it)| it != fence));
@@ -169,7 +171,7 @@ impl ProtocolChecker {
                     .all(|it| process.kept.iter().any(|(_, kept)| kept == it)) =>
             {
                 self.bystanders.retain(|fence| process.kept.iter().all(|(_, it)| it != fence));
-                self.check_registration(registration)
+                self.check_no_attempt_wrongly_charged(registration)
             }
             Request::ReleaseJobs(_) | Request::RegisterWorker(_) | Request::RegisterProcess(..)
                 if !self.open_report.is_empty() =>
@@ -180,12 +182,14 @@ impl ProtocolChecker {
                     request.name()
                 ))
             }
-            Request::RegisterWorker(registration) => self.check_registration(registration),
+            Request::RegisterWorker(registration) => {
+                self.check_no_attempt_wrongly_charged(registration)
+            }
             _ => Ok(()),
         }
     }
 
-    fn check_reports<'a>(
+    fn check_no_interrupted_job_completed<'a>(
         &mut self,
         updates: impl Iterator<Item = &'a StatusUpdate> + Clone,
     ) -> Result<(), Violation> {
@@ -201,7 +205,7 @@ impl ProtocolChecker {
         }
     }
 
-    fn check_registration(&mut self, new: &Registration) -> Result<(), Violation> {
+    fn check_no_attempt_wrongly_charged(&mut self, new: &Registration) -> Result<(), Violation> {
         if let Some(former) = self.blameless.filter(|it| new.gave_up != Some(*it)) {
             return Err(format!(
                 "registered without giving up incarnation {former}; expected its jobs to keep \
@@ -235,7 +239,7 @@ impl ProtocolChecker {
 
     /// Returns the state that the next process inherits when a node is shut down. `has_ended` means
     /// that the process exited and was not killed.
-    pub(in crate::sim) fn inherited_state(&self, has_ended: bool) -> Self {
+    pub(in crate::sim) fn state_for_next_process(&self, has_ended: bool) -> Self {
         let open_report = if has_ended { self.open_report.clone() } else { Vec::new() };
         Self { blameless: self.blameless, open_report, ..Self::default() }
     }

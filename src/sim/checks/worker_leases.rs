@@ -44,7 +44,7 @@ impl WorkerLeases {
         self.leases.get(&fence).copied().unwrap_or(LEASE_MS_MIN)
     }
 
-    pub(in crate::sim) fn has_protected_attempts(&self) -> bool {
+    pub(in crate::sim) fn has_long_leased_attempts(&self) -> bool {
         !self.protected.is_empty()
     }
 
@@ -74,7 +74,7 @@ impl WorkerLeases {
 
     /// Exposes the attempts that the worker may stop if it hears nothing until `until`. Passing
     /// `u64::MAX` exposes all attempts.
-    pub(in crate::sim) fn mark_at_risk(
+    pub(in crate::sim) fn mark_attempts_at_risk(
         &mut self,
         running: impl Iterator<Item = Fence>,
         until: u64,
@@ -105,11 +105,11 @@ impl WorkerLeases {
 
     /// Starts over after the process has ended.
     pub(in crate::sim) fn reset(&mut self) {
-        self.mark_at_risk(std::iter::empty(), u64::MAX);
-        *self = Self { observations: self.take_observations(), ..Self::default() };
+        self.mark_attempts_at_risk(std::iter::empty(), u64::MAX);
+        *self = Self { observations: self.take_lease_events(), ..Self::default() };
     }
 
-    pub(in crate::sim) fn take_observations(&mut self) -> Vec<Observation> {
+    pub(in crate::sim) fn take_lease_events(&mut self) -> Vec<Observation> {
         std::mem::take(&mut self.observations)
     }
 }

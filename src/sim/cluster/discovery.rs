@@ -21,7 +21,7 @@ const PAUSE_MS_MAX: u64 = 1000;
 impl World {
     /// Makes a newly started node dial the others.
     pub(super) fn dial_peers(&mut self, id: NodeId, life: u64) {
-        if self.has_operator() {
+        if self.has_membership_changes() {
             return;
         }
         for to in (1..=self.plan.nodes).map(NodeId).filter(|to| *to != id) {
@@ -31,14 +31,14 @@ impl World {
         }
     }
 
-    pub(in crate::sim) fn dial(
+    pub(in crate::sim) fn dial_with_retry(
         &mut self,
         from: NodeId,
         life: u64,
         to: NodeId,
         pause_ms: u64,
     ) -> Result<(), Violation> {
-        if self.node_if_alive(from, life).is_some() && !self.handshake(from, to, to)? {
+        if self.node_if_alive(from, life).is_some() && !self.try_handshake(from, to, to)? {
             let next_ms = (pause_ms * 2).min(PAUSE_MS_MAX);
             self.schedule_after(pause_ms, EventKind::Dial { from, life, to, pause_ms: next_ms });
         }
@@ -46,12 +46,12 @@ impl World {
     }
 
     /// Makes every node dial its disconnected peers. Only worlds with membership changes need this.
-    pub(super) fn dial_routes(&mut self) -> Result<(), Violation> {
+    pub(super) fn dial_disconnected_peers(&mut self) -> Result<(), Violation> {
         let mut calls = Vec::new();
         for node in self.nodes.iter().filter(|node| self.now >= node.paused_until) {
             let routes = node.view.iter().flat_map(|view| &view.routes);
             let unlinked = routes.filter(|route| {
-                route.id != node.name && self.route_to(node.id, route.id).is_none()
+                route.id != node.name && self.host_for_node_id(node.id, route.id).is_none()
             });
             calls.extend(
                 unlinked.filter_map(|route| Some((node.id, node_at(&route.addr)?, route.id))),
@@ -59,12 +59,12 @@ impl World {
         }
         calls
             .into_iter()
-            .try_for_each(|(from, to, expects)| self.handshake(from, to, expects).map(drop))
+            .try_for_each(|(from, to, expects)| self.try_handshake(from, to, expects).map(drop))
     }
 
     /// Uses the sender's routes to find the machine that receives messages for the node `name`.
-    pub(in crate::sim) fn route_to(&self, from: NodeId, name: NodeId) -> Option<NodeId> {
-        if !self.has_operator() {
+    pub(in crate::sim) fn host_for_node_id(&self, from: NodeId, name: NodeId) -> Option<NodeId> {
+        if !self.has_membership_changes() {
             return Some(name);
         }
         let caller = self.nodes.get(node_index(from))?;
@@ -78,13 +78,18 @@ impl World {
     }
 
     /// Returns a machine's node id.
-    pub(in crate::sim) fn node_id_of(&self, id: NodeId) -> NodeId {
+    pub(in crate::sim) fn node_id_on_host(&self, id: NodeId) -> NodeId {
         self.nodes.get(node_index(id)).map_or(id, |node| node.name)
     }
 
     /// Performs the handshake with the machine at a node's expected address. Returns whether it
     /// responded.
-    fn handshake(&mut self, from: NodeId, to: NodeId, expects: NodeId) -> Result<bool, Violation> {
+    fn try_handshake(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        expects: NodeId,
+    ) -> Result<bool, Violation> {
         let now = self.now;
         let up = |id| {
             let node = self.nodes.get(node_index(id)).filter(|node| node.replica.is_some())?;
@@ -106,7 +111,7 @@ impl World {
             Ok(guest) => {
                 let welcome = handshake::welcome(&other, called, &guest);
                 if handshake::check_welcome(&welcome, expects, &own, calling).is_ok()
-                    && let Some(caller) = self.node(from)
+                    && let Some(caller) = self.node_mut(from)
                 {
                     caller.links.insert(to, life);
                 }
@@ -117,7 +122,7 @@ impl World {
                 Greeting::Welcome(welcome)
             }
             Err(reject) if reject.log.is_some_and(|log| log.retired) => {
-                return self.retire(from).map(|()| true);
+                return self.stop_removed_node(from).map(|()| true);
             }
             Err(reject) => Greeting::Reject(reject),
         };
@@ -135,7 +140,7 @@ impl World {
             peers: if node.has_joined {
                 vec![(node.name, format!("sim:{}", node.id))]
             } else {
-                self.peers()
+                self.initial_peers()
             },
             peers_crc: u32::from(node.has_joined),
             level_max: node.level_max,
@@ -145,7 +150,7 @@ impl World {
     }
 
     /// Returns the list of initial members that every node is given.
-    pub(in crate::sim) fn peers(&self) -> Vec<(NodeId, String)> {
+    pub(in crate::sim) fn initial_peers(&self) -> Vec<(NodeId, String)> {
         (1..=self.initial_nodes).map(|id| (NodeId(id), format!("sim:{id}"))).collect()
     }
 

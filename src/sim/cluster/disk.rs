@@ -29,7 +29,7 @@ struct Content {
 }
 
 impl Content {
-    fn sector(&self, number: usize) -> Sector {
+    fn sector_up_to_durable_len(&self, number: usize) -> Sector {
         let mut sector = [0; SECTOR_BYTES];
         let start = number * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES).min(self.durable_len);
@@ -49,7 +49,10 @@ impl Content {
                 if self.unsynced.contains_key(&number) {
                     continue;
                 }
-                let on_disk = self.lost.remove(&number).unwrap_or_else(|| self.sector(number));
+                let on_disk = self
+                    .lost
+                    .remove(&number)
+                    .unwrap_or_else(|| self.sector_up_to_durable_len(number));
                 self.unsynced.insert(number, on_disk);
             }
         }
@@ -78,7 +81,7 @@ impl Content {
     fn fail_sync(&mut self) {
         self.lost.append(&mut self.unsynced);
         for number in self.durable_len / SECTOR_BYTES..self.visible.len().div_ceil(SECTOR_BYTES) {
-            let on_disk = self.sector(number);
+            let on_disk = self.sector_up_to_durable_len(number);
             self.lost.entry(number).or_insert(on_disk);
         }
         self.durable_len = self.visible.len();
@@ -111,7 +114,7 @@ impl Content {
                     self.durable_len / SECTOR_BYTES..self.visible.len().div_ceil(SECTOR_BYTES)
                 {
                     if !lands() {
-                        let on_disk = self.sector(number);
+                        let on_disk = self.sector_up_to_durable_len(number);
                         self.restore_sector(number, &on_disk);
                     }
                 }
@@ -189,12 +192,12 @@ enum CallEffect {
 }
 
 impl SimDisk {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a mutating call, and returns how much of it takes effect.
-    fn begin_mutating_call(state: &mut State) -> io::Result<CallEffect> {
+    fn count_call_and_apply_fault(state: &mut State) -> io::Result<CallEffect> {
         match state.pending_fault {
             PendingFault::None => Ok(CallEffect::Whole),
             PendingFault::CutAfter(0) => {
@@ -219,41 +222,41 @@ impl SimDisk {
 
     /// Schedules a power failure at a mutating call. A count of 0 means the next call.
     pub fn cut_after(&self, calls: u64) {
-        self.state().pending_fault = PendingFault::CutAfter(calls);
+        self.lock_state().pending_fault = PendingFault::CutAfter(calls);
     }
 
     /// Schedules an I/O error at a mutating call. 0 is the next one.
     pub fn fail_after(&self, calls: u64) {
-        self.state().pending_fault = PendingFault::FailAfter(calls);
+        self.lock_state().pending_fault = PendingFault::FailAfter(calls);
     }
 
     /// Cancels the faults scheduled by [`SimDisk::cut_after`] and [`SimDisk::fail_after`].
     pub fn mend(&self) {
-        self.state().pending_fault = PendingFault::None;
+        self.lock_state().pending_fault = PendingFault::None;
     }
 
     pub fn set_full(&self, full: bool) {
-        self.state().full = full;
+        self.lock_state().full = full;
     }
 
     pub(in crate::sim) fn set_capacity(&self, bytes: u64) {
-        self.state().capacity_bytes = Some(bytes);
+        self.lock_state().capacity_bytes = Some(bytes);
     }
 
     pub(in crate::sim) fn used_bytes(&self) -> u64 {
-        self.state().used_bytes()
+        self.lock_state().used_bytes()
     }
 
     /// Returns the total and the free bytes, if the capacity is limited.
-    pub(in crate::sim) fn space(&self) -> Option<(u64, u64)> {
-        let state = self.state();
+    pub(in crate::sim) fn total_and_free_bytes(&self) -> Option<(u64, u64)> {
+        let state = self.lock_state();
         state.capacity_bytes.map(|total| (total, total.saturating_sub(state.used_bytes())))
     }
 
     /// Cuts the power. Synced data survives. With `torn`, a random part of the unsynced data
     /// survives too.
     pub fn cut(&self, rng: &mut Rng, torn: bool) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let state = &mut *state;
         let mut names = BTreeMap::new();
         let both = state.names.keys().chain(state.durable_names.keys());
@@ -277,7 +280,7 @@ impl SimDisk {
     /// Returns an independent copy of the synced data only.
     #[must_use]
     pub fn synced_copy(&self) -> Self {
-        let state = self.state();
+        let state = self.lock_state();
         let copy = |(name, content): (&String, &Shared)| {
             let mut content = lock(content).clone();
             content.cut_power(&mut Rng::with_seed(0), false);
@@ -291,7 +294,7 @@ impl SimDisk {
     /// Lists the files with their sizes.
     #[must_use]
     pub fn files(&self) -> Vec<(String, usize)> {
-        let state = self.state();
+        let state = self.lock_state();
         state
             .names
             .iter()
@@ -301,7 +304,7 @@ impl SimDisk {
 
     /// Silently corrupts a file.
     pub fn rot(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
-        let state = self.state();
+        let state = self.lock_state();
         if let Some(content) = state.names.get(name) {
             let mut content = lock(content);
             change(&mut content.visible);
@@ -313,7 +316,7 @@ impl SimDisk {
 
     /// Silently deletes a file.
     pub fn lose(&self, name: &str) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.names.remove(name);
         state.durable_names.remove(name);
     }
@@ -343,27 +346,27 @@ impl Disk for SimDisk {
     type File = SimFile;
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if state.full {
             return Err(disk_full_error());
         }
-        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
+        fail_unless_completed(Self::count_call_and_apply_fault(&mut state)?)?;
         let content = Shared::default();
         state.names.insert(name.into(), Arc::clone(&content));
         Ok(SimFile { disk: self.clone(), content })
     }
 
     fn open(&self, name: &str) -> io::Result<SimFile> {
-        let content = self.state().names.get(name).cloned().ok_or_else(not_found_error)?;
+        let content = self.lock_state().names.get(name).cloned().ok_or_else(not_found_error)?;
         Ok(SimFile { disk: self.clone(), content })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if !state.names.contains_key(from) {
             return Err(not_found_error());
         }
-        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
+        fail_unless_completed(Self::count_call_and_apply_fault(&mut state)?)?;
         if let Some(content) = state.names.remove(from) {
             state.names.insert(to.into(), content);
         }
@@ -371,13 +374,13 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut state = self.state();
-        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
+        let mut state = self.lock_state();
+        fail_unless_completed(Self::count_call_and_apply_fault(&mut state)?)?;
         state.names.remove(name).map(drop).ok_or_else(not_found_error)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let state = self.state();
+        let state = self.lock_state();
         let outer = |name: &String| name.split('/').next().unwrap_or_default().to_owned();
         let mut names: Vec<String> = state.names.keys().map(outer).collect();
         names.dedup();
@@ -386,7 +389,7 @@ impl Disk for SimDisk {
 
     fn make_dir(&self, _name: &str) -> io::Result<()> {
         // Directories exist only as prefixes of file names.
-        fail_unless_completed(Self::begin_mutating_call(&mut self.state())?)
+        fail_unless_completed(Self::count_call_and_apply_fault(&mut self.lock_state())?)
     }
 
     fn sync_inner(&self, _name: &str) -> io::Result<()> {
@@ -394,8 +397,8 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        let mut state = self.state();
-        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
+        let mut state = self.lock_state();
+        fail_unless_completed(Self::count_call_and_apply_fault(&mut state)?)?;
         let state = &mut *state;
         state.durable_names.clone_from(&state.names);
         Ok(())
@@ -410,10 +413,10 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut state = self.disk.state();
+        let mut state = self.disk.lock_state();
         state.check_space(&self.content, offset.saturating_add(bytes.len() as u64))?;
         let mut content = lock(&self.content);
-        let leave = SimDisk::begin_mutating_call(&mut state)?;
+        let leave = SimDisk::count_call_and_apply_fault(&mut state)?;
         match leave {
             CallEffect::Whole => content.write(bytes, offset),
             CallEffect::Half => {
@@ -425,7 +428,7 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let leave = SimDisk::begin_mutating_call(&mut self.disk.state())?;
+        let leave = SimDisk::count_call_and_apply_fault(&mut self.disk.lock_state())?;
         let mut content = lock(&self.content);
         match leave {
             CallEffect::Whole => content.sync(),
@@ -440,10 +443,10 @@ impl DiskFile for SimFile {
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        let mut state = self.disk.state();
+        let mut state = self.disk.lock_state();
         state.check_space(&self.content, bytes)?;
         let mut content = lock(&self.content);
-        fail_unless_completed(SimDisk::begin_mutating_call(&mut state)?)?;
+        fail_unless_completed(SimDisk::count_call_and_apply_fault(&mut state)?)?;
         content.set_len(usize::try_from(bytes).unwrap_or(usize::MAX));
         Ok(())
     }

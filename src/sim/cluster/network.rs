@@ -62,7 +62,7 @@ impl Network {
     }
 
     /// Adds a partition.
-    pub(in crate::sim) fn partition(
+    pub(in crate::sim) fn add_partition(
         &mut self,
         now: u64,
         from: NodeSet,
@@ -92,26 +92,26 @@ impl Network {
         })
     }
 
-    fn chance(&mut self, percent: Option<u32>) -> bool {
+    fn random_chance(&mut self, percent: Option<u32>) -> bool {
         percent.is_some_and(|percent| self.rng.u32(0..100) < percent)
     }
 
     /// Decides whether a message is lost.
     pub(in crate::sim) fn should_drop(&mut self, now: u64) -> bool {
         let percent = self.loss_percent.value_at(now);
-        self.chance(percent)
+        self.random_chance(percent)
     }
 
     /// Decides whether a message is duplicated.
     pub(super) fn should_duplicate(&mut self, now: u64) -> bool {
         let percent = self.duplicate_percent.value_at(now);
-        self.chance(percent)
+        self.random_chance(percent)
     }
 
     /// Decides whether a snapshot chunk is lost or misordered.
     pub(super) fn should_disrupt_chunk(&mut self, now: u64) -> bool {
         let percent = self.misrouted.value_at(now);
-        self.chance(percent)
+        self.random_chance(percent)
     }
 
     /// Picks a message's latency. A limited link keeps the order of its messages, like TCP.

@@ -59,7 +59,7 @@ impl World {
         })
     }
 
-    pub(in crate::sim) fn return_old_disks(&mut self) {
+    pub(in crate::sim) fn restore_old_disks(&mut self) {
         for id in (1..=self.plan.nodes).map(NodeId) {
             if self.nodes.get(node_index(id)).is_none_or(|node| node.old_disk.is_none()) {
                 continue;
@@ -77,7 +77,7 @@ impl World {
 }
 
 /// Checks that a node with a new disk stays empty, because the cluster still exists on other nodes.
-pub(super) fn check_stays_empty(id: NodeId, raft: &Raft) -> Result<(), Violation> {
+pub(super) fn check_new_disk_node_stays_empty(id: NodeId, raft: &Raft) -> Result<(), Violation> {
     if raft.role() == Role::Leader || raft.last_index() > Index(0) {
         return Err(format!(
             "node {id} formed a second cluster on its new disk: it is a {:?} with a log up to {}; \

@@ -142,11 +142,11 @@ impl Node {
         }
     }
 
-    pub(in crate::sim) fn ticks(&self, now: u64) -> Ticks {
+    pub(in crate::sim) fn uptime_ticks(&self, now: u64) -> Ticks {
         Ticks((now - self.started) / TICK_MS)
     }
 
-    pub(super) fn wall(&self, now: u64) -> Millis {
+    pub(super) fn wall_time(&self, now: u64) -> Millis {
         Millis(now.saturating_add_signed(self.wall_ahead_ms))
     }
 
@@ -157,7 +157,7 @@ impl Node {
     }
 
     /// Records that the node has healed, so its disk may be damaged again.
-    pub(in crate::sim) fn mark_healed(&mut self) {
+    pub(in crate::sim) fn mark_healed_and_maybe_delete_set_aside(&mut self) {
         self.is_damaged = false;
         // An operator may or may not delete the files that were set aside.
         if self.rng.bool() {
@@ -177,7 +177,7 @@ impl Node {
     }
 
     /// Queues an input. Messages and requests are dropped if the queue is full.
-    pub(super) fn enqueue(&mut self, input: Input<Requester>) {
+    pub(super) fn enqueue_input(&mut self, input: Input<Requester>) {
         let droppable = matches!(input, Input::Peer { .. } | Input::Request { .. });
         if !droppable || self.waiting.len() < WAITING_MAX {
             self.waiting.push(input);

@@ -44,7 +44,7 @@ pub(in crate::sim) struct Operator {
 
 impl World {
     /// Returns whether this world has membership changes.
-    pub(in crate::sim) fn has_operator(&self) -> bool {
+    pub(in crate::sim) fn has_membership_changes(&self) -> bool {
         self.initial_nodes < self.plan.nodes
     }
 
@@ -54,14 +54,14 @@ impl World {
         for node in self.nodes.iter_mut().filter(|node| node.id.0 > founders) {
             (node.name, node.down_reason) = (UNNAMED, Some(SPARE.into()));
         }
-        if self.has_operator() {
+        if self.has_membership_changes() {
             self.schedule_after(1, EventKind::Operator);
         }
     }
 
     /// Starts a membership change.
     pub(in crate::sim) fn start_membership_change(&mut self, task: OperatorTask, rng: &mut Rng) {
-        let known = self.oracle.members().clone();
+        let known = self.oracle.committed_configuration().clone();
         let members: Vec<Member<'_>> = known.members().collect();
         let is_out = |member: &&Member<'_>| {
             self.node_of_member(**member).is_some_and(|node| node.down_reason.is_some())
@@ -69,23 +69,23 @@ impl World {
         let first = members.iter().find(is_out).filter(|_| rng.bool());
         let Some(member) = first.or(rng.choice(&members)).copied() else { return };
         let Some(machine) = self.node_of_member(member).map(|node| node.id) else { return };
-        let has_spare = self.find_spare().is_some();
+        let has_spare = self.find_spare_host().is_some();
         match task {
-            OperatorTask::Add => self.request_join(None, rng.u32(0..5) == 0),
+            OperatorTask::Add => self.wipe_spare_and_join(None, rng.u32(0..5) == 0),
             OperatorTask::Remove if self.can_lose_member(None, Some(member.id)) => {
                 self.operator.leaving.insert(member.id);
             }
             OperatorTask::ReplaceLost
                 if has_spare && self.can_lose_member(Some(member.id), None) =>
             {
-                self.switch_off(machine, LOST);
-                self.request_join(Some(member.id), false);
+                self.stop_and_keep_down(machine, LOST);
+                self.wipe_spare_and_join(Some(member.id), false);
             }
             OperatorTask::ReplaceRunning
                 if has_spare && self.can_lose_member(Some(member.id), None) =>
             {
                 let it = NodeSet(1 << node_index(machine));
-                self.network.partition(
+                self.network.add_partition(
                     self.now,
                     it,
                     NodeSet(!it.0),
@@ -93,7 +93,7 @@ impl World {
                     0,
                     rng.u64(3_000..5_000),
                 );
-                self.request_join(Some(member.id), false);
+                self.wipe_spare_and_join(Some(member.id), false);
             }
             OperatorTask::BringBack => {
                 let is_lost = |node: &&mut Node| node.down_reason.as_deref() == Some(LOST);
@@ -113,7 +113,7 @@ impl World {
     }
 
     fn is_member(&self, node: &Node) -> bool {
-        let known = self.oracle.members();
+        let known = self.oracle.committed_configuration();
         let member = known.member(node.name).filter(|it| it.dir.is_none_or(|dir| dir == node.dir));
         member.is_some() || (known.voters.is_empty() && node.name != UNNAMED)
     }
@@ -137,7 +137,8 @@ impl World {
                 || self.operator.applicants.values().any(|new| new.id == Some(member.id))
                 || !self.node_of_member(*member).is_some_and(is_whole)
         };
-        let (hurt, whole): (Vec<_>, Vec<_>) = self.oracle.members().members().partition(is_hurt);
+        let (hurt, whole): (Vec<_>, Vec<_>) =
+            self.oracle.committed_configuration().members().partition(is_hurt);
         let stays = |it: &&Member<'_>| {
             it.is_voter && Some(it.id) != leaves && !self.operator.leaving.contains(&it.id)
         };
@@ -145,15 +146,15 @@ impl World {
     }
 
     /// Stops a machine and keeps it from starting.
-    fn switch_off(&mut self, id: NodeId, why: &str) {
+    fn stop_and_keep_down(&mut self, id: NodeId, why: &str) {
         self.stop_for_disk_change(id);
-        if let Some(node) = self.node(id) {
+        if let Some(node) = self.node_mut(id) {
             node.down_reason.get_or_insert_with(|| why.into());
         }
     }
 
     /// Stops a node that has learned of its removal.
-    pub(super) fn retire(&mut self, id: NodeId) -> Result<(), Violation> {
+    pub(super) fn stop_removed_node(&mut self, id: NodeId) -> Result<(), Violation> {
         if self.nodes.get(node_index(id)).is_some_and(|node| self.is_member(node)) {
             return Err(format!(
                 "node {id} was told that it had been removed; expected it to stay, because it is \
@@ -161,12 +162,12 @@ impl World {
             ));
         }
         self.report.retired += 1;
-        self.switch_off(id, SPARE);
+        self.stop_and_keep_down(id, SPARE);
         Ok(())
     }
 
     /// Finds a machine that is neither a member nor joining. Prefers machines without an old disk.
-    fn find_spare(&self) -> Option<NodeId> {
+    fn find_spare_host(&self) -> Option<NodeId> {
         let is_free = |node: &&Node| {
             !self.is_member(node) && !self.operator.applicants.contains_key(&node.id)
         };
@@ -175,9 +176,9 @@ impl World {
     }
 
     /// Wipes a spare machine and makes it request to join.
-    fn request_join(&mut self, replaces: Option<NodeId>, observer: bool) {
-        let Some(id) = self.find_spare() else { return };
-        self.switch_off(id, JOINING);
+    fn wipe_spare_and_join(&mut self, replaces: Option<NodeId>, observer: bool) {
+        let Some(id) = self.find_spare_host() else { return };
+        self.stop_and_keep_down(id, JOINING);
         let (Some(node), Some(durable)) =
             (self.nodes.get_mut(node_index(id)), self.durable.get_mut(node_index(id)))
         else {
@@ -196,7 +197,7 @@ impl World {
         node.dir = made.dir;
         if replaces.is_some() {
             identity::mark(&node.disk, made, Mark::Healing).expect("a new disk works");
-            durable.reset();
+            durable.reset_for_healing();
         }
         self.oracle.on_healing_restart(id);
         let (addr, level_max, replace) = (format!("sim:{id}"), Level::NEWEST, replaces.is_some());
@@ -206,11 +207,11 @@ impl World {
     }
 
     /// Starts machines whose membership is committed. In a healed world, stops non-members.
-    pub(in crate::sim) fn start_joined_members(&mut self) {
-        if !self.has_operator() {
+    pub(in crate::sim) fn sync_hosts_with_membership(&mut self) {
+        if !self.has_membership_changes() {
             return;
         }
-        let known = self.oracle.members().clone();
+        let known = self.oracle.committed_configuration().clone();
         self.operator.leaving.retain(|id| known.member(*id).is_some());
         for id in (1..=self.plan.nodes).map(NodeId) {
             let Some(node) = self.nodes.get_mut(node_index(id)) else { continue };
@@ -224,17 +225,17 @@ impl World {
             let is_left_over = |node: &Node| node.down_reason.is_none() && !self.is_member(node);
             if self.healed_at.is_some() && self.nodes.get(node_index(id)).is_some_and(is_left_over)
             {
-                self.switch_off(id, SPARE);
+                self.stop_and_keep_down(id, SPARE);
             }
         }
     }
 
     /// Sends all pending requests to any node that considers itself the leader.
-    pub(in crate::sim) fn run_operator(&mut self) -> Result<(), Violation> {
+    pub(in crate::sim) fn send_operator_requests(&mut self) -> Result<(), Violation> {
         let after = self.rng.u64(1..CHECK_INTERVAL_MS_MAX);
         self.schedule_after(after, EventKind::Operator);
-        self.start_joined_members();
-        self.dial_routes()?;
+        self.sync_hosts_with_membership();
+        self.dial_disconnected_peers()?;
         let Operator { applicants, leaving } = &self.operator;
         let removals = leaving.iter().copied().map(MemberChange::Remove);
         let mut changes: Vec<_> =
@@ -253,7 +254,11 @@ impl World {
             self.rng.shuffle(&mut changes);
             for request in changes.iter().cloned().map(Request::ChangeMembers) {
                 let waiter = Requester { caller: Caller::Actor(Actor::Operator), corr: 0 };
-                node.enqueue(Input::Request { request, waiter, arrived: node.ticks(now) });
+                node.enqueue_input(Input::Request {
+                    request,
+                    waiter,
+                    arrived: node.uptime_ticks(now),
+                });
             }
             self.run_turns(id)?;
         }

@@ -13,7 +13,7 @@ use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
 use crate::queue::snapshot::rebase::Rebase;
-use crate::sim::actors::workflows::is_workflow;
+use crate::sim::actors::workflows::is_workflow_job;
 use crate::sim::cluster::disk::SimDisk;
 use crate::sim::event::Queue;
 use crate::sim::faults::Groups;
@@ -73,11 +73,11 @@ impl Restores {
     }
 
     /// Saves a node's data when the next copy is due.
-    pub(in crate::sim) fn save_if_due(&mut self, world: &World) {
+    pub(in crate::sim) fn back_up_random_node_if_due(&mut self, world: &World) {
         if world.now < self.save_at {
             return;
         }
-        let Some(saved) = self.save(world) else { return };
+        let Some(saved) = self.back_up_or_copy_random_node(world) else { return };
         self.save_at = world.now + self.rng.u64(..SAVE_INTERVAL_MS_MAX);
         if self.saved.len() == SAVED_MAX {
             self.saved.swap_remove(self.rng.usize(..SAVED_MAX));
@@ -85,7 +85,7 @@ impl Restores {
         self.saved.push(saved);
     }
 
-    fn save(&mut self, world: &World) -> Option<SavedNodeData> {
+    fn back_up_or_copy_random_node(&mut self, world: &World) -> Option<SavedNodeData> {
         let node = self.rng.choice(&world.nodes).filter(|node| !node.is_damaged)?;
         let (replica, view) = (node.replica.as_ref()?, node.view.as_ref()?);
         if view.configuration.cluster.is_unknown() {
@@ -100,7 +100,7 @@ impl Restores {
             });
         }
         let head =
-            Head::of(&applied, &view.configuration, node.id, view.term, node.wall(world.now));
+            Head::of(&applied, &view.configuration, node.id, view.term, node.wall_time(world.now));
         let (mut bytes, disk) = (Vec::new(), SimDisk::default());
         // The node's disk may be failing right now.
         backup::write(&head, &applied, &mut bytes).ok()?;
@@ -109,15 +109,18 @@ impl Restores {
     }
 
     /// Runs the restored clusters after a world has ended.
-    pub(in crate::sim) fn run_restored(&mut self, ended: &mut World) -> Result<(), Violation> {
+    pub(in crate::sim) fn run_restored_clusters(
+        &mut self,
+        ended: &mut World,
+    ) -> Result<(), Violation> {
         let (mut now, mut highest) = (ended.now, highest_fence(ended));
         for _ in 0..RESTORES {
             let Some(saved) = self.rng.choice(&self.saved).cloned() else { break };
             let what = if saved.is_backup { "restore" } else { "recovery" };
             let mut world = self
-                .restore(&saved, &ended.plan, now)
+                .build_restored_world(&saved, &ended.plan, now)
                 .map_err(|why| format!("a {what} failed: {why}"))?;
-            self.run(&mut world, &saved.applied, highest)
+            self.run_and_check_restored_cluster(&mut world, &saved.applied, highest)
                 .map_err(|why| format!("after a {what}, {why}"))?;
             (now, highest) = (world.now, highest.max(highest_fence(&world)));
             ended.mix_into_trace(world.report.trace);
@@ -127,7 +130,7 @@ impl Restores {
     }
 
     /// Builds a single-node world from saved data.
-    fn restore(
+    fn build_restored_world(
         &mut self,
         saved: &SavedNodeData,
         old: &Plan,
@@ -166,16 +169,21 @@ impl Restores {
         world.durable.first_mut().ok_or("no disk")?.record_batch(&new_cluster::first_batch(&meta));
         world.queue = Queue::default();
         world.schedule_node_start(NODE, world.now);
-        world.begin_round();
+        world.start_round();
         Ok(world)
     }
 
-    fn run(&mut self, world: &mut World, saved: &Machine, highest: Fence) -> Result<(), Violation> {
+    fn run_and_check_restored_cluster(
+        &mut self,
+        world: &mut World,
+        saved: &Machine,
+        highest: Fence,
+    ) -> Result<(), Violation> {
         let end = world.now + RUN_MS;
         self.save_at = world.now + self.rng.u64(..RUN_MS);
         while world.now < end && world.step()? {
-            self.save_if_due(world);
-            let workers = machines(world).flat_map(Machine::workers);
+            self.back_up_random_node_if_due(world);
+            let workers = live_state_machines(world).flat_map(Machine::workers);
             let lowest =
                 workers.filter_map(|it| it.running.get_min()).map(|(fence, _)| *fence).min();
             if let Some(fence) = lowest.filter(|fence| *fence <= highest) {
@@ -191,8 +199,10 @@ impl Restores {
             let (jobs, more) = saved.list(&filter);
             // Workflow jobs may be missing, because clients purge them and a recovery also applies
             // uncommitted purges.
-            let mut kept = jobs.iter().filter(|job| !is_workflow(job.id));
-            if let Some(job) = kept.find(|job| !machines(world).any(|it| it.is_known(job.id))) {
+            let mut kept = jobs.iter().filter(|job| !is_workflow_job(job.id));
+            if let Some(job) =
+                kept.find(|job| !live_state_machines(world).any(|it| it.is_known(job.id)))
+            {
                 return Err(format!(
                     "job {} is missing; expected every job of the saved state",
                     job.id
@@ -206,10 +216,14 @@ impl Restores {
     }
 }
 
-fn machines(world: &World) -> impl Iterator<Item = &Machine> {
+fn live_state_machines(world: &World) -> impl Iterator<Item = &Machine> {
     world.nodes.iter().filter_map(|node| Some(node.replica.as_ref()?.machine()))
 }
 
 fn highest_fence(world: &World) -> Fence {
-    machines(world).flat_map(Machine::workers).map(|it| it.last_assigned).max().unwrap_or_default()
+    live_state_machines(world)
+        .flat_map(Machine::workers)
+        .map(|it| it.last_assigned)
+        .max()
+        .unwrap_or_default()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
-use crate::node::snapshots::receive;
+use crate::node::snapshots::finish_transfer;
 use crate::phrases::SNAPSHOT_IO_FAILED;
 use crate::raft::core::SendError;
 use crate::raft::effects::{Offer, SendSnapshot};
@@ -63,18 +63,18 @@ enum TransferEnd {
 
 impl World {
     /// Starts sending the newest snapshot, silently replacing any transfer between the two nodes.
-    pub(super) fn begin_transfer(&mut self, from: NodeId, send: SendSnapshot) {
+    pub(super) fn start_snapshot_transfer(&mut self, from: NodeId, send: SendSnapshot) {
         self.transfers
             .in_progress
             .retain(|(sender, _), it| (*sender, it.send.to) != (from, send.to));
-        let Some(to) = self.route_to(from, send.to) else {
-            let life = self.node_generation(from);
+        let Some(to) = self.host_for_node_id(from, send.to) else {
+            let life = self.node_process_generation(from);
             return self.schedule_after(
                 1,
                 EventKind::SnapshotEnded { from, life, to: send.to, outcome: None },
             );
         };
-        let lives = (self.node_generation(from), self.node_generation(to));
+        let lives = (self.node_process_generation(from), self.node_process_generation(to));
         let transfers = &mut self.transfers;
         transfers.tokens += 1;
         let token = transfers.tokens;
@@ -93,28 +93,28 @@ impl World {
     }
 
     /// Aborts a transfer and notifies its sender.
-    pub(super) fn abort_transfer(&mut self, from: NodeId, to: NodeId) {
+    pub(super) fn abort_snapshot_transfer(&mut self, from: NodeId, to: NodeId) {
         let is_it =
             |(sender, _): &(NodeId, NodeId), it: &mut Transfer| (*sender, it.send.to) == (from, to);
         if self.transfers.in_progress.extract_if(.., is_it).count() > 0 {
-            let life = self.node_generation(from);
+            let life = self.node_process_generation(from);
             self.schedule_after(1, EventKind::SnapshotEnded { from, life, to, outcome: None });
         }
     }
 
-    fn node_generation(&self, id: NodeId) -> u64 {
+    fn node_process_generation(&self, id: NodeId) -> u64 {
         self.nodes.get(node_index(id)).map_or(0, |node| node.life)
     }
 
     /// Runs the next step of a transfer.
-    pub(in crate::sim) fn step_transfer(
+    pub(in crate::sim) fn run_transfer_step(
         &mut self,
         from: NodeId,
         to: NodeId,
         token: u64,
         step: TransferStep,
     ) -> Result<(), Violation> {
-        let lives = (self.node_generation(from), self.node_generation(to));
+        let lives = (self.node_process_generation(from), self.node_process_generation(to));
         let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) else { return Ok(()) };
         if transfer.token != token {
             return Ok(());
@@ -131,7 +131,7 @@ impl World {
         }
         let (now, addressee) = (self.now, transfer.send.to);
         let reaches = self.can_nodes_connect(from, to)
-            && self.route_to(from, addressee) == Some(to)
+            && self.host_for_node_id(from, addressee) == Some(to)
             && self.network.can_reach(now, from, to)
             && self.network.can_reach(now, to, from);
         let there = self.replica(to).is_some();
@@ -154,7 +154,7 @@ impl World {
                 Ok(())
             }
             TransferStep::Chunk => self.transfer_chunk(from, to, token),
-            TransferStep::Finish => self.finish_transfer(from, to, token),
+            TransferStep::Finish => self.verify_and_deliver_snapshot(from, to, token),
             TransferStep::Done => {
                 let file =
                     self.transfers.in_progress.get(&(from, to)).and_then(|it| it.file.as_ref());
@@ -170,7 +170,7 @@ impl World {
     fn offer_snapshot(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
         let Some(transfer) = self.transfers.in_progress.get(&(from, to)) else { return Ok(()) };
         let (term, index_min) = (transfer.send.term, transfer.send.index_min);
-        let Some(node) = self.node(from) else { return Ok(()) };
+        let Some(node) = self.node_mut(from) else { return Ok(()) };
         let dir = node.dir;
         let newest = node.store.as_ref().and_then(|store| store.snapshots().newest());
         let Some(file) = newest.filter(|file| file.meta.index >= index_min) else {
@@ -187,12 +187,12 @@ impl World {
         );
         self.deliver_input(
             to,
-            Input::SnapshotOffered { from: self.node_id_of(from), dir, term, meta },
+            Input::SnapshotOffered { from: self.node_id_on_host(from), dir, term, meta },
         )
     }
 
     /// Handles the receiving replica's decision on an offer.
-    pub(in crate::sim) fn on_offer_verdict(
+    pub(in crate::sim) fn on_offer_response(
         &mut self,
         sender: NodeId,
         to: NodeId,
@@ -201,7 +201,7 @@ impl World {
     ) {
         let mut ends = self.transfers.in_progress.keys().copied();
         let Some((from, _)) =
-            ends.find(|(from, into)| *into == to && self.node_id_of(*from) == sender)
+            ends.find(|(from, into)| *into == to && self.node_id_on_host(*from) == sender)
         else {
             return;
         };
@@ -231,7 +231,7 @@ impl World {
         for other in others {
             self.retry_or_end_transfer(other, to, TransferEnd::Final);
         }
-        let Some(store) = self.node(to).and_then(|node| node.store.as_ref()) else { return };
+        let Some(store) = self.node_mut(to).and_then(|node| node.store.as_ref()) else { return };
         match store.snapshots().begin(&file) {
             Ok(offset) if offset <= file.bytes => {
                 if let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) {
@@ -247,7 +247,10 @@ impl World {
                 self.retry_or_end_transfer(from, to, TransferEnd::Final)
             }
             Err(error) => {
-                self.stop(to, &format!("a received snapshot cannot be written: {error}"));
+                self.stop_and_schedule_restart(
+                    to,
+                    &format!("a received snapshot cannot be written: {error}"),
+                );
                 self.retry_or_end_transfer(from, to, TransferEnd::Broken);
             }
         }
@@ -312,7 +315,10 @@ impl World {
                 Ok(())
             }
             Err(error @ SnapshotError::Io(_)) => {
-                self.stop(to, &format!("a received snapshot cannot be written: {error}"));
+                self.stop_and_schedule_restart(
+                    to,
+                    &format!("a received snapshot cannot be written: {error}"),
+                );
                 self.retry_or_end_transfer(from, to, TransferEnd::Broken);
                 Ok(())
             }
@@ -324,14 +330,24 @@ impl World {
     }
 
     /// Verifies and installs the file after the last chunk.
-    fn finish_transfer(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
+    fn verify_and_deliver_snapshot(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        token: u64,
+    ) -> Result<(), Violation> {
         let Some(transfer) = self.transfers.in_progress.get(&(from, to)) else { return Ok(()) };
         let Some(file) = transfer.file.clone() else { return Ok(()) };
-        let Some(store) = self.node(to).and_then(|node| node.store.as_ref()) else { return Ok(()) };
-        let (meta, machine) = match receive(store.snapshots(), file.id) {
+        let Some(store) = self.node_mut(to).and_then(|node| node.store.as_ref()) else {
+            return Ok(());
+        };
+        let (meta, machine) = match finish_transfer(store.snapshots(), file.id) {
             Ok(received) => received,
-            Err(why) if SNAPSHOT_IO_FAILED.is_in(&why) => {
-                self.stop(to, &format!("a received snapshot cannot be written: {why}"));
+            Err(why) if SNAPSHOT_IO_FAILED.occurs_in(&why) => {
+                self.stop_and_schedule_restart(
+                    to,
+                    &format!("a received snapshot cannot be written: {why}"),
+                );
                 self.retry_or_end_transfer(from, to, TransferEnd::Broken);
                 return Ok(());
             }
@@ -355,7 +371,7 @@ impl World {
         let bytes = file.bytes;
         self.deliver_input(
             to,
-            Input::SnapshotReceived { from: self.node_id_of(from), meta, bytes, machine },
+            Input::SnapshotReceived { from: self.node_id_on_host(from), meta, bytes, machine },
         )
     }
 

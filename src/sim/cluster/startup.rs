@@ -1,6 +1,6 @@
 //! Starts simulated nodes from their disks, normally or with healing.
 
-use crate::node::membership::{boot_state, initial_view};
+use crate::node::membership::{build_boot_state, initial_view};
 use crate::replica::core::{Config, Replica};
 use crate::replica::input::Turn;
 use crate::sim::cluster::storage::{Opened, StartError, Store};
@@ -42,7 +42,7 @@ impl World {
             node.settings = node.settings.clone().with_scaled_down_defaults();
         }
         match Store::open(&node.disk, id, &node.settings.storage, heals) {
-            Ok(opened) => self.start_from(id, opened),
+            Ok(opened) => self.start_from_recovered(id, opened),
             Err(refused) => self.on_start_failed(id, heals, refused),
         }
     }
@@ -95,18 +95,19 @@ impl World {
     }
 
     /// Starts a new run of a node from its recovered state.
-    fn start_from(&mut self, id: NodeId, opened: Opened) -> Result<(), Violation> {
+    fn start_from_recovered(&mut self, id: NodeId, opened: Opened) -> Result<(), Violation> {
         let now = self.now;
         self.upgrade_if_needed(id);
-        let peers = self.peers();
+        let peers = self.initial_peers();
         let Opened { store, recovered, snapshot, machine } = opened;
         let reach = snapshot.as_ref().map_or(Index(0), |meta| meta.index);
-        self.check_recovered(id, &recovered, reach)?;
+        self.check_recovered_state(id, &recovered, reach)?;
         let heals = recovered.healing;
         let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
         node.disk.mend();
         node.dir = recovered.dir;
-        let boot = boot_state(if node.has_joined { &[] } else { &peers }, recovered, snapshot)?;
+        let boot =
+            build_boot_state(if node.has_joined { &[] } else { &peers }, recovered, snapshot)?;
         node.view = Some(initial_view(node.name, &boot));
         let config = Config {
             raft: node.settings.raft.clone(),
@@ -121,12 +122,12 @@ impl World {
         node.life += 1;
         node.links.clear();
         if node.old_disk.is_none() {
-            self.oracle.record_disk(id, node.name, node.dir);
+            self.oracle.record_node_identity(id, node.name, node.dir);
         }
         node.started = now;
         node.paused_until = 0;
         node.store = Some(store);
-        let turn = Turn { now: Ticks(0), wall: node.wall(now) };
+        let turn = Turn { now: Ticks(0), wall: node.wall_time(now) };
         let mut replica = Replica::new(config, boot, machine, turn);
         replica.set_credential_lookup(Requester::credential);
         replica.set_segment_bytes(node.settings.storage.segment_bytes);
@@ -156,7 +157,7 @@ impl World {
     }
 
     /// Checks the recovered state against what was durable.
-    fn check_recovered(
+    fn check_recovered_state(
         &mut self,
         id: NodeId,
         found: &Recovered,
@@ -168,19 +169,19 @@ impl World {
         if found.healing && !durable.healing && node.is_damaged {
             self.report.damaged += u64::from(node.damage.take().is_none());
             node.in_flight_batch = None;
-            durable.reset();
+            durable.reset_for_healing();
             self.oracle.on_healing_restart(id);
         }
         if let Some(batch) = node.in_flight_batch.take()
             && !durable.matches_recovered(found, reach)
         {
             // The batch reached the disk, but the completion event was lost.
-            durable.record_batch_except_healing(&batch);
+            durable.record_batch_without_healing_mark(&batch);
             if batch.healed && !found.healing {
                 durable.record_batch(&batch);
                 self.healing_requests.check_healed(id, durable)?;
                 self.report.healed += 1;
-                node.mark_healed();
+                node.mark_healed_and_maybe_delete_set_aside();
             }
         }
         if !durable.matches_recovered(found, reach) {
@@ -204,6 +205,6 @@ impl World {
                 found.commit_index
             ));
         }
-        self.oracle.check_recovered(id, &found.tail)
+        self.oracle.check_recovered_entries(id, &found.tail)
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use fastrand::Rng;
 
-use crate::node::snapshots::load;
+use crate::node::snapshots::load_newest;
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::InEntry;
 use crate::raft::core::LogGone;
@@ -111,22 +111,22 @@ impl Store {
         if heal {
             (identity, aside) = healing::set_aside(disk, identity)?;
         }
-        let (store, recovered) = match Self::open_on(disk, identity, options) {
+        let (store, recovered) = match Self::open_with_identity(disk, identity, options) {
             Err(error) if heal && error.is_damage() && aside.is_none() => {
                 // Only the second pass finds this damage.
                 let (identity, _) = healing::begin_anew(disk, identity, error.to_string())?;
-                Self::open_on(disk, identity, options)?
+                Self::open_with_identity(disk, identity, options)?
             }
             opened => opened?,
         };
         let data = Path::new("sim");
         let (snapshot, machine) =
-            load(&store.snapshots, recovered.first_index, data, &mut |_loaded| Ok(()))
+            load_newest(&store.snapshots, recovered.first_index, data, &mut |_loaded| Ok(()))
                 .map_err(StartError::Damaged)?;
         Ok(Opened { store, recovered, snapshot, machine })
     }
 
-    fn open_on(
+    fn open_with_identity(
         disk: &SimDisk,
         identity: Identity,
         options: &Options,
@@ -158,7 +158,10 @@ impl Store {
 
     /// Writes and syncs the pending batch, and removes the healing mark once the node has healed.
     /// Returns `None` if the batch has to wait for space.
-    pub(in crate::sim) fn append(&mut self, now: u64) -> Result<Option<Persist>, String> {
+    pub(in crate::sim) fn write_pending_batch(
+        &mut self,
+        now: u64,
+    ) -> Result<Option<Persist>, String> {
         let Some(batch) = self.batch.take() else { return Ok(None) };
         let before = self.log.position();
         let risen = self.keeper.rise(batch.level());
@@ -202,7 +205,7 @@ impl Store {
     }
 
     /// Seals the log if it was idle for long enough.
-    pub(super) fn seal(&mut self, now: u64) -> Result<(), String> {
+    pub(super) fn seal_log_if_idle(&mut self, now: u64) -> Result<(), String> {
         if self.is_sealed || self.batch.is_some() || now < self.worked_at + SEAL_AFTER_MS {
             return Ok(());
         }
@@ -220,7 +223,10 @@ impl Store {
 
     /// Releases one segment. Returns the log's first index when there are no more segments to
     /// release.
-    pub(in crate::sim) fn release(&mut self, up_to: Index) -> Result<Option<Index>, String> {
+    pub(in crate::sim) fn release_oldest_segment(
+        &mut self,
+        up_to: Index,
+    ) -> Result<Option<Index>, String> {
         let released = self.log.release_oldest(up_to);
         let more = released.map_err(|error| format!("old log files cannot be removed: {error}"))?;
         if more {
@@ -233,15 +239,18 @@ impl Store {
     }
 
     /// Deletes all spare files, and returns the log's first index.
-    pub(super) fn clean(&mut self, cleanup: Cleanup) -> Result<Index, String> {
+    pub(super) fn delete_old_segments_and_snapshots(
+        &mut self,
+        cleanup: Cleanup,
+    ) -> Result<Index, String> {
         let failed = |error| format!("old log files cannot be removed: {error}");
-        while self.log.delete_oldest(cleanup.up_to).map_err(failed)? {}
+        while self.log.delete_oldest_file(cleanup.up_to).map_err(failed)? {}
         let removed = self.snapshots.keep_only_newest(cleanup.closes_sent_files);
         removed.map_err(|error| format!("an old snapshot cannot be removed: {error}"))?;
         Ok(self.log.first_index())
     }
 
-    pub(in crate::sim) fn read(
+    pub(in crate::sim) fn read_log(
         &self,
         read: &ReadLog,
     ) -> Result<Result<Vec<Entry>, LogGone>, String> {
@@ -296,7 +305,7 @@ impl Store {
             let bytes: u64 = batch.entries.iter().map(|entry| entry.weight() as u64).sum();
             let may_roll = self.log.filled() + bytes > self.spare.bytes;
             let calls = 4 + 5 * (u64::from(batch.healed) + u64::from(may_roll));
-            cut_off(&disk, calls, &mut || drop(self.append(0)));
+            cut_off(&disk, calls, &mut || drop(self.write_pending_batch(0)));
         } else if !self.is_sealed {
             cut_off(&disk, 2, &mut || drop(self.log.seal()));
         }
@@ -330,7 +339,7 @@ pub(in crate::sim) struct DurableState {
 
 impl DurableState {
     /// Resets to the empty state of a healing node.
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset_for_healing(&mut self) {
         let lost = std::mem::take(self);
         (self.healing, self.lost) = (true, Some(Box::new(Self { lost: None, ..lost })));
     }
@@ -349,14 +358,14 @@ impl DurableState {
 
     /// Records a durable batch.
     pub(in crate::sim) fn record_batch(&mut self, batch: &Persist) {
-        self.record_batch_except_healing(batch);
+        self.record_batch_without_healing_mark(batch);
         if batch.healed {
             (self.healing, self.lost) = (false, None);
         }
     }
 
     /// Records a batch without its healing mark. A later write stores the mark.
-    pub(super) fn record_batch_except_healing(&mut self, batch: &Persist) {
+    pub(super) fn record_batch_without_healing_mark(&mut self, batch: &Persist) {
         if let Some(hard) = batch.hard_state {
             self.hard = hard;
         }

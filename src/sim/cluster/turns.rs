@@ -7,7 +7,7 @@ use crate::replica::core::Replica;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::Answer;
 use crate::sim::checks::oracle::check_sent_state_is_durable;
-use crate::sim::cluster::new_disks::check_stays_empty;
+use crate::sim::cluster::new_disks::check_new_disk_node_stays_empty;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::storage::{StartError, Store};
 use crate::sim::cluster::uplinks::Connection;
@@ -25,7 +25,7 @@ const SAMPLE_ONE_IN: u64 = 4096;
 const FULL_DISK_PAUSE_MS: u64 = 250;
 
 impl World {
-    pub(in crate::sim) fn tick(&mut self, id: NodeId, life: u64) -> Result<(), Violation> {
+    pub(in crate::sim) fn tick_node(&mut self, id: NodeId, life: u64) -> Result<(), Violation> {
         let now = self.now;
         let Some(node) = self.node_if_alive(id, life) else { return Ok(()) };
         let after = node.ms_until_next_tick(now);
@@ -33,16 +33,16 @@ impl World {
         let sealed = if sleeps {
             Ok(())
         } else {
-            node.store.as_mut().map_or(Ok(()), |store| store.seal(now))
+            node.store.as_mut().map_or(Ok(()), |store| store.seal_log_if_idle(now))
         };
         self.schedule_after(after, EventKind::Tick { node: id, life });
         if let Err(why) = sealed {
-            self.stop(id, &why);
+            self.stop_and_schedule_restart(id, &why);
             return Ok(());
         }
-        let is_idle = self.node(id).is_some_and(|node| {
-            let wake_at = node.replica.as_ref().map(Replica::wake_at);
-            node.waiting.is_empty() && wake_at.is_some_and(|at| node.ticks(now) < at)
+        let is_idle = self.node_mut(id).is_some_and(|node| {
+            let wake_at = node.replica.as_ref().map(Replica::next_wake_time);
+            node.waiting.is_empty() && wake_at.is_some_and(|at| node.uptime_ticks(now) < at)
         });
         if sleeps || is_idle {
             return Ok(());
@@ -51,7 +51,7 @@ impl World {
         let healing = self.replica(id).and_then(|replica| replica.raft().healing());
         if healing.is_some_and(|healing| healing.is_hopeless) {
             // A real node also stops here. Healing continues at the next start.
-            self.stop(id, "it cannot heal");
+            self.stop_and_schedule_restart(id, "it cannot heal");
         }
         Ok(())
     }
@@ -63,9 +63,11 @@ impl World {
         input: Input<Requester>,
     ) -> Result<(), Violation> {
         let now = self.now;
-        let Some(node) = self.node(id).filter(|node| node.replica.is_some()) else { return Ok(()) };
+        let Some(node) = self.node_mut(id).filter(|node| node.replica.is_some()) else {
+            return Ok(());
+        };
         // A paused node receives all queued inputs together when it wakes.
-        node.enqueue(input);
+        node.enqueue_input(input);
         if now < node.paused_until || node.should_defer_input(now) {
             return Ok(());
         }
@@ -74,17 +76,18 @@ impl World {
 
     /// Runs a turn with all queued inputs, and more turns while the replica has work.
     pub(super) fn run_turns(&mut self, id: NodeId) -> Result<(), Violation> {
-        self.notify_partial_messages(id);
+        self.notify_of_partly_received_messages(id);
         loop {
             let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
-            let turn = Turn { now: node.ticks(self.now), wall: node.wall(self.now) };
+            let turn = Turn { now: node.uptime_ticks(self.now), wall: node.wall_time(self.now) };
             let life = node.life;
             let Some(replica) = &mut node.replica else { return Ok(()) };
             let output = replica.turn(turn, node.waiting.drain(..));
             for (from, (dir, condition)) in std::mem::take(&mut node.conditions) {
-                replica.receive_condition(from, dir, condition);
+                replica.record_peer_condition(from, dir, condition);
             }
-            let (condition, cleanup) = (replica.take_condition_report(), replica.take_cleanup());
+            let (condition, cleanup) =
+                (replica.take_outgoing_health_report(), replica.take_cleanup_request());
             let raft = replica.raft();
             let state = [
                 id.0,
@@ -96,9 +99,9 @@ impl World {
             let digest = replica.machine().digest().0 % u128::from(u64::MAX);
             let has_old_disk = node.old_disk.is_none();
             if has_old_disk {
-                self.oracle.after_turn(id, replica, &self.durable)?;
+                self.oracle.check_after_turn(id, replica, &self.durable)?;
             } else {
-                check_stays_empty(id, replica.raft())?;
+                check_new_disk_node_stays_empty(id, replica.raft())?;
             }
             if let Some(why) = output.unknown {
                 return Err(format!(
@@ -109,7 +112,7 @@ impl World {
                 node.state = state;
                 if has_old_disk {
                     // A fault may have ended a worker since the workers' last step.
-                    self.actors.forward_observations(&mut self.checks)?;
+                    self.actors.run_checks_on_worker_events(&mut self.checks)?;
                     self.checks.after_turn(id, replica)?;
                     self.expiries.record_detachments(id, life, replica.machine(), self.now);
                 }
@@ -118,13 +121,13 @@ impl World {
                 }
             }
             if let Some(access) = &mut self.access {
-                access.after_turn(id, replica, output.persist.as_ref())?;
+                access.check_tokens_after_turn(id, replica, output.persist.as_ref())?;
             }
             let again = output.again;
-            self.check_level(id)?;
+            self.check_level_increase(id)?;
             self.execute_output(id, life, output)?;
             if let Some(condition) = condition {
-                self.report_condition(id, condition);
+                self.broadcast_health_report(id, condition);
             }
             if let Some(cleanup) = cleanup {
                 self.schedule_after(1, EventKind::Clean { node: id, life, cleanup });
@@ -147,14 +150,14 @@ impl World {
             self.schedule_actor_run();
         }
         if let Some(view) = output.view
-            && let Some(node) = self.node(id)
+            && let Some(node) = self.node_mut(id)
         {
             node.view = Some(view);
         }
         if let Some(batch) = output.persist {
-            self.oracle.check_written(id, &batch)?;
+            self.oracle.check_written_entries(id, &batch)?;
             let seq = batch.seq;
-            let Some(node) = self.node(id) else { return Ok(()) };
+            let Some(node) = self.node_mut(id) else { return Ok(()) };
             let after = node.random_sync_ms(now);
             if let Some(store) = &mut node.store {
                 if store.batch.is_some() {
@@ -168,7 +171,7 @@ impl World {
             self.schedule_after(after, EventKind::Synced { node: id, life, seq });
         }
         for (to, message) in output.send {
-            self.send(id, to, message)?;
+            self.check_and_send_message(id, to, message)?;
         }
         for read in output.read_log {
             let after = self.random_disk_latency_ms(id);
@@ -176,25 +179,25 @@ impl World {
         }
         if let Some(image) = output.write_snapshot {
             let after = self.random_disk_latency_ms(id) + self.rng.u64(1..60);
-            if let Some(store) = self.node(id).and_then(|node| node.store.as_mut()) {
+            if let Some(store) = self.node_mut(id).and_then(|node| node.store.as_mut()) {
                 store.image = Some(image);
             }
             self.schedule_after(after, EventKind::SnapshotWritten { node: id, life });
         }
-        if let Some(store) = self.node(id).and_then(|node| node.store.as_ref()) {
+        if let Some(store) = self.node_mut(id).and_then(|node| node.store.as_ref()) {
             store.store_payloads(&output.payloads);
         }
         if let Some(up_to) = output.release {
             self.schedule_after(1, EventKind::Release { node: id, life, up_to });
         }
         for to in output.abort_snapshots {
-            self.abort_transfer(id, to);
+            self.abort_snapshot_transfer(id, to);
         }
         for send in output.send_snapshot {
-            self.begin_transfer(id, send);
+            self.start_snapshot_transfer(id, send);
         }
         for (from, index, offer) in output.offers {
-            self.on_offer_verdict(from, id, index, offer);
+            self.on_offer_response(from, id, index, offer);
         }
         for (asker, answer) in output.answers {
             let reply = match answer {
@@ -215,13 +218,13 @@ impl World {
     }
 
     /// Sends a node's condition to the other nodes, if both ends have a control link.
-    fn report_condition(&mut self, from: NodeId, mut condition: Condition) {
+    fn broadcast_health_report(&mut self, from: NodeId, mut condition: Condition) {
         condition.links.iter_mut().for_each(|links| self.add_partial_bytes_to_report(from, links));
         let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
         let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
         let is_linked = |node: &&Node| {
-            self.route_to(from, node.name) == Some(node.id)
+            self.host_for_node_id(from, node.name) == Some(node.id)
                 && self.can_nodes_connect(from, node.id)
                 && self.network.can_reach(self.now, from, node.id)
         };
@@ -237,7 +240,7 @@ impl World {
     fn main_link_bytes(&self, from: NodeId, to: NodeId, message: &Message) -> Option<u64> {
         if self
             .replica(from)
-            .is_some_and(|it| it.raft().should_use_control_link(self.node_id_of(to), message))
+            .is_some_and(|it| it.raft().should_use_control_link(self.node_id_on_host(to), message))
         {
             return None;
         }
@@ -247,10 +250,10 @@ impl World {
 
     fn random_disk_latency_ms(&mut self, id: NodeId) -> u64 {
         let now = self.now;
-        self.node(id).map_or(1, |node| node.random_sync_ms(now))
+        self.node_mut(id).map_or(1, |node| node.random_sync_ms(now))
     }
 
-    fn send(
+    fn check_and_send_message(
         &mut self,
         from: NodeId,
         addressee: NodeId,
@@ -258,20 +261,20 @@ impl World {
     ) -> Result<(), Violation> {
         let now = self.now;
         let Some(disk) = self.durable.get(node_index(from)) else { return Ok(()) };
-        let name = self.node_id_of(from);
+        let name = self.node_id_on_host(from);
         check_sent_state_is_durable(name, addressee, &message.message, disk)?;
         let Some(node) = self.nodes.get(node_index(from)) else { return Ok(()) };
         let dir = node.dir;
         let Some(to) =
-            self.route_to(from, addressee).filter(|to| self.can_nodes_connect(from, *to))
+            self.host_for_node_id(from, addressee).filter(|to| self.can_nodes_connect(from, *to))
         else {
             return Ok(());
         };
         let to_dir = self.nodes.get(node_index(to)).map(|node| node.dir).unwrap_or_default();
         if node.old_disk.is_none() {
-            self.oracle.check_outgoing(from, name, addressee, &message.message)?;
+            self.oracle.check_one_vote_per_term(from, name, addressee, &message.message)?;
         }
-        self.healing_requests.check_outgoing(
+        self.healing_requests.check_outgoing_message(
             from,
             to,
             &message.message,
@@ -344,7 +347,7 @@ impl World {
         if store.batch.as_ref().is_none_or(|batch| batch.seq != seq) {
             return Ok(());
         }
-        let written = store.append(now);
+        let written = store.write_pending_batch(now);
         let wants_segment = store.needs_next_segment();
         match written {
             Ok(Some(batch)) => {
@@ -356,9 +359,9 @@ impl World {
                     }
                 }
                 if batch.healed
-                    && let Some(node) = self.node(id)
+                    && let Some(node) = self.node_mut(id)
                 {
-                    node.mark_healed();
+                    node.mark_healed_and_maybe_delete_set_aside();
                 }
                 if wants_segment {
                     self.queue.schedule(prepares, EventKind::Prepare { node: id, life });
@@ -370,33 +373,33 @@ impl World {
                 Ok(())
             }
             Err(why) => {
-                self.stop(id, &why);
+                self.stop_and_schedule_restart(id, &why);
                 Ok(())
             }
         }
     }
 
     /// Completes a read of old entries.
-    pub(in crate::sim) fn complete_read(
+    pub(in crate::sim) fn complete_log_read(
         &mut self,
         id: NodeId,
         life: u64,
         read: &ReadLog,
     ) -> Result<(), Violation> {
-        let Some(store) = self.store(id, life) else { return Ok(()) };
-        match store.read(read) {
+        let Some(store) = self.store_if_alive(id, life) else { return Ok(()) };
+        match store.read_log(read) {
             Ok(result) => self.deliver_input(id, Input::LogRead { token: read.token, result }),
             Err(why) => Err(format!("node {id}: {why}")),
         }
     }
 
     /// Completes a snapshot write.
-    pub(in crate::sim) fn complete_snapshot(
+    pub(in crate::sim) fn complete_snapshot_write(
         &mut self,
         id: NodeId,
         life: u64,
     ) -> Result<(), Violation> {
-        let Some(store) = self.store(id, life).filter(|it| it.image.is_some()) else {
+        let Some(store) = self.store_if_alive(id, life).filter(|it| it.image.is_some()) else {
             return Ok(());
         };
         match store.write_snapshot() {
@@ -404,12 +407,12 @@ impl World {
                 self.deliver_input(id, Input::SnapshotWritten { meta, bytes })
             }
             Ok(None) => {
-                let replica = self.node(id).and_then(|node| node.replica.as_mut());
+                let replica = self.node_mut(id).and_then(|node| node.replica.as_mut());
                 replica.into_iter().for_each(Replica::on_snapshot_no_space);
                 Ok(())
             }
             Err(why) => {
-                self.stop(id, &why);
+                self.stop_and_schedule_restart(id, &why);
                 Ok(())
             }
         }
@@ -422,11 +425,11 @@ impl World {
         life: u64,
         cleanup: Cleanup,
     ) -> Result<(), Violation> {
-        let Some(store) = self.store(id, life) else { return Ok(()) };
-        match store.clean(cleanup) {
+        let Some(store) = self.store_if_alive(id, life) else { return Ok(()) };
+        match store.delete_old_segments_and_snapshots(cleanup) {
             Ok(first_index) => self.deliver_input(id, Input::Released { first_index }),
             Err(why) => {
-                self.stop(id, &why);
+                self.stop_and_schedule_restart(id, &why);
                 Ok(())
             }
         }
@@ -439,15 +442,15 @@ impl World {
         life: u64,
         up_to: Index,
     ) -> Result<(), Violation> {
-        let Some(store) = self.store(id, life) else { return Ok(()) };
-        match store.release(up_to) {
+        let Some(store) = self.store_if_alive(id, life) else { return Ok(()) };
+        match store.release_oldest_segment(up_to) {
             Ok(None) => {
                 self.schedule_after(1, EventKind::Release { node: id, life, up_to });
                 Ok(())
             }
             Ok(Some(first_index)) => self.deliver_input(id, Input::Released { first_index }),
             Err(why) => {
-                self.stop(id, &why);
+                self.stop_and_schedule_restart(id, &why);
                 Ok(())
             }
         }

@@ -18,19 +18,19 @@ impl World {
     pub(in crate::sim) fn start_on_old_version(&mut self) {
         let changes = |what: &FaultAction| matches!(what, FaultAction::Program { .. });
         if self.faults.iter().any(|fault| changes(&fault.what)) {
-            self.limit_level(Level::FIRST);
+            self.set_level_max(Level::FIRST);
         }
     }
 
     /// Gives all nodes the version with this level. Call this method before they start.
-    pub(in crate::sim) fn limit_level(&mut self, level: Level) {
+    pub(in crate::sim) fn set_level_max(&mut self, level: Level) {
         self.nodes.iter_mut().for_each(|node| node.level_max = level);
     }
 
     /// Restarts a node with another version.
-    pub(in crate::sim) fn change_version(&mut self, id: NodeId, is_older: bool) {
-        self.stop(id, "its version is being changed");
-        if let Some(node) = self.node(id) {
+    pub(in crate::sim) fn restart_with_version(&mut self, id: NodeId, is_older: bool) {
+        self.stop_and_schedule_restart(id, "its version is being changed");
+        if let Some(node) = self.node_mut(id) {
             node.level_max = if is_older { Level::FIRST } else { Level::NEWEST };
         }
     }
@@ -38,7 +38,7 @@ impl World {
     /// Upgrades a starting node whose version is too old for the cluster's level.
     pub(super) fn upgrade_if_needed(&mut self, id: NodeId) {
         let level = self.level;
-        if let Some(node) = self.node(id)
+        if let Some(node) = self.node_mut(id)
             && node.level_max < level
         {
             node.level_max = Level::NEWEST;
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// When the cluster's level rises, checks the nodes that do not support the new level.
-    pub(super) fn check_level(&mut self, id: NodeId) -> Result<(), Violation> {
+    pub(super) fn check_level_increase(&mut self, id: NodeId) -> Result<(), Violation> {
         let level = self.replica(id).map_or(Level::FIRST, |it| it.raft().configuration().level);
         if level <= self.level {
             return Ok(());
@@ -65,7 +65,7 @@ impl World {
             }
             // The node was downgraded while the level was being raised. The other nodes reject it,
             // so it is upgraded again.
-            self.change_version(behind, false);
+            self.restart_with_version(behind, false);
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ struct Queue {
 
 impl Uplinks {
     /// Returns how many bytes a connection could send in one step, if the uplink were unlimited.
-    fn demand(&self, link: Connection, queue: &Queue) -> u64 {
+    fn sendable_bytes(&self, link: Connection, queue: &Queue) -> u64 {
         let stalls = self.stalling.contains(&(link.from, link.to));
         let mut bytes = 0;
         for (size, _) in &queue.messages {
@@ -66,9 +66,12 @@ impl Uplinks {
     }
 
     /// Divides each node's `step_bytes` among its connections. What one leaves, the others get.
-    fn shares(&self, step_bytes: u64) -> Vec<(Connection, u64)> {
-        let mut shares: Vec<_> =
-            self.queues.iter().map(|(link, queue)| (*link, self.demand(*link, queue))).collect();
+    fn divide_bandwidth(&self, step_bytes: u64) -> Vec<(Connection, u64)> {
+        let mut shares: Vec<_> = self
+            .queues
+            .iter()
+            .map(|(link, queue)| (*link, self.sendable_bytes(*link, queue)))
+            .collect();
         for of_node in shares.chunk_by_mut(|one, other| one.0.from == other.0.from) {
             let (mut left, mut count) = (step_bytes, of_node.len() as u64);
             of_node.sort_unstable_by_key(|(link, demand)| (*demand, *link));
@@ -110,10 +113,10 @@ impl World {
     }
 
     /// Moves the waiting data by one step.
-    pub(in crate::sim) fn step_uplinks(&mut self) {
+    pub(in crate::sim) fn transmit_queued_data(&mut self) {
         let bandwidth = self.network.bandwidth.value_at(self.now);
         let step_bytes = bandwidth.map_or(u64::MAX, |rate| rate * STEP_MS / 1000);
-        for (link, bytes) in self.uplinks.shares(step_bytes) {
+        for (link, bytes) in self.uplinks.divide_bandwidth(step_bytes) {
             let Some(mut queue) = self.uplinks.queues.remove(&link) else { continue };
             // The connection of a stopped node uses no more bandwidth.
             let is_closed = self.replica(link.from).is_none() || self.replica(link.to).is_none();
@@ -129,7 +132,7 @@ impl World {
             if self.uplinks.do_stalls_break && !link.is_bulk && queue.stalled_ms >= UNACKED_MS_MAX {
                 self.schedule_after(
                     1,
-                    EventKind::PeerLost { node: link.from, lost: self.node_id_of(link.to) },
+                    EventKind::PeerLost { node: link.from, lost: self.node_id_on_host(link.to) },
                 );
             } else if !queue.messages.is_empty() {
                 self.uplinks.queues.insert(link, queue);
@@ -142,19 +145,22 @@ impl World {
     }
 
     /// Tells a node about the incomplete messages that have just advanced.
-    pub(super) fn notify_partial_messages(&mut self, id: NodeId) {
+    pub(super) fn notify_of_partly_received_messages(&mut self, id: NodeId) {
         let is_incomplete = |(link, queue): &(&Connection, &Queue)| {
             link.to == id && !link.is_bulk && queue.sent_bytes > 0
         };
         let queues = self.uplinks.queues.iter().filter(is_incomplete);
         let ages: Vec<_> =
-            queues.map(|(link, it)| (self.node_id_of(link.from), it.stalled_ms)).collect();
+            queues.map(|(link, it)| (self.node_id_on_host(link.from), it.stalled_ms)).collect();
         let now = self.now;
-        let Some(node) = self.node(id) else { return };
-        let ticks = node.ticks(now);
+        let Some(node) = self.node_mut(id) else { return };
+        let ticks = node.uptime_ticks(now);
         let Some(replica) = &mut node.replica else { return };
         for (from, age_ms) in ages {
-            replica.record_partial_arrival(from, Ticks(ticks.0.saturating_sub(age_ms / TICK_MS)));
+            replica.count_partial_message_as_contact(
+                from,
+                Ticks(ticks.0.saturating_sub(age_ms / TICK_MS)),
+            );
         }
     }
 
@@ -163,7 +169,9 @@ impl World {
         for (link, queue) in self.uplinks.queues.iter().filter(|(link, _)| link.to == id) {
             match link.is_bulk {
                 true => links.snapshot_bytes = Some(queue.offset + queue.sent_bytes),
-                false => links.partial_bytes.push((self.node_id_of(link.from), queue.sent_bytes)),
+                false => {
+                    links.partial_bytes.push((self.node_id_on_host(link.from), queue.sent_bytes))
+                }
             }
         }
     }

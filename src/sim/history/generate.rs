@@ -66,13 +66,13 @@ pub fn history(shape: Shape) -> Vec<Record> {
         records: Vec::new(),
         known: BTreeMap::new(),
     };
-    world.command(Command::SetLimits(Limits {
+    world.apply_command(Command::SetLimits(Limits {
         finished_age_ms_max: u64::MAX / 4,
         ..Limits::default()
     }));
-    world.register();
+    world.register_worker();
     while world.records.len() < shape.operations {
-        world.step();
+        world.apply_random_operation();
     }
     world.records
 }
@@ -86,39 +86,39 @@ struct World {
     known: BTreeMap<JobId, Vec<(u32, Fence)>>,
 }
 
-fn worker() -> WorkerId {
+fn worker_id() -> WorkerId {
     WorkerId::built_in(crate::types::NodeId(1))
 }
 
 impl World {
-    fn command(&mut self, command: Command) -> Outcome {
+    fn apply_command(&mut self, command: Command) -> Outcome {
         let index = self.machine.applied_index().next();
         self.machine.apply(index, &Stamped { now: Millis(index.0), command }).outcome
     }
 
-    fn register(&mut self) {
-        let former = self.incarnation();
+    fn register_worker(&mut self) {
+        let former = self.worker_incarnation();
         let registration = Registration {
-            worker: worker(),
+            worker: worker_id(),
             incarnation: former.next(None, self.rng.u64(..)),
             slots: 4096,
             serves: Serves::Commands,
             tags: Tags::default(),
             gave_up: self.rng.bool().then_some(former),
         };
-        self.command(Command::RegisterWorker(registration));
+        self.apply_command(Command::RegisterWorker(registration));
     }
 
-    fn incarnation(&self) -> Incarnation {
-        self.machine.worker(&worker()).map_or(Incarnation(0), |worker| worker.incarnation)
+    fn worker_incarnation(&self) -> Incarnation {
+        self.machine.worker(&worker_id()).map_or(Incarnation(0), |worker| worker.incarnation)
     }
 
-    fn random_job(&mut self) -> JobId {
+    fn random_job_id(&mut self) -> JobId {
         JobId::new(Millis(1), self.rng.u128(0..self.shape.jobs.max(1) as u128))
     }
 
     /// Records an operation that has just been applied.
-    fn record(&mut self, job: JobId, op: Op, may_be_unknown: bool) {
+    fn record_operation(&mut self, job: JobId, op: Op, may_be_unknown: bool) {
         let now = 1_000_000 + self.machine.applied_index().0 * STEP_US;
         // Widen the time range so that on average `clients` operations overlap.
         let wide = STEP_US * self.shape.clients;
@@ -130,26 +130,26 @@ impl World {
         self.records.push(Record { client, job, invoked_us, returned_us, op });
     }
 
-    fn step(&mut self) {
-        let job = self.random_job();
+    fn apply_random_operation(&mut self) {
+        let job = self.random_job_id();
         match self.rng.u32(0..100) {
-            0..25 => self.submit(job),
-            25..55 => self.read(job),
-            55..60 => self.cancel(job),
-            60..78 => self.assign(job),
-            78..94 => self.report(job),
-            94..97 => self.release(job),
-            97 => self.register(),
+            0..25 => self.submit_job(job),
+            25..55 => self.read_job(job),
+            55..60 => self.cancel_job(job),
+            60..78 => self.assign_job(job),
+            78..94 => self.report_random_attempt(job),
+            94..97 => self.release_job(job),
+            97 => self.register_worker(),
             _ => self.record_unapplied_write(job),
         }
     }
 
-    fn submit(&mut self, id: JobId) {
+    fn submit_job(&mut self, id: JobId) {
         // Occasionally reuse the id for a different job.
         let content = u64::from(self.rng.u32(0..12) == 0);
         let body = Body::Command(vec!["true".into(), content.to_string()]);
         let new = NewJob::plain(id, QueueName::default(), body);
-        let Outcome::Submitted(results) = self.command(Command::SubmitJob(vec![new])) else {
+        let Outcome::Submitted(results) = self.apply_command(Command::SubmitJob(vec![new])) else {
             return;
         };
         let outcome = match results.first() {
@@ -165,18 +165,22 @@ impl World {
             )
             | None => return,
         };
-        self.record(id, Op::Submit { content, repeated: false, outcome: Some(outcome) }, true);
+        self.record_operation(
+            id,
+            Op::Submit { content, repeated: false, outcome: Some(outcome) },
+            true,
+        );
     }
 
-    fn read(&mut self, id: JobId) {
+    fn read_job(&mut self, id: JobId) {
         let index = self.machine.applied_index().next();
         self.machine.apply_noop(index);
         let seen = self.machine.view(id).map(|view| seen(&view));
-        self.record(id, Op::Look { seen }, false);
+        self.record_operation(id, Op::Look { seen }, false);
     }
 
-    fn cancel(&mut self, id: JobId) {
-        let Outcome::Cancelled(results) = self.command(Command::CancelJob(vec![id])) else {
+    fn cancel_job(&mut self, id: JobId) {
+        let Outcome::Cancelled(results) = self.apply_command(Command::CancelJob(vec![id])) else {
             return;
         };
         let outcome = match results.first() {
@@ -187,12 +191,12 @@ impl World {
             Some(CancelOutcome::NotFound) => Cancelled::NotFound,
             None => return,
         };
-        self.record(id, Op::Cancel { repeated: false, outcome: Some(outcome) }, true);
+        self.record_operation(id, Op::Cancel { repeated: false, outcome: Some(outcome) }, true);
     }
 
-    fn assign(&mut self, job: JobId) {
-        let pair = Pair { job, worker: worker(), incarnation: self.incarnation() };
-        self.command(Command::AssignJob(vec![pair]));
+    fn assign_job(&mut self, job: JobId) {
+        let pair = Pair { job, worker: worker_id(), incarnation: self.worker_incarnation() };
+        self.apply_command(Command::AssignJob(vec![pair]));
         let Some(view) = self.machine.view(job).filter(|view| view.status == Status::Running)
         else {
             return;
@@ -203,13 +207,17 @@ impl World {
             known.push((view.attempt, fence));
             // Not every assignment is observed.
             if self.rng.u32(0..3) > 0 {
-                self.record(job, Op::Assigned { attempt: view.attempt, fence: fence.0 }, false);
+                self.record_operation(
+                    job,
+                    Op::Assigned { attempt: view.attempt, fence: fence.0 },
+                    false,
+                );
             }
         }
     }
 
     /// Reports the newest attempt, or an older one.
-    fn report(&mut self, job: JobId) {
+    fn report_random_attempt(&mut self, job: JobId) {
         let fences = self.known.get(&job).map(Vec::as_slice).unwrap_or_default();
         let newest = self.rng.u32(0..4) > 0;
         let chosen = if newest { fences.last().copied() } else { self.rng.choice(fences).copied() };
@@ -224,7 +232,7 @@ impl World {
         };
         let (completed, result) = (verdict.completed, result_of(Some(0), &verdict.output));
         let update = StatusUpdate { job, fence, verdict };
-        let Outcome::Updated(results) = self.command(Command::UpdateJobStatus(update)) else {
+        let Outcome::Updated(results) = self.apply_command(Command::UpdateJobStatus(update)) else {
             return;
         };
         let outcome = match results.first() {
@@ -234,18 +242,18 @@ impl World {
             None => return,
         };
         let op = Op::Report { fence: fence.0, completed, result, outcome: Some(outcome) };
-        self.record(job, op, true);
+        self.record_operation(job, op, true);
     }
 
-    fn release(&mut self, job: JobId) {
+    fn release_job(&mut self, job: JobId) {
         let Some(fence) = self.machine.job(job).and_then(|job| job.fence()) else { return };
         let release = Release {
-            worker: worker(),
-            incarnation: self.incarnation(),
+            worker: worker_id(),
+            incarnation: self.worker_incarnation(),
             jobs: vec![(job, fence)],
             leaving: false,
         };
-        self.command(Command::ReleaseJob(release));
+        self.apply_command(Command::ReleaseJob(release));
     }
 
     /// Records a write that was requested but never applied.

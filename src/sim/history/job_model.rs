@@ -154,12 +154,12 @@ impl JobModel {
     }
 
     /// Returns the last attempt of a job that failed when the cluster withdrew it from its worker.
-    fn withdrawn_attempt(&self, at: Live) -> Last {
+    fn last_attempt_if_withdrawn(&self, at: Live) -> Last {
         if self.asked.is_limited { Last::RanFrom(at) } else { Last::LostFrom(at) }
     }
 
     /// Returns whether the job may fail before it starts.
-    fn may_expire(&self, at: Live) -> bool {
+    fn may_expire_before_start(&self, at: Live) -> bool {
         self.asked.expires && !at.runs && at.fence == 0
     }
 }
@@ -250,7 +250,7 @@ impl Ending {
 
 impl Live {
     /// Returns whether the queue's internal transitions can take a job from this state to `to`.
-    fn can_reach(self, to: Self, attempts_max: u32) -> bool {
+    fn can_transition_to(self, to: Self, attempts_max: u32) -> bool {
         if to == self {
             return true;
         }
@@ -269,7 +269,7 @@ impl Last {
     fn allows_attempt(self, attempt: u32, fence: u64, model: &JobModel) -> bool {
         let attempts_max = model.attempts_max();
         let reaches =
-            |from: Live, runs| from.can_reach(Live { attempt, fence, runs }, attempts_max);
+            |from: Live, runs| from.can_transition_to(Live { attempt, fence, runs }, attempts_max);
         match self {
             Self::Exactly { attempt: a, fence: f } => (a, f) == (attempt, fence),
             Self::Under { fence: f, attempt_min } => {
@@ -308,19 +308,19 @@ impl Model for JobModel {
     fn step(&self, state: &State, op: &Op, next: &mut Vec<State>) {
         match op {
             Op::Submit { content, repeated, outcome } => {
-                next.extend(submit(*state, *content, *repeated, *outcome));
+                next.extend(apply_submit(*state, *content, *repeated, *outcome));
             }
             Op::Look { seen: Some(seen) } => self.apply_read(*state, *seen, next),
             Op::Look { seen: None } => next.extend(self.apply_not_found(*state)),
-            Op::Cancel { outcome, .. } => self.cancel(*state, *outcome, next),
+            Op::Cancel { outcome, .. } => self.apply_cancel(*state, *outcome, next),
             Op::Report { fence, completed, result, outcome } => {
                 let status = if *completed { Status::Completed } else { Status::Failed };
-                self.report(*state, *fence, (status, *result), *outcome, next);
+                self.apply_report(*state, *fence, (status, *result), *outcome, next);
             }
             Op::Assigned { attempt, fence } => {
                 let to = Live { attempt: *attempt, fence: *fence, runs: true };
                 if let State::Live { content, at } = *state
-                    && at.can_reach(to, self.attempts_max())
+                    && at.can_transition_to(to, self.attempts_max())
                 {
                     next.push(State::Live { content, at: to });
                 }
@@ -329,7 +329,12 @@ impl Model for JobModel {
     }
 }
 
-fn submit(state: State, content: u64, repeated: bool, outcome: Option<Submitted>) -> Option<State> {
+fn apply_submit(
+    state: State,
+    content: u64,
+    repeated: bool,
+    outcome: Option<Submitted>,
+) -> Option<State> {
     let fresh = State::Live { content, at: Live { attempt: 1, fence: 0, runs: false } };
     let known = match state {
         State::Absent => {
@@ -368,9 +373,10 @@ impl JobModel {
                         let ends =
                             |reported| Ending { status, result: Some(result), reported, last };
                         let fits = |from: Last| from.allows_attempt(attempt, fence, self);
-                        let expired = self.may_expire(at) && (attempt, fence) == (1, 0);
+                        let expired =
+                            self.may_expire_before_start(at) && (attempt, fence) == (1, 0);
                         if status == Status::Failed
-                            && (expired && result == 0 || fits(self.withdrawn_attempt(at)))
+                            && (expired && result == 0 || fits(self.last_attempt_if_withdrawn(at)))
                         {
                             next.push(State::Ended { content, ending: ends(false) });
                         }
@@ -381,7 +387,7 @@ impl JobModel {
                     }
                 };
                 let to = Live { attempt, fence, runs };
-                if result == 0 && at.can_reach(to, self.attempts_max()) {
+                if result == 0 && at.can_transition_to(to, self.attempts_max()) {
                     next.push(State::Live { content, at: to });
                 }
             }
@@ -411,7 +417,7 @@ impl JobModel {
         }
     }
 
-    fn cancel(&self, state: State, outcome: Option<Cancelled>, next: &mut Vec<State>) {
+    fn apply_cancel(&self, state: State, outcome: Option<Cancelled>, next: &mut Vec<State>) {
         match (state, outcome) {
             (State::Live { content, at }, None | Some(Cancelled::Cancelled)) => {
                 let ending = Ending::without_report(Status::Cancelled, Last::From(at));
@@ -422,8 +428,8 @@ impl JobModel {
                 let mut push = |ending| next.push(State::Ended { content, ending });
                 if is_consistent(Status::Failed) {
                     let failed = |last| Ending::without_report(Status::Failed, last);
-                    push(failed(self.withdrawn_attempt(at)));
-                    if self.may_expire(at) {
+                    push(failed(self.last_attempt_if_withdrawn(at)));
+                    if self.may_expire_before_start(at) {
                         push(failed(Last::Exactly { attempt: 1, fence: 0 }));
                     }
                 }
@@ -448,7 +454,7 @@ impl JobModel {
         }
     }
 
-    fn report(
+    fn apply_report(
         &self,
         state: State,
         fence: u64,

@@ -61,7 +61,7 @@ impl Record {
     }
 
     /// Converts the record to the checker's operations.
-    fn operations(&self) -> impl Iterator<Item = Operation<Op>> {
+    fn to_operations(&self) -> impl Iterator<Item = Operation<Op>> {
         let (invoked, returned) = match self.op {
             // The notification may be late, so the assignment may have happened at any earlier
             // time.
@@ -123,11 +123,11 @@ impl Checked {
 /// history (Herlihy and Wing 1990, "locality").
 #[must_use]
 pub fn check_jobs(model: &JobModel, records: &[Record], steps_max: u64) -> Checked {
-    check_with_releases(model, records, &[], steps_max)
+    check_linearizability_with_job_releases(model, records, &[], steps_max)
 }
 
 /// Like [`check_jobs`], for a history in which some reports are releases.
-pub(super) fn check_with_releases(
+pub(super) fn check_linearizability_with_job_releases(
     model: &JobModel,
     records: &[Record],
     releases: &[Release],
@@ -139,7 +139,7 @@ pub(super) fn check_with_releases(
     }
     let mut checked = Checked::default();
     for (job, records) in by_job {
-        let history = operations(&records);
+        let history = deduplicated_operations(&records);
         checked.jobs += 1;
         checked.operations += history.len() as u64;
         let releases = releases.iter().copied().filter(|it| it.job == job).collect();
@@ -161,10 +161,10 @@ pub(super) fn check_with_releases(
 }
 
 /// Collects one job's operations, keeping the first notification of each assignment.
-fn operations(records: &[&Record]) -> Vec<Operation<Op>> {
+fn deduplicated_operations(records: &[&Record]) -> Vec<Operation<Op>> {
     let mut assigned: BTreeMap<(u64, u32), Operation<Op>> = BTreeMap::new();
     let mut history = Vec::with_capacity(records.len());
-    for operation in records.iter().flat_map(|record| record.operations()) {
+    for operation in records.iter().flat_map(|record| record.to_operations()) {
         let Op::Assigned { attempt, fence } = operation.op else {
             history.push(operation);
             continue;

@@ -33,7 +33,13 @@ impl ReleaseAwareModel {
 
     /// Requeues the running attempt without using it up. A job that limits its interruptions may
     /// fail instead, but only if the attempt has started.
-    fn release(&self, content: u64, at: Live, release: Release, next: &mut Vec<State>) {
+    fn push_states_after_release(
+        &self,
+        content: u64,
+        at: Live,
+        release: Release,
+        next: &mut Vec<State>,
+    ) {
         let Release { fence, has_started, .. } = release;
         let most = if at.fence == fence { at.attempt } else { self.model.attempts_max() };
         for attempt in at.attempt..=most {
@@ -73,7 +79,7 @@ impl Model for ReleaseAwareModel {
             (State::Live { content, at }, Some(Reported::Applied))
                 if at.fence < *fence || at.fence == *fence && at.runs =>
             {
-                self.release(content, at, release, next);
+                self.push_states_after_release(content, at, release, next);
             }
             // The attempt is over. Like a repeated failure, the release then succeeds only if a
             // report has ended the attempt.
@@ -87,7 +93,7 @@ mod tests {
     use super::*;
     use crate::sim::history::job_model::{Asks, Seen, Submitted};
     use crate::sim::history::linearizability::STEPS_MAX;
-    use crate::sim::history::{Record, check_with_releases};
+    use crate::sim::history::{Record, check_linearizability_with_job_releases};
 
     const JOB: JobId = JobId([1; 16]);
     const FENCE: u64 = 4096;
@@ -113,7 +119,9 @@ mod tests {
         let records: Vec<_> = all.into_iter().zip(1..).map(record).collect();
         let releases = [Release { job: JOB, fence: FENCE, result: RELEASED, has_started }];
         let model = JobModel { asks, ..JobModel::default() };
-        check_with_releases(&model, &records, &releases, STEPS_MAX).fault().is_none()
+        check_linearizability_with_job_releases(&model, &records, &releases, STEPS_MAX)
+            .fault()
+            .is_none()
     }
 
     #[test]
@@ -130,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn release_of_an_ended_attempt_succeeds_only_after_a_report() {
+    fn late_release_is_legal_only_if_the_attempt_ended_with_a_report() {
         let after = |op| {
             is_legal(|_| Asks::default(), true, &[op, report(RELEASED, Some(Reported::Applied))])
         };

@@ -56,7 +56,7 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
         }
     }
     for (job, fences) in &by_job {
-        check_attempts_increase(*job, fences, end)?;
+        check_attempt_and_fence_order(*job, fences, end)?;
     }
     for (job, is_acknowledged) in &submitted {
         if *is_acknowledged && !end.may_forget && !end.jobs.contains_key(job) {
@@ -78,15 +78,15 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
         }
     }
     if end.tells_assignments {
-        check_results_reported(records, end)?;
-        return check_accepted_reports(records, &by_job);
+        check_results_were_reported(records, end)?;
+        return check_accepted_fences_were_assigned(records, &by_job);
     }
     Ok(())
 }
 
 /// Checks that a job's attempt numbers increase with its fences, and that the job ended under its
 /// newest fence.
-fn check_attempts_increase(
+fn check_attempt_and_fence_order(
     job: JobId,
     fences: &BTreeMap<u64, u32>,
     end: End<'_>,
@@ -110,7 +110,7 @@ fn check_attempts_increase(
 }
 
 /// A stale report may add its result to a job, so the job model accepts any result there.
-fn check_results_reported(records: &[Record], end: End<'_>) -> Result<(), String> {
+fn check_results_were_reported(records: &[Record], end: End<'_>) -> Result<(), String> {
     let mut unexplained = end.jobs.clone();
     unexplained.retain(|_, seen| seen.status != Status::Completed && seen.result != 0);
     for Record { job, op, .. } in records {
@@ -128,7 +128,7 @@ fn check_results_reported(records: &[Record], end: End<'_>) -> Result<(), String
 }
 
 /// Checks that reports were accepted only under assigned fences.
-fn check_accepted_reports(
+fn check_accepted_fences_were_assigned(
     records: &[Record],
     by_job: &BTreeMap<JobId, BTreeMap<u64, u32>>,
 ) -> Result<(), String> {

@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
-use crate::sim::actors::resources::with_largest_size;
+use crate::sim::actors::resources::with_largest_resource_request;
 use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::violation::Violation;
 use crate::sim::world::World;
@@ -25,7 +25,7 @@ const LARGE_ONE_IN: u32 = 15;
 /// On one in this many steps, the last large job is cancelled.
 const CANCEL_ONE_IN: u32 = 20;
 
-pub(super) fn run(world: &mut World, rng: &mut Rng) -> Result<(), Violation> {
+pub(super) fn run_backlog_workload(world: &mut World, rng: &mut Rng) -> Result<(), Violation> {
     let (gap_ms, shares_queue, mut last_large) = (rng.u64(GAP_MS), rng.bool(), None);
     for corr in 0..DURATION_MS / gap_ms {
         let id = JobId::new(Millis(world.now), rng.u128(..));
@@ -33,10 +33,10 @@ pub(super) fn run(world: &mut World, rng: &mut Rng) -> Result<(), Violation> {
             Some(large) => Request::CancelJobs { ids: vec![large] },
             None if rng.u32(0..LARGE_ONE_IN) == 0 => {
                 last_large = Some(id);
-                submit(id, "large", with_largest_size(Options::default()))
+                submit_request(id, "large", with_largest_resource_request(Options::default()))
             }
-            None if shares_queue && rng.bool() => submit(id, "large", Options::default()),
-            None => submit(id, "small", Options::default()),
+            None if shares_queue && rng.bool() => submit_request(id, "large", Options::default()),
+            None => submit_request(id, "small", Options::default()),
         };
         if let Some(to) = world.leader() {
             let asker = Requester { caller: Caller::Submitter, corr };
@@ -51,7 +51,7 @@ pub(super) fn run(world: &mut World, rng: &mut Rng) -> Result<(), Violation> {
     Ok(())
 }
 
-fn submit(id: JobId, queue: &str, options: Options) -> Request {
+fn submit_request(id: JobId, queue: &str, options: Options) -> Request {
     let queue = QueueName::new(queue).expect("the name is valid");
     let (body, options) = (Body::Command(vec!["true".into()]), Options::shared(options));
     Request::SubmitJob(NewJob { id, queue, body, options })

@@ -74,7 +74,7 @@ impl HostFault {
         rng.choice(allowed).map(|(_, condition)| condition)
     }
 
-    pub(super) fn begin(self, world: &mut World) {
+    pub(super) fn inject(self, world: &mut World) {
         // The condition still holds at the last check.
         let until = world.now + CONDITION_MS + 1;
         if let Self::SlowLinks { bytes_per_s } = self {
@@ -102,7 +102,7 @@ impl HostFault {
     }
 
     /// Injects what happens `since_ms` after the beginning.
-    pub(super) fn advance(self, world: &mut World, since_ms: u64) {
+    pub(super) fn inject_timed_events(self, world: &mut World, since_ms: u64) {
         // During a handover, there is no leader to kill.
         let is_due = since_ms == KILL_MS && world.leader().is_some();
         if matches!(self, Self::SlowSyncs { .. }) && is_due {
@@ -123,7 +123,7 @@ impl HostFault {
     }
 
     /// Ends whatever does not end by itself.
-    pub(super) fn end(world: &mut World) {
+    pub(super) fn grant_ample_disk_capacity(world: &mut World) {
         world.nodes.iter().for_each(|node| node.disk.set_capacity(AMPLE_BYTES));
     }
 
@@ -166,12 +166,12 @@ impl HostFault {
     }
 
     /// Returns whether the finding is required even while jobs are accepted.
-    pub(super) fn always_requires_finding(self) -> bool {
+    pub(super) fn always_requires_health_finding(self) -> bool {
         matches!(self, Self::HungDisks { .. } | Self::FullDisks { .. })
     }
 
     /// Returns whether the condition is no reason for an election.
-    pub(super) fn keeps_leader(self) -> bool {
+    pub(super) fn expects_no_election(self) -> bool {
         matches!(self, Self::SlowLinks { .. } | Self::ClockJump { .. })
     }
 }

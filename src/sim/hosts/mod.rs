@@ -55,8 +55,11 @@ impl HostFaultTrial {
     /// Returns `None` if the plan allows no condition.
     pub(super) fn new(plan: &Plan) -> Option<Self> {
         let mut rng = Rng::with_seed(mix(0x68_6f73_7473, plan.seed));
-        let world =
-            World::quiescent(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
+        let world = World::without_workload(Plan {
+            seed: rng.u64(..),
+            groups: Groups::NONE,
+            ..plan.clone()
+        });
         let condition = HostFault::random(plan.groups, world.plan.nodes, &mut rng)?;
         Some(Self { world, condition, submitter: Submitter::default(), rng })
     }
@@ -64,31 +67,35 @@ impl HostFaultTrial {
     pub(super) fn run(&mut self) -> Result<(), Violation> {
         self.run_phases().map_err(|why| {
             let at_s = (self.world.now - BEGIN_MS).saturating_sub(START_MS) / 1000;
-            format!("{why} ({at_s} s into this condition: {})\n{}", self.condition, self.describe())
+            format!(
+                "{why} ({at_s} s into this condition: {})\n{}",
+                self.condition,
+                self.describe_cluster()
+            )
         })
     }
 
     fn run_phases(&mut self) -> Result<(), Violation> {
         self.run_for(START_MS, 0, |_, _| Ok(()))?;
-        self.condition.begin(&mut self.world);
+        self.condition.inject(&mut self.world);
         self.world.report.faults += 1;
-        let (term, starts) = (self.term(), self.start_count());
+        let (term, starts) = (self.leader_term(), self.node_start_count());
         self.run_for(CONDITION_MS, self.condition.job_bytes(), |hosts, since_ms| {
-            hosts.condition.advance(&mut hosts.world, since_ms);
-            hosts.check_progress(since_ms)?;
+            hosts.condition.inject_timed_events(&mut hosts.world, since_ms);
+            hosts.check_progress_and_findings(since_ms)?;
             hosts.check_log_time_not_ahead()?;
-            if hosts.start_count() != starts {
+            if hosts.node_start_count() != starts {
                 return Err("a node exited; expected every node to keep running".into());
             }
-            if hosts.condition.keeps_leader() && hosts.term() != term {
+            if hosts.condition.expects_no_election() && hosts.leader_term() != term {
                 return Err("the leader was deposed; expected it to keep its term".into());
             }
             Ok(())
         })?;
-        HostFault::end(&mut self.world);
+        HostFault::grant_ample_disk_capacity(&mut self.world);
         self.run_for(RECOVERY_MS, 0, |hosts, _| hosts.check_log_time_not_ahead())?;
         self.check_recovery()?;
-        backlog::run(&mut self.world, &mut self.rng)
+        backlog::run_backlog_workload(&mut self.world, &mut self.rng)
     }
 
     /// Lets time pass. `check` gets the time since the start of this call.
@@ -99,17 +106,17 @@ impl HostFaultTrial {
         check: impl Fn(&mut Self, u64) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         for since_ms in (1..=duration_ms / STEP_MS).map(|step| step * STEP_MS) {
-            self.submitter.step(&mut self.world, job_bytes, &mut self.rng);
-            self.sample_disks()?;
+            self.submitter.poll_and_submit(&mut self.world, job_bytes, &mut self.rng);
+            self.deliver_disk_space_samples()?;
             self.world.run_for(STEP_MS)?;
             check(self, since_ms)?;
         }
         Ok(())
     }
 
-    fn sample_disks(&mut self) -> Result<(), Violation> {
+    fn deliver_disk_space_samples(&mut self) -> Result<(), Violation> {
         let spaces = self.world.nodes.iter().filter_map(|node| {
-            let (total_bytes, free_bytes) = node.disk.space()?;
+            let (total_bytes, free_bytes) = node.disk.total_and_free_bytes()?;
             Some((node.id, DiskSpace { total_bytes, free_bytes, half_written_bytes: 0 }))
         });
         let spaces: Vec<_> = spaces.collect();
@@ -118,7 +125,7 @@ impl HostFaultTrial {
             .try_for_each(|(id, space)| self.world.deliver_input(id, Input::Disk(space)))
     }
 
-    fn check_progress(&self, since_ms: u64) -> Result<(), Violation> {
+    fn check_progress_and_findings(&self, since_ms: u64) -> Result<(), Violation> {
         if since_ms < DEADLINE_MS {
             return Ok(());
         }
@@ -132,7 +139,7 @@ impl HostFaultTrial {
         let Some(kind) = self
             .condition
             .expected_finding_kind()
-            .filter(|_| is_stuck || self.condition.always_requires_finding())
+            .filter(|_| is_stuck || self.condition.always_requires_health_finding())
         else {
             return Ok(());
         };
@@ -178,12 +185,12 @@ impl HostFaultTrial {
         }
     }
 
-    fn term(&self) -> Option<Term> {
+    fn leader_term(&self) -> Option<Term> {
         Some(self.world.replica(self.world.leader()?)?.raft().term())
     }
 
     /// Returns the number of starts, including the scheduled ones.
-    fn start_count(&self) -> u64 {
+    fn node_start_count(&self) -> u64 {
         let down = self.world.nodes.iter().filter(|node| node.replica.is_none());
         self.world.report.starts + down.count() as u64
     }
@@ -196,14 +203,14 @@ impl HostFaultTrial {
         replica.map(|it| it.cluster_health().findings).unwrap_or_default()
     }
 
-    fn describe(&self) -> String {
+    fn describe_cluster(&self) -> String {
         let findings: String = self.findings().iter().map(|it| format!("  {it}\n")).collect();
-        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_rejection())
+        format!("{}{findings}  {}\n", self.world.describe_nodes(), self.submitter.last_rejection())
     }
 }
 
 /// Runs a cluster under each kind of condition.
-pub(super) fn run_every_condition() -> Result<(), Violation> {
+pub(super) fn run_every_host_fault() -> Result<(), Violation> {
     let mut seen = Vec::new();
     for seed in 0..100 {
         let plan = Plan { seed, nodes: 3, groups: Groups::ALL, only: None };

@@ -40,7 +40,7 @@ enum Fault {
 pub(super) struct LinkFaults(Vec<(NodeId, NodeId, Fault)>);
 
 fn all_links(trial: &Trial) -> Vec<(NodeId, NodeId)> {
-    let pairs = trial.ids().flat_map(|from| trial.ids().map(move |to| (from, to)));
+    let pairs = trial.node_ids().flat_map(|from| trial.node_ids().map(move |to| (from, to)));
     pairs.filter(|(from, to)| from != to).collect()
 }
 
@@ -48,7 +48,7 @@ impl LinkFaults {
     /// Draws faults, more often on the leader's links. In half of the draws, they spare a majority.
     pub(super) fn random(trial: &mut Trial) -> Result<Self, Violation> {
         let (leader, links) = (trial.leader()?, all_links(trial));
-        let mut spared: Vec<NodeId> = trial.ids().collect();
+        let mut spared: Vec<NodeId> = trial.node_ids().collect();
         let rng = &mut trial.rng;
         rng.shuffle(&mut spared);
         spared.truncate(if rng.bool() { majority(spared.len()) } else { 0 });
@@ -67,17 +67,18 @@ impl LinkFaults {
 
     /// Runs the checks, and returns whether a node was stopped. Unless `to_stop` names that node,
     /// it is the first one that `may-stop` approves, starting with the leader.
-    pub(super) fn run(
+    pub(super) fn inject_and_check(
         &self,
         trial: &mut Trial,
         to_stop: Option<NodeId>,
     ) -> Result<bool, Violation> {
-        self.begin(trial);
+        self.inject(trial);
         let began = trial.world.now;
-        let result = self.check_invariants(trial, began).and_then(|()| match self.has_stalls() {
-            true => Ok(false),
-            false => check_progress_after_safe_stop(trial, to_stop),
-        });
+        let result =
+            self.check_progress_and_findings(trial, began).and_then(|()| match self.has_stalls() {
+                true => Ok(false),
+                false => check_progress_after_safe_stop(trial, to_stop),
+            });
         result.map_err(|why| {
             format!("{why} ({} ms into these faults:{self})", trial.world.now - began)
         })
@@ -87,7 +88,7 @@ impl LinkFaults {
         self.0.iter().any(|(_, _, fault)| *fault == Fault::Stalls)
     }
 
-    fn begin(&self, trial: &mut Trial) {
+    fn inject(&self, trial: &mut Trial) {
         let bytes = trial.rng.u64(MTU_BYTES..2 * MTU_BYTES);
         trial.job_bytes = usize::try_from(bytes).unwrap_or_default();
         let world = &mut trial.world;
@@ -96,7 +97,7 @@ impl LinkFaults {
             match fault {
                 Fault::Dead => {
                     let (from, to) = (NodeSet::only(from), NodeSet::only(to));
-                    world.network.partition(world.now, from, to, false, 0, FOREVER_MS);
+                    world.network.add_partition(world.now, from, to, false, 0, FOREVER_MS);
                 }
                 Fault::Stalls => world.uplinks.stalling.push((from, to)),
             }
@@ -104,8 +105,8 @@ impl LinkFaults {
     }
 
     /// Checks the first two invariants.
-    fn check_invariants(&self, trial: &mut Trial, began: u64) -> Result<(), Violation> {
-        let ids: Vec<NodeId> = trial.ids().collect();
+    fn check_progress_and_findings(&self, trial: &mut Trial, began: u64) -> Result<(), Violation> {
+        let ids: Vec<NodeId> = trial.node_ids().collect();
         let faulty: Vec<_> = self.0.iter().map(|(from, to, _)| (*from, *to)).collect();
         let can_commit = largest_fully_connected_set(&ids, &faulty).len() >= majority(ids.len());
         // Dead links alone settle sooner, and `may-stop` must be right by then.
@@ -140,13 +141,13 @@ fn check_progress_after_safe_stop(
     to_stop: Option<NodeId>,
 ) -> Result<bool, Violation> {
     let Some(health) = trial.health().filter(|it| it.status.from_leader) else { return Ok(false) };
-    let quorum = majority(trial.ids().count());
+    let quorum = majority(trial.node_ids().count());
     let may_stop =
-        |id: &NodeId| health.connected_voters_excluding(&[*id], &|_| true).len() >= quorum;
-    let candidates = health.status.leader.into_iter().chain(trial.ids());
+        |id: &NodeId| health.largest_healthy_voter_set_without(&[*id], &|_| true).len() >= quorum;
+    let candidates = health.status.leader.into_iter().chain(trial.node_ids());
     let mut candidates = candidates.filter(|id| to_stop.is_none_or(|wanted| wanted == *id));
     let Some(id) = candidates.find(may_stop) else { return Ok(false) };
-    trial.kill(id, FOREVER_MS);
+    trial.kill_node(id, FOREVER_MS);
     trial.run_for(STOPPED_MS)?;
     match trial.world.now - trial.submitter.last_accepted_at() > GAP_MS_MAX {
         true => Err(format!(
@@ -165,7 +166,7 @@ impl fmt::Display for LinkFaults {
 
 /// Returns the combination with this number. Its digits refer to the leader as the first node,
 /// so that the combinations differ whichever node was elected.
-fn nth_combination(mut number: u64, trial: &Trial) -> Result<LinkFaults, Violation> {
+fn nth_fault_combination(mut number: u64, trial: &Trial) -> Result<LinkFaults, Violation> {
     let leader = trial.leader()?;
     let rotate = |id: NodeId| NodeId((id.0 + leader.0 - 2) % 3 + 1);
     let mut faults = Vec::new();
@@ -182,13 +183,13 @@ fn nth_combination(mut number: u64, trial: &Trial) -> Result<LinkFaults, Violati
 }
 
 /// Runs all 729 combinations of three nodes.
-pub(in crate::sim) fn run_every_combination() -> Result<(), Violation> {
+pub(in crate::sim) fn run_every_fault_combination() -> Result<(), Violation> {
     let mut stops = 0;
     for number in 0..729 {
         for id in 1..=3 {
             let result = Trial::run(number, 3, &|trial| {
-                let matrix = nth_combination(number, trial)?;
-                Ok((matrix.has_stalls(), matrix.run(trial, Some(NodeId(id)))?))
+                let matrix = nth_fault_combination(number, trial)?;
+                Ok((matrix.has_stalls(), matrix.inject_and_check(trial, Some(NodeId(id)))?))
             });
             let (_, (stalls, was_stopped)) =
                 result.map_err(|why| format!("combination {number}: {why}"))?;

@@ -24,7 +24,7 @@ const STEP_MS: u64 = 100;
 const START_MS_MAX: u64 = 15_000;
 
 /// Runs one randomly chosen trial, unless the plan has no network faults or too few nodes.
-pub(super) fn run(plan: &Plan) -> Result<Option<Report>, Violation> {
+pub(super) fn run_random_trial(plan: &Plan) -> Result<Option<Report>, Violation> {
     if !plan.groups.net || plan.nodes < 3 {
         return Ok(None);
     }
@@ -33,19 +33,19 @@ pub(super) fn run(plan: &Plan) -> Result<Option<Report>, Violation> {
         .u32(0..12)
     {
         0 => bandwidth::run_very_slow_links(trial),
-        1 => bandwidth::restart_on_shared_uplink(trial),
+        1 => bandwidth::run_restart_on_shared_uplink(trial),
         2 => bandwidth::run_slow_follower(trial),
-        _ => LinkFaults::random(trial)?.run(trial, None).map(drop),
+        _ => LinkFaults::random(trial)?.inject_and_check(trial, None).map(drop),
     });
     trial.map(|(report, ())| Some(report))
 }
 
 /// Runs randomly chosen trials on three and five nodes, for this much simulated time.
-pub(super) fn run_random(mut seed: u64, minutes: u64) -> Result<(), Violation> {
+pub(super) fn run_random_trials_for(mut seed: u64, minutes: u64) -> Result<(), Violation> {
     let mut simulated_ms = 0;
     while simulated_ms < minutes * 60_000 {
         let plan = Plan { seed, nodes: 3 + seed % 2 * 2, groups: Groups::ALL, only: None };
-        let report = run(&plan).map_err(|why| format!("seed {seed}: {why}"))?;
+        let report = run_random_trial(&plan).map_err(|why| format!("seed {seed}: {why}"))?;
         simulated_ms += report.ok_or("the plan has no trial")?.simulated_ms;
         seed = seed.wrapping_add(1);
     }
@@ -53,7 +53,7 @@ pub(super) fn run_random(mut seed: u64, minutes: u64) -> Result<(), Violation> {
 }
 
 /// Runs one kind of trial with this many seeds, on three and five nodes.
-pub(super) fn run_seeds(
+pub(super) fn run_trial_for_each_seed(
     seeds: u64,
     body: &dyn Fn(&mut Trial) -> Result<(), Violation>,
 ) -> Result<(), Violation> {
@@ -79,16 +79,16 @@ impl Trial {
     ) -> Result<(Report, T), Violation> {
         let mut rng = Rng::with_seed(seed);
         let plan = Plan { seed: rng.u64(..), nodes, groups: Groups::NONE, only: None };
-        let mut world = World::quiescent(plan);
+        let mut world = World::without_workload(plan);
         world.actors = Actors::with_workers(&[], &mut rng, world.plan.nodes);
         let mut trial = Self { world, submitter: Submitter::default(), rng, job_bytes: 0 };
-        let result = trial.start().and_then(|()| body(&mut trial));
-        let result = result.map_err(|why| format!("{why}\n{}", trial.describe()))?;
+        let result = trial.wait_for_healthy_cluster().and_then(|()| body(&mut trial));
+        let result = result.map_err(|why| format!("{why}\n{}", trial.describe_cluster()))?;
         trial.world.report.faults += 1;
         Ok((trial.world.report(), result))
     }
 
-    fn start(&mut self) -> Result<(), Violation> {
+    fn wait_for_healthy_cluster(&mut self) -> Result<(), Violation> {
         let is_formed = |trial: &Self| {
             trial.health().is_some_and(|Health { status, .. }| {
                 status.level == Level::NEWEST && status.in_sync.len() == status.nodes.len()
@@ -100,7 +100,7 @@ impl Trial {
     /// Lets time pass while the client submits jobs.
     fn run_for(&mut self, ms: u64) -> Result<(), Violation> {
         for _ in 0..ms / STEP_MS {
-            self.submitter.step(&mut self.world, self.job_bytes, &mut self.rng);
+            self.submitter.poll_and_submit(&mut self.world, self.job_bytes, &mut self.rng);
             self.world.run_for(STEP_MS)?;
         }
         Ok(())
@@ -122,7 +122,7 @@ impl Trial {
         Ok(())
     }
 
-    fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
+    fn node_ids(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=self.world.plan.nodes).map(NodeId)
     }
 
@@ -130,7 +130,7 @@ impl Trial {
         self.world.leader().ok_or_else(|| "a healthy cluster has no leader; expected one".into())
     }
 
-    fn kill(&mut self, id: NodeId, down_ms: u64) {
+    fn kill_node(&mut self, id: NodeId, down_ms: u64) {
         let who = Victim::Of(NodeSet::only(id));
         self.world.inject_fault(FaultAction::Crash {
             who,
@@ -143,13 +143,13 @@ impl Trial {
 
     /// Returns what `cluster status` shows: the leader's view, or else that of any node.
     fn health(&self) -> Option<Health> {
-        let asked = self.world.leader().into_iter().chain(self.ids());
+        let asked = self.world.leader().into_iter().chain(self.node_ids());
         asked.filter_map(|id| self.world.replica(id)).map(|it| it.cluster_health()).next()
     }
 
-    fn describe(&self) -> String {
+    fn describe_cluster(&self) -> String {
         let findings = self.health().map(|it| it.findings).unwrap_or_default();
         let findings: String = findings.iter().map(|it| format!("  {it}\n")).collect();
-        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_rejection())
+        format!("{}{findings}  {}\n", self.world.describe_nodes(), self.submitter.last_rejection())
     }
 }

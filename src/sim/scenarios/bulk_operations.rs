@@ -9,7 +9,7 @@ use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
-use crate::sim::actors::bulk::staging_requests;
+use crate::sim::actors::bulk::requests_to_stage_and_run;
 use crate::sim::scenarios::Scenario;
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level, UniqueKey};
@@ -31,13 +31,13 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[])?;
     let mut ids = Vec::new();
     for _ in 0..JOBS {
-        ids.push(add_job(scenario, &ids)?);
+        ids.push(submit_random_job(scenario, &ids)?);
     }
     for action in ACTIONS {
         scenario.rng.shuffle(&mut ids);
         let (chosen, _) = ids.split_at(scenario.rng.usize(JOBS * 3 / 4..=JOBS));
-        for request in staging_requests(action, chosen, &mut scenario.rng) {
-            scenario.call(request)?;
+        for request in requests_to_stage_and_run(action, chosen, &mut scenario.rng) {
+            scenario.call_leader(request)?;
         }
         scenario.wait_until("the bulk operation to finish", &|machine| {
             machine.bulk_operations().running().next().is_none()
@@ -48,7 +48,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
 
 /// Submits a job that may depend on an earlier one. A job with the unique key is cancelled at once,
 /// so that later jobs can have the key too, and a retry must choose among them.
-fn add_job(scenario: &mut Scenario, earlier: &[JobId]) -> Result<JobId, Violation> {
+fn submit_random_job(scenario: &mut Scenario, earlier: &[JobId]) -> Result<JobId, Violation> {
     let rng = &mut scenario.rng;
     let has_key = rng.u32(0..4) == 0;
     let options = match rng.choice(earlier).filter(|_| rng.u32(0..4) > 0) {
@@ -62,7 +62,7 @@ fn add_job(scenario: &mut Scenario, earlier: &[JobId]) -> Result<JobId, Violatio
     };
     let id = scenario.submit("bulk", Body::Payload(Bytes::new()), options)?;
     if has_key {
-        scenario.call(Request::CancelJobs { ids: vec![id] })?;
+        scenario.call_leader(Request::CancelJobs { ids: vec![id] })?;
     }
     Ok(id)
 }

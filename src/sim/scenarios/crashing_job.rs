@@ -6,7 +6,7 @@
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::sim::actors::guard::Script;
-use crate::sim::scenarios::{BUILT_IN_WORKER, Scenario, queue};
+use crate::sim::scenarios::{BUILT_IN_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
 use crate::types::Level;
 use crate::wire::message::Request;
@@ -23,10 +23,10 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     // Only a built-in worker learns of a job's earlier crashes.
     scenario.start(level, &[BUILT_IN_WORKER])?;
     let change = QueueChange::Rate(Some(Rate { count: 1, per_ms: INTERVAL_MS }));
-    scenario.call(Request::ChangeQueue { queue: queue("crashing"), change })?;
+    scenario.call_leader(Request::ChangeQueue { queue: queue_name("crashing"), change })?;
     let script = Script { runs_ms: scenario.rng.u64(1..INTERVAL_MS / 4), kills_guard: true };
     let options = Options { retries: DEATHS_MIN, ..Options::default() };
-    let crashing = scenario.submit("crashing", script.body(), options)?;
+    let crashing = scenario.submit("crashing", script.to_body(), options)?;
     for attempt in [DEATHS_MIN, DEATHS_MIN + 1] {
         scenario.wait_until("a job that kills its guard to use up an attempt", &|machine| {
             machine.job(crashing).is_some_and(|it| it.attempt > attempt || it.status.is_final())

@@ -6,7 +6,7 @@ use crate::jobs::job::Status;
 use crate::jobs::options::Options;
 use crate::jobs::resources::MEMORY;
 use crate::queue::scheduler::BLOCKER_AGE_MS_MIN;
-use crate::sim::actors::resources::with_needs;
+use crate::sim::actors::resources::with_slots_and_needs;
 use crate::sim::actors::worker::name;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
@@ -27,13 +27,13 @@ const WAIT_MS_MAX: u64 = BLOCKER_AGE_MS_MIN + 4_000;
 const BACKLOG: u64 = 5;
 
 fn options_with_memory_mib(mib: u64) -> Options {
-    with_needs(Options::default(), None, &[(MEMORY, mib << 20)])
+    with_slots_and_needs(Options::default(), None, &[(MEMORY, mib << 20)])
 }
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
     let machine = scenario.world.leader_machine();
-    if !machine.is_some_and(|it| it.supports_leases(&name(BUILT_IN_WORKER))) {
+    if !machine.is_some_and(|it| it.worker_supports_leases(&name(BUILT_IN_WORKER))) {
         // A released worker declares no resources.
         return Ok(());
     }
@@ -55,6 +55,6 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
             let ms = scenario.rng.u64(SHORT_MS);
             scenario.submit_sleep("large", ms, options_with_memory_mib(1300))?;
         }
-        scenario.poll(deadline, "a large job to start despite an endless job")?;
+        scenario.advance_or_time_out(deadline, "a large job to start despite an endless job")?;
     }
 }

@@ -14,7 +14,7 @@ use crate::jobs::lease::Lease;
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::sim::scenarios::random_requests::QUEUE;
-use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario, queue};
+use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
 use crate::types::{GroupName, JobId, Level};
 use crate::wire::message::Request;
@@ -26,11 +26,12 @@ const REQUESTS: usize = 40;
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
-    scenario
-        .send_random_requests(REQUESTS, &mut |it| it.rng.bool().then(|| submit_with_options(it)))?;
+    scenario.send_random_requests(REQUESTS, &mut |it| {
+        it.rng.bool().then(|| random_submit_request(it))
+    })?;
     for _ in 0..3 {
         let array = scenario.new_id();
-        let mut submit = Some(submit_array(scenario, array));
+        let mut submit = Some(random_array_request(scenario, array));
         scenario.send_random_requests(REQUESTS, &mut |it| {
             submit.take().or_else(|| Some(random_request(it, array)))
         })?;
@@ -39,7 +40,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
 }
 
 fn random_request(scenario: &mut Scenario, array: JobId) -> Request {
-    let (rng, queue) = (&mut scenario.rng, queue(QUEUE));
+    let (rng, queue) = (&mut scenario.rng, queue_name(QUEUE));
     let ids = (0..3).map(|_| element_id(array, rng.u32(..ARRAY_SIZE).into())).collect();
     let limit = (rng.u32(0..4) > 0).then(|| rng.u32(1..3));
     let rate = rng.bool().then(|| Rate { count: 1, per_ms: rng.u64(50..250) });
@@ -70,14 +71,14 @@ fn random_request(scenario: &mut Scenario, array: JobId) -> Request {
             };
             Request::ChangeGroupException { queue, group: random_group(rng), change }
         }
-        _ => submit_with_options(scenario),
+        _ => random_submit_request(scenario),
     }
 }
 
-fn submit_array(scenario: &mut Scenario, id: JobId) -> Request {
+fn random_array_request(scenario: &mut Scenario, id: JobId) -> Request {
     let (array_size, array_limit) = (Some(ARRAY_SIZE), Some(scenario.rng.u32(1..3)));
     let setup = Setup { array_size, array_limit, ..Setup::default() }.shared();
-    let array = scenario.short_command(Options { hold: true, setup, ..Options::default() });
+    let array = scenario.new_short_job(Options { hold: true, setup, ..Options::default() });
     let group = scenario.rng.bool().then(|| random_group(&mut scenario.rng));
     let setup =
         Setup { env: [("HOME".into(), "/home".into())].into(), ..Setup::default() }.shared();
@@ -85,13 +86,13 @@ fn submit_array(scenario: &mut Scenario, id: JobId) -> Request {
         Options { batch: Some(id), group, setup, retries: 1, backoff_ms: 30, ..Options::default() };
     let elements = (0..ARRAY_SIZE).map(|at| NewJob {
         id: element_id(id, at.into()),
-        ..scenario.short_command(options.clone())
+        ..scenario.new_short_job(options.clone())
     });
     Request::SubmitAtomic([NewJob { id, ..array }].into_iter().chain(elements).collect())
 }
 
 /// Half of these jobs have only options that do not affect scheduling.
-fn submit_with_options(scenario: &mut Scenario) -> Request {
+fn random_submit_request(scenario: &mut Scenario) -> Request {
     let rng = &mut scenario.rng;
     let setup = Setup {
         chdir: rng.bool().then(|| "/data".into()),
@@ -112,7 +113,7 @@ fn submit_with_options(scenario: &mut Scenario) -> Request {
         2..6 => options.group = Some(random_group(rng)),
         _ => options.meta.insert("origin", "scenario"),
     }
-    Request::SubmitJob(scenario.short_command(options))
+    Request::SubmitJob(scenario.new_short_job(options))
 }
 
 fn random_group(rng: &mut Rng) -> GroupName {

@@ -10,7 +10,7 @@ use crate::jobs::limits::LimitsChange;
 use crate::jobs::options::Options;
 use crate::queue::machine::Machine;
 use crate::sim::actors::guard::Script;
-use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue};
+use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level};
 use crate::wire::message::Request;
@@ -26,17 +26,17 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
     let finished_count_max = Some(scenario.rng.u64(0..2));
     let limits = LimitsChange { finished_count_max, ..LimitsChange::default() };
-    scenario.call(Request::ChangeLimits(limits))?;
+    scenario.call_leader(Request::ChangeLimits(limits))?;
     let size = scenario.rng.u32(3..8);
     let (array, merge) = submit_array_and_dependent(scenario, size)?;
     let elements: Vec<JobId> = (0..size).map(|at| element_id(array, at.into())).collect();
     let jobs = elements.iter().map(|id| NewJob {
         id: *id,
-        queue: queue("b"),
-        body: Script { runs_ms: ELEMENT_MS, kills_guard: false }.body(),
+        queue: queue_name("b"),
+        body: Script { runs_ms: ELEMENT_MS, kills_guard: false }.to_body(),
         options: Options::shared(Options { batch: Some(array), ..Options::default() }),
     });
-    scenario.call(Request::SubmitBatch(jobs.collect()))?;
+    scenario.call_leader(Request::SubmitBatch(jobs.collect()))?;
     let status = |machine: &Machine, id| machine.job(id).map(|job| job.status);
     for _ in 0..ROUNDS_MAX {
         scenario.wait_until("the job after an array to finish", &|machine| {
@@ -55,7 +55,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
                 },
             );
         }
-        scenario.call(Request::RetryJobs { ids })?;
+        scenario.call_leader(Request::RetryJobs { ids })?;
     }
     Err("the job after an array failed in every retry; expected it to complete".into())
 }
@@ -71,7 +71,7 @@ fn submit_array_and_dependent(
     let setup = Setup { array_size: Some(size), ..Setup::default() }.shared();
     let array = scenario.submit_sleep("b", ELEMENT_MS, Options { setup, batch, ..hold })?;
     let merge = match batch {
-        Some(id) => scenario.call(Request::CloseBatch { id }).map(|()| id)?,
+        Some(id) => scenario.call_leader(Request::CloseBatch { id }).map(|()| id)?,
         None => {
             let options = Options { after: JobIds::new([array]), ..Options::default() };
             scenario.submit_sleep("b", MERGE_MS, options)?

@@ -58,7 +58,7 @@ const RANDOM_WORKLOADS: [(&str, Workload); 3] =
     [("owners", owners::run), ("limits", limits::run), ("signals", signals::run)];
 
 /// Runs every scenario. Returns the hash of their events, and what the checks have counted.
-pub(super) fn run(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {
+pub(super) fn run_all_scenarios(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {
     let mut seeds = Rng::with_seed(mix(0x7363_656e_6172_696f, plan.seed));
     let (mut trace, mut counts) = (0, LeaseCounts::default());
     for workload in WORKLOADS.into_iter().chain(RANDOM_WORKLOADS) {
@@ -70,7 +70,7 @@ pub(super) fn run(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {
 }
 
 /// Repeats only the scenarios with random requests and faults, starting at `seed`.
-pub(super) fn run_random(mut seed: u64, minutes: u64) -> Result<(), Violation> {
+pub(super) fn run_random_scenarios(mut seed: u64, minutes: u64) -> Result<(), Violation> {
     let mut simulated_ms = 0;
     while simulated_ms < minutes * 60_000 {
         let plan = Plan { seed, nodes: 1 + seed % 3 * 2, groups: Groups::ALL, only: None };
@@ -91,10 +91,10 @@ fn run_workload(
     seeds: &mut Rng,
 ) -> Result<World, Violation> {
     let world =
-        World::quiescent(Plan { seed: seeds.u64(..), groups: Groups::NONE, ..plan.clone() });
+        World::without_workload(Plan { seed: seeds.u64(..), groups: Groups::NONE, ..plan.clone() });
     let mut scenario = Scenario { world, rng: seeds.fork(), faults: plan.groups };
     workload(&mut scenario).map_err(|why| {
-        format!("{why} (in the scenario of {name})\n{}", scenario.world.describe())
+        format!("{why} (in the scenario of {name})\n{}", scenario.world.describe_nodes())
     })?;
     Ok(scenario.world)
 }
@@ -111,7 +111,7 @@ impl Scenario {
     /// Starts the nodes and the workers with these numbers, and waits until all are ready.
     fn start(&mut self, level: Level, workers: &[u64]) -> Result<(), Violation> {
         self.world.actors = Actors::with_workers(workers, &mut self.rng, self.world.plan.nodes);
-        self.world.limit_level(level);
+        self.world.set_level_max(level);
         self.wait_until("the cluster to start", &|machine| {
             let is_live = |number: &u64| {
                 machine.worker(&name(*number)).is_some_and(|it| it.state == WorkerState::Live)
@@ -128,13 +128,13 @@ impl Scenario {
     ) -> Result<(), Violation> {
         let deadline = self.world.now + DEADLINE_MS;
         while !self.world.leader_machine().is_some_and(condition) {
-            self.poll(deadline, expected)?;
+            self.advance_or_time_out(deadline, expected)?;
         }
         Ok(())
     }
 
     /// Sends a request to the leader, and waits until it has succeeded.
-    fn call(&mut self, request: Request) -> Result<(), Violation> {
+    fn call_leader(&mut self, request: Request) -> Result<(), Violation> {
         let (deadline, name) = (self.world.now + DEADLINE_MS, request.name());
         let to = self.world.leader().ok_or("there is no leader; expected one")?;
         let asker = Requester { caller: Caller::Submitter, corr: self.world.now };
@@ -143,7 +143,7 @@ impl Scenario {
             EventKind::Request { to, request: Box::new(request), requester: asker },
         );
         loop {
-            self.poll(deadline, "a response to a request")?;
+            self.advance_or_time_out(deadline, "a response to a request")?;
             match self.world.submitter_replies.pop() {
                 Some((_, Reply::Refused(why))) => {
                     return Err(format!("{name} was rejected; expected it to succeed: {why:?}"));
@@ -154,7 +154,7 @@ impl Scenario {
         }
     }
 
-    fn poll(&mut self, deadline: u64, expected: &str) -> Result<(), Violation> {
+    fn advance_or_time_out(&mut self, deadline: u64, expected: &str) -> Result<(), Violation> {
         if self.world.now >= deadline {
             return Err(format!("the scenario timed out; expected {expected}"));
         }
@@ -167,24 +167,25 @@ impl Scenario {
 
     fn submit(&mut self, to: &str, body: Body, options: Options) -> Result<JobId, Violation> {
         let id = self.new_id();
-        let job = NewJob { id, queue: queue(to), body, options: Options::shared(options) };
-        self.call(Request::SubmitJob(job)).map(|()| id)
+        let job = NewJob { id, queue: queue_name(to), body, options: Options::shared(options) };
+        self.call_leader(Request::SubmitJob(job)).map(|()| id)
     }
 
     /// Submits a command that runs for this long.
     fn submit_sleep(&mut self, to: &str, ms: u64, options: Options) -> Result<JobId, Violation> {
-        self.submit(to, Script { runs_ms: ms, kills_guard: false }.body(), options)
+        self.submit(to, Script { runs_ms: ms, kills_guard: false }.to_body(), options)
     }
 }
 
-fn queue(name: &str) -> QueueName {
+fn queue_name(name: &str) -> QueueName {
     QueueName::new(name).expect("the name is valid")
 }
 
 /// Checks that every bulk operation of its scenario is compared.
-pub(super) fn check_bulk_comparisons() -> Result<(), Violation> {
+pub(super) fn check_every_bulk_action_is_compared() -> Result<(), Violation> {
     for (seed, nodes) in [(1, 1), (2, 3), (3, 5)] {
-        let (_, counts) = run(&Plan { seed, nodes, groups: Groups::ALL, only: None })?;
+        let (_, counts) =
+            run_all_scenarios(&Plan { seed, nodes, groups: Groups::ALL, only: None })?;
         assert_eq!(counts.bulk_comparisons, bulk_operations::ACTIONS.len() as u64);
     }
     Ok(())

@@ -46,7 +46,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     let all @ [admin, ..] =
         NAMES.map(|name| User { name, token: random_token_id(&mut scenario.rng) });
     for User { name, token } in all {
-        scenario.call(Request::ChangeKeys(KeyChange::Add(Box::new(NewToken {
+        scenario.call_leader(Request::ChangeKeys(KeyChange::Add(Box::new(NewToken {
             id: token,
             digest: ByteArray::new([0; 32]),
             name: name.into(),
@@ -56,14 +56,14 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
             expires_ms: None,
         }))))?;
     }
-    scenario.call(Request::SetOwners { enabled: true })?;
+    scenario.call_leader(Request::SetOwners { enabled: true })?;
     let calls = Calling::new(scenario.world.plan.nodes, scenario.rng.u64(..));
     let mut users = Users { scenario, calls, records_owners: true, jobs: Vec::new() };
     for _ in 0..REQUESTS {
         let rng = &mut users.scenario.rng;
         let user = rng.choice(all).unwrap_or(admin);
         match (rng.u32(0..60), rng.choice(&users.jobs).copied()) {
-            (0, _) => users.scenario.crash_leader(),
+            (0, _) => users.scenario.crash_leader_if_allowed(),
             (draw @ 1..7, _) => {
                 users.records_owners = draw > 2;
                 users.call_successfully(
@@ -71,16 +71,16 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
                     Request::SetOwners { enabled: users.records_owners },
                 )?;
             }
-            (7..35, Some((id, owner))) => users.change(user, id, owner)?,
-            _ => users.submit(user)?,
+            (7..35, Some((id, owner))) => users.check_change_permission(user, id, owner)?,
+            _ => users.submit_and_check_owner(user)?,
         }
     }
-    users.scenario.wait_for_all_jobs()
+    users.scenario.wait_for_all_jobs_to_finish()
 }
 
 impl Users<'_> {
-    fn submit(&mut self, user: User) -> Result<(), Violation> {
-        let job = self.scenario.short_command(Options::default());
+    fn submit_and_check_owner(&mut self, user: User) -> Result<(), Violation> {
+        let job = self.scenario.new_short_job(Options::default());
         let (id, owner) = (job.id, self.records_owners.then_some(user.name));
         self.call_successfully(user, Request::SubmitJob(job))?;
         self.jobs.push((id, owner));
@@ -90,7 +90,12 @@ impl Users<'_> {
     }
 
     /// Checks that a change is denied exactly if the job belongs to another user.
-    fn change(&mut self, user: User, id: JobId, owner: Option<&str>) -> Result<(), Violation> {
+    fn check_change_permission(
+        &mut self,
+        user: User,
+        id: JobId,
+        owner: Option<&str>,
+    ) -> Result<(), Violation> {
         let ids = vec![id];
         let request = match self.scenario.rng.u32(0..6) {
             0 => Request::CancelJobs { ids },
@@ -109,7 +114,7 @@ impl Users<'_> {
                 Request::UpdateJobs { ids, options, for_retry: false }
             }
         };
-        let (name, result) = (request.name(), self.call(user, request)?);
+        let (name, result) = (request.name(), self.call_as(user, request)?);
         let refusal: Option<&Refusal> = match &result {
             Ok(Reply::Cancelled(results)) => results.iter().find_map(|it| it.as_ref().err()),
             Ok(Reply::Retried(results)) => results.iter().find_map(|it| it.as_ref().err()),
@@ -129,12 +134,12 @@ impl Users<'_> {
     }
 
     fn call_successfully(&mut self, user: User, request: Request) -> Result<(), Violation> {
-        let (name, result) = (request.name(), self.call(user, request)?);
+        let (name, result) = (request.name(), self.call_as(user, request)?);
         result.map(drop).map_err(|why| format!("{name} failed; expected it to succeed: {why}"))
     }
 
     /// Makes a call directly, or as a follower forwards it.
-    fn call(
+    fn call_as(
         &mut self,
         user: User,
         mut request: Request,

@@ -7,7 +7,7 @@ use crate::sim::actors::Actor;
 use crate::sim::actors::guard::Script;
 use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::faults::{FaultAction, Victim};
-use crate::sim::scenarios::{Scenario, queue};
+use crate::sim::scenarios::{Scenario, queue_name};
 use crate::sim::violation::Violation;
 use crate::wire::message::Request;
 
@@ -36,27 +36,32 @@ impl Scenario {
             }
             self.world.run_for(self.rng.u64(0..40))?;
         }
-        self.wait_for_all_jobs()
+        self.wait_for_all_jobs_to_finish()
     }
 
     /// The deadline starts again whenever a job finishes.
-    pub(super) fn wait_for_all_jobs(&mut self) -> Result<(), Violation> {
+    pub(super) fn wait_for_all_jobs_to_finish(&mut self) -> Result<(), Violation> {
         let unfinished = |machine: &Machine| machine.counts().pending + machine.counts().running;
         let mut left = u64::MAX;
         while left > 0 {
             self.wait_until("all jobs to finish", &|machine| unfinished(machine) < left)
-                .map_err(|why| format!("{why}\n{}", self.world.describe_unfinished()))?;
+                .map_err(|why| format!("{why}\n{}", self.world.describe_unfinished_jobs()))?;
             left = self.world.leader_machine().map_or(left, unfinished);
         }
         Ok(())
     }
 
-    pub(super) fn short_command(&mut self, options: Options) -> NewJob {
-        let body = Script { runs_ms: self.rng.u64(20..200), kills_guard: false }.body();
-        NewJob { id: self.new_id(), queue: queue(QUEUE), body, options: Options::shared(options) }
+    pub(super) fn new_short_job(&mut self, options: Options) -> NewJob {
+        let body = Script { runs_ms: self.rng.u64(20..200), kills_guard: false }.to_body();
+        NewJob {
+            id: self.new_id(),
+            queue: queue_name(QUEUE),
+            body,
+            options: Options::shared(options),
+        }
     }
 
-    pub(super) fn crash_leader(&mut self) {
+    pub(super) fn crash_leader_if_allowed(&mut self) {
         if self.faults.disk {
             let (who, power, down_ms) = (Victim::Leader, self.rng.bool(), self.rng.u64(20..1000));
             self.world.inject_fault(FaultAction::Crash {
@@ -80,7 +85,7 @@ impl Scenario {
                 FaultAction::Jump { who: Victim::Leader, by_ms: self.rng.i64(-60_000..60_000) }
             }
             2 if self.faults.time => FaultAction::Worker { seed: self.rng.u64(..) },
-            _ => return self.crash_leader(),
+            _ => return self.crash_leader_if_allowed(),
         };
         self.world.inject_fault(fault);
         self.world.schedule_actor_run();

@@ -4,7 +4,9 @@
 
 use crate::jobs::job::Status;
 use crate::jobs::options::Options;
-use crate::sim::actors::resources::{LARGE_SLOTS, with_largest_size, with_needs};
+use crate::sim::actors::resources::{
+    LARGE_SLOTS, with_largest_resource_request, with_slots_and_needs,
+};
 use crate::sim::actors::worker::name;
 use crate::sim::history::generate::tagged;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
@@ -27,9 +29,14 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     let worker = scenario.world.leader_machine().and_then(|it| it.worker(&name(LARGE_WORKER)));
     let slots = worker.ok_or("the large worker is missing; expected it to be registered")?.slots;
     // This job leaves the large job one slot short.
-    let blocker = with_needs(Options::default(), Some(slots + 1 - LARGE_SLOTS), &[("gpu", 1)]);
+    let blocker =
+        with_slots_and_needs(Options::default(), Some(slots + 1 - LARGE_SLOTS), &[("gpu", 1)]);
     scenario.submit_sleep("large", WAIT_MS, blocker)?;
-    scenario.submit_sleep("large", SHORT_MS.end, with_largest_size(Options::default()))?;
+    scenario.submit_sleep(
+        "large",
+        SHORT_MS.end,
+        with_largest_resource_request(Options::default()),
+    )?;
     let (end, mut only_job) = (scenario.world.now + WAIT_MS, None);
     while scenario.world.now < end {
         let ms = scenario.rng.u64(SHORT_MS);
@@ -46,7 +53,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
                     machine.is_some_and(|it| it.status_of(*id) == Some(Status::Pending))
                 };
                 if let Some(id) = only_job.filter(is_pending) {
-                    scenario.call(Request::CancelJobs { ids: vec![id] })?;
+                    scenario.call_leader(Request::CancelJobs { ids: vec![id] })?;
                 }
                 only_job = Some(scenario.submit_sleep("idle", ms, Options::default())?);
             }

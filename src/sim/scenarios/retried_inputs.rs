@@ -8,7 +8,7 @@ use crate::jobs::options::Options;
 use crate::queue::machine::Machine;
 use crate::sim::actors::guard::Script;
 use crate::sim::actors::{steps, workflows};
-use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue};
+use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level};
 use crate::wire::message::Request;
@@ -20,25 +20,25 @@ const INPUT_MS: u64 = 200;
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
-    let reader = workflows::id(scenario.world.now, steps::NUMBERS.start);
+    let reader = workflows::workflow_job_id(scenario.world.now, steps::NUMBERS.start);
     let input = submit_input_and_dependent(scenario, reader)?;
     scenario.wait_until("a job to save a step", &|machine| {
         machine.job(reader).is_some_and(|job| job.has_checkpoints())
     })?;
     let mut ids = vec![input, reader];
     if scenario.rng.bool() {
-        scenario.call(Request::CancelJobs { ids: vec![reader] })?;
+        scenario.call_leader(Request::CancelJobs { ids: vec![reader] })?;
     }
     scenario.rng.shuffle(&mut ids);
     for part in ids.chunks(scenario.rng.usize(1..=2)) {
-        scenario.call(Request::RetryJobs { ids: part.to_vec() })?;
+        scenario.call_leader(Request::RetryJobs { ids: part.to_vec() })?;
     }
     let is_final = |machine: &Machine, id| machine.status_of(id).is_some_and(Status::is_final);
     scenario.wait_until("the retried job to finish", &|machine| {
         is_final(machine, input) && is_final(machine, reader)
     })?;
     let before = scenario.world.leader_machine().and_then(|machine| machine.job(reader)?.fence());
-    scenario.call(Request::RestartJobs { ids: vec![reader], ignore_after: false })?;
+    scenario.call_leader(Request::RestartJobs { ids: vec![reader], ignore_after: false })?;
     // A simulated command sometimes exits with 1. A job that the cluster stops has no exit code.
     scenario.wait_until("the restarted job to run to its end", &|machine| {
         machine.job(reader).is_some_and(|job| {
@@ -51,9 +51,14 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
 /// Submits `reader` as a dependent or a callback, and returns its input, which is cancelled.
 fn submit_input_and_dependent(scenario: &mut Scenario, reader: JobId) -> Result<JobId, Violation> {
     let submit_reader = |scenario: &mut Scenario, options| {
-        let body = Script { runs_ms: READER_MS, kills_guard: false }.body();
+        let body = Script { runs_ms: READER_MS, kills_guard: false }.to_body();
         let options = Options::shared(options);
-        scenario.call(Request::SubmitJob(NewJob { id: reader, queue: queue("b"), body, options }))
+        scenario.call_leader(Request::SubmitJob(NewJob {
+            id: reader,
+            queue: queue_name("b"),
+            body,
+            options,
+        }))
     };
     let is_batch = scenario.rng.bool();
     if is_batch {
@@ -62,9 +67,9 @@ fn submit_input_and_dependent(scenario: &mut Scenario, reader: JobId) -> Result<
     let batch = is_batch.then_some(reader);
     let options = Options { delay_ms: Some(INPUT_MS), batch, ..Options::default() };
     let input = scenario.submit_sleep("b", INPUT_MS, options)?;
-    scenario.call(Request::CancelJobs { ids: vec![input] })?;
+    scenario.call_leader(Request::CancelJobs { ids: vec![input] })?;
     if is_batch {
-        scenario.call(Request::CloseBatch { id: reader })?;
+        scenario.call_leader(Request::CloseBatch { id: reader })?;
     } else {
         let (after, after_failed) = (JobIds::new([input]), Some(AfterFailed::Run));
         submit_reader(scenario, Options { after, after_failed, ..Options::default() })?;

@@ -26,7 +26,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
             return random_request(scenario, jobs.rchunks(RECENT_JOBS).next()?);
         }
         let retries = scenario.rng.u32(0..2);
-        let job = scenario.short_command(Options { retries, backoff_ms: 50, ..Options::default() });
+        let job = scenario.new_short_job(Options { retries, backoff_ms: 50, ..Options::default() });
         jobs.push(job.id);
         Some(Request::SubmitJob(job))
     })

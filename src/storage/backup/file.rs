@@ -36,7 +36,7 @@ impl BackupFile {
         let partial = PathBuf::from(partial);
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         if let Ok(leftover) = OpenOptions::new().write(true).custom_flags(flags).open(&partial) {
-            lock(&leftover)?;
+            lock_if_supported(&leftover)?;
             fs::remove_file(&partial)?;
         }
         let file = OpenOptions::new()
@@ -45,7 +45,7 @@ impl BackupFile {
             .create_new(true)
             .mode(0o600)
             .open(&partial)?;
-        lock(&file)?;
+        lock_if_supported(&file)?;
         Ok(Self { file, path: path.to_owned(), partial, unsynced_bytes: 0, is_named: false })
     }
 
@@ -101,7 +101,7 @@ pub fn parent_of(path: &Path) -> &Path {
 
 /// Locks out a second writer. Succeeds on file systems without locks, such as some network file
 /// systems.
-fn lock(file: &File) -> io::Result<()> {
+fn lock_if_supported(file: &File) -> io::Result<()> {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => {
             Err(io::Error::other("another process is saving a backup under this name"))

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! "RQBACKUP" | version u32
-//! records: length u32 | CRC-32 u32 | bytes     the header (MessagePack, named keys), then the image of the queue
-//! ff ff ff ff | SHA-256 of everything before it
+//! records: length u32 | CRC-32 u32 | bytes     the header (MessagePack, named keys), then the
+//! image of the queue ff ff ff ff | SHA-256 of everything before it
 //! ```
 //!
 //! Numbers are little-endian. The checksums detect damage, not forgery.
@@ -155,7 +155,7 @@ pub fn write(head: &Head, machine: &Machine, sink: &mut dyn Write) -> io::Result
 pub fn copy(source: &mut dyn Read, sink: &mut dyn Write) -> Result<Verified, BackupError> {
     let (mut reader, head) = Reader::open(source, sink)?;
     while reader.next_record()?.is_some() {}
-    reader.finish(head)
+    reader.verify_trailer(head)
 }
 
 /// Verifies a backup, rebuilds its queue and checks its digest. Large payloads stay in the file.
@@ -178,7 +178,7 @@ pub fn load<F: DiskFile>(file: F, name: &str) -> Result<(Verified, Machine), Bac
     if (machine.applied_index(), machine.level()) != (head.index, head.level) {
         return Err(reader.damaged_error("its header does not match its contents"));
     }
-    Ok((reader.finish(head)?, machine))
+    Ok((reader.verify_trailer(head)?, machine))
 }
 
 struct SequentialReader<'a, F> {
@@ -210,10 +210,10 @@ impl<'a> Reader<'a> {
         sink: &'a mut dyn Write,
     ) -> Result<(Self, Head), BackupError> {
         let mut reader = Self { source, sink, hash: Sha256::new(), at: 0, record_at: 0 };
-        if reader.array()? != MAGIC {
+        if reader.read_array()? != MAGIC {
             return Err(BackupError::Foreign);
         }
-        let version = u32::from_le_bytes(reader.array()?);
+        let version = u32::from_le_bytes(reader.read_array()?);
         if version != VERSION {
             return Err(BackupError::Version(version));
         }
@@ -228,7 +228,7 @@ impl<'a> Reader<'a> {
     /// Returns the next record; `None` after the last one.
     fn next_record(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
         self.record_at = self.at;
-        let length = self.array()?;
+        let length = self.read_array()?;
         if length == END {
             return Ok(None);
         }
@@ -236,18 +236,18 @@ impl<'a> Reader<'a> {
         if !(1..=RECORD_BYTES_MAX).contains(&length) {
             return Err(self.damaged_error("a record has an invalid length"));
         }
-        let crc = u32::from_le_bytes(self.array()?);
+        let crc = u32::from_le_bytes(self.read_array()?);
         let mut record = vec![0; length];
-        self.fill(&mut record)?;
+        self.read_hash_and_copy_to_sink(&mut record)?;
         if crc32fast::hash(&record) != crc {
             return Err(self.damaged_error("a record has a wrong checksum"));
         }
         Ok(Some(record))
     }
 
-    fn finish(mut self, head: Head) -> Result<Verified, BackupError> {
+    fn verify_trailer(mut self, head: Head) -> Result<Verified, BackupError> {
         let computed = self.hash.clone().finalize();
-        if self.array::<32>()? != computed.as_slice() {
+        if self.read_array::<32>()? != computed.as_slice() {
             return Err(self.damaged_error("its SHA-256 does not match"));
         }
         self.record_at = self.at;
@@ -258,12 +258,12 @@ impl<'a> Reader<'a> {
         Ok(Verified { head, bytes: self.at })
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
         let mut bytes = [0; N];
-        self.fill(&mut bytes).map(|()| bytes)
+        self.read_hash_and_copy_to_sink(&mut bytes).map(|()| bytes)
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
+    fn read_hash_and_copy_to_sink(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         self.source.read_exact(bytes).map_err(|error| {
             let is_end = error.kind() == io::ErrorKind::UnexpectedEof;
             if is_end { BackupError::Truncated(self.at) } else { BackupError::Read(error) }

@@ -21,7 +21,7 @@ use crate::storage::backup::Head;
 use crate::storage::disk::Disk;
 use crate::storage::identity::{self, Keeper};
 use crate::storage::log::{MakeNow, Options};
-use crate::storage::recover::move_aside;
+use crate::storage::recover::move_data_files_aside;
 use crate::storage::recover::open_log;
 use crate::storage::snapshot::Snapshots;
 use crate::types::{Index, NodeId};
@@ -95,7 +95,7 @@ pub fn discard<D: Disk>(disk: &D) -> io::Result<()> {
 /// the new files are in effect, or [`is_interrupted`] returns true.
 pub fn commit<D: Disk>(disk: &D) -> io::Result<Option<String>> {
     let names = disk.list()?;
-    let new = StagingDisk::<D>::name(identity::NAME);
+    let new = StagingDisk::<D>::staged_name(identity::NAME);
     if !names.iter().any(|name| name == identity::NAME) {
         disk.rename(&new, INSTALL)?;
         return finish(disk).map(|()| None);
@@ -125,7 +125,7 @@ pub fn finish<D: Disk>(disk: &D) -> io::Result<()> {
     disk.sync_dir()?;
     let names = disk.list()?;
     if let Some(number) = names.iter().find_map(|name| name.strip_prefix(RETIRE)) {
-        move_aside(disk, &format!("{RETIRED}{number}"))?;
+        move_data_files_aside(disk, &format!("{RETIRED}{number}"))?;
         disk.rename(&format!("{RETIRE}{number}"), INSTALL)?;
         disk.sync_dir()?;
     }
@@ -144,7 +144,7 @@ pub fn finish<D: Disk>(disk: &D) -> io::Result<()> {
 struct StagingDisk<D>(D);
 
 impl<D> StagingDisk<D> {
-    fn name(plain: &str) -> String {
+    fn staged_name(plain: &str) -> String {
         format!("{STAGED}{plain}")
     }
 }
@@ -153,19 +153,19 @@ impl<D: Disk> Disk for StagingDisk<D> {
     type File = D::File;
 
     fn create(&self, name: &str) -> io::Result<D::File> {
-        self.0.create(&Self::name(name))
+        self.0.create(&Self::staged_name(name))
     }
 
     fn open(&self, name: &str) -> io::Result<D::File> {
-        self.0.open(&Self::name(name))
+        self.0.open(&Self::staged_name(name))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(&Self::name(from), &Self::name(to))
+        self.0.rename(&Self::staged_name(from), &Self::staged_name(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.remove(&Self::name(name))
+        self.0.remove(&Self::staged_name(name))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -173,11 +173,11 @@ impl<D: Disk> Disk for StagingDisk<D> {
     }
 
     fn make_dir(&self, name: &str) -> io::Result<()> {
-        self.0.make_dir(&Self::name(name))
+        self.0.make_dir(&Self::staged_name(name))
     }
 
     fn sync_inner(&self, name: &str) -> io::Result<()> {
-        self.0.sync_inner(&Self::name(name))
+        self.0.sync_inner(&Self::staged_name(name))
     }
 
     fn sync_dir(&self) -> io::Result<()> {

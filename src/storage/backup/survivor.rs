@@ -51,17 +51,17 @@ impl<F: DiskFile> Survivor<F> {
         }
         let snapshots = Snapshots::from_names(disk, disk.list()?)?;
         let survey = Survey::of(disk, identity.salt)?;
-        let missing_tail = survey.missing_tail(identity);
+        let missing_tail = survey.describe_missing_tail(identity);
         if identity.begun && survey.is_blank() && snapshots.newest().is_none() {
             return Err(OpenError::NoLog.into());
         }
-        survey.check_snapshot_covers_start(snapshots.reach())?;
+        survey.check_no_gap_after_snapshot(snapshots.reach())?;
         let mut restore = Restore::new();
         let mut push = |it: &Placed<'_>| restore.push_placed(it).map_err(|why| why.to_string());
         let snapshot = snapshots.load(survey.first_index(), &mut push)?;
         let machine = if snapshot.is_some() { restore.finish()? } else { Machine::new() };
         let (log, hard, commit_index) = survey.into_read_only_log(disk);
-        let last = last_index(&lock(&log).blocks, snapshot.as_ref());
+        let last = last_valid_index(&lock(&log).blocks, snapshot.as_ref());
         let commit_index = commit_index.min(last).max(machine.applied_index());
         let (last_term, configuration) =
             snapshot.map(|meta| (meta.term, meta.configuration)).unwrap_or_default();
@@ -136,7 +136,7 @@ impl<F: DiskFile> Survivor<F> {
 
 /// Returns the last valid entry. The log is discarded if it conflicts with the snapshot or ends
 /// before it (Raft paper, Figure 13, rule 7).
-fn last_index(log: &Blocks, snapshot: Option<&SnapshotMeta>) -> Index {
+fn last_valid_index(log: &Blocks, snapshot: Option<&SnapshotMeta>) -> Index {
     let Some(meta) = snapshot else { return log.last_index() };
     let run = log.runs().into_iter().rfind(|(first, _)| *first <= meta.index);
     let continues =

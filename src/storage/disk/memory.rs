@@ -81,7 +81,7 @@ impl Content {
 
     /// Simulates a torn write. Each sector randomly keeps its synced or its latest value, and so
     /// does the file's length.
-    fn torn(&self, rng: &mut fastrand::Rng) -> Vec<u8> {
+    fn bytes_after_torn_write(&self, rng: &mut fastrand::Rng) -> Vec<u8> {
         let length = if rng.bool() { self.visible.len() } else { self.durable.len() };
         let mut torn = vec![0; length];
         for sector in 0..length.div_ceil(SECTOR_BYTES) {
@@ -114,7 +114,7 @@ struct State {
 
 impl State {
     /// Returns the names that a sync of the directory would change.
-    fn unsynced_names(&self) -> Vec<String> {
+    fn unsynced_dir_entries(&self) -> Vec<String> {
         let all = self.names.keys().chain(self.durable_names.keys()).collect_set();
         all.into_iter()
             .filter(|name| self.names.get(*name) != self.durable_names.get(*name))
@@ -141,7 +141,7 @@ pub struct MemoryFile {
 }
 
 impl Memory {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -162,7 +162,7 @@ impl Memory {
 
     /// Injects a fault at the `call`-th call of a kind from now, counted from 0.
     pub fn fail_at_of(&self, counted: Calls, call: u64, fault: Fault) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.calls = 0;
         state.counted = counted;
         state.fault = Some((call, fault));
@@ -171,13 +171,13 @@ impl Memory {
     /// Returns how many calls have been counted since [`Memory::fail_at`].
     #[must_use]
     pub fn calls(&self) -> u64 {
-        self.state().calls
+        self.lock_state().calls
     }
 
     /// Returns the directory after a power cut that loses everything unsynced.
     #[must_use]
     pub fn after_power_cut(&self) -> Self {
-        let state = self.state();
+        let state = self.lock_state();
         let contents = state
             .contents
             .iter()
@@ -190,11 +190,10 @@ impl Memory {
     #[must_use]
     pub fn after_torn_power_cut(&self, seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let state = self.state();
-        let contents = state
-            .contents
-            .iter()
-            .map(|(number, content)| (*number, Content::from_bytes(content.torn(&mut rng))));
+        let state = self.lock_state();
+        let contents = state.contents.iter().map(|(number, content)| {
+            (*number, Content::from_bytes(content.bytes_after_torn_write(&mut rng)))
+        });
         let contents = contents.collect_map();
         let mut names = BTreeMap::new();
         for name in state.names.keys().chain(state.durable_names.keys()) {
@@ -211,9 +210,9 @@ impl Memory {
     /// Returns the number of unsynced files and names.
     #[must_use]
     pub fn unsynced(&self) -> u32 {
-        let state = self.state();
+        let state = self.lock_state();
         let files = state.contents.values().filter(|content| !content.dirty.is_empty()).count();
-        let names = state.unsynced_names().len();
+        let names = state.unsynced_dir_entries().len();
         u32::try_from(files + names).unwrap_or(u32::MAX)
     }
 
@@ -221,7 +220,7 @@ impl Memory {
     /// is set in `kept`. Files have the lowest bits, followed by names.
     #[must_use]
     pub fn after_chosen_power_cut(&self, kept: u64) -> Self {
-        let state = self.state();
+        let state = self.lock_state();
         let mut bit = 0;
         let mut is_kept = || {
             bit += 1;
@@ -234,7 +233,7 @@ impl Memory {
             contents.insert(*number, Content::from_bytes(bytes.clone()));
         }
         let mut names = state.durable_names.clone();
-        for name in state.unsynced_names() {
+        for name in state.unsynced_dir_entries() {
             if !is_kept() {
                 continue;
             }
@@ -248,7 +247,7 @@ impl Memory {
 
     #[must_use]
     pub fn bytes_of(&self, name: &str) -> Option<Vec<u8>> {
-        let state = self.state();
+        let state = self.lock_state();
         let content = state.contents.get(state.names.get(name)?)?;
         Some(content.visible.clone())
     }
@@ -256,14 +255,14 @@ impl Memory {
     /// Returns the names of the files in a subdirectory.
     #[must_use]
     pub fn names_inside(&self, directory: &str) -> Vec<String> {
-        let state = self.state();
+        let state = self.lock_state();
         let inside = |name: &&String| name.split('/').next() == Some(directory);
         state.names.keys().filter(inside).cloned().collect()
     }
 
     /// Corrupts a file in place.
     pub fn damage(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let Some(number) = state.names.get(name).copied() else { return };
         if let Some(content) = state.contents.get_mut(&number) {
             change(&mut content.visible);
@@ -274,7 +273,7 @@ impl Memory {
     /// Makes every read of a file fail as if a sector were bad. A simulated power cut clears the
     /// fault.
     pub fn make_unreadable(&self, name: &str) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let Some(number) = state.names.get(name).copied() else { return };
         if let Some(content) = state.contents.get_mut(&number) {
             content.is_unreadable = true;
@@ -284,19 +283,19 @@ impl Memory {
     /// Returns an independent copy, as after a process crash: unsynced data is still cached.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let state = self.state();
+        let state = self.lock_state();
         let (names, durable_names) = (state.names.clone(), state.durable_names.clone());
         Self::from_parts(state.contents.clone(), names, durable_names, state.next)
     }
 
     /// Performs a mutating call. A fault can skip the call or stop it halfway.
-    fn mutate(
+    fn mutate_with_faults(
         &self,
         kind: Call,
         whole: impl FnOnce(&mut State),
         half: impl FnOnce(&mut State),
     ) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let is_counted = match state.counted {
             Calls::All => true,
             Calls::Writes => kind == Call::Write,
@@ -328,7 +327,7 @@ impl Disk for Memory {
 
     fn create(&self, name: &str) -> io::Result<MemoryFile> {
         let mut content = 0;
-        self.mutate(
+        self.mutate_with_faults(
             Call::Write,
             |state| {
                 content = state.next;
@@ -342,16 +341,16 @@ impl Disk for Memory {
     }
 
     fn open(&self, name: &str) -> io::Result<MemoryFile> {
-        let content = self.state().names.get(name).copied();
+        let content = self.lock_state().names.get(name).copied();
         let content = content.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         Ok(MemoryFile { disk: self.clone(), content })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        if !self.state().names.contains_key(from) {
+        if !self.lock_state().names.contains_key(from) {
             return Err(io::Error::from(io::ErrorKind::NotFound));
         }
-        self.mutate(
+        self.mutate_with_faults(
             Call::Name,
             |state| {
                 if let Some(content) = state.names.remove(from) {
@@ -363,11 +362,11 @@ impl Disk for Memory {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.mutate(Call::Name, |state| _ = state.names.remove(name), |_| {})
+        self.mutate_with_faults(Call::Name, |state| _ = state.names.remove(name), |_| {})
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let state = self.state();
+        let state = self.lock_state();
         let outer = |name: &String| name.split('/').next().unwrap_or_default().to_owned();
         let names = state.names.keys().map(outer).collect_set();
         Ok(names.into_iter().collect())
@@ -375,12 +374,12 @@ impl Disk for Memory {
 
     fn make_dir(&self, _name: &str) -> io::Result<()> {
         // A directory exists only as a prefix of its files' names.
-        self.mutate(Call::Name, |_| {}, |_| {})
+        self.mutate_with_faults(Call::Name, |_| {}, |_| {})
     }
 
     fn sync_inner(&self, name: &str) -> io::Result<()> {
         let inside = format!("{name}/");
-        self.mutate(
+        self.mutate_with_faults(
             Call::Name,
             |state| state.sync_dir_entries(|name| name.starts_with(&inside)),
             |_| {},
@@ -388,13 +387,17 @@ impl Disk for Memory {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.mutate(Call::Name, |state| state.sync_dir_entries(|name| !name.contains('/')), |_| {})
+        self.mutate_with_faults(
+            Call::Name,
+            |state| state.sync_dir_entries(|name| !name.contains('/')),
+            |_| {},
+        )
     }
 }
 
 impl DiskFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let state = self.disk.state();
+        let state = self.disk.lock_state();
         let content = state.contents.get(&self.content);
         if content.is_some_and(|content| content.is_unreadable) {
             return Err(io::Error::from_raw_os_error(EIO));
@@ -414,7 +417,7 @@ impl DiskFile for MemoryFile {
         };
         // Any part of an interrupted write may reach the disk. Here the first half does.
         let half = bytes.get(..bytes.len() / 2).unwrap_or_default();
-        self.disk.mutate(
+        self.disk.mutate_with_faults(
             Call::Write,
             |state| write(state, bytes, false),
             |state| write(state, half, true),
@@ -422,7 +425,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let synced = self.disk.mutate(
+        let synced = self.disk.mutate_with_faults(
             Call::Sync,
             |state| {
                 if let Some(content) = state.contents.get_mut(&self.content) {
@@ -432,7 +435,7 @@ impl DiskFile for MemoryFile {
             |_| {},
         );
         if synced.is_err()
-            && let Some(content) = self.disk.state().contents.get_mut(&self.content)
+            && let Some(content) = self.disk.lock_state().contents.get_mut(&self.content)
         {
             content.dirty.clear();
         }
@@ -440,7 +443,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn size(&self) -> io::Result<u64> {
-        let state = self.disk.state();
+        let state = self.disk.lock_state();
         Ok(state.contents.get(&self.content).map_or(0, |content| content.visible.len() as u64))
     }
 
@@ -450,7 +453,7 @@ impl DiskFile for MemoryFile {
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        self.disk.mutate(
+        self.disk.mutate_with_faults(
             Call::Write,
             |state| {
                 if let Some(content) = state.contents.get_mut(&self.content) {

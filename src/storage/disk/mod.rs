@@ -50,8 +50,8 @@ impl Alarm {
     }
 
     /// Reports a damaged file for repair, or raises the alarm if repair is not enabled.
-    pub(super) fn report_damage(&self, file: DataFile, what: String) {
-        if !self.damage.report(file, &what) {
+    pub(super) fn report_for_repair_or_raise_alarm(&self, file: DataFile, what: String) {
+        if !self.damage.try_report_for_repair(file, &what) {
             self.raise(what);
         }
     }
@@ -171,33 +171,33 @@ impl Directory {
     }
 
     /// Returns the open directory, which may have been moved or deleted since it was opened.
-    pub(super) fn handle(&self) -> io::Result<Arc<File>> {
+    pub(super) fn dir_handle(&self) -> io::Result<Arc<File>> {
         let mut slot = self.0.handle.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(handle) = &*slot {
             return Ok(Arc::clone(handle));
         }
-        let handle = self.open_with_reserved_fds(|| File::open(self.path()))?;
+        let handle = self.open_retrying_on_fd_exhaustion(|| File::open(self.path()))?;
         Ok(Arc::clone(slot.insert(Arc::new(handle))))
     }
 
     /// Continues in a new directory at the same path, after the old one was deleted.
     pub(super) fn recreate(&self) -> io::Result<()> {
         self.make_dir("")?;
-        let handle = self.open_with_reserved_fds(|| File::open(self.path()))?;
+        let handle = self.open_retrying_on_fd_exhaustion(|| File::open(self.path()))?;
         *self.0.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(handle));
         Ok(())
     }
 
     /// Calls `open`, and uses the reserve if needed. Retries the call, because another thread or
     /// process may briefly hold the last descriptor.
-    fn open_with_reserved_fds<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    fn open_retrying_on_fd_exhaustion<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut waited = Duration::ZERO;
         loop {
             let error = match open() {
                 Err(error) if is_out_of_descriptors(&error) => error,
                 opened => return opened,
             };
-            if self.reserve().pop().is_some() {
+            if self.lock_reserved_fds().pop().is_some() {
                 continue;
             }
             if waited == Duration::ZERO {
@@ -214,8 +214,8 @@ impl Directory {
     /// Opens a log or snapshot file, and refills the reserve if possible.
     fn open_file(&self, name: &str, options: &OpenOptions) -> io::Result<File> {
         let path = self.path().join(name);
-        let file = self.open_with_reserved_fds(|| options.open(&path))?;
-        let mut reserve = self.reserve();
+        let file = self.open_retrying_on_fd_exhaustion(|| options.open(&path))?;
+        let mut reserve = self.lock_reserved_fds();
         while reserve.len() < RESERVE_FILES {
             let Ok(place) = File::open(self.path()) else { break };
             reserve.push(place);
@@ -223,7 +223,7 @@ impl Directory {
         Ok(file)
     }
 
-    fn reserve(&self) -> MutexGuard<'_, Vec<File>> {
+    fn lock_reserved_fds(&self) -> MutexGuard<'_, Vec<File>> {
         self.0.reserve.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -256,7 +256,7 @@ impl Disk for Directory {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in self.open_with_reserved_fds(|| fs::read_dir(self.path()))? {
+        for entry in self.open_retrying_on_fd_exhaustion(|| fs::read_dir(self.path()))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort_unstable();
@@ -271,11 +271,11 @@ impl Disk for Directory {
     }
 
     fn sync_inner(&self, name: &str) -> io::Result<()> {
-        self.open_with_reserved_fds(|| File::open(self.path().join(name)))?.sync_all()
+        self.open_retrying_on_fd_exhaustion(|| File::open(self.path().join(name)))?.sync_all()
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.handle()?.sync_all()
+        self.dir_handle()?.sync_all()
     }
 }
 
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn denied_allocation_is_reported_as_unsupported() {
+    fn allocate_returns_false_if_the_kernel_denies_preallocation() {
         let file = empty_file();
         fcntl_add_seals(&file, SealFlags::GROW).unwrap();
         assert!(!file.allocate(10_000).unwrap());

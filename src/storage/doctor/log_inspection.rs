@@ -138,7 +138,7 @@ impl LogScan {
                 (false, false) if segment.records == 0 => SegmentState::Spare,
                 (false, false) => SegmentState::Whole,
             };
-            self.recheck_previous(&segment);
+            self.check_previous_segment_complete(&segment);
         }
         self.view.segments.push(segment);
     }
@@ -212,7 +212,7 @@ impl LogScan {
 
     /// Rechecks the previous segment, which now has a successor. A starting node makes the same
     /// check.
-    fn recheck_previous(&mut self, segment: &Segment) {
+    fn check_previous_segment_complete(&mut self, segment: &Segment) {
         let Some(former) = self.view.segments.last_mut() else { return };
         if former.number + 1 != segment.number {
             return;

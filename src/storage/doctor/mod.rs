@@ -18,7 +18,7 @@ use crate::storage::identity::{self, Identity};
 use crate::storage::log::segment_name;
 use crate::storage::recover::{Survey, segment_number};
 use crate::storage::snapshot::file::{read_head, scan};
-use crate::storage::snapshot::{SnapshotError, index_from_name, name_of};
+use crate::storage::snapshot::{SnapshotError, index_from_name, snapshot_file_name};
 use crate::types::{Index, Term};
 
 /// A snapshot file.
@@ -90,7 +90,7 @@ impl Report {
     }
 
     /// Estimates the next snapshot as the newest one plus the log behind it.
-    pub(crate) fn next_snapshot_bytes(&self) -> u64 {
+    pub(crate) fn estimate_snapshot_bytes(&self) -> u64 {
         let (covered, bytes) = self.snapshots.last().map_or((0, 0), |it| (it.index.0, it.bytes));
         let uncovered = self.log.segments.iter().filter_map(|segment| {
             let (first, last) = segment.entries?;
@@ -161,7 +161,7 @@ impl DirListing {
         sorted
     }
 
-    fn classify_if_no_raftq_files(&self) -> Option<Foreign> {
+    fn foreign_dir_kind(&self) -> Option<Foreign> {
         let has_own = self.identity || !self.segments.is_empty() || !self.snapshots.is_empty();
         match (has_own, self.others.is_empty()) {
             (true, _) => None,
@@ -175,7 +175,7 @@ impl DirListing {
 /// [`Foreign`] if the directory does not belong to a node.
 pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
     let names = DirListing::classify(disk.list()?);
-    if let Some(foreign) = names.classify_if_no_raftq_files() {
+    if let Some(foreign) = names.foreign_dir_kind() {
         return Ok(Err(foreign));
     }
     let mut findings = Vec::new();
@@ -187,16 +187,16 @@ pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
         log,
         first_index: None,
         snapshots: Vec::new(),
-        transfers: with_sizes(disk, &names.transfers),
-        leftovers: with_sizes(disk, &names.leftovers),
-        others: with_sizes(disk, &names.others),
+        transfers: pair_with_file_sizes(disk, &names.transfers),
+        leftovers: pair_with_file_sizes(disk, &names.leftovers),
+        others: pair_with_file_sizes(disk, &names.others),
         findings,
         starts: false,
         advice: Advice::Nothing,
     };
     let mut faults = Vec::new();
     for name in &names.snapshots {
-        let (view, fault) = read_snapshot(disk, name);
+        let (view, fault) = verify_snapshot(disk, name);
         report.snapshots.push(view);
         faults.extend(fault);
     }
@@ -208,8 +208,8 @@ pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
 impl Report {
     /// Determines whether a node would start, and chooses the advice.
     fn diagnose<D: Disk>(&mut self, disk: &D, mut faults: Vec<Finding>) {
-        let log_starts = self.check_log(disk);
-        let snapshot_starts = self.has_usable_snapshots();
+        let log_starts = self.passes_startup_log_scan(disk);
+        let snapshot_starts = self.snapshots_allow_startup();
         for fault in &mut faults {
             fault.kind = if snapshot_starts { Kind::Spare } else { Kind::Damage };
         }
@@ -227,7 +227,7 @@ impl Report {
     }
 
     /// Reads the log with the startup code, and returns whether that succeeds.
-    fn check_log<D: Disk>(&mut self, disk: &D) -> bool {
+    fn passes_startup_log_scan<D: Disk>(&mut self, disk: &D) -> bool {
         let Some(identity) = self.identity else { return false };
         let survey = match Survey::of(disk, identity.salt) {
             Ok(survey) => survey,
@@ -243,8 +243,8 @@ impl Report {
         }
         let first = survey.first_index();
         self.first_index = Some(first);
-        if let Some(what) = survey.missing_tail(identity) {
-            self.findings.push(match survey.missing_segment(identity) {
+        if let Some(what) = survey.describe_missing_tail(identity) {
+            self.findings.push(match survey.find_missing_segment(identity) {
                 Some(number) => Finding::in_file(Kind::Missing, segment_name(number), what),
                 None => Finding::in_file(Kind::Damage, "the log", what),
             });
@@ -265,7 +265,7 @@ impl Report {
 
     /// Returns whether the snapshots allow a node to start. If the log needs a snapshot, an intact
     /// snapshot must cover the earlier entries (see [`crate::storage::snapshot::Snapshots::load`]).
-    fn has_usable_snapshots(&self) -> bool {
+    fn snapshots_allow_startup(&self) -> bool {
         let mut is_fault = false;
         for snapshot in self.snapshots.iter().rev() {
             let reaches = self.first_index.is_none_or(|first| snapshot.index.next() >= first);
@@ -321,7 +321,7 @@ fn read_identity<D: Disk>(disk: &D, exists: bool, findings: &mut Vec<Finding>) -
 }
 
 /// Reads and verifies a whole snapshot.
-fn read_snapshot<D: Disk>(disk: &D, name: &str) -> (SnapshotView, Option<Finding>) {
+fn verify_snapshot<D: Disk>(disk: &D, name: &str) -> (SnapshotView, Option<Finding>) {
     let mut view = SnapshotView {
         name: name.into(),
         bytes: 0,
@@ -329,7 +329,7 @@ fn read_snapshot<D: Disk>(disk: &D, name: &str) -> (SnapshotView, Option<Finding
         term: None,
         records: None,
     };
-    let fault = match inspect_snapshot(disk, name, &mut view) {
+    let fault = match fill_snapshot_view(disk, name, &mut view) {
         Ok(()) => return (view, None),
         Err(SnapshotError::Damaged { offset, what, .. }) => {
             Finding::at_offset(Kind::Damage, name.into(), offset, what)
@@ -345,7 +345,7 @@ fn read_snapshot<D: Disk>(disk: &D, name: &str) -> (SnapshotView, Option<Finding
     (view, Some(fault))
 }
 
-fn inspect_snapshot<D: Disk>(
+fn fill_snapshot_view<D: Disk>(
     disk: &D,
     name: &str,
     view: &mut SnapshotView,
@@ -353,7 +353,7 @@ fn inspect_snapshot<D: Disk>(
     let file = disk.open(name)?;
     view.bytes = file.size()?;
     let (head, start) = read_head(&file, name)?;
-    if name_of(&head) != name {
+    if snapshot_file_name(&head) != name {
         let what = "its header does not match its file name".into();
         return Err(SnapshotError::Damaged { file: name.into(), offset: 0, what });
     }
@@ -369,7 +369,7 @@ fn inspect_snapshot<D: Disk>(
 }
 
 /// Pairs each name with its file's size. The size is 0 if the file cannot be opened.
-fn with_sizes<D: Disk>(disk: &D, names: &[String]) -> Vec<Named> {
+fn pair_with_file_sizes<D: Disk>(disk: &D, names: &[String]) -> Vec<Named> {
     let size = |name: &str| disk.open(name).and_then(|file| file.size()).unwrap_or_default();
     names.iter().map(|name| Named { name: name.clone(), bytes: size(name) }).collect()
 }

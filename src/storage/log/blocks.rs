@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_is_bounded_by_entries_and_by_bytes() {
+    fn log_tail_start_respects_entry_and_byte_limits() {
         let mut blocks = Blocks::default();
         assert_eq!(blocks.tail_from(10, 100), None);
         for (at, first) in (0..).zip([1, 11, 21]) {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn releasing_segments_drops_their_term_runs() {
+    fn dropping_old_segments_advances_the_first_index_and_term_ranges() {
         let mut blocks = Blocks::default();
         blocks.append(Index(1), &[Term(1); 3], 0, 0, 10).unwrap();
         blocks.append(Index(4), &[Term(2); 3], 1, 0, 10).unwrap();

@@ -94,7 +94,7 @@ pub fn segment_name(number: u64) -> String {
 
 /// Returns the temporary name of a segment file that is being prepared or was released. Such files
 /// are removed at startup.
-fn temporary_name(number: u64) -> String {
+fn temporary_segment_name(number: u64) -> String {
     format!("log.tmp-{number:016x}")
 }
 
@@ -120,10 +120,10 @@ pub fn make_segment<D: Disk>(
     let Parked { name, file } = match parked {
         Some(parked) => parked,
         None => {
-            let name = temporary_name(number);
+            let name = temporary_segment_name(number);
             let file = disk.create(&name)?;
             write_zeroes(&file, 0, bytes, pace)
-                .map_err(|error| discard_if_disk_full(disk, &name, error))?;
+                .map_err(|error| remove_file_if_disk_full(disk, &name, error))?;
             Parked { name, file }
         }
     };
@@ -135,7 +135,7 @@ pub fn make_segment<D: Disk>(
 }
 
 /// Removes a segment's unfinished file if the disk is full, so that it does not keep the disk full.
-fn discard_if_disk_full(disk: &impl Disk, name: &str, error: io::Error) -> io::Error {
+fn remove_file_if_disk_full(disk: &impl Disk, name: &str, error: io::Error) -> io::Error {
     match is_out_of_space(&error) {
         true => remove_if_present(disk, name).err().unwrap_or(error),
         false => error,
@@ -302,12 +302,12 @@ impl<D: Disk> Log<D> {
         self.hard = batch.hard_state.unwrap_or(self.hard);
         self.commit_index = self.commit_index.max(batch.commit_index);
         self.build_record(batch);
-        if !self.has_room() {
-            self.roll(self.builder.bytes() + HEADER_OVERHEAD_BYTES, segments)?;
+        if !self.has_room_for_record() {
+            self.switch_to_next_segment(self.builder.bytes() + HEADER_OVERHEAD_BYTES, segments)?;
         }
         if self.offset == 0 {
             let last = lock(&self.shared).blocks.last_index();
-            self.begin_record();
+            self.start_record();
             self.builder.add(&Item::Base(last));
             self.builder.add(&Item::HardState(self.hard));
             self.add_batch_items_to_record(batch);
@@ -330,7 +330,7 @@ impl<D: Disk> Log<D> {
     /// or end of a segment. Errors have the same meaning as in [`Log::append`].
     pub fn seal(&mut self) -> io::Result<()> {
         self.builder.begin();
-        if self.offset == 0 || !self.has_room() {
+        if self.offset == 0 || !self.has_room_for_record() {
             return Ok(());
         }
         let place = Place { salt: self.salt, segment: self.number };
@@ -344,7 +344,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns whether the segment has room for the current record and a blank header.
-    fn has_room(&self) -> bool {
+    fn has_room_for_record(&self) -> bool {
         self.offset + self.builder.bytes() + HEADER_BYTES as u64 <= self.bytes
     }
 
@@ -374,13 +374,13 @@ impl<D: Disk> Log<D> {
         )))
     }
 
-    fn begin_record(&mut self) {
+    fn start_record(&mut self) {
         self.builder.begin();
         self.large.clear();
     }
 
     fn build_record(&mut self, batch: &Persist) {
-        self.begin_record();
+        self.start_record();
         if let Some(hard) = batch.hard_state {
             self.builder.add(&Item::HardState(hard));
         }
@@ -401,7 +401,11 @@ impl<D: Disk> Log<D> {
         self.builder.add(&Item::Commit(self.commit_index));
     }
 
-    fn roll(&mut self, bytes_min: u64, segments: &mut dyn Segments<D::File>) -> io::Result<()> {
+    fn switch_to_next_segment(
+        &mut self,
+        bytes_min: u64,
+        segments: &mut dyn Segments<D::File>,
+    ) -> io::Result<()> {
         let number = self.number + 1;
         let file = segments.next(number, &mut self.parked)?;
         let mut bytes = file.size()?;
@@ -451,16 +455,16 @@ impl<D: Disk> Log<D> {
     /// files are limited to [`PARKED_MAX`] and 256 MiB. Errors have the same meaning as in
     /// [`Log::append`].
     pub fn release_oldest(&mut self, up_to: Index) -> io::Result<bool> {
-        self.release_or_delete_oldest(up_to, true)
+        self.try_recycle_or_delete_oldest(up_to, true)
     }
 
     /// Like [`Log::release_oldest`], but keeps no log for followers and no file for reuse. Once no
     /// segment is left to release, each call removes a parked file.
-    pub(crate) fn delete_oldest(&mut self, up_to: Index) -> io::Result<bool> {
-        Ok(self.release_or_delete_oldest(up_to, false)? || self.remove_recyclable_file()?)
+    pub(crate) fn delete_oldest_file(&mut self, up_to: Index) -> io::Result<bool> {
+        Ok(self.try_recycle_or_delete_oldest(up_to, false)? || self.remove_recyclable_file()?)
     }
 
-    fn release_or_delete_oldest(&mut self, up_to: Index, keeps: bool) -> io::Result<bool> {
+    fn try_recycle_or_delete_oldest(&mut self, up_to: Index, keeps: bool) -> io::Result<bool> {
         let (number, file, bytes) = {
             let mut catalogue = lock(&self.shared);
             let Some((number, _)) = catalogue.segments.first_key_value() else { return Ok(false) };
@@ -494,7 +498,7 @@ impl<D: Disk> Log<D> {
             && with_it <= PARKED_MAX
             && bytes.saturating_mul(with_it as u64) <= PARKED_BYTES_MAX;
         let parked = file.and_then(Arc::into_inner).filter(|_| is_kept);
-        let mut parked = parked.map(|file| Parked { name: temporary_name(number), file });
+        let mut parked = parked.map(|file| Parked { name: temporary_segment_name(number), file });
         match &parked {
             Some(Parked { name, .. }) => match self.disk.rename(&segment_name(number), name) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => parked = None,
@@ -520,7 +524,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Stops writing to a damaged segment, so that the segment can be released after a snapshot.
-    pub(super) fn retire(
+    pub(super) fn stop_writing_damaged_segment(
         &mut self,
         number: u64,
         segments: &mut dyn Segments<D::File>,
@@ -531,7 +535,7 @@ impl<D: Disk> Log<D> {
 
     /// Continues in a new segment.
     pub(super) fn start_segment(&mut self, segments: &mut dyn Segments<D::File>) -> io::Result<()> {
-        self.roll(2 * HEADER_OVERHEAD_BYTES, segments)?;
+        self.switch_to_next_segment(2 * HEADER_OVERHEAD_BYTES, segments)?;
         // A segment's first record repeats the term and vote, because older segments will be
         // released.
         self.append(&Persist::default(), segments).map(drop)
@@ -539,7 +543,7 @@ impl<D: Disk> Log<D> {
 
     /// Durably copies a segment's open file to the name that it has lost, and uses the copy.
     pub(super) fn restore_segment(&mut self, number: u64, lost: &D::File) -> io::Result<()> {
-        let name = temporary_name(number);
+        let name = temporary_segment_name(number);
         let copy = Arc::new(self.disk.create(&name)?);
         for at in (0..lost.size()?).step_by(COPY_BYTES) {
             copy.write_at(&read_up_to(lost, at, COPY_BYTES)?, at)?;
@@ -640,11 +644,11 @@ pub fn read_entries<F: DiskFile>(
     salt: u64,
     read_log: &ReadLog,
 ) -> io::Result<Result<Vec<Entry>, Gone>> {
-    read_entries_in(shared, salt, read_log, &mut None)
+    read_entries_tracking_segment(shared, salt, read_log, &mut None)
 }
 
 /// Like `read_entries`, but also sets `segment` to the segment of the last attempted read.
-pub(super) fn read_entries_in<F: DiskFile>(
+pub(super) fn read_entries_tracking_segment<F: DiskFile>(
     shared: &Shared<F>,
     salt: u64,
     read_log: &ReadLog,

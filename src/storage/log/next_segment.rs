@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::error::is_out_of_space;
 use crate::storage::log::{
-    Pace, Parked, Segments, discard_if_disk_full, make_segment, temporary_name,
+    Pace, Parked, Segments, make_segment, remove_file_if_disk_full, temporary_segment_name,
 };
 
 /// If a segment's appends have at least this average size, new segments are only allocated, not
@@ -56,7 +56,7 @@ impl<F: DiskFile> SegmentPreallocator<F> {
             let _alive = life;
             for Request { number, parked, is_bulk } in asked {
                 let file = match parked {
-                    None if is_bulk => allocate(&disk, number, bytes),
+                    None if is_bulk => allocate_segment_file(&disk, number, bytes),
                     parked => Ok(parked),
                 };
                 let prepared = file
@@ -86,7 +86,7 @@ impl<F: DiskFile> SegmentPreallocator<F> {
     }
 
     /// Returns the next segment if it is ready.
-    pub(in crate::storage) fn spare(&mut self) -> Option<&F> {
+    pub(in crate::storage) fn poll_spare(&mut self) -> Option<&F> {
         if let Ok(made) = self.prepared.try_recv() {
             (self.requested, self.spare) = (None, Some(made));
         }
@@ -97,26 +97,26 @@ impl<F: DiskFile> SegmentPreallocator<F> {
         self.spare = None;
     }
 
-    /// Lets [`SegmentPreallocator::prepare`] try again if the disk had no space for the next
-    /// segment.
-    pub(in crate::storage) fn clear_failure(&mut self) {
-        self.spare();
+    /// Lets [`SegmentPreallocator::request_segment`] try again if the disk had no space for the
+    /// next segment.
+    pub(in crate::storage) fn clear_no_space_error(&mut self) {
+        self.poll_spare();
         self.spare.take_if(|made| made.as_ref().is_err_and(is_out_of_space));
     }
 
     /// Takes the next segment, and waits for it if necessary.
-    fn take(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
+    fn wait_for_segment(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
         if let Some(made) = self.spare.take() {
             return made;
         }
         self.filled.store(u64::MAX, Ordering::Relaxed);
-        self.prepare(number, parked);
+        self.request_segment(number, parked);
         self.requested = None;
         self.prepared.recv().map_err(io::Error::other)?
     }
 
     /// Requests a segment unless one is ready or being prepared. Reuses a parked file if possible.
-    pub(in crate::storage) fn prepare(&mut self, number: u64, parked: &mut Vec<Parked<F>>) {
+    pub(in crate::storage) fn request_segment(&mut self, number: u64, parked: &mut Vec<Parked<F>>) {
         if self.spare.is_none()
             && self.requested.is_none()
             && self
@@ -133,11 +133,11 @@ impl<F: DiskFile> Segments<F> for SegmentPreallocator<F> {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
         let average = mem::take(&mut self.appended_bytes).checked_div(mem::take(&mut self.appends));
         self.is_bulk = average.is_some_and(|bytes| bytes >= BULK_APPEND_BYTES);
-        self.clear_failure();
-        match self.take(number, parked) {
+        self.clear_no_space_error();
+        match self.wait_for_segment(number, parked) {
             // Another process deleted the temporary file, which held no data.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.take(number, &mut Vec::new())
+                self.wait_for_segment(number, &mut Vec::new())
             }
             made => made,
         }
@@ -145,10 +145,14 @@ impl<F: DiskFile> Segments<F> for SegmentPreallocator<F> {
 }
 
 /// Creates a segment's file without writing to it. Returns `None` if the file system cannot do so.
-fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Parked<D::File>>> {
-    let name = temporary_name(number);
+fn allocate_segment_file<D: Disk>(
+    disk: &D,
+    number: u64,
+    bytes: u64,
+) -> io::Result<Option<Parked<D::File>>> {
+    let name = temporary_segment_name(number);
     let file = disk.create(&name)?;
-    if !file.allocate(bytes).map_err(|error| discard_if_disk_full(disk, &name, error))? {
+    if !file.allocate(bytes).map_err(|error| remove_file_if_disk_full(disk, &name, error))? {
         return Ok(None);
     }
     file.sync()?;

@@ -88,7 +88,7 @@ impl Payloads {
     /// so their positions are known. The exception is when a snapshot has just replaced the log.
     pub fn keep(&mut self, bodies: &[InEntry], shelves: &Shelves) {
         for body in bodies {
-            let Some(large) = self.find(body) else { continue };
+            let Some(large) = self.find_entry(body) else { continue };
             let shelf = match &self.shelf {
                 Some((number, shelf)) if *number == large.segment => shelf,
                 Some(_) | None => &self.shelf.insert((large.segment, shelves.0(large.segment))).1,
@@ -97,7 +97,7 @@ impl Payloads {
         }
     }
 
-    fn find(&self, body: &InEntry) -> Option<Large> {
+    fn find_entry(&self, body: &InEntry) -> Option<Large> {
         let place = self.entries.partition_point(|large| large.index < body.index);
         let large = self.entries.get(place)?;
         (large.index == body.index && large.term == body.term).then_some(*large)
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn payload_is_evicted_only_if_its_entry_is_in_the_log() {
+    fn payload_is_evicted_from_memory_only_if_its_entry_is_in_the_log() {
         let shelves = Shelves::by(|_segment| Arc::new(Empty));
         let mut payloads = Payloads::default();
         let large =

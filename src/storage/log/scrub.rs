@@ -47,7 +47,7 @@ impl<F: DiskFile> LogScrubber<F> {
     }
 
     /// Returns the numbers of all segments, the oldest first.
-    pub(crate) fn segments(&self) -> Vec<u64> {
+    pub(crate) fn segment_numbers(&self) -> Vec<u64> {
         lock(&self.catalogue).segments.keys().copied().collect()
     }
 
@@ -57,7 +57,7 @@ impl<F: DiskFile> LogScrubber<F> {
 
     /// Returns the snapshot index that allows a segment's release. Returns `None` if the segment is
     /// still being written.
-    pub(crate) fn snapshot_index_for_release(&self, segment: u64) -> Option<Index> {
+    pub(crate) fn min_snapshot_index_to_release_segment(&self, segment: u64) -> Option<Index> {
         let catalogue = lock(&self.catalogue);
         let (newest, _) = catalogue.segments.last_key_value()?;
         let last =
@@ -70,7 +70,7 @@ impl<F: DiskFile> LogScrubber<F> {
     ///
     /// # Errors
     /// Damage is not an error. Fails only for other reasons, such as too many open files.
-    pub(crate) fn verify(
+    pub(crate) fn verify_segment(
         &self,
         segment: u64,
         progress: &mut dyn FnMut(u64) -> bool,
@@ -84,7 +84,7 @@ impl<F: DiskFile> LogScrubber<F> {
         if self.has_segment(segment) {
             let alarm = lock(&self.catalogue).alarm.clone();
             let what = format!("{} cannot be read: {error}", segment_name(segment));
-            alarm.report_damage(DataFile::Segment(segment), what);
+            alarm.report_for_repair_or_raise_alarm(DataFile::Segment(segment), what);
         }
         Ok(())
     }

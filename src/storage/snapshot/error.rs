@@ -37,7 +37,7 @@ impl SnapshotError {
     }
 
     /// Returns whether a snapshot was not written because its source could not be read.
-    pub(in crate::storage) fn is_abandoned(&self) -> bool {
+    pub(in crate::storage) fn is_write_abandoned(&self) -> bool {
         matches!(self, Self::Io(error) if error.get_ref().is_some_and(|it| it.is::<WriteAbandoned>()))
     }
 }

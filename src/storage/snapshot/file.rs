@@ -72,7 +72,9 @@ impl<'a, F: DiskFile> Writer<'a, F> {
         let length = u32::try_from(meta.len()).map_err(io::Error::other)?;
         let group = GROUP.to_le_bytes();
         let crc = crc32fast::hash(&[&id[..], &group, &meta].concat()).to_le_bytes();
-        self.put(&[MAGIC, &id[..], &group, &length.to_le_bytes(), &crc, &meta].concat())
+        self.write_checksummed(
+            &[MAGIC, &id[..], &group, &length.to_le_bytes(), &crc, &meta].concat(),
+        )
     }
 
     /// Returns how many bytes have been flushed to the file.
@@ -87,10 +89,10 @@ impl<'a, F: DiskFile> Writer<'a, F> {
             return Err(io::Error::other(format!("a record of {length} bytes")));
         }
         self.count += 1;
-        self.put(&length.to_le_bytes())?;
-        self.put(&crc32fast::hash(record).to_le_bytes())?;
+        self.write_checksummed(&length.to_le_bytes())?;
+        self.write_checksummed(&crc32fast::hash(record).to_le_bytes())?;
         let at = self.at + self.buffer.len() as u64;
-        self.put(record)?;
+        self.write_checksummed(record)?;
         Ok(at)
     }
 
@@ -103,7 +105,7 @@ impl<'a, F: DiskFile> Writer<'a, F> {
         Ok(self.at)
     }
 
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn write_checksummed(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.crc.update(bytes);
         self.buffer.extend_from_slice(bytes);
         if (self.buffer.len() as u64) < SYNC_BYTES {
@@ -190,15 +192,20 @@ pub fn scan<F: DiskFile>(
     let mut crc = crc32fast::Hasher::new();
     let mut reader = Buffered { file, buffer: Vec::new(), from: 0, end };
     let head = usize::try_from(start).map_err(io::Error::other)?;
-    crc.update(reader.take(&mut at, head)?.ok_or_else(|| damaged(0, "it is truncated"))?);
+    crc.update(
+        reader.read_and_advance(&mut at, head)?.ok_or_else(|| damaged(0, "it is truncated"))?,
+    );
     let mut count = 0;
     loop {
         let here = at;
-        let length = reader.take(&mut at, 4)?.ok_or_else(|| damaged(here, "it is truncated"))?;
+        let length =
+            reader.read_and_advance(&mut at, 4)?.ok_or_else(|| damaged(here, "it is truncated"))?;
         let length_bytes = [0, 1, 2, 3].map(|i| length.get(i).copied().unwrap_or_default());
         let length = u32::from_le_bytes(length_bytes);
         if length == u32::MAX {
-            let tail = reader.take(&mut at, 12)?.ok_or_else(|| damaged(here, "it is truncated"))?;
+            let tail = reader
+                .read_and_advance(&mut at, 12)?
+                .ok_or_else(|| damaged(here, "it is truncated"))?;
             let (written, whole) = tail.split_at(8);
             let written = u64::from(read_u32(written))
                 | u64::from(read_u32(written.get(4..).unwrap_or_default())) << 32;
@@ -216,11 +223,12 @@ pub fn scan<F: DiskFile>(
             return Err(damaged(here, "a record has an invalid length"));
         }
         crc.update(&length_bytes);
-        let sum = reader.take(&mut at, 4)?.ok_or_else(|| damaged(here, "it is truncated"))?;
+        let sum =
+            reader.read_and_advance(&mut at, 4)?.ok_or_else(|| damaged(here, "it is truncated"))?;
         crc.update(sum);
         let sum = read_u32(sum);
         let record = reader
-            .take(&mut at, length as usize)?
+            .read_and_advance(&mut at, length as usize)?
             .ok_or_else(|| damaged(here, "a record is truncated"))?;
         if crc32fast::hash(record) != sum {
             return Err(damaged(here, "a record has a wrong checksum"));
@@ -244,7 +252,7 @@ struct Buffered<'a, F> {
 
 impl<F: DiskFile> Buffered<'_, F> {
     /// Returns `count` bytes at `at`, and advances `at`. `None` if the file is too short.
-    fn take(&mut self, at: &mut u64, count: usize) -> io::Result<Option<&[u8]>> {
+    fn read_and_advance(&mut self, at: &mut u64, count: usize) -> io::Result<Option<&[u8]>> {
         let held = self.from + self.buffer.len() as u64;
         if *at < self.from || *at + count as u64 > held {
             let left = usize::try_from(self.end.saturating_sub(*at)).map_err(io::Error::other)?;

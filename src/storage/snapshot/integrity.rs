@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{SnapshotError, SnapshotFile, Snapshots, name_of};
+use super::{SnapshotError, SnapshotFile, Snapshots, snapshot_file_name};
 use crate::queue::payload_store::{Placed, Shelf, Stored};
 use crate::storage::damage::DataFile;
 use crate::storage::disk::{Disk, DiskFile};
@@ -24,7 +24,11 @@ pub(crate) struct FetchedPayloads<F> {
 
 impl<F: DiskFile> FetchedPayloads<F> {
     /// Stores a verified copy of a payload, and redirects all reads to that copy.
-    pub(crate) fn replace(&mut self, payload: &Stored, copy: &[u8]) -> io::Result<()> {
+    pub(crate) fn store_copy_and_redirect_reads(
+        &mut self,
+        payload: &Stored,
+        copy: &[u8],
+    ) -> io::Result<()> {
         self.file.write_at(copy, self.end)?;
         payload.move_to(&self.shelf, self.end);
         self.end += copy.len() as u64;
@@ -34,14 +38,16 @@ impl<F: DiskFile> FetchedPayloads<F> {
 
 impl<D: Disk> Snapshots<D> {
     /// Returns all snapshot files, the oldest first.
-    pub(crate) fn all(&self) -> Vec<SnapshotFile> {
-        self.state().known.clone()
+    pub(crate) fn all_files(&self) -> Vec<SnapshotFile> {
+        self.lock_state().known.clone()
     }
 
     /// Returns the newest file that is not known to be damaged.
     pub(crate) fn newest_intact(&self) -> Option<SnapshotFile> {
-        let damaged = self.alarm.damage().files();
-        self.all().into_iter().rfind(|file| !damaged.contains(&DataFile::Snapshot(name_of(file))))
+        let damaged = self.alarm.damage().damaged_files();
+        self.all_files()
+            .into_iter()
+            .rfind(|file| !damaged.contains(&DataFile::Snapshot(snapshot_file_name(file))))
     }
 
     /// Checks every byte of a file and reports damage. `progress` gets the size of each record and
@@ -51,8 +57,9 @@ impl<D: Disk> Snapshots<D> {
         id: [u8; 16],
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<(), SnapshotError> {
-        let find = || self.state().known.iter().find(|file| file.id == id).map(name_of);
-        let is_current = || self.state().known.iter().any(|file| file.id == id);
+        let find =
+            || self.lock_state().known.iter().find(|file| file.id == id).map(snapshot_file_name);
+        let is_current = || self.lock_state().known.iter().any(|file| file.id == id);
         let Some(name) = find() else { return Ok(()) };
         let mut push = |record: &Placed<'_>| match is_current() && progress(record.len() as u64) {
             true => Ok(()),
@@ -77,21 +84,21 @@ impl<D: Disk> Snapshots<D> {
             | SnapshotError::OutOfOrder { .. }
             | SnapshotError::NoTransfer => return Err(error),
         };
-        self.alarm.report_damage(DataFile::Snapshot(name), what);
+        self.alarm.report_for_repair_or_raise_alarm(DataFile::Snapshot(name), what);
         Err(error)
     }
 
     /// Removes a damaged file unless it is the newest. Returns whether it is gone.
-    pub(crate) fn discard(&self, name: &str) -> Result<bool, SnapshotError> {
+    pub(crate) fn remove_unless_newest(&self, name: &str) -> Result<bool, SnapshotError> {
         let removed = {
-            let mut state = self.state();
-            match state.known.iter().position(|file| name_of(file) == name) {
+            let mut state = self.lock_state();
+            match state.known.iter().position(|file| snapshot_file_name(file) == name) {
                 None => return Ok(true),
                 Some(position) if position + 1 == state.known.len() => return Ok(false),
                 Some(position) => state.known.remove(position),
             }
         };
-        self.state().sending.retain(|(id, _)| *id != removed.id);
+        self.lock_state().sending.retain(|(id, _)| *id != removed.id);
         self.remove(&[removed]).map(|()| true)
     }
 

@@ -141,11 +141,11 @@ impl Image for Machine {
     }
 }
 
-pub(super) fn name_of(file: &SnapshotFile) -> String {
+pub(super) fn snapshot_file_name(file: &SnapshotFile) -> String {
     format!("snap-{:016x}-{:016x}-{}", file.meta.index.0, file.meta.term.0, hex(&file.id))
 }
 
-fn partial_name(id: &[u8; 16]) -> String {
+fn partial_file_name(id: &[u8; 16]) -> String {
     format!("{PARTIAL_PREFIX}{}", hex(id))
 }
 
@@ -176,7 +176,7 @@ impl PayloadMoves {
     }
 
     /// Redirects the payloads in the first `readable` bytes.
-    fn redirect_flushed(&mut self, readable: u64) {
+    fn redirect_flushed_payloads(&mut self, readable: u64) {
         while let Some((_, at, body)) = self.bodies.pop_front_if(|(end, ..)| *end <= readable) {
             self.moved.push(body.move_tentatively(&self.shelf, at));
         }
@@ -184,7 +184,7 @@ impl PayloadMoves {
 }
 
 /// Writes and syncs a snapshot's contents, and returns their size.
-fn write_contents<F: DiskFile>(
+fn write_contents_and_sync<F: DiskFile>(
     file: &F,
     head: &SnapshotFile,
     source: Source,
@@ -196,7 +196,7 @@ fn write_contents<F: DiskFile>(
     let handed_out = source.hand_out(&mut |record, bodies| match writer.write_record(record) {
         Ok(at) => {
             moving.add_record(at, record.len(), bodies);
-            moving.redirect_flushed(writer.flushed_bytes());
+            moving.redirect_flushed_payloads(writer.flushed_bytes());
             true
         }
         Err(error) => {
@@ -209,7 +209,7 @@ fn write_contents<F: DiskFile>(
     }
     handed_out.map_err(|why| io::Error::other(WriteAbandoned(why)))?;
     let bytes = writer.write_trailer()?;
-    moving.redirect_flushed(bytes);
+    moving.redirect_flushed_payloads(bytes);
     file.sync()?;
     writer.check_not_truncated()?;
     Ok(bytes)
@@ -237,7 +237,7 @@ impl<D: Disk> Snapshots<D> {
             if name.starts_with("snap-") {
                 let file = disk.open(&name)?;
                 match read_head(&file, &name) {
-                    Ok((head, _start)) if name_of(&head) == name => known.push(head),
+                    Ok((head, _start)) if snapshot_file_name(&head) == name => known.push(head),
                     Ok(_other) => {
                         let what = "its header does not match its file name".into();
                         unreadable.push(UnreadableFile {
@@ -281,17 +281,17 @@ impl<D: Disk> Snapshots<D> {
         Self { keeper: Some(keeper), ..self }
     }
 
-    fn state(&self) -> MutexGuard<'_, State<D::File>> {
+    fn lock_state(&self) -> MutexGuard<'_, State<D::File>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn incoming(&self) -> MutexGuard<'_, Option<Incoming<D::File>>> {
+    fn lock_incoming(&self) -> MutexGuard<'_, Option<Incoming<D::File>>> {
         self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Raises the alarm if a write of a received file failed. If the disk is only full, removes the
     /// file instead.
-    fn handle_write_failure<T>(
+    fn handle_received_file_write_error<T>(
         &self,
         outcome: Result<T, SnapshotError>,
     ) -> Result<T, SnapshotError> {
@@ -306,7 +306,7 @@ impl<D: Disk> Snapshots<D> {
     /// Returns the index of the newest snapshot, even if it is damaged.
     #[must_use]
     pub fn reach(&self) -> Index {
-        let state = self.state();
+        let state = self.lock_state();
         let known = state.known.iter().map(|file| file.meta.index);
         known.chain(state.unreadable.iter().map(|file| file.index)).max().unwrap_or_default()
     }
@@ -314,12 +314,12 @@ impl<D: Disk> Snapshots<D> {
     /// Returns the newest complete snapshot.
     #[must_use]
     pub fn newest(&self) -> Option<SnapshotFile> {
-        self.state().known.last().cloned()
+        self.lock_state().known.last().cloned()
     }
 
     /// Returns the sizes of the second newest and the newest file. A missing file has size 0.
     pub(crate) fn two_newest_sizes(&self) -> [u64; 2] {
-        let state = self.state();
+        let state = self.lock_state();
         [1, 0].map(|age| state.known.iter().rev().nth(age).map_or(0, |file| file.bytes))
     }
 
@@ -330,11 +330,11 @@ impl<D: Disk> Snapshots<D> {
         let id = fastrand::u128(..).to_be_bytes();
         let file = Arc::new(self.disk.create(UNFINISHED)?);
         let mut written = SnapshotFile { meta: meta.clone(), id, bytes: 0 };
-        let shelf = self.payload_file(&file, &written);
+        let shelf = self.new_payload_reader(&file, &written);
         let mut moving = PayloadMoves { shelf, bodies: VecDeque::new(), moved: Vec::new() };
-        written.bytes = match write_contents(&*file, &written, source, &mut moving) {
+        written.bytes = match write_contents_and_sync(&*file, &written, source, &mut moving) {
             Ok(bytes) => bytes,
-            Err(error) if error.is_abandoned() || error.is_out_of_space() => {
+            Err(error) if error.is_write_abandoned() || error.is_out_of_space() => {
                 // Redirect the payloads back. Otherwise this file would keep its disk space.
                 moving.moved.into_iter().for_each(|moved| moved.undo(&moving.shelf));
                 // A reader may still be using this file, so the next snapshot must not truncate it.
@@ -346,22 +346,22 @@ impl<D: Disk> Snapshots<D> {
         drop(moving);
         // From here on, payloads are read from this file, so no failure can be undone.
         let fatal = |error| if is_out_of_space(&error) { io::Error::other(error) } else { error };
-        self.disk.rename(UNFINISHED, &name_of(&written)).map_err(fatal)?;
+        self.disk.rename(UNFINISHED, &snapshot_file_name(&written)).map_err(fatal)?;
         self.disk.sync_dir().map_err(fatal)?;
         let bytes = written.bytes;
-        self.add_file(written)?;
+        self.add_file_and_prune(written)?;
         Ok(bytes)
     }
 
-    fn payload_file(&self, file: &Arc<D::File>, of: &SnapshotFile) -> Arc<dyn Shelf> {
-        Arc::new(payload_files::Snapshot::new(file, name_of(of), &self.alarm))
+    fn new_payload_reader(&self, file: &Arc<D::File>, of: &SnapshotFile) -> Arc<dyn Shelf> {
+        Arc::new(payload_files::Snapshot::new(file, snapshot_file_name(of), &self.alarm))
     }
 
     /// Adds a complete file, and removes all but the newest [`KEPT`] files. A file that arrives
     /// late never displaces a file with a higher index.
-    fn add_file(&self, file: SnapshotFile) -> Result<(), SnapshotError> {
+    fn add_file_and_prune(&self, file: SnapshotFile) -> Result<(), SnapshotError> {
         let surplus: Vec<SnapshotFile> = {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             // The same file may have been received twice.
             state.known.retain(|known| known.id != file.id);
             state.known.push(file);
@@ -376,7 +376,7 @@ impl<D: Disk> Snapshots<D> {
     /// always stays.
     pub fn forget(&self, log_first: Index) -> Result<(), SnapshotError> {
         let useless: Vec<SnapshotFile> = {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             let older = state.known.len().saturating_sub(1);
             let is_useless = |file: &&SnapshotFile| file.meta.index.next() < log_first;
             let count = state.known.iter().take(older).take_while(is_useless).count();
@@ -389,7 +389,7 @@ impl<D: Disk> Snapshots<D> {
     /// Removes idle partial transfers. A transfer is idle if it has received no data since startup
     /// or within [`PARTIAL_TTL`].
     fn remove_idle_partials(&self) -> Result<(), SnapshotError> {
-        let mut slot = self.incoming();
+        let mut slot = self.lock_incoming();
         let is_kept = |it: &Incoming<D::File>| now().duration_since(it.last_active) < PARTIAL_TTL;
         if slot.as_ref().is_some_and(is_kept) {
             return Ok(());
@@ -409,7 +409,7 @@ impl<D: Disk> Snapshots<D> {
     /// A removed file keeps its space until it is closed.
     pub(crate) fn keep_only_newest(&self, closes_sent_files: bool) -> Result<(), SnapshotError> {
         if closes_sent_files {
-            let sending = std::mem::take(&mut self.state().sending);
+            let sending = std::mem::take(&mut self.lock_state().sending);
             drop(sending);
         }
         self.forget(Index(u64::MAX))
@@ -417,7 +417,7 @@ impl<D: Disk> Snapshots<D> {
 
     fn remove(&self, files: &[SnapshotFile]) -> Result<(), SnapshotError> {
         for old in files {
-            remove_if_present(&self.disk, &name_of(old))?;
+            remove_if_present(&self.disk, &snapshot_file_name(old))?;
         }
         if !files.is_empty() {
             self.disk.sync_dir()?;
@@ -429,9 +429,9 @@ impl<D: Disk> Snapshots<D> {
     /// transfer has started, the file stays readable even if it is removed.
     pub fn read_chunk(&self, id: [u8; 16], offset: u64, max: usize) -> io::Result<Option<Vec<u8>>> {
         let (open, name) = {
-            let state = self.state();
+            let state = self.lock_state();
             let open = state.sending.iter().find(|(open, _)| *open == id);
-            let name = state.known.iter().find(|file| file.id == id).map(name_of);
+            let name = state.known.iter().find(|file| file.id == id).map(snapshot_file_name);
             (open.map(|(_, file)| Arc::clone(file)), name)
         };
         let file = match (open, name) {
@@ -440,7 +440,7 @@ impl<D: Disk> Snapshots<D> {
             (None, Some(name)) => match self.disk.open(&name) {
                 Ok(file) => {
                     let file = Arc::new(file);
-                    let mut state = self.state();
+                    let mut state = self.lock_state();
                     state.sending.push_back((id, Arc::clone(&file)));
                     if state.sending.len() > SENDING_MAX {
                         state.sending.pop_front();
@@ -458,7 +458,7 @@ impl<D: Disk> Snapshots<D> {
     /// Starts or resumes receiving a file, and returns the next offset. Only one transfer runs at a
     /// time, so the partial files of other transfers are removed.
     pub fn begin(&self, offer: &SnapshotFile) -> Result<u64, SnapshotError> {
-        let mut slot = self.incoming();
+        let mut slot = self.lock_incoming();
         if let Some(incoming) = slot.as_mut()
             && incoming.offer == *offer
         {
@@ -466,8 +466,9 @@ impl<D: Disk> Snapshots<D> {
             return Ok(incoming.at);
         }
         *slot = None;
-        let (file, at) =
-            self.handle_write_failure(self.open_partial_file(offer).map_err(SnapshotError::Io))?;
+        let (file, at) = self.handle_received_file_write_error(
+            self.resume_or_create_partial_file(offer).map_err(SnapshotError::Io),
+        )?;
         *slot = Some(Incoming {
             file: Arc::new(file),
             offer: offer.clone(),
@@ -478,11 +479,11 @@ impl<D: Disk> Snapshots<D> {
         Ok(at)
     }
 
-    fn open_partial_file(&self, offer: &SnapshotFile) -> io::Result<(D::File, u64)> {
+    fn resume_or_create_partial_file(&self, offer: &SnapshotFile) -> io::Result<(D::File, u64)> {
         if let Some(keeper) = &self.keeper {
             keeper.rise(offer.meta.configuration.level)?;
         }
-        let wanted = partial_name(&offer.id);
+        let wanted = partial_file_name(&offer.id);
         let mut kept = false;
         for name in self.disk.list()?.iter().filter(|name| name.starts_with(PARTIAL_PREFIX)) {
             if *name == wanted {
@@ -510,7 +511,7 @@ impl<D: Disk> Snapshots<D> {
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, SnapshotError> {
-        let mut slot = self.incoming();
+        let mut slot = self.lock_incoming();
         let incoming = slot.as_mut().filter(|incoming| incoming.offer.id == id);
         let Some(incoming) = incoming else { return Err(SnapshotError::NoTransfer) };
         let end = offset.saturating_add(bytes.len() as u64);
@@ -522,18 +523,18 @@ impl<D: Disk> Snapshots<D> {
         if written.is_err() {
             *slot = None;
         }
-        self.handle_write_failure(written)
+        self.handle_received_file_write_error(written)
     }
 
     /// Finishes a transfer: verifies the file, passes each record to `push`, and renames the file
     /// durably. An incomplete or invalid file is removed.
     pub fn finish(&self, id: [u8; 16], push: &mut Push<'_>) -> Result<SnapshotMeta, SnapshotError> {
         // Hold the lock until the end, because the same file may be offered again meanwhile.
-        let mut slot = self.incoming();
+        let mut slot = self.lock_incoming();
         let incoming = slot.take_if(|incoming| incoming.offer.id == id);
         let Some(mut incoming) = incoming else { return Err(SnapshotError::NoTransfer) };
-        let name = partial_name(&id);
-        let shelf = self.payload_file(&incoming.file, &incoming.offer);
+        let name = partial_file_name(&id);
+        let shelf = self.new_payload_reader(&incoming.file, &incoming.offer);
         let checked = read_head(&*incoming.file, &name).and_then(|(found, start)| {
             if !matches_offer(&found, &incoming.offer) {
                 let what = "it does not match the snapshot offer".into();
@@ -544,24 +545,27 @@ impl<D: Disk> Snapshots<D> {
         match checked {
             Ok(found) => incoming.offer = found,
             Err(error) => {
-                self.handle_write_failure(self.disk.remove(&name).map_err(SnapshotError::Io))?;
+                self.handle_received_file_write_error(
+                    self.disk.remove(&name).map_err(SnapshotError::Io),
+                )?;
                 return Err(error);
             }
         }
         let meta = incoming.offer.meta.clone();
-        self.handle_write_failure(self.rename_into_place(&name, incoming)).map(|()| meta)
+        self.handle_received_file_write_error(self.install_received_file(&name, incoming))
+            .map(|()| meta)
     }
 
     /// Durably renames a verified file.
-    fn rename_into_place(
+    fn install_received_file(
         &self,
         name: &str,
         incoming: Incoming<D::File>,
     ) -> Result<(), SnapshotError> {
         incoming.file.sync()?;
-        self.disk.rename(name, &name_of(&incoming.offer))?;
+        self.disk.rename(name, &snapshot_file_name(&incoming.offer))?;
         self.disk.sync_dir()?;
-        self.add_file(incoming.offer)
+        self.add_file_and_prune(incoming.offer)
     }
 
     /// Loads the newest intact snapshot. The whole file is verified before `push` gets the first
@@ -573,13 +577,13 @@ impl<D: Disk> Snapshots<D> {
         push: &mut Push<'_>,
     ) -> Result<Option<SnapshotMeta>, SnapshotError> {
         let mut fault = None;
-        for (index, snapshot) in self.newest_first() {
+        for (index, snapshot) in self.list_newest_first() {
             if fault.is_some() && index.next() < log_first {
                 break;
             }
-            match self.load_one(&snapshot, push) {
+            match self.verify_and_load(&snapshot, push) {
                 Ok(meta) => {
-                    let known = &mut self.state().known;
+                    let known = &mut self.lock_state().known;
                     known.retain(|other| other.meta.index <= meta.index);
                     // A local and a received file may have the same index. Send peers the file that
                     // was just verified.
@@ -599,8 +603,8 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Returns all snapshots, with an error for each unreadable header.
-    fn newest_first(&self) -> Vec<(Index, Result<SnapshotFile, UnreadableFile>)> {
-        let state = self.state();
+    fn list_newest_first(&self) -> Vec<(Index, Result<SnapshotFile, UnreadableFile>)> {
+        let state = self.lock_state();
         let mut all: Vec<_> =
             state.known.iter().map(|file| (file.meta.index, Ok(file.clone()))).collect();
         all.extend(state.unreadable.iter().map(|file| (file.index, Err(file.clone()))));
@@ -609,7 +613,7 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Verifies a snapshot, and then passes on its records.
-    fn load_one(
+    fn verify_and_load(
         &self,
         snapshot: &Result<SnapshotFile, UnreadableFile>,
         push: &mut Push<'_>,
@@ -621,11 +625,11 @@ impl<D: Disk> Snapshots<D> {
                 return Err(SnapshotError::Damaged { file, offset: 0, what });
             }
         };
-        let name = name_of(snapshot);
+        let name = snapshot_file_name(snapshot);
         let file = Arc::new(self.disk.open(&name)?);
         let (_, start) = read_head(&*file, &name)?;
         scan(&*file, &name, start, None, &mut |_record| Ok(()))?;
-        scan(&*file, &name, start, Some(&self.payload_file(&file, snapshot)), push)?;
+        scan(&*file, &name, start, Some(&self.new_payload_reader(&file, snapshot)), push)?;
         Ok(snapshot.meta.clone())
     }
 }

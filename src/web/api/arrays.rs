@@ -9,7 +9,7 @@ use crate::web::request::Call;
 
 /// Returns a warning if `ids` has an array, for a change that does not extend to its elements.
 pub(super) async fn unchanged_elements_warning(call: &Call, ids: &[JobId]) -> Option<String> {
-    let id = first_array(call, ids).await?;
+    let id = first_visible_array(call, ids).await?;
     Some(format!(
         "job {id} is an array, and this change does not extend to its elements: pass their ids, \
          which GET jobs?batch={id} lists"
@@ -17,8 +17,8 @@ pub(super) async fn unchanged_elements_warning(call: &Call, ids: &[JobId]) -> Op
 }
 
 /// Adds a header to the empty output or result of an array.
-pub(super) async fn add_array_hint_header(call: &Call, id: JobId, response: &mut Response) {
-    let text = first_array(call, &[id]).await.map(|id| {
+pub(super) async fn add_warning_header_if_array(call: &Call, id: JobId, response: &mut Response) {
+    let text = first_visible_array(call, &[id]).await.map(|id| {
         format!(
             "this job is an array: GET jobs?batch={id} lists its elements, and GET \
              jobs/{id}/inputs returns their results"
@@ -31,7 +31,7 @@ pub(super) async fn add_array_hint_header(call: &Call, id: JobId, response: &mut
 
 /// Returns the first array that the caller may see. This only serves advice, so a local read is
 /// enough.
-async fn first_array(call: &Call, ids: &[JobId]) -> Option<JobId> {
+async fn first_visible_array(call: &Call, ids: &[JobId]) -> Option<JobId> {
     let (ids, pass) = (ids.to_vec(), call.pass.clone());
     let found = replica_queries::look(&call.ctx, move |look| {
         let mut jobs = ids.iter().filter_map(|id| look.machine.job(*id));

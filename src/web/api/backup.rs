@@ -53,7 +53,7 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// Takes an image of the queue. The Raft thread only copies a pointer.
-    pub(crate) async fn take(ctx: &Ctx, consistency: Consistency) -> Result<Self, Refusal> {
+    pub(crate) async fn capture(ctx: &Ctx, consistency: Consistency) -> Result<Self, Refusal> {
         let machine = replica_queries::queue(ctx, consistency, Machine::clone).await?;
         let view = ctx.shared.view.load();
         let is_blank =
@@ -69,7 +69,7 @@ impl Backup {
 
     /// Writes the backup, blocking the thread. On a busy node, the writer is throttled to a fifth
     /// of a core.
-    pub(crate) fn write(self, sink: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write_throttled(self, sink: &mut dyn Write) -> io::Result<()> {
         let paced = PacedWriter {
             sink,
             shared: &self.shared,
@@ -93,12 +93,12 @@ pub(super) async fn get(mut call: Call) -> Result<BackupFile, Refusal> {
     call.query.end()?;
     let busy = || Refusal::exhausted("this node is sending too many backups; retry later", 1000);
     let place = call.site.backups.take().ok_or_else(busy)?;
-    let backup = Backup::take(&call.ctx, consistency).await?;
+    let backup = Backup::capture(&call.ctx, consistency).await?;
     let index = backup.head.index;
     log::info!("{} is saving a backup at entry {index}", call.pass.name);
     let (chunks, body) = bounded(CHUNKS_MAX);
-    BACKGROUND.run(move || {
-        let written = backup.write(&mut Chunks(chunks.clone()));
+    BACKGROUND.spawn(move || {
+        let written = backup.write_throttled(&mut Chunks(chunks.clone()));
         drop(place);
         if let Err(error) = written {
             log::warn!("the backup at entry {index} was interrupted: {error}");

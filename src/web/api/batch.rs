@@ -8,12 +8,14 @@ use schemars::JsonSchema;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::format::fields::{deserialize_needs, deserialize_whole_number, from_str, one_or_many};
+use crate::format::fields::{
+    deserialize_from_str, deserialize_needs, deserialize_one_or_many, deserialize_whole_number,
+};
 use crate::format::job_options::{JobOptions, Priority};
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
 use crate::format::resources::NeedList;
-use crate::format::schema::{Amounts, OneOrMany, merge_variants};
+use crate::format::schema::{Amounts, OneOrMany, merge_variants_into_object};
 use crate::format::shapes::correction::{ArrayLimit, CorrectionOptions, TagOrNothing, TimeLimit};
 use crate::format::shapes::workflow::StaleShape;
 use crate::jobs::bulk::RetryMode;
@@ -32,7 +34,7 @@ const JOBS_MAX: usize = 10_000;
 
 /// Deserializes a list, and fails as soon as it is too long. Checking the length afterwards would
 /// be too late, because parsed items may be far larger than their text.
-pub(super) fn bounded_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub(super) fn deserialize_bounded_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     from: D,
 ) -> Result<Vec<T>, D::Error> {
     struct Items<T>(PhantomData<T>);
@@ -66,7 +68,7 @@ pub(super) fn bounded_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NewJobs")]
 pub(super) struct BatchBody {
-    #[serde(deserialize_with = "bounded_list")]
+    #[serde(deserialize_with = "deserialize_bounded_list")]
     #[schemars(length(max = JOBS_MAX))]
     jobs: Vec<JobOptions>,
     /// Accept all jobs or none.
@@ -122,13 +124,13 @@ const JOB_BYTES: usize = 1 << 10;
 /// Maximum number of different needs that are checked for a warning.
 const CHECKS_MAX: usize = 16;
 
-pub(super) async fn submit(
+pub(super) async fn submit_jobs(
     mut call: Call,
     body: WithPayloads<BatchBody>,
 ) -> Result<Json<SubmitResults>, Refusal> {
     call.query.end()?;
     let BatchBody { jobs, atomic } = body.0;
-    call.reserve(jobs.len() * JOB_BYTES)?;
+    call.reserve_memory(jobs.len() * JOB_BYTES)?;
     let mut new = Vec::with_capacity(jobs.len());
     for (at, asked) in (0..).zip(jobs) {
         new.push(jobs::build_job(asked, None).map_err(|refusal| {
@@ -151,7 +153,7 @@ pub(super) async fn submit(
     if !jobs.iter().any(|job| job.created) {
         checks.clear();
     }
-    let warning = jobs::first_unmet_needs_warning(&call, checks).await;
+    let warning = jobs::first_unmet_resources_warning(&call, checks).await;
     Ok(Json::new(&SubmitResults { jobs, warning }))
 }
 
@@ -160,7 +162,7 @@ pub(super) async fn submit(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Ids")]
 pub(super) struct IdsBody {
-    #[serde(deserialize_with = "bounded_list")]
+    #[serde(deserialize_with = "deserialize_bounded_list")]
     #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
     ids: Vec<String>,
 }
@@ -175,7 +177,7 @@ pub(super) fn parse_ids(ids: &[String]) -> Result<Vec<JobId>, Refusal> {
 /// The result of changing one job.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-#[schemars(rename = "ChangeResult", transform = merge_variants)]
+#[schemars(rename = "ChangeResult", transform = merge_variants_into_object)]
 enum Changed<'a> {
     Done(ChangedShape),
     Not(FailedShape<'a>),
@@ -193,7 +195,7 @@ pub(super) struct Results<'a> {
     warning: Option<String>,
 }
 
-fn per_job_results<'a, T>(
+fn build_per_job_results<'a, T>(
     ids: &[JobId],
     results: &'a [Result<T, Refusal>],
     word: impl Fn(&T) -> &'static str,
@@ -209,7 +211,7 @@ pub(super) async fn cancel(call: Call, body: IdsBody) -> Result<Json<Results<'st
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
     let results = call.client().cancel(&ids).await?;
-    Ok(Json::new(&per_job_results(&ids, &results, |status| status.as_str())))
+    Ok(Json::new(&build_per_job_results(&ids, &results, |status| status.as_str())))
 }
 
 /// Declares a body with ids, its own keys, and the keys that correct a job. `#[serde(flatten)]`
@@ -220,7 +222,7 @@ macro_rules! correcting_body {
         #[serde(deny_unknown_fields)]
         $(#[$attribute])*
         pub(super) struct $name {
-            #[serde(deserialize_with = "bounded_list")]
+            #[serde(deserialize_with = "deserialize_bounded_list")]
             #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
             ids: Vec<String>,
             $($(#[$doc])* #[serde(default)] $flag: bool,)*
@@ -233,29 +235,29 @@ macro_rules! correcting_body {
             slots: Option<u32>,
             /// The new time limit for one attempt, such as `2h`, or `none`.
             #[serde(default, rename = "job-timeout", alias = "job_timeout")]
-            #[serde(deserialize_with = "from_str")]
+            #[serde(deserialize_with = "deserialize_from_str")]
             #[schemars(with = "Option<String>")]
             job_timeout: Option<TimeLimit>,
             /// The new priority.
             #[serde(default, deserialize_with = "deserialize_whole_number")]
             priority: Option<Priority>,
             /// The tags that replace the job's tags. An empty list removes them.
-            #[serde(default, alias = "tags", deserialize_with = "one_or_many")]
+            #[serde(default, alias = "tags", deserialize_with = "deserialize_one_or_many")]
             #[schemars(with = "Option<OneOrMany<Tag>>")]
             tag: Option<Vec<TagOrNothing>>,
             /// How many elements of an array may run at once, or `none`.
             #[serde(default, rename = "array-limit", alias = "array_limit")]
-            #[serde(deserialize_with = "from_str")]
+            #[serde(deserialize_with = "deserialize_from_str")]
             #[schemars(with = "Option<LimitBody>")]
             array_limit: Option<ArrayLimit>,
         }
 
         impl $name {
-            fn correction(self) -> Result<Correction, Refusal> {
+            fn into_correction(self) -> Result<Correction, Refusal> {
                 let Self { need, slots, job_timeout, priority, tag: tags, array_limit, .. } = self;
                 let options =
                     CorrectionOptions { need, slots, job_timeout, priority, tags, array_limit };
-                options.correction().map_err(Refusal::invalid)
+                options.to_correction().map_err(Refusal::invalid)
             }
         }
     };
@@ -282,12 +284,16 @@ pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'s
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
     let mode = RetryMode { ignores_after: body.ignore_after, restarts: body.restart };
-    let correction = body.correction()?;
+    let correction = body.into_correction()?;
     let results = call.client().find_elements_and_retry(&ids, &correction, mode).await?;
     let retried = succeeded_ids(&ids, &results);
     let stale = StaleShape::new(&call.client().jobs_with_stale_inputs(&retried).await);
     let warning = oversized_job_warning(&call, &retried, &correction).await;
-    Ok(Json::new(&Results { stale, warning, ..per_job_results(&ids, &results, |()| "pending") }))
+    Ok(Json::new(&Results {
+        stale,
+        warning,
+        ..build_per_job_results(&ids, &results, |()| "pending")
+    }))
 }
 
 pub(super) async fn update(
@@ -296,14 +302,14 @@ pub(super) async fn update(
 ) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
-    let correction = body.correction()?;
+    let correction = body.into_correction()?;
     if let Some(fault) = correction.validation_error() {
         return Err(Refusal::invalid(fault));
     }
     let (results, arrays) = call.client().update_jobs(&ids, &correction).await?;
     let warning = oversized_job_warning(&call, &succeeded_ids(&ids, &results), &correction).await;
     let warning = warning.or(arrays.iter().find(|it| it.skipped > 0).map(ToString::to_string));
-    Ok(Json::new(&Results { warning, ..per_job_results(&ids, &results, |()| "pending") }))
+    Ok(Json::new(&Results { warning, ..build_per_job_results(&ids, &results, |()| "pending") }))
 }
 
 fn succeeded_ids(ids: &[JobId], results: &[Result<(), Refusal>]) -> Vec<JobId> {
@@ -316,7 +322,7 @@ async fn oversized_job_warning(
     correction: &Correction,
 ) -> Option<String> {
     let first = changed.first().copied().filter(|_| !correction.is_empty())?;
-    call.client().size_warning(first).await
+    call.client().worker_capacity_warning(first).await
 }
 
 pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
@@ -324,7 +330,7 @@ pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'s
     let ids = parse_ids(&body.ids)?;
     let warning = arrays::unchanged_elements_warning(&call, &ids).await;
     let results = call.client().run_now(&ids).await?;
-    Ok(Json::new(&Results { warning, ..per_job_results(&ids, &results, |()| "pending") }))
+    Ok(Json::new(&Results { warning, ..build_per_job_results(&ids, &results, |()| "pending") }))
 }
 
 pub(super) async fn purge(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
@@ -332,5 +338,5 @@ pub(super) async fn purge(call: Call, body: IdsBody) -> Result<Json<Results<'sta
     let ids = parse_ids(&body.ids)?;
     let warning = arrays::unchanged_elements_warning(&call, &ids).await;
     let results = call.client().purge(&ids).await?;
-    Ok(Json::new(&Results { warning, ..per_job_results(&ids, &results, |()| "purged") }))
+    Ok(Json::new(&Results { warning, ..build_per_job_results(&ids, &results, |()| "purged") }))
 }

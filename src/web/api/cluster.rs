@@ -28,9 +28,9 @@ const LOG_DEFAULT: u64 = 100;
 /// Maximum entries per page of the log.
 const LOG_MAX: u64 = 1000;
 
-pub(super) async fn status(call: Call) -> Result<Json<ClusterShape>, Refusal> {
+pub(super) async fn get_status_and_findings(call: Call) -> Result<Json<ClusterShape>, Refusal> {
     call.query.end()?;
-    let health = call.site.health(&call.ctx).await?;
+    let health = call.site.cached_or_fetched_health(&call.ctx).await?;
     Ok(Json::new(&ClusterShape::new(&health.status, &[]).with_findings(&health.findings)))
 }
 
@@ -49,7 +49,10 @@ pub(super) struct Transferred {
     to: Number,
 }
 
-pub(super) async fn transfer(call: Call, body: TransferBody) -> Result<Json<Transferred>, Refusal> {
+pub(super) async fn transfer_leadership(
+    call: Call,
+    body: TransferBody,
+) -> Result<Json<Transferred>, Refusal> {
     call.query.end()?;
     let TransferBody { to } = body;
     let to = call.client().transfer(to.map(|id| NodeId(id.0))).await?;
@@ -57,7 +60,7 @@ pub(super) async fn transfer(call: Call, body: TransferBody) -> Result<Json<Tran
 }
 
 /// Returns the metrics of any node, without resetting the recent maxima.
-pub(super) async fn metrics(call: Call) -> Result<Text, Refusal> {
+pub(super) async fn get_metrics(call: Call) -> Result<Text, Refusal> {
     call.query.end()?;
     let id = call.name::<u64>().map(NodeId)?;
     let text = if id == call.ctx.config.node {
@@ -79,7 +82,7 @@ pub(super) struct EntriesShape {
 }
 
 /// Returns entries of this node's log, starting at `from`. The default is the newest entries.
-pub(super) async fn log(mut call: Call) -> Result<Json<EntriesShape>, Refusal> {
+pub(super) async fn get_log_entries(mut call: Call) -> Result<Json<EntriesShape>, Refusal> {
     let from = call.query.by("from", values::entry)?;
     let limit = call.query.by("limit", values::count)?.unwrap_or(LOG_DEFAULT);
     call.query.end()?;
@@ -110,14 +113,14 @@ pub(super) struct RatesShape {
     failed: Vec<u32>,
 }
 
-fn parse_step(text: &str) -> Result<Step, String> {
+fn parse_step_interval(text: &str) -> Result<Step, String> {
     let ms = values::whole_ms(values::duration(text)?);
     Step::ALL.into_iter().find(|step| step.ms() == ms).ok_or_else(|| "use 1s, 15s or 5m".into())
 }
 
-pub(super) async fn rates(mut call: Call) -> Result<Json<RatesShape>, Refusal> {
+pub(super) async fn get_rates(mut call: Call) -> Result<Json<RatesShape>, Refusal> {
     let queue: Option<QueueName> = call.query.get("queue")?;
-    let step = call.query.by("step", parse_step)?.unwrap_or(Step::Second);
+    let step = call.query.by("step", parse_step_interval)?.unwrap_or(Step::Second);
     call.query.end()?;
     let now = clock::wall();
     let counts = replica_queries::look(&call.ctx, move |look| {

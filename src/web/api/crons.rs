@@ -120,7 +120,7 @@ pub(super) struct ChangedShape {
     job: Option<String>,
 }
 
-async fn change(call: &Call, change: CronChange) -> Result<Json<ChangedShape>, Refusal> {
+async fn change_cron(call: &Call, change: CronChange) -> Result<Json<ChangedShape>, Refusal> {
     let name: CronName = call.name()?;
     call.query.end()?;
     let changed = call.client().change_cron(name.clone(), change).await?;
@@ -130,7 +130,7 @@ async fn change(call: &Call, change: CronChange) -> Result<Json<ChangedShape>, R
 }
 
 pub(super) async fn remove(call: Call) -> Result<Json<ChangedShape>, Refusal> {
-    change(&call, CronChange::Remove).await
+    change_cron(&call, CronChange::Remove).await
 }
 
 /// Whether a cron is paused.
@@ -141,9 +141,12 @@ pub(super) struct PausedBody {
     paused: bool,
 }
 
-pub(super) async fn patch(call: Call, body: PausedBody) -> Result<Json<ChangedShape>, Refusal> {
+pub(super) async fn set_paused(
+    call: Call,
+    body: PausedBody,
+) -> Result<Json<ChangedShape>, Refusal> {
     let PausedBody { paused } = body;
-    change(&call, if paused { CronChange::Pause } else { CronChange::Resume }).await
+    change_cron(&call, if paused { CronChange::Pause } else { CronChange::Resume }).await
 }
 
 /// A request to submit a cron's job now.
@@ -162,5 +165,5 @@ pub(super) async fn trigger(call: Call, body: TriggerBody) -> Result<Json<Change
         .map(|id| id.parse())
         .transpose()
         .map_err(|error: crate::types::IdError| Refusal::invalid(format!("id: {error}")))?;
-    change(&call, CronChange::Trigger(id.unwrap_or_else(new_id))).await
+    change_cron(&call, CronChange::Trigger(id.unwrap_or_else(new_id))).await
 }

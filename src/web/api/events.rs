@@ -69,14 +69,14 @@ impl Output for Events {
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.parameter("header", &LAST_EVENT_ID);
+        operation.add_parameter("header", &LAST_EVENT_ID);
         Json::<EventsShape<'_>>::describe(operation);
         let about = "Server-sent events. Each `change` has a position as its id, and an `Event` as \
             its data. If the client falls too far behind, the stream ends with a `gone` event.";
         let stream = serde_json::json!({ "type": "string", "description": about });
-        operation.content("text/event-stream", stream);
+        operation.add_response_content("text/event-stream", stream);
         let refusal = SchemaGenerator::subschema_for::<RefusalShape>;
-        operation.json(StatusCode::GONE, "The position has expired.", refusal);
+        operation.add_json_response(StatusCode::GONE, "The position has expired.", refusal);
     }
 }
 
@@ -114,7 +114,7 @@ pub(super) async fn get(mut call: Call) -> Result<Events, Refusal> {
     rights::check(&call.pass, &Request::Watch(watch.clone()))?;
     let kind = call.headers.get(ACCEPT).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     if kind.contains("text/event-stream") {
-        return stream(call, watch).await;
+        return stream_events(call, watch).await;
     }
     watch.wait_ms = wait_ms(wait);
     match poll_watch(&call.ctx, watch).await {
@@ -137,7 +137,7 @@ struct Changes {
     _permit: Place,
 }
 
-async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
+async fn stream_events(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
     let place = call.site.streams.take();
     let place = place.ok_or_else(|| Refusal::exhausted("too many open event streams", 1000))?;
     // The first poll returns immediately with the start position. The poll fails if that position
@@ -159,7 +159,7 @@ async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
     Ok(Events::Stream(event_stream_response(
         &ctx,
         unfold(changes, |mut changes| async move {
-            let next = changes.next().await?;
+            let next = changes.next_sse_message().await?;
             Some((next, changes))
         }),
     )))
@@ -189,7 +189,7 @@ fn encode_event(event: &crate::jobs::change::Event) -> Bytes {
 }
 
 impl Changes {
-    async fn next(&mut self) -> Option<Bytes> {
+    async fn next_sse_message(&mut self) -> Option<Bytes> {
         loop {
             if let Some(line) = self.ready.pop_front() {
                 return Some(line);

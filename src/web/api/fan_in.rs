@@ -10,7 +10,7 @@ use crate::format::values;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::Status;
 use crate::net::auth::job_token::AttemptId;
-use crate::net::session::job::read_array_element_inputs;
+use crate::net::session::job::read_prerequisite_array_results;
 use crate::types::{Fence, JobId, QueueName};
 use crate::web::api::jobs::{self, AcceptedShape, JobBody};
 use crate::web::api::responses::{Created, Json};
@@ -42,7 +42,7 @@ async fn open_batch(
 ) -> Result<Created<AcceptedShape>, Refusal> {
     call.query.end()?;
     let callback = jobs::build_job(JobOptions { hold: true, ..callback }, id)?;
-    Ok(AcceptedShape::response(&call.client().submit(callback).await?, None))
+    Ok(AcceptedShape::new_response(&call.client().submit(callback).await?, None))
 }
 
 /// A request to close a batch.
@@ -102,7 +102,7 @@ pub(super) async fn cancel_batch(
     let id: JobId = call.name()?;
     call.query.end()?;
     let CancelBody { callback, queue } = body;
-    let counts = call.client().cancel_members(id, queue, callback).await?;
+    let counts = call.client().cancel_batch_members(id, queue, callback).await?;
     let skipped = (counts.skipped > 0).then_some(Number(counts.skipped));
     Ok(Json::new(&CancelledShape {
         id: id.to_string(),
@@ -122,7 +122,7 @@ pub(super) struct InputsShape {
     purged: Number,
 }
 
-pub(super) async fn inputs(mut call: Call) -> Result<Json<InputsShape>, Refusal> {
+pub(super) async fn list_inputs(mut call: Call) -> Result<Json<InputsShape>, Refusal> {
     let request = ReadInputs {
         id: call.name()?,
         fence: call.query.by("fence", values::number)?.map(Fence),
@@ -132,7 +132,7 @@ pub(super) async fn inputs(mut call: Call) -> Result<Json<InputsShape>, Refusal>
     };
     call.query.end()?;
     let reply = match AttemptId::from_pass(&call.pass) {
-        Some(attempt) => read_array_element_inputs(&call.ctx, attempt, request).await?,
+        Some(attempt) => read_prerequisite_array_results(&call.ctx, attempt, request).await?,
         None => call.ask(Request::ReadInputs(request)).await?,
     };
     let Reply::Inputs(page) = reply else { return Err(misplaced()) };

@@ -63,7 +63,7 @@ where
     }
 
     fn describe(self, operation: &mut Operation<'_>) {
-        operation.body(SchemaGenerator::subschema_for::<I>);
+        operation.set_request_body(SchemaGenerator::subschema_for::<I>);
         O::describe(operation);
     }
 }

@@ -12,7 +12,7 @@ use crate::format::job_options::JobOptions;
 use crate::format::json::JobShape;
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::number::Number;
-use crate::format::schema::mark_keys_nullable;
+use crate::format::schema::exempt_from_omit_null;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
@@ -20,7 +20,7 @@ use crate::jobs::job::NewJob;
 use crate::jobs::text_search;
 use crate::jobs::text_search::Text;
 use crate::queue::query::list::Filter;
-use crate::replica::reads::from_image::{job_record, no_such_job, visible_job};
+use crate::replica::reads::from_image::{find_visible_job, job_record, no_such_job};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::web::api::arrays;
 use crate::web::api::handler::Input;
@@ -47,7 +47,8 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
     if before.is_some() && after.is_some() {
         return Err(Refusal::invalid("specify before or after, not both"));
     }
-    let (group, owner) = (parse_name(query, "group")?, parse_name(query, "owner")?);
+    let (group, owner) =
+        (parse_group_or_owner(query, "group")?, parse_group_or_owner(query, "owner")?);
     let limit = query.by("limit", values::count)?.unwrap_or(LIMIT_DEFAULT);
     let batch: Option<JobId> = query.get("batch")?;
     let meta: Result<Vec<MetaEntry>, _> =
@@ -76,7 +77,10 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
 }
 
 /// Parses a group or an owner. `Query::get` would trim the name, and spaces are significant in it.
-fn parse_name(query: &mut Query, key: &'static str) -> Result<Option<GroupName>, Refusal> {
+fn parse_group_or_owner(
+    query: &mut Query,
+    key: &'static str,
+) -> Result<Option<GroupName>, Refusal> {
     let name = query.text(key)?.map(|name| GroupName::new(&name)).transpose();
     name.map_err(|why| Refusal::invalid(format!("{key}: {why}")))
 }
@@ -135,12 +139,12 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     if let Some(wait) = wait {
-        wait_for(&call, id, wait).await?;
+        wait_until_finished(&call, id, wait).await?;
     }
     // A historical read may be cached, so its body must not depend on a header.
-    let is_minimal = prefers_minimal(&call) && !matches!(consistency, Consistency::AtIndex(_));
+    let is_minimal = prefers_result_only(&call) && !matches!(consistency, Consistency::AtIndex(_));
     Read::new(&call.ctx, consistency, move |machine| {
-        visible_job(machine, id, Some(&*call.pass))?;
+        find_visible_job(machine, id, Some(&*call.pass))?;
         let mut job = JobShape::from_record(&job_record(machine, id)?);
         if is_minimal {
             job.drop_bulky_fields();
@@ -151,12 +155,12 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
 }
 
 /// Unlike a parameter, this header (RFC 7240) is ignored by older nodes.
-pub(super) fn prefers_minimal(call: &Call) -> bool {
+pub(super) fn prefers_result_only(call: &Call) -> bool {
     call.headers.get_all("prefer").iter().any(|value| value == "raftq-result")
 }
 
 /// Waits up to `wait` for a job to finish.
-async fn wait_for(call: &Call, id: JobId, wait: Duration) -> Result<(), Refusal> {
+async fn wait_until_finished(call: &Call, id: JobId, wait: Duration) -> Result<(), Refusal> {
     if call.pass.is_bound() {
         // The wait uses this node's credential, and would reveal when a hidden job finishes.
         call.client().get(id).await?;
@@ -165,21 +169,21 @@ async fn wait_for(call: &Call, id: JobId, wait: Duration) -> Result<(), Refusal>
     jobs.pop().ok_or_else(misplaced)?.map(drop)
 }
 
-pub(super) async fn get_wait_reasons(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
+pub(super) async fn explain_job(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
     let id: JobId = call.name()?;
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, move |machine| {
-        let why = machine.explain(id).filter(|why| call.pass.is_for(&why.queue));
+        let why = machine.explain_job(id).filter(|why| call.pass.is_for(&why.queue));
         let why = why.ok_or_else(|| no_such_job(machine, id))?;
         // A historical read uses the log's clock.
         let is_past = matches!(consistency, Consistency::AtIndex(_));
-        Ok(WhyShape::new(&if is_past { why } else { why.advanced_to(clock::wall()) }))
+        Ok(WhyShape::new(&if is_past { why } else { why.with_current_time(clock::wall()) }))
     })
     .await
 }
 
-pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
+pub(super) async fn get_result(mut call: Call) -> Result<ResultBytes, Refusal> {
     let id: JobId = call.name()?;
     let partial = call.query.get("partial")?.unwrap_or(false);
     call.query.end()?;
@@ -195,7 +199,7 @@ pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
         response.headers_mut().insert("x-raftq-truncated", HeaderValue::from_static("true"));
     }
     if job.members.is_some() {
-        arrays::add_array_hint_header(&call, id, &mut response).await;
+        arrays::add_warning_header_if_array(&call, id, &mut response).await;
     }
     Ok(ResultBytes(response))
 }
@@ -225,13 +229,15 @@ pub(super) struct JobBody(pub(super) JobOptions);
 
 impl Input for JobBody {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.parse(|body| new_job::read(body).map_err(Refusal::invalid)).await.map(Self)
+        call.read_and_parse_body(|body| new_job::read(body).map_err(Refusal::invalid))
+            .await
+            .map(Self)
     }
 }
 
 /// An accepted job. If the request waited, the response also has the job's keys.
 #[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Submitted", transform = mark_keys_nullable)]
+#[schemars(rename = "Submitted", transform = exempt_from_omit_null)]
 pub(super) struct AcceptedShape {
     #[serde(flatten)]
     job: Option<JobShape>,
@@ -250,11 +256,11 @@ pub(super) struct AcceptedShape {
 }
 
 impl AcceptedShape {
-    pub(super) fn response(submitted: &Submitted, job: Option<JobShape>) -> Created<Self> {
-        Self::with_warning(submitted, job, None)
+    pub(super) fn new_response(submitted: &Submitted, job: Option<JobShape>) -> Created<Self> {
+        Self::response_with_warning(submitted, job, None)
     }
 
-    fn with_warning(
+    fn response_with_warning(
         submitted: &Submitted,
         job: Option<JobShape>,
         warning: Option<String>,
@@ -288,27 +294,27 @@ async fn submit(
     let wait = call.query.by("wait", values::duration)?.or(wait_in_body);
     call.query.end()?;
     let job = build_job(asked, id)?;
-    call.reserve(job.memory())?;
+    call.reserve_memory(job.memory())?;
     let check = Request::resource_check_for_job(&job);
     let submitted = call.client().submit(job).await?;
     // An existing job may have other needs by now, or have finished.
-    let warning = first_unmet_needs_warning(&call, check.filter(|_| submitted.created)).await;
+    let warning = first_unmet_resources_warning(&call, check.filter(|_| submitted.created)).await;
     let Some(wait) = wait else {
-        return Ok(AcceptedShape::with_warning(&submitted, None, warning));
+        return Ok(AcceptedShape::response_with_warning(&submitted, None, warning));
     };
     // The job is accepted even if the wait fails.
-    if wait_for(&call, submitted.id, wait).await.is_err() {
-        return Ok(AcceptedShape::with_warning(&submitted, None, warning));
+    if wait_until_finished(&call, submitted.id, wait).await.is_err() {
+        return Ok(AcceptedShape::response_with_warning(&submitted, None, warning));
     }
     let Reply::Job(job) = call.ask(Request::GetJob { id: submitted.id }).await? else {
         return Err(misplaced());
     };
-    Ok(AcceptedShape::with_warning(&submitted, Some(JobShape::whole(&job)), warning))
+    Ok(AcceptedShape::response_with_warning(&submitted, Some(JobShape::whole(&job)), warning))
 }
 
 /// Makes checks from [`Request::resource_check_for_job`]. The jobs are accepted even if a check
 /// fails.
-pub(super) async fn first_unmet_needs_warning(
+pub(super) async fn first_unmet_resources_warning(
     call: &Call,
     checks: impl IntoIterator<Item = Request>,
 ) -> Option<String> {
@@ -336,7 +342,10 @@ pub(super) struct ProgressBody {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Empty {}
 
-pub(super) async fn progress(call: Call, body: ProgressBody) -> Result<Json<Empty>, Refusal> {
+pub(super) async fn report_progress(
+    call: Call,
+    body: ProgressBody,
+) -> Result<Json<Empty>, Refusal> {
     let job: JobId = call.name()?;
     call.query.end()?;
     let ProgressBody { fence, percent, note: LossyText(note) } = body;

@@ -8,9 +8,9 @@ use serde::de::{DeserializeOwned, Error, IgnoredAny};
 use serde_json::Value;
 
 use crate::format::input_limits;
-use crate::format::new_job::leading_value;
+use crate::format::new_job::parse_leading_value;
 use crate::web::api::handler::Input;
-use crate::web::request::{Call, is_null_error, parse_json};
+use crate::web::request::{Call, is_unexpected_null_error, parse_json_ignoring_nulls};
 use crate::wire::message::Refusal;
 
 /// A request body that may have a `payload`.
@@ -20,7 +20,7 @@ pub(super) struct WithPayload<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayload<T> {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.parse_object_with(parse_one).await.map(Self)
+        call.parse_object_with(parse_stringifying_payload).await.map(Self)
     }
 }
 
@@ -31,43 +31,46 @@ pub(super) struct WithPayloads<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayloads<T> {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.parse_object_with(parse_many).await.map(Self)
+        call.parse_object_with(parse_stringifying_job_payloads).await.map(Self)
     }
 }
 
-fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    let quoted = stringify_json_values(body, |text| payload_of(text).map(|payload| vec![payload]));
+fn parse_stringifying_payload<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+    let quoted =
+        stringify_json_values(body, |text| non_string_payload(text).map(|payload| vec![payload]));
     let body = quoted.as_ref().map_or(body, String::as_bytes);
     // serde buffers the flattened keys of a cron.
     input_limits::check_json_tree_limits(body).map_err(serde_json::Error::custom)?;
-    parse_json(body)
+    parse_json_ignoring_nulls(body)
 }
 
 /// An invalid list costs no more to parse than a valid one.
-fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+fn parse_stringifying_job_payloads<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     let error = match serde_json::from_slice(body) {
         Ok(parsed) => return Ok(parsed),
         Err(error) => error,
     };
-    let Some(mut quoted) = stringify_json_values(body, payloads_of_jobs) else { return Err(error) };
+    let Some(mut quoted) = stringify_json_values(body, non_string_payloads) else {
+        return Err(error);
+    };
     let error = match (quoted.len() > body.len()).then(|| serde_json::from_str(&quoted)) {
         Some(Ok(parsed)) => return Ok(parsed),
         Some(Err(error)) => error,
         None => error,
     };
-    if is_null_error(&error) {
-        return parse_json(quoted.as_bytes());
+    if is_unexpected_null_error(&error) {
+        return parse_json_ignoring_nulls(quoted.as_bytes());
     }
-    blank_jobs_before(&mut quoted, &error);
-    Err(parse_json::<T>(quoted.as_bytes()).err().unwrap_or(error))
+    blank_jobs_before_error(&mut quoted, &error);
+    Err(parse_json_ignoring_nulls::<T>(quoted.as_bytes()).err().unwrap_or(error))
 }
 
 /// Replaces the jobs that precede an error with empty ones. Lines and columns stay the same.
-fn blank_jobs_before(body: &mut String, error: &serde_json::Error) {
+fn blank_jobs_before_error(body: &mut String, error: &serde_json::Error) {
     let lines = body.split_inclusive('\n').take(error.line().saturating_sub(1));
     let failed_at = lines.map(str::len).sum::<usize>() + error.column();
     let start = |job: &str| job.as_ptr().addr() - body.as_ptr().addr();
-    let jobs = item_texts(body, "jobs").unwrap_or_default();
+    let jobs = raw_list_items(body, "jobs").unwrap_or_default();
     // An error may be reported just behind its job, so the last job that began before it stays.
     let began = jobs.iter().take_while(|job| start(job) < failed_at).count();
     let valid = jobs.iter().take(began.saturating_sub(1)).filter(|job| job.starts_with('{'));
@@ -93,13 +96,13 @@ fn stringify_json_values(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Op
     Some(quoted)
 }
 
-fn payloads_of_jobs(body: &str) -> Option<Vec<&str>> {
-    Some(item_texts(body, "jobs")?.into_iter().filter_map(payload_of).collect())
+fn non_string_payloads(body: &str) -> Option<Vec<&str>> {
+    Some(raw_list_items(body, "jobs")?.into_iter().filter_map(non_string_payload).collect())
 }
 
 /// Returns the text of each item of the list `name`, unless the list is empty.
-pub(super) fn item_texts<'a>(body: &'a str, name: &str) -> Option<Vec<&'a str>> {
-    let mut rest = member_text(body, name)?.strip_prefix('[')?;
+pub(super) fn raw_list_items<'a>(body: &'a str, name: &str) -> Option<Vec<&'a str>> {
+    let mut rest = raw_member_value(body, name)?.strip_prefix('[')?;
     let mut items = Vec::new();
     loop {
         let (item, behind) = split_first_json_value(rest)?;
@@ -110,15 +113,15 @@ pub(super) fn item_texts<'a>(body: &'a str, name: &str) -> Option<Vec<&'a str>> 
 }
 
 /// Returns the text of an object's payload, unless it is a string or null.
-fn payload_of(object: &str) -> Option<&str> {
-    member_text(object, "payload").filter(|value| !value.starts_with(['"', 'n']))
+fn non_string_payload(object: &str) -> Option<&str> {
+    raw_member_value(object, "payload").filter(|value| !value.starts_with(['"', 'n']))
 }
 
 /// Returns the text of an object's first member with this name.
-pub(super) fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn raw_member_value<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = object.trim_start().strip_prefix('{')?;
     loop {
-        let (key, behind) = leading_value::<String>(rest)?;
+        let (key, behind) = parse_leading_value::<String>(rest)?;
         let (value, behind) = split_first_json_value(behind.trim_start().strip_prefix(':')?)?;
         if key == name {
             return Some(value);
@@ -130,7 +133,7 @@ pub(super) fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
 /// Splits off the text of the first value.
 fn split_first_json_value(text: &str) -> Option<(&str, &str)> {
     let text = text.trim_start();
-    let (IgnoredAny, behind) = leading_value(text)?;
+    let (IgnoredAny, behind) = parse_leading_value(text)?;
     // `strip_suffix` would compare the whole remainder, which makes a list quadratic.
     Some((text.get(..text.len() - behind.len())?, behind))
 }
@@ -165,10 +168,14 @@ mod tests {
         for last in [r#"{"number": -1}"#, r#"{"number": 1, "number": 1}, {}"#, "7"] {
             let body = format!(r#"{{"jobs": [{valid}{last}]}}"#);
             PARSED.set(0);
-            let error = parse_many::<Jobs>(body.as_bytes()).unwrap_err().to_string();
+            let error =
+                parse_stringifying_job_payloads::<Jobs>(body.as_bytes()).unwrap_err().to_string();
             assert!(PARSED.get() < 110, "{}", PARSED.get());
             assert!(error.starts_with("jobs[100]"), "{error}");
-            assert_eq!(error, parse_json::<Jobs>(body.as_bytes()).unwrap_err().to_string());
+            assert_eq!(
+                error,
+                parse_json_ignoring_nulls::<Jobs>(body.as_bytes()).unwrap_err().to_string()
+            );
         }
     }
 
@@ -176,15 +183,21 @@ mod tests {
     fn payloads_are_kept_verbatim() {
         let body = br#"{"jobs": [{"payload": {"b": 1.10, "a": "\"x"}}, {"payload": "text"},
             {"queue": "q", "payload": [12345678901234567890123]}, {"payload":7}]}"#;
-        let jobs: BTreeMap<String, Vec<JobOptions>> = parse_many(body).unwrap();
+        let jobs: BTreeMap<String, Vec<JobOptions>> =
+            parse_stringifying_job_payloads(body).unwrap();
         let payloads: Vec<_> =
             jobs["jobs"].iter().map(|job| job.payload.clone().unwrap()).collect();
         assert_eq!(
             payloads,
             [r#"{"b": 1.10, "a": "\"x"}"#, "text", "[12345678901234567890123]", "7"]
         );
-        let cron: Value = parse_one(br#"{"spec": "@daily", "payload": {"z": 1, "a": 2}}"#).unwrap();
+        let cron: Value =
+            parse_stringifying_payload(br#"{"spec": "@daily", "payload": {"z": 1, "a": 2}}"#)
+                .unwrap();
         assert_eq!(cron["payload"], r#"{"z": 1, "a": 2}"#);
-        assert!(parse_many::<Value>(br#"{"jobs": [{"payload": {"a": }}]}"#).is_err());
+        assert!(
+            parse_stringifying_job_payloads::<Value>(br#"{"jobs": [{"payload": {"a": }}]}"#)
+                .is_err()
+        );
     }
 }

@@ -25,7 +25,7 @@ impl<'de> Deserialize<'de> for LossyText {
             }
 
             fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<LossyText, E> {
-                Ok(LossyText(decode(bytes)))
+                Ok(LossyText(decode_replacing_surrogates(bytes)))
             }
         }
         // When deserializing bytes, serde_json skips validation and encodes surrogates as WTF-8.
@@ -33,7 +33,7 @@ impl<'de> Deserialize<'de> for LossyText {
     }
 }
 
-fn decode(mut bytes: &[u8]) -> String {
+fn decode_replacing_surrogates(mut bytes: &[u8]) -> String {
     let is_surrogate = |three: &[u8]| matches!(three, [0xED, 0xA0..=0xBF, 0x80..=0xBF]);
     let mut text = String::with_capacity(bytes.len());
     while let Some(at) = bytes.windows(3).position(is_surrogate) {

@@ -3,7 +3,7 @@
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
-use crate::web::api::operation::{Operation, Schemas, header};
+use crate::web::api::operation::{Operation, Schemas, describe_header};
 use crate::web::api::parameters;
 use crate::web::api::route::Route;
 use crate::web::response::RefusalShape;
@@ -22,16 +22,16 @@ const TAGS: [(&str, &str); 7] = [
 const CLUSTER_TAG: &str = "cluster";
 
 /// Returns the OpenAPI document that describes `routes`.
-pub(super) fn describe(routes: &[Route]) -> Result<Value, String> {
+pub(super) fn build_document(routes: &[Route]) -> Result<Value, String> {
     let mut schemas = Schemas::new();
     let mut paths = Map::new();
     for route in routes {
         let path = paths.entry(format!("/{}", route.path)).or_insert_with(|| json!({}));
         if let Value::Object(methods) = path {
-            methods.insert(route.method.to_lowercase(), operation(route, &mut schemas)?);
+            methods.insert(route.method.to_lowercase(), describe_operation(route, &mut schemas)?);
         }
     }
-    let refusal = error_response(&mut schemas);
+    let refusal = describe_error_response(&mut schemas);
     Ok(json!({
         "openapi": "3.1.0",
         "info": {
@@ -48,7 +48,7 @@ pub(super) fn describe(routes: &[Route]) -> Result<Value, String> {
         "tags": TAGS.map(|(name, about)| json!({ "name": name, "description": about })),
         "paths": paths,
         "components": {
-            "schemas": schemas.finish()?,
+            "schemas": schemas.into_schema_map()?,
             "responses": { "Refusal": refusal },
             "securitySchemes": {
                 "bearer": {
@@ -66,29 +66,29 @@ pub(super) fn describe(routes: &[Route]) -> Result<Value, String> {
     }))
 }
 
-fn operation(route: &Route, schemas: &mut Schemas) -> Result<Value, String> {
+fn describe_operation(route: &Route, schemas: &mut Schemas) -> Result<Value, String> {
     let collection = route.path.split(['/', ':']).next().unwrap_or_default();
     let mut operation = Operation::new(schemas);
     for rest in route.path.split('{').skip(1) {
         let parameter = parameters::path_parameter_for(collection)
             .filter(|parameter| rest.split('}').next() == Some(parameter.name))
             .ok_or_else(|| format!("the parameter in {} is not described", route.path))?;
-        operation.parameter("path", &parameter);
+        operation.add_parameter("path", &parameter);
     }
-    operation.query(route.query);
+    operation.add_query_parameters(route.query);
     (route.describe)(&mut operation);
     let is_tag = TAGS.iter().any(|(tag, _)| *tag == collection);
-    Ok(operation.finish(route.id, if is_tag { collection } else { CLUSTER_TAG }, route.about))
+    Ok(operation.into_json(route.id, if is_tag { collection } else { CLUSTER_TAG }, route.about))
 }
 
-fn error_response(schemas: &mut Schemas) -> Value {
-    let schema = schemas.response(SchemaGenerator::subschema_for::<RefusalShape>);
+fn describe_error_response(schemas: &mut Schemas) -> Value {
+    let schema = schemas.response_schema(SchemaGenerator::subschema_for::<RefusalShape>);
     json!({
         "description": "The request failed. After 408, 429 or 503, it had no effect and can be \
             retried. After 504, its outcome is unknown.",
         "headers": {
-            "Retry-After": header("integer", "With 429 and 503: the seconds to wait."),
-            "WWW-Authenticate": header("string", "With 401: `Bearer`."),
+            "Retry-After": describe_header("integer", "With 429 and 503: the seconds to wait."),
+            "WWW-Authenticate": describe_header("string", "With 401: `Bearer`."),
         },
         "content": { "application/json": { "schema": schema } },
     })

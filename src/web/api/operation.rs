@@ -35,12 +35,12 @@ impl Schemas {
         }
     }
 
-    pub(super) fn response(&mut self, schema: SchemaFn) -> Value {
+    pub(super) fn response_schema(&mut self, schema: SchemaFn) -> Value {
         schema(&mut self.responses).into()
     }
 
     /// Returns all schemas by name. Fails if a name has two meanings.
-    pub(super) fn finish(mut self) -> Result<Map<String, Value>, String> {
+    pub(super) fn into_schema_map(mut self) -> Result<Map<String, Value>, String> {
         let mut all = self.requests.take_definitions(true);
         for (name, schema) in self.responses.take_definitions(true) {
             if all.get(&name).is_some_and(|other| *other != schema) {
@@ -68,7 +68,7 @@ impl<'a> Operation<'a> {
     }
 
     /// Adds a parameter in the `path`, the `query` or a `header`.
-    pub(super) fn parameter(&mut self, place: &str, parameter: &Parameter) {
+    pub(super) fn add_parameter(&mut self, place: &str, parameter: &Parameter) {
         let mut schema = (parameter.schema)(&mut self.schemas.requests);
         StripRustDetails.transform(&mut schema);
         self.parameters.push(json!({
@@ -80,12 +80,12 @@ impl<'a> Operation<'a> {
         }));
     }
 
-    pub(super) fn query(&mut self, parameters: &[Parameter]) {
-        parameters.iter().for_each(|parameter| self.parameter("query", parameter));
+    pub(super) fn add_query_parameters(&mut self, parameters: &[Parameter]) {
+        parameters.iter().for_each(|parameter| self.add_parameter("query", parameter));
     }
 
     /// Sets the request body. It is optional if `{}` is valid, because a missing body means `{}`.
-    pub(super) fn body(&mut self, schema: SchemaFn) {
+    pub(super) fn set_request_body(&mut self, schema: SchemaFn) {
         let schema = schema(&mut self.schemas.requests);
         let name = schema.get("$ref").and_then(|path| path.as_str()?.rsplit('/').next());
         let named = name.and_then(|name| self.schemas.requests.definitions().get(name));
@@ -97,23 +97,24 @@ impl<'a> Operation<'a> {
     }
 
     /// Adds a JSON response.
-    pub(super) fn json(&mut self, status: StatusCode, about: &str, schema: SchemaFn) {
-        let content = json!({ "application/json": { "schema": self.schemas.response(schema) } });
+    pub(super) fn add_json_response(&mut self, status: StatusCode, about: &str, schema: SchemaFn) {
+        let content =
+            json!({ "application/json": { "schema": self.schemas.response_schema(schema) } });
         self.responses[status.as_str()] = json!({ "description": about, "content": content });
     }
 
     /// Adds a media type to the response with status 200.
-    pub(super) fn content(&mut self, media_type: &str, schema: Value) {
+    pub(super) fn add_response_content(&mut self, media_type: &str, schema: Value) {
         self.responses["200"]["description"] = "Success.".into();
         self.responses["200"]["content"][media_type]["schema"] = schema;
     }
 
     /// Adds a header to the response with status 200.
-    pub(super) fn header(&mut self, name: &str, json_type: &str, about: &str) {
-        self.responses["200"]["headers"][name] = header(json_type, about);
+    pub(super) fn add_response_header(&mut self, name: &str, json_type: &str, about: &str) {
+        self.responses["200"]["headers"][name] = describe_header(json_type, about);
     }
 
-    pub(super) fn finish(self, id: &str, tag: &str, summary: &str) -> Value {
+    pub(super) fn into_json(self, id: &str, tag: &str, summary: &str) -> Value {
         let mut operation = json!({ "operationId": id, "tags": [tag], "summary": summary });
         operation["parameters"] = self.parameters.into();
         operation["responses"] = self.responses;
@@ -125,6 +126,6 @@ impl<'a> Operation<'a> {
 }
 
 /// Describes a response header.
-pub(super) fn header(json_type: &str, about: &str) -> Value {
+pub(super) fn describe_header(json_type: &str, about: &str) -> Value {
     json!({ "description": about, "schema": { "type": json_type } })
 }

@@ -50,7 +50,7 @@ pub(super) async fn get(mut call: Call) -> Result<Text, Refusal> {
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");
     let mut answer = response::bytes(StatusCode::OK, kind, Bytes::new());
     if !matches!(first, Some(Heard::Attempt { .. })) {
-        arrays::add_array_hint_header(&call, id, &mut answer).await;
+        arrays::add_warning_header_if_array(&call, id, &mut answer).await;
     }
     let printed =
         OutputStream { ctx: call.ctx, reader, first, retries: follow || !is_full, is_full };

@@ -16,12 +16,12 @@ pub(super) struct Owners {
     caller: String,
 }
 
-pub(super) async fn get(mut call: Call) -> Result<Read<Owners>, Refusal> {
+pub(super) async fn get_owner_tracking(mut call: Call) -> Result<Read<Owners>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     let caller = call.pass.name.to_string();
     Read::new(&call.ctx, consistency, move |machine| {
-        Ok(Owners { enabled: machine.keys().records_owners(), caller })
+        Ok(Owners { enabled: machine.keys().is_recording_owners(), caller })
     })
     .await
 }
@@ -33,7 +33,10 @@ pub(super) struct SetOwners {
     enabled: bool,
 }
 
-pub(super) async fn patch(call: Call, body: SetOwners) -> Result<Json<Owners>, Refusal> {
+pub(super) async fn set_owner_tracking(
+    call: Call,
+    body: SetOwners,
+) -> Result<Json<Owners>, Refusal> {
     call.query.end()?;
     let SetOwners { enabled } = body;
     call.ask(Request::SetOwners { enabled }).await?;

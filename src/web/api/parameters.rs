@@ -23,7 +23,9 @@ pub(super) fn path_parameter_for(collection: &str) -> Option<Parameter> {
         "queues" => typed_parameter::<QueueName>("name", "The queue's name."),
         "workers" => typed_parameter::<WorkerId>("name", "The worker's name."),
         "crons" => typed_parameter::<CronName>("name", "The cron's name."),
-        "nodes" => Parameter { name: "id", about: "The node's id.", schema: positive_integer },
+        "nodes" => {
+            Parameter { name: "id", about: "The node's id.", schema: positive_integer_schema }
+        }
         _ => return None,
     })
 }
@@ -44,7 +46,7 @@ pub(super) const WAIT: Parameter =
 pub(super) const LIMIT: Parameter = Parameter {
     name: "limit",
     about: "Maximum items per page. The default is 100, and a page has at most 1000.",
-    schema: positive_integer,
+    schema: positive_integer_schema,
 };
 pub(super) const QUEUE: Parameter = typed_parameter::<QueueName>("queue", "Only this queue.");
 
@@ -131,6 +133,6 @@ pub(super) const STEP: Parameter = Parameter {
     schema: |_| json_schema!({ "type": "string", "enum": Step::ALL.map(|it| format_ms(it.ms())) }),
 };
 
-fn positive_integer(_: &mut SchemaGenerator) -> Schema {
+fn positive_integer_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "integer", "format": "int64", "minimum": 1 })
 }

@@ -42,7 +42,11 @@ impl<T: JsonSchema> Output for Json<T> {
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.json(StatusCode::OK, "Success.", SchemaGenerator::subschema_for::<T>);
+        operation.add_json_response(
+            StatusCode::OK,
+            "Success.",
+            SchemaGenerator::subschema_for::<T>,
+        );
     }
 }
 
@@ -63,8 +67,8 @@ impl<T: JsonSchema> Output for Created<T> {
 
     fn describe(operation: &mut Operation<'_>) {
         let schema = SchemaGenerator::subschema_for::<T>;
-        operation.json(StatusCode::OK, "The resource already existed.", schema);
-        operation.json(StatusCode::CREATED, "The resource was created.", schema);
+        operation.add_json_response(StatusCode::OK, "The resource already existed.", schema);
+        operation.add_json_response(StatusCode::CREATED, "The resource was created.", schema);
     }
 }
 
@@ -88,13 +92,17 @@ impl<T: JsonSchema> Output for Read<T> {
 
     fn describe(operation: &mut Operation<'_>) {
         Json::<T>::describe(operation);
-        describe_read(operation);
+        describe_read_consistency(operation);
     }
 }
 
-fn describe_read(operation: &mut Operation<'_>) {
-    operation.query(&[CONSISTENCY, MIN_INDEX, AT_INDEX]);
-    operation.header("X-Raftq-Index", "integer", "The index of the log entry that was read.");
+fn describe_read_consistency(operation: &mut Operation<'_>) {
+    operation.add_query_parameters(&[CONSISTENCY, MIN_INDEX, AT_INDEX]);
+    operation.add_response_header(
+        "X-Raftq-Index",
+        "integer",
+        "The index of the log entry that was read.",
+    );
 }
 
 /// Declares responses that are not serialized from a type.
@@ -117,25 +125,28 @@ macro_rules! raw_outputs {
 
 raw_outputs! {
     /// Plain text, which may be streamed.
-    Text = |operation| operation.content("text/plain", json!({ "type": "string" }));
+    Text = |operation| operation.add_response_content("text/plain", json!({ "type": "string" }));
     /// The bytes of a job's result.
     ResultBytes = |operation| {
-        describe_bytes(operation);
+        describe_binary_response(operation);
         let about = "Present and `true` if only a part of the result was kept.";
-        operation.header("X-Raftq-Truncated", "boolean", about);
+        operation.add_response_header("X-Raftq-Truncated", "boolean", about);
     };
     /// A streamed backup.
     BackupFile = |operation| {
-        describe_bytes(operation);
-        describe_read(operation);
+        describe_binary_response(operation);
+        describe_read_consistency(operation);
     };
     /// The OpenAPI description.
     Description = |operation| {
         let any_object = json!({ "type": "object", "additionalProperties": true });
-        operation.content("application/json", any_object);
+        operation.add_response_content("application/json", any_object);
     };
 }
 
-fn describe_bytes(operation: &mut Operation<'_>) {
-    operation.content("application/octet-stream", json!({ "type": "string", "format": "binary" }));
+fn describe_binary_response(operation: &mut Operation<'_>) {
+    operation.add_response_content(
+        "application/octet-stream",
+        json!({ "type": "string", "format": "binary" }),
+    );
 }

@@ -39,7 +39,7 @@ pub(super) enum Access {
 }
 
 impl Access {
-    pub(super) fn check(self, pass: &Pass) -> Result<(), Refusal> {
+    pub(super) fn authorize(self, pass: &Pass) -> Result<(), Refusal> {
         match self {
             Self::Any => Ok(()),
             Self::Queue => rights::check_role(pass, Right::Read),

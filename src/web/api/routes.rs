@@ -46,13 +46,13 @@ pub(super) const ROUTES: &[Route] = routes! {
         "putJob", "Submit a job with a client-chosen id. Safe to retry.";
     GET "jobs/{id}" [WAIT] => jobs::get, Queue,
         "getJob", "Get a job. If `wait` is set, first wait up to that long for it to finish.";
-    GET "jobs/{id}/why" => jobs::get_wait_reasons, Queue,
+    GET "jobs/{id}/why" => jobs::explain_job, Queue,
         "explainJob", "Explain a job's status.";
     GET "jobs/{id}/output" [FOLLOW, FULL] => output::get, Queue,
         "getJobOutput", "Get or stream a job's output.";
-    GET "jobs/{id}/result" [PARTIAL] => jobs::result, Queue,
+    GET "jobs/{id}/result" [PARTIAL] => jobs::get_result, Queue,
         "getJobResult", "Get the exact result of a completed job, or 409 if it was truncated.";
-    GET "jobs/{id}/inputs" [FENCE, CURSOR, INPUTS_LIMIT, PARTIAL_INPUTS] => fan_in::inputs, Any,
+    GET "jobs/{id}/inputs" [FENCE, CURSOR, INPUTS_LIMIT, PARTIAL_INPUTS] => fan_in::list_inputs, Any,
         "listJobInputs", "List the results of a job's prerequisites and batch members.";
     GET "jobs/{id}/checkpoints" [FENCE] => checkpoints::list, Any,
         "listCheckpoints", "List a job's saved steps, cursors and signals, with their values.";
@@ -60,17 +60,17 @@ pub(super) const ROUTES: &[Route] = routes! {
         "saveStep", "Save the result of a running attempt's step. Safe to retry.";
     POST "jobs/{id}:save-cursor" => checkpoints::save_cursor, Work,
         "saveCursor", "Save a running attempt's position in a loop.";
-    POST "jobs:save-checkpoints" => checkpoints::merged::save, Work,
+    POST "jobs:save-checkpoints" => checkpoints::merged::save_checkpoints, Work,
         "saveCheckpoints", "Save steps and cursors of many running attempts. Safe to retry.";
-    POST "jobs/{id}:wait-for" => signals::wait_for, Work,
+    POST "jobs/{id}:wait-for" => signals::wait_for_signal, Work,
         "waitForSignal", "Get the outcome of a wait. If it is `open`, report any error.";
     POST "jobs/{id}:send" => signals::send, Submit,
         "sendSignal", "Send a signal to a job, before or during its wait. Safe to retry.";
-    POST "jobs/{id}:progress" => jobs::progress, Work,
+    POST "jobs/{id}:progress" => jobs::report_progress, Work,
         "reportProgress", "Report the progress of a running attempt.";
-    POST "jobs:batch" => batch::submit, Submit,
+    POST "jobs:batch" => batch::submit_jobs, Submit,
         "submitJobs", "Submit many jobs. If `atomic` is set, either all or none are accepted.";
-    POST "jobs:wait" => wait::post, Queue,
+    POST "jobs:wait" => wait::wait_for_jobs, Queue,
         "waitForJobs", "Wait until all of these jobs have finished, and return those that have.";
     POST "jobs:cancel" => batch::cancel, Submit,
         "cancelJobs", "Cancel unfinished jobs.";
@@ -103,30 +103,30 @@ pub(super) const ROUTES: &[Route] = routes! {
         "listQueues", "List the queues that have jobs or rules.";
     GET "queues/{name}" => queues::get, Queue,
         "getQueue", "Get a queue, or 404 if it has no jobs and no rules.";
-    GET "queues/{name}/groups" [LIMIT] => queues::groups, Queue,
+    GET "queues/{name}/groups" [LIMIT] => queues::list_groups, Queue,
         "listGroups", "List the groups of a queue that have the most unfinished jobs.";
-    PATCH "queues/{name}/groups" => queues::exceptions::patch, Admin,
+    PATCH "queues/{name}/groups" => queues::exceptions::change_group_exception, Admin,
         "updateGroup", "Give one group its own limit or rate, or end that exception.";
-    PATCH "queues/{name}" => queues::patch, Admin,
+    PATCH "queues/{name}" => queues::change_rules, Admin,
         "updateQueue", "Change a queue's rules: pause, drain or limit it.";
 
     GET "workers" => worker_admin::list, All,
         "listWorkers", "List the workers.";
-    PATCH "workers/{name}" => worker_admin::patch, Admin,
+    PATCH "workers/{name}" => worker_admin::set_intake_mode, Admin,
         "updateWorker", "Set whether a worker is assigned jobs.";
     POST "workers/{name}:forget" => worker_admin::forget, Admin,
         "forgetWorker", "Expire the leases of a worker that is known to be dead.";
     POST "workers/{name}:register" => workers::register, Work,
         "registerWorker", "Register a worker.";
-    POST "workers/{name}:reserve" => workers::reserve, Work,
+    POST "workers/{name}:reserve" => workers::reserve_jobs, Work,
         "reserveJobs", "Wait for jobs. The node sends the worker's heartbeats meanwhile.";
-    POST "workers/{name}:heartbeat" => workers::heartbeat, Work,
+    POST "workers/{name}:heartbeat" => workers::handle_heartbeat, Work,
         "sendHeartbeat", "Get the withdrawn jobs. Call this once a second while running jobs.";
-    POST "workers/{name}:report" => workers::report, Work,
+    POST "workers/{name}:report" => workers::report_attempts, Work,
         "reportJobs", "Report finished attempts, and optionally get the next jobs.";
-    POST "workers/{name}:release" => workers::release, Work,
+    POST "workers/{name}:release" => workers::release_jobs, Work,
         "releaseJobs", "Release jobs back to their queues.";
-    POST "workers/{name}:await-log-reads" => workers::live_logs::long_poll_output_reads, Work,
+    POST "workers/{name}:await-log-reads" => workers::live_logs::long_poll_output_requests, Work,
         "awaitLogReads", "Wait until somebody reads the log of a running attempt.";
     POST "workers/{name}:answer-log-read" => workers::live_logs::post_output_answer, Work,
         "answerLogRead", "Send a piece of a running attempt's log to its reader.";
@@ -137,7 +137,7 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getCron", "Get a cron.";
     PUT "crons/{name}" => crons::put, Admin,
         "putCron", "Add a cron. Adding an identical one changes nothing.";
-    PATCH "crons/{name}" => crons::patch, Admin,
+    PATCH "crons/{name}" => crons::set_paused, Admin,
         "updateCron", "Pause or resume a cron.";
     DELETE "crons/{name}" => crons::remove, Admin,
         "deleteCron", "Remove a cron. Its submitted jobs remain.";
@@ -147,19 +147,19 @@ pub(super) const ROUTES: &[Route] = routes! {
     GET "events" [AFTER_POSITION, QUEUE, JOB, PROGRESS, WAIT] => events::get, Queue,
         "listEvents", "List events. Send `Accept: text/event-stream` to get a stream instead.";
 
-    GET "cluster" => cluster::status, Any,
+    GET "cluster" => cluster::get_status_and_findings, Any,
         "getCluster", "Get the status of the nodes, as the leader sees it.";
-    POST "cluster:transfer" => cluster::transfer, Admin,
+    POST "cluster:transfer" => cluster::transfer_leadership, Admin,
         "transferLeadership", "Transfer leadership to another node.";
-    GET "owners" => owners::get, Queue,
+    GET "owners" => owners::get_owner_tracking, Queue,
         "getOwners", "Get whether new commands get an owner, and the caller's name.";
-    PATCH "owners" => owners::patch, Admin,
+    PATCH "owners" => owners::set_owner_tracking, Admin,
         "updateOwners", "Set whether new commands get an owner.";
-    GET "nodes/{id}/metrics" => cluster::metrics, All,
+    GET "nodes/{id}/metrics" => cluster::get_metrics, All,
         "getNodeMetrics", "Get a node's metrics as Prometheus text.";
-    GET "log" [FROM, LIMIT] => cluster::log, All,
+    GET "log" [FROM, LIMIT] => cluster::get_log_entries, All,
         "listLogEntries", "List entries of this node's log.";
-    GET "rates" [QUEUE, STEP] => cluster::rates, All,
+    GET "rates" [QUEUE, STEP] => cluster::get_rates, All,
         "getRates", "Get recent job counts per time step, for all queues or for one queue.";
     GET "backup" => backup::get, Any,
         "getBackup", "Download a backup, as `raftq backup save` does. Requires the admin role.";
@@ -176,7 +176,7 @@ async fn get_openapi(call: Call) -> Result<Description, Refusal> {
 /// Returns the description of [`ROUTES`] as JSON. The first call generates it.
 fn openapi_text() -> Result<Bytes, String> {
     static TEXT: OnceLock<Result<Bytes, String>> = OnceLock::new();
-    TEXT.get_or_init(|| openapi::describe(ROUTES).map(|all| all.to_string().into())).clone()
+    TEXT.get_or_init(|| openapi::build_document(ROUTES).map(|all| all.to_string().into())).clone()
 }
 
 /// Matches a path against a route, and returns the decoded path parameters.
@@ -205,12 +205,12 @@ fn match_path_parameters(route: &str, path: &str) -> Option<Vec<String>> {
 }
 
 /// Dispatches a request under `/api/v1/`.
-pub(in crate::web) async fn respond(mut call: Call, path: &str) -> Response {
+pub(in crate::web) async fn dispatch_request(mut call: Call, path: &str) -> Response {
     let mut methods = Vec::new();
     for route in ROUTES {
         let Some(named) = match_path_parameters(route.path, path) else { continue };
         if route.method == call.method.as_str() {
-            if let Err(refusal) = route.access.check(&call.pass) {
+            if let Err(refusal) = route.access.authorize(&call.pass) {
                 return response::with_connection_close(response::refused(&refusal));
             }
             call.named = named;
@@ -245,8 +245,8 @@ mod tests {
         Log Rates";
 
     #[test]
-    fn names_are_stable_and_unique() {
-        let all = openapi::describe(ROUTES).unwrap();
+    fn openapi_names_are_stable_and_unique() {
+        let all = openapi::build_document(ROUTES).unwrap();
         let schemas = all["components"]["schemas"].as_object().unwrap();
         for name in RELEASED.split(' ') {
             assert!(schemas.contains_key(name), "the schema {name} is missing");
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn response_schemas_allow_additional_properties() {
-        let all = openapi::describe(ROUTES).unwrap();
+        let all = openapi::build_document(ROUTES).unwrap();
         let paths = all["paths"].as_object().unwrap().values();
         let operations = paths.flat_map(|methods| methods.as_object().unwrap().values());
         let mut unchecked: Vec<&Value> = operations.map(|it| &it["responses"]).collect();

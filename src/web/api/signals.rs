@@ -10,9 +10,9 @@ use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
 use crate::jobs::job::signals::{WaitRequest, invalid_signal_error};
 use crate::types::{Fence, JobId};
 use crate::web::api::handler::Input;
-use crate::web::api::json_payloads::member_text;
+use crate::web::api::json_payloads::raw_member_value;
 use crate::web::api::responses::Json;
-use crate::web::request::{Call, parse_json};
+use crate::web::request::{Call, parse_json_ignoring_nulls};
 use crate::web::response::misplaced;
 use crate::wire::message::{Refusal, Reply, Request};
 
@@ -43,14 +43,14 @@ fn parse_signal(body: &[u8]) -> serde_json::Result<SendBody> {
         value: Option<IgnoredAny>,
     }
 
-    let Outline { name, value } = parse_json(body)?;
+    let Outline { name, value } = parse_json_ignoring_nulls(body)?;
     let text = str::from_utf8(body).map_err(serde_json::Error::custom)?;
-    let value = value.and_then(|_| member_text(text, "value")).unwrap_or("null");
-    Ok(SendBody { name, value: without_whitespace(value) })
+    let value = value.and_then(|_| raw_member_value(text, "value")).unwrap_or("null");
+    Ok(SendBody { name, value: compact_json(value) })
 }
 
 /// Compacts valid JSON, so that a repeated signal matches however it was indented.
-fn without_whitespace(json: &str) -> Bytes {
+fn compact_json(json: &str) -> Bytes {
     let (mut is_in_string, mut is_escaped) = (false, false);
     let kept = json.bytes().filter(|byte| {
         is_in_string ^= *byte == b'"' && !is_escaped;
@@ -93,7 +93,10 @@ pub(super) struct WaitBody {
     call: Option<Number>,
 }
 
-pub(super) async fn wait_for(call: Call, body: WaitBody) -> Result<Json<SignalShape>, Refusal> {
+pub(super) async fn wait_for_signal(
+    call: Call,
+    body: WaitBody,
+) -> Result<Json<SignalShape>, Refusal> {
     let wait = WaitRequest {
         job: call.name()?,
         fence: Fence(body.fence.0),

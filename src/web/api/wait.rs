@@ -10,8 +10,8 @@ use crate::format::json::JobShape;
 use crate::format::schema;
 use crate::net::replica_queries;
 use crate::types::JobId;
-use crate::web::api::batch::{bounded_list, parse_ids};
-use crate::web::api::jobs::prefers_minimal;
+use crate::web::api::batch::{deserialize_bounded_list, parse_ids};
+use crate::web::api::jobs::prefers_result_only;
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_wait_ms};
 use crate::web::response::misplaced;
@@ -24,7 +24,7 @@ use crate::wire::rights;
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Wait")]
 pub(super) struct WaitBody {
-    #[serde(deserialize_with = "bounded_list")]
+    #[serde(deserialize_with = "deserialize_bounded_list")]
     #[schemars(with = "Vec<JobId>", length(max = WAIT_JOBS_MAX))]
     ids: Vec<String>,
     /// How long to wait for the last job, up to 30s.
@@ -59,14 +59,14 @@ pub(super) struct Waited {
     errors: Vec<ErrorShape>,
 }
 
-pub(super) async fn post(call: Call, body: WaitBody) -> Result<Json<Waited>, Refusal> {
+pub(super) async fn wait_for_jobs(call: Call, body: WaitBody) -> Result<Json<Waited>, Refusal> {
     call.query.end()?;
     if body.ids.len() > WAIT_JOBS_MAX {
         let text = format!("`ids` lists {} jobs; the limit is {WAIT_JOBS_MAX}", body.ids.len());
         return Err(Refusal::invalid(text));
     }
     let wait_ms = parse_wait_ms(body.wait.as_deref())?;
-    let (ids, hidden) = split_by_access(&call, parse_ids(&body.ids)?).await?;
+    let (ids, hidden) = partition_visible_and_hidden(&call, parse_ids(&body.ids)?).await?;
     let request = Request::WaitJobs { ids: ids.clone(), wait_ms };
     let reply = call.ask_here(request, Duration::from_millis(wait_ms)).await?;
     let Reply::Waited(results) = rights::shown(&call.pass, reply) else {
@@ -82,7 +82,7 @@ pub(super) async fn post(call: Call, body: WaitBody) -> Result<Json<Waited>, Ref
             Err(refusal) => waited.errors.push(ErrorShape::new(id, refusal)),
         }
     }
-    if prefers_minimal(&call) {
+    if prefers_result_only(&call) {
         waited.jobs.iter_mut().for_each(JobShape::drop_bulky_fields);
     }
     Ok(Json::new(&waited))
@@ -90,7 +90,7 @@ pub(super) async fn post(call: Call, body: WaitBody) -> Result<Json<Waited>, Ref
 
 /// Returns the ids that the caller may wait for, and the others. A wait for a job of another queue
 /// would tell a limited token when that job finishes.
-async fn split_by_access(
+async fn partition_visible_and_hidden(
     call: &Call,
     ids: Vec<JobId>,
 ) -> Result<(Vec<JobId>, Vec<JobId>), Refusal> {

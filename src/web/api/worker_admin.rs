@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::format::json::WorkerShape;
-use crate::format::lease::detached_counts;
+use crate::format::lease::count_detached_by_worker;
 use crate::format::number::Number;
 use crate::jobs::intake::Intake;
 use crate::replica::reads::from_image::worker_views;
@@ -26,7 +26,7 @@ pub(super) async fn list(mut call: Call) -> Result<Read<WorkersShape>, Refusal> 
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, |machine| {
-        let detached = detached_counts(machine.lease_views());
+        let detached = count_detached_by_worker(machine.long_lease_views());
         let workers = worker_views(machine)
             .map(|view| {
                 let detached = detached.get(&view.id).copied().unwrap_or_default();
@@ -55,7 +55,10 @@ pub(super) struct WorkerChanged {
     running: u32,
 }
 
-pub(super) async fn patch(call: Call, body: IntakeBody) -> Result<Json<WorkerChanged>, Refusal> {
+pub(super) async fn set_intake_mode(
+    call: Call,
+    body: IntakeBody,
+) -> Result<Json<WorkerChanged>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let IntakeBody { intake } = body;

@@ -31,7 +31,7 @@ pub(super) const ICON: &str = "data:image/svg+xml,%3Csvg xmlns='http://www.w3.or
     stroke-width='1.6' stroke-linecap='round'/%3E%3C/svg%3E";
 
 /// Returns the content hash of all files.
-pub(super) fn hash() -> &'static str {
+pub(super) fn content_hash() -> &'static str {
     static HASH: OnceLock<String> = OnceLock::new();
     HASH.get_or_init(|| {
         let all: String = FILES.iter().map(|(_, text)| *text).collect();
@@ -39,7 +39,7 @@ pub(super) fn hash() -> &'static str {
     })
 }
 
-pub(super) fn respond(requested_hash: &str, name: &str) -> Response {
+pub(super) fn serve_asset(requested_hash: &str, name: &str) -> Response {
     let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else {
         return response::refused(&Refusal::not_found("this file does not exist"));
     };
@@ -48,7 +48,7 @@ pub(super) fn respond(requested_hash: &str, name: &str) -> Response {
         _ => "text/javascript; charset=utf-8",
     };
     let mut answer = response::bytes(StatusCode::OK, HeaderValue::from_static(kind), *text);
-    if requested_hash == hash() {
+    if requested_hash == content_hash() {
         let forever = HeaderValue::from_static("public, max-age=31536000, immutable");
         answer.headers_mut().insert(CACHE_CONTROL, forever);
     }
@@ -80,7 +80,7 @@ mod tests {
     fn every_imported_script_is_served() {
         for rest in FILES.iter().flat_map(|(_, text)| text.split(" './").skip(1)) {
             let name = rest.split('\'').next().unwrap();
-            assert!(name.is_empty() || respond("", name).status() == StatusCode::OK, "{name}");
+            assert!(name.is_empty() || serve_asset("", name).status() == StatusCode::OK, "{name}");
         }
     }
 }

@@ -31,7 +31,7 @@ fn allows_gzip(coding: &str) -> bool {
 }
 
 /// Compresses a response if it is a page. Streams and downloads are left alone.
-pub(super) async fn compress(answer: Response) -> Response {
+pub(super) async fn gzip_if_html(answer: Response) -> Response {
     let kind = answer.headers().get(CONTENT_TYPE);
     if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html")) {
         return answer;

@@ -29,7 +29,7 @@ struct Heartbeats {
     _permit: Place,
 }
 
-pub(super) fn stream(call: Call) -> Result<Response, Refusal> {
+pub(super) fn stream_index_and_warning(call: Call) -> Result<Response, Refusal> {
     call.query.end()?;
     let full = || Refusal::exhausted("too many pages are open on this node", 5000);
     let place = call.site.streams.take().ok_or_else(full)?;

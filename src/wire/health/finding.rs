@@ -70,7 +70,7 @@ impl Finding {
     /// Returns whether this concerns a setting that may be deliberate. Such a finding is listed,
     /// but raises no alert.
     #[cfg(feature = "server")]
-    pub(crate) fn is_advice(&self) -> bool {
+    pub(crate) fn is_advisory_only(&self) -> bool {
         self.kind == kinds::COMMANDS_ARE_ADMINS
     }
 

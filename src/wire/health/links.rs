@@ -28,7 +28,7 @@ impl Health {
     /// Returns the most voters that would work together without `stopped`, according to a leader's
     /// status. A voter counts only if it is in sync, has no problem of its own, and satisfies
     /// `is_fit`.
-    pub(crate) fn connected_voters_excluding(
+    pub(crate) fn largest_healthy_voter_set_without(
         &self,
         stopped: &[NodeId],
         is_fit: &dyn Fn(&NodeStatus) -> bool,

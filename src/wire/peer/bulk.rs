@@ -7,7 +7,7 @@ use crate::types::Term;
 use crate::wire::error::{WireError, check_count, check_header, checked_kind_name};
 use crate::wire::frame::Frame;
 use crate::wire::kind;
-use crate::wire::positional::{BodyWriter, expect_array, read_bytes16, read_meta};
+use crate::wire::positional::{BodyWriter, expect_array, read_bytes16, read_snapshot_meta};
 use crate::wire::refusal::{MESSAGE_BYTES_MAX, truncate};
 
 /// A message in the transfer of one snapshot to one follower.
@@ -80,32 +80,32 @@ impl BulkMessage {
         let mut out = BytesMut::new();
         match self {
             Self::Offer { term, meta, id, bytes } => {
-                let mut body = BodyWriter::array(&mut out, 4, FIELDS_BYTES);
-                body.uint(term.0);
-                body.meta(meta);
-                body.bytes(id);
-                body.uint(*bytes);
+                let mut body = BodyWriter::start_array(&mut out, 4, FIELDS_BYTES);
+                body.write_uint(term.0);
+                body.write_snapshot_meta(meta);
+                body.write_bytes(id);
+                body.write_uint(*bytes);
             }
             Self::Accept { id, offset } | Self::Window { id, offset } => {
-                let mut body = BodyWriter::array(&mut out, 2, FIELDS_BYTES);
-                body.bytes(id);
-                body.uint(*offset);
+                let mut body = BodyWriter::start_array(&mut out, 2, FIELDS_BYTES);
+                body.write_bytes(id);
+                body.write_uint(*offset);
             }
             Self::Decline { term, held, reason } => {
-                let mut body = BodyWriter::array(&mut out, 3, FIELDS_BYTES);
-                body.uint(term.0);
-                body.bool(*held);
-                body.text(truncate(reason, MESSAGE_BYTES_MAX));
+                let mut body = BodyWriter::start_array(&mut out, 3, FIELDS_BYTES);
+                body.write_uint(term.0);
+                body.write_bool(*held);
+                body.write_text(truncate(reason, MESSAGE_BYTES_MAX));
             }
             Self::Chunk { id, offset, data } => {
-                let mut body = BodyWriter::array(&mut out, 3, FIELDS_BYTES + data.len());
-                body.bytes(id);
-                body.uint(*offset);
-                body.bytes(data);
+                let mut body = BodyWriter::start_array(&mut out, 3, FIELDS_BYTES + data.len());
+                body.write_bytes(id);
+                body.write_uint(*offset);
+                body.write_bytes(data);
             }
             Self::Done { id } => {
-                let mut body = BodyWriter::array(&mut out, 1, FIELDS_BYTES);
-                body.bytes(id);
+                let mut body = BodyWriter::start_array(&mut out, 1, FIELDS_BYTES);
+                body.write_bytes(id);
             }
         }
         Frame::new(self.kind(), 0, out.freeze())
@@ -115,8 +115,8 @@ impl BulkMessage {
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         let name = checked_kind_name(frame, kind::is_bulk, "a frame of the bulk lane")?;
         check_header(frame)?;
-        let message =
-            read(frame.kind, &frame.body).map_err(|error| WireError::Body { name, error })?;
+        let message = read_bulk_message(frame.kind, &frame.body)
+            .map_err(|error| WireError::Body { name, error })?;
         if let Self::Chunk { data, .. } = &message {
             check_count(name, "bytes of data", data.len(), CHUNK_BYTES)?;
         }
@@ -124,12 +124,12 @@ impl BulkMessage {
     }
 }
 
-fn read(frame_kind: u8, body: &Bytes) -> Result<BulkMessage, PackError> {
+fn read_bulk_message(frame_kind: u8, body: &Bytes) -> Result<BulkMessage, PackError> {
     let mut reader = Reader::new(body);
     let message = match frame_kind {
         kind::OFFER => {
             expect_array(&mut reader, 4)?;
-            let (term, meta) = (Term(reader.unsigned()?), read_meta(&mut reader)?);
+            let (term, meta) = (Term(reader.unsigned()?), read_snapshot_meta(&mut reader)?);
             let (id, bytes) = (read_bytes16(&mut reader)?, reader.unsigned()?);
             BulkMessage::Offer { term, meta, id, bytes }
         }

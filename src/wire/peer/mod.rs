@@ -14,7 +14,7 @@ use crate::wire::error::{WireError, check_flags, checked_kind_name};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HEADER_BYTES};
 use crate::wire::kind;
 use crate::wire::positional::{
-    BodyWriter, expect_array, read_bytes16, read_index, read_meta, read_term,
+    BodyWriter, expect_array, read_bytes16, read_log_index, read_snapshot_meta, read_term,
 };
 
 /// Maximum entries accepted in one `AppendEntries`. The leader sends far fewer.
@@ -97,36 +97,37 @@ impl PeerMessage {
     #[must_use]
     pub fn to_frame(&self) -> Frame {
         let mut body = BytesMut::new();
-        self.write(&mut body);
-        Frame { body: body.freeze(), ..self.head() }
+        self.write_body(&mut body);
+        Frame { body: body.freeze(), ..self.frame_without_body() }
     }
 
     /// Like [`Self::to_frame`], but appends to `out`. Appends nothing if the frame is too large.
     pub fn encode(&self, codec: &FrameCodec, out: &mut BytesMut) -> Result<(), FrameError> {
-        out.reserve(HEADER_BYTES + FIELDS_BYTES + self.entries_bytes());
-        codec.encode_with(&self.head(), out, |body| self.write(body))
+        out.reserve(HEADER_BYTES + FIELDS_BYTES + self.entries_bytes_max());
+        codec.encode_with(&self.frame_without_body(), out, |body| self.write_body(body))
     }
 
     /// Upper bound on the encoded size of the entries.
-    fn entries_bytes(&self) -> usize {
+    fn entries_bytes_max(&self) -> usize {
         let Message::AppendEntries { entries, .. } = &self.message else { return 0 };
         entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum()
     }
 
-    fn head(&self) -> Frame {
+    fn frame_without_body(&self) -> Frame {
         Frame { group: self.group, ..Frame::new(self.kind(), 0, Bytes::new()) }
     }
 
-    fn write(&self, out: &mut BytesMut) {
+    fn write_body(&self, out: &mut BytesMut) {
         match &self.message {
             Message::PreVote { term, last_index, last_term } => {
-                self.write_fields(out, 0, 0, &[term.0, last_index.0, last_term.0]);
+                self.write_leading_fields(out, 0, 0, &[term.0, last_index.0, last_term.0]);
             }
             Message::PreVoteReply { term, granted } | Message::VoteReply { term, granted } => {
-                self.write_fields(out, 1, 0, &[term.0]).bool(*granted);
+                self.write_leading_fields(out, 1, 0, &[term.0]).write_bool(*granted);
             }
             Message::Vote { term, last_index, last_term, transfer } => {
-                self.write_fields(out, 1, 0, &[term.0, last_index.0, last_term.0]).bool(*transfer);
+                self.write_leading_fields(out, 1, 0, &[term.0, last_index.0, last_term.0])
+                    .write_bool(*transfer);
             }
             Message::AppendEntries {
                 term,
@@ -137,35 +138,35 @@ impl PeerMessage {
                 session,
                 round,
             } => {
-                let bytes = self.entries_bytes();
+                let bytes = self.entries_bytes_max();
                 let numbers = [term.0, prev_index.0, prev_term.0, commit_index.0, *session, *round];
                 write_entries(
-                    &mut self.write_fields(out, 1, bytes, &numbers),
+                    &mut self.write_leading_fields(out, 1, bytes, &numbers),
                     *prev_index,
                     entries,
                 );
             }
             Message::AppendReply { term, outcome, session, round, healing } => {
-                let mut body = self.write_fields(out, 1, 0, &[term.0, *session, *round]);
+                let mut body = self.write_leading_fields(out, 1, 0, &[term.0, *session, *round]);
                 write_outcome(&mut body, outcome, *healing);
             }
             Message::InstallSnapshot { term, meta } => {
-                self.write_fields(out, 1, 0, &[term.0]).meta(meta);
+                self.write_leading_fields(out, 1, 0, &[term.0]).write_snapshot_meta(meta);
             }
             Message::TimeoutNow { term } => {
-                self.write_fields(out, 0, 0, &[term.0]);
+                self.write_leading_fields(out, 0, 0, &[term.0]);
             }
             Message::ReadIndex { term, token, healing: false } => {
-                self.write_fields(out, 0, 0, &[term.0, *token]);
+                self.write_leading_fields(out, 0, 0, &[term.0, *token]);
             }
             Message::ReadIndex { term, token, healing: true } => {
-                self.write_fields(out, 1, 0, &[term.0, *token]).bool(true);
+                self.write_leading_fields(out, 1, 0, &[term.0, *token]).write_bool(true);
             }
             Message::ReadIndexReply { term, token, index } => {
-                let mut body = self.write_fields(out, 1, 0, &[term.0, *token]);
+                let mut body = self.write_leading_fields(out, 1, 0, &[term.0, *token]);
                 match index {
-                    Some(index) => body.uint(index.0),
-                    None => body.nil(),
+                    Some(index) => body.write_uint(index.0),
+                    None => body.write_nil(),
                 }
             }
         }
@@ -180,7 +181,7 @@ impl PeerMessage {
     fn read(frame: &Frame) -> Result<Self, PackError> {
         let mut reader = Reader::new(&frame.body);
         if frame.kind == kind::READ_INDEX {
-            return read_read_index(frame, &mut reader);
+            return decode_read_index_request(frame, &mut reader);
         }
         let fields = match frame.kind {
             kind::TIMEOUT_NOW => 1,
@@ -191,7 +192,7 @@ impl PeerMessage {
         };
         expect_array(&mut reader, COMMON_FIELDS + fields)?;
         let wall_ms = Millis(reader.unsigned()?);
-        let applied_index = read_index(&mut reader)?;
+        let applied_index = read_log_index(&mut reader)?;
         let digests = read_digests(&mut reader)?;
         let message = read_message(frame, &mut reader)?;
         reader.finish()?;
@@ -200,7 +201,7 @@ impl PeerMessage {
 
     /// Writes the common fields and `numbers`. `more` is the number of fields that the caller will
     /// append. `bytes` is the size of the entries in those fields.
-    fn write_fields<'a>(
+    fn write_leading_fields<'a>(
         &self,
         out: &'a mut BytesMut,
         more: usize,
@@ -208,17 +209,17 @@ impl PeerMessage {
         numbers: &[u64],
     ) -> BodyWriter<'a> {
         let fields = COMMON_FIELDS + numbers.len() + more;
-        let mut body = BodyWriter::array(out, fields, FIELDS_BYTES + bytes);
-        body.uints(&[self.wall_ms.0, self.applied_index.0]);
+        let mut body = BodyWriter::start_array(out, fields, FIELDS_BYTES + bytes);
+        body.write_uints(&[self.wall_ms.0, self.applied_index.0]);
         // Only the newest digests are useful, so drop the older ones.
         let digests = self.digests.len().min(DIGESTS_MAX);
-        body.nested(digests);
+        body.write_array_header(digests);
         for (index, digest) in self.digests.iter().skip(self.digests.len() - digests) {
-            body.nested(2);
-            body.uint(index.0);
-            body.bytes(&digest.to_be_bytes());
+            body.write_array_header(2);
+            body.write_uint(index.0);
+            body.write_bytes(&digest.to_be_bytes());
         }
-        body.uints(numbers);
+        body.write_uints(numbers);
         body
     }
 }
@@ -227,20 +228,20 @@ fn read_message(frame: &Frame, reader: &mut Reader<'_>) -> Result<Message, PackE
     let sent_term = read_term(reader)?;
     Ok(match frame.kind {
         kind::PRE_VOTE => {
-            let (last_index, last_term) = (read_index(reader)?, read_term(reader)?);
+            let (last_index, last_term) = (read_log_index(reader)?, read_term(reader)?);
             Message::PreVote { term: sent_term, last_index, last_term }
         }
         kind::PRE_VOTE_REPLY => {
             Message::PreVoteReply { term: sent_term, granted: reader.boolean()? }
         }
         kind::VOTE => {
-            let (last_index, last_term) = (read_index(reader)?, read_term(reader)?);
+            let (last_index, last_term) = (read_log_index(reader)?, read_term(reader)?);
             Message::Vote { term: sent_term, last_index, last_term, transfer: reader.boolean()? }
         }
         kind::VOTE_REPLY => Message::VoteReply { term: sent_term, granted: reader.boolean()? },
         kind::APPEND_ENTRIES => {
-            let (prev_index, prev_term) = (read_index(reader)?, read_term(reader)?);
-            let commit_index = read_index(reader)?;
+            let (prev_index, prev_term) = (read_log_index(reader)?, read_term(reader)?);
+            let commit_index = read_log_index(reader)?;
             let (session, round) = (reader.unsigned()?, reader.unsigned()?);
             let entries = read_entries(reader, &frame.body, prev_index)?;
             Message::AppendEntries {
@@ -259,12 +260,12 @@ fn read_message(frame: &Frame, reader: &mut Reader<'_>) -> Result<Message, PackE
             Message::AppendReply { term: sent_term, outcome, session, round, healing }
         }
         kind::INSTALL_SNAPSHOT => {
-            Message::InstallSnapshot { term: sent_term, meta: read_meta(reader)? }
+            Message::InstallSnapshot { term: sent_term, meta: read_snapshot_meta(reader)? }
         }
         kind::TIMEOUT_NOW => Message::TimeoutNow { term: sent_term },
         _ => {
             let token = reader.unsigned()?;
-            let index = if reader.nil()? { None } else { Some(read_index(reader)?) };
+            let index = if reader.nil()? { None } else { Some(read_log_index(reader)?) };
             Message::ReadIndexReply { term: sent_term, token, index }
         }
     })
@@ -279,21 +280,21 @@ fn read_digests(reader: &mut Reader<'_>) -> Result<Vec<(Index, u128)>, PackError
     }
     let digest = |_| {
         expect_array(reader, 2)?;
-        Ok((read_index(reader)?, u128::from_be_bytes(read_bytes16(reader)?)))
+        Ok((read_log_index(reader)?, u128::from_be_bytes(read_bytes16(reader)?)))
     };
     (0..count).map(digest).collect()
 }
 
 fn write_entries(body: &mut BodyWriter<'_>, prev_index: Index, entries: &[Entry]) {
-    body.nested(entries.len());
+    body.write_array_header(entries.len());
     let mut expected = prev_index;
     for entry in entries {
         expected = expected.next();
         assert_eq!(entry.index, expected, "a gap in the entries after {prev_index}");
-        body.nested(3);
-        body.uint(entry.term.0);
-        body.uint(kind_number(entry.kind));
-        body.bytes(&entry.data);
+        body.write_array_header(3);
+        body.write_uint(entry.term.0);
+        body.write_uint(entry_kind_to_number(entry.kind));
+        body.write_bytes(&entry.data);
     }
 }
 
@@ -325,7 +326,7 @@ fn read_entries(
             .ok_or_else(|| PackError::Mismatch("an entry index is beyond 64 bits".into()))?;
         expect_array(reader, 3)?;
         let term = Term(reader.unsigned()?);
-        let kind = entry_kind(reader.unsigned()?)?;
+        let kind = entry_kind_from_number(reader.unsigned()?)?;
         entries.push(Entry {
             index: Index(last),
             term,
@@ -345,7 +346,7 @@ fn slice_or_copy(data: &[u8], frame: &Bytes) -> Bytes {
     }
 }
 
-fn kind_number(kind: EntryKind) -> u64 {
+fn entry_kind_to_number(kind: EntryKind) -> u64 {
     match kind {
         EntryKind::Noop => 0,
         EntryKind::Configuration => 1,
@@ -353,7 +354,7 @@ fn kind_number(kind: EntryKind) -> u64 {
     }
 }
 
-fn entry_kind(number: u64) -> Result<EntryKind, PackError> {
+fn entry_kind_from_number(number: u64) -> Result<EntryKind, PackError> {
     match number {
         0 => Ok(EntryKind::Noop),
         1 => Ok(EntryKind::Configuration),
@@ -368,20 +369,20 @@ fn write_outcome(body: &mut BodyWriter<'_>, outcome: &AppendOutcome, healing: Op
     let more = usize::from(healing.is_some());
     match outcome {
         AppendOutcome::Accepted { match_index } => {
-            body.nested(2 + more);
-            body.bool(true);
-            body.uint(match_index.0);
+            body.write_array_header(2 + more);
+            body.write_bool(true);
+            body.write_uint(match_index.0);
         }
         AppendOutcome::Rejected { prev_index, hint_index, hint_term } => {
-            body.nested(4 + more);
-            body.bool(false);
-            body.uint(prev_index.0);
-            body.uint(hint_index.0);
-            body.uint(hint_term.0);
+            body.write_array_header(4 + more);
+            body.write_bool(false);
+            body.write_uint(prev_index.0);
+            body.write_uint(hint_index.0);
+            body.write_uint(hint_term.0);
         }
     }
     if let Some(number) = healing {
-        body.uint(number);
+        body.write_uint(number);
     }
 }
 
@@ -389,10 +390,10 @@ fn write_outcome(body: &mut BodyWriter<'_>, outcome: &AppendOutcome, healing: Op
 fn read_outcome(reader: &mut Reader<'_>) -> Result<(AppendOutcome, Option<u64>), PackError> {
     let count = reader.array_head()?;
     let outcome = match (count, reader.boolean()?) {
-        (2 | 3, true) => AppendOutcome::Accepted { match_index: read_index(reader)? },
+        (2 | 3, true) => AppendOutcome::Accepted { match_index: read_log_index(reader)? },
         (4 | 5, false) => AppendOutcome::Rejected {
-            prev_index: read_index(reader)?,
-            hint_index: read_index(reader)?,
+            prev_index: read_log_index(reader)?,
+            hint_index: read_log_index(reader)?,
             hint_term: read_term(reader)?,
         },
         (count, accepted) => {
@@ -405,14 +406,17 @@ fn read_outcome(reader: &mut Reader<'_>) -> Result<(AppendOutcome, Option<u64>),
 }
 
 /// Decodes a `READ_INDEX`. A healing node adds a top-level field to this message only.
-fn read_read_index(frame: &Frame, reader: &mut Reader<'_>) -> Result<PeerMessage, PackError> {
+fn decode_read_index_request(
+    frame: &Frame,
+    reader: &mut Reader<'_>,
+) -> Result<PeerMessage, PackError> {
     let count = reader.array_head()?;
     let healing = count == COMMON_FIELDS + 3;
     if !healing && count != COMMON_FIELDS + 2 {
         return Err(PackError::Mismatch(format!("unexpected field count {count}")));
     }
     let wall_ms = Millis(reader.unsigned()?);
-    let applied_index = read_index(reader)?;
+    let applied_index = read_log_index(reader)?;
     let digests = read_digests(reader)?;
     let (term, token) = (read_term(reader)?, reader.unsigned()?);
     if healing && !reader.boolean()? {

@@ -31,25 +31,25 @@ impl RepairMessage {
     #[must_use]
     pub fn to_frame(&self) -> Frame {
         let mut out = BytesMut::new();
-        let mut body = BodyWriter::array(&mut out, 1, FIELDS_BYTES);
+        let mut body = BodyWriter::start_array(&mut out, 1, FIELDS_BYTES);
         let kind = match self {
             Self::FetchPayload(job) => {
-                body.bytes(&job.0);
+                body.write_bytes(&job.0);
                 kind::FETCH_PAYLOAD
             }
             Self::FetchOutput(job) => {
-                body.bytes(&job.0);
+                body.write_bytes(&job.0);
                 kind::FETCH_OUTPUT
             }
             Self::Payload(payload) => {
                 match payload {
-                    Some(payload) => body.bytes(payload),
-                    None => body.nil(),
+                    Some(payload) => body.write_bytes(payload),
+                    None => body.write_nil(),
                 }
                 kind::PAYLOAD
             }
             Self::Damage(is_damaged) => {
-                body.bool(*is_damaged);
+                body.write_bool(*is_damaged);
                 kind::DAMAGE
             }
         };

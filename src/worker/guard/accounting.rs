@@ -36,7 +36,7 @@ pub(super) struct Accounting {
 
 impl Accounting {
     pub(super) fn new(meters: Arc<UsageSampler>) -> Self {
-        let own_peak_bytes = process_tree::own_peak_bytes().unwrap_or(u64::MAX).into();
+        let own_peak_bytes = process_tree::own_peak_rss_bytes().unwrap_or(u64::MAX).into();
         Self { meters, output: Budget::default(), cgroups: OnceLock::new(), own_peak_bytes }
     }
 
@@ -45,7 +45,7 @@ impl Accounting {
         self.cgroups.get_or_init(|| {
             let parent =
                 settings.cgroups.map(|path| ParentCgroup::read(path.into(), settings.slots));
-            parent.inspect(ParentCgroup::remove_leftovers)
+            parent.inspect(ParentCgroup::remove_stale_job_cgroups)
         });
     }
 
@@ -55,10 +55,10 @@ impl Accounting {
     }
 
     /// Prepares the accounting for a command that is about to start.
-    pub(super) fn open<'a>(&'a self, start: &'a Start) -> CommandUsage<'a> {
+    pub(super) fn prepare_for_command<'a>(&'a self, start: &'a Start) -> CommandUsage<'a> {
         let cgroup = self.cgroups.get().and_then(Option::as_ref).and_then(|parent| {
             parent
-                .create(start.fence, slots_of(&start.variables), start.memory_limit_bytes)
+                .create_child(start.fence, slots_of(&start.variables), start.memory_limit_bytes)
                 .inspect_err(|error| log::warn!("sampling a command that has no cgroup: {error}"))
                 .ok()
         });
@@ -80,7 +80,7 @@ impl Accounting {
         if !exceeds(self.own_peak_bytes.load(Ordering::Relaxed)) {
             return None;
         }
-        let own = process_tree::own_peak_bytes()?;
+        let own = process_tree::own_peak_rss_bytes()?;
         self.own_peak_bytes.store(own, Ordering::Relaxed);
         exceeds(own).then_some(reaped.resident_bytes_max)
     }
@@ -100,12 +100,12 @@ impl CommandUsage<'_> {
     pub(super) fn on_started(&self, pid: Pid) {
         let cgroup = self.cgroup.as_ref().and_then(Cgroup::path_if_memory_controlled);
         let limit_bytes = self.start.memory_limit_bytes.filter(|_| cgroup.is_none());
-        self.shared.meters.open(self.start.fence, pid, cgroup, limit_bytes);
+        self.shared.meters.track_command(self.start.fence, pid, cgroup, limit_bytes);
     }
 
     /// Ends the sampling, before the command is reaped.
     pub(super) fn on_exited(&mut self) {
-        self.reading = self.shared.meters.close(self.start.fence);
+        self.reading = self.shared.meters.untrack_command(self.start.fence);
     }
 
     /// Combines the samples with the kernel's figures. Samples miss short peaks, and `reaped`
@@ -163,10 +163,10 @@ impl CommandUsage<'_> {
         }
         let is_killed =
             signal == Some(Signal::KILL.as_raw()) || verdict.exit_code == Some(EXIT_KILLED);
-        if is_killed && self.shared.meters.has_seen_oom_kill() {
+        if is_killed && self.shared.meters.host_had_recent_oom_kill() {
             verdict.error = verdict.error.map(|error| format!("{error}{PROBABLY_OUT_OF_MEMORY}"));
         }
-        if let Some(limit) = self.cgroup.as_ref().and_then(Cgroup::reached_task_limit) {
+        if let Some(limit) = self.cgroup.as_ref().and_then(Cgroup::task_limit_if_reached) {
             let note = format!("it was denied a process or thread, with a limit of {limit}");
             // The job need not fail: it may have been cancelled or requeued.
             log::warn!("the command of job {} has exited: {note}", self.start.job);

@@ -52,9 +52,9 @@ const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Prepares this process's cgroup for commands, and returns the parent of their cgroups. The
 /// process must not have started a guard yet.
-pub(in crate::worker) fn prepare(slots: u32, limits_memory: bool) -> Option<PathBuf> {
+pub(in crate::worker) fn prepare_parent_cgroup(slots: u32, limits_memory: bool) -> Option<PathBuf> {
     let path = own_delegated_cgroup().and_then(|root| {
-        create_child_cgroups(&root, slots, limits_memory)
+        create_worker_and_commands_cgroups(&root, slots, limits_memory)
             .inspect_err(|error| log::warn!("cannot use the cgroup {}: {error}", root.display()))
             .ok()?
     });
@@ -64,7 +64,8 @@ pub(in crate::worker) fn prepare(slots: u32, limits_memory: bool) -> Option<Path
         let how = if has_memory { "by cgroups" } else { "by sampling, without a cgroup" };
         log::info!("memory limits are enforced {how}");
     }
-    if let Some((one, all)) = parent.and_then(|it| it.tasks_max(1).zip(it.shared_tasks_max)) {
+    if let Some((one, all)) = parent.and_then(|it| it.command_tasks_max(1).zip(it.shared_tasks_max))
+    {
         log::info!("a command may have {one} processes and threads, and all commands {all}");
     }
     path
@@ -81,7 +82,7 @@ fn own_delegated_cgroup() -> Option<PathBuf> {
 }
 
 /// Creates `worker` and `commands`, unless there is nothing to limit.
-fn create_child_cgroups(
+fn create_worker_and_commands_cgroups(
     root: &Path,
     slots: u32,
     limits_memory: bool,
@@ -151,12 +152,12 @@ impl ParentCgroup {
 
     /// Returns the limit of a command with this many slots. It leaves each other slot half of an
     /// even share. An even share itself would be too small for many programs.
-    fn tasks_max(&self, slots: u32) -> Option<u64> {
+    fn command_tasks_max(&self, slots: u32) -> Option<u64> {
         let (all, others) = (u64::from(self.slots), u64::from(self.slots.saturating_sub(slots)));
         self.shared_tasks_max.map(|shared| shared - shared * others / (2 * all))
     }
 
-    pub(super) fn create(
+    pub(super) fn create_child(
         &self,
         fence: Fence,
         slots: u32,
@@ -165,7 +166,7 @@ impl ParentCgroup {
         let path: Arc<Path> = self.path.join(format!("{JOB_PREFIX}{fence}")).into();
         fs::create_dir(&path)?;
         let processes = File::options().write(true).open(path.join("cgroup.procs"))?;
-        let (has_memory, tasks_max) = (self.has_memory, self.tasks_max(slots));
+        let (has_memory, tasks_max) = (self.has_memory, self.command_tasks_max(slots));
         let cgroup = Cgroup { path, processes, has_memory, tasks_max };
         if let Some(tasks_max) = tasks_max {
             fs::write(cgroup.path.join("pids.max"), tasks_max.to_string())?;
@@ -180,7 +181,7 @@ impl ParentCgroup {
     }
 
     /// Removes the empty cgroups that an earlier guard has left.
-    pub(super) fn remove_leftovers(&self) {
+    pub(super) fn remove_stale_job_cgroups(&self) {
         for entry in fs::read_dir(&self.path).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(JOB_PREFIX) {
                 let _is_in_use = fs::remove_dir(entry.path());
@@ -204,7 +205,8 @@ impl Cgroup {
         self.processes.as_fd()
     }
 
-    /// Returns the path for [`sample`], if the kernel counts and limits this cgroup's memory.
+    /// Returns the path for [`sample_memory`], if the kernel counts and limits this cgroup's
+    /// memory.
     pub(super) fn path_if_memory_controlled(&self) -> Option<Arc<Path>> {
         self.has_memory.then(|| Arc::clone(&self.path))
     }
@@ -227,7 +229,7 @@ impl Cgroup {
     }
 
     /// Returns the limit on tasks, if the kernel has denied the command one.
-    pub(super) fn reached_task_limit(&self) -> Option<u64> {
+    pub(super) fn task_limit_if_reached(&self) -> Option<u64> {
         self.tasks_max
             .filter(|_| parse_counter(&read_text(&self.path, "pids.events"), "max") > Some(0))
     }
@@ -250,7 +252,7 @@ impl Drop for Cgroup {
 }
 
 /// Samples the memory of a cgroup.
-pub(super) fn sample(cgroup: &Path) -> Sample {
+pub(super) fn sample_memory(cgroup: &Path) -> Sample {
     let stat = read_text(cgroup, "memory.stat");
     let resident: u64 = UNRECLAIMABLE.into_iter().filter_map(|key| parse_counter(&stat, key)).sum();
     Sample {
@@ -275,11 +277,11 @@ mod tests {
         ) {
             let (path, shared_tasks_max) = (PathBuf::new(), Some(shared));
             let parent = ParentCgroup { path, has_memory: false, shared_tasks_max, slots };
-            let own = parent.tasks_max(taken).unwrap();
+            let own = parent.command_tasks_max(taken).unwrap();
             let half_share = shared / u64::from(slots) / 2;
             prop_assert!(own >= shared / 2);
             prop_assert!(shared - own >= half_share * u64::from(slots.saturating_sub(taken)));
-            prop_assert_eq!(parent.tasks_max(slots), Some(shared));
+            prop_assert_eq!(parent.command_tasks_max(slots), Some(shared));
         }
     }
 }

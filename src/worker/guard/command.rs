@@ -9,7 +9,7 @@ use rustix::process::{Pid, test_kill_process_group};
 
 use crate::jobs::command_setup::Setup;
 use crate::jobs::duration::format_ms;
-use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_error};
+use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_code_error};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::output_limit;
 use crate::phrases::{KILLED_BY, TIMED_OUT};
@@ -19,7 +19,7 @@ use crate::worker::guard::accounting::CommandUsage;
 use crate::worker::guard::cgroup::Cgroup;
 use crate::worker::guard::command_output::{EVENTS_MAX, ExitWatch, Output, OutputChannels};
 use crate::worker::guard::launch::{LaunchError, Launcher, truncate};
-use crate::worker::guard::leftover_processes::{KilledProcesses, terminate_leftovers};
+use crate::worker::guard::leftover_processes::{KilledProcesses, await_or_terminate_leftovers};
 use crate::worker::guard::output_excerpt::{Excerpt, FinalOutput};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
@@ -36,7 +36,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 const DRAIN_SCAN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs a command that is already in the table, and reports its start and exit.
-pub(super) fn run(
+pub(super) fn run_and_report(
     start: &Start,
     launcher: &Launcher,
     table: &Shared,
@@ -61,7 +61,8 @@ pub(super) fn run(
                 if let Err(error) = channels.events.send_buffered(&started, EVENTS_MAX) {
                     log::debug!("cannot write to the node: {error}");
                 }
-                let verdict = supervise(start, pid, output, table, channels, &mut account);
+                let verdict =
+                    supervise_until_exit(start, pid, output, table, channels, &mut account);
                 if account.shared.is_configured() {
                     channels.queue_measurement(Measurement::Usage(fence, account.usage));
                 }
@@ -74,11 +75,15 @@ pub(super) fn run(
             }
         };
     drop(account);
-    channels.outputs.close(fence, Moment::now()).iter().for_each(|seen| channels.send_event(seen));
+    channels
+        .outputs
+        .finish_buffer(fence, Moment::now())
+        .iter()
+        .for_each(|seen| channels.send_event(seen));
     let taken = {
         let mut table = table.lock();
         let taken = table.kill_reason(fence);
-        table.close(fence);
+        table.remove(fence);
         taken
     };
     channels.send_event(&match unfit {
@@ -115,7 +120,7 @@ fn exit_event(
 }
 
 /// Supervises a command until its process, its process group and its orphans have all exited.
-fn supervise(
+fn supervise_until_exit(
     start: &Start,
     group: Pid,
     pipes: Pipes,
@@ -127,12 +132,12 @@ fn supervise(
     let limit = output_limit(start.keep_output);
     let file = Writer::new(&account.shared.output, start.job, fence, limit);
     let mut output = Output { pipes, excerpt: Excerpt::new(limit), file, channels };
-    output.read_until(&ExitWatch::new(group));
+    output.read_until_exit(&ExitWatch::new(group));
     let kill_after = Duration::from_millis(start.setup.kill_after_ms.unwrap_or_default());
-    let left = terminate_leftovers(fence, kill_after, &mut output, table);
+    let left = await_or_terminate_leftovers(fence, kill_after, &mut output, table);
     account.on_exited();
-    let reaped = table.lock().reap(fence, group);
-    drain(fence, group, &mut output, table, &left);
+    let reaped = table.lock().kill_group_and_reap(fence, group);
+    drain_output_and_kill_orphans(fence, group, &mut output, table, &left);
     let verdict = match reaped {
         Ok(reaped) => {
             account.on_reaped(&reaped);
@@ -163,7 +168,7 @@ fn supervise(
     if table.lock().kill_reason(fence) == Some(KillReason::Ordered) {
         return verdict;
     }
-    report_leftover_processes(&left, fence, verdict)
+    add_leftovers_to_verdict(&left, fence, verdict)
 }
 
 /// Returns the signal if one was sent to all of the node's processes, and killed a background
@@ -177,15 +182,11 @@ fn stop_signal_that_killed_orphan(
     if is_undecided {
         channels.notifier.wait_for_signal_report();
     }
-    table.lock().orphan_signals(fence)?.signal_shared_with_guard()
+    table.lock().orphan_signals(fence)?.signal_that_also_hit_guard()
 }
 
 /// Lists the killed leftover processes in the verdict's error. The outcome does not change.
-fn report_leftover_processes(
-    left: &KilledProcesses,
-    fence: Fence,
-    mut verdict: Verdict,
-) -> Verdict {
+fn add_leftovers_to_verdict(left: &KilledProcesses, fence: Fence, mut verdict: Verdict) -> Verdict {
     if left.is_empty() {
         return verdict;
     }
@@ -200,7 +201,7 @@ fn report_leftover_processes(
 }
 
 /// Reads the remaining output and kills remaining processes, for at most [`DRAIN_TIMEOUT`].
-fn drain(
+fn drain_output_and_kill_orphans(
     fence: Fence,
     group: Pid,
     output: &mut Output<'_>,
@@ -210,9 +211,9 @@ fn drain(
     let end = Moment::now().after(DRAIN_TIMEOUT);
     // Usually no process is left. Reading the pipe to its end first then avoids a process scan.
     // Always read once, so that a delayed guard does not lose the last output.
-    output.read();
-    while output.has_more() && Moment::now() < end {
-        output.read();
+    output.read_pipes_once();
+    while output.is_readable_or_closed() && Moment::now() < end {
+        output.read_pipes_once();
     }
     // A command that is being started holds a copy of every descriptor for a moment.
     if left.is_empty() && output.pipes.are_open() {
@@ -242,7 +243,7 @@ fn drain(
 fn verdict_of(status: ExitStatus, setup: &Setup) -> Verdict {
     let exit_code = status.code();
     let error = match (exit_code, status.signal()) {
-        (Some(code), _) => exit_error(code, setup),
+        (Some(code), _) => exit_code_error(code, setup),
         (None, Some(signal)) => Some(describe_signal(signal)),
         (None, None) => Some(format!("exited with an unknown status: {status}")),
     };
@@ -293,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_are_named_where_known() {
+    fn signal_description_includes_the_name_if_known() {
         assert_eq!(describe_signal(9), "killed by signal 9 (SIGKILL)");
         assert_eq!(describe_signal(40), "killed by signal 40");
     }

@@ -81,7 +81,7 @@ pub(in crate::worker) struct Output<'a> {
 
 impl Output<'_> {
     /// Reads until a process exits, whether or not the pipe is closed.
-    pub(super) fn read_until(&mut self, end: &ExitWatch) {
+    pub(super) fn read_until_exit(&mut self, end: &ExitWatch) {
         while !self.poll_and_read_once(Some(end), None) {}
     }
 
@@ -94,7 +94,8 @@ impl Output<'_> {
     ) -> bool {
         let descriptor = end.and_then(|end| end.descriptor.as_ref());
         let unwatched = end.filter(|end| end.descriptor.is_none());
-        let limits = [patience, unwatched.map(|_| EXIT_POLL_INTERVAL), self.file.time_to_flush()];
+        let limits =
+            [patience, unwatched.map(|_| EXIT_POLL_INTERVAL), self.file.time_until_flush()];
         let patience = limits.into_iter().flatten().min();
         let watched = descriptor.map(AsFd::as_fd).into_iter().chain(self.pipes.descriptors());
         let mut fds: Vec<_> =
@@ -114,16 +115,16 @@ impl Output<'_> {
         let ended = descriptor.is_some() && ready.next() == Some(true);
         let readable = ready.any(|is_ready| is_ready);
         if readable {
-            self.read();
+            self.read_pipes_once();
         }
-        if !ended && self.file.time_to_flush() == Some(Duration::ZERO) && self.file.flush() {
+        if !ended && self.file.time_until_flush() == Some(Duration::ZERO) && self.file.flush() {
             self.channels.queue_measurement(Measurement::FileCreated);
         }
         ended || unwatched.is_some_and(ExitWatch::has_exited)
     }
 
     /// Returns whether a pipe is readable or closed.
-    pub(super) fn has_more(&self) -> bool {
+    pub(super) fn is_readable_or_closed(&self) -> bool {
         let mut fds: Vec<_> = self
             .pipes
             .descriptors()
@@ -133,14 +134,18 @@ impl Output<'_> {
     }
 
     /// Reads once from the pipes.
-    pub(super) fn read(&mut self) {
+    pub(super) fn read_pipes_once(&mut self) {
         self.pipes.read(|stream, bytes| {
             self.excerpt.push(stream, bytes);
             if self.file.push(stream, bytes) {
                 self.channels.queue_measurement(Measurement::FileCreated);
             }
             // Never block the command. If a response is dropped, the node retries.
-            self.channels.sink.push(bytes).iter().for_each(|seen| self.channels.try_send(seen));
+            self.channels
+                .sink
+                .append_and_serve_reads(bytes)
+                .iter()
+                .for_each(|seen| self.channels.try_send(seen));
         });
     }
 }

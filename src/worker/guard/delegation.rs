@@ -40,8 +40,11 @@ fn is_delegated_user_unit(cgroup: &Path) -> bool {
     name.is_some_and(|name| {
         // systemd escapes a name that could be that of a kernel file.
         let unit = name.strip_prefix('_').unwrap_or(name);
-        system_tool::output("systemctl", &["--user", "show", "--property=Delegate", "--", unit])
-            .inspect_err(|error| log::warn!("cannot ask systemctl about {unit}: {error}"))
-            .is_ok_and(|answer| answer.trim() == "Delegate=yes")
+        system_tool::run_for_stdout(
+            "systemctl",
+            &["--user", "show", "--property=Delegate", "--", unit],
+        )
+        .inspect_err(|error| log::warn!("cannot ask systemctl about {unit}: {error}"))
+        .is_ok_and(|answer| answer.trim() == "Delegate=yes")
     })
 }

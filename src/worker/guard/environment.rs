@@ -37,7 +37,7 @@ const GPU_VARIABLES: [&str; 4] = [CUDA, CUDA_ORDER, HIP, "ROCR_VISIBLE_DEVICES"]
 const CUDA_ORDER_DEFAULT: &str = "PCI_BUS_ID";
 
 /// The user of this process, looked up once.
-static OWN_USER: LazyLock<User> = LazyLock::new(User::own);
+static OWN_USER: LazyLock<User> = LazyLock::new(User::current);
 
 /// This binary's path, looked up once.
 static OWN_FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| env::current_exe().ok());
@@ -138,7 +138,7 @@ impl Surroundings {
             if is_clean { self.minimal_base_environment() } else { Environment::inherited() };
         found.inherits_descriptors = user.is_none();
         if let Some(user) = user.or_else(|| is_clean.then(|| &*OWN_USER)) {
-            found.dir = user.home().into();
+            found.dir = user.home_or_root_dir().into();
             user.environment().into_iter().for_each(|(name, value)| found.set(name, value));
         }
         if let Some(dir) = &defaults.command_dir {
@@ -242,7 +242,7 @@ impl Environment {
     }
 
     /// Returns the search path for the program.
-    pub(in crate::worker) fn path(&self) -> &OsStr {
+    pub(in crate::worker) fn search_path(&self) -> &OsStr {
         self.variables.get(OsStr::new("PATH")).map_or(OsStr::new(PATH_DEFAULT), |path| path)
     }
 

@@ -29,7 +29,7 @@ use crate::worker::guard::spawn::{
     ARGUMENT_PAGES_MAX, OOM_FILE, SpawnPlan, SpawnStep, Spawned, inherited_descriptors,
     signals_to_reset, spawn,
 };
-use crate::worker::guard::spawn_errors::{SearchContext, explain};
+use crate::worker::guard::spawn_errors::{SearchContext, explain_launch_error};
 use crate::worker::guard_protocol::Start;
 use crate::worker::huge_pages;
 use crate::worker::owner_accounts;
@@ -104,14 +104,16 @@ impl Launcher {
             return Err(LaunchError::Command(format!("{CANNOT_START}an empty command")));
         };
         let program = truncate(program, PROGRAM_BYTES_QUOTED);
-        let (owner, credentials) = find_owner(start, program)?.unzip();
+        let (owner, credentials) = find_owner_account(start, program)?.unzip();
         let user = owner.as_ref().or(self.surroundings.user.as_ref());
         let found = self.surroundings.environment_for(start, user);
         let cannot_start = |error: &io::Error| {
-            let reason = describe_with_advice(error, &start.argv, &found, user.is_some());
+            let reason =
+                describe_launch_error_with_advice(error, &start.argv, &found, user.is_some());
             format!("{CANNOT_START}'{program}': {reason}")
         };
-        let credentials = credentials.map(Ok).or_else(|| user.map(User::credentials)).transpose();
+        let credentials =
+            credentials.map(Ok).or_else(|| user.map(User::reload_credentials)).transpose();
         let spawned =
             credentials.and_then(|it| self.spawn(start, &found, it.as_ref(), table, cgroup));
         let (Spawned { pid, failure }, mut pipes) = match spawned {
@@ -130,14 +132,14 @@ impl Launcher {
         let Some((step, errno)) = failure else { return Ok((pid, pipes)) };
         // The child is still exiting. Wait for it without the lock.
         proc::await_exit(pid);
-        if let Err(error) = table.lock().reap(start.fence, pid) {
+        if let Err(error) = table.lock().kill_group_and_reap(start.fence, pid) {
             log::warn!("cannot wait for a command that did not start: {error}");
         }
         let error = io::Error::from(errno);
         // A fault of one account must not pause the worker for everybody.
         if let (SpawnStep::SwitchUser, Some(owner)) = (step, &owner) {
             let why = format!("{error}. In a user namespace, map the account and its groups");
-            return Err(owner_error(program, &owner.to_string(), &why));
+            return Err(run_as_owner_error(program, &owner.to_string(), &why));
         }
         let mut text = if step == SpawnStep::Chdir {
             let folder = working_dir(&found).display().to_string();
@@ -163,10 +165,10 @@ impl Launcher {
         };
         // The attempt has no log, but it may have emptied a file.
         pipes.read(|_, log| {
-            text.extend(emptied_files::leading_truncation_notices(log).flat_map(|it| ["; ", it]))
+            text.extend(emptied_files::leading_file_emptied_notices(log).flat_map(|it| ["; ", it]))
         });
         let is_its_own = !matches!(step, SpawnStep::Setup | SpawnStep::SwitchUser);
-        Err(LaunchError::new(is_its_own && !is_transient(errno.raw_os_error()), text))
+        Err(LaunchError::new(is_its_own && !is_transient_exec_error(errno.raw_os_error()), text))
     }
 
     /// Creates the process and its output pipes. Returns `None` if the command was killed during
@@ -194,7 +196,7 @@ impl Launcher {
         let notices = [(Stream::Stdout, &stdout_path), (Stream::Stderr, &stderr_path)];
         let notices = notices.map(|(stream, path)| {
             let path = path.as_deref().filter(|_| start.variables.contains_key(RESUMES))?;
-            Some(emptied_files::file_truncated_notice(stream, truncate(path, PROGRAM_BYTES_QUOTED)))
+            Some(emptied_files::file_emptied_notice(stream, truncate(path, PROGRAM_BYTES_QUOTED)))
         });
         let [stdout_path, stderr_path] =
             [stdout_path, stderr_path].map(|it| it.map(c_string).transpose());
@@ -204,12 +206,15 @@ impl Launcher {
         limits.extend(self.surroundings.open_files.map(open_files_limit));
         // The write ends are dropped on return, so that the pipes can reach EOF.
         let (pipes, stdout, stderr) = Pipes::open()?;
-        let stdin =
-            start.setup.stdin.as_deref().map_or_else(|| File::open("/dev/null"), memory_file)?;
+        let stdin = start
+            .setup
+            .stdin
+            .as_deref()
+            .map_or_else(|| File::open("/dev/null"), create_stdin_memfd)?;
         let plan = SpawnPlan {
             argv: &argv,
             env: &env,
-            path: found.path().as_bytes(),
+            path: found.search_path().as_bytes(),
             dir: &dir,
             stdio: [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()],
             output_paths: [stdout_path.as_deref(), stderr_path.as_deref()],
@@ -222,26 +227,30 @@ impl Launcher {
             cgroup,
             user,
         };
-        let Some(slot) = table.lock().pid_slot(start.fence) else { return Ok(None) };
+        let Some(slot) = table.lock().pid_slot_unless_killed(start.fence) else { return Ok(None) };
         Ok(Some((huge_pages::with_original_thp_setting(|| spawn(&plan, &slot))?, pipes)))
     }
 }
 
 /// Returns the owner's account if the command must run in it.
-fn find_owner(start: &Start, program: &str) -> Result<Option<(User, Credentials)>, LaunchError> {
+fn find_owner_account(
+    start: &Start,
+    program: &str,
+) -> Result<Option<(User, Credentials)>, LaunchError> {
     let (Some(owner), Some(group)) = (&start.owner, &start.owner_group) else { return Ok(None) };
-    let account = owner_accounts::find(owner.as_str(), group);
-    account.map(Some).map_err(|why| owner_error(program, owner.as_str(), &why))
+    let account = owner_accounts::find_account(owner.as_str(), group);
+    account.map(Some).map_err(|why| run_as_owner_error(program, owner.as_str(), &why))
 }
 
-fn owner_error(program: &str, owner: &str, why: &str) -> LaunchError {
+fn run_as_owner_error(program: &str, owner: &str, why: &str) -> LaunchError {
     LaunchError::Command(format!("{CANNOT_START}'{program}' as its owner {owner:?}: {why}"))
 }
 
 /// Returns the files for the attempt's stdout and stderr.
 fn output_paths(start: &Start) -> io::Result<[Option<String>; 2]> {
     let fill = |path: Option<&str>| {
-        let filled = path.map(|path| output_path::expand(path, start.job, start.attempt));
+        let filled =
+            path.map(|path| output_path::expand_placeholders(path, start.job, start.attempt));
         filled.transpose().map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))
     };
     Ok([fill(start.setup.stdout_path.as_deref())?, fill(start.setup.stderr_path.as_deref())?])
@@ -260,7 +269,7 @@ fn open_files_limit(files: u64) -> (Resource, Rlimit) {
 }
 
 /// Creates an in-memory file for a command's stdin. Unlike a pipe, the file needs no writer.
-fn memory_file(bytes: &[u8]) -> io::Result<File> {
+fn create_stdin_memfd(bytes: &[u8]) -> io::Result<File> {
     let mut file = File::from(memfd_create("raftq-stdin", MemfdFlags::CLOEXEC)?);
     file.write_all(bytes)?;
     file.rewind()?;
@@ -269,23 +278,26 @@ fn memory_file(bytes: &[u8]) -> io::Result<File> {
 
 /// Returns whether an `exec` error is temporary or specific to this host. Such an error comes from
 /// a resource limit, or from a program file that is open for writing.
-fn is_transient(number: i32) -> bool {
+fn is_transient_exec_error(number: i32) -> bool {
     let passing = [Errno::EAGAIN, Errno::ENOMEM, Errno::EMFILE, Errno::ENFILE, Errno::ETXTBSY];
     passing.contains(&Errno::from_raw(number))
 }
 
 /// Describes a launch error, with advice if the cause can be found.
-fn describe_with_advice(
+fn describe_launch_error_with_advice(
     error: &io::Error,
     argv: &[String],
     found: &Environment,
     runs_as_other_user: bool,
 ) -> String {
-    let place =
-        SearchContext { folder: &working_dir(found), path: found.path(), runs_as_other_user };
-    match explain(error, argv, place) {
+    let place = SearchContext {
+        folder: &working_dir(found),
+        path: found.search_path(),
+        runs_as_other_user,
+    };
+    match explain_launch_error(error, argv, place) {
         Some(why) => format!("{error}: {why}"),
-        None => describe_error(error, argv),
+        None => describe_launch_error(error, argv),
     }
 }
 
@@ -294,7 +306,7 @@ fn working_dir(found: &Environment) -> PathBuf {
 }
 
 /// Describes a launch error. If the arguments are too large, describes the exceeded limit.
-fn describe_error(error: &io::Error, argv: &[String]) -> String {
+fn describe_launch_error(error: &io::Error, argv: &[String]) -> String {
     if error.kind() != io::ErrorKind::ArgumentListTooLong {
         return error.to_string();
     }

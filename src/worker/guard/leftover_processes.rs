@@ -75,7 +75,7 @@ impl Stopwatch {
         Self { elapsed: Duration::ZERO, read_at: now }
     }
 
-    fn read(&mut self, now: Moment) -> Duration {
+    fn update_elapsed(&mut self, now: Moment) -> Duration {
         self.elapsed += now.since(self.read_at).min(COUNTED_INTERVAL_MAX);
         self.read_at = now;
         self.elapsed
@@ -85,7 +85,7 @@ impl Stopwatch {
 /// Collects output from a command's leftover processes until they exit or have to be killed. The
 /// command's first process must have exited without being reaped yet. Returns the processes that
 /// had to be stopped. A running step gets `kill_after`, if that is longer than [`LINGER`].
-pub(super) fn terminate_leftovers(
+pub(super) fn await_or_terminate_leftovers(
     fence: Fence,
     kill_after: Duration,
     output: &mut Output<'_>,
@@ -94,7 +94,7 @@ pub(super) fn terminate_leftovers(
     let (mut ended, mut asked) = (KilledProcesses::default(), BTreeSet::new());
     let mut stopwatch = Stopwatch::start(Moment::now());
     loop {
-        let left = table.end_and_record_leftovers(fence);
+        let left = table.mark_exited_and_list_leftovers(fence);
         let Some(first) = left.first().copied() else { return ended };
         let mut living = KilledProcesses::from_live(&left);
         let mut next_check_at = Moment::now().after(POLL_INTERVAL);
@@ -102,7 +102,7 @@ pub(super) fn terminate_leftovers(
         if urgency != TerminationStage::NotSignalled {
             let is_new = |pid: &Pid| asked.insert(pid.as_raw_pid());
             let new: Vec<Pid> = left.iter().copied().filter(is_new).collect();
-            table.terminate_each(fence, &new);
+            table.sigterm_leftovers(fence, &new);
         }
         let first = ExitWatch::new(first);
         while urgency != TerminationStage::Killed
@@ -114,13 +114,13 @@ pub(super) fn terminate_leftovers(
                 living = KilledProcesses::from_live(&left);
                 next_check_at = now.after(POLL_INTERVAL);
             }
-            let elapsed = stopwatch.read(now);
+            let elapsed = stopwatch.update_elapsed(now);
             let awaits_step = || {
                 elapsed < kill_after
-                    && steps::has_running_step_process(&table.end_and_record_leftovers(fence))
+                    && steps::has_running_step_process(&table.mark_exited_and_list_leftovers(fence))
             };
             if urgency == TerminationStage::NotSignalled && LINGER <= elapsed && !awaits_step() {
-                table.lock().terminate(fence, now.after(LINGER_GRACE));
+                table.lock().terminate_keeping_verdict(fence, now.after(LINGER_GRACE));
             }
         }
         // These processes were alive just before the signal, and may have exited since.
@@ -143,7 +143,7 @@ mod tests {
         let mut stopwatch = Stopwatch::start(now);
         let mut read_after = |interval| {
             now = now.after(interval);
-            stopwatch.read(now)
+            stopwatch.update_elapsed(now)
         };
         assert_eq!(read_after(POLL_INTERVAL), POLL_INTERVAL);
         assert_eq!(read_after(12 * LINGER), POLL_INTERVAL + COUNTED_INTERVAL_MAX);

@@ -86,7 +86,7 @@ impl UsageSampler {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn open(
+    pub(super) fn track_command(
         &self,
         fence: Fence,
         pid: Pid,
@@ -105,38 +105,38 @@ impl UsageSampler {
     }
 
     /// Ends the sampling. Call this before the command is reaped, and its pid reused.
-    pub(super) fn close(&self, fence: Fence) -> Reading {
+    pub(super) fn untrack_command(&self, fence: Fence) -> Reading {
         self.lock().meters.remove(&fence).map(|meter| meter.reading).unwrap_or_default()
     }
 
     /// Returns whether the kernel has just killed any process for lack of memory.
-    pub(super) fn has_seen_oom_kill(&self) -> bool {
+    pub(super) fn host_had_recent_oom_kill(&self) -> bool {
         let [earlier, _] = self.lock().oom_kills;
         process_tree::host_counters().oom_kills > earlier
     }
 
     /// Returns [`HostCounters::huge_page_faults`] as it was at most a second ago.
     pub(super) fn recent_huge_page_faults(&self) -> u64 {
-        self.refresh_counters();
+        self.refresh_host_counters();
         self.lock().huge_page_faults
     }
 
     fn run(&self, table: &Shared) -> ! {
         loop {
-            let due = self.wait_for_due_meters();
+            let due = self.wait_for_meters_to_sample();
             let began = Moment::now();
             let mut orphans = BTreeMap::<_, Vec<Pid>>::new();
-            for orphan in proc::adopted_and_thread_children() {
+            for orphan in proc::children_of_main_and_current_thread() {
                 orphans.entry(proc::fence_of(orphan)).or_default().push(orphan);
             }
             for (fence, meter) in due {
                 let mut roots = orphans.remove(&Some(fence)).unwrap_or_default();
                 roots.push(meter.pid);
-                if self.sample(fence, &meter, &roots) {
+                if self.sample_and_check_memory_limit(fence, &meter, &roots) {
                     table.lock().kill(fence);
                 }
             }
-            self.refresh_counters();
+            self.refresh_host_counters();
             // Leave most of a core to the commands, unless that delays a limit.
             let has_limits = self.lock().meters.values().any(|it| it.limit_bytes.is_some());
             let pause_max = if has_limits { LIMITED_INTERVAL_MAX } else { 3 * INTERVAL_MAX };
@@ -144,7 +144,7 @@ impl UsageSampler {
         }
     }
 
-    fn wait_for_due_meters(&self) -> Vec<(Fence, UsageMeter)> {
+    fn wait_for_meters_to_sample(&self) -> Vec<(Fence, UsageMeter)> {
         let mut state = self.lock();
         loop {
             let now = Moment::now();
@@ -167,17 +167,22 @@ impl UsageSampler {
     }
 
     /// Takes one sample, and returns whether the command must be killed.
-    fn sample(&self, fence: Fence, meter: &UsageMeter, roots: &[Pid]) -> bool {
+    fn sample_and_check_memory_limit(
+        &self,
+        fence: Fence,
+        meter: &UsageMeter,
+        roots: &[Pid],
+    ) -> bool {
         let began = Moment::now();
         let is_over =
             |sample: &Sample| meter.limit_bytes.is_some_and(|it| sample.memory_bytes > it);
         let mut sample = match &meter.cgroup {
-            Some(path) => cgroup::sample(path),
-            None => process_tree::sample(roots, meter.limit_bytes),
+            Some(path) => cgroup::sample_memory(path),
+            None => process_tree::sample_usage(roots, meter.limit_bytes),
         };
         for _ in 0..CONFIRMATIONS {
             if is_over(&sample) {
-                sample = process_tree::sample(roots, meter.limit_bytes);
+                sample = process_tree::sample_usage(roots, meter.limit_bytes);
             }
         }
         let longest = if meter.limit_bytes.is_some() { LIMITED_INTERVAL_MAX } else { INTERVAL_MAX };
@@ -195,7 +200,7 @@ impl UsageSampler {
         is_over(&sample)
     }
 
-    fn refresh_counters(&self) {
+    fn refresh_host_counters(&self) {
         let (now, mut state) = (Moment::now(), self.lock());
         let age = now.since(state.counted_at);
         if age >= INTERVAL_MAX {

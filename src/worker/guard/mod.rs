@@ -114,9 +114,9 @@ fn run_guard(mut surroundings: Surroundings) -> io::Result<()> {
     if let Err(error) = set_name(NAME) {
         log::debug!("cannot set the guard's process name: {error}");
     }
-    let (notifier, wakeup_receiver) = detach()?;
+    let (notifier, wakeup_receiver) = detach_from_node()?;
     let mut orders = File::from(stdin().try_clone_to_owned()?);
-    surroundings.defaults.command_env.extend(piped_variables::receive(&mut orders)?);
+    surroundings.defaults.command_env.extend(piped_variables::read_variables(&mut orders)?);
     let launcher = Arc::new(Launcher::new(surroundings)?);
     let events = FrameWriter::spawn(stdout().try_clone_to_owned()?, "guard-events")?;
     let table = Shared::default();
@@ -138,7 +138,7 @@ fn run_guard(mut surroundings: Surroundings) -> io::Result<()> {
         kills: VecDeque::new(),
         launcher,
     };
-    let outcome = guard.serve(orders);
+    let outcome = guard.run_event_loop(orders);
     guard.shut_down();
     guard.accounting.output.dir().inspect(|dir| dir.remove_if_temporary());
     if !guard.events.drain(FLUSH_TIMEOUT) {
@@ -149,7 +149,7 @@ fn run_guard(mut surroundings: Surroundings) -> io::Result<()> {
 
 /// Detaches from the node's process group and session, and becomes a subreaper. Returns the wakeup
 /// channel, which also receives stop signals.
-fn detach() -> io::Result<(WakeupSender, WakeupReceiver)> {
+fn detach_from_node() -> io::Result<(WakeupSender, WakeupReceiver)> {
     // The node handles stop signals. The guard exits only when its pipe closes.
     let notifier = wakeup_channel()?;
     // A new session keeps a terminal from stopping the commands. The session also lets the node
@@ -190,10 +190,10 @@ struct Guard {
 
 impl Guard {
     /// Executes orders until the pipe closes.
-    fn serve(&mut self, mut orders: File) -> io::Result<()> {
+    fn run_event_loop(&mut self, mut orders: File) -> io::Result<()> {
         let mut chunk = vec![0; READ_BYTES];
         loop {
-            self.execute_kills();
+            self.execute_queued_kills();
             let timers_at = self.handle_timers(Moment::now());
             let wake_at = if self.kills.is_empty() { timers_at } else { Some(Moment::now()) };
             let [has_orders, has_rung] =
@@ -232,10 +232,10 @@ impl Guard {
                     }
                 };
                 match order {
-                    Order::Start(start) => self.start(start)?,
+                    Order::Start(start) => self.start_command(start)?,
                     Order::Kill { fence, grace } => self.kills.push_back((fence, grace)),
                     Order::KillAll => {
-                        self.table.kill_all_without_own_lease(KillReason::Ordered);
+                        self.table.kill_all_without_long_lease(KillReason::Ordered);
                     }
                     Order::Lease { until } => self.renew_lease(until),
                     Order::Look(look) => self.serve_output_read(look),
@@ -245,10 +245,10 @@ impl Guard {
         }
     }
 
-    fn execute_kills(&mut self) {
+    fn execute_queued_kills(&mut self) {
         let count = self.kills.len().min(KILLS_PER_TURN_MAX);
         for (fence, grace) in self.kills.drain(..count) {
-            self.table.lock().stop(fence, Moment::now().after(grace));
+            self.table.lock().stop_gracefully(fence, Moment::now().after(grace));
         }
     }
 
@@ -271,7 +271,7 @@ impl Guard {
     fn handle_timers(&mut self, now: Moment) -> Option<Moment> {
         if self.lease.is_some_and(|until| until <= now) {
             self.lease = None;
-            let count = self.table.kill_all_without_own_lease(KillReason::LeaseLost);
+            let count = self.table.kill_all_without_long_lease(KillReason::LeaseLost);
             if count > 0 {
                 log::warn!("the node's lease has expired: killed {count} commands");
             }
@@ -280,12 +280,12 @@ impl Guard {
         if self.forget_signal_at.take_if(|at| *at <= now).is_some() {
             // The sweep finds the orphans that the signal has killed.
             self.table.kill_orphans(OrphanFilter::Ownerless);
-            self.table.lock().forget_guard_signal();
+            self.table.lock().clear_stop_signal_of_running_commands();
         }
         if self.tick_at.is_some_and(|at| at <= now) {
             self.events.flush();
             self.table.kill_orphans(OrphanFilter::Ownerless);
-            self.outputs.sweep(now);
+            self.outputs.remove_expired(now);
             let has_commands = !self.table.lock().is_empty();
             let is_busy = has_commands || !self.outputs.is_empty() || proc::has_children();
             self.tick_at = is_busy.then(|| now.after(TICK));
@@ -294,7 +294,7 @@ impl Guard {
         let tick_at = self.tick_at.or(self.is_signalled.then(|| now.after(TICK)))?;
         let mut table = self.table.lock();
         table.stop_timed_out(now, now.after(TIMEOUT_GRACE));
-        let kill_at = table.send_due_sigkills(now);
+        let kill_at = table.send_scheduled_sigkills(now);
         let check_at = (!table.is_empty()).then(|| now.after(RUNNING_TICK));
         let times = [kill_at, stop_at, self.lease, Some(tick_at), check_at, self.forget_signal_at];
         times.into_iter().flatten().min()
@@ -313,7 +313,7 @@ impl Guard {
     /// Responds to an output read, now or when output arrives. If the node reads too slowly, the
     /// response is dropped and the node retries.
     fn serve_output_read(&self, look: Look) {
-        if let Some(seen) = self.outputs.serve_read(look, Moment::now()) {
+        if let Some(seen) = self.outputs.serve_or_queue_read(look, Moment::now()) {
             // Reserve half of the queue for command and lease events.
             self.try_send(&seen, EVENTS_MAX / 2);
         }
@@ -325,7 +325,7 @@ impl Guard {
         self.events.try_send(event, queued_max).unwrap_or(true)
     }
 
-    fn start(&mut self, start: Start) -> io::Result<()> {
+    fn start_command(&mut self, start: Start) -> io::Result<()> {
         let fence = start.fence;
         let refused = if self.lease.is_none() { Some(KillReason::LeaseLost) } else { None };
         {
@@ -334,7 +334,7 @@ impl Guard {
                 let text = format!("the node requested more than {THREADS_MAX} commands");
                 return Err(io::Error::other(text));
             }
-            if !table.open(fence, refused) {
+            if !table.try_insert(fence, refused) {
                 log::warn!("ignoring a duplicate start of fence {fence}");
                 return Ok(());
             }
@@ -345,11 +345,17 @@ impl Guard {
         let (table, events, notifier) =
             (self.table.clone(), self.events.clone(), self.notifier.clone());
         let outputs = self.outputs.clone();
-        let sink = outputs.open(fence, start.job, start.attempt);
+        let sink = outputs.create_buffer(fence, start.job, start.attempt);
         let (launcher, accounting) = (Arc::clone(&self.launcher), Arc::clone(&self.accounting));
         let spawned = self.threads.run(move || {
             let channels = OutputChannels { sink, outputs, events, notifier };
-            command::run(&start, &launcher, &table, &channels, accounting.open(&start));
+            command::run_and_report(
+                &start,
+                &launcher,
+                &table,
+                &channels,
+                accounting.prepare_for_command(&start),
+            );
         });
         spawned.or_else(|error| self.report_thread_failure(fence, &error))
     }
@@ -358,10 +364,10 @@ impl Guard {
     fn report_thread_failure(&mut self, fence: Fence, error: &io::Error) -> io::Result<()> {
         {
             let mut table = self.table.lock();
-            table.close(fence);
+            table.remove(fence);
             table.threads -= 1;
         }
-        self.outputs.close(fence, Moment::now());
+        self.outputs.finish_buffer(fence, Moment::now());
         let why = format!("{CANNOT_START}a thread for the command: {error}");
         // If the queue is full, exit, so that the node releases all jobs. Otherwise the node would
         // wait for this command forever.

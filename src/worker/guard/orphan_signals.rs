@@ -46,7 +46,7 @@ impl OrphanSignals {
         self.latest.is_some() && self.shared.is_none()
     }
 
-    pub(super) fn signal_shared_with_guard(&self) -> Option<i32> {
+    pub(super) fn signal_that_also_hit_guard(&self) -> Option<i32> {
         self.shared
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orphan_and_guard_signals_are_correlated_only_if_close_in_time() {
+    fn orphan_kill_is_attributed_to_a_guard_signal_only_if_close_in_time() {
         for (earliest_ms, shared) in [(0, Some(15)), (1250, Some(15)), (1251, None)] {
             let mut signals = OrphanSignals::default();
             signals.record_orphan_killed(15, Moment(1000));
@@ -64,7 +64,7 @@ mod tests {
             signals.on_guard_signalled(Moment(earliest_ms));
             signals.forget_guard_signal();
             signals.on_guard_signalled(Moment(60_000));
-            assert_eq!(signals.signal_shared_with_guard(), shared);
+            assert_eq!(signals.signal_that_also_hit_guard(), shared);
         }
     }
 
@@ -74,6 +74,6 @@ mod tests {
         signals.on_guard_signalled(Moment(0));
         signals.forget_guard_signal();
         signals.record_orphan_killed(15, Moment(5000));
-        assert_eq!(signals.signal_shared_with_guard(), None);
+        assert_eq!(signals.signal_that_also_hit_guard(), None);
     }
 }

@@ -87,15 +87,15 @@ impl Ring {
     }
 
     /// Returns the offset of the first buffered byte.
-    fn start(&self) -> u64 {
+    fn start_offset(&self) -> u64 {
         self.end - self.bytes.len() as u64
     }
 
     /// Copies up to `bytes_max` bytes from offset `from`. If that offset was dropped, starts at the
     /// oldest buffered byte.
     fn read(&self, from: u64, bytes_max: usize) -> (u64, Bytes) {
-        let from = from.clamp(self.start(), self.end);
-        let skipped = usize::try_from(from - self.start()).unwrap_or(usize::MAX);
+        let from = from.clamp(self.start_offset(), self.end);
+        let skipped = usize::try_from(from - self.start_offset()).unwrap_or(usize::MAX);
         let bytes: Vec<u8> = self.bytes.iter().skip(skipped).take(bytes_max).copied().collect();
         (from, Bytes::from(bytes))
     }
@@ -132,7 +132,7 @@ impl CommandOutput {
     }
 
     /// Removes the reads that can be served now, and returns their responses.
-    fn take_responses(&mut self) -> Vec<Event> {
+    fn answer_ready_reads(&mut self) -> Vec<Event> {
         if self.pending_reads.is_empty() {
             return Vec::new();
         }
@@ -146,7 +146,7 @@ impl CommandOutput {
 
     /// Serves or queues a read. Returns a response, if one is ready. The response is for this read
     /// or for an evicted older read.
-    fn serve_read(&mut self, look: Look, now: Moment) -> Option<Event> {
+    fn serve_or_queue_read(&mut self, look: Look, now: Moment) -> Option<Event> {
         self.was_read = true;
         if self.has_ended || look.from < self.ring.end || look.until <= now {
             return Some(self.response_for(&look));
@@ -174,10 +174,10 @@ impl Sink {
     }
 
     /// Appends output, and returns the responses to waiting reads.
-    pub(in crate::worker) fn push(&self, bytes: &[u8]) -> Vec<Event> {
+    pub(in crate::worker) fn append_and_serve_reads(&self, bytes: &[u8]) -> Vec<Event> {
         let mut printed = self.lock();
         printed.ring.push(bytes);
-        printed.take_responses()
+        printed.answer_ready_reads()
     }
 }
 
@@ -200,7 +200,7 @@ impl Outputs {
         self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(in crate::worker) fn open(&self, fence: Fence, job: JobId, attempt: u32) -> Sink {
+    pub(in crate::worker) fn create_buffer(&self, fence: Fence, job: JobId, attempt: u32) -> Sink {
         let ring = Ring::new(self.reserved.clone());
         let (has_ended, was_read, pending_reads) = (false, false, VecDeque::new());
         let printed = CommandOutput { job, attempt, ring, has_ended, was_read, pending_reads };
@@ -211,7 +211,7 @@ impl Outputs {
 
     /// Ends a command's output and returns the responses to waiting reads. Output that never had a
     /// reader is dropped immediately.
-    pub(in crate::worker) fn close(&self, fence: Fence, now: Moment) -> Vec<Event> {
+    pub(in crate::worker) fn finish_buffer(&self, fence: Fence, now: Moment) -> Vec<Event> {
         let mut kept = self.lock();
         let Some(sink) = kept.by_fence.get(&fence).cloned() else { return Vec::new() };
         let mut printed = sink.lock();
@@ -227,16 +227,16 @@ impl Outputs {
             kept.by_fence.remove(&fence);
         }
         drop(kept);
-        printed.take_responses()
+        printed.answer_ready_reads()
     }
 
     /// Serves a read, or queues it until there is output.
-    pub(in crate::worker) fn serve_read(&self, look: Look, now: Moment) -> Option<Event> {
+    pub(in crate::worker) fn serve_or_queue_read(&self, look: Look, now: Moment) -> Option<Event> {
         let unknown = Some(Event::Seen { ticket: look.ticket, piece: None });
         let sink = self.lock().by_fence.get(&look.fence).cloned();
         let Some(sink) = sink else { return unknown };
         let mut printed = sink.lock();
-        if printed.job != look.job { unknown } else { printed.serve_read(look, now) }
+        if printed.job != look.job { unknown } else { printed.serve_or_queue_read(look, now) }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -244,7 +244,7 @@ impl Outputs {
     }
 
     /// Drops expired buffers.
-    pub(super) fn sweep(&self, now: Moment) {
+    pub(super) fn remove_expired(&self, now: Moment) {
         let mut kept = self.lock();
         while let Some((until, fence)) = kept.ended.front().copied()
             && until <= now
@@ -291,7 +291,7 @@ mod tests {
                 ring.push(&bytes);
                 all.extend(bytes);
                 let kept = all.len().min(LIVE_OUTPUT_BYTES);
-                assert_eq!(ring.start(), (all.len() - kept) as u64);
+                assert_eq!(ring.start_offset(), (all.len() - kept) as u64);
                 assert!(ring.bytes.capacity() <= LIVE_OUTPUT_BYTES);
                 let from = rng.usize(..=all.len());
                 let (seen, bytes) = ring.read(from as u64, 1000);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn rings_share_a_budget_and_release_it() {
+    fn output_rings_share_a_memory_budget_and_release_it_on_drop() {
         let taken = ReservedBytes::default();
         let full = LIVE_OUTPUT_TOTAL_BYTES / (LIVE_OUTPUT_BYTES - OUTPUT_BYTES_MAX);
         let bytes = vec![b'a'; LIVE_OUTPUT_BYTES];
@@ -324,57 +324,62 @@ mod tests {
     #[test]
     fn read_waits_for_output_or_exit() {
         let outputs = Outputs::default();
-        let sink = outputs.open(Fence(1), JOB, 2);
-        assert_eq!(outputs.serve_read(read_request(1, 0), Moment(0)), None);
+        let sink = outputs.create_buffer(Fence(1), JOB, 2);
+        assert_eq!(outputs.serve_or_queue_read(read_request(1, 0), Moment(0)), None);
         assert_eq!(
-            unpack_piece(sink.push(b"abc").pop()),
+            unpack_piece(sink.append_and_serve_reads(b"abc").pop()),
             (1, 0, Bytes::from_static(b"abc"), false)
         );
-        assert!(sink.push(b"d").is_empty(), "nobody waits");
-        let seen = unpack_piece(outputs.serve_read(read_request(2, 1), Moment(0)));
+        assert!(sink.append_and_serve_reads(b"d").is_empty(), "nobody waits");
+        let seen = unpack_piece(outputs.serve_or_queue_read(read_request(2, 1), Moment(0)));
         assert_eq!(seen, (2, 1, Bytes::from_static(b"bcd"), false));
-        assert_eq!(outputs.serve_read(read_request(3, 4), Moment(0)), None);
+        assert_eq!(outputs.serve_or_queue_read(read_request(3, 4), Moment(0)), None);
         assert_eq!(
-            unpack_piece(outputs.close(Fence(1), Moment(0)).pop()),
+            unpack_piece(outputs.finish_buffer(Fence(1), Moment(0)).pop()),
             (3, 4, Bytes::new(), true)
         );
-        let late = unpack_piece(outputs.serve_read(read_request(4, 2), Moment(0)));
+        let late = unpack_piece(outputs.serve_or_queue_read(read_request(4, 2), Moment(0)));
         assert_eq!(late, (4, 2, Bytes::from_static(b"cd"), true), "its end is kept for a while");
-        outputs.sweep(Moment(0).after(LINGER));
+        outputs.remove_expired(Moment(0).after(LINGER));
         let gone = Event::Seen { ticket: 5, piece: None };
-        assert_eq!(outputs.serve_read(read_request(5, 2), Moment(0)), Some(gone));
+        assert_eq!(outputs.serve_or_queue_read(read_request(5, 2), Moment(0)), Some(gone));
     }
 
     #[test]
-    fn reading_closed_output_or_the_wrong_job_returns_nothing() {
+    fn read_returns_nothing_for_the_wrong_job_or_output_closed_unread() {
         let outputs = Outputs::default();
-        outputs.open(Fence(1), JOB, 1).push(b"abc");
+        outputs.create_buffer(Fence(1), JOB, 1).append_and_serve_reads(b"abc");
         let unknown = Event::Seen { ticket: 1, piece: None };
         let other = Look { job: JobId([8; 16]), ..read_request(1, 0) };
-        assert_eq!(outputs.serve_read(other, Moment(0)), Some(unknown.clone()));
-        assert!(outputs.close(Fence(1), Moment(0)).is_empty());
-        assert_eq!(outputs.serve_read(read_request(1, 0), Moment(0)), Some(unknown));
+        assert_eq!(outputs.serve_or_queue_read(other, Moment(0)), Some(unknown.clone()));
+        assert!(outputs.finish_buffer(Fence(1), Moment(0)).is_empty());
+        assert_eq!(outputs.serve_or_queue_read(read_request(1, 0), Moment(0)), Some(unknown));
         assert!(outputs.lock().by_fence.is_empty());
     }
 
     #[test]
     fn finished_outputs_and_pending_reads_are_bounded() {
         let outputs = Outputs::default();
-        outputs.open(Fence(1), JOB, 1);
+        outputs.create_buffer(Fence(1), JOB, 1);
         for ticket in 0..PENDING_READS_MAX as u64 {
-            assert_eq!(outputs.serve_read(read_request(ticket, 0), Moment(0)), None);
+            assert_eq!(outputs.serve_or_queue_read(read_request(ticket, 0), Moment(0)), None);
         }
         assert_eq!(
-            unpack_piece(outputs.serve_read(read_request(999, 0), Moment(0))),
+            unpack_piece(outputs.serve_or_queue_read(read_request(999, 0), Moment(0))),
             (0, 0, Bytes::new(), false)
         );
         let late = Look { until: Moment(2000), ..read_request(1000, 0) };
-        assert_eq!(outputs.serve_read(late, Moment(1000)), None, "the others have given up");
-        assert_eq!(outputs.close(Fence(1), Moment(0)).len(), 1);
+        assert_eq!(
+            outputs.serve_or_queue_read(late, Moment(1000)),
+            None,
+            "the others have given up"
+        );
+        assert_eq!(outputs.finish_buffer(Fence(1), Moment(0)).len(), 1);
         for fence in 2..100 {
-            outputs.open(Fence(fence), JOB, 1);
-            outputs.serve_read(Look { fence: Fence(fence), ..read_request(1, 0) }, Moment(0));
-            outputs.close(Fence(fence), Moment(0));
+            outputs.create_buffer(Fence(fence), JOB, 1);
+            outputs
+                .serve_or_queue_read(Look { fence: Fence(fence), ..read_request(1, 0) }, Moment(0));
+            outputs.finish_buffer(Fence(fence), Moment(0));
         }
         assert_eq!(outputs.lock().by_fence.len(), ENDED_MAX);
     }

@@ -80,19 +80,23 @@ impl Excerpt {
                 false => limit / STDERR_FAILED_DIVISOR,
             };
             stderr.apply_carriage_returns();
-            stdout.truncate_to(limit - stderr.bytes_needed().min(claim));
-            stderr.truncate_to(limit - stdout.bytes_needed());
+            stdout.truncate_to(limit - stderr.len_with_gap_notice().min(claim));
+            stderr.truncate_to(limit - stdout.len_with_gap_notice());
         }
-        let mut pieces = stdout.pieces(Stream::Stdout);
-        pieces.extend(stderr.pieces(Stream::Stderr));
+        let mut pieces = stdout.retained_spans(Stream::Stdout);
+        pieces.extend(stderr.retained_spans(Stream::Stderr));
         collections::sort_by_key(&mut pieces, |(turn, ..)| *turn);
         let (mut output, mut spans) = (Vec::new(), Vec::new());
         for (_, span, bytes) in pieces {
             let start = output.len();
             match span {
                 Span::Printed(_) => output.extend_from_slice(bytes),
-                Span::Gap(Stream::Stdout) => stdout.write_notice(Stream::Stdout, &mut output),
-                Span::Gap(Stream::Stderr) => stderr.write_notice(Stream::Stderr, &mut output),
+                Span::Gap(Stream::Stdout) => {
+                    stdout.write_truncation_notice(Stream::Stdout, &mut output)
+                }
+                Span::Gap(Stream::Stderr) => {
+                    stderr.write_truncation_notice(Stream::Stderr, &mut output)
+                }
             }
             spans.push((span, output.len() - start));
         }
@@ -131,7 +135,7 @@ impl StreamBuffer {
         }
     }
 
-    fn bytes_needed(&self) -> usize {
+    fn len_with_gap_notice(&self) -> usize {
         self.bytes.len() + self.gap.map_or(0, |_| NOTICE_BYTES_MAX)
     }
 
@@ -159,17 +163,17 @@ impl StreamBuffer {
             return self.retain(&[]);
         };
         let head = self
-            .line_boundary((1..=self.gap.unwrap_or(room).min(room / HEAD_DIVISOR)).rev())
+            .find_cut_offset((1..=self.gap.unwrap_or(room).min(room / HEAD_DIVISOR)).rev())
             .unwrap_or(0);
         let len = self.bytes.len();
         // The first byte after a gap may not start a line.
         let earliest = len.saturating_sub(room - head).max(self.gap.unwrap_or(head) + 1);
-        self.drop_middle(head..self.line_boundary(earliest..len).unwrap_or(len));
+        self.drop_middle(head..self.find_cut_offset(earliest..len).unwrap_or(len));
     }
 
     /// Returns the first offset that starts a line. If no offset starts a line, returns the first
     /// character boundary. The last resort is the first offset.
-    fn line_boundary(&self, mut places: impl Iterator<Item = usize> + Clone) -> Option<usize> {
+    fn find_cut_offset(&self, mut places: impl Iterator<Item = usize> + Clone) -> Option<usize> {
         if self.is_binary {
             return places.next();
         }
@@ -214,7 +218,7 @@ impl StreamBuffer {
     }
 
     /// Returns the retained spans. An empty span marks missing bytes.
-    fn pieces(&self, stream: Stream) -> Vec<(u64, Span, &[u8])> {
+    fn retained_spans(&self, stream: Stream) -> Vec<(u64, Span, &[u8])> {
         let printed = |range| {
             self.split_at_stream_switches(range).map(|(turn, it)| (turn, Span::Printed(stream), it))
         };
@@ -228,7 +232,7 @@ impl StreamBuffer {
     }
 
     /// Writes the truncation notice on its own line. Overwritten text needs no notice.
-    fn write_notice(&self, stream: Stream, output: &mut Vec<u8>) {
+    fn write_truncation_notice(&self, stream: Stream, output: &mut Vec<u8>) {
         if self.gap.is_some() {
             output.extend(output.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
             let (missing, name) = (self.printed - self.bytes.len() as u64, stream.as_str());

@@ -16,7 +16,7 @@ pub(super) const FLAG: &str = "--command-env=";
 
 /// Adds all arguments except `--command-env` to the guard's command line. Returns the frame that
 /// the caller must send first, if any.
-pub(in crate::worker) fn extract_variables<'a>(
+pub(in crate::worker) fn add_args_and_split_off_variables<'a>(
     arguments: &'a [String],
     guard: &mut Command,
 ) -> Option<Vec<&'a str>> {
@@ -30,7 +30,7 @@ pub(in crate::worker) fn extract_variables<'a>(
 }
 
 /// Reads the variables in the guard, before its first order.
-pub(super) fn receive(orders: &mut impl Read) -> io::Result<Vec<Variable>> {
+pub(super) fn read_variables(orders: &mut impl Read) -> io::Result<Vec<Variable>> {
     if env::var_os(ENV_PIPED).is_none() {
         return Ok(Vec::new());
     }

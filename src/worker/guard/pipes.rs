@@ -54,7 +54,7 @@ impl Pipes {
         let (mut gathered, mut turns) = ([Vec::new(), Vec::new()], Vec::new());
         // The inotify event for a write arrives after the written bytes. After an empty read, the
         // recorded turns therefore match the collected bytes.
-        while self.read_each(&mut gathered) {
+        while self.read_once_from_each(&mut gathered) {
             turns.extend(self.turns.take_write_order());
             let max =
                 if gathered.iter().any(Vec::is_empty) { READ_BYTES } else { GATHERED_BYTES_MAX };
@@ -64,11 +64,11 @@ impl Pipes {
         }
         turns.dedup();
         let [out, err] = gathered;
-        interleave(&out, &err, &turns, take);
+        interleave_streams(&out, &err, &turns, take);
     }
 
     /// Reads once from each pipe. Returns whether any bytes were read.
-    fn read_each(&mut self, gathered: &mut [Vec<u8>; 2]) -> bool {
+    fn read_once_from_each(&mut self, gathered: &mut [Vec<u8>; 2]) -> bool {
         let mut is_reached = false;
         for (reader, bytes) in self.readers.iter_mut().zip(gathered) {
             let Some(pipe) = reader.as_ref() else { continue };
@@ -93,7 +93,12 @@ impl Pipes {
 /// Assigns each stream's bytes to its turns. The size of a turn is unknown. Each turn therefore
 /// gets one line, and the last turn gets all remaining lines. If there are too few lines, the first
 /// turns get nothing. Bytes without a turn go last.
-fn interleave(out: &[u8], err: &[u8], turns: &[Stream], mut take: impl FnMut(Stream, &[u8])) {
+fn interleave_streams(
+    out: &[u8],
+    err: &[u8],
+    turns: &[Stream],
+    mut take: impl FnMut(Stream, &[u8]),
+) {
     let [mut out, mut err] =
         [(Stream::Stdout, out), (Stream::Stderr, err)].map(|(stream, mut rest)| {
             let count = turns.iter().filter(|turn| **turn == stream).count().max(1);
@@ -131,7 +136,7 @@ mod tests {
             let turns: Vec<_> = turns.chars().map(stream).collect();
             let [out, err, all] = [out, err, all].map(|it| it.replace('|', "\n").into_bytes());
             let mut dealt = Vec::new();
-            interleave(&out, &err, &turns, |_, part| dealt.extend_from_slice(part));
+            interleave_streams(&out, &err, &turns, |_, part| dealt.extend_from_slice(part));
             assert_eq!(dealt, all, "{turns:?}");
         }
     }

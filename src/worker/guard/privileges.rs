@@ -67,7 +67,7 @@ fn probe_user_switch(user: &User) -> io::Result<Option<(SpawnStep, Errno)>> {
         limits: &[],
         oom_score: None,
         cgroup: None,
-        user: Some(&user.credentials()?),
+        user: Some(&user.reload_credentials()?),
     };
     let Spawned { pid, failure } = spawn(&plan, &PidSlot::default())?;
     retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?;

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mark_is_parsed_from_proc_limits() {
+    fn ancestry_marker_is_parsed_from_proc_limits() {
         let guard = rlimit_marker_for_guard("00000000000000ff");
         let text =
             format!("Max locked memory   7   8   bytes\nMax file locks   8193   {guard}   locks\n");
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn guard_number_is_a_valid_rlimit_value_above_every_fence() {
+    fn guard_marker_is_a_valid_rlimit_value_above_every_fence() {
         for name in ["", "no number", "0000000000000000", "ffffffffffffffff"] {
             assert!((1 << 63..u64::MAX).contains(&rlimit_marker_for_guard(name)), "{name:?}");
         }

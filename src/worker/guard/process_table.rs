@@ -18,7 +18,7 @@ use crate::worker::clock::Moment;
 use crate::worker::guard::orphan_signals::OrphanSignals;
 use crate::worker::guard::spawn::{self, PidSlot, Reaped};
 use crate::worker::proc::{self, Stat};
-use crate::worker::supervisor::signalled_commands::stop_signal;
+use crate::worker::supervisor::signalled_commands::stop_signal_from_exit;
 
 /// Minimum time between two warnings about a denied signal. Every sweep signals an orphan again.
 const DENIAL_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,36 +36,40 @@ impl Shared {
     /// Kills orphans. See [`ProcessTable::kill_orphans`]. List the children before taking the lock.
     /// Listing is slow with hundreds of commands, and the guard must stay responsive.
     pub(super) fn kill_orphans(&self, which: OrphanFilter) -> usize {
-        let children = proc::children();
+        let children = proc::own_children();
         self.lock().kill_orphans(which, &children)
     }
 
     /// Returns the roots of a command's leftover process trees. The command's first process must
     /// have exited. By then, those roots are children of the guard. Only the thread that started
     /// the command may call this.
-    pub(super) fn end_and_record_leftovers(&self, fence: Fence) -> Vec<Pid> {
-        let children = proc::adopted_and_thread_children();
-        self.lock().end_and_record_leftovers(fence, &children)
+    pub(super) fn mark_exited_and_list_leftovers(&self, fence: Fence) -> Vec<Pid> {
+        let children = proc::children_of_main_and_current_thread();
+        self.lock().mark_exited_and_list_leftovers(fence, &children)
     }
 
-    /// Sends `SIGTERM` to the leftover processes that [`ProcessTable::terminate`] has not reached.
-    pub(super) fn terminate_each(&self, fence: Fence, left: &[Pid]) {
+    /// Sends `SIGTERM` to the leftover processes that [`ProcessTable::terminate_keeping_verdict`]
+    /// has not reached.
+    pub(super) fn sigterm_leftovers(&self, fence: Fence, left: &[Pid]) {
         if !left.is_empty() {
-            self.lock().terminate_each(fence, left);
+            self.lock().sigterm_leftovers(fence, left);
         }
     }
 
     /// Kills all commands and orphans immediately. Returns the number of commands.
     pub(super) fn kill_all(&self, why: KillReason) -> usize {
-        let count = self.stop_each(why, |_| true, Command::kill);
+        let count = self.stop_selected(why, |_| true, Command::kill);
         self.kill_orphans(OrphanFilter::All);
         count
     }
 
     /// Like [`Shared::kill_all`], but spares the leased commands and their orphans.
-    pub(super) fn kill_all_without_own_lease(&self, why: KillReason) -> usize {
-        let count =
-            self.stop_each(why, |command| command.extended_lease_timing().is_none(), Command::kill);
+    pub(super) fn kill_all_without_long_lease(&self, why: KillReason) -> usize {
+        let count = self.stop_selected(
+            why,
+            |command| command.long_lease_deadlines().is_none(),
+            Command::kill,
+        );
         self.kill_orphans(OrphanFilter::Unleased);
         count
     }
@@ -75,7 +79,7 @@ impl Shared {
     pub(super) fn expire_leases(&self, lease_end: Moment, now: Moment) -> Option<Moment> {
         let stop_at = |command: &Command| {
             command
-                .extended_lease_timing()
+                .long_lease_deadlines()
                 .filter(|_| !command.has_expired)
                 .map(|it| lease_end.after(it.stop))
         };
@@ -85,10 +89,10 @@ impl Shared {
             return Some(first);
         }
         let is_due = |command: &Command| stop_at(command).is_some_and(|at| at <= now);
-        let count = self.stop_each(KillReason::LeaseLost, is_due, |command| {
+        let count = self.stop_selected(KillReason::LeaseLost, is_due, |command| {
             command.has_expired = true;
             command.terminate(
-                command.extended_lease_timing().map_or(now, |it| lease_end.after(it.kill)),
+                command.long_lease_deadlines().map_or(now, |it| lease_end.after(it.kill)),
             );
         });
         log::warn!("stopping {count} commands whose leases have expired");
@@ -100,15 +104,15 @@ impl Shared {
     /// A command without live processes has finished, so it keeps its verdict. It may have finished
     /// while the guard was stalled. Such commands are identified first, because after the kill all
     /// commands look the same.
-    fn stop_each(
+    fn stop_selected(
         &self,
         why: KillReason,
         is_selected: impl Fn(&Command) -> bool,
         stop: impl Fn(&mut Command),
     ) -> usize {
-        let fences = self.lock().stop_running(why, is_selected, &stop);
-        let children = proc::children();
-        self.lock().stop_commands_with_leftovers(why, &fences, &children, stop);
+        let fences = self.lock().stop_matching_commands(why, is_selected, &stop);
+        let children = proc::own_children();
+        self.lock().stop_selected_marking_any_with_orphans(why, &fences, &children, stop);
         fences.len()
     }
 }
@@ -198,7 +202,7 @@ impl Process {
     }
 
     /// Returns the group that may be signalled.
-    fn group(self) -> Option<Pid> {
+    fn signalable_group(self) -> Option<Pid> {
         match self {
             Self::Running(pid) | Self::Ended(pid) => Some(pid),
             Self::Starting | Self::Reaped => None,
@@ -220,18 +224,22 @@ pub(in crate::worker) enum OrphanFilter {
 }
 
 impl Command {
-    fn extended_lease_timing(&self) -> Option<LeaseDeadlines> {
+    fn long_lease_deadlines(&self) -> Option<LeaseDeadlines> {
         LeaseDeadlines::new(self.lease_ms, self.kill_after_ms)
     }
 
     /// Returns the command's first process, unless it does not exist yet or has been reaped.
     fn main_process_pid(&self) -> Option<Pid> {
-        if self.process == Process::Starting { self.slot.get() } else { self.process.group() }
+        if self.process == Process::Starting {
+            self.slot.get()
+        } else {
+            self.process.signalable_group()
+        }
     }
 
     /// Records the pid, and sends the signal that was requested while the pid was unknown. The
     /// signal is `SIGTERM` during the grace period, and `SIGKILL` after it.
-    fn record_pid(&mut self, pid: Pid) {
+    fn record_pid_and_send_pending_signal(&mut self, pid: Pid) {
         if self.process != Process::Starting {
             return;
         }
@@ -242,7 +250,7 @@ impl Command {
     }
 
     /// Signals a command that was told to stop while its thread is still waiting for the `exec`.
-    fn signal_if_stopped_before_exec(&mut self) {
+    fn signal_if_stop_requested_before_exec(&mut self) {
         if self.is_signalled
             && self.process == Process::Starting
             && let Some(pid) = self.slot.get()
@@ -250,11 +258,11 @@ impl Command {
             // The child may not have created its group yet. The call fails after the child's
             // `exec`, but by then the group exists.
             let _exists = setpgid(Some(pid), Some(pid));
-            self.record_pid(pid);
+            self.record_pid_and_send_pending_signal(pid);
         }
     }
 
-    fn stop(&mut self, why: KillReason, kill_at: Moment) {
+    fn stop_with_reason(&mut self, why: KillReason, kill_at: Moment) {
         let has_ended = matches!(self.process, Process::Ended(_) | Process::Reaped);
         // If the command has already exited, the timeout applies only to its leftover processes.
         if why != KillReason::TimedOut || !has_ended {
@@ -273,22 +281,22 @@ impl Command {
         if self.process != Process::Reaped {
             self.kill_at = Some(kill_at);
         }
-        if let Some(group) = self.process.group() {
+        if let Some(group) = self.process.signalable_group() {
             // Programs such as `timeout` start a group of their own. Find those groups first,
             // because the signal may end their parents.
-            let adopted = proc::adopted_and_thread_children().into_iter();
+            let adopted = proc::children_of_main_and_current_thread().into_iter();
             let adopted =
                 adopted.filter(|it| *it != group && proc::fence_of(*it) == Some(self.fence));
             let descendants = proc::process_trees([group].into_iter().chain(adopted));
             signal_group(group, Signal::TERM);
-            self.sigterm_outside_group(&descendants);
+            self.sigterm_outside_process_group(&descendants);
         }
-        self.signal_if_stopped_before_exec();
+        self.signal_if_stop_requested_before_exec();
     }
 
     /// Sends `SIGTERM` to those of the processes that are outside the command's group, once.
-    fn sigterm_outside_group(&mut self, processes: &[(Pid, Stat)]) {
-        let own = self.process.group().map(Pid::as_raw_pid);
+    fn sigterm_outside_process_group(&mut self, processes: &[(Pid, Stat)]) {
+        let own = self.process.signalable_group().map(Pid::as_raw_pid);
         let is_leader = |(pid, stat): &&(Pid, Stat)| stat.group == pid.as_raw_pid();
         for (pid, stat) in processes.iter().filter(is_leader).chain(processes) {
             let is_reached = Some(stat.group) == own || self.signalled_ids.contains(&stat.group);
@@ -302,17 +310,17 @@ impl Command {
     fn kill(&mut self) {
         self.is_signalled = true;
         self.kill_at = None;
-        if let Some(group) = self.process.group() {
+        if let Some(group) = self.process.signalable_group() {
             signal_group(group, Signal::KILL);
         }
-        self.signal_if_stopped_before_exec();
+        self.signal_if_stop_requested_before_exec();
     }
 }
 
 impl ProcessTable {
     /// Adds a command that is about to start. If `kill_reason` is set, the command must not run.
     /// Returns `false` for a duplicate fence.
-    pub(in crate::worker) fn open(
+    pub(in crate::worker) fn try_insert(
         &mut self,
         fence: Fence,
         kill_reason: Option<KillReason>,
@@ -341,13 +349,13 @@ impl ProcessTable {
 
     /// Forgets that signal for the scripts that are still running. Leftover processes may take any
     /// time to clean up after it.
-    pub(super) fn forget_guard_signal(&mut self) {
+    pub(super) fn clear_stop_signal_of_running_commands(&mut self) {
         let running = self.commands.values_mut().filter(|it| !it.process.has_exited());
         running.for_each(|it| it.orphan_signals.forget_guard_signal());
     }
 
     /// Returns the slot for a starting command's pid, or `None` if the command must not run.
-    pub(super) fn pid_slot(&self, fence: Fence) -> Option<Arc<PidSlot>> {
+    pub(super) fn pid_slot_unless_killed(&self, fence: Fence) -> Option<Arc<PidSlot>> {
         let command = self.commands.get(&fence).filter(|command| command.kill_reason.is_none())?;
         Some(Arc::clone(&command.slot))
     }
@@ -355,7 +363,7 @@ impl ProcessTable {
     /// Records a command's pid. Signals the command now if a stop was requested during its start.
     pub(in crate::worker) fn record_pid(&mut self, fence: Fence, pid: Pid) {
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.record_pid(pid);
+            command.record_pid_and_send_pending_signal(pid);
         }
     }
 
@@ -387,18 +395,18 @@ impl ProcessTable {
         }
     }
 
-    /// Like [`ProcessTable::stop`], but applies to leftover processes and does not affect the
-    /// verdict.
-    pub(in crate::worker) fn terminate(&mut self, fence: Fence, kill_at: Moment) {
+    /// Like [`ProcessTable::stop_gracefully`], but applies to leftover processes and does not
+    /// affect the verdict.
+    pub(in crate::worker) fn terminate_keeping_verdict(&mut self, fence: Fence, kill_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
             command.terminate(kill_at);
         }
     }
 
     /// Stops a command gracefully: `SIGTERM` now, `SIGKILL` at `kill_at`.
-    pub(in crate::worker) fn stop(&mut self, fence: Fence, kill_at: Moment) {
+    pub(in crate::worker) fn stop_gracefully(&mut self, fence: Fence, kill_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.stop(KillReason::Ordered, kill_at);
+            command.stop_with_reason(KillReason::Ordered, kill_at);
         }
     }
 
@@ -414,13 +422,13 @@ impl ProcessTable {
                 command.times_out_at = None;
                 let grace = command.kill_after_ms.map(Duration::from_millis);
                 let kill_at = grace.map_or(kill_at, |grace| now.after(grace));
-                command.stop(KillReason::TimedOut, kill_at);
+                command.stop_with_reason(KillReason::TimedOut, kill_at);
             }
         }
     }
 
     /// Stops the selected commands whose first process is alive. Returns all selected commands.
-    fn stop_running(
+    fn stop_matching_commands(
         &mut self,
         why: KillReason,
         is_selected: impl Fn(&Command) -> bool,
@@ -438,19 +446,19 @@ impl ProcessTable {
     }
 
     /// Stops the selected commands. Those with live leftover processes lose their verdicts.
-    fn stop_commands_with_leftovers(
+    fn stop_selected_marking_any_with_orphans(
         &mut self,
         why: KillReason,
         selected: &BTreeSet<Fence>,
         children: &[Pid],
         stop: impl Fn(&mut Command),
     ) {
-        let orphans = self.orphans(children);
+        let orphans = self.reap_and_list_orphans(children);
         let groups = orphans.iter().map(|(_, stat)| stat.group).collect_set();
         let fences: BTreeSet<Fence> =
             orphans.iter().filter_map(|(pid, _)| proc::fence_of(*pid)).collect();
         for (fence, command) in self.commands.iter_mut().filter(|(it, _)| selected.contains(it)) {
-            let group = command.process.group().map(Pid::as_raw_pid);
+            let group = command.process.signalable_group().map(Pid::as_raw_pid);
             if fences.contains(fence) || group.is_some_and(|it| groups.contains(&it)) {
                 command.kill_reason.get_or_insert(why);
             }
@@ -459,12 +467,12 @@ impl ProcessTable {
     }
 
     /// Sends the `SIGKILL`s that are due. Returns the time of the next kill or timeout.
-    pub(super) fn send_due_sigkills(&mut self, now: Moment) -> Option<Moment> {
+    pub(super) fn send_scheduled_sigkills(&mut self, now: Moment) -> Option<Moment> {
         for command in self.commands.values_mut() {
             if command.kill_at.is_some_and(|at| at <= now) {
                 command.kill();
             }
-            command.signal_if_stopped_before_exec();
+            command.signal_if_stop_requested_before_exec();
         }
         let times =
             self.commands.values().flat_map(|command| [command.kill_at, command.times_out_at]);
@@ -473,7 +481,11 @@ impl ProcessTable {
 
     /// Kills the rest of an exited command's group, and reaps the command. The command is
     /// considered gone even if the wait fails.
-    pub(in crate::worker) fn reap(&mut self, fence: Fence, pid: Pid) -> io::Result<Reaped> {
+    pub(in crate::worker) fn kill_group_and_reap(
+        &mut self,
+        fence: Fence,
+        pid: Pid,
+    ) -> io::Result<Reaped> {
         // Do not warn: this is also denied if the group has only a zombie of another user.
         let _denied = kill_process_group(pid, Signal::KILL);
         let waited = retry_on_intr(|| spawn::reap(pid));
@@ -484,7 +496,7 @@ impl ProcessTable {
         Ok(waited?)
     }
 
-    pub(in crate::worker) fn close(&mut self, fence: Fence) {
+    pub(in crate::worker) fn remove(&mut self, fence: Fence) {
         self.commands.remove(&fence);
     }
 
@@ -500,36 +512,36 @@ impl ProcessTable {
     /// orphans. The next sweep finds the children of these orphans.
     fn kill_orphans(&mut self, which: OrphanFilter, children: &[Pid]) -> usize {
         let starting = self.has_command_with_unknown_pid();
-        let orphans = self.orphans(children);
+        let orphans = self.reap_and_list_orphans(children);
         let selected =
             orphans.iter().filter(|(pid, _)| self.orphan_matches_filter(which, *pid, starting));
         selected.map(|(pid, stat)| signal_orphan(*pid, *stat, Signal::KILL)).count()
     }
 
-    fn end_and_record_leftovers(&mut self, fence: Fence, children: &[Pid]) -> Vec<Pid> {
+    fn mark_exited_and_list_leftovers(&mut self, fence: Fence, children: &[Pid]) -> Vec<Pid> {
         let Some(command) = self.commands.get_mut(&fence) else { return Vec::new() };
         if let Process::Running(pid) = command.process {
             command.process = Process::Ended(pid);
         }
-        let group = command.process.group().map(Pid::as_raw_pid);
+        let group = command.process.signalable_group().map(Pid::as_raw_pid);
         let is_left = |(pid, stat): &(Pid, Stat)| {
             Some(stat.group) == group || proc::fence_of(*pid) == Some(fence)
         };
-        let left = self.orphans(children).into_iter().filter(is_left);
+        let left = self.reap_and_list_orphans(children).into_iter().filter(is_left);
         let left: Vec<Pid> = left.map(|(pid, _)| pid).collect();
         self.commands.entry(fence).and_modify(|command| command.leftovers.clone_from(&left));
         left
     }
 
-    fn terminate_each(&mut self, fence: Fence, left: &[Pid]) {
-        let orphans = self.orphans(left);
+    fn sigterm_leftovers(&mut self, fence: Fence, left: &[Pid]) {
+        let orphans = self.reap_and_list_orphans(left);
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.sigterm_outside_group(&orphans);
+            command.sigterm_outside_process_group(&orphans);
         }
     }
 
     /// Returns the guard's live children, except each command's first process. Reaps dead children.
-    fn orphans(&mut self, children: &[Pid]) -> Vec<(Pid, Stat)> {
+    fn reap_and_list_orphans(&mut self, children: &[Pid]) -> Vec<(Pid, Stat)> {
         // Check this first, because the kernel fills a slot without taking the lock.
         let starting = self.has_command_with_unknown_pid();
         let own = self.commands.values().filter_map(Command::main_process_pid);
@@ -546,7 +558,7 @@ impl ProcessTable {
             if !stat.zombie {
                 orphans.push((pid, stat));
             } else {
-                self.handle_zombie(pid, stat, !starting);
+                self.record_zombie_signal_and_reap(pid, stat, !starting);
             }
         }
         orphans
@@ -554,15 +566,16 @@ impl ProcessTable {
 
     /// Records the signal if an external stop signal killed an orphan. Reaps the orphan if
     /// `may_reap` is set.
-    fn handle_zombie(&mut self, pid: Pid, stat: Stat, may_reap: bool) {
+    fn record_zombie_signal_and_reap(&mut self, pid: Pid, stat: Stat, may_reap: bool) {
         let mut options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         options.set(WaitIdOptions::NOWAIT, !may_reap);
         let Ok(Some(end)) = waitid(WaitId::Pid(pid), options) else { return };
-        let Some(signal) = stop_signal(end.exit_status(), end.terminating_signal()) else {
+        let Some(signal) = stop_signal_from_exit(end.exit_status(), end.terminating_signal())
+        else {
             return;
         };
         let is_owner = |command: &&mut Command| {
-            command.process.group().map(Pid::as_raw_pid) == Some(stat.group)
+            command.process.signalable_group().map(Pid::as_raw_pid) == Some(stat.group)
                 || command.leftovers.contains(&pid)
         };
         if let Some(command) =
@@ -587,10 +600,10 @@ impl ProcessTable {
             OrphanFilter::All => true,
             OrphanFilter::Unleased => match proc::fence_of(pid) {
                 Some(fence) => {
-                    self.commands.get(&fence).and_then(Command::extended_lease_timing).is_none()
+                    self.commands.get(&fence).and_then(Command::long_lease_deadlines).is_none()
                 }
                 None => {
-                    self.commands.values().all(|command| command.extended_lease_timing().is_none())
+                    self.commands.values().all(|command| command.long_lease_deadlines().is_none())
                 }
             },
             OrphanFilter::Of(fence) => proc::fence_of(pid) == Some(fence),
@@ -649,9 +662,9 @@ mod tests {
     /// Stops a command before its pid is recorded, and returns the signal that killed it.
     fn stop_while_starting(meanwhile: impl FnOnce(&mut ProcessTable, Moment)) -> Option<i32> {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
-        assert!(table.open(fence, None));
+        assert!(table.try_insert(fence, None));
         let kill_at = Moment::now().after(Duration::from_secs(60));
-        table.stop(fence, kill_at);
+        table.stop_gracefully(fence, kill_at);
         meanwhile(&mut table, kill_at);
         let mut child = sleeper();
         table.record_pid(fence, Pid::from_child(&child));
@@ -661,7 +674,7 @@ mod tests {
     #[test]
     fn command_stopped_while_starting_gets_its_grace_period() {
         let signal = stop_while_starting(|table, kill_at| {
-            assert_eq!(table.send_due_sigkills(Moment::now()), Some(kill_at));
+            assert_eq!(table.send_scheduled_sigkills(Moment::now()), Some(kill_at));
         });
         assert_eq!(signal, Some(Signal::TERM.as_raw()));
     }
@@ -669,10 +682,10 @@ mod tests {
     #[test]
     fn command_stopped_while_starting_is_killed_after_its_grace_period() {
         let late = stop_while_starting(|table, kill_at| {
-            assert_eq!(table.send_due_sigkills(kill_at), None);
+            assert_eq!(table.send_scheduled_sigkills(kill_at), None);
         });
         let all = stop_while_starting(|table, _| {
-            table.stop_running(KillReason::LeaseLost, |_| true, Command::kill);
+            table.stop_matching_commands(KillReason::LeaseLost, |_| true, Command::kill);
         });
         assert_eq!((late, all), (Some(Signal::KILL.as_raw()), Some(Signal::KILL.as_raw())));
     }
@@ -680,18 +693,18 @@ mod tests {
     #[test]
     fn command_that_hangs_before_its_exec_is_signalled() {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
-        assert!(table.open(fence, None));
+        assert!(table.try_insert(fence, None));
         let mut child = sleeper();
-        table.pid_slot(fence).unwrap().set(Pid::from_child(&child));
-        table.stop(fence, Moment::now().after(Duration::from_secs(60)));
+        table.pid_slot_unless_killed(fence).unwrap().set(Pid::from_child(&child));
+        table.stop_gracefully(fence, Moment::now().after(Duration::from_secs(60)));
         assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
-        assert!(table.pid_slot(fence).is_none(), "a killed command must not start");
+        assert!(table.pid_slot_unless_killed(fence).is_none(), "a killed command must not start");
     }
 
     #[test]
     fn timeout_starts_when_the_command_runs() {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
-        assert!(table.open(fence, None));
+        assert!(table.try_insert(fence, None));
         let late = Moment::now().after(Duration::from_secs(600));
         table.stop_timed_out(late, late);
         assert_eq!(table.kill_reason(fence), None, "it has not begun");
@@ -703,12 +716,12 @@ mod tests {
     #[test]
     fn kill_deadline_only_moves_earlier() {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
-        assert!(table.open(fence, None));
+        assert!(table.try_insert(fence, None));
         let now = Moment::now();
         let [sooner, later] = [1, 5].map(|seconds| now.after(Duration::from_secs(seconds)));
-        table.stop(fence, later);
-        table.stop(fence, sooner);
-        table.stop(fence, later);
-        assert_eq!(table.send_due_sigkills(now), Some(sooner));
+        table.stop_gracefully(fence, later);
+        table.stop_gracefully(fence, sooner);
+        table.stop_gracefully(fence, later);
+        assert_eq!(table.send_scheduled_sigkills(now), Some(sooner));
     }
 }

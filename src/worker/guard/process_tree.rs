@@ -27,7 +27,7 @@ pub(super) struct Sample {
 }
 
 /// Samples the processes below `roots`. The result is exact if it would exceed `limit_bytes`.
-pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
+pub(super) fn sample_usage(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
     let mut open: Vec<_> = roots.iter().map(|pid| (*pid, None)).collect();
     let (mut seen, mut sizes, mut cpu_ms) = (BTreeSet::new(), Vec::new(), 0);
     let mut mapped_files_bytes = 0;
@@ -35,16 +35,16 @@ pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
         if !seen.insert(pid.as_raw_pid()) {
             continue;
         }
-        let (thread, status) = live_thread(pid);
+        let (thread, status) = live_thread_status(pid);
         mapped_files_bytes =
-            parse_bytes(&status, "RssFile").unwrap_or_default().max(mapped_files_bytes);
+            parse_kib_as_bytes(&status, "RssFile").unwrap_or_default().max(mapped_files_bytes);
         let counters =
-            ["RssAnon", "RssShmem", "RssFile", "VmSize"].map(|it| parse_bytes(&status, it));
+            ["RssAnon", "RssShmem", "RssFile", "VmSize"].map(|it| parse_kib_as_bytes(&status, it));
         // A child of `vfork` has its parent's memory. After `fork`, the mapped files differ.
         if Some(counters) != parent {
-            sizes.push((thread, resident_bytes(&status)));
+            sizes.push((thread, anon_shmem_and_swap_bytes(&status)));
         }
-        cpu_ms += cpu_ms_of(&read(pid, "stat")).unwrap_or_default();
+        cpu_ms += cpu_ms_of(&read_proc_file(pid, "stat")).unwrap_or_default();
         open.extend(proc::children_of(pid).into_iter().map(|child| (child, Some(counters))));
     }
     let sum: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
@@ -53,53 +53,60 @@ pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
     // The same walk finds the pages that were freed lazily.
     let is_exact = others <= sum / SHARED_DIVISOR && limit_bytes.is_none_or(|it| sum <= it);
     let memory_bytes =
-        if is_exact { sum } else { total_proportional_bytes(sizes.iter().map(|(pid, _)| *pid)) };
+        if is_exact { sum } else { total_pss_bytes(sizes.iter().map(|(pid, _)| *pid)) };
     Sample { cpu_ms, memory_bytes, mapped_files_bytes }
 }
 
 /// Returns the id and status of a thread that shows the process's memory. The main thread does not
 /// once it has exited.
-fn live_thread(pid: Pid) -> (Pid, String) {
-    let status = read(pid, "status");
-    let has_memory = |status: &str| parse_bytes(status, "RssAnon").is_some();
+fn live_thread_status(pid: Pid) -> (Pid, String) {
+    let status = read_proc_file(pid, "status");
+    let has_memory = |status: &str| parse_kib_as_bytes(status, "RssAnon").is_some();
     if has_memory(&status) || parse_counter(&status, "Threads") <= Some(1) {
         return (pid, status);
     }
     let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid())).into_iter().flatten();
     let ids = threads.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let mut statuses = ids.filter_map(Pid::from_raw).map(|id| (id, read(id, "status")));
+    let mut statuses = ids.filter_map(Pid::from_raw).map(|id| (id, read_proc_file(id, "status")));
     statuses.find(|(_, status)| has_memory(status)).unwrap_or((pid, status))
 }
 
-fn resident_bytes(status: &str) -> u64 {
-    ["RssAnon", "RssShmem", "VmSwap"].into_iter().filter_map(|name| parse_bytes(status, name)).sum()
+fn anon_shmem_and_swap_bytes(status: &str) -> u64 {
+    ["RssAnon", "RssShmem", "VmSwap"]
+        .into_iter()
+        .filter_map(|name| parse_kib_as_bytes(status, name))
+        .sum()
 }
 
 /// Adds the processes' shares of their pages. A process without a share may have all its pages in
 /// common with the others, so it only gives a lower bound for the total.
-fn total_proportional_bytes(pids: impl Iterator<Item = Pid>) -> u64 {
+fn total_pss_bytes(pids: impl Iterator<Item = Pid>) -> u64 {
     let (mut shares, mut lower_bound) = (0, 0);
     for pid in pids {
-        match proportional_bytes(pid) {
+        match pss_bytes(pid) {
             Some(share) => shares += share,
-            None => lower_bound = resident_bytes(&read(pid, "status")).max(lower_bound),
+            None => {
+                lower_bound =
+                    anon_shmem_and_swap_bytes(&read_proc_file(pid, "status")).max(lower_bound)
+            }
         }
     }
     shares.max(lower_bound)
 }
 
 /// Returns `None` for a process that has exited, or that this user may not inspect.
-fn proportional_bytes(pid: Pid) -> Option<u64> {
-    let rollup = read(pid, "smaps_rollup");
-    let shares =
-        ["Pss_Anon", "Pss_Shmem", "SwapPss"].into_iter().map(|name| parse_bytes(&rollup, name));
+fn pss_bytes(pid: Pid) -> Option<u64> {
+    let rollup = read_proc_file(pid, "smaps_rollup");
+    let shares = ["Pss_Anon", "Pss_Shmem", "SwapPss"]
+        .into_iter()
+        .map(|name| parse_kib_as_bytes(&rollup, name));
     let share = shares.sum::<Option<u64>>()?;
-    Some(share.saturating_sub(parse_bytes(&rollup, "LazyFree").unwrap_or_default()))
+    Some(share.saturating_sub(parse_kib_as_bytes(&rollup, "LazyFree").unwrap_or_default()))
 }
 
 /// Returns the peak resident memory of this process.
-pub(super) fn own_peak_bytes() -> Option<u64> {
-    parse_bytes(&fs::read_to_string("/proc/self/status").ok()?, "VmHWM")
+pub(super) fn own_peak_rss_bytes() -> Option<u64> {
+    parse_kib_as_bytes(&fs::read_to_string("/proc/self/status").ok()?, "VmHWM")
 }
 
 /// What has happened to all processes since the boot.
@@ -118,7 +125,7 @@ pub(super) fn host_counters() -> HostCounters {
 }
 
 /// Returns an empty text if the process is gone. A process's name need not be UTF-8.
-fn read(pid: Pid, file: &str) -> String {
+fn read_proc_file(pid: Pid, file: &str) -> String {
     let bytes = fs::read(format!("/proc/{}/{file}", pid.as_raw_pid())).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -131,7 +138,7 @@ pub(super) fn parse_counter(text: &str, name: &str) -> Option<u64> {
     })
 }
 
-fn parse_bytes(text: &str, name: &str) -> Option<u64> {
+fn parse_kib_as_bytes(text: &str, name: &str) -> Option<u64> {
     parse_counter(text, name)?.checked_mul(1024)
 }
 
@@ -150,7 +157,7 @@ mod tests {
     fn proc_counters_are_parsed_by_exact_name() {
         let text = "Pss:\t 9 kB\nPss_Anon:\t 12 kB\noom_kill 3\n";
         assert_eq!(
-            (parse_bytes(text, "Pss_Anon"), parse_counter(text, "oom_kill")),
+            (parse_kib_as_bytes(text, "Pss_Anon"), parse_counter(text, "oom_kill")),
             (Some(12 << 10), Some(3))
         );
         assert_eq!(parse_counter(text, "oom"), None);

@@ -158,12 +158,12 @@ struct Report {
 }
 
 impl Report {
-    fn set(&self, step: SpawnStep, errno: Errno) {
+    fn store_failure(&self, step: SpawnStep, errno: Errno) {
         self.step.store(step as u8, Ordering::Relaxed);
         self.errno.store(errno.raw_os_error(), Ordering::Release);
     }
 
-    fn get(&self) -> Option<(SpawnStep, Errno)> {
+    fn failed_step_and_errno(&self) -> Option<(SpawnStep, Errno)> {
         let errno = Some(self.errno.load(Ordering::Acquire)).filter(|errno| *errno != 0)?;
         let number = self.step.load(Ordering::Relaxed);
         let steps = [
@@ -288,7 +288,7 @@ pub(super) fn spawn(plan: &SpawnPlan<'_>, slot: &PidSlot) -> io::Result<Spawned>
     let error = io::Error::last_os_error();
     set_signal_mask(&mask);
     let pid = Pid::from_raw(pid.max(0)).ok_or(error)?;
-    Ok(Spawned { pid, failure: report.get() })
+    Ok(Spawned { pid, failure: report.failed_step_and_errno() })
 }
 
 /// The child's stack, which grows down from the end.
@@ -311,13 +311,13 @@ struct Child<'a> {
 extern "C" fn child_main(argument: *mut c_void) -> c_int {
     // SAFETY: `spawn` passes a `Child` that stays valid and unchanged while the child runs.
     let child = unsafe { &*argument.cast::<Child<'_>>() };
-    let Err((step, errno)) = child.run();
-    child.report.set(step, errno);
+    let Err((step, errno)) = child.set_up_and_exec();
+    child.report.store_failure(step, errno);
     EXIT_FAILED
 }
 
 impl Child<'_> {
-    fn run(&self) -> Result<Infallible, (SpawnStep, Errno)> {
+    fn set_up_and_exec(&self) -> Result<Infallible, (SpawnStep, Errno)> {
         self.set_up().map_err(|errno| (SpawnStep::Setup, errno))?;
         // Switch users after the setup, which needs the node's privileges.
         if let Some(user) = self.plan.user {
@@ -334,11 +334,11 @@ impl Child<'_> {
         let [stdout, stderr] = self.plan.output_paths;
         let [stdout_notice, stderr_notice] = self.plan.emptied_notices;
         if let Some(path) = stdout {
-            let file = open_output(path, stdout_notice);
+            let file = open_output_file(path, stdout_notice);
             file.and_then(dup2_stdout).map_err(|errno| (SpawnStep::OpenStdout, errno))?;
         }
         if let Some(path) = stderr {
-            let file = open_output(path, stderr_notice);
+            let file = open_output_file(path, stderr_notice);
             file.and_then(dup2_stderr).map_err(|errno| (SpawnStep::OpenStderr, errno))?;
         }
         Err((SpawnStep::Exec, self.search_and_exec()))
@@ -427,7 +427,7 @@ impl Child<'_> {
 
 /// Creates or empties a file. Appending lets both streams share one file. If the file had content,
 /// `notice` goes to stderr, which is still the guard's pipe.
-fn open_output(path: &CStr, notice: Option<&str>) -> Result<OwnedFd, Errno> {
+fn open_output_file(path: &CStr, notice: Option<&str>) -> Result<OwnedFd, Errno> {
     let notice = notice.filter(|_| {
         stat(path).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file() && it.st_size > 0)
     });

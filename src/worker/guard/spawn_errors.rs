@@ -40,7 +40,7 @@ pub(super) struct SearchContext<'a> {
 }
 
 /// Returns the likely cause of a launch error, if it can be determined.
-pub(super) fn explain(
+pub(super) fn explain_launch_error(
     error: &io::Error,
     argv: &[String],
     place: SearchContext<'_>,
@@ -48,22 +48,22 @@ pub(super) fn explain(
     let program = argv.first()?;
     let errno = Errno::from_raw(error.raw_os_error()?);
     if place.runs_as_other_user {
-        return suggestion(program, argv).filter(|_| NOT_FOUND_ERRORS.contains(&errno));
+        return missing_program_hint(program, argv).filter(|_| NOT_FOUND_ERRORS.contains(&errno));
     }
-    match (errno, place.find(program)) {
+    match (errno, place.find_program(program)) {
         // The file exists, so its interpreter or loader is missing.
         (Errno::ENOENT, Some(file)) => explain_missing_interpreter(&file),
-        (errno, None) if NOT_FOUND_ERRORS.contains(&errno) => {
-            Some(suggestion(program, argv).unwrap_or_else(|| place.not_found_message(program)))
-        }
-        (Errno::ENOEXEC, Some(file)) => Some(explain_bad_format(&file)),
-        (Errno::EACCES, Some(file)) => explain_denied(&file),
+        (errno, None) if NOT_FOUND_ERRORS.contains(&errno) => Some(
+            missing_program_hint(program, argv).unwrap_or_else(|| place.not_found_message(program)),
+        ),
+        (Errno::ENOEXEC, Some(file)) => Some(explain_exec_format_error(&file)),
+        (Errno::EACCES, Some(file)) => explain_permission_denied(&file),
         _ => None,
     }
 }
 
 impl SearchContext<'_> {
-    fn find(self, program: &str) -> Option<PathBuf> {
+    fn find_program(self, program: &str) -> Option<PathBuf> {
         if program.contains('/') {
             let file = self.folder.join(program);
             return file.exists().then_some(file);
@@ -84,7 +84,7 @@ impl SearchContext<'_> {
 }
 
 /// Guesses what the user meant when the named program does not exist.
-fn suggestion(program: &str, argv: &[String]) -> Option<String> {
+fn missing_program_hint(program: &str, argv: &[String]) -> Option<String> {
     if program.ends_with('\r') {
         return Some("its name ends with a carriage return (a Windows line ending)".into());
     }
@@ -117,7 +117,7 @@ fn explain_missing_interpreter(file: &Path) -> Option<String> {
 }
 
 /// Explains `ENOEXEC`.
-fn explain_bad_format(file: &Path) -> String {
+fn explain_exec_format_error(file: &Path) -> String {
     match read_head(file) {
         Some(head) if head.is_empty() => "the file is empty".into(),
         Some(head) if head.starts_with(ELF) => "it was built for another architecture".into(),
@@ -129,7 +129,7 @@ fn explain_bad_format(file: &Path) -> String {
 }
 
 /// Explains `EACCES`.
-fn explain_denied(file: &Path) -> Option<String> {
+fn explain_permission_denied(file: &Path) -> Option<String> {
     let known = fs::metadata(file).ok()?;
     if known.is_dir() {
         return Some("it is a directory".into());
@@ -194,7 +194,7 @@ mod tests {
             }
             let path = OsStr::new("/bin:/usr/bin");
             let place = SearchContext { folder: &self.0, path, runs_as_other_user: false };
-            explain(&error, &argv, place).unwrap_or_default()
+            explain_launch_error(&error, &argv, place).unwrap_or_default()
         }
     }
 
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_suggest_corrections() {
+    fn spawn_errors_suggest_a_fix() {
         let folder = Folder::new("unstarted");
         folder.file("windows.sh", b"#!/bin/sh\r\necho hello\r\n", 0o755);
         folder.file("strange.sh", b"#!/usr/bin/no-such-shell -e\n", 0o755);

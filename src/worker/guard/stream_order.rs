@@ -36,8 +36,8 @@ struct InotifyState {
 
 impl StreamOrder {
     pub(in crate::worker) fn watch(stdout: BorrowedFd<'_>, stderr: BorrowedFd<'_>) -> Self {
-        let mut journal = journal();
-        match [stdout, stderr].map(|pipe| journal.add(pipe)) {
+        let mut journal = lock_inotify_state();
+        match [stdout, stderr].map(|pipe| journal.add_watch(pipe)) {
             [Some(out), Some(err)] => {
                 journal.watches.extend([(out, out), (err, out)]);
                 Self(Some((out, err)))
@@ -46,7 +46,7 @@ impl StreamOrder {
                 log::debug!(
                     "no inotify watch is available: stdout and stderr are stored in read order"
                 );
-                some.into_iter().flatten().for_each(|watch| journal.remove(watch));
+                some.into_iter().flatten().for_each(|watch| journal.remove_watch(watch));
                 Self(None)
             }
         }
@@ -54,7 +54,7 @@ impl StreamOrder {
 
     /// Returns the turns since the last call.
     pub(in crate::worker) fn take_write_order(&self) -> Vec<Stream> {
-        let mut journal = journal();
+        let mut journal = lock_inotify_state();
         journal.read_events();
         self.0.and_then(|(command, _)| journal.turns.remove(&command)).unwrap_or_default()
     }
@@ -63,9 +63,9 @@ impl StreamOrder {
 impl Drop for StreamOrder {
     fn drop(&mut self) {
         if let Some((out, err)) = self.0 {
-            let mut journal = journal();
-            journal.remove(out);
-            journal.remove(err);
+            let mut journal = lock_inotify_state();
+            journal.remove_watch(out);
+            journal.remove_watch(err);
             // Removing a watch also queues an event. Drain the queue, because commands without
             // output would otherwise fill it.
             journal.read_events();
@@ -74,7 +74,7 @@ impl Drop for StreamOrder {
 }
 
 impl InotifyState {
-    fn add(&mut self, pipe: BorrowedFd<'_>) -> Option<i32> {
+    fn add_watch(&mut self, pipe: BorrowedFd<'_>) -> Option<i32> {
         if self.inotify.is_none() {
             self.inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok();
         }
@@ -82,7 +82,7 @@ impl InotifyState {
         inotify::add_watch(self.inotify.as_ref()?, path, WatchFlags::MODIFY).ok()
     }
 
-    fn remove(&mut self, watch: i32) {
+    fn remove_watch(&mut self, watch: i32) {
         self.watches.remove(&watch);
         self.turns.remove(&watch);
         if let Some(Err(error)) = self.inotify.as_ref().map(|it| inotify::remove_watch(it, watch)) {
@@ -109,6 +109,6 @@ impl InotifyState {
     }
 }
 
-fn journal() -> MutexGuard<'static, InotifyState> {
+fn lock_inotify_state() -> MutexGuard<'static, InotifyState> {
     JOURNAL.lock().unwrap_or_else(PoisonError::into_inner)
 }

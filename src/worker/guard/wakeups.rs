@@ -79,13 +79,13 @@ impl WakeupSender {
     /// Records that a signal was reported to the node, and wakes the threads waiting for that
     /// report.
     pub(super) fn mark_signal_reported(&self, now: Moment) {
-        self.progress().reported_at = Some(now);
+        self.lock_progress().reported_at = Some(now);
         self.0.on_progress.notify_all();
     }
 
     /// Records that the loop has handled all signals that arrived before `at`.
     pub(super) fn mark_signals_checked(&self, at: Moment) {
-        self.progress().checked_at = at;
+        self.lock_progress().checked_at = at;
         self.0.on_progress.notify_all();
     }
 
@@ -96,7 +96,8 @@ impl WakeupSender {
             progress.reported_at.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
         };
         let changed = &self.0.on_progress;
-        let waited = changed.wait_timeout_while(self.progress(), SIGNAL_TIMEOUT, is_unreported);
+        let waited =
+            changed.wait_timeout_while(self.lock_progress(), SIGNAL_TIMEOUT, is_unreported);
         let (progress, wait) = waited.unwrap_or_else(PoisonError::into_inner);
         if wait.timed_out() {
             let timed_out_at = Moment::now();
@@ -105,7 +106,7 @@ impl WakeupSender {
         }
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
+    fn lock_progress(&self) -> MutexGuard<'_, Progress> {
         self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_for_a_signal_outlasts_a_stalled_loop() {
+    fn signal_wait_does_not_time_out_while_the_guard_loop_is_stalled() {
         let (mut stream, end) = UnixStream::pair().unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let state = SenderState { end, progress: Mutex::default(), on_progress: Condvar::new() };
@@ -141,7 +142,7 @@ mod tests {
         let own = sender.clone();
         let waiter = std::thread::Builder::new().spawn(move || {
             own.wait_for_signal_report();
-            own.progress().reported_at.is_some()
+            own.lock_progress().reported_at.is_some()
         });
         stream.read_exact(&mut [0]).expect("the timeout wakes the loop");
         sender.mark_signals_checked(began);

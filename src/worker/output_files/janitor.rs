@@ -53,12 +53,12 @@ impl OutputFiles {
         }))
     }
 
-    /// Keeps no files until [`Self::resume`].
+    /// Keeps no files until [`Self::resume_cleanup`].
     pub(in crate::worker) fn suspend(&self) {
         self.0.is_suspended.store(true, Ordering::SeqCst);
     }
 
-    pub(in crate::worker) fn resume(&self) {
+    pub(in crate::worker) fn resume_cleanup(&self) {
         self.0.is_suspended.store(false, Ordering::SeqCst);
         // The directory may have files from an earlier run.
         self.notify_new_file();
@@ -80,7 +80,7 @@ impl OutputFiles {
         if self.is_suspended() { u64::MAX } else { self.0.reserve_bytes.load(Ordering::Relaxed) }
     }
 
-    pub(in crate::worker) fn dir(&self) -> Option<OutputDir> {
+    pub(in crate::worker) fn active_dir(&self) -> Option<OutputDir> {
         let dir = self.0.dir.clone().filter(|_| !self.is_suspended())?;
         Some(OutputDir { reserve_bytes: self.required_free_disk_bytes(), ..dir })
     }
@@ -98,7 +98,7 @@ impl OutputFiles {
         from: u64,
     ) -> io::Result<Chunk> {
         let read_file = || {
-            let dir = self.dir();
+            let dir = self.active_dir();
             tasks::spawn_blocking(move || dir.map_or(Ok(None), |dir| dir.read(job, fence, from)))
         };
         if let Some(found) = read_file().await? {
@@ -125,20 +125,20 @@ pub(crate) struct Janitor {
 
 impl Janitor {
     pub(crate) fn start(files: OutputFiles, client: Client, worker: WorkerId) -> Self {
-        let (run, task) = run(files, client, worker).remote_handle();
+        let (run, task) = run_cleanup_loop(files, client, worker).remote_handle();
         tasks::spawn(run);
         Self { _task: task }
     }
 }
 
-async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible {
+async fn run_cleanup_loop(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible {
     let (mut ticks, mut checked) = (0_u32, None);
     loop {
         let is_purging = ticks.is_multiple_of(PURGE_TICKS);
         ticks = ticks.wrapping_add(1);
-        let has_files = match files.dir() {
+        let has_files = match files.active_dir() {
             Some(dir) if is_purging => {
-                purge_next_page_of_attempts(dir, &client, &worker, &mut checked).await
+                purge_next_page_of_unused_files(dir, &client, &worker, &mut checked).await
             }
             Some(_) => true,
             None => false,
@@ -146,7 +146,7 @@ async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible
         if !has_files {
             let _is_open = files.0.created.1.recv().await;
         }
-        let dir = files.dir();
+        let dir = files.active_dir();
         tasks::spawn_blocking(move || dir.inspect(prune_if_disk_nearly_full)).await;
         tasks::sleep(TICK).await;
     }
@@ -155,18 +155,18 @@ async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible
 fn prune_if_disk_nearly_full(dir: &OutputDir) {
     if dir.disk_shortfall_bytes(0).is_ok_and(|bytes| bytes > 0) {
         log::warn!("deleting files in {}: the disk is nearly full", dir.path().display());
-        let _is_still_short = dir.make_room(0);
+        let _is_still_short = dir.delete_files_to_fit(0);
     }
 }
 
 /// Checks the next page of attempts after `checked`. Returns whether there are any files.
-async fn purge_next_page_of_attempts(
+async fn purge_next_page_of_unused_files(
     dir: OutputDir,
     client: &Client,
     worker: &WorkerId,
     checked: &mut Option<(JobId, Fence)>,
 ) -> bool {
-    let (dir, segments) = tasks::spawn_blocking(move || (dir.clone(), dir.list())).await;
+    let (dir, segments) = tasks::spawn_blocking(move || (dir.clone(), dir.list_segments())).await;
     if segments.is_empty() {
         return false;
     }

@@ -67,7 +67,7 @@ struct Segment {
 }
 
 impl Segment {
-    fn stem(self) -> String {
+    fn file_stem(self) -> String {
         match self.offset {
             0 => format!("{}.{}", self.job, self.fence),
             offset => format!("{}.{}.{offset}", self.job, self.fence),
@@ -80,7 +80,7 @@ impl Segment {
         let mut parts = stem.split('.');
         let (job, fence) = (parts.next()?.parse().ok()?, Fence(parts.next()?.parse().ok()?));
         let offset = parts.next().map_or(Some(0), |offset| offset.parse().ok())?;
-        Some(Self { fence, job, offset }).filter(|segment| segment.stem() == stem)
+        Some(Self { fence, job, offset }).filter(|segment| segment.file_stem() == stem)
     }
 }
 
@@ -89,7 +89,7 @@ impl Segment {
 /// What a job has beyond `share` goes first, starting with the job that has printed last, so a
 /// noisy job loses its own output. Only then do the oldest files go, so that old output cannot
 /// leave a new job without space.
-fn deletion_order(files: &[(Segment, u64)], share: u64) -> Vec<(Segment, u64)> {
+fn sort_for_deletion(files: &[(Segment, u64)], share: u64) -> Vec<(Segment, u64)> {
     let mut jobs: BTreeMap<JobId, (u64, usize)> = BTreeMap::new();
     for (place, (segment, bytes)) in files.iter().enumerate() {
         let (total, newest) = jobs.entry(segment.job).or_default();
@@ -114,12 +114,12 @@ impl OutputDir {
         Path::new(&self.path)
     }
 
-    fn file(&self, segment: Segment) -> PathBuf {
-        self.path().join(segment.stem() + ".log")
+    fn log_path(&self, segment: Segment) -> PathBuf {
+        self.path().join(segment.file_stem() + ".log")
     }
 
-    fn spans_file(&self, segment: Segment) -> PathBuf {
-        self.path().join(segment.stem() + ".spans")
+    fn spans_path(&self, segment: Segment) -> PathBuf {
+        self.path().join(segment.file_stem() + ".spans")
     }
 
     /// Creates the directory. Its parent may be writable by everybody, so the directory must be
@@ -136,13 +136,13 @@ impl OutputDir {
 
     pub(super) fn remove_if_temporary(&self) {
         if self.is_temporary {
-            self.list().into_iter().for_each(|segment| self.remove(segment));
+            self.list_segments().into_iter().for_each(|segment| self.remove(segment));
             let _is_absent = fs::remove_dir(self.path());
         }
     }
 
     /// Lists the segments in ascending order.
-    fn list(&self) -> Vec<Segment> {
+    fn list_segments(&self) -> Vec<Segment> {
         let entries = fs::read_dir(self.path()).into_iter().flatten().flatten();
         let segments = entries.filter_map(|entry| Segment::parse(entry.file_name().to_str()?));
         segments.collect_set().into_iter().collect()
@@ -150,8 +150,8 @@ impl OutputDir {
 
     /// Deletes the spans last, so that a reader never takes stderr for stdout.
     fn remove(&self, segment: Segment) {
-        Self::remove_file(&self.file(segment));
-        Self::remove_file(&self.spans_file(segment));
+        Self::remove_file(&self.log_path(segment));
+        Self::remove_file(&self.spans_path(segment));
     }
 
     /// Deletes a file. Its writer may keep it open for hours, so it is also truncated, unless
@@ -181,20 +181,20 @@ impl OutputDir {
     }
 
     /// Deletes files until `wanted` more bytes fit the limit and the disk.
-    fn make_room(&self, wanted: u64) -> io::Result<()> {
+    fn delete_files_to_fit(&self, wanted: u64) -> io::Result<()> {
         let measure = |segment| {
-            let file = fs::metadata(self.file(segment)).ok()?;
-            let spans = fs::metadata(self.spans_file(segment)).map_or(0, |spans| spans.len());
+            let file = fs::metadata(self.log_path(segment)).ok()?;
+            let spans = fs::metadata(self.spans_path(segment)).map_or(0, |spans| spans.len());
             Some((file.modified().ok()?, segment, (file.len() + spans).max(FILE_BYTES_MIN)))
         };
-        let mut files: Vec<_> = self.list().into_iter().filter_map(measure).collect();
+        let mut files: Vec<_> = self.list_segments().into_iter().filter_map(measure).collect();
         collections::sort_by(&mut files, Ord::cmp);
         let files: Vec<_> = files.into_iter().map(|(_, segment, bytes)| (segment, bytes)).collect();
         let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
         let surplus = (total + wanted).saturating_sub(self.keep_bytes);
         let mut missing = surplus.max(self.disk_shortfall_bytes(wanted)?);
         for (segment, bytes) in
-            deletion_order(&files, total.saturating_sub(missing) / SHARE_DIVISOR)
+            sort_for_deletion(&files, total.saturating_sub(missing) / SHARE_DIVISOR)
         {
             if missing == 0 {
                 break;
@@ -213,13 +213,13 @@ impl OutputDir {
         if let Some(found) = self.read_segment(Segment { fence, job, offset: 0 }, from)? {
             return Ok(Some(found));
         }
-        let mut own = self.list();
+        let mut own = self.list_segments();
         own.retain(|segment| (segment.job, segment.fence) == (job, fence));
         own.into_iter().find_map(|segment| self.read_segment(segment, from).transpose()).transpose()
     }
 
     fn read_segment(&self, segment: Segment, from: u64) -> io::Result<Option<Chunk>> {
-        let file = match File::open(self.file(segment)) {
+        let file = match File::open(self.log_path(segment)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
@@ -231,7 +231,8 @@ impl OutputDir {
         let mut bytes =
             vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(RESPONSE_BYTES_MAX)];
         let count = file.read_at(&mut bytes, from - segment.offset)?;
-        let (layout, count) = spans::read(&self.spans_file(segment), from..from + count as u64)?;
+        let (layout, count) =
+            spans::read_layout(&self.spans_path(segment), from..from + count as u64)?;
         bytes.truncate(count);
         let chunk = Chunk { from, bytes: bytes.into(), layout: Some(layout) };
         // A deleted file may have been truncated and then written again, which leaves zeroes.

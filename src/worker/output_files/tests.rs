@@ -31,7 +31,7 @@ impl Rig {
     }
 
     fn stored_bytes(&self) -> u64 {
-        let files = self.dir().list().into_iter().map(|it| self.dir().file(it));
+        let files = self.dir().list_segments().into_iter().map(|it| self.dir().log_path(it));
         files.map(|path| path.metadata().unwrap().len()).sum()
     }
 
@@ -78,7 +78,10 @@ fn only_long_output_is_written_to_a_file_with_owner_only_access() {
     print(&mut writer, 16 << 10, 3 << 20);
     assert_eq!((writer.finish(true), rig.ranges(1)), (Some(3 << 20), vec![(0, 3 << 20)]));
     let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
-    assert_eq!([rig.dir().path(), &rig.dir().file(rig.dir().list()[0])].map(mode), [0o700, 0o600]);
+    assert_eq!(
+        [rig.dir().path(), &rig.dir().log_path(rig.dir().list_segments()[0])].map(mode),
+        [0o700, 0o600]
+    );
 }
 
 #[test]
@@ -98,7 +101,7 @@ fn noisy_job_drops_only_its_own_output() {
 }
 
 #[test]
-fn old_output_makes_room_for_a_new_job() {
+fn old_output_is_evicted_for_a_new_job() {
     let rig = Rig::new();
     let mut oldest = rig.writer(1);
     print(&mut oldest, 0, 100_000);
@@ -111,7 +114,7 @@ fn old_output_makes_room_for_a_new_job() {
 }
 
 #[test]
-fn short_output_keeps_a_file_unless_its_attempt_completed() {
+fn file_of_a_short_output_is_kept_only_if_the_attempt_did_not_complete() {
     for (is_flushed, has_completed) in [(false, false), (false, true), (true, false), (true, true)]
     {
         let rig = Rig::new();
@@ -119,7 +122,7 @@ fn short_output_keeps_a_file_unless_its_attempt_completed() {
         writer.push(Stream::Stderr, &content(0, 10));
         assert_eq!(is_flushed && writer.flush(), is_flushed);
         assert_eq!(writer.finish(has_completed), (!has_completed).then_some(10));
-        assert_eq!(rig.dir().list().is_empty(), has_completed);
+        assert_eq!(rig.dir().list_segments().is_empty(), has_completed);
         assert_eq!(rig.ranges(1).is_empty(), has_completed);
     }
 }
@@ -176,13 +179,13 @@ fn unrelated_file_names_are_not_segments() {
 fn deleting_an_output_file_leaves_its_hard_links_intact() {
     let rig = Rig::new();
     rig.writer(1).push(Stream::Stdout, &content(0, 20_000));
-    let (dir, segment) = (rig.dir(), rig.dir().list()[0]);
+    let (dir, segment) = (rig.dir(), rig.dir().list_segments()[0]);
     let kept = dir.path().join("kept");
-    fs::hard_link(dir.file(segment), &kept).unwrap();
+    fs::hard_link(dir.log_path(segment), &kept).unwrap();
     dir.remove(segment);
     let length = kept.metadata().unwrap().len();
     fs::remove_file(kept).unwrap();
-    assert_eq!((length, dir.list()), (20_000, Vec::new()));
+    assert_eq!((length, dir.list_segments()), (20_000, Vec::new()));
 }
 
 #[test]

@@ -81,7 +81,7 @@ struct OpenSegment {
     bytes: u64,
 }
 
-fn create(path: PathBuf) -> io::Result<File> {
+fn create_private_file(path: PathBuf) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
@@ -111,7 +111,7 @@ impl<'a> Writer<'a> {
     pub(in crate::worker) fn push(&mut self, stream: Stream, bytes: &[u8]) -> bool {
         self.length += bytes.len() as u64;
         if self.offset > 0 {
-            return self.store(stream, bytes);
+            return self.write_or_discard(stream, bytes);
         }
         let (_, held) = self.held.get_or_insert_with(|| (Moment::now(), Vec::new()));
         match held.last_mut() {
@@ -122,7 +122,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Returns the time until [`Writer::flush`] is due, if any output is held.
-    pub(in crate::worker) fn time_to_flush(&self) -> Option<Duration> {
+    pub(in crate::worker) fn time_until_flush(&self) -> Option<Duration> {
         self.held.as_ref().map(|(since, _)| FLUSH_DELAY.saturating_sub(Moment::now().since(*since)))
     }
 
@@ -130,7 +130,7 @@ impl<'a> Writer<'a> {
     pub(in crate::worker) fn flush(&mut self) -> bool {
         let mut is_new = false;
         for (stream, bytes) in self.held.take().map(|(_, held)| held).unwrap_or_default() {
-            is_new |= self.store(stream, &bytes);
+            is_new |= self.write_or_discard(stream, &bytes);
         }
         is_new
     }
@@ -147,12 +147,12 @@ impl<'a> Writer<'a> {
         Some(self.length)
     }
 
-    fn store(&mut self, stream: Stream, bytes: &[u8]) -> bool {
+    fn write_or_discard(&mut self, stream: Stream, bytes: &[u8]) -> bool {
         let offset = self.offset;
         self.offset += bytes.len() as u64;
         let is_paused = self.failed_at.is_some_and(|at| Moment::now().since(at) < PAUSE);
         let Some(dir) = self.budget.dir().filter(|_| !is_paused) else { return false };
-        self.write(&dir, offset, stream, bytes).unwrap_or_else(|error| {
+        self.write_to_segment(&dir, offset, stream, bytes).unwrap_or_else(|error| {
             (self.current, self.failed_at) = (None, Some(Moment::now()));
             if self.length > self.threshold && !std::mem::replace(&mut self.has_warned, true) {
                 let (job, path) = (self.job, dir.path().display());
@@ -164,7 +164,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    fn write(
+    fn write_to_segment(
         &mut self,
         dir: &OutputDir,
         offset: u64,
@@ -178,7 +178,7 @@ impl<'a> Writer<'a> {
         if *credit < cost {
             let step = (dir.keep_bytes / STEP_DIVISOR).min(STEP_BYTES_MAX).max(cost);
             dir.create()?;
-            dir.make_room(step)?;
+            dir.delete_files_to_fit(step)?;
             *credit = step;
         }
         // The file may have been deleted to make room.
@@ -193,15 +193,20 @@ impl<'a> Writer<'a> {
             None => {
                 dir.create()?;
                 let segment = Segment { fence: self.fence, job: self.job, offset };
-                OpenSegment { segment, file: create(dir.file(segment))?, spans: None, bytes: 0 }
+                OpenSegment {
+                    segment,
+                    file: create_private_file(dir.log_path(segment))?,
+                    spans: None,
+                    bytes: 0,
+                }
             }
         });
         *credit -= if is_new { cost } else { size };
         current.bytes += size;
         if stream == Stream::Stderr {
-            let path = || dir.spans_file(current.segment);
-            let file = current.spans.take().map_or_else(|| create(path()), Ok)?;
-            spans::append(current.spans.insert(file), offset..self.offset)?;
+            let path = || dir.spans_path(current.segment);
+            let file = current.spans.take().map_or_else(|| create_private_file(path()), Ok)?;
+            spans::append_stderr_range(current.spans.insert(file), offset..self.offset)?;
         }
         current.file.write_all_at(bytes, offset - current.segment.offset)?;
         Ok(is_new)

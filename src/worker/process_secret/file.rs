@@ -31,7 +31,7 @@ pub(in crate::worker) fn is_from_other_directory(notes: &Path) -> bool {
 }
 
 /// Makes the next process draw a new secret.
-pub(in crate::worker) fn remove(notes: &Path) {
+pub(in crate::worker) fn remove_secret_file(notes: &Path) {
     if let Err(error) = fs::remove_file(notes.join(NAME))
         && error.kind() != io::ErrorKind::NotFound
     {

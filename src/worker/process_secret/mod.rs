@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use crate::jobs::lease::ProcessSecret;
 use crate::worker::orphans::{NOTE, kill_previous_guard_orphans, remove_copied_guard_name_file};
-use crate::worker::process_secret::file::{NAME, ProcessLocation, read, remove, write};
+use crate::worker::process_secret::file::{NAME, ProcessLocation, read, remove_secret_file, write};
 
 impl ProcessLocation {
     fn current(is_never_cloned: bool) -> io::Result<Self> {
@@ -41,15 +41,16 @@ fn host_identity() -> Option<Vec<u8>> {
 
 /// Returns this process's secret, or `None` if the system has no random source. Call this before
 /// the first guard starts, which replaces the record of the previous guard.
-pub(in crate::worker) fn obtain_secret(
+pub(in crate::worker) fn inherit_or_create_secret(
     notes: Option<&Path>,
     is_never_cloned: bool,
 ) -> Option<ProcessSecret> {
     let Some(notes) = notes else { return ProcessSecret::random() };
     remove_copied_guard_name_file(notes);
     let origin = ProcessLocation::current(is_never_cloned);
-    let inherited = origin.as_ref().ok().and_then(|origin| inherit_secret(notes, origin));
-    remove(notes);
+    let inherited =
+        origin.as_ref().ok().and_then(|origin| kill_orphans_and_inherit_secret(notes, origin));
+    remove_secret_file(notes);
     let secret = inherited.or_else(ProcessSecret::random)?;
     if let Err(error) = origin.and_then(|origin| write(notes, secret, &origin)) {
         log::warn!(
@@ -61,7 +62,7 @@ pub(in crate::worker) fn obtain_secret(
 }
 
 /// Returns the previous process's secret, if none of its commands can be running.
-fn inherit_secret(notes: &Path, now: &ProcessLocation) -> Option<ProcessSecret> {
+fn kill_orphans_and_inherit_secret(notes: &Path, now: &ProcessLocation) -> Option<ProcessSecret> {
     let (secret, then) = read(notes)?;
     if then.boot_id == now.boot_id {
         return kill_previous_guard_orphans(notes).then_some(secret);
@@ -88,7 +89,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("raftq-secret-{}", std::process::id()));
         let copy = dir.join("copy");
         fs::create_dir_all(&copy).unwrap();
-        let obtain = |notes: Option<&Path>| obtain_secret(notes, false);
+        let obtain = |notes: Option<&Path>| inherit_or_create_secret(notes, false);
         let first = obtain(Some(&dir)).unwrap();
         assert_eq!(fs::metadata(dir.join(NAME)).unwrap().mode() & 0o777, 0o600);
         record_guard_name(&dir, &format!("{:016x}", fastrand::u64(..)));
@@ -118,16 +119,20 @@ mod tests {
         };
         let secret = ProcessSecret([7; 16]);
         for (then, now) in ["", "a", "b"].into_iter().flat_map(|it| [(it, ""), (it, "a")]) {
-            remove(&dir);
+            remove_secret_file(&dir);
             write(&dir, secret, &origin(1, then)).unwrap();
             fs::write(dir.join(NOTE), "").unwrap();
             assert_eq!(
-                inherit_secret(&dir, &origin(1, now)),
+                kill_orphans_and_inherit_secret(&dir, &origin(1, now)),
                 None,
                 "no reboot, and an unknown guard"
             );
             let expected = (then == "a" && now == "a").then_some(secret);
-            assert_eq!(inherit_secret(&dir, &origin(2, now)), expected, "{then:?}, then {now:?}");
+            assert_eq!(
+                kill_orphans_and_inherit_secret(&dir, &origin(2, now)),
+                expected,
+                "{then:?}, then {now:?}"
+            );
         }
         fs::remove_dir_all(dir).unwrap();
     }

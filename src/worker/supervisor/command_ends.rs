@@ -23,7 +23,7 @@ impl Supervisor {
             Event::Leased { until } => self.guard_lease = self.guard_lease.max(until),
             // Output goes directly to its reader.
             Event::Seen { .. } => {}
-            Event::Signalled => self.signalled.record_guard_signal(now),
+            Event::Signalled => self.signalled.record_signal_received_by_guard(now),
             Event::Unfit { fence, why } => self.on_start_failed(fence, &why, now),
             Event::Ended { fence, verdict, taken: true } if !is_planted(Bug::OutputCutOff) => {
                 self.on_killed(fence, verdict, now);
@@ -38,7 +38,7 @@ impl Supervisor {
         if matches!(attempt.stage, Stage::Killed { .. }) {
             // The guard does not know of the kill, which may have cut the output short.
             self.requeue_interrupted_job(fence, Some(verdict));
-        } else if !self.signalled.may_be_shutdown_failure(&verdict, self.stop.is_some(), now) {
+        } else if !self.signalled.may_be_caused_by_shutdown(&verdict, self.stop.is_some(), now) {
             self.attempts.remove(&fence);
             self.protocol.on_finished(fence, verdict, now);
         } else if matches!(attempt.stage, Stage::Running) {
@@ -56,11 +56,13 @@ impl Supervisor {
             Stage::Pending(_) | Stage::Running | Stage::Stopping | Stage::Killed { .. } => false,
         };
         let due = self.attempts.iter().filter(|(_, it)| is_due(it)).map(|(fence, _)| *fence);
-        due.collect::<Vec<_>>().into_iter().for_each(|fence| self.free_slot(fence, now));
+        due.collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|fence| self.finish_or_requeue_attempt(fence, now));
     }
 
     /// Frees the slot of a command that is gone, without waiting for the guard or for a signal.
-    fn free_slot(&mut self, fence: Fence, now: Moment) {
+    fn finish_or_requeue_attempt(&mut self, fence: Fence, now: Moment) {
         match self.attempts.get(&fence).map(|attempt| &attempt.stage) {
             Some(Stage::Signalled(verdict, _)) if self.stop.is_none() => {
                 self.protocol.on_finished(fence, verdict.clone(), now);
@@ -77,8 +79,11 @@ impl Supervisor {
         let Some(attempt) = self.attempts.get(&fence) else { return };
         let has_started = attempt.pid.is_some();
         let is_unasked = matches!(attempt.stage, Stage::Running);
-        if is_unasked && attempt.overtime().is_none() && self.protocol.lease_deadline().is_some() {
-            self.protocol.abandon_incarnation("the guard's lease has expired", None, now);
+        if is_unasked
+            && attempt.long_lease_deadlines().is_none()
+            && self.protocol.current_lease_expiry().is_some()
+        {
+            self.protocol.end_incarnation_as_expired("the guard's lease has expired", None, now);
         }
         if has_started {
             self.requeue_interrupted_job(fence, Some(verdict));
@@ -102,7 +107,7 @@ impl Supervisor {
     /// Handles the death of the guard and all its commands. Attempts that may have killed the guard
     /// count as failures. The worker releases the other jobs.
     pub(super) fn on_guard_lost(&mut self, how: &str, now: Moment) {
-        let suspects = self.guard_crash_suspects();
+        let suspects = self.find_guard_crash_suspects();
         let pause = self.guard.on_exited(now);
         if self.guard_exit_deadline.is_some() {
             return;
@@ -119,13 +124,13 @@ impl Supervisor {
             self.protocol.on_guard_crash(fence);
         }
         let rest: Vec<Fence> = self.attempts.keys().copied().collect();
-        rest.into_iter().for_each(|fence| self.free_slot(fence, now));
+        rest.into_iter().for_each(|fence| self.finish_or_requeue_attempt(fence, now));
     }
 
     /// Returns the jobs that may have killed the guard. An unresponsive guard was probably starved
     /// by its host. The worker therefore blames a job only if that job also ran during the previous
     /// stall.
-    pub(super) fn guard_crash_suspects(&mut self) -> Vec<(JobId, Fence)> {
+    pub(super) fn find_guard_crash_suspects(&mut self) -> Vec<(JobId, Fence)> {
         let running = self.attempts.iter().filter(|(_, it)| matches!(it.stage, Stage::Running));
         let mut running: Vec<_> = running.map(|(fence, it)| (it.job, *fence)).collect();
         if is_planted(Bug::NeighbourBlamed) {
@@ -137,6 +142,10 @@ impl Supervisor {
             running.retain(|(job, _)| before.contains(job));
         }
         // A cluster with long leases assigns the blame itself, and needs to know all candidates.
-        if self.protocol.supports_leases() { running } else { self.probations.suspects(running) }
+        if self.protocol.supports_long_leases() {
+            running
+        } else {
+            self.probations.guard_crash_suspects(running)
+        }
     }
 }

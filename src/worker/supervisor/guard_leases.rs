@@ -21,23 +21,23 @@ impl SupervisedAttempt {
     }
 
     /// Returns whether the command must end with the worker's lease.
-    fn ends_with_worker_lease(&self) -> bool {
-        self.is_stopping() && self.overtime().is_none()
+    fn must_end_with_worker_lease(&self) -> bool {
+        self.is_stopping() && self.long_lease_deadlines().is_none()
     }
 }
 
 impl Supervisor {
     /// Sends lease changes to the guard.
-    pub(super) fn sync_lease(&mut self, now: Moment) {
-        let before = std::mem::replace(&mut self.lease, self.protocol.lease_deadline());
+    pub(super) fn send_lease_changes(&mut self, now: Moment) {
+        let before = std::mem::replace(&mut self.lease, self.protocol.current_lease_expiry());
         match (before, self.lease) {
             (Some(end), None) if !self.attempts.is_empty() => {
                 self.send_to_guard(Order::KillAll);
-                self.send_lease();
+                self.send_lease_to_guard();
                 self.lapse_deadline = Some(end.max(now).after(LAPSE_TIMEOUT));
             }
             (_, Some(_)) if before != self.lease => {
-                self.send_lease();
+                self.send_lease_to_guard();
                 if self.attempts.is_empty() {
                     self.guard.on_lease_renewed(now);
                 }
@@ -51,7 +51,7 @@ impl Supervisor {
 
     /// Sends the lease. The order also serves as a ping, because the guard acknowledges even an
     /// unchanged lease. A stalled guard gets no more of these, so that its pipe does not fill up.
-    fn send_lease(&mut self) {
+    fn send_lease_to_guard(&mut self) {
         let until = match is_planted(Bug::CommandWithoutLease) {
             true => Moment::NEVER,
             false => self.lease.unwrap_or(NO_LEASE),
@@ -72,19 +72,19 @@ impl Supervisor {
     pub(super) fn enforce_guard_deadlines(&mut self, now: Moment) {
         self.kill_commands(|it| it.is_stopping() && it.overdue_at.is_some_and(|at| at <= now));
         let ends_with_worker_lease =
-            || self.attempts.values().any(SupervisedAttempt::ends_with_worker_lease);
+            || self.attempts.values().any(SupervisedAttempt::must_end_with_worker_lease);
         self.lapse_deadline = self.lapse_deadline.filter(|_| ends_with_worker_lease());
         if self.lapse_deadline.take_if(|end| *end <= now).is_some() {
-            self.kill_guard_or_commands(SupervisedAttempt::ends_with_worker_lease, now);
+            self.kill_guard_or_commands(SupervisedAttempt::must_end_with_worker_lease, now);
         }
         let is_ending = || self.attempts.values().any(SupervisedAttempt::is_stopping);
-        match self.guard.next_action(self.attempts.is_empty(), is_ending, now) {
-            Some(WatchdogAction::Ping) => self.send_lease(),
+        match self.guard.poll_action(self.attempts.is_empty(), is_ending, now) {
+            Some(WatchdogAction::Ping) => self.send_lease_to_guard(),
             // A stalled guard's lease has expired, so it would kill the ordinary commands anyway.
             Some(WatchdogAction::Kill) if self.guard.is_stalled() => self.kill_guard_or_commands(
                 |it| {
                     it.is_stopping()
-                        || matches!(it.stage, Stage::Running) && it.overtime().is_none()
+                        || matches!(it.stage, Stage::Running) && it.long_lease_deadlines().is_none()
                 },
                 now,
             ),
@@ -99,16 +99,16 @@ impl Supervisor {
     }
 
     /// Returns whether the guard has a leased command that it would keep running if it resumed now.
-    pub(super) fn guard_has_live_leased_command(&self, now: Moment) -> bool {
+    pub(super) fn has_command_with_live_long_lease(&self, now: Moment) -> bool {
         let running = self.attempts.values().filter(|it| matches!(it.stage, Stage::Running));
         running
-            .filter_map(SupervisedAttempt::overtime)
+            .filter_map(SupervisedAttempt::long_lease_deadlines)
             .any(|it| now < self.guard_lease.after(it.stop))
     }
 
     /// Kills an unresponsive guard, or only the commands that `must_end`.
     fn kill_guard_or_commands(&mut self, must_end: fn(&SupervisedAttempt) -> bool, now: Moment) {
-        if self.guard_has_live_leased_command(now) {
+        if self.has_command_with_live_long_lease(now) {
             self.kill_commands(must_end)
         } else {
             self.kill_guard()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::worker_protocol::backoff::backoff;
+use crate::client::worker_protocol::backoff::jittered_delay;
 use crate::worker::clock::Moment;
 
 /// Interval between pings.
@@ -95,7 +95,7 @@ impl GuardWatchdog {
         if self.since.take().is_some_and(|since| since.after(STABLE_AFTER) <= now) {
             self.deaths = 0;
         }
-        let pause = backoff(self.deaths, RETRY_MAX, &mut self.rng);
+        let pause = jittered_delay(self.deaths, RETRY_MAX, &mut self.rng);
         self.deaths = self.deaths.saturating_add(1);
         self.state = State::Down { retry_at: now.after(pause) };
         pause
@@ -109,7 +109,7 @@ impl GuardWatchdog {
     }
 
     /// Returns the next action, if any. `is_ending` returns whether the guard has commands to kill.
-    pub(super) fn next_action(
+    pub(super) fn poll_action(
         &mut self,
         is_idle: bool,
         is_ending: impl FnOnce() -> bool,
@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(watchdog.wake_at(true), Some(Moment(1400)), "unanswered");
         watchdog.record_response();
         assert_eq!(watchdog.wake_at(false), Some(Moment(1400)), "busy");
-        assert_eq!(watchdog.next_action(true, || false, Moment(2999)), None);
-        assert_eq!(watchdog.next_action(true, || false, Moment(3000)), Some(WatchdogAction::Ping));
+        assert_eq!(watchdog.poll_action(true, || false, Moment(2999)), None);
+        assert_eq!(watchdog.poll_action(true, || false, Moment(3000)), Some(WatchdogAction::Ping));
     }
 }

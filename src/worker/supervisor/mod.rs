@@ -109,7 +109,7 @@ impl SupervisedAttempt {
     }
 
     /// Returns `None` unless the attempt is leased.
-    fn overtime(&self) -> Option<LeaseDeadlines> {
+    fn long_lease_deadlines(&self) -> Option<LeaseDeadlines> {
         LeaseDeadlines::new(self.lease_ms, self.kill_after_ms)
     }
 }
@@ -230,7 +230,7 @@ impl Supervisor {
             Input::GuardStarted => self.guard.on_started(now),
             Input::CommandsKilled(fences) => self.on_commands_killed(&fences),
             Input::GuardGone(how) => self.on_guard_lost(&how, now),
-            Input::Stop(grace) => self.stop(grace, now),
+            Input::Stop(grace) => self.start_shutdown(grace, now),
         }
     }
 
@@ -239,17 +239,17 @@ impl Supervisor {
     pub(crate) fn step(&mut self, now: Moment) -> Vec<Action> {
         self.stepped_at = now;
         if self.guard_exit_deadline.is_none() {
-            self.spawn_backoff.handle_timers(now);
+            self.spawn_backoff.clear_expired_pause(now);
             self.release_or_fail_signalled_jobs(now);
-            self.signal_due_commands(now);
+            self.stop_commands_past_grace(now);
             self.requeue_killed_if_guard_stalled(now);
             while self.step_protocol(now) {}
-            self.sync_lease(now);
+            self.send_lease_changes(now);
             self.enforce_guard_deadlines(now);
-            self.start_pending(now);
+            self.start_pending_commands(now);
             self.save_reports_if_changed();
         }
-        self.stop_guard(now);
+        self.stop_guard_when_done(now);
         std::mem::take(&mut self.actions)
     }
 
@@ -257,7 +257,9 @@ impl Supervisor {
     pub(crate) fn wake_at(&self) -> Moment {
         let attempts = self.attempts.values().map(|attempt| match attempt.stage {
             Stage::Signalled(_, until) => Some(until),
-            Stage::Running => self.stop.map(|stop| stop.signal_times(attempt.kill_after()).0),
+            Stage::Running => {
+                self.stop.map(|stop| stop.sigterm_and_sigkill_times(attempt.kill_after()).0)
+            }
             Stage::Stopping => attempt.overdue_at,
             Stage::Pending(_) | Stage::Killed { .. } => None,
         });
@@ -286,7 +288,7 @@ impl Supervisor {
     }
 
     /// Returns the number of occupied slots.
-    pub(crate) fn occupied_slots(&self) -> usize {
+    pub(crate) fn attempt_count(&self) -> usize {
         self.attempts.len()
     }
 
@@ -305,21 +307,29 @@ impl Supervisor {
             }
             Notice::Held { assignments, .. } => {
                 let held: BTreeSet<Fence> = assignments.iter().map(|it| it.fence).collect();
-                let missing: Vec<_> =
-                    self.protocol.received_fences().filter(|it| !held.contains(it)).collect();
+                let missing: Vec<_> = self
+                    .protocol
+                    .fences_received_by_this_incarnation()
+                    .filter(|it| !held.contains(it))
+                    .collect();
                 // While a worker holds its lease, it can lose a job only by cancellation. The list
                 // is also empty if the cluster has ended the incarnation, and then says nothing
                 // about leased attempts. The leader reports their withdrawal instead.
                 for fence in missing {
-                    if self.attempts.get(&fence).and_then(SupervisedAttempt::overtime).is_none() {
-                        self.protocol.withdraw(fence, Abandoned::Cancelled, now);
+                    if self
+                        .attempts
+                        .get(&fence)
+                        .and_then(SupervisedAttempt::long_lease_deadlines)
+                        .is_none()
+                    {
+                        self.protocol.on_job_withdrawn(fence, Abandoned::Cancelled, now);
                     }
                 }
                 assignments.into_iter().for_each(|it| self.protocol.accept_new_assignment(it));
             }
             Notice::End { fence, waits_again, .. } => {
                 let why = if waits_again { Abandoned::TakenAway } else { Abandoned::Cancelled };
-                self.protocol.withdraw(fence, why, now);
+                self.protocol.on_job_withdrawn(fence, why, now);
             }
         }
     }
@@ -330,8 +340,9 @@ impl Supervisor {
         let is_unable = self.stop.is_some()
             || self.guard.is_crash_looping()
             || self.spawn_backoff.is_paused()
-            || (self.guard.may_have_lost_lease() && self.guard_has_live_leased_command(now));
-        self.probations.handle_timers(now, |fence| self.attempts.contains_key(&fence));
+            || (self.guard.may_have_lost_lease() && self.has_command_with_live_long_lease(now));
+        self.probations
+            .end_due_probation_and_prune_attempts(now, |fence| self.attempts.contains_key(&fence));
         let apart = self.probations.current.map(|probation| probation.fence);
         let is_paused = is_unable || apart.is_some();
         if is_paused {
@@ -342,27 +353,31 @@ impl Supervisor {
         }
         self.protocol.set_paused(is_paused);
         let mut has_changed = false;
-        for order in self.protocol.step(now) {
+        for order in self.protocol.poll_actions(now) {
             has_changed |= !matches!(order, worker_protocol::DriverAction::Call { .. });
             match order {
                 worker_protocol::DriverAction::Call { tag, request, timeout } => {
                     self.actions.push(Action::Call { tag, request, timeout });
                 }
-                worker_protocol::DriverAction::Start(assignment) => self.admit(assignment, now),
+                worker_protocol::DriverAction::Start(assignment) => {
+                    self.assign_slot(assignment, now)
+                }
                 worker_protocol::DriverAction::ExtendLease(fence, lease_ms) => {
                     self.extend_lease(fence, lease_ms)
                 }
-                worker_protocol::DriverAction::Abandon(fence, why) => self.abandon(fence, why, now),
+                worker_protocol::DriverAction::Abandon(fence, why) => {
+                    self.stop_abandoned_command(fence, why, now)
+                }
             }
         }
         // Drop the entries of jobs that are no longer waiting for a slot.
-        let first_waiting = self.protocol.lowest_waiting_fence().unwrap_or(Fence(u64::MAX));
+        let first_waiting = self.protocol.lowest_fence_awaiting_slot().unwrap_or(Fence(u64::MAX));
         self.deaths = self.deaths.split_off(&first_waiting);
         has_changed
     }
 
     /// Gives a job a slot. Probation applies if workers have died while running the job.
-    fn admit(&mut self, assignment: attempt::Attempt, now: Moment) {
+    fn assign_slot(&mut self, assignment: attempt::Attempt, now: Moment) {
         let (job, fence) = (assignment.id, assignment.fence);
         let Some(mut start) = Start::for_attempt(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
@@ -372,7 +387,8 @@ impl Supervisor {
         if let Some(deaths) =
             self.deaths.remove(&fence).filter(|_| self.probations.current.is_none())
         {
-            self.probations.current = Probation::for_job(fence, deaths, self.last_start, now);
+            self.probations.current =
+                Probation::new_if_repeated_crashes(fence, deaths, self.last_start, now);
         }
         let attempt = SupervisedAttempt {
             job,
@@ -386,13 +402,13 @@ impl Supervisor {
         self.pending.insert(fence);
     }
 
-    fn start_pending(&mut self, now: Moment) {
+    fn start_pending_commands(&mut self, now: Moment) {
         if self.pending.is_empty() || !self.guard.is_up() || self.lease.is_none() {
             return;
         }
         // While a job is on probation, no other job is pending.
         match &mut self.probations.current {
-            Some(probation) if probation.is_due(now) => probation.begin(now),
+            Some(probation) if probation.is_ready_to_start(now) => probation.start(now),
             Some(_) => return,
             None => {}
         }
@@ -408,7 +424,7 @@ impl Supervisor {
 
     /// Kills a command that the worker no longer owns. The command gets a grace period only while
     /// its job cannot be reassigned.
-    fn abandon(&mut self, fence: Fence, why: Abandoned, now: Moment) {
+    fn stop_abandoned_command(&mut self, fence: Fence, why: Abandoned, now: Moment) {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
         match attempt.stage {
             Stage::Pending(_) => return self.requeue_unstarted_job(fence, "its worker gave it up"),
@@ -424,11 +440,11 @@ impl Supervisor {
             }
             Abandoned::TakenAway | Abandoned::TimedOut => left.unwrap_or_default(),
         };
-        let is_leased = attempt.overtime().is_some();
+        let is_leased = attempt.long_lease_deadlines().is_some();
         attempt.overdue_at =
             kill_at.filter(|_| is_leased).map(|at| at.max(now).after(LAPSE_TIMEOUT));
         // Without a lease, `KillAll` covers every other command.
-        if is_leased || self.protocol.lease_deadline().is_some() {
+        if is_leased || self.protocol.current_lease_expiry().is_some() {
             self.send_to_guard(Order::Kill { fence, grace });
         }
     }

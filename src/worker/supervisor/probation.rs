@@ -37,7 +37,7 @@ impl Probation {
     /// Puts a job on probation if enough workers have died while running it. The job starts at
     /// least `ISOLATION_MIN` after the worker's previous job started (`last_begun`). The previous
     /// job can then be ruled out as the cause of a crash.
-    pub(in crate::worker) fn for_job(
+    pub(in crate::worker) fn new_if_repeated_crashes(
         fence: Fence,
         deaths: Deaths,
         last_begun: Moment,
@@ -51,15 +51,15 @@ impl Probation {
     }
 
     /// Returns whether the job should start now.
-    pub(super) fn is_due(&self, now: Moment) -> bool {
+    pub(super) fn is_ready_to_start(&self, now: Moment) -> bool {
         self.until.is_none() && self.begins_at <= now
     }
 
-    pub(in crate::worker) fn begin(&mut self, now: Moment) {
+    pub(in crate::worker) fn start(&mut self, now: Moment) {
         self.until = Some(now.after(self.isolation));
     }
 
-    fn has_begun(&self) -> bool {
+    fn has_started(&self) -> bool {
         self.until.is_some()
     }
 
@@ -85,7 +85,7 @@ pub(in crate::worker) struct Probations {
 
 impl Probations {
     /// Ends a finished probation, and forgets the jobs that have left this worker.
-    pub(in crate::worker) fn handle_timers(
+    pub(in crate::worker) fn end_due_probation_and_prune_attempts(
         &mut self,
         now: Moment,
         is_here: impl Fn(Fence) -> bool,
@@ -97,8 +97,8 @@ impl Probations {
 
     /// Returns the jobs that may have killed their guard. If a job is on probation, it is the only
     /// suspect. Otherwise every job that has not passed probation is a suspect.
-    pub(super) fn suspects(&self, died: Held) -> Held {
-        let on_trial = self.current.filter(Probation::has_begun).map(|it| it.fence);
+    pub(super) fn guard_crash_suspects(&self, died: Held) -> Held {
+        let on_trial = self.current.filter(Probation::has_started).map(|it| it.fence);
         let is_suspect = |job: &(JobId, Fence)| match on_trial {
             Some(fence) => job.1 == fence,
             None => !self.cleared.contains(&job.1),
@@ -116,37 +116,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guard_death_is_blamed_only_on_jobs_on_probation() {
+    fn guard_death_is_attributed_to_the_isolated_crash_suspect() {
         let job = |fence| (JobId([7; 16]), Fence(fence));
         let all = || vec![job(1), job(2), job(3)];
         let mut trials = Probations::default();
-        assert_eq!(trials.suspects(all()), all(), "nobody can tell");
-        trials.current =
-            Probation::for_job(Fence(1), Deaths { count: 2, longest_ms: 0 }, Moment(0), Moment(0));
-        assert_eq!(trials.suspects(all()), all(), "it had not begun");
-        trials.current.as_mut().unwrap().begin(Moment(0));
-        assert_eq!(trials.suspects(all()), [job(1)]);
-        trials.handle_timers(Moment(0).after(ISOLATION_MIN), |_| true);
-        assert_eq!(trials.suspects(all()), [job(2), job(3)]);
-        assert_eq!(trials.suspects(vec![job(1)]), [job(1)], "there was nobody else");
-        trials.handle_timers(Moment(0).after(ISOLATION_MIN), |_| false);
-        assert_eq!(trials.suspects(all()), all(), "it has ended, and another has its place");
+        assert_eq!(trials.guard_crash_suspects(all()), all(), "nobody can tell");
+        trials.current = Probation::new_if_repeated_crashes(
+            Fence(1),
+            Deaths { count: 2, longest_ms: 0 },
+            Moment(0),
+            Moment(0),
+        );
+        assert_eq!(trials.guard_crash_suspects(all()), all(), "it had not begun");
+        trials.current.as_mut().unwrap().start(Moment(0));
+        assert_eq!(trials.guard_crash_suspects(all()), [job(1)]);
+        trials.end_due_probation_and_prune_attempts(Moment(0).after(ISOLATION_MIN), |_| true);
+        assert_eq!(trials.guard_crash_suspects(all()), [job(2), job(3)]);
+        assert_eq!(trials.guard_crash_suspects(vec![job(1)]), [job(1)], "there was nobody else");
+        trials.end_due_probation_and_prune_attempts(Moment(0).after(ISOLATION_MIN), |_| false);
+        assert_eq!(
+            trials.guard_crash_suspects(all()),
+            all(),
+            "it has ended, and another has its place"
+        );
     }
 
     #[test]
     fn crash_suspect_is_isolated_for_longer_than_its_earlier_attempts_ran() {
         let now = Moment(100_000);
         let of = |count, longest_ms, last_begun| {
-            Probation::for_job(Fence(1), Deaths { count, longest_ms }, Moment(last_begun), now)
+            Probation::new_if_repeated_crashes(
+                Fence(1),
+                Deaths { count, longest_ms },
+                Moment(last_begun),
+                now,
+            )
         };
         assert_eq!((of(0, 0, 0), of(1, 60_000, 0)), (None, None));
         for (lived, isolation) in [(100, 5_000), (20_000, 30_000), (3_600_000, 60_000)] {
             let mut probation = of(2, lived, 0).unwrap();
             let due = now.after(PAUSE);
-            assert_eq!((probation.wake_at(), probation.is_due(now)), (due, false));
-            assert!(probation.is_due(due));
-            probation.begin(due);
-            assert!(!probation.is_due(due), "it begins once");
+            assert_eq!((probation.wake_at(), probation.is_ready_to_start(now)), (due, false));
+            assert!(probation.is_ready_to_start(due));
+            probation.start(due);
+            assert!(!probation.is_ready_to_start(due), "it begins once");
             let end = Moment(due.0 + isolation);
             assert_eq!((probation.wake_at(), probation.has_ended(Moment(end.0 - 1))), (end, false));
             assert!(probation.has_ended(end));

@@ -100,8 +100,8 @@ pub(in crate::worker) fn remove(dir: &Path) -> io::Result<()> {
 }
 
 /// Reads the previous process's file. An unreadable file is logged and treated as a crash.
-pub(in crate::worker) fn read(dir: &Path) -> Option<SavedReports> {
-    match load(&dir.join(NAME)) {
+pub(in crate::worker) fn read_or_warn(dir: &Path) -> Option<SavedReports> {
+    match read_file(&dir.join(NAME)) {
         Ok(parting) => parting,
         Err(error) => {
             log::warn!(
@@ -112,7 +112,7 @@ pub(in crate::worker) fn read(dir: &Path) -> Option<SavedReports> {
     }
 }
 
-fn load(path: &Path) -> io::Result<Option<SavedReports>> {
+fn read_file(path: &Path) -> io::Result<Option<SavedReports>> {
     // The file is no larger than the reports that the previous process held in memory.
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
@@ -165,22 +165,22 @@ mod tests {
     #[test]
     fn saved_reports_persist_until_removed() {
         let dir = temp_dir("parting");
-        assert_eq!(read(&dir), None);
+        assert_eq!(read_or_warn(&dir), None);
         write(&dir, &sample_reports()).unwrap();
-        assert_eq!(read(&dir), Some(sample_reports()));
+        assert_eq!(read_or_warn(&dir), Some(sample_reports()));
         remove(&dir).unwrap();
         remove(&dir).unwrap();
-        assert_eq!(read(&dir), None);
+        assert_eq!(read_or_warn(&dir), None);
         fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn many_large_results_are_read_whole() {
+    fn many_large_saved_reports_round_trip() {
         let (dir, mut saved) = (temp_dir("parting-large"), sample_reports());
         saved.reports[0].verdict.output = vec![b'x'; 1 << 20].into();
         saved.reports = vec![saved.reports[0].clone(); 65];
         write(&dir, &saved).unwrap();
-        assert!(read(&dir) == Some(saved));
+        assert!(read_or_warn(&dir) == Some(saved));
         fs::remove_dir_all(dir).unwrap();
     }
 
@@ -191,11 +191,11 @@ mod tests {
         let whole = fs::read(dir.join(NAME)).unwrap();
         for place in 0..whole.len() {
             fs::write(dir.join(NAME), &whole[..place]).unwrap();
-            assert_eq!(read(&dir), None, "cut at {place}");
+            assert_eq!(read_or_warn(&dir), None, "cut at {place}");
             let mut changed = whole.clone();
             changed[place] ^= 1;
             fs::write(dir.join(NAME), &changed).unwrap();
-            assert_eq!(read(&dir), None, "changed at {place}");
+            assert_eq!(read_or_warn(&dir), None, "changed at {place}");
         }
         fs::remove_dir_all(dir).unwrap();
     }

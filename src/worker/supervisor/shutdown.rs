@@ -33,7 +33,10 @@ pub(super) struct Shutdown {
 impl Shutdown {
     /// Returns the times at which a command gets `SIGTERM` and `SIGKILL`. `kill_after` is the job's
     /// setting.
-    pub(super) fn signal_times(self, kill_after: Option<Duration>) -> (Moment, Moment) {
+    pub(super) fn sigterm_and_sigkill_times(
+        self,
+        kill_after: Option<Duration>,
+    ) -> (Moment, Moment) {
         let wanted = kill_after.unwrap_or(KILL_GRACE);
         if !self.overrun.is_zero() && wanted <= self.overrun {
             let term = self.started_at.after(self.grace);
@@ -54,13 +57,17 @@ impl Supervisor {
         self.overrun = overrun;
     }
 
-    pub(super) fn stop(&mut self, grace: Duration, now: Moment) {
+    pub(super) fn start_shutdown(&mut self, grace: Duration, now: Moment) {
         if self.stop.is_some() {
             return;
         }
         let stop = Shutdown { started_at: now, grace, overrun: self.overrun };
-        let last_kill = self.attempts.values().map(|it| stop.signal_times(it.kill_after()).1).max();
-        self.protocol.begin_shutdown_with_cutoff(
+        let last_kill = self
+            .attempts
+            .values()
+            .map(|it| stop.sigterm_and_sigkill_times(it.kill_after()).1)
+            .max();
+        self.protocol.start_shutdown_with_cutoff(
             now.after(grace),
             last_kill.unwrap_or(now).after(EXIT_TIMEOUT),
         );
@@ -73,8 +80,10 @@ impl Supervisor {
         if self.stop.is_none() {
             return;
         }
-        let current =
-            Some((self.protocol.registered_incarnations(), self.protocol.unreported_fences()));
+        let current = Some((
+            self.protocol.incarnations_to_deregister(),
+            self.protocol.unacked_report_fences(),
+        ));
         if self.saved != current {
             self.saved = current;
             self.actions.push(Action::SaveReports(self.reports_to_save()));
@@ -82,10 +91,10 @@ impl Supervisor {
     }
 
     /// Signals the commands whose time is up. The worker releases each job when its command exits.
-    pub(super) fn signal_due_commands(&mut self, now: Moment) {
+    pub(super) fn stop_commands_past_grace(&mut self, now: Moment) {
         let Some(stop) = self.stop.filter(|_| self.guard.is_up()) else { return };
         for (fence, attempt) in &mut self.attempts {
-            let (term, kill) = stop.signal_times(attempt.kill_after());
+            let (term, kill) = stop.sigterm_and_sigkill_times(attempt.kill_after());
             if matches!(attempt.stage, Stage::Running) && term <= now {
                 attempt.stage = Stage::Stopping;
                 let order = Order::Kill { fence: *fence, grace: kill.since(now) };
@@ -95,7 +104,7 @@ impl Supervisor {
     }
 
     /// Stops the guard once the protocol has stopped.
-    pub(super) fn stop_guard(&mut self, now: Moment) {
+    pub(super) fn stop_guard_when_done(&mut self, now: Moment) {
         match self.guard_exit_deadline {
             None if self.protocol.stop_report().is_some() => {
                 let parting = self.reports_to_save();
@@ -117,8 +126,8 @@ impl Supervisor {
     fn reports_to_save(&self) -> Option<SavedReports> {
         let protocol = &self.protocol;
         SavedReports::new(
-            &protocol.registered_incarnations(),
-            protocol.unreported_results(),
+            &protocol.incarnations_to_deregister(),
+            protocol.unacked_status_only_reports(),
             protocol.unacked_reports_with_extras(),
         )
     }
@@ -165,7 +174,7 @@ mod tests {
     fn signal_times_ms(overrun: Duration, grace_ms: u64, kill_after_ms: Option<u64>) -> (u64, u64) {
         let stop =
             Shutdown { started_at: Moment(0), grace: Duration::from_millis(grace_ms), overrun };
-        let (term, kill) = stop.signal_times(kill_after_ms.map(Duration::from_millis));
+        let (term, kill) = stop.sigterm_and_sigkill_times(kill_after_ms.map(Duration::from_millis));
         (term.0, kill.0)
     }
 }

@@ -25,14 +25,14 @@ pub(in crate::worker) struct GuardSignals {
 }
 
 impl GuardSignals {
-    pub(in crate::worker) fn record_guard_signal(&mut self, now: Moment) {
+    pub(in crate::worker) fn record_signal_received_by_guard(&mut self, now: Moment) {
         self.guard_at = Some(now);
     }
 
     /// Returns whether this failure may have been caused by a node shutdown. If so, the attempt
     /// should not count as a failure. If the guard was signalled, any failure may be due to the
     /// shutdown. A command can catch the signal and exit with any code.
-    pub(super) fn may_be_shutdown_failure(
+    pub(super) fn may_be_caused_by_shutdown(
         &self,
         verdict: &Verdict,
         stopping: bool,
@@ -41,7 +41,8 @@ impl GuardSignals {
         let with_the_guard =
             self.guard_at.is_some_and(|at| stopping || now.since(at) < STOP_SIGNAL_WAIT);
         // The guard also signals commands that time out, so their exits can look the same.
-        let is_late = verdict.error.as_ref().is_some_and(|error| phrases::TIMED_OUT.is_in(error));
+        let is_late =
+            verdict.error.as_ref().is_some_and(|error| phrases::TIMED_OUT.occurs_in(error));
         !verdict.completed && !is_late && (was_asked_to_end(verdict) || with_the_guard)
     }
 }
@@ -49,13 +50,16 @@ impl GuardSignals {
 /// Returns whether a stop signal killed the command. For a shell, a killed child also counts.
 #[must_use]
 pub fn was_asked_to_end(verdict: &Verdict) -> bool {
-    let error = verdict.error.as_deref().and_then(|error| phrases::KILLED_BY.after(error));
+    let error = verdict.error.as_deref().and_then(|error| phrases::KILLED_BY.text_after(error));
     let signal = error.and_then(|number| number.split(' ').next()?.parse().ok());
-    !verdict.completed && stop_signal(verdict.exit_code, signal).is_some()
+    !verdict.completed && stop_signal_from_exit(verdict.exit_code, signal).is_some()
 }
 
 /// Derives the stop signal from an exit code or a terminating signal.
-pub(in crate::worker) fn stop_signal(exit_code: Option<i32>, signal: Option<i32>) -> Option<i32> {
+pub(in crate::worker) fn stop_signal_from_exit(
+    exit_code: Option<i32>,
+    signal: Option<i32>,
+) -> Option<i32> {
     let signal = exit_code.map_or(signal, |code| code.checked_sub(SHELL_SIGNAL_BASE));
     signal.filter(|signal| STOP_SIGNALS.contains(signal))
 }
@@ -102,24 +106,24 @@ mod tests {
     }
 
     #[test]
-    fn failure_soon_after_a_guard_signal_is_attributed_to_it() {
+    fn failure_soon_after_the_guard_is_signalled_is_attributed_to_shutdown() {
         let mut signalled = GuardSignals::default();
         let (now, tidied) = (Moment(10_000), failed_verdict(Some(1), "exited with code 1"));
-        assert!(!signalled.may_be_shutdown_failure(&tidied, true, now));
-        signalled.record_guard_signal(now);
-        assert!(signalled.may_be_shutdown_failure(&tidied, false, now));
+        assert!(!signalled.may_be_caused_by_shutdown(&tidied, true, now));
+        signalled.record_signal_received_by_guard(now);
+        assert!(signalled.may_be_caused_by_shutdown(&tidied, false, now));
         let later = now.after(STOP_SIGNAL_WAIT);
         assert!(
-            !signalled.may_be_shutdown_failure(&tidied, false, later),
+            !signalled.may_be_caused_by_shutdown(&tidied, false, later),
             "the node was not meant"
         );
-        assert!(signalled.may_be_shutdown_failure(&tidied, true, later));
-        assert!(!signalled.may_be_shutdown_failure(
+        assert!(signalled.may_be_caused_by_shutdown(&tidied, true, later));
+        assert!(!signalled.may_be_caused_by_shutdown(
             &failed_verdict(Some(143), "timed out after 2s"),
             true,
             now
         ));
         let whole = Verdict { completed: true, exit_code: Some(0), error: None, ..tidied };
-        assert!(!signalled.may_be_shutdown_failure(&whole, true, now));
+        assert!(!signalled.may_be_caused_by_shutdown(&whole, true, now));
     }
 }

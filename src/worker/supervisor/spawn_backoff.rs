@@ -37,7 +37,7 @@ impl SpawnBackoff {
     }
 
     /// Clears an expired pause.
-    pub(in crate::worker) fn handle_timers(&mut self, now: Moment) {
+    pub(in crate::worker) fn clear_expired_pause(&mut self, now: Moment) {
         self.paused_until = self.paused_until.filter(|until| *until > now);
     }
 
@@ -65,7 +65,7 @@ mod tests {
             fitness.on_success();
             assert!(fitness.is_paused(), "what began before says nothing of now");
             now = now.after(pause);
-            fitness.handle_timers(now);
+            fitness.clear_expired_pause(now);
             assert!(!fitness.is_paused());
             pauses.push(pause.as_secs());
         }

@@ -114,14 +114,14 @@ fn time_of_action(
 }
 
 #[test]
-fn only_a_frozen_guard_is_killed_before_reassignment() {
+fn frozen_guard_is_killed_before_job_reassignment_but_a_responsive_one_is_not() {
     let kills = |action: &Action| matches!(action, Action::KillGuard);
     assert_eq!(time_of_action(&mut busy_worker(JobSource::Replica), 2450, kills), Some(2700));
     assert_eq!(time_of_action(&mut busy_worker(JobSource::Replica), u64::MAX, kills), None);
 }
 
 #[test]
-fn leaderless_stop_does_not_wait_for_a_finished_cleanup() {
+fn leaderless_stop_ignores_kill_after_of_exited_commands() {
     let mut worker = busy_worker(JobSource::LongPoll);
     worker.attempts.values_mut().for_each(|it| it.kill_after_ms = Some(3_600_000));
     worker.handle_input(Input::Stop(Duration::from_secs(10)), Moment(0));
@@ -150,7 +150,7 @@ fn frozen_guard_is_killed_only_when_its_leased_command_must_stop() {
     assert_eq!(time_of_action(&mut worker, 0, kills_one), Some(2700));
     worker.handle_input(Input::CommandsKilled(vec![Fence(7)]), Moment(2700));
     assert_eq!(time_of_action(&mut worker, 0, kills), Some(14_400));
-    assert_eq!(worker.occupied_slots(), 1, "the ordinary job was returned without the guard");
+    assert_eq!(worker.attempt_count(), 1, "the ordinary job was returned without the guard");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn command_that_the_worker_killed_never_counts_as_completed() {
     worker.handle_input(Input::Guard(ended), Moment(2800));
     assert_eq!(
         (
-            worker.protocol.unreported_results().len(),
+            worker.protocol.unacked_status_only_reports().len(),
             worker.protocol.unacked_reports_with_extras().len()
         ),
         (0, 1)
@@ -179,7 +179,7 @@ fn command_that_the_worker_killed_never_counts_as_completed() {
 }
 
 #[test]
-fn guard_learns_of_a_longer_lease_before_kill_all() {
+fn lease_extension_reaches_the_guard_before_kill_all() {
     let mut worker = busy_worker(JobSource::Replica);
     let tag = CallTag::Heartbeat { incarnation: Incarnation(1), sent: Moment(0), draining: false };
     let leases = vec![AttemptLease { fence: Fence(7), lease_ms: 30_000 }];
@@ -223,7 +223,7 @@ fn reregistration_omits_the_attempts_of_a_dead_guard() {
 }
 
 #[test]
-fn shutdown_saves_unstarted_and_interrupted_attempts_as_such() {
+fn saved_reports_distinguish_unstarted_from_interrupted_attempts() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE, LEASE]);
     worker.handle_input(Input::Guard(Event::Started { fence: Fence(8), pid: 1 }), Moment(1));
     for fence in [Fence(7), Fence(8)] {
@@ -241,7 +241,7 @@ fn shutdown_saves_unstarted_and_interrupted_attempts_as_such() {
 }
 
 #[test]
-fn incarnation_that_registers_during_a_shutdown_is_saved() {
+fn incarnation_created_during_shutdown_is_saved_for_deregistration() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     let first = worker.incarnation();
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
@@ -283,14 +283,15 @@ fn crash_during_a_shutdown_is_not_saved_as_a_clean_stop() {
 }
 
 #[test]
-fn worker_attributes_crashes_itself_only_if_the_cluster_lacks_leases() {
-    crate::seeded_bugs::plant_for_test();
+fn guard_crash_is_blamed_on_the_isolated_job_only_without_lease_support() {
+    crate::seeded_bugs::enable_bug_from_env();
     for (supports_leases, blamed) in [(false, 1), (true, 2)] {
         let reply = if supports_leases { adoption_reply() } else { Ok(Reply::Registered) };
         let mut worker = registered_worker(JobSource::Replica, &[None, None], reply);
         let deaths = Deaths { count: DEATHS_MIN, longest_ms: 0 };
-        worker.probations.current = Probation::for_job(Fence(8), deaths, Moment(0), Moment(0));
-        worker.probations.current.as_mut().unwrap().begin(Moment(0));
-        assert_eq!(worker.guard_crash_suspects().len(), blamed);
+        worker.probations.current =
+            Probation::new_if_repeated_crashes(Fence(8), deaths, Moment(0), Moment(0));
+        worker.probations.current.as_mut().unwrap().start(Moment(0));
+        assert_eq!(worker.find_guard_crash_suspects().len(), blamed);
     }
 }

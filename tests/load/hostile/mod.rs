@@ -220,12 +220,12 @@ impl AttackAddrs {
 }
 
 #[test]
-fn hostile_clients_harm_no_others_and_leak_nothing() {
+fn hostile_clients_neither_disrupt_other_clients_nor_leak_resources() {
     check_attacks_are_harmless(false);
 }
 
 #[test]
-fn hostile_tls_clients_harm_no_others() {
+fn hostile_tls_clients_do_not_disrupt_other_clients() {
     check_attacks_are_harmless(true);
 }
 

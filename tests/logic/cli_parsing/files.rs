@@ -233,7 +233,7 @@ fn each_shell_line_becomes_a_job() {
 }
 
 #[test]
-fn stateful_shell_lines_are_rejected() {
+fn shell_lines_that_would_affect_later_lines_are_rejected() {
     for line in [
         "cd build",
         "cd build || exit",
@@ -342,7 +342,7 @@ fn arguments_round_trip_in_any_file_encoding() {
 }
 
 #[test]
-fn non_utf8_input_is_rejected_without_guessing() {
+fn undecodable_input_is_rejected_with_a_hint_about_its_encoding() {
     for (bytes, why) in [
         (&b"a\r\n\xe4"[..], "line 2 is not UTF-8"),
         (b"a\0b\0", "UTF-16LE"),

@@ -33,7 +33,7 @@ use raftq::types::{Fence, JobId, Millis, NodeId, QueueName, Tag, UniqueKey, Work
 use raftq::wire::message::{Code, Refusal};
 
 #[test]
-fn durations_have_units() {
+fn duration_parser_requires_a_valid_unit() {
     for (text, ms) in [
         ("500ms", 500),
         ("5s", 5000),
@@ -74,7 +74,7 @@ fn zero_timeout_is_rejected() {
 }
 
 #[test]
-fn sizes_are_binary_or_decimal_as_written() {
+fn size_parser_distinguishes_binary_and_decimal_units() {
     for (text, bytes) in [
         ("4096", 4096),
         ("4096B", 4096),
@@ -95,7 +95,7 @@ fn sizes_are_binary_or_decimal_as_written() {
 }
 
 #[test]
-fn addresses_are_host_and_port() {
+fn address_parser_requires_a_valid_host_and_port() {
     for good in ["127.0.0.1:7101", "localhost:1", "node-1.example:65535", "[::1]:7101"] {
         assert_eq!(values::address(good), Ok(good.to_owned()));
     }
@@ -146,7 +146,7 @@ fn line(text: &str) -> Result<Option<Body>, String> {
 }
 
 #[test]
-fn batch_line_takes_the_options_of_submit_by_name() {
+fn batch_line_accepts_submit_options_as_keys() {
     let command = Body::Command(vec!["sh".into(), "-c".into(), "exit 3".into()]);
     assert_eq!(line(r#"{"command":["sh","-c","exit 3"]}"#), Ok(Some(command)));
     let text =
@@ -279,7 +279,7 @@ fn invalid_batch_line_has_a_reason() {
 }
 
 #[test]
-fn invalid_argument_is_rejected() {
+fn overlong_command_argument_is_rejected() {
     let command = |bytes: usize| Body::Command(vec!["echo".into(), "x".repeat(bytes)]);
     assert_eq!(WORD_BYTES_MAX, 131_071, "MAX_ARG_STRLEN less the zero byte");
     assert_eq!(fault(&command(WORD_BYTES_MAX)), None);
@@ -304,7 +304,7 @@ fn batch_names_the_malformed_line_by_its_number() {
 }
 
 #[test]
-fn batch_ends_with_or_without_a_last_newline() {
+fn trailing_newline_of_a_batch_is_optional() {
     let defaults = Defaults::default();
     for text in
         ["{\"command\":[\"a\"]}", "{\"command\":[\"a\"]}\r\n", "\u{20}\n{\"command\":[\"a\"]}\n\n"]
@@ -563,7 +563,7 @@ fn addresses_fall_back_to_the_local_cluster_then_the_default() {
 }
 
 #[test]
-fn every_subcommand_is_valid_and_has_help() {
+fn cli_defines_the_core_subcommands_and_its_help_hides_the_guard() {
     let mut command = Cli::command();
     command.clone().debug_assert();
     let verbs: Vec<String> =

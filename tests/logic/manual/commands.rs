@@ -161,7 +161,7 @@ fn commands_in_the_manual_parse() {
 }
 
 #[test]
-fn invalid_commands_are_found() {
+fn checker_detects_invalid_commands() {
     let mut grammar = Cli::command();
     for page in [
         "Run `raftq retry ID`.",

@@ -43,7 +43,7 @@ fn first_election_waits_until_every_peer_is_discovered() {
 
 /// The voter may know of a cluster that the candidate does not.
 #[test]
-fn vote_for_an_empty_log_waits_for_every_peer() {
+fn candidate_with_an_empty_log_gets_no_vote_until_all_peers_have_connected() {
     let mut world = World::unconnected(3);
     world.inject(2, 1, pre_vote(1, (0, 0)));
     world.inject(2, 1, vote(1, (0, 0)));
@@ -56,7 +56,7 @@ fn vote_for_an_empty_log_waits_for_every_peer() {
 }
 
 #[test]
-fn wait_for_an_unreachable_peer_times_out() {
+fn bootstrap_proceeds_without_an_unreachable_peer_after_a_timeout() {
     let mut world = World::unconnected(3);
     world.crash(3, false);
     for (id, other) in [(1, 2), (2, 1)] {
@@ -69,7 +69,7 @@ fn wait_for_an_unreachable_peer_times_out() {
 }
 
 #[test]
-fn existing_cluster_permanently_vetoes_bootstrap() {
+fn existing_member_blocks_bootstrap_until_its_data_is_wiped() {
     let mut world = World::unconnected(5);
     connect_all(&mut world, &[5]);
     world.crash(5, false);
@@ -90,7 +90,7 @@ fn existing_cluster_permanently_vetoes_bootstrap() {
 
 /// In a new cluster, only one node may have the first entry, and it needs votes from empty nodes.
 #[test]
-fn nonempty_log_gets_votes_regardless_of_discovery() {
+fn empty_node_votes_for_a_candidate_with_entries_before_discovery_finishes() {
     let mut world = World::unconnected(3);
     connect_all(&mut world, &[3]);
     world.inject(2, 1, vote(2, (3, 1)));

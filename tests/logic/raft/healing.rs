@@ -98,7 +98,7 @@ fn healing_node_does_not_count_towards_a_quorum() {
 }
 
 #[test]
-fn damaged_majority_waits_without_data_loss() {
+fn damaged_majority_elects_no_leader_and_the_intact_node_keeps_its_log() {
     let mut world = three_nodes();
     let held = world.node(1).machine.clone();
     damage(&mut world, 2);
@@ -366,7 +366,7 @@ fn repeated_healing_request_appends_one_entry() {
 
 /// A node may be damaged again before the leader learns that it had healed.
 #[test]
-fn second_corruption_restarts_replication() {
+fn node_damaged_again_while_healing_still_heals() {
     let mut world = three_nodes();
     // Block commits so that the node cannot finish healing.
     world.cut.extend([(1, 2), (2, 1)]);

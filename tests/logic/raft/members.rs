@@ -123,7 +123,7 @@ fn m5_learner_that_missed_its_promotion_still_votes() {
 }
 
 #[test]
-fn m5_unknown_node_can_be_elected_and_followed() {
+fn m5_node_outside_the_configuration_gets_votes_and_is_accepted_as_leader() {
     let mut world = World::forged(3);
     world.raft_mut(1).step(NodeId(9), vote(5, (9, 4)));
     assert_eq!(world.status(1).vote, Some(NodeId(9)));
@@ -146,7 +146,7 @@ fn m6_node_ids_are_never_reused() {
 }
 
 #[test]
-fn m7_only_a_voter_with_the_recorded_directory_campaigns() {
+fn m7_learner_or_voter_with_the_wrong_directory_id_does_not_campaign() {
     let campaigns = |world: &mut World, id| {
         world.raft_mut(id).campaign();
         world.raft(id).role() != Role::Follower
@@ -160,7 +160,7 @@ fn m7_only_a_voter_with_the_recorded_directory_campaigns() {
 }
 
 #[test]
-fn m11_uninformed_removed_node_is_not_disruptive() {
+fn m11_node_unaware_of_its_removal_cannot_raise_the_term() {
     let mut world = World::new(3);
     world.elect(1);
     change(&mut world, 1, |next| next.remove(NodeId(3))).unwrap();

@@ -178,7 +178,7 @@ fn candidate_follows_a_leader_of_its_term_only() {
 
 /// §5.2: a split vote leads to a new election with new timeouts.
 #[test]
-fn split_vote_ends_in_another_election() {
+fn four_nodes_with_random_timeouts_elect_exactly_one_leader() {
     for seed in 1..40 {
         let mut world = World::tuned(4, seed, |_| {});
         for _ in 0..300 {
@@ -316,7 +316,7 @@ fn pre_vote_is_rejected_while_the_leader_is_active() {
 
 /// Ongaro thesis §9.6: a partitioned node rejoins without raising any node's term.
 #[test]
-fn partitioned_node_is_not_disruptive() {
+fn partitioned_node_rejoins_without_raising_the_term() {
     let mut world = World::tuned(3, 5, |_| {});
     world.raft_mut(1).campaign();
     world.turn(1);

@@ -35,7 +35,7 @@ fn more_than_seven_voters_is_invalid() {
 
 proptest! {
     #[test]
-    fn r17_quorum_equals_the_naive_count(values in prop::collection::vec(0_u64..12, 1..=7)) {
+    fn r17_majority_value_matches_naive_implementation(values in prop::collection::vec(0_u64..12, 1..=7)) {
         prop_assert_eq!(reached_by_majority(values.iter().copied()), naive(&values));
     }
 }

@@ -33,7 +33,7 @@ fn replay(count: usize, entry_bytes: usize) -> Vec<usize> {
 }
 
 #[test]
-fn replay_reads_as_much_as_one_disk_batch_holds() {
+fn replay_reads_are_limited_to_one_disk_batch() {
     assert_eq!(replay(65, PERSIST_BYTES_MAX / 32), [32, 32, 1]);
     assert_eq!(replay(PERSIST_ENTRIES_MAX + 1, 1), [PERSIST_ENTRIES_MAX, 1]);
 }

@@ -59,7 +59,7 @@ fn r14_old_term_entries_are_not_committed_by_count() {
 /// A follower commits only the entries that the message verified, because the rest of its log may
 /// come from another leader (ScyllaDB #9965, ra #508, copycat #266).
 #[test]
-fn r15_follower_commits_only_what_the_message_verified() {
+fn r15_follower_commits_only_entries_known_to_match_the_leader() {
     let mut world = World::forged(3).holding(&[&[1, 1, 1], &[], &[]], &[1, 1, 1]);
     world.inject(2, 1, append(2, (1, 1), &[], 3));
     assert_eq!(world.raft(1).commit_index(), Index(1));
@@ -213,7 +213,7 @@ fn r24_term_of_a_compacted_entry_is_unknown() {
 /// A compacted predecessor is committed, so it matches (etcd/raft; openraft 71a290cd treated it as
 /// a conflict).
 #[test]
-fn r25_compacted_predecessor_counts_as_matching() {
+fn r25_append_with_a_compacted_prev_index_is_accepted() {
     let mut world = World::forged(3);
     world.inject(2, 1, append(1, (0, 0), &[1; 6], 6));
     world.persist(1);
@@ -362,7 +362,7 @@ fn r37_follower_with_unknown_progress_gets_a_snapshot_after_compaction() {
 
 /// A proposal over the limit on uncommitted data is rejected entirely. Commits free capacity.
 #[test]
-fn proposal_above_the_limit_is_rejected_entirely() {
+fn proposal_above_the_uncommitted_entry_limit_is_rejected_entirely() {
     let mut world = World::tuned(3, 1, |config| {
         config.election_ticks_max = 100_000;
         config.uncommitted_entries_max = 4;
@@ -389,7 +389,7 @@ fn proposal_above_the_limit_is_rejected_entirely() {
 
 /// Memory holds a limited number of entries that are committed, applied and durable.
 #[test]
-fn window_is_bounded_and_old_entries_are_read_from_disk() {
+fn in_memory_log_is_bounded_and_old_entries_are_read_from_disk() {
     let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
     world.propose_many(1, 40);
@@ -408,7 +408,7 @@ fn window_is_bounded_and_old_entries_are_read_from_disk() {
 
 /// Unapplied entries are also evicted when they exceed the byte limit, and are reread from disk.
 #[test]
-fn window_bytes_stay_bounded_when_applying_lags() {
+fn in_memory_log_bytes_stay_bounded_when_applying_lags() {
     let mut world = World::tuned(3, 1, |config| {
         config.election_ticks_max = 100_000;
         config.apply_entries_max = 1;
@@ -446,7 +446,7 @@ fn large_applied_entries_are_evicted_and_reach_a_lagging_follower_from_disk() {
 
 /// The log is compacted between a read request and its result.
 #[test]
-fn log_read_of_a_released_entry_leads_to_a_snapshot() {
+fn leader_sends_a_snapshot_if_entries_are_compacted_during_a_log_read() {
     let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
     world.isolate(2);

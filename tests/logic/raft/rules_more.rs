@@ -100,7 +100,7 @@ fn snapshot_of_another_cluster_is_rejected() {
 
 /// A local snapshot that finishes late does not replace a newer one (ra de94f929).
 #[test]
-fn r34_late_local_snapshot_changes_nothing() {
+fn r34_late_local_snapshot_does_not_replace_a_newer_one() {
     let mut world = World::new(1);
     world.elect(1);
     world.propose_many(1, 9);

@@ -59,7 +59,7 @@ fn r01_unsynced_vote_is_never_sent() {
 
 /// Term and vote are one record, never two writes (hashicorp/raft `persistVote` has two).
 #[test]
-fn r02_term_and_vote_are_in_one_batch() {
+fn r02_term_and_vote_are_persisted_in_one_write() {
     let mut world = World::new(3);
     world.inject(2, 1, vote(7, (0, 0)));
     let batch = world.node(1).outstanding.clone().unwrap();

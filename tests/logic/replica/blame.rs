@@ -38,7 +38,7 @@ fn attempts(world: &World, numbers: &[u16]) -> Vec<u32> {
 }
 
 #[test]
-fn repeated_worker_restart_costs_only_the_oldest_jobs_an_attempt() {
+fn worker_restart_costs_an_attempt_only_for_jobs_with_the_most_crashes() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1, 2]);
@@ -59,7 +59,7 @@ fn repeated_worker_restart_costs_only_the_oldest_jobs_an_attempt() {
 }
 
 #[test]
-fn worker_loss_after_a_restart_costs_only_older_jobs_an_attempt() {
+fn worker_loss_costs_an_attempt_only_for_jobs_with_the_most_crashes() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1]);

@@ -34,7 +34,7 @@ fn submits_need_disk_space_on_a_majority_but_assignments_do_not() {
 }
 
 #[test]
-fn saturated_leader_delays_then_rejects_a_submit_without_logging_it() {
+fn saturated_leader_delays_then_rejects_a_submit_without_appending_an_entry() {
     let mut world = World::leader(3);
     world.disk_stalls = true;
     world.silent = vec![NodeId(2)];

@@ -117,7 +117,7 @@ fn level_hold_is_restored_from_another_member() {
 
 /// A node that was down when the hold was released still reports the hold.
 #[test]
-fn stale_hold_reported_by_a_peer_does_not_block_the_feature_level() {
+fn released_level_hold_still_reported_by_a_peer_does_not_block_the_upgrade() {
     let mut world = leader(&[(2, Level(2))]);
     for (waiter, hold) in [(8, true), (9, false)] {
         world.turn(vec![world.ask(waiter, Request::HoldLevel { hold })]);

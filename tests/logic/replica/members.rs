@@ -54,7 +54,7 @@ fn m8_learner_is_promoted_after_ten_stable_seconds_but_an_observer_is_not() {
 }
 
 #[test]
-fn m8_departed_learner_is_replaced_by_a_new_one() {
+fn m8_new_learner_replaces_a_dead_one_at_the_voter_limit() {
     let add =
         |known: &Configuration, id, health: Health| decide(known, &join(id, false), &|_| health);
     let (_, full) = add(&configuration(6), 7, Health::Responsive).unwrap();
@@ -97,7 +97,7 @@ fn dead_node_does_not_block_the_feature_level_needed_to_remove_it() {
 }
 
 #[test]
-fn m4_vote_is_not_sent_to_another_directory_with_the_same_id() {
+fn m4_vote_is_not_sent_to_a_peer_whose_data_directory_changed() {
     let granted = |second: u8| {
         let mut world = World::new(3);
         let asks = |dir: u8, message| {

@@ -385,7 +385,7 @@ fn writes_queued_for_five_seconds_are_rejected() {
 /// A turn emits work for others before it applies entries, but constant work cannot starve
 /// applying.
 #[test]
-fn entries_are_applied_after_dispatching_effects() {
+fn applying_entries_yields_to_pending_io_but_is_not_starved() {
     let mut world = World::leader(3);
     let turn = Turn { now: Ticks(world.now), wall: Millis(1000 + world.now * 10) };
     let submit =
@@ -409,7 +409,7 @@ fn entries_are_applied_after_dispatching_effects() {
 
 /// All jobs are accepted or none. A retry gets the same response and has no further effect.
 #[test]
-fn atomic_batch_gets_one_response() {
+fn atomic_submit_accepts_all_jobs_or_none_and_is_idempotent() {
     let room = 6 * raftq::queue::job::weight(&job(1));
     let mut world =
         World::with(1, Vec::new(), Limits { resident_bytes_max: room, ..Limits::default() });
@@ -530,7 +530,7 @@ fn watch_response(world: &World, waiter: u64) -> Option<(Vec<What>, Position)> {
 }
 
 #[test]
-fn watch_waits_and_resumes_after_a_change() {
+fn watch_waits_for_a_change_and_resumes_from_a_given_position() {
     let mut world = World::leader(1);
     world.turn(vec![world.ask(1, Request::Watch(Watch::default()))]);
     let (nothing, here) = watch_response(&world, 1).unwrap();

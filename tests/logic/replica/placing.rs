@@ -40,7 +40,7 @@ fn idle_worker_is_assigned_in_the_same_write_as_the_submit() {
 }
 
 #[test]
-fn possibly_blocked_job_is_assigned_only_after_it_is_applied() {
+fn job_that_may_be_blocked_is_not_assigned_at_submit() {
     let mut world = World::leader(3);
     world.register(9);
     // An entry in flight may put another job first.

@@ -85,7 +85,7 @@ fn report_with_the_fence_of_another_job_frees_no_slot() {
 }
 
 #[test]
-fn success_and_failure_of_one_attempt_free_one_slot() {
+fn conflicting_reports_for_one_attempt_free_only_one_slot() {
     for completes_first in [true, false] {
         let mut world = World::with_backlog(1, Vec::new(), (1..=3).map(job).collect());
         assert_eq!(world.assigned_behind(world.report_of(1, completes_first)), [2]);
@@ -95,7 +95,7 @@ fn success_and_failure_of_one_attempt_free_one_slot() {
 }
 
 #[test]
-fn failure_report_after_a_success_triggers_no_assignment() {
+fn failure_report_for_an_attempt_that_succeeded_triggers_no_assignment() {
     let retried = with(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
     let mut world = World::with_backlog(2, Vec::new(), vec![retried, job(2), job(3), job(4)]);
     assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
@@ -135,7 +135,7 @@ fn job_that_waits_for_a_unique_key_gets_the_slot_of_its_predecessor() {
 }
 
 #[test]
-fn immediate_retry_keeps_its_position() {
+fn retry_without_backoff_keeps_its_queue_position() {
     let retried = Options { retries: 1, backoff_ms: 0, ..Options::default() };
     let mut world = World::with_backlog(1, Vec::new(), vec![with(1, retried), job(2)]);
     assert_eq!(world.assigned_behind(world.report_of(1, false)), [1]);
@@ -144,7 +144,7 @@ fn immediate_retry_keeps_its_position() {
 }
 
 #[test]
-fn queue_at_its_limit_starts_a_job_only_when_one_of_its_own_is_reported() {
+fn queue_at_its_limit_starts_a_job_only_after_one_of_its_jobs_ends() {
     let queue = QueueName::new("limited").unwrap();
     let limit = Request::ChangeQueue { queue, change: QueueChange::Limit(Some(1)) };
     let jobs = vec![in_queue(1, "limited"), in_queue(2, "limited"), job(3), job(4), job(5)];
@@ -155,7 +155,7 @@ fn queue_at_its_limit_starts_a_job_only_when_one_of_its_own_is_reported() {
 }
 
 #[test]
-fn refill_respects_ordered_groups_and_round_robin_between_groups() {
+fn slot_freed_by_a_report_is_assigned_by_group_order_and_round_robin() {
     let mut world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
     // The level rises by one every 10 s.
     world.turns(6_600);
@@ -173,7 +173,7 @@ fn refill_respects_ordered_groups_and_round_robin_between_groups() {
 }
 
 #[test]
-fn refill_does_not_overtake_an_urgent_job_that_is_earlier_in_the_log() {
+fn slot_freed_by_a_report_goes_to_an_urgent_job_not_yet_committed() {
     let mut world = World::with_backlog(2, Vec::new(), (1..=4).map(job).collect());
     let submit = |world: &World, job| world.ask(9, Request::SubmitJob(job));
     assert_eq!(world.assigned_behind(submit(&world, job(5))), [0; 0]);
@@ -185,7 +185,7 @@ fn refill_does_not_overtake_an_urgent_job_that_is_earlier_in_the_log() {
 }
 
 #[test]
-fn refill_does_not_overtake_a_queue_that_is_being_resumed() {
+fn slot_freed_by_a_report_goes_to_an_older_job_of_a_resuming_queue() {
     let change = |change| Request::ChangeQueue { queue: QueueName::new("old").unwrap(), change };
     let jobs = vec![in_queue(1, "old"), job(2), job(3)];
     let mut world = World::with_backlog(1, vec![change(QueueChange::Pause)], jobs);

@@ -29,7 +29,7 @@ fn routine_heartbeat_of_an_idle_worker_is_confirmed_by_the_next_raft_heartbeat()
 }
 
 #[test]
-fn non_routine_heartbeat_is_confirmed_immediately() {
+fn early_late_draining_or_busy_worker_heartbeat_is_confirmed_at_once() {
     let holding = vec![(job(1).id, Fence(1))];
     let cases =
         [(20, false, vec![]), (135, false, vec![]), (85, true, vec![]), (85, false, holding)];

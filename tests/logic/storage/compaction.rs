@@ -41,8 +41,8 @@ fn log_of(commands: Vec<Command>) -> Vec<Entry> {
     (1..).zip(commands).map(entry).collect()
 }
 
-/// Applies a log on one of three members, an entry per turn. Returns the files that it wrote and the
-/// index of its newest snapshot.
+/// Applies a log on one of three members, an entry per turn. Returns the files that it wrote and
+/// the index of its newest snapshot.
 fn replay(node: u64, snapshot_bytes_min: u64, log: &[Entry]) -> (Vec<File>, u64) {
     let voter = |id| Voter { id: NodeId(id), addr: format!("h:{id}"), dir: None };
     let members = Configuration { voters: (1..=3).map(voter).collect(), ..Default::default() };
@@ -126,7 +126,7 @@ fn members_snapshot_a_large_queue_at_different_indexes() {
 }
 
 #[test]
-fn entry_threshold_skips_a_snapshot_larger_than_the_log() {
+fn snapshot_larger_than_the_log_is_skipped_at_the_entry_threshold() {
     let log = log_of(submits(1001, 30, 256));
     for node in 1..=3 {
         let (files, newest) = replay(node, DEFAULT_BYTES, &log);

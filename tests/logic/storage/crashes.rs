@@ -246,7 +246,7 @@ fn crash_during_a_segment_roll_loses_no_entry() {
 }
 
 #[test]
-fn crash_during_snapshot_and_release_leaves_no_gap() {
+fn crash_during_snapshot_and_log_compaction_leaves_no_gap() {
     let cuts = crash_at_every_call(
         "snapshot",
         || filled(12, Some(6)),
@@ -358,7 +358,7 @@ fn crash_during_install_leaves_the_old_log_or_the_new_snapshot() {
 }
 
 #[test]
-fn crash_during_a_transfer_resumes_or_restarts_it() {
+fn snapshot_transfer_resumes_or_restarts_after_a_crash() {
     let (offer, bytes) = foreign(100);
     let mut resumed = 0;
     for call in 0..100 {
@@ -406,7 +406,7 @@ fn receive(
 
 /// Startup also writes, so it must survive a power cut too.
 #[test]
-fn interrupted_start_can_be_repeated() {
+fn interrupted_startup_can_be_repeated() {
     let disk = filled(9, Some(4));
     let node = Node::start(&disk).unwrap();
     disk.fail_at(1, Fault::Cut);
@@ -488,7 +488,7 @@ fn nothing_is_acknowledged_after_a_failed_write_or_sync() {
 }
 
 #[test]
-fn append_can_be_repeated_if_a_new_segment_did_not_fit() {
+fn append_can_be_retried_after_segment_creation_fails_on_a_full_disk() {
     struct NoSpace;
     impl<F> Segments<F> for NoSpace {
         fn next(&mut self, _number: u64, _parked: &mut Vec<Parked<F>>) -> io::Result<F> {

@@ -246,7 +246,7 @@ fn missing_log_is_not_treated_as_a_new_directory() {
 }
 
 #[test]
-fn missing_non_final_file_is_detected() {
+fn missing_log_segment_is_detected_at_startup() {
     let scratch = Scratch::new("removed");
     let node = Node::start(&scratch.data());
     node.fill(60);
@@ -268,7 +268,7 @@ fn missing_non_final_file_is_detected() {
 }
 
 #[test]
-fn missing_tail_of_any_length_is_rejected() {
+fn missing_final_log_segments_are_rejected() {
     let scratch = Scratch::new("tail");
     let node = Node::start(&scratch.data());
     node.fill(60);

@@ -297,7 +297,7 @@ fn stop_intact(started: Started) {
 }
 
 #[test]
-fn snapshot_that_does_not_fit_is_postponed() {
+fn snapshot_is_postponed_when_the_disk_is_full() {
     for call in 0..60 {
         let (disk, what) = (Memory::default(), format!("full at {call}"));
         let started = start_compacted(&disk);

@@ -317,7 +317,7 @@ fn node_does_not_start_as_healthy_after_a_torn_rename_during_healing() {
 }
 
 #[test]
-fn healing_flag_is_cleared_atomically_with_a_log_write() {
+fn power_cut_while_clearing_the_healing_flag_keeps_durable_data() {
     let mut calls = 0;
     loop {
         let disk = populated_disk();
@@ -385,7 +385,7 @@ fn damage_during_healing_uses_a_new_quarantine_directory() {
 }
 
 #[test]
-fn intact_directory_is_unchanged() {
+fn healing_leaves_an_intact_directory_unchanged() {
     let disk = populated_disk();
     let before = identity::load(&disk).unwrap();
     let (started, aside) = heal(&disk).unwrap();

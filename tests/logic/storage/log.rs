@@ -124,7 +124,7 @@ fn power_cut_during_the_first_start_is_recoverable() {
 }
 
 #[test]
-fn truncated_last_segment_recovers_a_prefix_of_the_log() {
+fn zeroed_segment_tail_recovers_a_log_prefix() {
     let disk = Memory::default();
     fill(&mut start(&disk).log, &disk, 12);
     let last = segment_name(start(&disk).log.segment());

@@ -338,7 +338,7 @@ impl DiskFile for Unsynced {
 
 /// A log sync waits for all pending disk writes, including the zeroes of the next segment.
 #[test]
-fn preallocation_is_throttled_unless_the_log_is_waiting_for_it() {
+fn preallocation_syncs_in_small_steps_unless_the_log_is_waiting() {
     let most = |filled| {
         let file = Unsynced::default();
         write_zeroes(&file, 0, 3 << 20, Pace::Ahead(&AtomicU64::new(filled))).unwrap();

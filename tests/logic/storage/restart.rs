@@ -86,7 +86,7 @@ fn torn_sectors_and_renames_keep_acknowledged_entries() {
 /// A crash between write and sync leaves a record in the page cache. The next process reads the
 /// record and reports it to its peers (rule 31).
 #[test]
-fn start_syncs_unsynced_records() {
+fn startup_syncs_unsynced_records() {
     let mut unsynced = 0;
     for call in 0..disk_calls_to_fill(25) {
         let disk = Memory::default();
@@ -148,7 +148,7 @@ fn unsynced_segment_name_is_made_durable_before_use() {
 /// A new leader's entries may start below their segment's first index. After earlier segments are
 /// released, the log starts with those entries.
 #[test]
-fn overwriting_entries_survive_the_release_of_earlier_segments() {
+fn entries_written_after_truncation_survive_releasing_earlier_segments() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     append(&mut log, &disk, &batch(entries(1, 5, 1))).unwrap();

@@ -92,7 +92,7 @@ fn file_that_is_truncated_while_written_is_not_installed() {
 }
 
 #[test]
-fn damaged_header_falls_back_only_if_the_log_covers_the_gap() {
+fn damaged_header_falls_back_to_an_older_snapshot_only_without_a_log_gap() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     write(&snapshots, 10, 3);
@@ -139,7 +139,7 @@ fn record_rejected_by_the_state_machine_fails_the_snapshot_load() {
 }
 
 #[test]
-fn interrupted_transfer_is_completed_by_the_next() {
+fn interrupted_transfer_is_completed_by_the_next_transfer() {
     let source = Snapshots::open(&Memory::default()).unwrap();
     let offer = write(&source, 50, 1500);
     assert!(offer.bytes > 2 << 20);
@@ -177,7 +177,7 @@ fn interrupted_transfer_is_completed_by_the_next() {
 }
 
 #[test]
-fn start_syncs_the_snapshot_directory() {
+fn startup_syncs_the_snapshot_directory() {
     let mut newer = 0;
     for call in 0..12 {
         let disk = Memory::default();

@@ -390,7 +390,7 @@ fn zero_tails(world: &World) {
 
 /// Term and vote are stored as a log record, and a granted vote must never be lost.
 #[test]
-fn every_corruption_of_a_vote_record_is_detected() {
+fn every_flipped_bit_of_a_vote_record_is_detected() {
     let disk = Memory::default();
     let identity = identity::make(&disk, NodeId(1)).unwrap();
     let options = Options { segment_bytes: 600, log_keep_bytes: 0 };

@@ -104,7 +104,7 @@ fn length_above_the_limit_is_rejected_by_the_header_alone() {
 }
 
 #[test]
-fn body_at_the_limit_passes_and_one_above_is_not_sent() {
+fn body_at_the_size_limit_encodes_and_a_larger_body_is_rejected() {
     let mut codec = FrameCodec::new(BODY_BYTES_MAX);
     let full = frame(0x11, &vec![5; BODY_BYTES_MAX]);
     let mut out = BytesMut::new();
@@ -126,7 +126,7 @@ fn frame_size_limit_can_be_raised_after_the_handshake() {
 
 /// A header that claims 4 MiB must not allocate 4 MiB. The buffer grows as data arrives.
 #[test]
-fn slow_large_frame_has_bounded_preallocation() {
+fn frame_buffer_grows_with_received_bytes_not_the_claimed_length() {
     let large = frame(0x53, &vec![9; 2 << 20]);
     let bytes = wire(std::slice::from_ref(&large));
     let (frames, ahead) = trickle(&bytes[..HEADER_BYTES + 1], std::iter::repeat(1));
@@ -154,7 +154,7 @@ fn truncated_frame_reports_missing_bytes() {
 
 /// The checksum is the standard CRC-32 (cbf43926 for "123456789").
 #[test]
-fn checksum_is_that_of_zlib() {
+fn checksum_is_the_standard_crc32() {
     let bytes = wire(&[Frame {
         kind: b'5',
         flags: b'6',

@@ -303,7 +303,7 @@ fn lists_are_accepted_at_their_limit_and_rejected_above() {
 }
 
 #[test]
-fn excessive_limits_are_clamped() {
+fn excessive_page_sizes_and_wait_times_are_clamped_when_decoded() {
     let lowered = |request: Request| Request::from_frame(&request.to_frame(1)).expect("a request");
     let worker = WorkerId::built_in(NodeId(1));
     let incarnation = Incarnation(1);
@@ -368,7 +368,7 @@ fn output_above_the_bound_is_rejected_and_error_text_is_cut() {
 }
 
 #[test]
-fn handshake_fits_the_pre_handshake_limit() {
+fn largest_handshake_messages_fit_the_hello_size_limit() {
     let addr = format!("{}:65535", "h".repeat(253));
     let welcome = Welcome {
         version: u32::MAX,
@@ -444,7 +444,7 @@ fn small_entries_are_copied_and_large_ones_share_the_frame() {
 
 #[test]
 #[should_panic(expected = "a gap in the entries after 0")]
-fn entries_with_a_gap_are_never_sent() {
+fn encoding_entries_with_an_index_gap_panics() {
     let entry = |index| Entry {
         index: Index(index),
         term: Term(1),
@@ -471,7 +471,7 @@ fn entries_with_a_gap_are_never_sent() {
 }
 
 #[test]
-fn entries_beyond_the_bound_are_rejected() {
+fn append_with_too_many_entries_is_rejected() {
     let data = Bytes::from_static(&[0; 32]);
     let frame = append_of(vec![data.clone(); ENTRIES_MAX]);
     assert_eq!(entries_of(&frame).len(), ENTRIES_MAX);
@@ -506,7 +506,7 @@ fn body_with_too_many_values_is_rejected_before_decoding() {
 }
 
 #[test]
-fn rejection_indicates_retryability() {
+fn only_transient_codes_and_unknown_outcomes_are_retryable() {
     let retryable: Vec<&str> = Code::ALL
         .into_iter()
         .filter(|code| Refusal::new(*code, "").is_retryable())

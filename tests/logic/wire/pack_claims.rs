@@ -77,7 +77,7 @@ fn lists_that_expand_beyond_the_memory_allowance_are_rejected() {
 }
 
 #[test]
-fn long_id_lists_are_within_the_memory_allowance() {
+fn long_id_list_decodes_within_the_allocation_limit() {
     let ids: Vec<JobId> = vec![JobId([7; 16]); 100_000];
     let bytes = rmp_serde::to_vec(&ids).unwrap();
     assert_eq!(unpack::<List<JobId>>(&bytes, Structs::Named).unwrap().0, ids);
@@ -95,7 +95,7 @@ fn claimed_list_length_causes_no_preallocation() {
 }
 
 #[test]
-fn invalid_text_gives_a_short_error() {
+fn type_error_for_a_huge_string_is_short() {
     let mut bytes = vec![0xdb, 0, 0x10, 0, 0];
     bytes.resize(5 + (1 << 20), 1);
     let refused = unpack::<u64>(&bytes, Structs::Named).unwrap_err().to_string();

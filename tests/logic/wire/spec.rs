@@ -80,7 +80,7 @@ fn spec_examples_match_the_codec() {
 
 /// A hex block in any other format would be untested and could become outdated.
 #[test]
-fn every_hex_block_is_tested() {
+fn spec_has_hex_only_in_frame_and_preamble_blocks() {
     assert!(SPEC.contains(&format!("```preamble\n{}\n```", "c1 52 4a 51 0d 0a 1a 0a")));
     assert_eq!(unhex("c1 52 4a 51 0d 0a 1a 0a"), PREAMBLE);
     let mut is_open = false;

@@ -222,7 +222,7 @@ fn restarting_node_never_accepts_a_token_revoked_while_it_was_down() {
 
 /// Set `RAFTQ_TEST_RESTARTS` and `RAFTQ_TEST_JOINS` for a longer run.
 #[test]
-fn replaying_joining_and_removed_nodes_admit_no_intruder() {
+fn replaying_joining_and_removed_nodes_reject_unauthorized_callers() {
     let (mut cluster, table) = start("restarts", 3);
     let (callers, mut requests) = (table.intruders_and_reader(), 0);
     let (restarts, joins) = (count("RAFTQ_TEST_RESTARTS", 6), count("RAFTQ_TEST_JOINS", 2));
@@ -251,7 +251,7 @@ fn replaying_joining_and_removed_nodes_admit_no_intruder() {
 }
 
 #[test]
-fn empty_node_does_not_report_tokens_as_revoked() {
+fn wiped_node_does_not_report_tokens_as_revoked() {
     let (mut cluster, table) = start("empty", 3);
     cluster.kill(3);
     fs::remove_dir_all(cluster.data(3)).unwrap();

@@ -56,7 +56,7 @@ fn wait_for(caller: &Caller, addr: &str, expected: Outcome) {
 }
 
 #[test]
-fn a_forwarding_header_turns_uid_trust_off() {
+fn proxy_header_disables_uid_authentication() {
     let cluster = Cluster::start("headers", 1, &["--slots", "0"]);
     let reader = Caller::with("reader", &add_token(&cluster, "reader", &["--role", "reader"]));
     let status =
@@ -107,7 +107,7 @@ fn require_token_rejects_relayed_callers_and_keeps_the_cluster_working() {
 
 /// Nodes 1 and 2 simulate other hosts, which do not trust the caller's uid.
 #[test]
-fn the_owner_reaches_the_leader_through_the_node_on_its_own_host() {
+fn uid_authenticated_user_reaches_the_leader_through_the_local_node() {
     let mut cluster = Cluster::start("own host", 3, &["--slots", "0"]);
     for id in [1, 2] {
         cluster.kill(id);

@@ -25,7 +25,7 @@ fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> O
 }
 
 #[test]
-fn only_an_unknown_token_falls_back_to_the_uid_of_the_owner() {
+fn only_an_unknown_token_falls_back_to_uid_authentication() {
     let cluster = Cluster::start("fallback", 1, &["--slots", "0"]);
     let outcome = |token: &str| {
         let probe = || Caller::with("owner", token).probe(cluster.addr(1), Probe::Backup);
@@ -223,7 +223,7 @@ fn scoped_token_lists_and_cancels_only_its_own_batch_members() {
 }
 
 #[test]
-fn a_removed_nodes_certificate_is_rejected_after_its_commands_have_finished() {
+fn removed_node_finishes_its_command_though_its_certificate_is_rejected() {
     let mut cluster = Cluster::start_encrypted("removed", 3, &["--grace", "30s"]);
     cluster.kill(3);
     cluster.spawn_with(3, &["--tag", "leaving"]);

@@ -38,7 +38,7 @@ fn expired_ca_cannot_sign() {
 }
 
 #[test]
-fn keys_are_p256() {
+fn generated_private_keys_use_ecdsa_p256() {
     let folder = Folder::new("curve");
     exits(0, &folder.raftq(&format!("{INIT} tls")));
     let files = ["tls/ca.key", "tls/node.key"].map(|name| read(folder.0.join(name)));

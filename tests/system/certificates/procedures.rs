@@ -7,7 +7,7 @@ use crate::support::hosts::{Hosts, NODE_HOSTS, WORKER_HOST};
 use crate::support::rotation::{SUBMIT, procedure, rotate_and_renew_under_load};
 
 #[test]
-fn rotation_and_renewal_under_load_on_loopback() {
+fn ca_rotation_and_renewal_succeed_under_load_on_loopback() {
     rotate_and_renew_under_load(Hosts::on_loopback());
 }
 

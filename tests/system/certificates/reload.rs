@@ -22,7 +22,7 @@ fn until_count(cluster: &Cluster, id: usize, line: &str, count: usize) {
 }
 
 #[test]
-fn invalid_files_are_reported_once_and_the_previous_ones_stay() {
+fn failed_reload_is_reported_once_and_keeps_the_old_certificates() {
     let cluster = Cluster::start_encrypted("bad reload", 1, &[]);
     let (dir, ca) = (tls_dir(&cluster, 1), Ca::load(&cluster.tls()));
     Ca::new("other", FRESH, None).node(1, FRESH).install(&dir);
@@ -130,7 +130,7 @@ fn removing_a_ca_closes_only_the_connections_that_depend_on_it() {
 }
 
 #[test]
-fn node_with_a_distrusted_certificate_loses_its_links_and_the_log_blames_tls() {
+fn distrusted_node_is_disconnected_with_a_logged_tls_error() {
     let cluster = Cluster::start_encrypted("links", 3, &["--slots", "0"]);
     let (old, new) = (Ca::load(&cluster.tls()), Ca::new("new", FRESH, None));
     let links = |id| metric(&cluster, id, "raftq_peer_links_up");

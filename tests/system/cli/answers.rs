@@ -197,7 +197,7 @@ fn batch_reports_rejected_lines_and_prints_accepted_ids() {
 }
 
 #[test]
-fn unknown_batch_outcome_names_every_id() {
+fn batch_submit_with_unknown_outcome_lists_each_job_and_exits_with_6() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let batch = format!("{{\"command\":[\"a\"],\"id\":\"{ID}\"}}\n{{\"command\":[\"b\"]}}\n");
     let output = node.raftq_in(&["submit", "--timeout", "3s", "--batch", "-"], batch.as_bytes());
@@ -212,7 +212,7 @@ fn unknown_batch_outcome_names_every_id() {
 }
 
 #[test]
-fn batch_and_wait_exits_with_8_if_one_failed() {
+fn batch_with_wait_exits_with_8_if_any_job_failed() {
     let node = node_that_ends_jobs_as(Status::Failed);
     let batch = b"{\"command\":[\"a\"]}\n";
     let output = node.raftq_in(&["submit", "--wait", "--batch", "-"], batch);
@@ -246,7 +246,7 @@ fn wait_prints_one_line_per_job() {
 }
 
 #[test]
-fn cancel_reports_already_finished_jobs() {
+fn cancel_exits_with_1_if_the_job_has_already_completed() {
     let id = ID.to_string();
     let output = node_that_ends_jobs_as(Status::Cancelled).raftq(&["cancel", &id]);
     assert_eq!((output.status.code(), stdout(&output)), (Some(0), format!("{id}  cancelled\n")));

@@ -104,7 +104,7 @@ fn every_subcommand_handles_an_array_id() {
 }
 
 #[test]
-fn why_and_update_on_an_array_describe_its_elements() {
+fn why_and_update_subcommands_apply_to_array_elements() {
     let cluster = Cluster::start("array why", 1, &["--slots", "2"]);
     cluster.wait_workers();
     let gate = Gate::new(&cluster, "gate");
@@ -120,7 +120,7 @@ fn why_and_update_on_an_array_describe_its_elements() {
 }
 
 #[test]
-fn suggested_retry_completes_the_dependents() {
+fn suggested_retry_command_also_reruns_dependents() {
     let cluster = Cluster::start("array suggestion", 1, &[]);
     let fixed = cluster.dir().join("fixed");
     let script = format!("echo {{index}}; [ {{index}} != 2 -o -e '{}' ]", fixed.display());
@@ -191,7 +191,7 @@ fn suggested_retry_leaves_unrelated_jobs_alone() {
 }
 
 #[test]
-fn suggested_retry_accepts_a_cancelled_array() {
+fn suggested_retry_command_works_for_a_cancelled_array() {
     let cluster = Cluster::start("array cancelled", 1, &[]);
     let gate = Gate::new(&cluster, "gate");
     let array =

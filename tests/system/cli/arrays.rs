@@ -185,7 +185,7 @@ fn array_lines_are_passed_literally_in_every_encoding() {
 }
 
 #[test]
-fn repeated_submit_does_not_warn_about_workers() {
+fn repeated_submit_does_not_warn_about_missing_workers() {
     let cluster = Cluster::start("array repeat", 1, &[]);
     let line = r#"{"id":"00000000000000000000000000000001","command":["true"]}"#;
     for (flags, input) in [
@@ -204,7 +204,7 @@ fn repeated_submit_does_not_warn_about_workers() {
 }
 
 #[test]
-fn placeholder_of_another_tool_gets_a_warning() {
+fn unsupported_array_placeholder_gets_a_warning() {
     let cluster = Cluster::start("array braces", 1, &[]);
     for (words, has_warning) in [
         ("convert {index} {.}.jpg", true),
@@ -219,7 +219,7 @@ fn placeholder_of_another_tool_gets_a_warning() {
 }
 
 #[test]
-fn token_needs_only_the_queues_of_the_elements() {
+fn array_submit_needs_access_only_to_the_queues_of_its_elements() {
     let cluster = Cluster::start("array queues", 1, &[]);
     let token = add_token(&cluster, "b", &["--queue", "b1", "--queue", "b2"]);
     for (range, code) in [("1-3", 7), ("1-2", 0), ("1-2", 0)] {

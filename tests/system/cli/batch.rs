@@ -101,7 +101,7 @@ fn submit_sends_prerequisites_and_batch() {
 }
 
 #[test]
-fn batch_close_and_show_count_its_jobs() {
+fn batch_close_and_batch_show_print_job_counts() {
     let node = node();
     let id = ID.to_string();
     let output = node.raftq(&["batch", "close", &id]);

@@ -95,7 +95,7 @@ fn one_rejected_line_rejects_an_atomic_batch() {
 }
 
 #[test]
-fn unknown_outcome_names_every_job_with_a_hint() {
+fn atomic_batch_with_an_unknown_outcome_lists_every_job_and_a_hint() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let batch = format!("{{\"command\":[\"a\"],\"id\":\"{ID}\"}}\n{{\"command\":[\"b\"]}}\n");
     let args = ["submit", "--timeout", "3s", "--batch", "-", "--atomic"];

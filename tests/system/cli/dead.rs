@@ -90,7 +90,7 @@ fn dead_jobs_are_listed_page_by_page_with_a_short_error() {
 }
 
 #[test]
-fn dead_retry_and_purge_affect_only_failed_jobs() {
+fn dead_retry_and_purge_skip_jobs_that_have_not_failed_by_default() {
     let [one, done, gone, stopped] = [ID, DONE, GONE, STOPPED].map(|id| id.to_string());
     for (verb, word) in [("retry", "pending"), ("purge", "purged")] {
         let node = node();
@@ -200,7 +200,7 @@ fn all_flag_skips_dead_jobs_that_changed_meanwhile() {
 }
 
 #[test]
-fn retry_of_all_skips_jobs_that_were_cancelled_meanwhile() {
+fn retry_all_skips_jobs_that_were_cancelled_meanwhile() {
     let is_cancelled = |id: &JobId| [nth(0), nth(299)].contains(id);
     let node = FakeNode::new(move |request| match request {
         Request::ListJobs(_) => {
@@ -221,7 +221,7 @@ fn retry_of_all_skips_jobs_that_were_cancelled_meanwhile() {
 }
 
 #[test]
-fn interrupted_run_with_the_all_flag_reports_progress_and_a_hint() {
+fn purge_all_that_times_out_reports_progress_and_how_to_resume() {
     let node = many(300, |ids| match ids.contains(&nth(0)) {
         true => {
             let was_retried = Refusal::new(Code::FailedPrecondition, "the job is pending");
@@ -249,7 +249,7 @@ fn interrupted_run_with_the_all_flag_reports_progress_and_a_hint() {
 }
 
 #[test]
-fn unknown_dead_retry_outcome_names_every_job() {
+fn retry_with_unknown_outcome_lists_every_job_id() {
     let node = FakeNode::new(|request| match request {
         Request::WaitJobs { ids, .. } => {
             Some(Reply::Waited(ids.iter().map(|id| Ok(job(*id, Status::Failed))).collect()))

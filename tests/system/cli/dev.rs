@@ -47,7 +47,7 @@ fn serve(folder: &Folder, line: &str) -> (Logged, String) {
 }
 
 #[test]
-fn command_gets_its_own_node_and_no_foreign_credentials() {
+fn dev_command_uses_its_own_node_and_drops_inherited_credentials() {
     let folder = Folder::with("");
     let mut command = raftq(&folder, "dev -- raftq submit --lease 1m --wait -- echo hello");
     // Without `raftq` on PATH, the command finds the running binary.
@@ -60,7 +60,7 @@ fn command_gets_its_own_node_and_no_foreign_credentials() {
 }
 
 #[test]
-fn exit_code_is_that_of_the_command() {
+fn dev_exits_with_the_exit_code_of_its_command() {
     let folder = Folder::with("");
     assert_exit(42, &mut dev_script(&folder, "exit 42"));
     assert_exit(137, &mut dev_script(&folder, "kill -KILL $$"));
@@ -87,7 +87,7 @@ fn signals_reach_the_command_while_the_node_keeps_running() {
 }
 
 #[test]
-fn leftover_processes_are_ended() {
+fn dev_kills_background_processes_when_its_command_exits() {
     let folder = Folder::with("");
     let script = "setsid sleep 100 & echo $!; trap '' TERM; sleep 100 & echo $!";
     let pids = assert_exit(0, &mut dev_script(&folder, script));

@@ -259,7 +259,7 @@ fn torn_tail_is_reported_but_healthy() {
 }
 
 #[test]
-fn log_faults_have_file_and_offset() {
+fn log_damage_is_reported_with_file_and_offset() {
     let scratch = Scratch::new("log");
     write_healthy_directory(&scratch.data());
     let segments = files(&scratch.data(), "log-");
@@ -311,7 +311,7 @@ fn missing_files_are_reported() {
 }
 
 #[test]
-fn damaged_identity_leaves_the_rest_unchecked() {
+fn damaged_identity_file_is_reported_and_leaves_the_log_unchecked() {
     let scratch = Scratch::new("identity");
     write_healthy_directory(&scratch.data());
     let identity = scratch.data().join("identity");
@@ -377,7 +377,7 @@ fn non_data_directory_is_reported() {
 }
 
 #[test]
-fn running_node_is_noticed_and_not_disturbed() {
+fn doctor_detects_a_running_node_without_disturbing_it() {
     let scratch = Scratch::new("running");
     let writer = Writer::open(&scratch.data(), 2000);
     writer.fill(1, 5, 80);

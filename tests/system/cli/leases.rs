@@ -147,7 +147,7 @@ fn default_lease_is_shown_and_changed() {
 }
 
 #[test]
-fn detached_attempt_is_explained_until_its_worker_is_forgotten() {
+fn disconnected_workers_attempt_is_shown_until_worker_forget_requeues_it() {
     let cluster = Cluster::start("detached", 1, &[]);
     let addr = cluster.addr(1);
     let (id, heartbeats) = start(&cluster, "w", Some(PROCESS), "--lease 1h --group g");
@@ -197,7 +197,7 @@ fn detached_attempt_is_explained_until_its_worker_is_forgotten() {
 }
 
 #[test]
-fn drain_waits_for_a_detached_attempt() {
+fn drain_waits_for_the_leased_attempt_of_a_disconnected_worker() {
     let cluster = Cluster::start("drain detached", 1, &[]);
     let (id, heartbeats) = start(&cluster, "w", Some(PROCESS), "--lease 1h --at-most-once");
     let waited = std::thread::scope(|scope| {
@@ -260,7 +260,7 @@ fn output_reported_after_an_attempt_has_ended_is_shown() {
 }
 
 #[test]
-fn retry_after_says_that_an_at_most_once_job_will_fail() {
+fn retry_after_subcommand_warns_that_an_at_most_once_job_will_fail() {
     let cluster = Cluster::start("retry once", 1, &[]);
     let program = raftq_binary();
     let output =

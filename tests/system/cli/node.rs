@@ -67,7 +67,7 @@ impl Drop for Node {
 }
 
 #[test]
-fn mismatched_listen_address_warns() {
+fn listen_address_that_differs_from_the_peers_entry_warns() {
     let (listen, own) = (free_addr(), free_addr());
     let log = Node::start("elsewhere", &listen, &own).startup_log();
     let warning = log.lines().find(|line| line.contains("WARN")).unwrap_or_default();
@@ -77,7 +77,7 @@ fn mismatched_listen_address_warns() {
 }
 
 #[test]
-fn matching_listen_address_logs_settings_without_warnings() {
+fn node_starts_without_warnings_and_config_lists_each_setting_once() {
     let addr = free_addr();
     let node = Node::start("settings", &addr, &addr);
     let log = node.startup_log();

@@ -214,7 +214,7 @@ fn wait_prints_one_line_per_job_and_exits_with_the_worst_code() {
 }
 
 #[test]
-fn timeout_applies_without_a_leader() {
+fn wait_and_status_honour_their_timeout_without_a_leader() {
     let leaderless = || node_that_refuses(Code::Unavailable, false);
     // This node responds once and then loses its leader.
     let lost = || {
@@ -250,7 +250,7 @@ fn timeout_applies_without_a_leader() {
 }
 
 #[test]
-fn failed_wait_names_the_accepted_job() {
+fn submit_reports_the_job_as_accepted_if_waiting_for_it_fails() {
     let node = FakeNode::new(|request| match request {
         Request::SubmitJob(job) => Some(Reply::Submitted(submitted(job))),
         _ => Some(Reply::Refused(Refusal::new(Code::Unavailable, "no leader"))),

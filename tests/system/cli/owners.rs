@@ -50,7 +50,7 @@ fn users(cluster: &Cluster) -> [User<'_>; 2] {
 }
 
 #[test]
-fn switch_lists_logins_and_decides_only_about_new_commands() {
+fn enabling_owners_lists_users_and_affects_only_new_jobs() {
     let cluster = Cluster::start("owners switch", 1, &[]);
     let owner = |id: &str| cluster.json(&["get", id]).get("owner").cloned();
     assert_eq!(cluster.json(&["auth", "owners"]), json!({"owners": false}));
@@ -72,7 +72,7 @@ fn switch_lists_logins_and_decides_only_about_new_commands() {
 }
 
 #[test]
-fn list_and_cancel_select_one_owner() {
+fn list_and_cancel_can_filter_by_owner() {
     let cluster = Cluster::start("owners filters", 1, &["--slots", "0"]);
     let unowned = submit(&cluster, &[], "true");
     let [alice, bob] = users(&cluster);
@@ -138,7 +138,7 @@ fn workflow_and_batch_commands_skip_other_owners() {
 }
 
 #[test]
-fn workers_and_top_name_who_runs() {
+fn workers_and_top_show_the_owner_of_a_running_job() {
     let cluster = Cluster::start("owners devices", 1, &["--resource", "gpu=a,b"]);
     cluster.ok(&["auth", "owners", "on"]);
     let gate = Gate::new(&cluster, "gate");
@@ -153,7 +153,7 @@ fn workers_and_top_name_who_runs() {
 }
 
 #[test]
-fn group_exceptions_are_set_shown_and_ended() {
+fn group_overrides_can_be_set_listed_and_removed() {
     let cluster = Cluster::start("group exceptions", 1, &["--slots", "0"]);
     let queue = |words: &str| shell(&cluster, &format!("raftq queue {words}"));
     cluster.ok(&["queue", "pause", "q"]);

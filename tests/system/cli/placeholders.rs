@@ -4,7 +4,7 @@ use crate::cli::fake_node::{stderr, stdout};
 use crate::support::harness::Cluster;
 
 #[test]
-fn placeholders_are_rejected_without_csv_input() {
+fn placeholders_without_csv_input_get_an_error_or_a_warning() {
     let cluster = Cluster::start("placeholders", 1, &["--slots", "0"]);
     for (form, line) in [("--batch", r#"{"command":["true"]}"#), ("--lines", "true")] {
         for (flag, value, exit, is_reported) in [

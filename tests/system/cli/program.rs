@@ -264,7 +264,7 @@ fn empty_batch_succeeds() {
 }
 
 #[test]
-fn wrong_batch_format_is_identified() {
+fn malformed_batch_input_error_names_the_line_and_the_likely_cause() {
     for (input, line, word) in [
         (&b"gzip a.log\n"[..], "line 1", "--lines FILE"),
         (b"\xef\xbb\xbfname;size\r\n", "line 1", "--csv FILE"),

@@ -128,7 +128,7 @@ fn each_subcommand_sends_its_queue_change() {
 }
 
 #[test]
-fn empty_or_conflicting_rule_is_a_usage_error() {
+fn queue_retain_with_missing_or_conflicting_flags_is_a_usage_error() {
     for args in [&["retain", "mail"][..], &["retain", "mail", "--clear", "--count", "1"]] {
         let node = node();
         let output = node.raftq(&[&["queue"], args].concat());
@@ -149,7 +149,7 @@ fn rule_for_an_unknown_queue_warns() {
 }
 
 #[test]
-fn unknown_outcome_suggests_a_retry() {
+fn queue_pause_with_an_unknown_outcome_says_it_is_safe_to_repeat() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let output = node.raftq(&["queue", "pause", "mail", "--timeout", "3s"]);
     assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(6), ""));

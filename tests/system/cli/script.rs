@@ -247,7 +247,7 @@ fn missing_and_stale_pid_files_are_tolerated() {
 }
 
 #[test]
-fn clean_skips_a_locked_directory() {
+fn clean_fails_while_a_data_directory_is_locked() {
     let place = Workdir::new();
     place.ok(&["3"]);
     place.ok(&["stop"]);

@@ -59,7 +59,7 @@ fn old_node(cluster: &Cluster, rejects: fn(&Request) -> bool) -> FakeNode {
 }
 
 #[test]
-fn one_request_returns_usage_and_steps_at_any_consistency() {
+fn show_needs_one_request_at_any_consistency_level() {
     let mut cluster = Cluster::start("show in one request", 1, &[]);
     let id = start(&cluster, "1m");
     let while_running = applied(&cluster, &id);
@@ -108,7 +108,7 @@ fn one_request_returns_usage_and_steps_at_any_consistency() {
 }
 
 #[test]
-fn show_fetches_each_part_separately_from_an_older_node() {
+fn show_falls_back_to_separate_requests_on_an_older_node() {
     let cluster = Cluster::start("show on an older node", 1, &[]);
     // The library, through which the old node reads, omits the length of a longer lease.
     let id = start(&cluster, "3s");

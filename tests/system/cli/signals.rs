@@ -25,7 +25,7 @@ fn await_wait(cluster: &Cluster, id: &str, name: &str) -> Value {
 }
 
 #[test]
-fn waiting_job_is_described_and_is_no_failure() {
+fn suspended_job_is_shown_as_waiting_and_not_as_failed() {
     let cluster = Cluster::start("wait shown", 1, &[]);
     let id = submit(&cluster, &[], "raftq sleep rest 45d; raftq wait-for approval --within 3d");
     let job = await_wait(&cluster, &id, "rest");
@@ -51,7 +51,7 @@ fn waiting_job_is_described_and_is_no_failure() {
 }
 
 #[test]
-fn earlier_failure_is_not_the_cause_of_a_wait() {
+fn suspended_job_does_not_show_its_earlier_error() {
     let cluster = Cluster::start("wait cause", 1, &[]);
     let script = "[ $RAFTQ_ATTEMPT != 1 ] && raftq sleep rest 1d";
     let id = submit(&cluster, &["--retries", "1", "--backoff", "0s"], script);
@@ -63,7 +63,7 @@ fn earlier_failure_is_not_the_cause_of_a_wait() {
 }
 
 #[test]
-fn time_limit_prints_the_default_or_exits_with_124() {
+fn timed_out_wait_for_prints_default_or_exits_with_124() {
     let cluster = Cluster::start("wait timeout", 1, &[]);
     let script =
         "raftq wait-for a --within 1ms --default no; raftq wait-for b --within 0s; echo $?";
@@ -73,7 +73,7 @@ fn time_limit_prints_the_default_or_exits_with_124() {
 }
 
 #[test]
-fn send_reports_each_rejection() {
+fn rejected_signals_have_specific_exit_codes() {
     let cluster = Cluster::start("send rejected", 1, &["--slots", "0"]);
     let (id, largest) = (submit(&cluster, &[], "true"), "x".repeat(16 << 10));
     let code = |id: &str, name: &str, value: &str| {
@@ -85,7 +85,7 @@ fn send_reports_each_rejection() {
 }
 
 #[test]
-fn impossible_wait_stops_the_script_and_fails_the_job() {
+fn invalid_wait_stops_the_script_and_fails_the_job() {
     let cluster = Cluster::start("wait impossible", 1, &[]);
     for (option, wait, reason) in [
         ("--at-most-once", "raftq sleep a 1d", "once"),
@@ -106,7 +106,7 @@ fn impossible_wait_stops_the_script_and_fails_the_job() {
 }
 
 #[test]
-fn failed_wait_spares_a_shell_outside_a_job() {
+fn failed_wait_outside_a_job_does_not_kill_the_shell() {
     let cluster = Cluster::start("wait outside", 1, &["--slots", "0"]);
     let script = format!(
         "raftq sleep a 1s; echo $?; export RAFTQ_JOB_ID={ID} RAFTQ_FENCE=1; raftq sleep a; echo $?"
@@ -115,7 +115,7 @@ fn failed_wait_spares_a_shell_outside_a_job() {
 }
 
 #[test]
-fn run_announces_a_wait_and_reports_repeated_stdout() {
+fn run_exits_with_125_if_a_resumed_job_prints_its_output_again() {
     let cluster = Cluster::start("wait run", 1, &[]);
     let other = ID.replace('0', "1");
     for (id, before, expected) in
@@ -134,7 +134,7 @@ fn run_announces_a_wait_and_reports_repeated_stdout() {
 }
 
 #[test]
-fn run_prints_the_output_before_each_short_wait() {
+fn run_loses_no_output_across_short_sleeps() {
     let cluster = Cluster::start("wait run short", 1, &[]);
     let script =
         "for n in a b c; do raftq step $n --stream -- echo did-$n >&2; raftq sleep $n 1ms; done";

@@ -77,7 +77,7 @@ fn library_wait_collects_every_result_before_the_node_purges_it() {
 }
 
 #[test]
-fn library_returns_every_job_when_the_timeout_is_zero() {
+fn client_wait_returns_every_job_when_the_timeout_is_zero() {
     let node = node_that_purges_results(300, 200);
     let client = Client::builder().seeds([node.addr.clone()]).build().unwrap();
     let jobs = client.wait(&ids(), Some(std::time::Duration::ZERO)).unwrap();
@@ -85,7 +85,7 @@ fn library_returns_every_job_when_the_timeout_is_zero() {
 }
 
 #[test]
-fn submit_prints_every_output_in_order() {
+fn batch_submit_with_wait_prints_every_output_in_order() {
     let batch = lines(|id| format!(r#"{{"command":["true"],"id":"{id}"}}"#));
     let args = ["submit", "--timeout", "30s", "--wait", "--batch", "-"];
     let output = node_that_purges_results(1100, usize::MAX).raftq_in(&args, batch.as_bytes());

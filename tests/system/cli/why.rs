@@ -73,7 +73,7 @@ fn why_prints_each_reason_with_its_time() {
 }
 
 #[test]
-fn why_of_a_running_job_names_its_worker_and_keeps_large_numbers_exact() {
+fn why_shows_the_worker_of_a_running_job_and_exact_large_numbers() {
     let running = Reason::Running {
         worker: WorkerId::new("node-3").unwrap(),
         since_ms: Millis(4_102_444_797_500),
@@ -95,7 +95,7 @@ fn why_of_a_running_job_names_its_worker_and_keeps_large_numbers_exact() {
 }
 
 #[test]
-fn why_of_an_unknown_job_exits_with_3() {
+fn why_subcommand_exits_with_3_for_an_unknown_job() {
     let node = node(Status::Pending, Vec::new());
     let output = node.raftq(&["why", &JobId([1; 16]).to_string()]);
     assert_eq!(output.status.code(), Some(3));

@@ -35,7 +35,7 @@ fn workflow_retry_reruns_the_failed_jobs_of_every_stage() {
 }
 
 #[test]
-fn a_job_that_cannot_be_retried_is_reported() {
+fn workflow_retry_fails_and_names_the_job_that_holds_its_unique_key() {
     let cluster = Cluster::start("workflow key", 1, &[]);
     let gate = Gate::new(&cluster, "gate");
     let first = submit(&cluster, &["--unique", "key"], "false");
@@ -52,7 +52,7 @@ fn a_job_that_cannot_be_retried_is_reported() {
 }
 
 #[test]
-fn a_purged_prerequisite_is_reported() {
+fn retry_with_a_purged_prerequisite_fails_and_suggests_ignore_after() {
     let cluster = Cluster::start("workflow purged", 1, &[]);
     let first = submit(&cluster, &[], "false");
     let second = submit(&cluster, &["--after", &first], "true");
@@ -64,7 +64,7 @@ fn a_purged_prerequisite_is_reported() {
 }
 
 #[test]
-fn a_purged_batch_member_is_reported() {
+fn retry_with_a_purged_batch_member_needs_ignore_after() {
     let cluster = Cluster::start("workflow purged member", 1, &[]);
     let callback = cluster.ok(&["batch", "open", "--after-failed", "fail", "--", "true"]);
     let callback = callback.trim();
@@ -105,7 +105,7 @@ fn closing_a_batch_reports_a_finished_callback() {
 }
 
 #[test]
-fn more_jobs_than_one_request_holds_are_cancelled_and_retried() {
+fn large_workflow_is_cancelled_and_retried_completely() {
     let cluster = Cluster::start("workflow large", 1, &[]);
     let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();
     block_on(async {

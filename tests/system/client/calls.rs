@@ -208,7 +208,7 @@ fn leader_hint_from_an_older_term_is_ignored() {
 }
 
 #[test]
-fn submit_whose_answer_is_lost_is_sent_again_with_the_same_id() {
+fn submit_is_resent_with_the_same_id_after_a_lost_response() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let seen = node.serve(|line, corr, request| match (line.number, request) {
@@ -275,7 +275,7 @@ fn unanswered_submit_reports_an_unknown_outcome_after_one_attempt() {
 }
 
 #[test]
-fn full_node_is_retried_after_its_retry_delay() {
+fn resource_exhausted_error_is_retried_after_the_requested_delay() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let mut refusals = 2;
@@ -494,7 +494,7 @@ fn submit_ten_thousand() -> Result<(), String> {
 }
 
 #[test]
-fn node_that_closes_midway_loses_no_submit() {
+fn connection_closed_midway_loses_no_submit() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let mut count = 0;
@@ -532,7 +532,7 @@ fn frozen_node_is_abandoned_before_the_request_timeout() {
 }
 
 #[test]
-fn slow_node_is_kept_while_it_answers_pings() {
+fn client_keeps_waiting_for_a_slow_node_that_answers_pings() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let seen = node.serve(|line, corr, request| {
@@ -548,7 +548,7 @@ fn slow_node_is_kept_while_it_answers_pings() {
 }
 
 #[test]
-fn garbage_from_a_node_closes_only_that_connection() {
+fn garbage_from_a_node_closes_only_its_connection() {
     let (bad, good) = (Node::bind(), Node::bind());
     let seeds = [bad.addr.clone(), good.addr.clone()];
     bad.serve(|line, _, _| line.write(&[0xff; 64]));
@@ -748,7 +748,7 @@ fn cluster_status_without_a_leader_returns_the_newest_local_view() {
 }
 
 #[test]
-fn cluster_status_of_the_leader_is_preferred() {
+fn cluster_status_prefers_the_view_of_the_leader() {
     let (one, two) = (Node::bind(), Node::bind());
     let (seed, leader) = (one.addr.clone(), two.addr.clone());
     one.serve(move |line, corr, _| {
@@ -759,7 +759,7 @@ fn cluster_status_of_the_leader_is_preferred() {
 }
 
 #[test]
-fn targeted_call_uses_only_its_node() {
+fn call_pinned_to_a_node_uses_no_other_node() {
     let (one, two) = (Node::bind(), Node::bind());
     let (seed, other) = (one.addr.clone(), two.addr.clone());
     one.serve(accept_submits);
@@ -818,7 +818,7 @@ fn builder_rejects_invalid_settings() {
 }
 
 #[test]
-fn rejection_by_every_node_fails_immediately() {
+fn call_fails_immediately_if_every_node_rejects_the_handshake() {
     let (mut one, mut two) = (Node::bind(), Node::bind());
     let reject = Reject::new(Code::FailedPrecondition, "this is another cluster");
     (one.reject, two.reject) = (Some(reject.clone()), Some(reject));
@@ -836,7 +836,7 @@ fn rejection_by_every_node_fails_immediately() {
 }
 
 #[test]
-fn rejecting_node_is_skipped_for_another() {
+fn client_tries_another_node_after_a_rejected_handshake() {
     let (mut one, two) = (Node::bind(), Node::bind());
     one.reject = Some(Reject::new(Code::FailedPrecondition, "this is another cluster"));
     let seeds = [one.addr.clone(), two.addr.clone()];

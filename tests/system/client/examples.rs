@@ -33,7 +33,7 @@ impl Example {
     fn start(cluster: &Cluster, command: &str, variables: &[(&str, &str)]) -> Self {
         // The test binary includes the examples, so they cannot be stale builds.
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["examples::child_process", "--ignored", "--nocapture"])
+            .args(["examples::run_example_in_child_process", "--ignored", "--nocapture"])
             .env("EXAMPLE", command)
             .env("RAFTQ_ADDRS", cluster.addrs())
             .env("XDG_CONFIG_HOME", cluster.settings())
@@ -63,7 +63,7 @@ impl Drop for Example {
 
 #[test]
 #[ignore = "started by the other tests of this module"]
-fn child_process() {
+fn run_example_in_child_process() {
     match std::env::var("EXAMPLE").unwrap().as_str() {
         "first task" => first_task::run(),
         command => assert_eq!(shop::run(command), ExitCode::SUCCESS),

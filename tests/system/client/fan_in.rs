@@ -94,7 +94,7 @@ async fn a_callback_receives_all_results_in_order_or_does_not_run() {
 }
 
 #[tokio::test]
-async fn a_failed_workflow_shows_its_cause_and_resumes() {
+async fn failed_workflow_reports_its_first_failure_and_can_be_retried() {
     static IS_BROKEN: AtomicBool = AtomicBool::new(true);
     let (_cluster, client) = start("rust-failed-steps");
     let worker = Worker::new(&client)

@@ -106,7 +106,7 @@ fn submits_with_equal_options_share_a_request() {
 }
 
 #[test]
-fn older_cluster_gets_a_request_per_submit() {
+fn submits_are_not_merged_for_an_older_cluster() {
     let node = Stalled::start(Level::MEMBERS, accept_submits);
     assert_eq!(ids(node.submit([job(1), job(2)])), [id(1), id(2)]);
     assert_eq!(node.sent(), [[id(1)], [id(2)]]);
@@ -174,7 +174,7 @@ fn submit_that_was_dropped_or_timed_out_is_omitted_from_its_batch() {
 }
 
 #[test]
-fn at_most_2048_in_flight_submits_are_merged() {
+fn submits_are_sent_singly_once_2048_merged_submits_are_in_flight() {
     const JOBS: u16 = 2200;
     let (mut held, mut count) = (Vec::new(), 0);
     let node = Stalled::start(Level::NEWEST, move |line, corr, request| {

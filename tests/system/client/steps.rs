@@ -170,7 +170,7 @@ async fn deployed(job: Context, name: String, events: Events) -> Result<(), Fail
 }
 
 #[tokio::test]
-async fn a_job_finishes_undisturbed_within_the_grace_period() {
+async fn stopping_worker_lets_jobs_finish_within_the_grace_period() {
     let ((_cluster, client), events) = (start("rust-grace"), Events::default());
     let worker = worker(&client, &events, |job, name, events| async move {
         let mut cursor = job.cursor("next", 0).await?;
@@ -313,7 +313,7 @@ async fn a_failed_attempt_waits_for_its_other_steps() {
 }
 
 #[tokio::test]
-async fn attempt_waits_at_most_kill_after_for_a_spawned_step() {
+async fn attempt_abandons_a_stuck_spawned_step_at_the_kill_after_timeout() {
     let ((_cluster, client), events) = (start("rust-stuck-step"), Events::default());
     let worker = worker(&client, &events, |job, name, events| async move {
         let own_events = events.clone();
@@ -332,7 +332,7 @@ async fn attempt_waits_at_most_kill_after_for_a_spawned_step() {
 }
 
 #[tokio::test]
-async fn a_handler_that_has_returned_keeps_its_outcome_through_an_abort() {
+async fn abort_after_the_handler_returns_keeps_its_outcome() {
     let ((_cluster, client), events) = (start("rust-kept-outcome"), Events::default());
     let worker = worker(&client, &events, |job, name, events| async move {
         let (own_events, own_name) = (events.clone(), name.clone());
@@ -356,7 +356,7 @@ async fn a_handler_that_has_returned_keeps_its_outcome_through_an_abort() {
 }
 
 #[tokio::test]
-async fn a_failed_attempt_lets_its_running_step_spawn_nested_steps() {
+async fn step_still_running_after_its_handler_fails_can_spawn_nested_steps() {
     let ((_cluster, client), events) = (start("rust-late-nested"), Events::default());
     let worker = worker(&client, &events, |job, name, events| async move {
         let (own_job, own_events) = (job.clone(), events.clone());
@@ -404,7 +404,7 @@ impl Drop for PanicsOnDrop {
 }
 
 #[tokio::test]
-async fn a_panic_in_the_drop_of_an_abandoned_handler_spares_the_worker() {
+async fn worker_survives_a_panic_while_dropping_an_abandoned_handler() {
     let ((_cluster, client), events) = (start("rust-drop-panic"), Events::default());
     let worker = worker(&client, &events, |_, name, events| async move {
         let _value = if name == "neighbour" { None } else { Some(PanicsOnDrop) };
@@ -459,7 +459,7 @@ async fn retry_after_that_counts_as_a_retry_stops_at_the_retry_limit() {
 }
 
 #[tokio::test]
-async fn retry_after_that_counts_as_a_retry_shares_the_limit_with_errors() {
+async fn retry_after_consumes_a_retry_only_if_marked_as_counting() {
     let ((_cluster, client), events) = (start("rust-mixed-delays"), Events::default());
     let _running = Running::start(worker(&client, &events, |job, _, events| async move {
         events.add(&format!("{}:{}", job.attempt(), job.retries_left()));

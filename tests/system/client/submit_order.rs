@@ -71,7 +71,7 @@ fn full() -> Refusal {
 }
 
 #[test]
-fn retried_submit_is_not_overtaken_and_the_others_are_merged() {
+fn submits_with_the_same_group_or_key_keep_their_order_across_a_retry() {
     let keys: [fn(Job) -> Job; 2] =
         [|job| job.group("a"), |job| job.unique("a".parse().unwrap()).replace()];
     for key in keys {
@@ -84,7 +84,7 @@ fn retried_submit_is_not_overtaken_and_the_others_are_merged() {
 }
 
 #[test]
-fn submits_wait_only_for_earlier_ones_with_the_same_key() {
+fn submits_are_ordered_only_within_a_group_or_unique_key() {
     let node = Fixture::start(vec![(0, Refusal::exhausted("full", 1500))]);
     let (client, key) = (&node.client, || "k".parse().unwrap());
     let (first, batch, atomic, fan_in, last, other) = block_on(async {
@@ -102,7 +102,7 @@ fn submits_wait_only_for_earlier_ones_with_the_same_key() {
 }
 
 #[test]
-fn merged_request_resends_only_jobs_that_were_not_overtaken() {
+fn rejected_merged_job_is_resent_only_if_no_later_job_was_accepted() {
     let refusals = [full(), full(), Refusal::already_exists("other"), full(), full()];
     let node = Fixture::start([0, 1, 3, 4, 5].into_iter().zip(refusals).collect());
     let results = node.submit((0..6).map(|number| job(number).group("a")));

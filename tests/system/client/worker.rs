@@ -357,7 +357,7 @@ fn worker_stops_handlers_and_reregisters_when_its_lease_expires() {
 }
 
 #[test]
-fn lost_worker_drops_blocking_handler_results() {
+fn worker_declared_lost_discards_results_of_blocking_handlers() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
@@ -459,7 +459,7 @@ fn worker_that_is_dropped_drops_its_handlers() {
 }
 
 #[test]
-fn invalid_worker_is_rejected_before_registration() {
+fn invalid_worker_config_is_rejected_before_registration() {
     let handler = |_, payload: Bytes| async move { Ok::<_, String>(payload) };
     let wrong = [
         (worker(&["127.0.0.1:1"]), "at least one queue"),

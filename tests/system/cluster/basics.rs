@@ -104,7 +104,8 @@ fn spread_sixty_jobs() -> Result<(), String> {
     );
     let share = |node: usize| done.matches(&format!("\"worker\":\"node-{node}\"")).count();
     let shares = [1, 2, 3].map(share);
-    // A node that stalls correctly gets fewer jobs: four fewer for each 200 ms, the length of a job.
+    // A node that stalls correctly gets fewer jobs: four fewer for each 200 ms, the length of a
+    // job.
     let stall_min = Duration::from_millis(200);
     let is_even = shares.iter().all(|share| (15..=25).contains(share));
     watchdog.assert(is_even, stall_min, &format!("the nodes ran {shares:?} jobs"))
@@ -140,7 +141,7 @@ fn repeated_leader_kills_lose_no_acknowledged_job() {
 }
 
 #[test]
-fn paused_minority_is_tolerated_and_a_paused_majority_is_reported() {
+fn cluster_tolerates_a_frozen_minority_but_not_a_frozen_majority() {
     let cluster = Cluster::start("pause", 5, &[]);
     let leader = cluster.leader();
     let others: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();

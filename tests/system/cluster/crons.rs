@@ -31,7 +31,7 @@ fn number(value: &Value) -> u64 {
 }
 
 #[test]
-fn every_slot_becomes_one_job_while_leaders_are_killed() {
+fn each_scheduled_time_creates_one_job_while_leaders_are_killed() {
     let mut cluster = Cluster::start("crons", 3, &[]);
     cluster.ok(&["cron", "add", "beat", "* * * * * *", "--queue", "beats", "--", "true"]);
     let (start, mut kills, mut down) = (Instant::now(), 0, None);
@@ -146,7 +146,7 @@ fn crontab_import_is_idempotent_across_encodings_and_runs_like_cron() {
 }
 
 #[test]
-fn apply_follows_edits_and_removes_crons_only_on_request() {
+fn apply_updates_edited_crons_and_removes_crons_only_on_request() {
     let cluster = Cluster::start("cron apply", 1, &[]);
     let apply = |flags: &[&str], file: &str| feed(&cluster, &[&["apply"], flags].concat(), file);
     cluster.ok(&["cron", "add", "tidy", "@yearly", "--", "true"]);

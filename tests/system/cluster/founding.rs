@@ -47,7 +47,7 @@ fn jobs(cluster: &Cluster, how: &[&str]) -> usize {
 }
 
 #[test]
-fn empty_majority_does_not_bootstrap_beside_existing_data() {
+fn empty_majority_does_not_bootstrap_while_a_peer_has_data() {
     let mut cluster = with_jobs("blank majority");
     let name = cluster_id(&cluster);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
@@ -78,7 +78,7 @@ fn empty_majority_does_not_bootstrap_beside_existing_data() {
 }
 
 #[test]
-fn late_node_keeps_its_data_and_does_not_join_a_new_cluster() {
+fn node_with_old_data_keeps_it_and_does_not_join_a_new_cluster() {
     let mut cluster = with_jobs("late survivor");
     let name = cluster_id(&cluster);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));

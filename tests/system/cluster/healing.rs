@@ -222,7 +222,7 @@ fn damaged_node_reports_the_file_heals_and_votes_again() {
 }
 
 #[test]
-fn healing_asks_the_peers_if_the_join_address_is_gone() {
+fn node_heals_from_its_peers_if_the_join_address_is_unreachable() {
     let mut cluster = small("damage", 3);
     fill(&cluster, 1000);
     kill_with_snapshot(&mut cluster, 3);

@@ -88,7 +88,7 @@ fn every_finished_job_is_counted_even_if_purged_immediately() {
 }
 
 #[test]
-fn job_counts_once_through_transfers_snapshots_and_restarts() {
+fn job_is_counted_once_across_leader_changes_snapshots_and_restarts() {
     let flags = ["--slots", "0", "--log-keep", "64KiB", "--snapshot-at", "128KiB"];
     let mut cluster =
         Cluster::start("job metrics", 3, &[&flags[..], &["--segment", "64KiB"]].concat());
@@ -150,7 +150,7 @@ fn task_names_are_escaped_and_bounded() {
 }
 
 #[test]
-fn unauthenticated_metrics_count_every_task_but_hide_its_name() {
+fn unauthenticated_metrics_count_jobs_per_task_but_hide_task_names() {
     let cluster = Cluster::start("job metrics", 1, &["--slots", "0", "--open-metrics"]);
     expire(&cluster, ["payroll"; 3]);
     expire(&cluster, ["bonus"; 2]);

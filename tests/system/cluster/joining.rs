@@ -26,7 +26,7 @@ fn join(cluster: &Cluster, ticket: &str, data: &Path) -> Output {
 }
 
 #[test]
-fn ticket_can_be_used_only_once() {
+fn join_ticket_is_rejected_if_reused_or_truncated() {
     let mut cluster = Cluster::start("joining", 1, &[]);
     let tls = cluster.dir().join("authority");
     let tls_text = tls.display().to_string();

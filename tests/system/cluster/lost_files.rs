@@ -332,12 +332,12 @@ fn check_stopped(nodes: usize) {
 }
 
 #[test]
-fn single_node_starts_with_all_data_or_not_at_all() {
+fn single_node_with_lost_files_starts_only_if_no_data_is_missing() {
     check_stopped(1);
 }
 
 #[test]
-fn member_starts_with_all_data_or_heals() {
+fn member_with_lost_files_starts_intact_or_heals() {
     check_stopped(3);
 }
 
@@ -365,7 +365,7 @@ fn job_acknowledged_after_file_loss_survives_a_kill() {
 }
 
 #[test]
-fn moving_a_repaired_segment_back_loses_nothing() {
+fn stale_segment_moved_over_its_repaired_copy_loses_no_job() {
     let mut fixture = Fixture::with_snapshot(1);
     let current = fixture.paths(1, Current).remove(0);
     fixture.damage_running(1, Current, Rename);
@@ -389,7 +389,7 @@ fn segment_overwritten_by_an_older_copy_is_repaired() {
 }
 
 #[test]
-fn segments_that_are_no_longer_open_are_repaired_from_peers() {
+fn deleted_segments_without_an_open_descriptor_are_repaired_from_peers() {
     let mut fixture = Fixture::new(3, &[]);
     fixture.submit(OPEN_MAX + 4, LARGE_BYTES);
     fixture.damage_running(1, AllSegments, Delete);
@@ -438,7 +438,7 @@ fn moving_the_directory_stops_the_node_without_data_loss() {
 
 /// Only the flags distinguish a lost directory from a first start.
 #[test]
-fn start_without_the_directory_is_reported() {
+fn missing_data_directory_is_reported_at_startup() {
     for (nodes, fault, words) in [(1, Delete, "new, empty data"), (3, Rename, "--replace")] {
         let mut fixture = Fixture::new(nodes, &[]);
         fixture.cluster.kill(1);

@@ -169,7 +169,7 @@ fn commands_inherit_the_original_open_file_limit() {
 }
 
 #[test]
-fn limit_too_low_for_a_node_is_rejected_at_the_start() {
+fn node_fails_to_start_if_the_open_file_limit_is_too_low() {
     let mut node = Node::start("too few files", "100", &[]);
     let code = node.child.wait().unwrap().code();
     let log = node.log();

@@ -143,7 +143,7 @@ fn leader_enforces_job_timeouts_and_why_reports_draining_workers() {
 }
 
 #[test]
-fn handler_that_extends_its_timeout_tells_the_leader() {
+fn timeout_extension_by_a_handler_is_recorded_in_the_raft_log() {
     let cluster = Cluster::start("extension", 1, &["--slots", "0"]);
     let builder = || raftq::client::client::Client::builder().seeds([cluster.addr(1)]);
     let client = Client::from(builder().build().unwrap());
@@ -167,7 +167,7 @@ fn handler_that_extends_its_timeout_tells_the_leader() {
 }
 
 #[test]
-fn limits_change_on_a_running_cluster_and_survive_a_restart() {
+fn retention_and_memory_limits_can_change_at_runtime_and_survive_a_restart() {
     let mut cluster = Cluster::start("limits", 1, &["--slots", "0", "--finished-keep", "500"]);
     let rule = cluster.raftq(&["queue", "retain", "q", "--count", "5000", "--age", "30d"]);
     let warnings = String::from_utf8_lossy(&rule.stderr);

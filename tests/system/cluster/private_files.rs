@@ -50,7 +50,7 @@ fn new_and_existing_files_are_private() {
 }
 
 #[test]
-fn chmod_keeps_setgid_group_access_and_spares_unrelated_files() {
+fn startup_tightens_permissions_but_spares_setgid_group_and_other_files() {
     let mut cluster = Cluster::start("shared directory", 1, &["--slots", "0"]);
     let (data, work) = (cluster.data(1), cluster.data(1).join("work"));
     cluster.stop(1);

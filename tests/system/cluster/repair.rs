@@ -154,7 +154,7 @@ fn scrub_repairs_a_different_payload_on_each_node() {
 }
 
 #[test]
-fn node_that_reports_a_repair_has_no_other_damaged_file() {
+fn repair_also_fixes_other_damaged_files() {
     let (mut cluster, client) = start("second damage", &["--segment", "128KiB"]);
     let ids = submit(&client, 0..24);
     // No job refers to the second damaged payload, so only a scrub can find it.

@@ -32,7 +32,7 @@ fn logged(cluster: &Cluster, cause: &str) -> u64 {
 }
 
 #[test]
-fn dry_run_report_and_log_agree_with_the_purge() {
+fn purge_count_matches_in_dry_run_output_and_log() {
     for change in [
         &["cluster", "limits", "--dead-bytes", "50000"][..],
         &["cluster", "limits", "--resident-max", "1MiB"],
@@ -58,7 +58,7 @@ fn dry_run_report_and_log_agree_with_the_purge() {
 
 /// The log's clock stands still while nothing is written.
 #[test]
-fn dry_run_sees_jobs_age_on_an_idle_cluster() {
+fn dry_run_uses_current_job_ages_on_an_idle_cluster() {
     let cluster = with_failed_jobs("purge-age");
     let all = json!({"completed": 0, "cancelled": 0, "failed": 200, "more": false});
     let preview = || cluster.json(&["cluster", "limits", "--dead-age", "1s", "--dry-run"]);

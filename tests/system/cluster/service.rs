@@ -170,7 +170,7 @@ fn node_and_worker_start_from_config_files() {
 }
 
 #[test]
-fn p2_p3_node_without_a_leader_is_ready_healthy_and_feeds_the_watchdog() {
+fn p2_p3_leaderless_node_notifies_systemd_and_passes_the_health_check() {
     let (cluster, manager) = (stopped(3), Manager::new());
     let health = || cluster.raftq(&["--addrs", cluster.addr(1), "health"]).status.code();
     let mut node = manager.start(&mut cluster.node_command(1));
@@ -349,7 +349,7 @@ fn restarted_node_waits_for_missing_directories_and_honours_sigterm() {
 
 /// GNU `timeout` sends SIGTERM to its child, and immediately afterwards to its process group.
 #[test]
-fn double_sigterm_counts_once_and_a_later_one_exits_immediately() {
+fn two_rapid_sigterms_count_as_one_but_a_later_one_forces_an_exit() {
     for is_node in [true, false] {
         let kind = if is_node { "node" } else { "worker" };
         repeat(&format!("stop a {kind} gracefully with a double SIGTERM"), 5, || {

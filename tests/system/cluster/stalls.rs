@@ -148,7 +148,7 @@ fn follower_rejects_requests_queued_during_a_stall() {
 }
 
 #[test]
-fn single_node_rejects_stalled_requests_and_keeps_its_leased_job() {
+fn single_node_rejects_requests_queued_in_a_stall_but_keeps_its_job_running() {
     let cluster = Cluster::start("stall-1", 1, &[]);
     let gate = Gate::new(&cluster, "gate");
     let id = gate::submit(&cluster, &["--lease", "2m"], &gate.shell());

@@ -68,7 +68,7 @@ fn job_outside_the_token_scope_reads_as_not_found() {
 }
 
 #[test]
-fn large_output_of_a_hidden_job_does_not_affect_a_wait() {
+fn output_outside_the_token_scope_does_not_count_towards_wait_response_size() {
     let cluster = Cluster::start("hidden outputs", 1, &[]);
     let token = add_token(&cluster, "mail", &["--role", "reader", "--queue", "mail"]);
     let client = Client::builder().seeds([cluster.addr(1)]).token(token).build().unwrap();
@@ -87,7 +87,7 @@ fn large_output_of_a_hidden_job_does_not_affect_a_wait() {
 
 /// Rule S11. The clients present tokens, although the user of this process would need none.
 #[test]
-fn worker_reports_only_the_jobs_that_it_was_given() {
+fn job_report_from_another_workers_token_is_rejected() {
     let cluster = Cluster::start("reports", 1, &["--slots", "0"]);
     let client = |name: &str| {
         let token = cluster.ok(&["token", "add", name, "--role", "worker"]);
@@ -144,7 +144,7 @@ fn worker_reports_only_the_jobs_that_it_was_given() {
 
 /// Anyone who can open the socket is admitted.
 #[test]
-fn unix_socket_serves_the_same_protocols() {
+fn unix_socket_is_private_serves_text_commands_and_is_removed_on_stop() {
     let mut cluster = Cluster::start("socket", 1, &[]);
     let path = cluster.data(1).join("raftq.sock");
     // The socket opens shortly after the port.

@@ -85,7 +85,7 @@ fn job_token_cannot_read_array_elements_in_an_unrelated_queue() {
 }
 
 #[test]
-fn worker_token_reads_the_elements_for_a_payload_job() {
+fn exec_job_with_a_worker_token_reads_only_its_prerequisite_arrays_results() {
     let cluster = Cluster::start("array exec", 1, &[]);
     let token = add_token(&cluster, "w", &["--role", "worker", "--queue", "merge"]);
     let (array, other) = (["--array", "1-3"], ["--array", "1"]);
@@ -118,7 +118,7 @@ fn inputs_skips_an_array_among_prerequisites_and_prints_a_hint() {
 }
 
 #[test]
-fn inputs_needs_the_partial_flag_if_an_element_failed_or_was_purged() {
+fn inputs_subcommand_needs_partial_if_an_element_failed_or_was_purged() {
     let cluster = Cluster::start("array incomplete", 1, &[]);
     let array = submit(&cluster, &["--array", "1-3"], "[ {index} != 2 ] && echo {index}");
     let merge = submit(&cluster, &["--after", &array, "--after-failed", "run"], "true");

@@ -40,7 +40,7 @@ fn each_kind_of_job_failure_reports_its_cause() {
 }
 
 #[test]
-fn earlier_attempt_keeps_its_cause_in_the_timeline() {
+fn earlier_attempt_keeps_its_failure_cause_in_the_timeline() {
     let cluster = Cluster::start("causes retry", 1, &[]);
     let gate = Gate::new(&cluster, "gate");
     let script = format!("[ $RAFTQ_ATTEMPT = 2 ] || exit 3; {}", gate.shell());

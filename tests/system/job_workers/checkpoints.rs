@@ -82,7 +82,7 @@ fn step_misuse_fails_the_job_without_a_retry() {
 }
 
 #[test]
-fn signalled_step_is_not_saved() {
+fn step_that_receives_sigterm_is_not_saved() {
     let cluster = Cluster::start("steps signal", 1, &[]);
     let text = "raftq step stopped -- sh -c 'kill -TERM $PPID; sleep 0.2; echo partial' || echo $?";
     let id = script(&cluster, &[], text);
@@ -125,7 +125,7 @@ impl Deploy {
 }
 
 #[test]
-fn a_script_finishes_undisturbed_before_its_sigterm_is_due() {
+fn stopping_worker_lets_a_script_finish_within_the_grace_period() {
     let mut deploy = Deploy::start("steps grace", "1h");
     let gate = Gate::new(&deploy.cluster, "gate");
     let steps = "for n in 1 2 3 4 5; do raftq step s$n -- note $n; raftq cursor n $n; done";
@@ -201,7 +201,7 @@ fn worker_stop_runs_the_term_trap_during_a_blocked_step_save() {
 }
 
 #[test]
-fn background_step_gets_kill_after_when_its_script_fails() {
+fn background_step_can_finish_after_its_script_fails() {
     let cluster = Cluster::start("steps background", 1, &[]);
     let seconds = LINGER.as_secs() + 2;
     let text = format!("sleep 600 & raftq step slow -- sleep {seconds} & exit 3");

@@ -36,7 +36,7 @@ fn guard_death_kills_commands_before_the_worker_reregisters() {
 }
 
 #[test]
-fn killing_the_guard_costs_an_attempt_and_backs_off() {
+fn killing_the_guard_costs_an_attempt_and_guard_restarts_back_off() {
     let world = World::with_recorded_guard_starts("patricide");
     let takes_jobs = |of: Incarnation| {
         world.until("the start takes jobs", |state| {
@@ -74,7 +74,7 @@ fn killing_the_guard_costs_an_attempt_and_backs_off() {
 }
 
 #[test]
-fn finished_work_is_reported_first_after_guard_death() {
+fn finished_job_is_reported_before_reregistration_after_guard_death() {
     let world = World::new("beforehand", 2, GRACE);
     world.leader.state().update = Behaviour::Fails;
     world.begin(1, "echo done");
@@ -164,7 +164,7 @@ fn frozen_guard_without_a_pending_kill_is_replaced_after_a_delay() {
 }
 
 #[test]
-fn guard_frozen_without_a_leader_is_killed_when_the_lease_ends() {
+fn leaderless_worker_kills_its_frozen_guard_when_the_lease_ends() {
     let world = World::new("numb", 1, GRACE);
     world.begin(1, "echo $PPID > guard; echo $$ > pid; exec sleep 600");
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));

@@ -139,7 +139,7 @@ fn write_error_does_not_fail_the_command() {
 }
 
 #[test]
-fn purge_deletes_the_file() {
+fn purging_a_job_deletes_its_output_file() {
     let mut cluster = Cluster::start("full output purge", 1, &[]);
     let [purged, kept] = [(); 2].map(|()| finished(&cluster, &[], "seq 20000"));
     cluster.stop(1);

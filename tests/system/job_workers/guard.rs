@@ -77,7 +77,7 @@ fn command_that_cannot_start_fails_with_the_reason() {
 }
 
 #[test]
-fn shell_line_is_distinguished_from_a_program() {
+fn shell_line_given_as_a_program_fails_with_a_hint() {
     let verdict = Guard::new("line").run(&["echo one && echo two"]);
     let error = verdict.error.unwrap();
     assert!(
@@ -96,7 +96,7 @@ fn overlong_program_name_fails_with_a_short_error() {
 }
 
 #[test]
-fn argument_above_the_limit_of_the_system_is_named_with_the_limit() {
+fn overlong_argument_error_states_the_system_limit() {
     let mut guard = Guard::new("argument");
     let longest = "x".repeat((128 << 10) - 1);
     assert!(guard.run(&["true", "short", &longest]).completed);
@@ -140,7 +140,7 @@ fn environment_has_job_and_inherited_variables() {
 }
 
 #[test]
-fn command_starts_with_the_default_signals() {
+fn command_starts_with_no_termination_signal_ignored() {
     let verdict = Guard::new("defaults").run(&["grep", "SigIgn", "/proc/self/status"]);
     let ignored = text(&verdict).split_ascii_whitespace().nth(1).unwrap();
     let ignored = u64::from_str_radix(ignored, 16).unwrap();
@@ -221,7 +221,7 @@ fn child_in_its_own_session_is_killed_with_its_command() {
 }
 
 #[test]
-fn child_of_another_command_is_left_alone() {
+fn command_exit_does_not_kill_children_of_other_commands() {
     let mut guard = Guard::new("other");
     guard.lease(LONG);
     guard.shell(1, "(setsid sh -c 'echo $$ > child; sleep 600; :' &); sleep 600");
@@ -309,7 +309,7 @@ fn kill_all_stops_every_command_immediately() {
 }
 
 #[test]
-fn start_without_a_lease_is_rejected() {
+fn command_start_without_a_lease_is_rejected() {
     let mut guard = Guard::new("unleased");
     guard.start(1, &["echo", "hello"]);
     let (verdict, taken) = guard.ended(1);
@@ -318,7 +318,7 @@ fn start_without_a_lease_is_rejected() {
 }
 
 #[test]
-fn start_with_an_expired_lease_is_rejected() {
+fn command_start_with_an_expired_lease_is_rejected() {
     let mut guard = Guard::new("past");
     guard.order(&Order::Lease { until: Moment(1) });
     guard.start(1, &["echo", "hello"]);

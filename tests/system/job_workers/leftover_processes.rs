@@ -38,7 +38,7 @@ fn process_substitution_finishes_writing_its_file() {
 
 /// A service manager signals every process of a unit, here after the shell has exited with 0.
 #[test]
-fn background_process_signalled_with_the_guard_fails_the_command() {
+fn sigterm_to_a_background_process_fails_the_command_only_if_the_guard_gets_it() {
     for with_guard in [true, false] {
         let mut guard = Guard::new("cut-off");
         guard.lease(LONG);
@@ -56,7 +56,7 @@ fn background_process_signalled_with_the_guard_fails_the_command() {
 }
 
 #[test]
-fn background_work_killed_by_a_stop_fails_even_a_slow_command() {
+fn command_fails_if_shutdown_kills_its_background_process() {
     let mut guard = Guard::new("cut-off-late");
     guard.lease(LONG);
     let cleanup = |fence: u64, code: u8| {
@@ -226,7 +226,7 @@ fn commands_die_with_the_guard_and_the_next_start_kills_survivors() {
 }
 
 #[test]
-fn guard_id_is_recorded_before_any_spawn() {
+fn guard_id_on_disk_matches_the_guard_environment() {
     let guard = Guard::new("noted");
     let program = Path::new(raftq_binary());
     let link =
@@ -300,7 +300,7 @@ fn text_file_busy_is_transient_but_exec_format_error_fails_the_job() {
 }
 
 #[test]
-fn oom_killer_prefers_commands_to_the_guard() {
+fn commands_get_a_higher_oom_score_than_the_guard() {
     let mut guard = Guard::new("score");
     let verdict = guard.run(&["cat", "/proc/self/oom_score_adj"]);
     let own = fs::read_to_string(format!("/proc/{}/oom_score_adj", guard.child.id())).unwrap();

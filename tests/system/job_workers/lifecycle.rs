@@ -40,7 +40,7 @@ fn status(cluster: &Cluster, job: &str) -> String {
 }
 
 #[test]
-fn worker_without_a_leader_is_ready_and_feeds_the_watchdog() {
+fn worker_notifies_systemd_of_readiness_while_the_cluster_is_down() {
     let mut cluster = cluster("lifecycle ready", 1);
     cluster.kill(1);
     for kind in KINDS {

@@ -282,7 +282,7 @@ fn heartbeat_finds_the_successor_of_a_silent_leader_before_it_times_out() {
 }
 
 #[test]
-fn busy_leader_that_answers_pings_gets_no_second_heartbeat() {
+fn heartbeat_does_not_reconnect_while_a_slow_leader_answers_pings() {
     let node = Node::bind();
     let client = Client::builder().seeds([&node.addr]).build().unwrap();
     let seen = node.serve(|line, corr, _| {

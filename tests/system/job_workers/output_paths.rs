@@ -38,7 +38,7 @@ fn every_submit_interface_accepts_output_paths() {
 }
 
 #[test]
-fn streams_can_share_a_file_that_is_truncated_first() {
+fn stdout_and_stderr_can_share_a_file_that_is_truncated_first() {
     let cluster = Cluster::start("paths shared", 1, &[]);
     let run = format!("seq 99 >all; raftq run --stdout all --stderr ./all -- sh -c '{SCRIPT}'");
     assert_eq!(
@@ -90,7 +90,7 @@ fn resumed_attempt_warns_that_it_truncated_an_output_file() {
 }
 
 #[test]
-fn jobs_of_one_submit_cannot_share_a_file() {
+fn jobs_of_one_submit_cannot_share_an_output_file() {
     let cluster = Cluster::start("paths collide", 1, &[]);
     let try_submit = |input: &str, flags: &str| {
         let words: Vec<&str> =

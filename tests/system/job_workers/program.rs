@@ -123,7 +123,7 @@ const SCRIPT: &str = r#"
 "#;
 
 #[test]
-fn command_gets_payload_and_environment_and_its_exit_code_decides_the_job() {
+fn command_gets_payload_and_env_and_its_exit_code_sets_the_job_status() {
     let cluster = cluster("worker exec");
     let args = ["--queue", "q", "--slots", "4", "--name", "w", "-v", "--exec", "sh", "-c", SCRIPT];
     let mut program = Program::start(&cluster, "w.log", &args);
@@ -233,7 +233,7 @@ fn progress_is_shown_while_running_and_rejected_afterwards() {
 }
 
 #[test]
-fn quiet_worker_keeps_running_and_a_drained_one_exits() {
+fn quieted_worker_takes_no_new_jobs_and_a_drained_one_exits() {
     let cluster = cluster("worker drain");
     let go = cluster.dir().join("go");
     let script = format!("while [ ! -e '{}' ]; do sleep 0.05; done; echo done", go.display());
@@ -513,7 +513,7 @@ fn run(worker: Worker) -> (oneshot::Sender<()>, task::JoinHandle<StopReason>) {
 }
 
 #[test]
-fn handler_sees_cancel_extends_timeout_and_returns_output() {
+fn handler_can_detect_cancel_extend_its_timeout_and_return_output() {
     let cluster = cluster("worker library");
     let client = client(&cluster);
     let (said, heard) = channel();

@@ -35,7 +35,7 @@ fn hold_memory(mib: u32, script: &str) -> String {
 }
 
 #[test]
-fn command_learns_its_slots_and_devices() {
+fn command_receives_its_slot_count_and_devices() {
     let cluster = host("resources grant");
     let gate = Gate::new(&cluster, "gate");
     let first = submit(&cluster, &["--need", "gpu=1"], &gate.shell());
@@ -148,7 +148,7 @@ fn batch_lines_and_crons_can_request_slots_and_resources() {
 }
 
 #[test]
-fn handler_learns_its_devices() {
+fn handler_receives_its_assigned_devices() {
     let cluster = cluster("resources handler", 1);
     let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();

@@ -209,7 +209,7 @@ fn exit_code_75_is_not_retried_when_retries_are_zero() {
 }
 
 #[test]
-fn restart_after_partial_output_exits_with_125() {
+fn run_exits_with_125_if_the_job_restarts_after_printing() {
     let mut cluster = Cluster::start("run restart", 3, &[]);
     let mut run = Shell::run(
         &cluster,
@@ -266,7 +266,7 @@ fn run_defaults_to_a_lease_of_at_least_35_seconds() {
 }
 
 #[test]
-fn run_and_submit_with_one_id_match_despite_different_default_leases() {
+fn run_and_submit_with_the_same_id_do_not_conflict_on_default_leases() {
     let cluster = Cluster::start("run identity", 1, &[]);
     let job = format!("--id {ID} --retries 1 -- echo once");
     let line = format!("raftq run {job} && raftq submit --here {job} && raftq run {job}");
@@ -275,7 +275,7 @@ fn run_and_submit_with_one_id_match_despite_different_default_leases() {
 }
 
 #[test]
-fn worker_gpu_choice_overrides_only_inherited_variables() {
+fn worker_gpu_variables_override_inherited_but_not_explicit_ones() {
     let cluster = cluster("run gpus", 1);
     let start = |name: &str, flags: &[&str], env: &[(&str, &str)]| {
         let args = [&["worker", "--commands", "--name", name, "--tag", name], flags].concat();

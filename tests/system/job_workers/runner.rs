@@ -88,7 +88,7 @@ fn finished_job_is_reported_with_its_result() {
 }
 
 #[test]
-fn repeatedly_invalidated_incarnation_backs_off() {
+fn repeatedly_superseded_registration_is_retried_with_backoff() {
     let state = State { register: Behaviour::Supersedes, ..State::default() };
     let start = Moment::now();
     let world = World::with("void", 1, GRACE, state);
@@ -98,7 +98,7 @@ fn repeatedly_invalidated_incarnation_backs_off() {
 }
 
 #[test]
-fn payload_for_a_built_in_worker_fails_with_the_reason() {
+fn built_in_worker_fails_a_payload_job_with_a_reason() {
     let world = World::new("payload", 1, GRACE);
     let body = Body::Payload("bytes".into());
     let assignment = Assignment { body, ..world.assignment(1, "") };
@@ -231,7 +231,7 @@ fn job_beyond_the_backlog_limit_is_released() {
 }
 
 #[test]
-fn unanswered_report_is_retried_with_later_ones() {
+fn failed_report_is_resent_in_one_batch_with_later_reports() {
     let world = World::new("again", 4, GRACE);
     world.leader.state().update = Behaviour::Fails;
     world.begin(1, "echo one");
@@ -272,7 +272,7 @@ fn stale_report_is_dropped_and_a_retryable_one_is_resent() {
 }
 
 #[test]
-fn lost_worker_kills_commands_and_reregisters() {
+fn worker_declared_lost_kills_its_commands_and_reregisters() {
     let world = World::new("lost", 2, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "trap '' TERM; echo $$ > pid; (setsid sh -c 'echo $$ > child; sleep 600; :' &); sleep 600; :");
@@ -419,7 +419,7 @@ fn leaderless_stop_is_bounded_and_leaves_no_process() {
 
 /// The worker knows that its new registrations failed, so it leaves as the old incarnation.
 #[test]
-fn stop_deregisters_the_incarnation_that_held_jobs() {
+fn stop_deregisters_the_old_incarnation_if_reregistration_failed() {
     let mut world = World::new("unheard", 1, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $$ > pid; exec sleep 600");
@@ -475,7 +475,7 @@ fn stop_of_an_idle_worker_is_quick() {
 }
 
 #[test]
-fn dropped_worker_kills_commands_silently() {
+fn dropped_worker_kills_commands_without_releasing_jobs() {
     let mut world = World::new("dropped", 1, GRACE);
     world.begin(1, "trap '' TERM; echo $$ > pid; sleep 600; :");
     let pid = world.pid_in("pid");
@@ -523,7 +523,7 @@ fn guard_spawn_failure_is_reported_immediately() {
 }
 
 #[test]
-fn guard_that_always_exits_makes_the_worker_drain() {
+fn worker_stops_taking_jobs_if_its_guard_keeps_exiting() {
     // `true` exits immediately, so it never works as a guard.
     let config = Config {
         worker: WorkerId::new("node-1").unwrap(),

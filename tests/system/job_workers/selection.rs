@@ -18,7 +18,7 @@ fn submit(cluster: &Cluster, flags: &[&str]) -> (String, String) {
 }
 
 #[test]
-fn worker_runs_only_the_jobs_that_it_selects() {
+fn dedicated_worker_runs_only_jobs_matching_its_queues_and_tags() {
     let cluster = cluster("selection", 1);
     let config = cluster.dir().join("worker.toml");
     let keys = "commands = true\nqueue = [\"a\", \"b\"]\ndedicated = true\ntag = [\"gpu\"]\n";

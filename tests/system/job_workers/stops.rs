@@ -104,7 +104,7 @@ fn worker_killed_during_shutdown_deregisters_after_its_restart() {
 /// A service manager signals every process of a unit, so the command may exit before the node
 /// receives the signal.
 #[test]
-fn command_signalled_just_before_a_stop_is_released() {
+fn job_is_released_if_its_command_gets_sigterm_just_before_its_worker() {
     for (name, script) in [
         ("signalled", "echo $$ > pid; exec sleep 600"),
         ("shell", "trap 'exit 143' TERM; echo $$ > pid; while :; do sleep 0.05; done"),
@@ -151,7 +151,7 @@ fn stop_releases_signalled_commands_and_reports_failures() {
 }
 
 #[test]
-fn command_signalled_without_a_stop_fails() {
+fn command_killed_by_sigterm_fails_if_its_worker_is_not_stopping() {
     let world = World::new("signalled-alone", 1, GRACE);
     world.begin(1, "kill -TERM $$; sleep 600");
     let report = &world.reported(1)[0];
@@ -180,7 +180,7 @@ fn jobs_are_released_only_after_the_drain_is_acknowledged() {
 
 /// The job may have killed those workers. If it runs alone, no other job loses an attempt.
 #[test]
-fn job_with_two_worker_deaths_starts_late_and_in_isolation() {
+fn job_suspected_of_two_worker_crashes_runs_in_isolation() {
     let world = World::new("apart", 3, GRACE);
     let deaths = Deaths { count: 2, longest_ms: 0 };
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());

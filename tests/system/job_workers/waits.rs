@@ -116,22 +116,22 @@ impl Site {
 }
 
 #[test]
-fn built_in_worker_stops_a_waiting_script() {
+fn built_in_worker_stops_the_script_of_a_suspended_job() {
     Site::built_in().check_scripts();
 }
 
 #[test]
-fn command_worker_stops_a_waiting_script() {
+fn command_worker_stops_the_script_of_a_suspended_job() {
     Site::external(false).check_scripts();
 }
 
 #[test]
-fn payload_worker_stops_a_waiting_script() {
+fn payload_worker_stops_the_script_of_a_suspended_job() {
     Site::external(true).check_scripts();
 }
 
 #[test]
-fn script_that_ignores_sigterm_is_killed_in_its_wait() {
+fn suspended_script_that_ignores_sigterm_is_killed() {
     let site = Site::built_in();
     let options = ["--lease", "1h", "--kill-after", "200ms"];
     let script = site.submit(&options, "echo before; trap '' TERM; WAIT; note next");
@@ -141,7 +141,7 @@ fn script_that_ignores_sigterm_is_killed_in_its_wait() {
 }
 
 #[test]
-fn woken_job_starts_after_its_cleanup() {
+fn woken_job_resumes_only_after_its_previous_attempt_exits() {
     for site in [Site::built_in(), Site::external(false)] {
         let gate = Gate::new(&site.cluster, "gate");
         let cleanup = format!("end() {{ note term; {}; note cleaned; exit; }}", gate.shell());
@@ -158,7 +158,7 @@ fn woken_job_starts_after_its_cleanup() {
 }
 
 #[test]
-fn wait_survives_a_worker_that_is_killed_before_its_report() {
+fn suspended_job_resumes_after_its_worker_is_killed() {
     let mut site = Site::external(false);
     let text = "trap 'note term; sleep 600' TERM; WAIT; note next";
     let script = site.submit(&["--lease", "3s", "--kill-after", "10m"], text);
@@ -173,7 +173,7 @@ fn wait_survives_a_worker_that_is_killed_before_its_report() {
 
 /// A probation or a backoff for each attempt would exceed the test's deadline.
 #[test]
-fn many_wake_ups_cause_no_delay() {
+fn repeated_sleeps_cause_no_retry_backoff() {
     let site = Site::built_in();
     let text =
         "[ $RAFTQ_ATTEMPT -gt 12 ] || raftq sleep nap-$RAFTQ_ATTEMPT 1ms; echo $RAFTQ_ATTEMPT";

@@ -35,7 +35,7 @@ fn long_output_is_complete_with_separate_streams() {
 }
 
 #[test]
-fn missing_output_has_exit_code_1() {
+fn incomplete_output_exits_with_1() {
     for keep in ["0", "1MiB"] {
         let cluster = Cluster::start("whole output missing", 1, &["--output-keep", keep]);
         let id = submit(&cluster, &[], "seq 400000");
@@ -55,7 +55,7 @@ fn missing_output_has_exit_code_1() {
 }
 
 #[test]
-fn each_attempt_can_be_read_and_followed() {
+fn output_of_each_attempt_can_be_read_and_followed() {
     let cluster = Cluster::start("whole output attempts", 1, &[]);
     let gate = Gate::new(&cluster, "gate");
     let first = submit(&cluster, &[], &gate.shell());

@@ -166,7 +166,7 @@ fn snapshot_of_an_old_term_is_declined_with_the_reason() {
 }
 
 #[test]
-fn receiver_declines_with_a_reason() {
+fn snapshot_receiver_declines_with_a_reason() {
     let (sender, receiver, files) = sender_and_receiver(CHUNK_BYTES, None);
     files.0.lock().unwrap().refuse = Some("no space left on device".into());
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX));

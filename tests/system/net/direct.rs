@@ -40,7 +40,7 @@ fn long_reply(number: u32) -> Reply {
 const ROUNDS: u32 = 50;
 
 #[test]
-fn small_responses_are_written_directly() {
+fn small_responses_are_written_to_the_socket_by_the_answering_thread() {
     let node = Node::start();
     let (mut one, mut other) = (Client::connect(node.addr), Client::connect(node.addr));
     let sent = node.metrics().frames_sent.value();
@@ -63,7 +63,7 @@ fn small_responses_are_written_directly() {
 }
 
 #[test]
-fn numerous_deferred_or_large_responses_go_through_the_session() {
+fn session_task_writes_response_bursts_and_deferred_or_large_responses() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let answers = (1..=40)

@@ -96,7 +96,7 @@ fn bytes_after_an_http_request_are_not_text_commands() {
 }
 
 #[test]
-fn request_in_pieces_is_understood() {
+fn fragmented_request_is_parsed() {
     let node = Node::start();
     let mut stream = connect(node.addr);
     for piece in ["G", "ET /rea", "dyz HTT", "P/1.1\r", "\nHost: x\r\n", "\r\n"] {

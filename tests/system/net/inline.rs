@@ -96,7 +96,7 @@ fn request_that_cannot_be_handled_inline_is_queued() {
 }
 
 #[test]
-fn pipelined_peer_message_is_queued() {
+fn only_the_last_of_pipelined_peer_messages_is_handled_inline() {
     let (node, brought) = with_runner(true);
     let mut peer = Client::peer(node.addr, 2, 1, Role::Raft);
     peer.send_frame(&message(1, 10).to_frame());

@@ -142,7 +142,7 @@ fn megabyte_of_garbage_is_harmless() {
 }
 
 #[test]
-fn rejected_caller_gets_a_reason_and_hint() {
+fn mismatched_peer_handshake_is_rejected_with_its_reason() {
     let node = Plan::of_two().start();
     node.publish(|view| view.configuration = configuration(Some(dir_of(2))));
     let hello = |change: &dyn Fn(&mut Hello)| {

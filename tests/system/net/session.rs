@@ -81,7 +81,7 @@ fn pipelined_submits_share_proposals_and_keep_their_order() {
 }
 
 #[test]
-fn shared_proposal_is_limited_by_bytes() {
+fn submits_merged_into_one_proposal_stay_within_the_byte_limit() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let size = SUBMITS_SHARED_BYTES_MAX / 3;
@@ -97,7 +97,7 @@ fn shared_proposal_is_limited_by_bytes() {
 }
 
 #[test]
-fn cancels_bypass_earlier_submits() {
+fn cancel_uses_the_control_channel_instead_of_queuing_behind_submits() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let cancel = Request::CancelJobs { ids: vec![job(1).id] };
@@ -218,7 +218,7 @@ fn invalid_job_is_rejected_before_proposal() {
 }
 
 #[test]
-fn unanswered_request_times_out_once() {
+fn late_response_after_timeout_is_discarded() {
     let patience = Patience { request: Duration::from_secs(3), ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
@@ -249,7 +249,7 @@ fn wait_time_extends_the_request_timeout() {
 }
 
 #[test]
-fn response_is_built_outside_the_raft_thread() {
+fn list_response_is_built_from_a_copy_of_the_state_machine() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     client.send(4, &Request::ListJobs(Box::default()));

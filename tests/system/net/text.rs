@@ -264,7 +264,7 @@ fn status_raft_and_config_print_stable_key_value_pairs() {
 }
 
 #[test]
-fn jobs_lists_up_to_the_limit_and_job_shows_details() {
+fn jobs_command_honours_its_limit_and_job_command_shows_details() {
     let node = Node::start();
     serve_local_reads(&node);
     let all = send_text(&node, "jobs\n");
@@ -314,7 +314,7 @@ fn dead_command_lists_the_newest_failures_first() {
 }
 
 #[test]
-fn job_shows_its_wait_conditions_and_attempts() {
+fn job_command_shows_wait_conditions_and_attempts() {
     let node = Node::start();
     serve_local_reads_with(&node, view_with_failures);
     let held = send_text(&node, &format!("job {}\n", job(3).id));
@@ -393,7 +393,7 @@ fn shell_mode_prompts_until_quit() {
 }
 
 #[test]
-fn text_connection_limit_does_not_affect_frames() {
+fn text_connection_limit_does_not_affect_binary_protocol_clients() {
     let node = Node::start();
     let held: Vec<_> = (0..TEXT_CONNECTIONS_MAX)
         .map(|_| {
@@ -438,7 +438,7 @@ fn connect_and_stay_silent(patience: Patience) -> (Node, TcpStream) {
 }
 
 #[test]
-fn interactive_user_stays_connected() {
+fn interactive_connection_stays_open_between_commands() {
     let (node, mut stream) = connect_and_stay_silent(Patience::default());
     let help = type_line(&mut stream, "help");
     assert!(help.lines().nth_back(1).unwrap().starts_with("Type shell"), "{help}");
@@ -451,7 +451,7 @@ fn interactive_user_stays_connected() {
 }
 
 #[test]
-fn idle_timeout_is_explained() {
+fn idle_connection_gets_deadline_exceeded_before_it_is_closed() {
     let shell = Duration::from_secs(5);
     let (_node, mut stream) = connect_and_stay_silent(Patience { shell, ..Patience::default() });
     stream.write_all(b"ping\n").unwrap();
@@ -460,7 +460,7 @@ fn idle_timeout_is_explained() {
 }
 
 #[test]
-fn seventeenth_silent_connection_closes_all_silent_ones() {
+fn all_silent_connections_are_closed_when_their_limit_is_exceeded() {
     let (node, first) = connect_and_stay_silent(Patience::default());
     let mut silent: Vec<_> = (1..16).map(|_| connect(node.addr)).chain([first]).collect();
     std::thread::sleep(Duration::from_millis(500));

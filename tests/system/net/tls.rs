@@ -125,7 +125,7 @@ fn incomplete_handshake_times_out() {
 
 /// Rule S3: a peer must present the certificate of the node that it claims to be.
 #[test]
-fn certificate_identifies_the_node() {
+fn peer_certificate_must_match_its_claimed_node_id() {
     let files = Files::new("nodes");
     let node = files.start(Plan::default().patience);
     drop(Client::peer(files.open_tunnel(&node, Some(&files.node(2))), 2, 1, Role::Raft));
@@ -150,7 +150,7 @@ fn certificate_identifies_the_node() {
 
 /// Rule S5: a reload ignores invalid certificates, loads valid ones, and closes no connection.
 #[test]
-fn renewal_keeps_connections_open() {
+fn certificate_reload_rejects_invalid_files_and_keeps_connections_open() {
     let files = Files::new("renewed");
     let node = files.start(Plan::default().patience);
     let tls = node.shared.tls.clone().unwrap();

@@ -353,7 +353,7 @@ fn limited_token_reads_only_its_own_queue_and_crons() {
 }
 
 #[test]
-fn wait_returns_finished_jobs_and_hides_other_queues() {
+fn wait_returns_finished_jobs_and_hides_those_outside_the_token_scope() {
     let cluster = Cluster::start("web wait", 1, &["--slots", "0"]);
     let addr = cluster.addr(1);
     let submit = |queue| call(addr, "POST", "jobs", &json!({"payload": "x", "queue": queue}));
@@ -374,7 +374,7 @@ fn wait_returns_finished_jobs_and_hides_other_queues() {
 }
 
 #[test]
-fn json_objects_match_the_command_line() {
+fn api_json_matches_cli_json() {
     let cluster = Cluster::start("web objects", 3, &[]);
     let addr = cluster.addr(2);
     let script = "echo out; exit 3";
@@ -633,7 +633,7 @@ fn reported_job_is_not_redelivered_by_another_node() {
 }
 
 #[test]
-fn last_queue_rule_change_wins() {
+fn queue_patch_sets_and_clears_paused_and_draining() {
     let cluster = Cluster::start("web rules", 1, &[]);
     let addr = cluster.addr(1);
     for (rules, paused, draining) in [
@@ -650,7 +650,7 @@ fn last_queue_rule_change_wins() {
 }
 
 #[test]
-fn job_and_id_lists_are_limited() {
+fn requests_with_more_than_10000_jobs_or_ids_are_rejected() {
     let cluster = Cluster::start("web bounds", 1, &[]);
     let many = json!({"jobs": vec![json!({}); 1_000_000]});
     let answer = call(cluster.addr(1), "POST", "jobs:batch", &many);

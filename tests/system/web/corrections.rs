@@ -124,7 +124,7 @@ fn a_pending_job_is_updated_through_each_interface() {
 }
 
 #[test]
-fn repeated_submit_does_not_warn_about_outdated_resource_needs() {
+fn repeated_submit_does_not_warn_about_a_resource_need_removed_by_an_update() {
     let cluster = Cluster::start("repeated submit", 1, &[]);
     let (addr, id) = (cluster.addr(1), raftq::new_id().to_string());
     let job = json!({"id": id, "command": ["true"], "need": {"gpu": 1}});

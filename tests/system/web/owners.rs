@@ -94,7 +94,7 @@ fn concurrent_submits_through_a_follower_belong_to_their_callers() {
 }
 
 #[test]
-fn pages_change_only_the_viewers_commands() {
+fn web_pages_let_users_change_only_their_own_jobs() {
     let cluster = Cluster::start("web owner pages", 1, &["--slots", "0"]);
     let [ann, bob] = ["ann", "bob"].map(|name| User::add(&cluster, cluster.addr(1), name));
     let admin = User::local(cluster.addr(1));
@@ -126,7 +126,7 @@ fn pages_change_only_the_viewers_commands() {
 }
 
 #[test]
-fn group_exception_outlasts_a_change_of_the_general_rule() {
+fn group_override_survives_a_change_of_the_default_group_limit() {
     let cluster = Cluster::start("web exceptions", 1, &["--slots", "0"]);
     let admin = User::local(cluster.addr(1));
     let change = |limit: Value, rate: Value| {
@@ -149,7 +149,7 @@ fn group_exception_outlasts_a_change_of_the_general_rule() {
 }
 
 #[test]
-fn array_limit_is_shown_and_updated() {
+fn array_concurrency_limit_is_shown_and_updated() {
     let cluster = Cluster::start("web array limit", 1, &["--slots", "0"]);
     let admin = User::local(cluster.addr(1));
     let id = cluster.ok(&["submit", "--array", "1-9%2", "--", "true"]).trim().to_owned();
@@ -163,7 +163,7 @@ fn array_limit_is_shown_and_updated() {
 }
 
 #[test]
-fn workers_name_the_holder_of_a_device() {
+fn worker_list_shows_the_job_and_owner_using_a_device() {
     let cluster = Cluster::start("web devices", 1, &["--resource", "gpu=0,1"]);
     let admin = User::local(cluster.addr(1));
     assert_eq!(admin.turn_owners_on(), 200);

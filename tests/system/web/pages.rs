@@ -125,7 +125,7 @@ fn historical_page_shows_the_jobs_at_that_index() {
 }
 
 #[test]
-fn commands_that_a_page_shows_succeed() {
+fn equivalent_cli_commands_shown_on_pages_succeed() {
     let cluster = Cluster::start("web commands", 1, &[]);
     let addr = cluster.addr(1);
     let id = cluster.ok(&["submit", "--queue", "mail", "--in", "1h", "--", "true"]);
@@ -339,7 +339,7 @@ fn run_now_selects_jobs_by_group_and_metadata() {
 }
 
 #[test]
-fn cron_is_failing_until_a_run_completes_and_shows_its_runs() {
+fn cron_page_shows_runs_and_a_failing_state_until_a_run_completes() {
     let cluster = Cluster::start("web failing cron", 1, &[]);
     let addr = cluster.addr(1);
     cluster.ok(&["cron", "add", "tidy", "@yearly", "--", "sh", "-c", "echo disk full; false"]);

@@ -105,7 +105,7 @@ fn reported_exit_code_decides_the_job_status() {
 }
 
 #[test]
-fn malformed_text_in_a_report_is_replaced() {
+fn invalid_unicode_in_a_report_becomes_replacement_characters() {
     let cluster = Cluster::start("web malformed", 1, &["--slots", "0"]);
     for (sent, kept) in [
         (&br"thanks \ud83c"[..], "thanks \u{fffd}"),

@@ -73,7 +73,7 @@ pub(crate) fn resolved<'a>(object: &'a Value, document: &'a Value) -> &'a Value 
 }
 
 #[test]
-fn undocumented_key_is_detected() {
+fn schema_checker_detects_undocumented_keys_and_wrong_types() {
     let schema = serde_json::json!({"type": "object", "properties": {"a": {"type": "integer"}}});
     let check = |value| faults(&value, &schema, &Value::Null, "it");
     assert!(check(serde_json::json!({"a": 1})).is_empty());

@@ -137,7 +137,7 @@ fn failed_workflow_shows_its_cause_and_is_retried_or_cancelled_whole() {
 }
 
 #[test]
-fn page_of_a_deep_and_wide_workflow_is_small_and_reaches_every_job() {
+fn large_workflow_page_stays_small_and_links_to_its_collapsed_stages() {
     let cluster = Cluster::start("web deep", 1, &[]);
     let id = |number: usize| format!("{number:032x}");
     // Jobs 1 to 10,000 are a chain, and 100 different tasks wait for its first job.
@@ -164,7 +164,7 @@ fn page_of_a_deep_and_wide_workflow_is_small_and_reaches_every_job() {
 }
 
 #[test]
-fn failures_and_statistics_are_kept_apart_by_task() {
+fn failures_and_statistics_are_grouped_by_task() {
     let cluster = Cluster::start("web tasks", 1, &[]);
     let addr = cluster.addr(1);
     let order = r#"{"order":10003}"#;
@@ -286,7 +286,7 @@ fn job_list_is_compressed_on_request() {
 }
 
 #[test]
-fn newest_jobs_follow_the_order_of_submission() {
+fn newest_first_list_is_sorted_by_submission_not_by_id() {
     let cluster = Cluster::start("web newest", 1, &[]);
     let addr = cluster.addr(1);
     let chosen = ["9", "f", "7"].map(|digit| digit.repeat(32));

@@ -70,7 +70,7 @@ impl Rig {
 }
 
 #[test]
-fn wait_is_no_failure_even_after_a_failed_attempt() {
+fn suspended_job_is_not_shown_as_failed_after_an_earlier_failure() {
     let rig = Rig::start("web wait pages");
     let (addr, id) = (rig.cluster.addr(1), rig.submit());
     rig.fail(&id, &rig.reserve(&id));
@@ -106,7 +106,7 @@ fn wait_is_no_failure_even_after_a_failed_attempt() {
 }
 
 #[test]
-fn queue_wait_counts_from_the_end_of_a_sleep() {
+fn queue_wait_metric_excludes_time_spent_sleeping() {
     let rig = Rig::start("web woken");
     let id = rig.submit();
     let fence = rig.reserve(&id);
@@ -123,7 +123,7 @@ fn queue_wait_counts_from_the_end_of_a_sleep() {
 }
 
 #[test]
-fn signal_keeps_its_digits_and_is_accepted_once() {
+fn signal_send_preserves_json_numbers_and_is_idempotent() {
     let rig = Rig::start("web send");
     let (addr, id) = (rig.cluster.addr(1), rig.submit());
     let send = |name: &str, value: &str| {
@@ -149,7 +149,7 @@ fn signal_keeps_its_digits_and_is_accepted_once() {
 }
 
 #[test]
-fn merged_saves_fail_alone_and_share_log_entries() {
+fn batched_checkpoint_saves_share_log_entries_and_fail_independently() {
     let rig = Rig::start("web merged saves");
     let (addr, ids) = (rig.cluster.addr(1), [rig.submit(), rig.submit()]);
     let fences = ids.each_ref().map(|id| rig.reserve(id));

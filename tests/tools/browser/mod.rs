@@ -19,22 +19,22 @@ const PHONE_WIDTH: u32 = 375;
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [BROWSER] => {
-            log_page_has_no_gap_after_the_leader_and_its_node_are_killed,
+            log_page_has_no_gap_after_the_leader_and_the_serving_node_are_killed,
             three_wait_reasons_are_shown_and_their_buttons_clear_them,
             every_page_fits_a_phone_and_runs_no_injected_script,
-            cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it,
-            failed_job_is_edited_and_its_cause_is_retried_with_the_later_stages,
+            failed_workflow_shows_its_cause_and_is_retried_in_one_action,
+            failed_job_can_be_edited_and_retried_with_its_dependents,
             page_refreshes_and_supports_the_keyboard,
             page_refresh_keeps_typed_text_and_follows_output,
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
-            duplicate_key_is_reported_and_a_long_payload_is_copied_whole,
+            long_payload_is_copied_whole_and_a_unique_key_conflict_is_shown,
             pages_warn_without_a_quorum_and_on_a_frozen_node,
-            stalled_browser_does_not_blame_the_node_and_a_double_click_acts_once,
+            browser_stall_shows_no_node_warning_and_a_double_click_acts_once,
         }
     }
 }
 
-fn log_page_has_no_gap_after_the_leader_and_its_node_are_killed() {
+fn log_page_has_no_gap_after_the_leader_and_the_serving_node_are_killed() {
     let browser = Browser::start();
     let mut cluster = Cluster::start("web kill", 5, &["--slots", "1"]);
     let leader = cluster.leader();
@@ -128,7 +128,7 @@ fn every_page_fits_a_phone_and_runs_no_injected_script() {
     assert!(shown.as_str().unwrap().contains("<img src=x"), "{shown}");
 }
 
-fn cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it() {
+fn failed_workflow_shows_its_cause_and_is_retried_in_one_action() {
     let browser = Browser::start();
     let cluster = Cluster::start("web repair", 1, &[]);
     let album = ["batch", "open", "--after-failed", "fail", "--meta", "task=album", "--", "true"];
@@ -161,7 +161,7 @@ fn cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it() {
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
-fn failed_job_is_edited_and_its_cause_is_retried_with_the_later_stages() {
+fn failed_job_can_be_edited_and_retried_with_its_dependents() {
     let browser = Browser::start();
     let cluster = Cluster::start("web edit", 1, &[]);
     let (addr, fixed) = (cluster.addr(1), cluster.dir().join("fixed"));
@@ -303,7 +303,7 @@ fn selected_rows_stay_in_place_and_change_only_after_a_confirmation() {
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
-fn duplicate_key_is_reported_and_a_long_payload_is_copied_whole() {
+fn long_payload_is_copied_whole_and_a_unique_key_conflict_is_shown() {
     let browser = Browser::start();
     let cluster = Cluster::start("web copies", 1, &[]);
     let payload = "0123456789".repeat(6000);
@@ -342,7 +342,7 @@ fn pages_warn_without_a_quorum_and_on_a_frozen_node() {
     browser.until(&shows("#warning", "No leader"));
 }
 
-fn stalled_browser_does_not_blame_the_node_and_a_double_click_acts_once() {
+fn browser_stall_shows_no_node_warning_and_a_double_click_acts_once() {
     let browser = Browser::start();
     let cluster = Cluster::start("web stall", 1, &[]);
     cluster.ok(&["queue", "limit", "default", "1"]);

@@ -1,5 +1,5 @@
-//! How the command line and `raftq.py` get access to a cluster: secret files, rotation of tokens and
-//! certificates, TLS failures, rejected handshakes, and a single forwarded port.
+//! How the command line and `raftq.py` get access to a cluster: secret files, rotation of tokens
+//! and certificates, TLS failures, rejected handshakes, and a single forwarded port.
 
 mod forwarding;
 mod handshakes;

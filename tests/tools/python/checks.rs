@@ -13,18 +13,18 @@ pub(crate) fn tests() -> Vec<Test> {
             an_interrupted_or_closed_connection_is_not_reused,
             wait_keeps_the_results_of_purged_jobs,
             a_retry_can_ignore_prerequisites,
-            a_costly_retry_becomes_a_bulk_operation,
+            retry_succeeds_if_dependency_cycle_checks_need_several_log_entries,
             a_long_batch_keeps_the_order_of_its_groups,
-            ignored_input_is_rejected_and_truncated_output_is_reported,
+            invalid_arguments_are_rejected_and_truncated_output_is_reported,
             handlers_can_use_multiprocessing_fork_and_a_shared_client,
             forked_copies_of_a_worker_are_separate_workers,
-            a_doubled_sigterm_is_one_graceful_stop,
-            a_withdrawn_job_is_reported_when_its_handler_returns,
-            timed_out_handler_still_counts_towards_the_limit,
-            job_behind_a_stuck_handler_is_released,
+            double_sigterm_counts_as_one_graceful_stop,
+            cancelled_job_is_reported_only_after_its_handler_returns,
+            timed_out_handler_still_counts_towards_the_queue_limit,
+            job_queued_behind_a_stuck_handler_is_released,
             a_worker_with_stuck_handlers_logs_their_stacks_and_exits,
             job_from_an_older_node_gets_the_whole_grace_period,
-            reused_threads_fill_every_slot_and_inherit_no_failure,
+            reused_handler_threads_run_concurrently_and_leak_no_state,
             a_worker_starts_and_stops_without_polling,
             a_worker_polls_the_new_leader_while_the_old_one_is_frozen,
         }
@@ -54,7 +54,8 @@ fn threads_and_forks_get_their_own_responses_through_a_leader_kill() {
     check(&cluster, &format!("client_checks leader_kill {}", cluster.pid(cluster.leader())));
 }
 
-/// `RAFTQ_TEST_PYTHON_FORKS` sets the number of forks. With TLS, the threads also hold OpenSSL's locks.
+/// `RAFTQ_TEST_PYTHON_FORKS` sets the number of forks. With TLS, the threads also hold OpenSSL's
+/// locks.
 fn a_child_forked_while_other_threads_connect_can_use_the_client() {
     let cluster = Cluster::start_encrypted("python forks", 1, &["--slots", "0"]);
     check(&cluster, "client_checks fork_while_busy");
@@ -76,7 +77,7 @@ fn wait_keeps_the_results_of_purged_jobs() {
     check(&single_node(), "client_checks purged_results");
 }
 
-fn ignored_input_is_rejected_and_truncated_output_is_reported() {
+fn invalid_arguments_are_rejected_and_truncated_output_is_reported() {
     let cluster = Cluster::start("python input", 1, &[]);
     check(&cluster, "client_checks ignored_input");
     assert_eq!(run(&cluster, "raftq submit --id '' -- true").0, 2);
@@ -92,11 +93,11 @@ fn forked_copies_of_a_worker_are_separate_workers() {
     check(&single_node(), "worker_checks forked_workers");
 }
 
-fn a_doubled_sigterm_is_one_graceful_stop() {
+fn double_sigterm_counts_as_one_graceful_stop() {
     check(&single_node(), "worker_checks doubled_sigterm");
 }
 
-fn a_withdrawn_job_is_reported_when_its_handler_returns() {
+fn cancelled_job_is_reported_only_after_its_handler_returns() {
     check(&single_node(), "worker_checks withdrawn_job");
 }
 
@@ -108,19 +109,19 @@ fn a_retry_can_ignore_prerequisites() {
     check(&Cluster::start("python retry", 1, &["--slots", "1"]), "client_checks ignore_after");
 }
 
-fn a_costly_retry_becomes_a_bulk_operation() {
+fn retry_succeeds_if_dependency_cycle_checks_need_several_log_entries() {
     check(&single_node(), "client_checks costly_retry");
 }
 
-fn timed_out_handler_still_counts_towards_the_limit() {
+fn timed_out_handler_still_counts_towards_the_queue_limit() {
     check(&single_node(), "worker_checks timed_out_handler");
 }
 
-fn job_behind_a_stuck_handler_is_released() {
+fn job_queued_behind_a_stuck_handler_is_released() {
     check(&single_node(), "worker_checks job_behind_a_stuck_handler");
 }
 
-fn reused_threads_fill_every_slot_and_inherit_no_failure() {
+fn reused_handler_threads_run_concurrently_and_leak_no_state() {
     check(&single_node(), "worker_checks reused_threads");
 }
 

@@ -12,13 +12,13 @@ use crate::support::released::{path, release_dir, unpack_python_file};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            python_file_of_43d448b_works_with_the_current_node,
-            python_file_of_04e96b8_works_with_the_current_node,
-            python_file_of_8e84b4f_works_with_the_current_node,
-            python_file_of_4c6ec0e_works_with_the_current_node,
-            python_file_of_87a25dc_works_with_the_current_node,
-            python_file_of_e30625d_works_with_the_current_node,
-            python_program_of_43d448b_works_with_the_current_file,
+            python_client_of_43d448b_works_with_the_current_node,
+            python_client_of_04e96b8_works_with_the_current_node,
+            python_client_of_8e84b4f_works_with_the_current_node,
+            python_client_of_4c6ec0e_works_with_the_current_node,
+            python_client_of_87a25dc_works_with_the_current_node,
+            python_client_of_e30625d_works_with_the_current_node,
+            python_program_of_43d448b_works_with_the_current_client,
             python_command_line_of_43d448b_works_with_the_current_node,
             python_command_line_of_04e96b8_works_with_the_current_node,
             python_command_line_of_8e84b4f_works_with_the_current_node,
@@ -70,31 +70,31 @@ fn run_program(module: impl FnOnce(&Path) -> PathBuf) {
     assert_eq!(output.stdout, b"all is well\n");
 }
 
-fn python_file_of_43d448b_works_with_the_current_node() {
+fn python_client_of_43d448b_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("43d448b", dir));
 }
 
-fn python_file_of_04e96b8_works_with_the_current_node() {
+fn python_client_of_04e96b8_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("04e96b8", dir));
 }
 
-fn python_file_of_8e84b4f_works_with_the_current_node() {
+fn python_client_of_8e84b4f_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("8e84b4f", dir));
 }
 
-fn python_file_of_4c6ec0e_works_with_the_current_node() {
+fn python_client_of_4c6ec0e_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("4c6ec0e", dir));
 }
 
-fn python_file_of_87a25dc_works_with_the_current_node() {
+fn python_client_of_87a25dc_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("87a25dc", dir));
 }
 
-fn python_file_of_e30625d_works_with_the_current_node() {
+fn python_client_of_e30625d_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("e30625d", dir));
 }
 
-fn python_program_of_43d448b_works_with_the_current_file() {
+fn python_program_of_43d448b_works_with_the_current_client() {
     run_program(|_| python_path().into());
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn tests() -> Vec<Test> {
             jobs_of_a_killed_python_worker_are_reassigned,
             python_worker_keeps_its_jobs_while_a_handler_holds_the_gil,
             python_worker_holding_the_gil_times_out_and_gets_no_more_jobs,
-            python_heartbeats_fall_back_to_a_thread_with_a_warning,
+            python_worker_heartbeats_from_a_thread_if_its_heartbeat_process_dies,
             python_worker_reregisters_after_lease_expiry,
             python_worker_outage_costs_no_attempt,
             python_worker_reports_each_handler_outcome,
@@ -220,7 +220,8 @@ fn python_workers_keep_their_jobs_while_the_leader_is_frozen() {
 }
 
 /// There are several workers, because each chooses at random which node it tries next. Returns
-/// `Err` if the election was too slow to finish well within a lease, or if a stall has cost a lease.
+/// `Err` if the election was too slow to finish well within a lease, or if a stall has cost a
+/// lease.
 fn freeze_leader() -> Result<(), String> {
     let world = World::new("python frozen leader");
     let workers: Vec<Python> = (0..5).map(|number| world.worker(&format!("w{number}"))).collect();
@@ -328,7 +329,7 @@ fn python_worker_holding_the_gil_times_out_and_gets_no_more_jobs() {
     assert_eq!(first.end(), "finished 2 abandoned 0");
 }
 
-fn python_heartbeats_fall_back_to_a_thread_with_a_warning() {
+fn python_worker_heartbeats_from_a_thread_if_its_heartbeat_process_dies() {
     let world = World::new("python thread");
     let worker = world.worker("only");
     let ids = world.submit([Job::payload("work", "4000")]);

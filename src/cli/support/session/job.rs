@@ -33,11 +33,11 @@ impl Session {
         let (client, has_response) = (client.into(), Cell::new(false));
         let session = Self { client, target, timeout, json, has_response, own_job: None };
         let session = session.with_enclosing_job(waiting_job);
-        (!session.is_denied_read_access(ids)).then_some(session)
+        (!session.is_any_read_denied(ids)).then_some(session)
     }
 
     /// Returns whether this session is denied read access to any of these jobs.
-    pub(in crate::cli) fn is_denied_read_access(&self, ids: &[JobId]) -> bool {
+    pub(in crate::cli) fn is_any_read_denied(&self, ids: &[JobId]) -> bool {
         let is_denied = |id: &JobId| self.get(*id).is_err_and(|no| no.exit == Exit::Denied);
         ids.iter().any(is_denied)
     }

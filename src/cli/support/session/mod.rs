@@ -73,11 +73,11 @@ pub struct NotTaken {
 impl Session {
     /// Creates a session. It connects on the first request.
     pub fn open(target: Target, timeout: Option<Duration>, json: bool) -> Result<Self, Failure> {
-        let client = Self::connect(&target, timeout.unwrap_or(REQUEST_TIME))?;
+        let client = Self::build_client(&target, timeout.unwrap_or(REQUEST_TIME))?;
         Ok(Self { client, target, timeout, json, has_response: Cell::new(false), own_job: None })
     }
 
-    fn connect(target: &Target, time: Duration) -> Result<Client, Failure> {
+    fn build_client(target: &Target, time: Duration) -> Result<Client, Failure> {
         credentials::client()?
             .seeds(target.addrs.iter().cloned())
             .request_timeout(time)
@@ -133,7 +133,10 @@ impl Session {
 
     /// Submits a job. Fails with `Exit::Unknown` if the job may have been accepted.
     pub fn submit(&self, job: NewJob) -> Result<Submitted, Failure> {
-        self.told(self.retry_across_outage(job, |job| self.client.submit(job)), Effect::Writes)
+        self.told(
+            self.retry_on_outage_if_inside_job(job, |job| self.client.submit(job)),
+            Effect::Writes,
+        )
     }
 
     /// Submits jobs that are accepted or rejected individually.
@@ -150,7 +153,7 @@ impl Session {
         jobs: Vec<NewJob>,
         rejected: &mut RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Failure>>, Failure> {
-        self.convert_write_results(self.retry_across_outage(
+        self.convert_write_results(self.retry_on_outage_if_inside_job(
             (jobs, rejected.clone()),
             |(jobs, before)| {
                 *rejected = before;
@@ -161,14 +164,15 @@ impl Session {
 
     /// Submits all jobs or none. Fails with `Exit::Unknown` if the batch may have been accepted.
     pub fn submit_atomic(&self, jobs: Vec<NewJob>) -> Result<Vec<Submitted>, NotTaken> {
-        let answer = self.retry_across_outage(jobs, |jobs| self.client.submit_atomic(jobs));
+        let answer =
+            self.retry_on_outage_if_inside_job(jobs, |jobs| self.client.submit_atomic(jobs));
         let refusal = answer.as_ref().err().and_then(Error::refusal);
         let item = refusal.and_then(|refusal| refusal.item);
         self.told(answer, Effect::Writes).map_err(|failure| NotTaken { failure, item })
     }
 
     pub fn get(&self, id: JobId) -> Result<JobView, Failure> {
-        self.told(self.retry_across_outage(id, |id| self.client.get(id)), Effect::Reads)
+        self.told(self.retry_on_outage_if_inside_job(id, |id| self.client.get(id)), Effect::Reads)
     }
 
     /// Fetches a job for a notice. Returns `None` if the request takes longer than `limit`.
@@ -192,7 +196,8 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
-        self.read_detailed(read, consistency).map(|(reply, index)| (reply.into_released(), index))
+        self.read_detailed(read, consistency)
+            .map(|(reply, index)| (reply.into_legacy_form(), index))
     }
 
     /// Like [`Session::read`], but the response may be [`Reply::ExplainedInDetail`].
@@ -201,7 +206,7 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
-        self.convert_read_result(self.send_read(read, consistency), consistency)
+        self.map_read_error_with_lag_hint(self.send_read(read, consistency), consistency)
     }
 
     /// Like [`Session::read`], but returns `None` if the node is too old for the request.
@@ -214,7 +219,9 @@ impl Session {
             Err(Error::Refused { refusal, .. }) if refusal.code == Code::FailedPrecondition => {
                 Ok(None)
             }
-            answer => self.convert_read_result(answer, consistency).map(|(reply, _)| Some(reply)),
+            answer => {
+                self.map_read_error_with_lag_hint(answer, consistency).map(|(reply, _)| Some(reply))
+            }
         }
     }
 
@@ -227,7 +234,7 @@ impl Session {
         options.keeps_details = true;
         let Some(consistency) = consistency else {
             let send = |(read, options)| self.client.call(read, options);
-            return self.retry_across_outage((read, options), send).map(told_index);
+            return self.retry_on_outage_if_inside_job((read, options), send).map(told_index);
         };
         let options = match self.target.addrs.as_slice() {
             [only] if consistency != Consistency::Linearizable => options.node(only.clone()),
@@ -236,7 +243,7 @@ impl Session {
         self.client.read(read, consistency, options).map(|(reply, index)| (reply, Some(index)))
     }
 
-    fn convert_read_result<T>(
+    fn map_read_error_with_lag_hint<T>(
         &self,
         answer: Result<T, Error>,
         consistency: Option<Consistency>,
@@ -289,7 +296,9 @@ impl Session {
 
     /// Cancels jobs and returns their new statuses, in order.
     pub fn cancel(&self, ids: &[JobId]) -> Result<Vec<Result<Status, Failure>>, Failure> {
-        self.convert_write_results(self.retry_across_outage(ids, |ids| self.client.cancel(ids)))
+        self.convert_write_results(
+            self.retry_on_outage_if_inside_job(ids, |ids| self.client.cancel(ids)),
+        )
     }
 
     /// Retries failed jobs and returns their results, in order.
@@ -297,7 +306,7 @@ impl Session {
         self.convert_write_results(self.client.retry(ids))
     }
 
-    pub(in crate::cli) fn retry_in_mode(
+    pub(in crate::cli) fn retry_jobs(
         &self,
         ids: &[JobId],
         elements: &ArrayElements,
@@ -308,7 +317,7 @@ impl Session {
         self.convert_write_results(crate::tasks::block_on(changing))
     }
 
-    pub(in crate::cli) fn run_now(
+    pub(in crate::cli) fn run_jobs_now(
         &self,
         ids: &[JobId],
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
@@ -316,7 +325,7 @@ impl Session {
     }
 
     /// Returns the jobs whose retry would block an ordered group, each with an explanation.
-    pub(in crate::cli) fn retries_blocking_groups(
+    pub(in crate::cli) fn retries_that_would_block_groups(
         &self,
         jobs: &[DependencyInfo],
     ) -> Result<BTreeMap<JobId, String>, Failure> {
@@ -325,7 +334,7 @@ impl Session {
         self.told(found, Effect::Reads)
     }
 
-    pub(in crate::cli) fn limits(&self) -> Result<Limits, Failure> {
+    pub(in crate::cli) fn fetch_limits(&self) -> Result<Limits, Failure> {
         self.told(self.client.limits(), Effect::Reads)
     }
 
@@ -410,23 +419,23 @@ impl Session {
             return self.status();
         }
         // The timeout belongs to the client, so a shorter one needs a new client.
-        let client = Self::connect(&self.target, limit)?;
+        let client = Self::build_client(&self.target, limit)?;
         self.told(client.cluster_status(), Effect::Reads)
     }
 
     /// Returns the status with its findings. `limit` shortens the timeout.
-    pub(in crate::cli) fn health(&self, limit: Option<Duration>) -> Result<Health, Failure> {
+    pub(in crate::cli) fn fetch_health(&self, limit: Option<Duration>) -> Result<Health, Failure> {
         let limit = limit.filter(|limit| *limit < self.timeout.unwrap_or(REQUEST_TIME));
-        let own = limit.map(|limit| Self::connect(&self.target, limit)).transpose()?;
+        let own = limit.map(|limit| Self::build_client(&self.target, limit)).transpose()?;
         let client = own.as_ref().unwrap_or(&self.client).as_async();
         let health = client.cluster_health(true);
         self.told(crate::tasks::block_on(health), Effect::Reads)
     }
 
     /// Prints the problems that may explain why work is waiting. Failures are ignored.
-    pub(in crate::cli) fn print_problems(&self) {
+    pub(in crate::cli) fn print_cluster_problems(&self) {
         let findings =
-            self.health(Some(PROBLEMS_TIMEOUT)).map(|it| it.findings).unwrap_or_default();
+            self.fetch_health(Some(PROBLEMS_TIMEOUT)).map(|it| it.findings).unwrap_or_default();
         let may_block = |it: &&Finding| it.is_problem && it.kind != kinds::UNREACHABLE;
         for finding in findings.iter().filter(may_block) {
             narrate(&format!("raftq: problem: {}", plain(&finding.to_string())));
@@ -485,9 +494,9 @@ impl Session {
         self.told(self.client.tokens(), Effect::Reads)
     }
 
-    pub(in crate::cli) fn owner_settings(&self) -> Result<OwnerSettings, Failure> {
+    pub(in crate::cli) fn fetch_owner_settings(&self) -> Result<OwnerSettings, Failure> {
         let read = |()| crate::tasks::block_on(self.async_client().owner_settings());
-        self.told(self.retry_across_outage((), read), Effect::Reads)
+        self.told(self.retry_on_outage_if_inside_job((), read), Effect::Reads)
     }
 
     /// Sends a request for which the client has no method. Pass the result to [`Session::told`].
@@ -521,7 +530,7 @@ impl Session {
     }
 
     /// Gets these jobs without waiting for them to finish.
-    pub(in crate::cli) fn get_all(
+    pub(in crate::cli) fn get_jobs(
         &self,
         ids: &[JobId],
     ) -> Result<Vec<Result<JobView, Failure>>, Failure> {
@@ -544,10 +553,10 @@ pub(in crate::cli) fn convert_item_result<T>(
     result: Result<T, Refusal>,
     effect: Effect,
 ) -> Result<T, Failure> {
-    result.map_err(|refusal| rejection_failure(&refusal, effect))
+    result.map_err(|refusal| failure_from_rejection(&refusal, effect))
 }
 
-fn rejection_failure(refusal: &Refusal, effect: Effect) -> Failure {
+fn failure_from_rejection(refusal: &Refusal, effect: Effect) -> Failure {
     Failure::new(exit_of(refusal, effect), format!("{} ({})", refusal.message, refusal.code))
 }
 
@@ -556,7 +565,7 @@ fn rejection_failure(refusal: &Refusal, effect: Effect) -> Failure {
 pub fn failure_of(error: &Error, effect: Effect, target: &Target) -> Failure {
     let asked = target.describe();
     match error {
-        Error::Refused { refusal, .. } => rejection_failure(refusal, effect),
+        Error::Refused { refusal, .. } => failure_from_rejection(refusal, effect),
         Error::Unknown(why) if effect == Effect::Writes => Failure::new(
             Exit::Unknown,
             format!("no response {why}; the request may have taken effect (nodes: {asked})"),

@@ -36,7 +36,7 @@ fn is_retryable_or_indefinite(error: &Error) -> bool {
 fn is_outage(error: &Error) -> bool {
     is_retryable_or_indefinite(error)
         && error.refusal().is_none_or(|no| no.code != Code::ResourceExhausted)
-        && error.story().is_none_or(|story| !TLS_FAILURE.is_in(&story.last))
+        && error.story().is_none_or(|story| !TLS_FAILURE.occurs_in(&story.last))
 }
 
 fn retry_while<T>(
@@ -60,7 +60,7 @@ fn retry_while<T>(
 impl Session {
     /// Repeats a request of the running attempt until the cluster decides it. The fence makes such
     /// a request idempotent.
-    pub(in crate::cli) fn retry_until_definite<T>(
+    pub(in crate::cli) fn retry_until_outcome_known<T>(
         &self,
         request: impl FnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -73,7 +73,7 @@ impl Session {
     }
 
     /// Sends an idempotent request. Inside a job, repeats it for as long as an outage lasts.
-    pub(in crate::cli) fn retry_across_outage<I: Clone, T>(
+    pub(in crate::cli) fn retry_on_outage_if_inside_job<I: Clone, T>(
         &self,
         input: I,
         mut request: impl FnMut(I) -> Result<T, Error>,
@@ -130,7 +130,7 @@ mod tests {
         let target = Target { addrs: vec!["127.0.0.1:1".into()], origin: Origin::Given };
         let session = Session::open(target, timeout, false).unwrap().with_enclosing_job(job);
         let mut errors = errors.iter().cloned();
-        session.retry_across_outage((), |()| errors.next().map_or(Ok(()), Err)).err()
+        session.retry_on_outage_if_inside_job((), |()| errors.next().map_or(Ok(()), Err)).err()
     }
 
     #[test]

@@ -27,10 +27,10 @@ fn adoption_reply(withdrawn: &[(u64, Status)]) -> Result<Reply, Error> {
 fn worker_running(runs: RunnerKind, jobs: Vec<Assignment>) -> WorkerProtocol {
     let mut protocol = protocol(1);
     (protocol.profile.runs, protocol.profile.process) = (runs, Some(ProcessSecret([1; 16])));
-    let (tag, _) = registration(&protocol.step(at(0))).unwrap();
+    let (tag, _) = registration(&protocol.poll_actions(at(0))).unwrap();
     protocol.on_response(tag, adoption_reply(&[]), at(0));
     jobs.into_iter().for_each(|job| protocol.accept_new_assignment(job));
-    protocol.step(at(0));
+    protocol.poll_actions(at(0));
     protocol
 }
 
@@ -71,14 +71,18 @@ fn abandoned_fences(orders: &[DriverAction]) -> Vec<u64> {
 fn leased_attempt_keeps_running_across_reregistration() {
     let mut protocol =
         worker_running(RunnerKind::Handlers, vec![assignment(7), leased_assignment(8)]);
-    let orders = protocol.step(at(2500));
+    let orders = protocol.poll_actions(at(2500));
     assert_eq!(abandoned_fences(&orders), [7]);
     let (tag, kept) = registration(&orders).unwrap();
     assert_eq!(kept, [8, 7]);
     protocol.on_stopped(Fence(7));
-    assert_eq!(reports(&protocol.step(at(2501))), [], "the old incarnation could get the job");
+    assert_eq!(
+        reports(&protocol.poll_actions(at(2501))),
+        [],
+        "the old incarnation could get the job"
+    );
     protocol.on_response(tag, adoption_reply(&[]), at(8000));
-    let orders = protocol.step(at(8000));
+    let orders = protocol.poll_actions(at(8000));
     let error = "its lease of 3s expired: no leader acknowledged a heartbeat";
     assert_eq!(only_report(&orders), (NextStep::Interrupted, error.into()));
     let Some((tag, Request::Heartbeat { held, .. })) = find_call(&orders, "HEARTBEAT") else {
@@ -86,20 +90,20 @@ fn leased_attempt_keeps_running_across_reregistration() {
     };
     assert_eq!(held, [(leased_assignment(8).id, Fence(8))]);
     protocol.on_response(tag, Ok(ack()), at(8001));
-    assert_eq!(abandoned_fences(&protocol.step(at(22_299))), [0; 0]);
-    assert_eq!(abandoned_fences(&protocol.step(at(22_300))), [8]);
+    assert_eq!(abandoned_fences(&protocol.poll_actions(at(22_299))), [0; 0]);
+    assert_eq!(abandoned_fences(&protocol.poll_actions(at(22_300))), [8]);
 }
 
 #[test]
 fn expired_attempt_is_not_revived_by_reconnecting() {
     let mut protocol = worker_running(RunnerKind::Commands, vec![leased_assignment(8)]);
-    let (tag, _) = registration(&protocol.step(at(13_900))).unwrap();
+    let (tag, _) = registration(&protocol.poll_actions(at(13_900))).unwrap();
     assert_eq!(protocol.wake_at(), at(14_300));
     protocol.on_response(tag, adoption_reply(&[]), at(14_300));
-    assert_eq!(abandoned_fences(&protocol.step(at(14_300))), [8]);
+    assert_eq!(abandoned_fences(&protocol.poll_actions(at(14_300))), [8]);
     assert_eq!(protocol.forced_kill_deadline(Fence(8)), Some(at(19_300)));
     protocol.on_interrupted(Fence(8), Interruption::WorkerStopped, Some(success()));
-    let [report] = reports(&protocol.step(at(15_000))).try_into().unwrap();
+    let [report] = reports(&protocol.poll_actions(at(15_000))).try_into().unwrap();
     let Verdict { completed, output, error, .. } = report.update.verdict;
     assert!(!completed && output == "done" && error.unwrap().starts_with("its lease of 20s"));
 }
@@ -108,7 +112,7 @@ fn expired_attempt_is_not_revived_by_reconnecting() {
 fn busy_worker_reregisters_to_detect_a_feature_level_upgrade() {
     let mut protocol = protocol(1);
     protocol.profile.process = Some(ProcessSecret([1; 16]));
-    let (tag, _) = registration(&protocol.step(at(0))).unwrap();
+    let (tag, _) = registration(&protocol.poll_actions(at(0))).unwrap();
     protocol.on_response(tag, Ok(Reply::Registered), at(0));
     let incarnation = protocol.incarnation;
     let mut repeats = Vec::new();
@@ -117,9 +121,9 @@ fn busy_worker_reregisters_to_detect_a_feature_level_upgrade() {
         if second == 21 {
             protocol.accept_new_assignment(assignment(7));
         }
-        let (tag, _) = find_call(&protocol.step(now), "HEARTBEAT").unwrap();
+        let (tag, _) = find_call(&protocol.poll_actions(now), "HEARTBEAT").unwrap();
         protocol.on_response(tag, Ok(ack()), now);
-        if let Some((tag, _)) = registration(&protocol.step(now)) {
+        if let Some((tag, _)) = registration(&protocol.poll_actions(now)) {
             repeats.push(second);
             protocol.on_response(
                 tag,
@@ -144,8 +148,8 @@ fn lease_grows_and_never_shrinks() {
             Reply::LeasesRenewed { term, intake, withdrawn, leases },
         );
     }
-    assert_eq!(abandoned_fences(&protocol.step(at(16_299))), [0; 0]);
-    assert_eq!(abandoned_fences(&protocol.step(at(16_300))), [7]);
+    assert_eq!(abandoned_fences(&protocol.poll_actions(at(16_299))), [0; 0]);
+    assert_eq!(abandoned_fences(&protocol.poll_actions(at(16_300))), [7]);
 }
 
 #[test]
@@ -158,7 +162,7 @@ fn attempts_withdrawn_at_reregistration_are_stopped() {
             RunnerKind::Commands,
             vec![leased_assignment(7), leased_assignment(8), leased_assignment(9)],
         );
-        let (tag, _) = registration(&protocol.step(at(5000))).unwrap();
+        let (tag, _) = registration(&protocol.poll_actions(at(5000))).unwrap();
         protocol.on_response(tag, answer, at(5001));
         assert_eq!(
             [7, 8, 9].map(|fence| protocol.forced_kill_deadline(Fence(fence))),
@@ -170,10 +174,10 @@ fn attempts_withdrawn_at_reregistration_are_stopped() {
 #[test]
 fn replaced_worker_stops_leased_attempts_too() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![leased_assignment(8)]);
-    let (tag, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (tag, _) = find_call(&protocol.poll_actions(at(1000)), "HEARTBEAT").unwrap();
     let no = Refusal { incarnation: Some(Incarnation(99)), ..Refusal::failed_precondition("over") };
     protocol.on_response(tag, Err(rejection(no)), at(1001));
-    assert_eq!(abandoned_fences(&protocol.step(at(1001))), [8]);
+    assert_eq!(abandoned_fences(&protocol.poll_actions(at(1001))), [8]);
 }
 
 #[test]
@@ -182,7 +186,7 @@ fn result_is_kept_until_lease_expiry_if_the_token_is_rejected() {
     protocol.on_finished(Fence(8), success(), at(1));
     let stopped_at = (3..60).find(|second| {
         let now = at(second * 1000);
-        let orders = protocol.step(now);
+        let orders = protocol.poll_actions(now);
         let kept = registration(&orders).map(|(_, kept)| kept);
         assert_eq!(kept == Some(vec![8]), *second < 20, "{kept:?} after {second} s");
         for (tag, _) in calls(&orders) {
@@ -202,9 +206,9 @@ fn cancelled_handler_reports_its_log_when_it_stops() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![assignment(7)]);
     respond_to_heartbeat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Cancelled))]));
     protocol.record_abandoned_handler_log(Fence(7), success());
-    assert_eq!(reports(&protocol.step(at(1900))), [], "a report would confirm the stop");
+    assert_eq!(reports(&protocol.poll_actions(at(1900))), [], "a report would confirm the stop");
     protocol.on_stopped(Fence(7));
-    let orders = protocol.step(at(1901));
+    let orders = protocol.poll_actions(at(1901));
     assert_eq!(reports(&orders)[0].update.verdict.output, "done");
     assert!(find_call(&orders, "RELEASE_JOBS").is_none());
 }
@@ -216,14 +220,16 @@ fn new_attempt_waits_for_the_previous_one_to_stop() {
         respond_to_heartbeat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Pending))]));
         protocol.accept_new_assignment(Assignment { fence: Fence(8), ..assignment(7) });
         protocol.accept_new_assignment(assignment(9));
-        assert!(protocol.step(at(1000)).contains(&DriverAction::Start(assignment(9).into())));
+        assert!(
+            protocol.poll_actions(at(1000)).contains(&DriverAction::Start(assignment(9).into()))
+        );
         (2..=10).for_each(|_| drop(respond_to_heartbeat(&mut protocol, ack())));
         assert!(!protocol.running.contains_key(&Fence(8)) && !protocol.has_pending_reports());
         if earlier_stops {
             protocol.on_stopped(Fence(7));
-            assert!(request_names(&protocol.step(at(10_999))).contains(&"start"));
+            assert!(request_names(&protocol.poll_actions(at(10_999))).contains(&"start"));
         } else {
-            assert_eq!(only_report(&protocol.step(at(11_000))).0, NextStep::Unstarted);
+            assert_eq!(only_report(&protocol.poll_actions(at(11_000))).0, NextStep::Unstarted);
         }
     }
 }
@@ -231,16 +237,19 @@ fn new_attempt_waits_for_the_previous_one_to_stop() {
 #[test]
 fn stopping_worker_reports_interruptions_after_its_drain_is_acknowledged() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![leased_assignment(7)]);
-    protocol.stop(at(10));
-    let (tag, _) = find_call(&protocol.step(at(10)), "HEARTBEAT").unwrap();
+    protocol.start_shutdown(at(10));
+    let (tag, _) = find_call(&protocol.poll_actions(at(10)), "HEARTBEAT").unwrap();
     protocol.on_stopped(Fence(7));
-    assert_eq!(protocol.step(at(11)), []);
+    assert_eq!(protocol.poll_actions(at(11)), []);
     assert_eq!(
-        (protocol.unreported_results().len(), protocol.unacked_reports_with_extras().len()),
+        (
+            protocol.unacked_status_only_reports().len(),
+            protocol.unacked_reports_with_extras().len()
+        ),
         (0, 1)
     );
     protocol.on_response(tag, Ok(ack()), at(12));
-    let orders = protocol.step(at(12));
+    let orders = protocol.poll_actions(at(12));
     assert_eq!(only_report(&orders), (NextStep::Interrupted, "its worker was stopped".into()));
     assert!(find_call(&orders, "RELEASE_JOBS").is_none(), "leaving waits for the report");
 }
@@ -249,18 +258,18 @@ fn stopping_worker_reports_interruptions_after_its_drain_is_acknowledged() {
 fn kill_after_timer_starts_after_the_wait_for_running_steps() {
     let mut protocol =
         worker_running(RunnerKind::Handlers, (6..=9).map(leased_assignment).collect());
-    protocol.stop(at(10));
+    protocol.start_shutdown(at(10));
     [6, 7, 8]
         .into_iter()
-        .for_each(|fence| protocol.record_steps(Fence(fence), StepActivity::Running));
+        .for_each(|fence| protocol.set_step_activity(Fence(fence), StepActivity::Running));
     let running_at = |protocol: &mut WorkerProtocol, ms| {
-        protocol.step(at(ms));
+        protocol.poll_actions(at(ms));
         protocol.running.keys().map(|fence| fence.0).collect::<Vec<_>>()
     };
     assert_eq!(running_at(&mut protocol, 9), [6, 7, 8, 9]);
     assert_eq!(running_at(&mut protocol, 10), [6, 7, 8]);
-    protocol.withdraw(Fence(6), Abandoned::Cancelled, at(20));
-    protocol.record_steps(Fence(7), StepActivity::Idle);
+    protocol.on_job_withdrawn(Fence(6), Abandoned::Cancelled, at(20));
+    protocol.set_step_activity(Fence(7), StepActivity::Idle);
     assert_eq!(running_at(&mut protocol, 20), [8]);
     assert_eq!(running_at(&mut protocol, 2509), [8]);
     assert_eq!(running_at(&mut protocol, 2510), [0; 0]);
@@ -269,41 +278,41 @@ fn kill_after_timer_starts_after_the_wait_for_running_steps() {
 }
 
 #[test]
-fn wait_for_steps_is_half_of_kill_after_and_at_most_five_seconds() {
+fn shutdown_waits_for_steps_for_half_of_kill_after_up_to_five_seconds() {
     for (kill_after_ms, wait_ms) in [(2000, 1000), (10_000, 5000), (10_002, 5000), (60_000, 5000)] {
         let mut protocol = worker_running(RunnerKind::Handlers, vec![leased_assignment(7)]);
         protocol.running.values_mut().for_each(|it| it.attempt.kill_after_ms = Some(kill_after_ms));
-        protocol.stop(at(0));
-        protocol.record_steps(Fence(7), StepActivity::Running);
-        protocol.step(at(wait_ms - 1));
+        protocol.start_shutdown(at(0));
+        protocol.set_step_activity(Fence(7), StepActivity::Running);
+        protocol.poll_actions(at(wait_ms - 1));
         assert!(protocol.stopping.is_empty());
-        protocol.step(at(wait_ms));
+        protocol.poll_actions(at(wait_ms));
         assert_eq!(protocol.stopping[&Fence(7)].kill_at, Some(at(wait_ms + kill_after_ms)));
     }
 }
 
 #[test]
-fn stopping_worker_registers_again_for_a_leased_attempt() {
+fn stopping_worker_reregisters_to_keep_an_attempt_with_a_long_lease() {
     let mut protocol = worker_running(RunnerKind::Commands, vec![leased_assignment(7)]);
-    protocol.stop(at(3_600_000));
-    assert_eq!(registration(&protocol.step(at(5000))).unwrap().1, [7]);
+    protocol.start_shutdown(at(3_600_000));
+    assert_eq!(registration(&protocol.poll_actions(at(5000))).unwrap().1, [7]);
 }
 
 #[test]
-fn at_most_once_job_that_never_started_is_not_released() {
+fn queued_at_most_once_job_is_reported_as_unstarted_after_reregistration() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![]);
     protocol.accept_new_assignment(assignment_with(7, None, true));
-    let (tag, kept) = registration(&protocol.step(at(2500))).unwrap();
+    let (tag, kept) = registration(&protocol.poll_actions(at(2500))).unwrap();
     assert_eq!(kept, [7]);
     protocol.on_response(tag, adoption_reply(&[]), at(2501));
-    assert_eq!(only_report(&protocol.step(at(2501))).0, NextStep::Unstarted);
+    assert_eq!(only_report(&protocol.poll_actions(at(2501))).0, NextStep::Unstarted);
 }
 
 #[test]
-fn rejected_interruption_does_not_become_a_failure() {
+fn job_is_released_if_its_interruption_report_is_rejected() {
     let mut protocol = worker_running(RunnerKind::Commands, vec![assignment(7)]);
     protocol.on_interrupted(Fence(7), Interruption::GuardFailed, None);
-    assert_eq!(reports(&protocol.step(at(1))).len(), 1);
+    assert_eq!(reports(&protocol.poll_actions(at(1))).len(), 1);
     protocol.on_response(CallTag::Report, Err(incarnation_ended_error()), at(2));
-    assert_eq!(request_names(&protocol.step(at(2))), ["RELEASE_JOBS"]);
+    assert_eq!(request_names(&protocol.poll_actions(at(2))), ["RELEASE_JOBS"]);
 }

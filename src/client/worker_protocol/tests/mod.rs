@@ -116,7 +116,7 @@ fn request_names(orders: &[DriverAction]) -> Vec<&'static str> {
 /// A worker that sent its registration at time 0.
 fn registering_worker() -> (WorkerProtocol, CallTag) {
     let mut protocol = protocol(1);
-    let (tag, _) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
+    let (tag, _) = find_call(&protocol.poll_actions(at(0)), "REGISTER_WORKER").unwrap();
     (protocol, tag)
 }
 
@@ -124,7 +124,7 @@ fn registering_worker() -> (WorkerProtocol, CallTag) {
 fn worker_with_assignments(jobs: Vec<Assignment>, now: Moment) -> WorkerProtocol {
     let (mut protocol, tag) = registering_worker();
     protocol.on_response(tag, Ok(Reply::Registered), at(1));
-    let (reserve, _) = find_call(&protocol.step(at(1)), "RESERVE").unwrap();
+    let (reserve, _) = find_call(&protocol.poll_actions(at(1)), "RESERVE").unwrap();
     protocol.on_response(reserve, Ok(Reply::Reserved(jobs)), now);
     protocol
 }
@@ -133,7 +133,7 @@ fn worker_with_assignments(jobs: Vec<Assignment>, now: Moment) -> WorkerProtocol
 fn busy_worker(fences: &[u64]) -> (WorkerProtocol, CallTag) {
     let mut protocol =
         worker_with_assignments(fences.iter().copied().map(assignment).collect(), at(2));
-    let orders = protocol.step(at(2));
+    let orders = protocol.poll_actions(at(2));
     let started = request_names(&orders).iter().filter(|name| **name == "start").count();
     assert_eq!(started, fences.len());
     let (reserve, _) = find_call(&orders, "RESERVE").unwrap();
@@ -143,7 +143,7 @@ fn busy_worker(fences: &[u64]) -> (WorkerProtocol, CallTag) {
 #[test]
 fn worker_registers_then_reserves_and_sends_heartbeats() {
     let mut protocol = protocol(1);
-    let orders = protocol.step(at(0));
+    let orders = protocol.poll_actions(at(0));
     assert_eq!(request_names(&orders), ["REGISTER_WORKER"]);
     let (tag, request) = find_call(&orders, "REGISTER_WORKER").unwrap();
     assert!(matches!(
@@ -151,17 +151,17 @@ fn worker_registers_then_reserves_and_sends_heartbeats() {
         Request::RegisterWorker(Registration { gave_up: None, slots: SLOTS, .. })
     ));
     assert_eq!(
-        request_names(&protocol.step(at(500))),
+        request_names(&protocol.poll_actions(at(500))),
         Vec::<&str>::new(),
         "one registration at a time"
     );
     protocol.on_response(tag, Ok(Reply::Registered), at(600));
-    assert_eq!(request_names(&protocol.step(at(600))), ["RESERVE"]);
+    assert_eq!(request_names(&protocol.poll_actions(at(600))), ["RESERVE"]);
     assert_eq!(protocol.wake_at(), at(1000), "registering counts as a heartbeat");
-    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (beat, _) = find_call(&protocol.poll_actions(at(1000)), "HEARTBEAT").unwrap();
     protocol.on_response(beat, Ok(ack()), at(1010));
     assert_eq!(protocol.wake_at(), at(2000));
-    assert_eq!(request_names(&protocol.step(at(2000))), ["HEARTBEAT"]);
+    assert_eq!(request_names(&protocol.poll_actions(at(2000))), ["HEARTBEAT"]);
 }
 
 /// The lease ends half a second before the leader reassigns the jobs.
@@ -170,13 +170,13 @@ fn worker_abandons_jobs_before_reassignment() {
     let (mut protocol, _) = busy_worker(&[4096, 8192]);
     let mut former = None;
     for second in 1..3 {
-        let orders = protocol.step(at(second * 1000));
+        let orders = protocol.poll_actions(at(second * 1000));
         former = find_call(&orders, "HEARTBEAT").map(|(_, request)| request);
         assert_eq!(request_names(&orders), ["HEARTBEAT"]);
     }
-    assert_eq!(request_names(&protocol.step(at(2499))), Vec::<&str>::new());
+    assert_eq!(request_names(&protocol.poll_actions(at(2499))), Vec::<&str>::new());
     assert_eq!(protocol.wake_at(), at(2500));
-    let orders = protocol.step(at(2500));
+    let orders = protocol.poll_actions(at(2500));
     assert_eq!(request_names(&orders), ["abandon", "abandon", "REGISTER_WORKER"]);
     let Some((_, Request::RegisterWorker(anew))) = find_call(&orders, "REGISTER_WORKER") else {
         panic!()
@@ -188,52 +188,52 @@ fn worker_abandons_jobs_before_reassignment() {
 #[test]
 fn lease_starts_when_the_acknowledged_heartbeat_was_sent() {
     let (mut protocol, _) = busy_worker(&[4096]);
-    let (early, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
-    protocol.step(at(2000));
+    let (early, _) = find_call(&protocol.poll_actions(at(1000)), "HEARTBEAT").unwrap();
+    protocol.poll_actions(at(2000));
     // The first response arrives after the second heartbeat was sent.
     protocol.on_response(early, Ok(ack()), at(2400));
-    assert!(!request_names(&protocol.step(at(3499))).contains(&"abandon"));
-    assert!(request_names(&protocol.step(at(3500))).contains(&"abandon"));
+    assert!(!request_names(&protocol.poll_actions(at(3499))).contains(&"abandon"));
+    assert!(request_names(&protocol.poll_actions(at(3500))).contains(&"abandon"));
 }
 
 #[test]
 fn late_response_does_not_renew_an_expired_lease() {
     let (mut protocol, _) = busy_worker(&[4096]);
-    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (beat, _) = find_call(&protocol.poll_actions(at(1000)), "HEARTBEAT").unwrap();
     // The process was frozen, and handles this response at 4.5 s before it checks the clock.
     protocol.on_response(beat, Ok(ack()), at(4500));
-    assert!(request_names(&protocol.step(at(4500))).contains(&"abandon"));
+    assert!(request_names(&protocol.poll_actions(at(4500))).contains(&"abandon"));
 }
 
 #[test]
 fn worker_with_an_expired_lease_starts_no_jobs() {
     let (mut protocol, reserve) = busy_worker(&[4096]);
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(9000));
-    let orders = protocol.step(at(9000));
+    let orders = protocol.poll_actions(at(9000));
     assert_eq!(request_names(&orders), ["abandon", "REGISTER_WORKER"]);
 }
 
 #[test]
-fn superseded_worker_abandons_jobs_immediately() {
+fn worker_abandons_jobs_as_soon_as_its_incarnation_is_rejected() {
     let (mut protocol, reserve) = busy_worker(&[4096]);
-    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (beat, _) = find_call(&protocol.poll_actions(at(1000)), "HEARTBEAT").unwrap();
     protocol.on_response(beat, Err(incarnation_ended_error()), at(1010));
-    assert_eq!(request_names(&protocol.step(at(1010)))[0], "abandon");
+    assert_eq!(request_names(&protocol.poll_actions(at(1010)))[0], "abandon");
     // A response for the previous incarnation is ignored.
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(1020));
-    assert!(!request_names(&protocol.step(at(1200))).contains(&"start"));
+    assert!(!request_names(&protocol.poll_actions(at(1200))).contains(&"start"));
     protocol.on_response(beat, Err(incarnation_ended_error()), at(1300));
     assert!(protocol.stop_report().is_none());
 }
 
 #[test]
-fn repeatedly_superseded_worker_backs_off() {
+fn repeatedly_rejected_registration_backs_off() {
     let mut protocol = protocol(3);
     let (mut now, mut pauses) = (0, Vec::new());
     for _ in 0..12 {
         let begun = now;
         let register = loop {
-            if let Some((tag, _)) = find_call(&protocol.step(at(now)), "REGISTER_WORKER") {
+            if let Some((tag, _)) = find_call(&protocol.poll_actions(at(now)), "REGISTER_WORKER") {
                 break tag;
             }
             now += 1;
@@ -254,7 +254,7 @@ fn worker_picks_an_incarnation_above_the_registered_one() {
     let no = Refusal::new(Code::FailedPrecondition, "over");
     protocol.on_response(tag, Err(rejection(Refusal { incarnation: Some(standing), ..no })), at(1));
     let Some((_, Request::RegisterWorker(anew))) =
-        find_call(&protocol.step(at(100)), "REGISTER_WORKER")
+        find_call(&protocol.poll_actions(at(100)), "REGISTER_WORKER")
     else {
         panic!("it registers again")
     };
@@ -266,7 +266,7 @@ fn worker_picks_an_incarnation_above_the_registered_one() {
 #[test]
 fn replaced_worker_exits_without_releasing_jobs() {
     let (mut protocol, _) = busy_worker(&[4096]);
-    let (tag, _) = find_call(&protocol.step(at(9000)), "REGISTER_WORKER").unwrap();
+    let (tag, _) = find_call(&protocol.poll_actions(at(9000)), "REGISTER_WORKER").unwrap();
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
     let no = Refusal::new(Code::FailedPrecondition, "over");
     protocol.on_response(
@@ -274,15 +274,15 @@ fn replaced_worker_exits_without_releasing_jobs() {
         Err(rejection(Refusal { incarnation: Some(standing), ..no })),
         at(9001),
     );
-    assert!(calls(&protocol.step(at(9200))).is_empty());
+    assert!(calls(&protocol.poll_actions(at(9200))).is_empty());
     assert_eq!(protocol.stop_report().map(|report| report.reason), Some(StopReason::Superseded));
 }
 
 /// The heartbeat's rejection includes the current incarnation, which avoids a failed registration.
 #[test]
-fn heartbeat_rejection_raises_the_incarnation() {
+fn worker_reregisters_with_a_higher_incarnation_after_a_rejected_heartbeat() {
     let (mut protocol, _) = busy_worker(&[4096]);
-    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (beat, _) = find_call(&protocol.poll_actions(at(1000)), "HEARTBEAT").unwrap();
     let standing = Incarnation(1);
     let no = Refusal::new(Code::FailedPrecondition, "judged lost");
     protocol.on_response(
@@ -291,7 +291,7 @@ fn heartbeat_rejection_raises_the_incarnation() {
         at(1001),
     );
     let Some((_, Request::RegisterWorker(anew))) =
-        find_call(&protocol.step(at(1100)), "REGISTER_WORKER")
+        find_call(&protocol.poll_actions(at(1100)), "REGISTER_WORKER")
     else {
         panic!("it registers anew")
     };
@@ -310,10 +310,10 @@ fn invalid_registration_stops_the_worker() {
 #[test]
 fn unanswered_registration_is_retried_unchanged() {
     let mut protocol = protocol(1);
-    let (tag, first) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
+    let (tag, first) = find_call(&protocol.poll_actions(at(0)), "REGISTER_WORKER").unwrap();
     protocol.on_response(tag, Err(Error::Unknown(Box::<Story>::default())), at(3000));
     assert!(protocol.wake_at() > at(3000));
-    let (_, second) = find_call(&protocol.step(at(4000)), "REGISTER_WORKER").unwrap();
+    let (_, second) = find_call(&protocol.poll_actions(at(4000)), "REGISTER_WORKER").unwrap();
     assert_eq!(first, second);
 }
 
@@ -325,7 +325,7 @@ fn duplicate_assignments_start_once() {
         Ok(Reply::Reserved(vec![assignment(4096), assignment(8192)])),
         at(10),
     );
-    let orders = protocol.step(at(10));
+    let orders = protocol.poll_actions(at(10));
     assert_eq!(request_names(&orders), ["start", "RESERVE"]);
     let Some((_, Request::Reserve { after, .. })) = find_call(&orders, "RESERVE") else { panic!() };
     assert_eq!(after, Fence(8192));
@@ -335,7 +335,7 @@ fn duplicate_assignments_start_once() {
 fn immediate_empty_response_causes_no_busy_loop() {
     let (mut protocol, reserve) = busy_worker(&[1]);
     protocol.on_response(reserve, Ok(Reply::Reserved(Vec::new())), at(10));
-    assert!(!request_names(&protocol.step(at(10))).contains(&"RESERVE"));
+    assert!(!request_names(&protocol.poll_actions(at(10))).contains(&"RESERVE"));
     assert_eq!(protocol.wake_at(), at(30));
 }
 
@@ -343,15 +343,21 @@ fn immediate_empty_response_causes_no_busy_loop() {
 fn reports_are_batched_and_retried() {
     let (mut protocol, _) = busy_worker(&[1, 2, 3]);
     protocol.on_finished(Fence(1), success(), at(10));
-    let (first, request) = find_call(&protocol.step(at(10)), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    let (first, request) =
+        find_call(&protocol.poll_actions(at(10)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     assert!(matches!(request, Request::BatchUpdateJobStatus(updates) if updates.len() == 1));
     protocol.on_finished(Fence(2), success(), at(11));
     protocol.on_finished(Fence(3), success(), at(12));
-    assert_eq!(request_names(&protocol.step(at(12))), Vec::<&str>::new(), "one report at a time");
+    assert_eq!(
+        request_names(&protocol.poll_actions(at(12))),
+        Vec::<&str>::new(),
+        "one report at a time"
+    );
     protocol.on_response(first, Err(Error::Unknown(Box::<Story>::default())), at(500));
     let due = protocol.wake_at();
     assert!(due > at(500) && due <= at(550), "{due:?}");
-    let (second, request) = find_call(&protocol.step(due), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    let (second, request) =
+        find_call(&protocol.poll_actions(due), "BATCH_UPDATE_JOB_STATUS").unwrap();
     let Request::BatchUpdateJobStatus(updates) = request else { panic!() };
     let fences: Vec<u64> = updates.iter().map(|update| update.fence.0).collect();
     assert_eq!(fences, [1, 2, 3]);
@@ -359,7 +365,8 @@ fn reports_are_batched_and_retried() {
     let stale = Refusal::stale_fence("n2 has it");
     let results = vec![Ok(()), Err(stale), Err(Refusal::exhausted("full", 1))];
     protocol.on_response(second, Ok(Reply::Updated(results)), at(600));
-    let (third, request) = find_call(&protocol.step(at(700)), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    let (third, request) =
+        find_call(&protocol.poll_actions(at(700)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     assert!(
         matches!(request, Request::BatchUpdateJobStatus(updates) if updates[0].fence == Fence(3))
     );
@@ -370,9 +377,9 @@ fn reports_are_batched_and_retried() {
 #[test]
 fn abandoned_attempt_is_not_reported() {
     let (mut protocol, _) = busy_worker(&[4096]);
-    protocol.step(at(3000));
+    protocol.poll_actions(at(3000));
     protocol.on_finished(Fence(4096), success(), at(3100));
-    assert!(!request_names(&protocol.step(at(3100))).contains(&"BATCH_UPDATE_JOB_STATUS"));
+    assert!(!request_names(&protocol.poll_actions(at(3100))).contains(&"BATCH_UPDATE_JOB_STATUS"));
     assert_eq!((protocol.finished, protocol.abandoned), (0, 1));
 }
 
@@ -380,9 +387,10 @@ fn abandoned_attempt_is_not_reported() {
 fn pending_reports_precede_reregistration() {
     let (mut protocol, _) = busy_worker(&[1, 2]);
     protocol.on_finished(Fence(1), success(), at(100));
-    let (report, _) = find_call(&protocol.step(at(100)), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    let (report, _) =
+        find_call(&protocol.poll_actions(at(100)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     protocol.on_response(report, Err(unreachable_error()), at(2950));
-    let orders = protocol.step(at(3000));
+    let orders = protocol.poll_actions(at(3000));
     assert_eq!(
         request_names(&orders),
         ["abandon", "BATCH_UPDATE_JOB_STATUS"],
@@ -390,7 +398,7 @@ fn pending_reports_precede_reregistration() {
     );
     let (report, _) = find_call(&orders, "BATCH_UPDATE_JOB_STATUS").unwrap();
     protocol.on_response(report, Ok(Reply::Updated(vec![Ok(())])), at(3100));
-    assert_eq!(request_names(&protocol.step(at(3100))), ["REGISTER_WORKER"]);
+    assert_eq!(request_names(&protocol.poll_actions(at(3100))), ["REGISTER_WORKER"]);
     assert_eq!((protocol.finished, protocol.abandoned), (1, 1));
 }
 
@@ -400,9 +408,10 @@ fn failing_reports_do_not_block_registration() {
     protocol.on_finished(Fence(1), success(), at(100));
     let registers = (3..60).find(|second| {
         let now = at(second * 1000);
-        let (report, _) = find_call(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
+        let (report, _) =
+            find_call(&protocol.poll_actions(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
         protocol.on_response(report, Err(rejection(Refusal::exhausted("full", 1))), now);
-        find_call(&protocol.step(now), "REGISTER_WORKER").is_some()
+        find_call(&protocol.poll_actions(now), "REGISTER_WORKER").is_some()
     });
     assert_eq!(registers, Some(18));
 }
@@ -412,10 +421,10 @@ fn slow_registration_needs_a_heartbeat_before_jobs_start() {
     let (mut protocol, tag) = registering_worker();
     protocol.on_response(tag, Ok(Reply::Registered), at(2800));
     protocol.accept_new_assignment(assignment(7));
-    let orders = protocol.step(at(2800));
+    let orders = protocol.poll_actions(at(2800));
     assert_eq!(request_names(&orders), ["RESERVE", "HEARTBEAT"]);
     protocol.on_response(find_call(&orders, "HEARTBEAT").unwrap().0, Ok(ack()), at(2801));
-    assert_eq!(request_names(&protocol.step(at(2801))), ["start"]);
+    assert_eq!(request_names(&protocol.poll_actions(at(2801))), ["start"]);
 }
 
 /// For any responses and delays: nothing runs beyond the lease, an incarnation never runs an
@@ -436,9 +445,9 @@ fn random_runs_preserve_invariants() {
             assert!(turns < 20_000, "seed {seed}: it spins at {now}");
             assert!(now < stop_at + 20_000, "seed {seed}: it does not stop");
             if now >= stop_at {
-                protocol.stop(at(now).after(GRACE));
+                protocol.start_shutdown(at(now).after(GRACE));
             }
-            for order in protocol.step(at(now)) {
+            for order in protocol.poll_actions(at(now)) {
                 match order {
                     DriverAction::Call { tag, .. } => calls.push(tag),
                     DriverAction::Start(job) => assert_eq!(running.insert(job.fence, ()), None),
@@ -448,7 +457,7 @@ fn random_runs_preserve_invariants() {
                 }
             }
             assert!(
-                running.is_empty() || Some(at(now)) < protocol.lease_deadline(),
+                running.is_empty() || Some(at(now)) < protocol.current_lease_expiry(),
                 "seed {seed} at {now}"
             );
             assert!(
@@ -496,11 +505,11 @@ fn random_runs_preserve_invariants() {
 fn timeout_is_reported_if_the_worker_stops_before_its_handler_does() {
     let limited = Assignment { timeout_ms: Some(100), ..assignment(7) };
     let mut protocol = worker_with_assignments(vec![limited], at(100));
-    protocol.step(at(100));
-    protocol.step(at(200));
-    protocol.stop(at(300));
+    protocol.poll_actions(at(100));
+    protocol.poll_actions(at(200));
+    protocol.start_shutdown(at(300));
     let orders: Vec<DriverAction> =
-        [300, 301].into_iter().flat_map(|ms| protocol.step(at(ms))).collect();
+        [300, 301].into_iter().flat_map(|ms| protocol.poll_actions(at(ms))).collect();
     assert!(find_call(&orders, "BATCH_UPDATE_JOB_STATUS").is_some(), "{orders:?}");
 }
 
@@ -510,16 +519,16 @@ fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
         let setup = Setup { kill_after_ms: Some(200), ..Setup::default() }.shared();
         let limited = Assignment { timeout_ms: Some(500), setup, ..assignment(7) };
         let mut protocol = worker_with_assignments(vec![limited, assignment(8)], at(100));
-        protocol.step(at(100));
+        protocol.poll_actions(at(100));
         assert_eq!(protocol.wake_at(), at(600));
-        assert!(!request_names(&protocol.step(at(599))).contains(&"abandon"));
-        let orders = protocol.step(at(600));
+        assert!(!request_names(&protocol.poll_actions(at(599))).contains(&"abandon"));
+        let orders = protocol.poll_actions(at(600));
         assert_eq!(orders, [DriverAction::Abandon(Fence(7), Abandoned::TimedOut)]);
-        assert_eq!((protocol.step(at(799)), protocol.wake_at()), (Vec::new(), at(800)));
+        assert_eq!((protocol.poll_actions(at(799)), protocol.wake_at()), (Vec::new(), at(800)));
         if handler_stops {
             protocol.on_stopped(Fence(7));
         }
-        let orders = protocol.step(at(if handler_stops { 799 } else { 800 }));
+        let orders = protocol.poll_actions(at(if handler_stops { 799 } else { 800 }));
         let Some((_, Request::BatchUpdateJobStatus(updates))) =
             find_call(&orders, "BATCH_UPDATE_JOB_STATUS")
         else {
@@ -530,14 +539,14 @@ fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
         assert_eq!(actual, [(Fence(7), Some("timed out after 500ms"))]);
         // A late result is ignored.
         protocol.on_finished(Fence(7), success(), at(801));
-        assert!(find_call(&protocol.step(at(801)), "BATCH_UPDATE_JOB_STATUS").is_none());
+        assert!(find_call(&protocol.poll_actions(at(801)), "BATCH_UPDATE_JOB_STATUS").is_none());
     }
 }
 
 /// Responds to the next heartbeat with `answer`, without delay.
 fn respond_to_heartbeat(protocol: &mut WorkerProtocol, answer: Reply) -> Request {
     let now = protocol.session.heartbeat_due;
-    let (tag, request) = find_call(&protocol.step(now), "HEARTBEAT").unwrap();
+    let (tag, request) = find_call(&protocol.poll_actions(now), "HEARTBEAT").unwrap();
     protocol.on_response(tag, Ok(answer), now);
     request
 }
@@ -561,17 +570,17 @@ fn heartbeat_lists_running_jobs_and_withdrawn_ones_are_abandoned() {
         panic!("no heartbeat")
     };
     assert_eq!(held.iter().map(|(_, fence)| fence.0).collect::<Vec<_>>(), [7, 8, 9]);
-    let orders = protocol.step(at(1003));
+    let orders = protocol.poll_actions(at(1003));
     assert!(orders.contains(&DriverAction::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
     assert!(orders.contains(&DriverAction::Abandon(Fence(9), Abandoned::TakenAway)), "{orders:?}");
     assert_eq!(request_names(&orders).iter().filter(|name| **name == "abandon").count(), 2);
     // A late result is ignored.
     protocol.on_finished(Fence(7), success(), at(1004));
-    assert!(find_call(&protocol.step(at(1004)), "BATCH_UPDATE_JOB_STATUS").is_none());
+    assert!(find_call(&protocol.poll_actions(at(1004)), "BATCH_UPDATE_JOB_STATUS").is_none());
 }
 
 #[test]
-fn heartbeats_rotate_through_many_jobs() {
+fn jobs_that_exceed_one_heartbeat_are_listed_in_later_heartbeats() {
     let fences: Vec<u64> = (1..=600).collect();
     let (mut protocol, _) = busy_worker(&fences);
     let mut named = BTreeSet::new();
@@ -601,16 +610,17 @@ fn drained_worker_exits_when_idle_unless_resumed() {
         }
         let now = protocol.session.heartbeat_due;
         protocol.on_finished(Fence(7), success(), now);
-        let (report, _) = find_call(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
+        let (report, _) =
+            find_call(&protocol.poll_actions(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
         protocol.on_response(report, Ok(Reply::Updated(vec![Ok(())])), now);
-        let orders = protocol.step(now);
+        let orders = protocol.poll_actions(now);
         let Some((release, _)) = find_call(&orders, "RELEASE_JOBS") else {
             assert!(resumed, "{orders:?}");
             continue;
         };
         assert!(!resumed);
         protocol.on_response(release, Ok(Reply::Released { count: 0 }), now);
-        protocol.step(now);
+        protocol.poll_actions(now);
         assert_eq!(protocol.stop_report().map(|report| report.reason), Some(StopReason::Drained));
     }
 }
@@ -619,14 +629,14 @@ fn drained_worker_exits_when_idle_unless_resumed() {
 fn duplicate_name_stops_only_the_older_worker() {
     let (mut protocol, _) = busy_worker(&[7]);
     let now = protocol.session.heartbeat_due;
-    let (tag, _) = find_call(&protocol.step(now), "HEARTBEAT").unwrap();
+    let (tag, _) = find_call(&protocol.poll_actions(now), "HEARTBEAT").unwrap();
     let newer = Refusal {
         incarnation: Some(Incarnation(99)),
         ..Refusal::failed_precondition("a higher one has registered")
     };
     protocol.on_response(tag, Err(rejection(newer.clone())), now);
     assert_eq!(protocol.stop_report().map(|report| report.reason), Some(StopReason::Superseded));
-    assert_eq!(request_names(&protocol.step(now)), ["abandon"], "and registers no more");
+    assert_eq!(request_names(&protocol.poll_actions(now)), ["abandon"], "and registers no more");
     // A new worker does not stop, because the clock may have been set back since its predecessor
     // started.
     let (mut new, tag) = registering_worker();
@@ -640,7 +650,7 @@ fn progress_precedes_the_report_and_stale_progress_triggers_a_heartbeat() {
     let (mut protocol, _) = busy_worker(&[7]);
     protocol.queue_progress(Fence(7), (40, "half".into()), at(10));
     protocol.queue_progress(Fence(1), (40, "of nothing".into()), at(10));
-    let orders = protocol.step(at(10));
+    let orders = protocol.poll_actions(at(10));
     let Some((tag, Request::ReportProgress(report))) = find_call(&orders, "REPORT_PROGRESS") else {
         panic!("{orders:?}")
     };
@@ -650,7 +660,7 @@ fn progress_precedes_the_report_and_stale_progress_triggers_a_heartbeat() {
     assert!(before > at(20) && protocol.session.heartbeat_due == at(20));
     protocol.queue_progress(Fence(7), (100, String::new()), at(30));
     protocol.on_finished(Fence(7), success(), at(31));
-    let orders = request_names(&protocol.step(at(31)));
+    let orders = request_names(&protocol.poll_actions(at(31)));
     let place = |name| orders.iter().position(|it| *it == name);
     assert!(place("REPORT_PROGRESS").unwrap() < place("BATCH_UPDATE_JOB_STATUS").unwrap());
 }
@@ -659,8 +669,8 @@ fn progress_precedes_the_report_and_stale_progress_triggers_a_heartbeat() {
 fn extension_postpones_the_timeout() {
     let limited = Assignment { timeout_ms: Some(500), ..assignment(7) };
     let mut protocol = worker_with_assignments(vec![limited], at(100));
-    protocol.step(at(100));
+    protocol.poll_actions(at(100));
     protocol.extend_timeout(Fence(7), Duration::from_millis(200));
-    assert!(!request_names(&protocol.step(at(799))).contains(&"abandon"));
-    assert!(request_names(&protocol.step(at(800))).contains(&"abandon"));
+    assert!(!request_names(&protocol.poll_actions(at(799))).contains(&"abandon"));
+    assert!(request_names(&protocol.poll_actions(at(800))).contains(&"abandon"));
 }

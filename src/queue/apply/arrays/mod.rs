@@ -26,7 +26,7 @@ impl Job {
     }
 
     /// Returns an error message if this job is an array, and `new` is not its next element.
-    pub(super) fn next_array_element_error(&self, new: &NewJob) -> Option<String> {
+    pub(super) fn error_unless_next_array_element(&self, new: &NewJob) -> Option<String> {
         let members = self.members().filter(|_| self.is_array())?;
         let is_nested = new.options.as_ref().is_some_and(|it| it.array_size().is_some());
         let is_next = !members.closed && new.id == element_id(self.id, members.submitted());
@@ -56,12 +56,12 @@ impl Machine {
         let counts = [(failed, "failed"), (cancelled, "cancelled")].into_iter();
         let counts = counts.filter(|(count, _)| *count > 0);
         let counts: Vec<String> = counts.map(|(count, word)| format!("{count} {word}")).collect();
-        let mut reason = ELEMENTS_FAILED.with([&counts.join(" and "), &size]);
+        let mut reason = ELEMENTS_FAILED.format_with([&counts.join(" and "), &size]);
         if job.constraints().has_lost_member {
             reason.push_str("; some of them were purged, so the array cannot complete");
         }
         let end = if submitted < u64::from(size) {
-            let reason = ELEMENTS_MISSING.with([&submitted, &size]);
+            let reason = ELEMENTS_MISSING.format_with([&submitted, &size]);
             End::decided(Status::Failed, &reason)
         } else if failed > 0 {
             End::decided(Status::Failed, &reason)
@@ -77,14 +77,14 @@ impl Machine {
 
     /// Retries jobs, unless `ids` has an array but none of its elements. That array would fail
     /// again at once, so nothing changes, and the client repeats the request with the elements.
-    pub(in crate::queue) fn retry_unless_elements_omitted(
+    pub(in crate::queue) fn retry_unless_array_elements_omitted(
         &mut self,
         ids: &[JobId],
         mode: RetryMode,
         events: &mut Vec<Event>,
     ) -> Outcome {
-        let Some(array) = self.array_with_omitted_elements(ids) else {
-            return Outcome::Retried(self.retry(ids, mode, events));
+        let Some(array) = self.find_array_listed_without_elements(ids) else {
+            return Outcome::Retried(self.retry_jobs(ids, mode, events));
         };
         let reason = format!(
             "{NEEDS_ELEMENTS}, so no job was retried: add those of {array}, or use `raftq dead \
@@ -93,7 +93,7 @@ impl Machine {
         Outcome::JobsChanged(vec![Err(ChangeError::Rejected(reason)); ids.len()])
     }
 
-    fn array_with_omitted_elements(&self, ids: &[JobId]) -> Option<JobId> {
+    fn find_array_listed_without_elements(&self, ids: &[JobId]) -> Option<JobId> {
         let jobs = || ids.iter().filter_map(|id| self.jobs.get(id));
         let arrays = jobs().filter(|job| job.is_array() && job.status != Status::Completed);
         let mut arrays =
@@ -117,17 +117,18 @@ impl Machine {
 
     /// Returns whether a job is an array with a cancelled element that may still be running.
     pub(super) fn is_stopping_array(&self, id: JobId) -> bool {
-        self.stopping.in_batch(id).is_some() && self.jobs.get(&id).is_some_and(|it| it.is_array())
+        self.stopping.first_in_batch(id).is_some()
+            && self.jobs.get(&id).is_some_and(|it| it.is_array())
     }
 
     /// Notifies the dependents and the batch of a finished array once its last element has stopped.
-    pub(super) fn notify_if_array_stopped(&mut self, id: JobId) {
+    pub(super) fn notify_dependents_if_array_stopped(&mut self, id: JobId) {
         let array = self.jobs.get(&id).filter(|it| it.is_array() && it.status.is_final());
         let Some(array) = array.filter(|_| !self.is_stopping_array(id)) else { return };
         let (status, batch) = (array.status, array.options().batch);
-        self.notify_dependents(id, status);
+        self.schedule_dependents_notification(id, status);
         if let Some(callback) = batch {
-            self.schedule_callback_if_done(callback);
+            self.schedule_callback_if_batch_done(callback);
         }
     }
 }

@@ -31,7 +31,7 @@ impl Machine {
         }
         // The log has no form for an empty setup.
         for options in element_options_mut(&mut jobs) {
-            options.setup.take_if(|setup| !setup.has_settings());
+            options.setup.take_if(|setup| !setup.has_non_default_options());
         }
         Command::SubmitElements(jobs, source)
     }

@@ -75,29 +75,29 @@ impl Machine {
         operation.header = header;
         for (item, &id) in (part.offset..end).zip(&part.ids) {
             let Some(job) = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id)) else {
-                operation.add(Record::Rejected((item, Rejection::NotFound)));
+                operation.insert_record(Record::Rejected((item, Rejection::NotFound)));
                 continue;
             };
-            if self.is_command_denied_to_caller(id) {
-                operation.add(Record::Rejected((item, Rejection::Denied(id))));
+            if self.is_command_job_denied_to_caller(id) {
+                operation.insert_record(Record::Rejected((item, Rejection::Denied(id))));
                 continue;
             }
-            if self.belongs_to_other_owner(id) {
-                operation.add(Record::Rejected((item, Rejection::OtherOwner(id))));
+            if self.is_change_denied_by_ownership(id) {
+                operation.insert_record(Record::Rejected((item, Rejection::OtherOwner(id))));
                 continue;
             }
             let is_deferred = is_planted(Bug::BulkInListOrder) && part.offset > 0
                 // An array can be cancelled only after its elements.
                 || action == Action::Cancel && job.is_array();
             let position = Position { is_deferred, sequence: job.sequence, item };
-            operation.add(Record::Remaining((position, id)));
-            operation.add(Record::Queue(job.queue.clone()));
+            operation.insert_record(Record::Remaining((position, id)));
+            operation.insert_record(Record::Queue(job.queue.clone()));
         }
         self.bulk.insert(part.operation, operation);
         BulkOutcome::Unfinished
     }
 
-    pub(in crate::queue) fn run_staged(&mut self, run: RunStaged) -> BulkOutcome {
+    pub(in crate::queue) fn start_or_poll_bulk_operation(&mut self, run: RunStaged) -> BulkOutcome {
         let own = self.bulk.get(run.operation).filter(|it| self.caller_owns_operation(&it.header));
         let Some(mut operation) = own.cloned() else { return BulkOutcome::NotFound };
         if operation.header.count != run.count {
@@ -107,7 +107,7 @@ impl Machine {
             Phase::Staging => (Phase::Running(self.applied), BulkOutcome::Unfinished),
             running @ Phase::Running(_) => (running, BulkOutcome::Unfinished),
             ended @ (Phase::Finished | Phase::Reported) => {
-                let mut rest = operation.rejected(run.from);
+                let mut rest = operation.rejections_from(run.from);
                 let rejected = rest.by_ref().take(REJECTED_PER_PAGE_MAX).collect();
                 let (action, more) = (operation.header.action, rest.next().is_some());
                 let phase = if more { ended } else { Phase::Reported };
@@ -125,25 +125,25 @@ impl Machine {
     }
 
     /// Advances the oldest running operation. Returns whether it is still partly applied.
-    pub(in crate::queue) fn advance_bulk(&mut self, events: &mut Vec<Event>) -> bool {
+    pub(in crate::queue) fn advance_bulk_operation(&mut self, events: &mut Vec<Event>) -> bool {
         if self.bulk.is_empty() {
             return false;
         }
-        self.bulk.expire(self.now);
+        self.bulk.remove_one_expired(self.now);
         let oldest = self.bulk.running().map(|(since, id, _)| (since, id)).min();
         let Some((_, id)) = oldest else { return false };
         let mut operation = self.bulk.remove(id).expect("a running operation exists");
         let (items, ids): (Vec<u32>, Vec<JobId>) =
-            self.take_next_chunk(&mut operation).into_iter().unzip();
+            self.take_next_bulk_chunk(&mut operation).into_iter().unzip();
         let action = operation.header.action;
         let by = operation.header.by.clone().map(|by| By { token: None, ..by });
         let rejections =
-            self.on_behalf_of(by, |machine| machine.apply_action(action, &ids, events));
+            self.apply_as_caller(by, |machine| machine.apply_bulk_action(action, &ids, events));
         self.dependencies.drop_search_cache();
         for rejected in items.into_iter().zip(rejections).filter_map(|(at, why)| Some((at, why?))) {
-            operation.add(Record::Rejected(rejected));
+            operation.insert_record(Record::Rejected(rejected));
         }
-        let is_partial = operation.remaining().next().is_some();
+        let is_partial = operation.remaining_jobs().next().is_some();
         if !is_partial {
             (operation.header.phase, operation.header.used_ms) = (Phase::Finished, self.now);
         }
@@ -153,9 +153,9 @@ impl Machine {
 
     /// Removes the jobs that this entry changes from an operation, and returns them with their
     /// positions in the client's list.
-    fn take_next_chunk(&self, operation: &mut Operation) -> Vec<(u32, JobId)> {
-        let is_retry = operation.header.action.is_retry_after_prerequisites();
-        let mut next: Vec<_> = operation.remaining().take(CHANGED_PER_ENTRY_MAX).collect();
+    fn take_next_bulk_chunk(&self, operation: &mut Operation) -> Vec<(u32, JobId)> {
+        let is_retry = operation.header.action.is_retry_keeping_prerequisites();
+        let mut next: Vec<_> = operation.remaining_jobs().take(CHANGED_PER_ENTRY_MAX).collect();
         // One job is never too much, so the step is not empty.
         while is_retry
             && self.is_too_much_to_join(&self.batches_for_cycle_search(next.iter().map(|it| it.1)))
@@ -164,14 +164,17 @@ impl Machine {
         }
         let mut step = Vec::with_capacity(next.len());
         for (position, id) in next {
-            operation.remove(position);
+            operation.remove_remaining_job(position);
             // The job may have been purged, and its id reused.
             let Some(job) = self.jobs.get(&id).filter(|it| it.sequence == position.sequence) else {
-                operation.add(Record::Rejected((position.item, Rejection::NotFound)));
+                operation.insert_record(Record::Rejected((position.item, Rejection::NotFound)));
                 continue;
             };
-            if is_retry && !position.is_deferred && self.must_retry_after_others(job) {
-                operation.add(Record::Remaining((Position { is_deferred: true, ..position }, id)));
+            if is_retry && !position.is_deferred && self.must_be_retried_last(job) {
+                operation.insert_record(Record::Remaining((
+                    Position { is_deferred: true, ..position },
+                    id,
+                )));
             } else {
                 step.push((position.item, id));
             }
@@ -190,7 +193,7 @@ impl Machine {
     }
 
     /// Applies an action to jobs, and returns the rejection of each job that is unchanged.
-    fn apply_action(
+    fn apply_bulk_action(
         &mut self,
         action: Action,
         ids: &[JobId],
@@ -204,13 +207,13 @@ impl Machine {
                 RetryOutcome::Cycle(other) => Some(Rejection::Cycle(other)),
                 RetryOutcome::NotFound => Some(Rejection::NotFound),
             };
-            let outcomes = self.retry(ids, mode, events);
+            let outcomes = self.retry_jobs(ids, mode, events);
             return outcomes.into_iter().map(rejection).collect();
         }
         let each = ids.iter().map(|&id| {
             let is_changed = match action {
                 Action::Cancel => self.cancel(id, events) == CancelOutcome::Cancelled,
-                Action::RunNow => self.run_now(id).is_ok(),
+                Action::RunNow => self.skip_start_delay(id).is_ok(),
                 Action::Purge => self.purge(id) == PurgeOutcome::Purged,
                 Action::Retry
                 | Action::RetryIgnoringAfter

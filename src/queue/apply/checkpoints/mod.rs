@@ -3,7 +3,7 @@
 mod signals;
 pub(super) mod stale_inputs;
 
-use crate::jobs::checkpoints::limits::{duplicate_name_error, job_totals_limit_error};
+use crate::jobs::checkpoints::limits::{checkpoint_quota_error, duplicate_name_error};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::jobs::job::Status;
@@ -31,7 +31,9 @@ impl Machine {
             return CheckpointOutcome::NotRunning(Some(job.status));
         }
         // A sealed attempt may still save its running steps, but starts no other.
-        if write.operation == Operation::ClaimStep && job.wait_that_sealed(write.fence).is_some() {
+        if write.operation == Operation::ClaimStep
+            && job.wait_that_ended_attempt(write.fence).is_some()
+        {
             return CheckpointOutcome::NotRunning(Some(Status::Pending));
         }
         if let Some(fault) = write.validation_error() {
@@ -41,7 +43,7 @@ impl Machine {
         if let Some(conflict) = former.and_then(|former| checkpoint_conflict_error(former, write)) {
             return CheckpointOutcome::Conflict(conflict);
         }
-        let mut listing = job.to_listing(Vec::new());
+        let mut listing = job.checkpoint_listing(Vec::new());
         match (write.operation, former) {
             (Operation::ClaimStep, None) => {}
             (Operation::ClaimStep, Some(former)) => {
@@ -52,14 +54,14 @@ impl Machine {
             (_, Some(former)) if has_same_version_and_value(former, write) => {}
             (Operation::SaveStep | Operation::SaveCursor, _) => {
                 let is_progress = former.is_none_or(|former| former.saved.value != write.value);
-                let record = match self.new_record(job, former, write) {
+                let record = match self.build_checkpoint_record(job, former, write) {
                     Ok(record) => record,
                     Err(rejection) => return rejection,
                 };
                 self.change_job(write.job, |job| {
                     job.put_checkpoint(record);
                     if is_progress {
-                        job.keep_last_timeout();
+                        job.keep_signal_timeout_for_replay();
                         job.reset_attempt_count();
                     }
                 });
@@ -69,7 +71,7 @@ impl Machine {
     }
 
     /// Builds the record that a save stores, unless it exceeds a limit.
-    fn new_record(
+    fn build_checkpoint_record(
         &self,
         job: &Job,
         former: Option<&Record>,
@@ -79,7 +81,7 @@ impl Machine {
             job.checkpoint_records().map_or((0, 0), Checkpoints::count_and_value_bytes);
         let bytes = bytes + write.value.len() - former.map_or(0, |it| it.saved.value.len());
         if let Some(fault) =
-            job_totals_limit_error(&write.name, count + usize::from(former.is_none()), bytes)
+            checkpoint_quota_error(&write.name, count + usize::from(former.is_none()), bytes)
         {
             return Err(CheckpointOutcome::Invalid(fault));
         }
@@ -97,21 +99,22 @@ impl Machine {
         let record = Record { saved, position, user: (write.fence, write.call) };
         let growth =
             record.accounted_bytes().saturating_sub(former.map_or(0, Record::accounted_bytes));
-        if growth > 0 && self.exceeds_headroom(growth) {
+        if growth > 0 && self.exceeds_memory_headroom(growth) {
             return Err(CheckpointOutcome::Exhausted);
         }
         Ok(record)
     }
 
     /// Returns whether this many more bytes would exceed the resident limit and its headroom.
-    pub(super) fn exceeds_headroom(&self, growth: u64) -> bool {
+    pub(super) fn exceeds_memory_headroom(&self, growth: u64) -> bool {
         let limit = self.limits.resident_bytes_max;
         self.resident_bytes().saturating_add(growth)
             > limit.saturating_add(limit / HEADROOM_DIVISOR)
     }
 
     pub(super) fn discard_checkpoints(&mut self, id: JobId) {
-        if self.jobs.get(&id).is_some_and(|job| job.has_checkpoints() || job.has_signals()) {
+        if self.jobs.get(&id).is_some_and(|job| job.has_checkpoints() || job.has_waits_or_signals())
+        {
             self.change_job(id, |job| {
                 job.with_extra(|it| (it.checkpoints, it.signals) = (None, None))
             });

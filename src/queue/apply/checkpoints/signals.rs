@@ -25,7 +25,7 @@ use crate::types::{JobId, Millis};
 
 impl Machine {
     /// Returns the outcome of a wait. If there is none yet, seals the attempt.
-    pub(in crate::queue) fn wait_for_signal(
+    pub(in crate::queue) fn start_or_resolve_wait(
         &mut self,
         request: &WaitRequest,
         events: &mut Vec<Event>,
@@ -35,7 +35,7 @@ impl Machine {
         let is_resent = |it: &&SignalRecord| {
             it.name == *name && it.wait.is_some_and(|wait| wait.last_call == (fence, call))
         };
-        if let Some(record) = job.wait_that_sealed(fence).filter(is_resent) {
+        if let Some(record) = job.wait_that_ended_attempt(fence).filter(is_resent) {
             // A sealed attempt must end, even if the signal has arrived since.
             let open = self.signal_view(record);
             return Ok(Signal { state: SignalState::Open, value: None, ..open });
@@ -43,7 +43,7 @@ impl Machine {
         if self.rejection_unless_running(id, fence).is_some() {
             return Err(SignalError::StaleFence);
         }
-        check_wait(job, request)?;
+        validate_wait_request(job, request)?;
         let former = job.signal_record(name);
         let (started, sent) =
             (former.and_then(|it| it.wait), former.and_then(|it| it.sent.clone()));
@@ -54,7 +54,7 @@ impl Machine {
         let wait =
             StartedWait { deadline_ms, is_sleep: sleep, is_resolved, last_call: (fence, call) };
         let record = SignalRecord { name: Arc::clone(name), wait: Some(wait), sent };
-        if former.is_none() && self.exceeds_headroom(record.accounted_bytes()) {
+        if former.is_none() && self.exceeds_memory_headroom(record.accounted_bytes()) {
             return Err(SignalError::Exhausted);
         }
         let attempt = job.worker().map(|worker| (fence, job.attempt, worker.clone()));
@@ -81,16 +81,16 @@ impl Machine {
         });
         if must_stop {
             self.mark_attempt_stopping(id);
-            self.suspend_if_sealed(id);
+            self.suspend_if_attempt_began_wait(id);
             self.refresh_job_blocked_state(id);
         }
         Ok(view)
     }
 
     /// Ends a running attempt in its wait, if it is sealed. Returns whether it was.
-    pub(in crate::queue) fn suspend_if_sealed(&mut self, id: JobId) -> bool {
+    pub(in crate::queue) fn suspend_if_attempt_began_wait(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status == Status::Running);
-        let Some(record) = job.and_then(|job| job.wait_that_sealed(job.fence()?)) else {
+        let Some(record) = job.and_then(|job| job.wait_that_ended_attempt(job.fence()?)) else {
             return false;
         };
         let is_signalled = record.sent.is_some() && !is_planted(Bug::SignalLosesWakeUp);
@@ -108,10 +108,13 @@ impl Machine {
     }
 
     /// Applies the report of a sealed attempt, which may have been suspended already.
-    pub(in crate::queue) fn apply_sealed_report(&mut self, update: &StatusUpdate) {
+    pub(in crate::queue) fn apply_suspension_report(&mut self, update: &StatusUpdate) {
         if self.jobs.get(&update.job).is_some_and(|job| job.fence() == Some(update.fence)) {
-            self.suspend_if_sealed(update.job);
-            self.keep_output(update.job, &Verdict { completed: false, ..update.verdict.clone() });
+            self.suspend_if_attempt_began_wait(update.job);
+            self.store_attempt_output(
+                update.job,
+                &Verdict { completed: false, ..update.verdict.clone() },
+            );
         }
     }
 
@@ -124,7 +127,7 @@ impl Machine {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id));
         let job = job.ok_or(SignalError::NotFound)?;
         let (value, status, former) =
-            (value_for(job, signal)?, job.status, job.signal_record(name));
+            (signal_value_for_job(job, signal)?, job.status, job.signal_record(name));
         match former.and_then(|it| it.sent.as_ref()) {
             Some(sent) if sent.value == value => {
                 return Ok(SignalReceipt { status, duplicate: true });
@@ -147,7 +150,7 @@ impl Machine {
         // Only an awaited signal lets a job finish, so only that may use the headroom.
         let growth = record.accounted_bytes();
         let is_full = self.resident_bytes().saturating_add(growth) > self.limits.resident_bytes_max;
-        if is_full && (wait.is_none() || self.exceeds_headroom(growth)) {
+        if is_full && (wait.is_none() || self.exceeds_memory_headroom(growth)) {
             return Err(SignalError::Exhausted);
         }
         let wakes = job.suspending_wait().is_some_and(|it| it.name == *name);
@@ -191,22 +194,26 @@ impl Machine {
 
 impl Job {
     /// Returns whether a report stands for a wait. A final error outranks the wait.
-    pub(in crate::queue) fn is_sealed_report(&self, update: &StatusUpdate, next: NextStep) -> bool {
-        self.wait_that_sealed(update.fence).is_some()
+    pub(in crate::queue) fn is_suspension_report(
+        &self,
+        update: &StatusUpdate,
+        next: NextStep,
+    ) -> bool {
+        self.wait_that_ended_attempt(update.fence).is_some()
             && !self.status.is_final()
             && next != NextStep::Final
     }
 
     /// Records that the job has made progress, so that a retry replays an earlier timeout.
-    pub(in crate::queue) fn keep_last_timeout(&mut self) {
+    pub(in crate::queue) fn keep_signal_timeout_for_replay(&mut self) {
         if self.signals().is_some_and(|signals| signals.latest.timed_out.is_some()) {
             self.change_signals(|signals| signals.latest.timed_out = None);
         }
     }
 
     /// Prepares the waits for a manual retry, which would otherwise fail on the same timeout.
-    pub(in crate::queue) fn reopen_last_timeout(&mut self) {
-        if self.has_signals() {
+    pub(in crate::queue) fn reopen_timed_out_wait(&mut self) {
+        if self.has_waits_or_signals() {
             self.change_signals(|signals| {
                 if let Some(name) = std::mem::take(&mut signals.latest).timed_out {
                     signals.remove(&name);
@@ -217,7 +224,7 @@ impl Job {
 }
 
 /// Rejects a wait that every retry would get wrong in the same way.
-fn check_wait(job: &Job, request: &WaitRequest) -> Result<(), SignalError> {
+fn validate_wait_request(job: &Job, request: &WaitRequest) -> Result<(), SignalError> {
     let name = &request.name;
     if let Some(fault) = request.validation_error() {
         return Err(SignalError::Invalid(fault));
@@ -227,7 +234,7 @@ fn check_wait(job: &Job, request: &WaitRequest) -> Result<(), SignalError> {
             "cannot wait for {name:?}, because a woken job runs again: omit `at-most-once`"
         )));
     }
-    if let Some(open) = job.wait_that_sealed(request.fence) {
+    if let Some(open) = job.wait_that_ended_attempt(request.fence) {
         return Err(SignalError::Conflict(format!(
             "cannot wait for {name:?} while the wait {:?} is open: wait for one at a time",
             open.name
@@ -253,7 +260,7 @@ fn check_wait(job: &Job, request: &WaitRequest) -> Result<(), SignalError> {
 }
 
 /// Returns a signal's value in the form that the job reads.
-fn value_for(job: &Job, signal: &NewSignal) -> Result<Bytes, SignalError> {
+fn signal_value_for_job(job: &Job, signal: &NewSignal) -> Result<Bytes, SignalError> {
     let value = match (job.kind, &signal.json) {
         (Kind::Payload, Some(json)) => json,
         // The first value counts, so one that the task cannot parse could never be corrected.

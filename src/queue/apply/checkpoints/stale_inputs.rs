@@ -22,7 +22,7 @@ const PURGE_DEPENDENTS_MAX: usize = 64;
 
 impl Job {
     /// Returns whether a new attempt would reuse a checkpoint, or the answer to an earlier wait.
-    fn has_state_to_replay(&self) -> bool {
+    fn has_steps_or_signals_to_replay(&self) -> bool {
         let mut signals = self.signal_records().iter();
         self.has_checkpoints()
             || signals.any(|it| it.sent.is_some() && it.wait.is_some_and(|wait| !wait.is_sleep))
@@ -56,22 +56,25 @@ impl Machine {
     }
 
     /// Returns whether the job's result or checkpoints are based on stale inputs.
-    pub(crate) fn has_stale_work(&self, job: &Job) -> bool {
-        (job.status == Status::Completed || job.has_state_to_replay()) && self.has_stale_inputs(job)
+    pub(crate) fn has_stale_result_or_steps(&self, job: &Job) -> bool {
+        (job.status == Status::Completed || job.has_steps_or_signals_to_replay())
+            && self.has_stale_inputs(job)
     }
 
-    fn rejects_stale_work(&self) -> bool {
+    fn is_stale_input_check_enabled(&self) -> bool {
         self.level >= Level::PLACEMENT && !is_planted(Bug::StaleStepsReplayed)
     }
 
     /// Returns whether a job must not start, because its checkpoints are based on stale inputs.
     pub(crate) fn has_stale_checkpoints(&self, job: &Job) -> bool {
-        job.has_state_to_replay() && self.rejects_stale_work() && self.has_stale_inputs(job)
+        job.has_steps_or_signals_to_replay()
+            && self.is_stale_input_check_enabled()
+            && self.has_stale_inputs(job)
     }
 
     /// Like [`Machine::has_stale_checkpoints`], for a retry. Unless the retry ignores the
     /// prerequisites, those that are unfinished will have changed when the job starts.
-    pub(in crate::queue) fn retry_has_stale_checkpoints(
+    pub(in crate::queue) fn would_retry_use_stale_checkpoints(
         &self,
         job: &Job,
         ignores_after: bool,
@@ -79,29 +82,32 @@ impl Machine {
         let is_unfinished = |(_, input): (u64, &Job)| !input.status.is_final();
         let will_wait = || !ignores_after && self.stored_prerequisites(job).any(is_unfinished);
         self.has_stale_checkpoints(job)
-            || job.has_state_to_replay() && self.rejects_stale_work() && will_wait()
+            || job.has_steps_or_signals_to_replay()
+                && self.is_stale_input_check_enabled()
+                && will_wait()
     }
 
     /// Returns whether retrying members together with this callback can make its checkpoints stale.
     pub(in crate::queue) fn retry_may_invalidate_checkpoints(&self, callback: &Job) -> bool {
         self.level >= Level::PLACEMENT
-            && callback.has_state_to_replay()
+            && callback.has_steps_or_signals_to_replay()
             && callback.members().is_some_and(|members| members.ended_badly() > 0)
     }
 
     /// Turns a success into a failure if an input ran again during the attempt. A first attempt
     /// without checkpoints completes, because it may be a handler that retries its own inputs.
-    pub(in crate::queue) fn reject_stale_result(&self, id: JobId, end: End) -> End {
+    pub(in crate::queue) fn fail_if_inputs_stale(&self, id: JobId, end: End) -> End {
         let is_stale = |job: &Job| {
-            (job.attempt > 1 || job.has_state_to_replay())
+            (job.attempt > 1 || job.has_steps_or_signals_to_replay())
                 && !job.constraints().ignores_after
-                && self.rejects_stale_work()
+                && self.is_stale_input_check_enabled()
                 && self.has_stale_inputs(job)
         };
         if end.status != Status::Completed || !self.jobs.get(&id).is_some_and(|it| is_stale(it)) {
             return end;
         }
-        let error = Some(stale_error(id, "while this job was running, so its result is").into());
+        let error =
+            Some(stale_input_error(id, "while this job was running, so its result is").into());
         End { status: Status::Failed, exit_code: None, error, ..end }
     }
 
@@ -131,11 +137,12 @@ impl Machine {
 
 /// Returns the ending of a pending job that [`Machine::has_stale_checkpoints`].
 pub(in crate::queue) fn stale_checkpoints_failure(id: JobId) -> End {
-    let error = stale_error(id, "after this job had started, so its saved steps and cursors are");
+    let error =
+        stale_input_error(id, "after this job had started, so its saved steps and cursors are");
     End::decided(Status::Failed, &error)
 }
 
-fn stale_error(id: JobId, when: &str) -> String {
+fn stale_input_error(id: JobId, when: &str) -> String {
     format!(
         "{STALE_INPUT}{when} stale; to run it from the beginning: raftq dead retry \
          --restart {id}"

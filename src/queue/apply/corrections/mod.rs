@@ -37,7 +37,7 @@ impl Machine {
             let reason = format!("{WRONG_STATUS}{}: {rule}", job.status.as_str());
             return Err(ChangeError::Rejected(reason));
         }
-        if !self.accepts_array_limit(job, correction) {
+        if !self.is_array_limit_change_valid(job, correction) {
             return Err(ChangeError::Rejected(
                 "the job is not an array: omit array-limit, or specify the id of an array".into(),
             ));
@@ -50,7 +50,7 @@ impl Machine {
             return Err(ChangeError::Rejected(fault));
         }
         // The update may be what lets the jobs of a full cluster run, so it may use the headroom.
-        if self.exceeds_headroom(options.memory() as u64) {
+        if self.exceeds_memory_headroom(options.memory() as u64) {
             return Err(ChangeError::Rejected(
                 "the cluster has no room for the new options: retry when jobs have finished, or \
                  raise the limit with `raftq cluster limits --resident-max SIZE`"
@@ -70,7 +70,7 @@ impl Machine {
 
     /// An element ignores the limit, because one correction may list it together with its array.
     /// It rejects a correction that would then have no effect at all.
-    fn accepts_array_limit(&self, job: &Job, correction: &Correction) -> bool {
+    fn is_array_limit_change_valid(&self, job: &Job, correction: &Correction) -> bool {
         let Some(limit) = correction.array_limit.filter(|_| !job.is_array()) else { return true };
         let others = Correction { array_limit: None, ..correction.clone() };
         self.array_of(job).is_some_and(|array| {

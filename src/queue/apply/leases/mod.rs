@@ -38,24 +38,27 @@ impl Machine {
     }
 
     /// Returns whether a worker is live and has declared that it obeys long leases.
-    pub(crate) fn supports_leases(&self, worker: &WorkerId) -> bool {
+    pub(crate) fn worker_supports_leases(&self, worker: &WorkerId) -> bool {
         self.leases.process_of(worker).is_some()
     }
 
     /// Returns the lease of a job's running or stopping attempt, if it is longer than 3 s.
-    pub(crate) fn lease_of(&self, job: JobId) -> Option<LeaseView> {
+    pub(crate) fn long_lease_of(&self, job: JobId) -> Option<LeaseView> {
         self.lease_view(self.leases.get(job)?)
     }
 
     /// Iterates over all long leases, those of detached attempts first.
-    pub(crate) fn lease_views(&self) -> impl Iterator<Item = LeaseView> {
+    pub(crate) fn long_lease_views(&self) -> impl Iterator<Item = LeaseView> {
         let attached = self.leases.iter().filter(|attempt| attempt.detachment.is_none());
-        self.leases.detached_after(Index(0)).chain(attached).filter_map(|it| self.lease_view(it))
+        self.leases
+            .attempts_detached_after(Index(0))
+            .chain(attached)
+            .filter_map(|it| self.lease_view(it))
     }
 
     fn lease_view(&self, attempt: &LeasedAttempt) -> Option<LeaseView> {
         let LeasedAttempt { job, fence, ref worker, lease_ms, detachment } = *attempt;
-        let detached_ms = detachment.map(|it| self.calendar.to_wall(it.at_ms));
+        let detached_ms = detachment.map(|it| self.calendar.to_wall_time(it.at_ms));
         let stopping = self.stopping.get(job);
         let queue = stopping.map(|it| &it.queue).or_else(|| Some(&self.jobs.get(&job)?.queue))?;
         Some(LeaseView {
@@ -88,9 +91,9 @@ impl Machine {
     }
 
     /// Lengthens the lease of an attempt, if a worker that supports leases still holds it.
-    pub(in crate::queue) fn grant_lease(&mut self, job: JobId, fence: Fence, lease_ms: u64) {
+    pub(in crate::queue) fn extend_lease(&mut self, job: JobId, fence: Fence, lease_ms: u64) {
         let holds = |worker: &&WorkerId| {
-            self.supports_leases(worker)
+            self.worker_supports_leases(worker)
                 && self.registry.get(worker).is_some_and(|it| it.running.get(&fence) == Some(&job))
         };
         let Some(worker) = self.jobs.get(&job).and_then(|it| it.worker()).filter(holds) else {
@@ -116,9 +119,10 @@ impl Machine {
         let Some(process) = process.filter(|_| !is_planted(Bug::LeaseIgnored)) else {
             return worker;
         };
-        let kept = claim.filter(|claim| claim.id == process).map(kept_fences).unwrap_or_default();
+        let kept =
+            claim.filter(|claim| claim.id == process).map(fences_kept_by_claim).unwrap_or_default();
         let blame = |id: JobId| {
-            crash.zip(self.jobs.get(&id)).map_or(Blame::Spared, |(crash, job)| crash.blame(job))
+            crash.zip(self.jobs.get(&id)).map_or(Blame::Spared, |(crash, job)| crash.blame_for(job))
         };
         let stopping = self.stopping.by_worker(&worker.id).map(|it| (it.fence, it.job));
         let all = worker.running.iter().map(|(fence, job)| (*fence, *job)).chain(stopping);
@@ -147,19 +151,19 @@ impl Machine {
 
     /// Records a new incarnation's process, if it has declared one. The incarnation adopts the
     /// detached attempts that the process has kept, and the process's other attempts end.
-    pub(in crate::queue) fn register_process_and_adopt(
+    pub(in crate::queue) fn record_claim_and_adopt_attempts(
         &mut self,
         worker: &WorkerId,
         claim: Option<&ProcessClaim>,
         events: &mut Vec<Event>,
     ) {
         let Some(claim) = claim else { return };
-        self.record_process_claim(worker, claim);
-        let kept = kept_fences(claim);
-        for job in self.leases.detached_from(worker, Some(claim.id)).collect::<Vec<_>>() {
+        self.record_process_and_resources(worker, claim);
+        let kept = fences_kept_by_claim(claim);
+        for job in self.leases.jobs_detached_from(worker, Some(claim.id)).collect::<Vec<_>>() {
             let Some(attempt) = self.leases.get(job).cloned() else { continue };
             if kept.contains(&attempt.fence) {
-                self.adopt(attempt);
+                self.adopt_detached_attempt(attempt);
             } else {
                 self.end_detached_attempt(job, RETURNED_WITHOUT_ATTEMPT.text(), events);
             }
@@ -167,7 +171,7 @@ impl Machine {
     }
 
     /// Leaves the attempt detached if the worker could not be assigned its job now.
-    fn adopt(&mut self, attempt: LeasedAttempt) {
+    fn adopt_detached_attempt(&mut self, attempt: LeasedAttempt) {
         let Some(worker) = self.registry.get(&attempt.worker) else { return };
         let LeasedAttempt { job: id, fence, .. } = attempt;
         let is_stopping = self.stopping.get(id).is_some();
@@ -216,12 +220,13 @@ impl Machine {
     }
 
     /// Ends the attempts that are detached from a worker that the operator knows to be dead.
-    pub(in crate::queue) fn forget_worker(
+    pub(in crate::queue) fn end_dead_worker_attempts(
         &mut self,
         worker: &WorkerId,
         events: &mut Vec<Event>,
     ) -> ForgetOutcome {
-        let jobs: Vec<_> = self.leases.detached_from(worker, None).take(ATTEMPTS_MAX).collect();
+        let jobs: Vec<_> =
+            self.leases.jobs_detached_from(worker, None).take(ATTEMPTS_MAX).collect();
         match self.registry.get(worker).map(|known| known.state) {
             None if jobs.is_empty() => return ForgetOutcome::NotFound,
             Some(WorkerState::Live) if jobs.is_empty() => return ForgetOutcome::Live,
@@ -249,10 +254,14 @@ impl Machine {
             return self.finish_stopping_attempt(job, fence);
         }
         let blame = attempt.detachment.map_or(Blame::Charged, |it| it.blame);
-        self.requeue_lost(job, LossReason::Died { blame, cause: fate, last: &mut None }, events);
+        self.requeue_or_fail_lost_job(
+            job,
+            LossReason::Died { blame, cause: fate, last: &mut None },
+            events,
+        );
     }
 }
 
-fn kept_fences(claim: &ProcessClaim) -> BTreeSet<Fence> {
+fn fences_kept_by_claim(claim: &ProcessClaim) -> BTreeSet<Fence> {
     claim.kept.iter().map(|(_, fence)| *fence).collect()
 }

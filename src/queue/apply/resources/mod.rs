@@ -20,8 +20,8 @@ use crate::types::{Fence, JobId, Level, WorkerId};
 pub(crate) const SIZES_MAX: usize = 256;
 
 impl Job {
-    pub(crate) fn size(&self) -> Size {
-        self.options().size()
+    pub(crate) fn slots_and_needs(&self) -> Size {
+        self.options().slots_and_needs()
     }
 }
 
@@ -32,8 +32,8 @@ impl Machine {
 
     /// Returns all that a live worker has. A released worker would not tell a job its slots, so it
     /// counts as having one.
-    pub(crate) fn capacity(&self, worker: &Worker) -> WorkerCapacity {
-        let slots = if self.supports_leases(&worker.id) { worker.slots } else { 1 };
+    pub(crate) fn total_capacity(&self, worker: &Worker) -> WorkerCapacity {
+        let slots = if self.worker_supports_leases(&worker.id) { worker.slots } else { 1 };
         WorkerCapacity::new(
             slots,
             self.allocations.declared_resources_of(&worker.id).unwrap_or(&Resources::NONE),
@@ -45,21 +45,21 @@ impl Machine {
         self.allocations.free_capacity(&worker.id, worker.slots - self.occupied_slots(worker))
     }
 
-    pub(in crate::queue) fn hardware(&self) -> &HardwareIndex {
-        self.allocations.hardware(|| {
-            let workers = self.registry.iter().filter(|it| self.supports_leases(&it.id));
-            HardwareIndex::new(workers.map(|worker| (&**worker, self.capacity(worker))))
+    pub(in crate::queue) fn hardware_index(&self) -> &HardwareIndex {
+        self.allocations.cached_hardware_index(|| {
+            let workers = self.registry.iter().filter(|it| self.worker_supports_leases(&it.id));
+            HardwareIndex::new(workers.map(|worker| (&**worker, self.total_capacity(worker))))
         })
     }
 
     /// Returns whether a worker accepts a job, whatever the amounts that the job needs.
-    pub(crate) fn accepts_job(&self, worker: &Worker, job: &Job) -> bool {
-        self.registry.accepts(worker, Some(&job.queue), &job.class(), &job.size())
+    pub(crate) fn worker_accepts_job(&self, worker: &Worker, job: &Job) -> bool {
+        self.registry.worker_accepts(worker, Some(&job.queue), &job.class(), &job.slots_and_needs())
     }
 
     /// Returns a live command worker's `--queue` and `--dedicated`.
-    pub(crate) fn worker_job_selection(&self, worker: &WorkerId) -> Selection {
-        self.registry.selection(worker).cloned().unwrap_or_default()
+    pub(crate) fn worker_job_filter(&self, worker: &WorkerId) -> Selection {
+        self.registry.job_selection(worker).cloned().unwrap_or_default()
     }
 
     /// Returns whether a job of this size fits on a live worker that has nothing else to do.
@@ -71,11 +71,11 @@ impl Machine {
         size.is_one_slot_without_needs()
             || size.slots() <= worker.slots
                 && size.needs.iter().all(has)
-                && self.supports_leases(&worker.id)
+                && self.worker_supports_leases(&worker.id)
     }
 
     /// Returns whether a job of this size fits now on a worker that has a free slot.
-    pub(in crate::queue) fn has_room(&self, worker: &Worker, size: &Size) -> bool {
+    pub(in crate::queue) fn has_free_capacity_for(&self, worker: &Worker, size: &Size) -> bool {
         size.is_one_slot_without_needs()
             || self.fits_on_idle_worker(worker, size) && self.free_capacity(worker).fits(size)
     }
@@ -100,10 +100,11 @@ impl Machine {
     }
 
     /// Returns an error message if a new job would exceed [`SIZES_MAX`].
-    pub(super) fn distinct_sizes_limit_error(&self, new: &NewJob) -> Option<String> {
-        let (size, sizes) = (new.options.as_ref()?.size(), self.indexes.sizes());
-        let is_full = self.level < Level::PLACEMENT && sizes.len() >= SIZES_MAX;
-        (is_full && !size.is_one_slot_without_needs() && !sizes.contains(&size)).then(|| {
+    pub(super) fn too_many_job_sizes_error(&self, new: &NewJob) -> Option<String> {
+        let (size, sizes) = (new.options.as_ref()?.slots_and_needs(), self.indexes.size_counts());
+        let is_full =
+            self.level < Level::PLACEMENT && sizes.distinct_exact_size_count() >= SIZES_MAX;
+        (is_full && !size.is_one_slot_without_needs() && !sizes.contains_exact_size(&size)).then(|| {
             format!(
                 "the unfinished jobs already have {SIZES_MAX} different combinations of slots and \
                  needs: round the amounts, for example memory to whole GiB"
@@ -113,7 +114,8 @@ impl Machine {
 
     /// Records what an attempt has used, unless that is known or the attempt is forgotten.
     pub(in crate::queue) fn record_usage(&mut self, id: JobId, fence: Fence, usage: Usage) {
-        let is_new = |job: &Job| job.worker_under(fence).is_some() && job.usage(fence).is_empty();
+        let is_new =
+            |job: &Job| job.worker_under(fence).is_some() && job.attempt_usage(fence).is_empty();
         if usage.is_empty() || !self.jobs.get(&id).is_some_and(|job| is_new(job)) {
             return;
         }
@@ -146,11 +148,11 @@ impl Machine {
     /// Returns a live worker's resources, if it has declared any or selects its jobs.
     pub(crate) fn worker_resources(&self, worker: &WorkerId) -> Option<WorkerResources> {
         let (offered, selection) =
-            (self.allocations.declared_resources_of(worker), self.worker_job_selection(worker));
+            (self.allocations.declared_resources_of(worker), self.worker_job_filter(worker));
         (offered.is_some() || !selection.is_empty()).then(|| WorkerResources {
             worker: worker.clone(),
             offered: offered.cloned().unwrap_or_default(),
-            free: self.allocations.free(worker),
+            free: self.allocations.free_resources(worker),
             queues: selection.queues,
             dedicated: selection.dedicated,
             holders: self.device_holders(worker),
@@ -162,7 +164,7 @@ impl Machine {
         let running =
             self.registry.get(worker).into_iter().flat_map(|it| it.running.values().copied());
         let stopping = self.stopping.by_worker(worker).map(|attempt| attempt.job);
-        let jobs = running.chain(stopping).chain(self.leases.detached_from(worker, None));
+        let jobs = running.chain(stopping).chain(self.leases.jobs_detached_from(worker, None));
         let mut holders = Vec::new();
         for grant in jobs.collect_set().into_iter().filter_map(|id| self.allocations.grant_of(id)) {
             // A stopping attempt can outlive its job.
@@ -190,7 +192,7 @@ impl Machine {
 
 impl Job {
     /// Returns what the attempt with this fence has used, as far as it was reported.
-    pub(crate) fn usage(&self, fence: Fence) -> Usage {
+    pub(crate) fn attempt_usage(&self, fence: Fence) -> Usage {
         let mut all = self.extra.iter().flat_map(|extra| &extra.usage);
         all.find(|it| it.fence == fence).map(|it| it.usage).unwrap_or_default()
     }

@@ -28,22 +28,23 @@ pub(in crate::queue) struct Places {
 
 impl Places {
     /// Returns how many more elements may start.
-    pub(in crate::queue) fn starts_allowed(&self) -> u64 {
+    pub(in crate::queue) fn remaining_concurrency(&self) -> u64 {
         self.limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(self.active))
     }
 
-    pub(in crate::queue) fn has_free_place(&self) -> bool {
-        (self.ready.len() as u64) < self.starts_allowed()
+    pub(in crate::queue) fn can_admit_element(&self) -> bool {
+        (self.ready.len() as u64) < self.remaining_concurrency()
     }
 
     /// Returns a ready element that must give up its place, or a waiting one that must get one.
-    fn misplaced_element(&self) -> Option<JobId> {
+    fn element_to_hold_or_release(&self) -> Option<JobId> {
         let last_ready = || self.ready.below(None::<&u64>).next();
-        if self.ready.len() as u64 > self.starts_allowed() {
+        if self.ready.len() as u64 > self.remaining_concurrency() {
             return last_ready().map(|(_, id)| *id);
         }
         let (first, id) = (!self.waiting.is_empty()).then(|| self.waiting.get_min())??;
-        (self.has_free_place() || last_ready().is_some_and(|(last, _)| first < last)).then_some(*id)
+        (self.can_admit_element() || last_ready().is_some_and(|(last, _)| first < last))
+            .then_some(*id)
     }
 
     fn is_unused(&self) -> bool {
@@ -62,34 +63,40 @@ pub(in crate::queue) struct ArrayPlaces {
 
 impl ArrayPlaces {
     /// Returns the places of an element's array.
-    pub(in crate::queue) fn of_element(&self, job: &Job) -> Option<&Places> {
+    pub(in crate::queue) fn get_for_element(&self, job: &Job) -> Option<&Places> {
         self.arrays.get(&array_id(job)?)
     }
 
-    pub(in crate::queue) fn is_balanced(&self) -> bool {
+    pub(in crate::queue) fn has_nothing_to_hold_or_release(&self) -> bool {
         self.unbalanced.is_empty()
     }
 
-    /// See [`Places::misplaced_element`].
-    pub(in crate::queue) fn misplaced_element(&self) -> Option<JobId> {
-        let (array, ()) = (!self.is_balanced()).then(|| self.unbalanced.get_min())??;
-        self.arrays.get(array)?.misplaced_element()
+    /// See [`Places::element_to_hold_or_release`].
+    pub(in crate::queue) fn element_to_hold_or_release(&self) -> Option<JobId> {
+        let (array, ()) =
+            (!self.has_nothing_to_hold_or_release()).then(|| self.unbalanced.get_min())??;
+        self.arrays.get(array)?.element_to_hold_or_release()
     }
 
     /// Adds or removes an array or an element. Ignores other jobs.
-    pub(in crate::queue::index) fn count(&mut self, job: &Job, is_added: bool) {
+    pub(in crate::queue::index) fn add_or_remove_job(&mut self, job: &Job, is_added: bool) {
         if let Some(limit) = job.options().array_limit() {
-            self.change(job.id, |places| places.limit = is_added.then_some(limit));
+            self.update_array_and_track_imbalance(job.id, |places| {
+                places.limit = is_added.then_some(limit)
+            });
         }
         let Some(array) = array_id(job) else { return };
         if job.status == Status::Running {
-            self.change(array, |it| {
+            self.update_array_and_track_imbalance(array, |it| {
                 it.active = if is_added { it.active + 1 } else { it.active - 1 }
             });
-        } else if job.status == Status::Pending && !job.has_start_condition() {
-            self.change(array, |places| {
-                let jobs =
-                    if job.awaits_array_place() { &mut places.waiting } else { &mut places.ready };
+        } else if job.status == Status::Pending && !job.has_unmet_start_condition() {
+            self.update_array_and_track_imbalance(array, |places| {
+                let jobs = if job.is_held_by_array_limit() {
+                    &mut places.waiting
+                } else {
+                    &mut places.ready
+                };
                 match is_added {
                     true => jobs.insert(job.sequence, job.id),
                     false => jobs.remove(&job.sequence),
@@ -99,18 +106,20 @@ impl ArrayPlaces {
     }
 
     /// Counts the stopping attempt of a batch's member, if that member is an element.
-    pub(in crate::queue::index) fn count_stopping(
+    pub(in crate::queue::index) fn update_stopping_count(
         &mut self,
         batch: JobId,
         job: JobId,
         change: fn(u64) -> u64,
     ) {
         if is_element_id(batch, job) {
-            self.change(batch, |places| places.active = change(places.active));
+            self.update_array_and_track_imbalance(batch, |places| {
+                places.active = change(places.active)
+            });
         }
     }
 
-    fn change(&mut self, array: JobId, change: impl FnOnce(&mut Places)) {
+    fn update_array_and_track_imbalance(&mut self, array: JobId, change: impl FnOnce(&mut Places)) {
         let places = match self.arrays.get_mut(&array) {
             Some(places) => places,
             None => {
@@ -119,7 +128,7 @@ impl ArrayPlaces {
             }
         };
         change(places);
-        if places.misplaced_element().is_some() {
+        if places.element_to_hold_or_release().is_some() {
             self.unbalanced.insert(array, ());
         } else if !self.unbalanced.is_empty() {
             self.unbalanced.remove(&array);

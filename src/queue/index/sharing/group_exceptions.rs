@@ -41,7 +41,7 @@ impl GroupExceptions {
     }
 
     /// Changes a group's exception, or returns an error message.
-    pub(in crate::queue::index) fn change(
+    pub(in crate::queue::index) fn apply_change(
         &mut self,
         queue: &QueueName,
         group: &GroupName,
@@ -78,7 +78,7 @@ impl GroupExceptions {
         Ok(())
     }
 
-    pub(in crate::queue::index) fn bytes(&self) -> u64 {
+    pub(in crate::queue::index) fn accounted_bytes(&self) -> u64 {
         self.all.len() as u64 * RULES_BYTES
     }
 

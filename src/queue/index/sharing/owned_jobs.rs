@@ -8,12 +8,12 @@ use crate::types::{GroupName, QueueName};
 
 impl Job {
     /// Returns the job's owner, unless an admin has put the job into another group.
-    pub(in crate::queue) fn sharing_owner(&self) -> Option<&GroupName> {
+    pub(in crate::queue) fn fair_share_owner(&self) -> Option<&GroupName> {
         self.owner().filter(|owner| self.group() == Some(*owner))
     }
 }
 
-/// The jobs that have a [`Job::sharing_owner`]. No count is 0.
+/// The jobs that have a [`Job::fair_share_owner`]. No count is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct OwnedJobs {
     pending: Ordered<QueueName, u64>,
@@ -36,14 +36,16 @@ impl OwnedJobs {
         rest.map_while(move |(key, _)| (key.0 == *queue && key.1 == *owner).then_some(&key.2))
     }
 
-    pub(in crate::queue::index) fn count(&mut self, job: &Job, is_added: bool) {
-        let Some(owner) = job.sharing_owner() else { return };
+    pub(in crate::queue::index) fn add_or_remove_job(&mut self, job: &Job, is_added: bool) {
+        let Some(owner) = job.fair_share_owner() else { return };
         if job.status == Status::Pending {
             adjust_count(&mut self.pending, job.queue.clone(), is_added);
-        } else if job.status == Status::Running && !job.size().is_one_slot_without_needs() {
+        } else if job.status == Status::Running
+            && !job.slots_and_needs().is_one_slot_without_needs()
+        {
             adjust_count(
                 &mut self.running,
-                (job.queue.clone(), owner.clone(), job.size()),
+                (job.queue.clone(), owner.clone(), job.slots_and_needs()),
                 is_added,
             );
         }

@@ -124,7 +124,7 @@ fn empty_image_round_trips() {
 }
 
 #[test]
-fn records_are_bounded_and_group_small_jobs() {
+fn image_packs_small_jobs_into_records_of_bounded_size() {
     let mut machine = Machine::new();
     let stamp = |command| Stamped { now: Millis(1), command };
     let many = (0..4_000).map(|number| payload(number, "q", &[7; 200])).collect();
@@ -251,7 +251,7 @@ fn restore_rejects_trailing_bytes() {
 }
 
 #[test]
-fn any_changed_byte_is_rejected_or_harmless() {
+fn corrupt_snapshot_byte_is_rejected_or_restores_the_same_state() {
     let machine = sample();
     let whole = records(&machine);
     let mut accepted = 0;

@@ -101,7 +101,7 @@ fn level_never_decreases() {
 
 /// U6: an image is written in the format of its level, and every known format is readable.
 #[test]
-fn image_version_follows_the_level() {
+fn snapshot_format_version_follows_the_cluster_level() {
     let mut rig = Rig::new();
     rig.register_command_worker("w", 4);
     rig.submit(command(1));
@@ -167,7 +167,7 @@ fn memory_accounting_matches_the_first_release() {
 
 /// The jobs and crons of a cluster that was upgraded may rely on what they inherit from its nodes.
 #[test]
-fn clean_environment_depends_on_the_bootstrap_level() {
+fn clean_job_environment_applies_to_new_clusters_but_not_upgraded_ones() {
     for (founded, is_clean) in
         [(Level::FIRST, false), (Level::STORED, false), (Level::COMMANDS, true)]
     {

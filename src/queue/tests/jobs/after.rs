@@ -78,7 +78,7 @@ fn job_starts_after_all_prerequisites_complete() {
 }
 
 #[test]
-fn failed_prerequisite_applies_the_policy() {
+fn failed_prerequisite_triggers_the_after_failed_policy() {
     let mut rig = rig();
     let first = command_with(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
     rig.submit_all([first, dependent(2, &[1])]);
@@ -181,7 +181,7 @@ fn many_dependents_resolve_over_several_entries() {
 }
 
 #[test]
-fn retried_prerequisite_blocks_only_later_dependents() {
+fn retrying_a_prerequisite_does_not_stop_earlier_dependents_from_failing() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
     rig.apply(Command::SubmitJob((2..602).map(|number| dependent(number, &[1])).collect()));
@@ -319,7 +319,7 @@ fn closing_an_empty_batch_runs_its_callback_and_a_non_batch_is_rejected() {
 }
 
 #[test]
-fn callback_applies_its_failure_policy() {
+fn callback_follows_its_after_failed_option_when_a_batch_member_fails() {
     for (policy, status) in [
         (AfterFailed::Fail, Status::Failed),
         (AfterFailed::Cancel, Status::Cancelled),
@@ -345,7 +345,7 @@ fn callback_applies_its_failure_policy() {
 }
 
 #[test]
-fn callback_retried_with_its_member_runs_after_it() {
+fn retrying_a_callback_and_its_batch_member_together_runs_the_member_first() {
     for ids in [[1, 2], [2, 1]] {
         let mut rig = rig();
         let options =
@@ -365,7 +365,7 @@ fn callback_retried_with_its_member_runs_after_it() {
 }
 
 #[test]
-fn failed_chain_is_never_reported_as_due_and_retries_in_order() {
+fn failed_dependents_never_become_ready_and_run_in_order_after_a_retry() {
     let mut rig = rig();
     rig.submit_all([command(1), dependent(2, &[1]), dependent(3, &[2])]);
     rig.run(1, false);
@@ -381,7 +381,7 @@ fn failed_chain_is_never_reported_as_due_and_retries_in_order() {
 }
 
 #[test]
-fn callback_waits_for_a_retried_member() {
+fn callback_waits_for_a_retried_batch_member() {
     let mut rig = rig();
     rig.submit_all([callback(1), member(2, 1), member(3, 1)]);
     close(&mut rig, 1);
@@ -396,7 +396,7 @@ fn callback_waits_for_a_retried_member() {
 }
 
 #[test]
-fn cancelled_callback_rejects_new_members_and_waits_again_after_a_retry() {
+fn cancelled_batch_callback_rejects_new_members_and_waits_again_after_a_retry() {
     let mut rig = rig();
     rig.submit_all([callback(1), member(2, 1), dependent(9, &[1])]);
     cancel(&mut rig, 1);
@@ -530,7 +530,7 @@ fn dependency_memory_is_counted_and_released() {
 }
 
 #[test]
-fn purged_prerequisite_keeps_its_outcome_from_level_6() {
+fn outcome_of_a_purged_prerequisite_is_remembered_from_feature_level_6() {
     let mut rig = Rig::new();
     rig.register_command_worker("w", 4);
     rig.submit_commands(1..=4);

@@ -60,12 +60,12 @@ fn array_parent_needs_no_worker_and_has_no_task_name() {
     let options = Options { hold: true, setup, meta, ..Options::default() };
     rig.submit_all([command_with(ARRAY, options), element(0)]);
     let lacks_worker = |job| {
-        let reasons = rig.machine.explain(job).unwrap().reasons;
+        let reasons = rig.machine.explain_job(job).unwrap().reasons;
         let mut own = reasons.iter().take_while(|it| !matches!(it, JobReason::Element { .. }));
         own.any(|it| matches!(it, JobReason::NoWorker { .. }))
     };
     assert_eq!([id(ARRAY), element(0).id].map(lacks_worker), [false, true]);
-    assert_eq!(rig.job(ARRAY).task(), None);
+    assert_eq!(rig.job(ARRAY).task_name(), None);
 }
 
 /// Returns a cluster that keeps no finished job, with an array and the job that waits for it.
@@ -111,7 +111,7 @@ fn elements_are_kept_until_the_dependent_of_their_array_completes() {
 }
 
 #[test]
-fn element_retention_moves_to_the_dependent_over_several_entries() {
+fn array_elements_are_marked_as_kept_for_a_dependent_over_several_entries() {
     let rig = &mut rig_with_array_and_reader(Level::ELEMENTS, 400, false).unchecked();
     (0..400).for_each(|position| run(rig, position, true));
     let is_passed_on = |rig: &Rig, position| {
@@ -136,14 +136,17 @@ fn only_the_array_and_its_direct_dependents_can_read_elements() {
 }
 
 #[test]
-fn failed_element_is_the_cause_of_failed_dependents() {
+fn dependent_failure_is_traced_to_the_failed_array_element() {
     let rig = &mut rig_with_array_and_reader(Level::ELEMENTS, 2, false);
     run(rig, 0, true);
     run(rig, 1, false);
     let failed = &**rig.machine.job(element(1).id).unwrap();
-    let consequences = rig.machine.failed_because_of(&[failed]);
+    let consequences = rig.machine.jobs_failed_because_of(&[failed]);
     assert_eq!(consequences.iter().map(|job| job.id).collect::<Vec<_>>(), [id(MERGE)]);
-    assert_eq!(rig.machine.failed_input(rig.job(MERGE)).map(|job| job.id), Some(failed.id));
+    assert_eq!(
+        rig.machine.first_upstream_failure(rig.job(MERGE)).map(|job| job.id),
+        Some(failed.id)
+    );
 }
 
 #[test]
@@ -151,29 +154,38 @@ fn explain_counts_unsubmitted_array_elements() {
     let rig = rig_with_array(6, 2);
     let text = rig.reason(ARRAY, "array");
     assert!(text.contains("6 elements: 2 pending, 4 not submitted") && text.contains("--id"));
-    assert!(rig.machine.explain(id(ARRAY)).unwrap().keys().all(|it| !it.text.contains("batch")));
+    assert!(
+        rig.machine
+            .explain_job(id(ARRAY))
+            .unwrap()
+            .wire_reasons()
+            .all(|it| !it.text.contains("batch"))
+    );
 }
 
 #[test]
 fn explain_hides_details_of_an_element_in_another_queue() {
     let mut rig = rig_with_array(1, 0);
     rig.submit_all([NewJob { queue: QueueName::new("hidden").unwrap(), ..element(0) }]);
-    let why = rig.machine.explain(id(ARRAY)).unwrap();
-    assert_eq!(why.keys().map(|it| it.reason).collect::<Vec<_>>(), ["batch", "array", "element"]);
-    assert!(why.keys().all(|it| !it.text.contains("hidden")));
+    let why = rig.machine.explain_job(id(ARRAY)).unwrap();
+    assert_eq!(
+        why.wire_reasons().map(|it| it.reason).collect::<Vec<_>>(),
+        ["batch", "array", "element"]
+    );
+    assert!(why.wire_reasons().all(|it| !it.text.contains("hidden")));
 }
 
 #[test]
 fn an_array_cannot_have_a_ttl() {
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
     let options = Options { hold: true, setup, ..Options::default() };
-    assert_eq!(options.array_error(), None);
-    let fault = Options { ttl_ms: Some(1_000), ..options }.array_error();
+    assert_eq!(options.invalid_array_error(), None);
+    let fault = Options { ttl_ms: Some(1_000), ..options }.invalid_array_error();
     assert!(fault.unwrap().contains("`ttl`"));
 }
 
 #[test]
-fn an_incomplete_array_never_completes() {
+fn partially_submitted_array_never_completes() {
     let rig = &mut rig_with_array(3, 1);
     run(rig, 0, true);
     rig.apply(Command::PurgeJob(vec![element(0).id]));
@@ -185,7 +197,7 @@ fn an_incomplete_array_never_completes() {
 }
 
 #[test]
-fn a_retry_of_an_array_without_its_elements_changes_nothing() {
+fn retrying_an_array_without_its_elements_is_rejected() {
     let rig = &mut rig_with_array(1, 1);
     rig.submit_all([command_with(100, Options::default())]);
     rig.cancel(100);

@@ -38,7 +38,7 @@ fn rejection_text(outcome: SubmitOutcome) -> String {
 }
 
 #[test]
-fn batch_is_accepted_in_order_in_one_entry() {
+fn atomic_submit_keeps_job_order_and_is_idempotent() {
     let mut rig = Rig::new();
     let jobs = vec![command(3), payload(1, "mail", b"x"), unique(2, "k")];
     assert_eq!(submit_atomic(&mut rig, jobs.clone()), Ok(vec![true; 3]));
@@ -110,7 +110,7 @@ fn batch_is_rejected_unless_all_of_it_fits_the_memory_limit() {
 
 /// Some jobs may already exist, because of other submits or purged ids. On success, all exist.
 #[test]
-fn partly_submitted_batch_creates_the_remaining_jobs() {
+fn atomic_submit_creates_only_the_jobs_that_do_not_exist_yet() {
     let mut rig = Rig::new();
     rig.submit(unique(2, "k"));
     let jobs = vec![command(1), unique(2, "k"), command(3)];

@@ -70,7 +70,7 @@ fn drain_due_work(rig: &mut Rig) {
 
 #[test]
 fn bulk_operation_over_several_entries_matches_a_single_command() {
-    crate::seeded_bugs::plant_for_test();
+    crate::seeded_bugs::enable_bug_from_env();
     for seed in 0..sample_or_full(1, 3) {
         let mut rng = seed << 32;
         let (mut stepwise, all) = with_jobs(900, |number| {
@@ -124,8 +124,11 @@ fn bulk_operation_blocks_job_starts_only_in_its_queue() {
     rig.register_command_worker("w", 8);
     start(&mut rig, 0, Action::Cancel, &ids[1..]);
     assert_eq!(rig.scheduled_jobs(), [id(1000)]);
-    let reasons = rig.machine.explain(id(0)).unwrap().reasons;
-    assert!(reasons.iter().any(|it| it.name() == "bulk_operation" && it.holds()), "{reasons:?}");
+    let reasons = rig.machine.explain_job(id(0)).unwrap().reasons;
+    assert!(
+        reasons.iter().any(|it| it.name() == "bulk_operation" && it.blocks_assignment()),
+        "{reasons:?}"
+    );
     assert!(reasons.iter().all(|it| it.name() != "next"), "{reasons:?}");
     let outdated = Command::AssignJob(vec![Pair { job: id(999), ..pair(0, "w", 1) }]);
     assert_eq!(rig.apply(outdated), Outcome::Assigned(0));
@@ -134,7 +137,7 @@ fn bulk_operation_blocks_job_starts_only_in_its_queue() {
 }
 
 #[test]
-fn repeated_commands_change_nothing() {
+fn repeated_bulk_commands_are_idempotent() {
     let (mut rig, ids) = with_jobs(2, |_| Options::default());
     let listed = [id(7), ids[1], ids[0]];
     rig.apply(Command::CancelJob(vec![ids[0]]));

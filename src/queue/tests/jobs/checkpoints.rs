@@ -66,7 +66,7 @@ fn fail(rig: &mut Rig) {
 }
 
 #[test]
-fn a_step_keeps_its_first_value() {
+fn saved_step_cannot_be_overwritten() {
     let rig = &mut rig_with_running_job(1);
     let writes = [
         save_step_write(rig, "b", "1"),
@@ -113,7 +113,7 @@ fn a_late_save_does_not_rewind_a_cursor() {
 }
 
 #[test]
-fn step_name_can_be_claimed_once_per_attempt() {
+fn second_call_using_a_saved_step_name_in_one_attempt_conflicts() {
     let rig = &mut rig_with_running_job(1);
     let save = |call| CheckpointWrite { call, ..save_step_write(rig, "a", "value") };
     let writes = [
@@ -150,7 +150,7 @@ fn worker_loss_after_a_new_checkpoint_does_not_count_against_retries() {
 }
 
 #[test]
-fn only_a_successful_restart_discards_checkpoints() {
+fn accepted_restart_discards_checkpoints_but_retry_keeps_them() {
     let rig = &mut rig_with_running_job(0);
     let (restart, retried) = (Command::RestartJob(vec![id(1)], false), vec![RetryOutcome::Retried]);
     write(rig, [save_step_write(rig, "a", "1")]);
@@ -190,7 +190,7 @@ fn checkpoint_limits_accept_the_maximum_and_reject_one_more() {
 }
 
 #[test]
-fn full_queue_has_limited_headroom_for_checkpoints() {
+fn checkpoints_may_exceed_the_memory_limit_by_a_bounded_amount() {
     let rig = &mut rig_with_running_job(0);
     write(rig, [save_step_write(rig, "filler", vec![0; 40_000])]);
     let resident_bytes_max = rig.machine.resident_bytes();

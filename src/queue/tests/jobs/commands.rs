@@ -223,7 +223,7 @@ fn repeated_report_is_applied_once() {
 }
 
 #[test]
-fn stale_report_names_the_current_holder() {
+fn stale_report_rejection_names_the_latest_worker_and_fence() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register_command_worker("a", 1);
@@ -377,7 +377,7 @@ fn noops_advance_the_index_and_record_digests() {
 }
 
 #[test]
-fn cloned_image_ignores_later_changes() {
+fn state_machine_clone_is_unaffected_by_later_commands() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=100);
     rig.register_command_worker("w", 50);
@@ -408,7 +408,7 @@ fn assignment_byte_limit_always_admits_the_first_job() {
 }
 
 #[test]
-fn is_known_is_false_for_unknown_jobs() {
+fn machine_knows_only_submitted_job_ids() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     assert!(rig.machine.is_known(id(1)));

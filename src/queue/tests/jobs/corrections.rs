@@ -44,7 +44,7 @@ fn scheduler_uses_updated_priority_resources_and_tags() {
 }
 
 #[test]
-fn update_and_corrected_retry_depend_on_job_status() {
+fn only_pending_jobs_are_updated_and_only_failed_jobs_retried_with_changes() {
     let rig = &mut Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     rig.submit_commands([1]);
     let accepts = |rig: &mut Rig| [false, true].map(|it| update(rig, 1, priority(7), it));
@@ -66,7 +66,7 @@ fn update_merges_resource_needs_up_to_eight_entries() {
     assert!(update(rig, 1, resource_correction(&eight), false));
     assert!(!update(rig, 1, resource_correction(&[("i", 1)]), false));
     assert!(update(rig, 1, resource_correction(&[("a", 0), ("b", 2), ("i", 1)]), false));
-    assert_eq!(rig.job(1).size().needs.as_str(), "b=2,c=1,d=1,e=1,f=1,g=1,h=1,i=1");
+    assert_eq!(rig.job(1).slots_and_needs().needs.as_str(), "b=2,c=1,d=1,e=1,f=1,g=1,h=1,i=1");
 }
 
 #[test]

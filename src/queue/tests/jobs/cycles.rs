@@ -245,7 +245,7 @@ fn batched_retries_get_the_same_cycle_checks_as_single_ones() {
 }
 
 #[test]
-fn cycle_search_limit_is_the_same_for_the_first_job_of_each_batch() {
+fn cycle_search_limit_matches_a_naive_search_at_the_boundary() {
     let max = CYCLE_JOBS_MAX as u64;
     let mut rig = Rig::new().unchecked();
     // The batches have from one fewer to two more dependents than the search limit.
@@ -275,7 +275,7 @@ fn cycle_search_limit_is_the_same_for_the_first_job_of_each_batch() {
 }
 
 #[test]
-fn cycle_search_cost_limits_the_batches_joined_per_entry() {
+fn joining_many_batches_exceeds_the_cycle_search_budget() {
     let most = (ENTRY_LOOKS_MAX / CYCLE_JOBS_MAX) as u64;
     let batches = |count| (0..count).map(id).collect::<Vec<JobId>>();
     let opened = (0..most + 8)

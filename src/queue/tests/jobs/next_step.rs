@@ -14,7 +14,7 @@ use crate::queue::tests::scheduler::groups::{member_with, rig, submit_to_groups}
 use crate::types::{Fence, Incarnation, Level, UniqueKey};
 
 #[test]
-fn final_report_and_final_exit_code_skip_the_retries() {
+fn permanent_failure_by_report_or_exit_code_skips_retries() {
     let mut rig = rig(9);
     let job = |number, code: u8| {
         let setup = Setup { final_codes: [code].into(), ..Setup::default() }.shared();
@@ -50,7 +50,7 @@ fn retry_after_is_exact_bounded_and_uses_no_attempt() {
 }
 
 #[test]
-fn counted_delays_and_errors_use_the_same_retry_budget() {
+fn retry_after_uses_the_retry_budget_only_if_flagged_to_count() {
     let steps = [NextStep::Usual, NextStep::CountedRetryAfter(0), NextStep::RetryAfter(0)];
     // Each sequence of four failures is a number in base 3.
     for sequence in 0..81 {
@@ -85,7 +85,7 @@ fn group_pause_counted_as_a_retry_lasts_exactly_the_requested_delay() {
 }
 
 #[test]
-fn assignments_advertise_counted_delay_support_from_level_9() {
+fn assignments_advertise_that_delays_can_use_retries_from_level_9() {
     for (level, expected) in [(Level::RESILIENCE, false), (Level::PLACEMENT, true)] {
         let mut rig = Rig::at_level(level).with_worker(1);
         rig.submit(member_with(1, "", Options { retries: 1, ..Options::default() }));
@@ -111,7 +111,7 @@ fn group_pause_blocks_only_that_group_and_outlives_the_requesting_job() {
 }
 
 #[test]
-fn run_now_ends_delays_and_holds_but_not_dependencies() {
+fn run_now_skips_delays_and_group_pauses_but_not_prerequisites() {
     let mut rig = rig(9);
     submit_to_groups(&mut rig, 1, &["a"]);
     assert_eq!(rig.start_scheduled_jobs(), [1]);
@@ -169,7 +169,7 @@ fn unique_until_started_allows_one_running_and_one_pending_job() {
 }
 
 #[test]
-fn manual_retry_is_rejected_while_another_job_uses_the_key() {
+fn manual_retry_is_rejected_while_another_job_holds_the_unique_key() {
     let mut rig = rig(9);
     let job = |number| {
         let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);

@@ -22,7 +22,7 @@ fn jobs_start_by_priority_then_commit_order() {
 }
 
 #[test]
-fn only_effective_options_affect_job_identity() {
+fn resubmit_compares_options_and_treats_defaults_as_unset() {
     let mut rig = Rig::new();
     let options = Options { retries: 2, ..Options::default() };
     assert_eq!(rig.submit(command_with(1, options.clone())), SubmitOutcome::Created);
@@ -126,7 +126,7 @@ fn retries_back_off_exponentially_until_exhausted() {
 }
 
 #[test]
-fn worker_loss_uses_attempts_up_to_the_job_limit() {
+fn worker_loss_uses_attempts_and_job_retries_override_the_default_limit() {
     let limits = Limits { attempts_max: 2, ..Limits::default() };
     let mut rig = Rig::with_limits(limits);
     rig.submit(command_with(1, Options { retries: 2, ..Options::default() }));

@@ -120,7 +120,7 @@ fn retry_that_would_create_a_cycle_through_a_batch_is_rejected_in_either_order()
 }
 
 #[test]
-fn bulk_retry_rejects_every_small_cycle() {
+fn bulk_retry_rejects_each_job_that_would_create_a_dependency_cycle() {
     let mut rig = rig([command_with(1, Options { hold: true, ..Options::default() })]);
     for number in 10..20 {
         rig.submit(command_with(number, options_after(1, AfterFailed::Fail)));
@@ -205,7 +205,7 @@ fn purged_prerequisite_that_had_completed_does_not_block_a_retry() {
 }
 
 #[test]
-fn retry_ignoring_prerequisites_unblocks_only_a_retried_job_once() {
+fn ignoring_prerequisites_applies_to_one_retry_only() {
     let mut rig = rig([command(1), command_with(2, options_after(1, AfterFailed::Fail))]);
     let ignore = || Command::RetryJobIgnoringAfter(vec![id(2)]);
     assert_eq!(rig.apply(ignore()), Outcome::Retried(vec![RetryOutcome::Refused(Status::Pending)]));
@@ -243,7 +243,7 @@ fn retried_job_keeps_its_start_time_and_counts_its_ttl_from_there() {
 }
 
 #[test]
-fn retried_callback_waits_for_its_members_one_by_one() {
+fn retried_callback_waits_until_every_failed_member_completes() {
     let mut rig = rig_with_closed_batch(AfterFailed::Fail);
     rig.run(2, false);
     rig.run(3, false);
@@ -319,7 +319,7 @@ fn cancelled_attempt_keeps_its_slot_and_key_and_blocks_dependents_until_stopped(
 }
 
 #[test]
-fn cancelled_attempt_blocks_its_retry_and_its_callback() {
+fn retry_and_callback_wait_until_a_cancelled_attempt_is_released() {
     for is_retried in [false, true] {
         let mut rig = rig_with_closed_batch(AfterFailed::Run);
         rig.run(3, true);

@@ -206,7 +206,7 @@ fn inputs_are_ordered_and_retained_until_their_dependent_finishes() {
 }
 
 #[test]
-fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
+fn results_kept_for_a_callback_are_purged_beyond_the_memory_or_disk_budget() {
     let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
     for (len, kept) in [(15_000, 6), (150_000, 2)] {
         let mut rig = rig(limits);
@@ -237,7 +237,7 @@ fn finish_purging(rig: &mut Rig) {
 }
 
 #[test]
-fn failed_job_keeps_its_inputs_also_if_it_failed_before_level_8() {
+fn failed_job_keeps_its_inputs_even_if_it_failed_before_level_8() {
     let rule = QueueChange::Retain(Some(Retain { count: Some(0), ..Retain::default() }));
     for change in [
         Command::SetLimits(Limits { finished_count_max: 0, ..Limits::default() }),
@@ -296,7 +296,7 @@ fn level_can_rise_while_the_inputs_of_a_failed_job_are_being_released() {
 }
 
 #[test]
-fn inputs_of_failed_jobs_are_evicted_first_when_the_budget_is_short() {
+fn inputs_of_failed_jobs_are_evicted_first_at_the_memory_limit() {
     // The budget has room for six of these results.
     let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
     let mut rig = rig(limits);
@@ -333,7 +333,7 @@ fn failed_jobs_that_are_inputs_of_each_other_expire() {
 }
 
 #[test]
-fn purged_inputs_and_stale_fences_are_errors_and_pages_are_bounded() {
+fn reading_inputs_is_paged_and_rejects_purged_inputs_or_a_stale_fence() {
     let mut rig = rig(Limits::default());
     submit(&mut rig, 1, Options { hold: true, ..Options::default() });
     for number in 2..6 {

@@ -73,7 +73,7 @@ fn age_limit_evicts_finished_jobs_at_the_next_entry() {
 }
 
 #[test]
-fn evicted_id_is_remembered_until_it_expires() {
+fn purged_job_id_deduplicates_resubmits_until_it_expires() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..limits() });
     submit_and_cancel(&mut rig, 1, b"a");
     assert!(rig.machine.job(id(1)).is_none() && rig.machine.is_known(id(1)));
@@ -102,7 +102,7 @@ fn evicted_ids_count_towards_memory_until_they_expire() {
 }
 
 #[test]
-fn lowered_limit_takes_effect_over_several_entries() {
+fn lowered_finished_job_limit_purges_jobs_over_several_entries() {
     let mut rig = Rig::with_limits(limits());
     rig.submit_commands(1..=300);
     rig.apply(Command::CancelJob((1..=300).map(id).collect()));
@@ -116,7 +116,7 @@ fn lowered_limit_takes_effect_over_several_entries() {
 }
 
 #[test]
-fn eviction_keeps_up_with_large_entries() {
+fn retention_limit_holds_when_one_entry_finishes_many_jobs() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 10, ..limits() });
     for round in 0..4u64 {
         let numbers = round * 500 + 1..=round * 500 + 500;
@@ -165,7 +165,7 @@ fn queue_count_rule_affects_only_its_queue() {
 }
 
 #[test]
-fn age_rule_schedules_a_wakeup_on_an_idle_machine() {
+fn retention_by_age_schedules_a_wakeup_and_purges_while_idle() {
     let mut rig = Rig::new();
     let rule = Retain { age_ms: Some(5_000), ..Retain::default() };
     set_retention_rule(&mut rig, "q", Some(rule));
@@ -185,7 +185,7 @@ fn age_rule_schedules_a_wakeup_on_an_idle_machine() {
 }
 
 #[test]
-fn stricter_cluster_limit_overrides_a_queue_rule() {
+fn stricter_cluster_retention_limit_overrides_a_queue_rule() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 2, ..limits() });
     set_retention_rule(&mut rig, "q", by_count(100));
     for number in 1..=5 {

@@ -90,7 +90,7 @@ fn updated_element_keeps_its_variables_after_the_array_is_purged() {
     let correction = Correction { slots: Some(2), ..Correction::default() };
     rig.apply(Command::UpdateJobs(element_ids(1..2), correction.into(), true));
     rig.restore();
-    assert_eq!(rig.machine.job(elements[1].id).unwrap().size().slots(), 2);
+    assert_eq!(rig.machine.job(elements[1].id).unwrap().slots_and_needs().slots(), 2);
     assert_eq!(rig.submit(elements[1].clone()), SubmitOutcome::Known);
     rig.apply(Command::RetryJob(element_ids(1..2)));
     run(&mut rig, &elements[1], true);

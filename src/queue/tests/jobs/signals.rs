@@ -82,7 +82,7 @@ fn assert_fails<T>(result: Result<T, SignalError>, kind: fn(String) -> SignalErr
 }
 
 #[test]
-fn every_end_of_a_sealed_attempt_becomes_its_wait_and_no_signal_is_lost() {
+fn job_that_began_a_wait_suspends_and_loses_no_signal_however_its_attempt_ends() {
     let ends: [fn(&mut Rig); 7] = [
         |rig| rig.finish(1, true),
         |rig| rig.finish(1, false),
@@ -112,7 +112,7 @@ fn every_end_of_a_sealed_attempt_becomes_its_wait_and_no_signal_is_lost() {
 }
 
 #[test]
-fn sealed_attempt_only_saves_running_steps_or_fails_finally() {
+fn suspending_attempt_rejects_new_steps_but_can_save_or_fail() {
     let mut rig = running(Options::default());
     assert_eq!(wait(&mut rig, "go"), Open);
     assert!(!is_written(&mut rig, Operation::ClaimStep));
@@ -127,7 +127,7 @@ fn sealed_attempt_only_saves_running_steps_or_fails_finally() {
 }
 
 #[test]
-fn stopped_script_keeps_its_output_and_restarts_only_after_its_exit() {
+fn suspended_script_keeps_its_output_and_resumes_only_after_exiting() {
     let mut rig = running(Options::default());
     let stop = WaitRequest { stop: true, ..request(&rig, "go") };
     assert_eq!(try_wait(&mut rig, stop.clone()), Ok(Open));
@@ -140,7 +140,7 @@ fn stopped_script_keeps_its_output_and_restarts_only_after_its_exit() {
 }
 
 #[test]
-fn deadline_decides_between_signal_and_timeout_whatever_the_wall_clock() {
+fn signal_is_accepted_until_the_deadline_despite_a_clock_jump() {
     for (elapsed_ms, outcome) in [(TIMEOUT_MS - 1, Received), (TIMEOUT_MS, TimedOut)] {
         let mut rig = Rig { step_ms: 0, ..running(Options::default()) };
         suspend(&mut rig, "go");
@@ -153,7 +153,7 @@ fn deadline_decides_between_signal_and_timeout_whatever_the_wall_clock() {
 }
 
 #[test]
-fn first_value_wins_even_after_completion() {
+fn first_signal_value_wins_even_after_the_job_completes() {
     let mut rig = running(Options::default());
     assert_eq!(send(&mut rig, "go", "yes"), Ok(false));
     assert_eq!(wait(&mut rig, "go"), Received);
@@ -164,7 +164,7 @@ fn first_value_wins_even_after_completion() {
 }
 
 #[test]
-fn signal_ends_neither_a_backoff_nor_another_wait() {
+fn signal_does_not_end_a_backoff_or_an_unrelated_wait() {
     let mut rig = running(Options { retries: 1, ..Options::default() });
     suspend(&mut rig, "go");
     assert_eq!(send(&mut rig, "other", ""), Ok(false));
@@ -176,7 +176,7 @@ fn signal_ends_neither_a_backoff_nor_another_wait() {
 }
 
 #[test]
-fn wait_after_a_failure_is_not_reported_as_one() {
+fn suspension_after_a_failed_attempt_reports_no_failure() {
     let mut rig = running(Options { retries: 1, backoff_ms: 0, ..Options::default() }).unchecked();
     rig.finish(1, false);
     assert!(rig.try_assign(1));
@@ -187,7 +187,7 @@ fn wait_after_a_failure_is_not_reported_as_one() {
 }
 
 #[test]
-fn any_number_of_early_starts_keeps_the_deadline() {
+fn repeated_run_now_keeps_the_signal_wait_deadline() {
     let mut rig = running(Options::default()).unchecked();
     suspend(&mut rig, "go");
     let deadline = rig.job(1).held_ms().unwrap();
@@ -200,7 +200,7 @@ fn any_number_of_early_starts_keeps_the_deadline() {
 }
 
 #[test]
-fn retry_reopens_only_a_timeout_that_no_step_followed() {
+fn retry_repeats_a_timed_out_wait_unless_a_later_step_was_saved() {
     for (sleep, saves, restarts, expected) in [
         (false, false, false, Open),
         (false, true, false, TimedOut),
@@ -221,7 +221,7 @@ fn retry_reopens_only_a_timeout_that_no_step_followed() {
 }
 
 #[test]
-fn reused_names_and_at_most_once_jobs_cannot_wait() {
+fn wait_is_rejected_for_a_reused_name_or_an_at_most_once_job() {
     let mut rig = running(Options::default());
     let poll = WaitRequest { timeout_ms: 0, ..request(&rig, "go") };
     assert_eq!(try_wait(&mut rig, poll.clone()), Ok(TimedOut));
@@ -235,7 +235,7 @@ fn reused_names_and_at_most_once_jobs_cannot_wait() {
 }
 
 #[test]
-fn limits_reject_the_excess_and_fit_in_a_snapshot() {
+fn signal_and_wait_limits_are_enforced_and_fit_in_a_snapshot() {
     let mut rig = running(Options::default()).unchecked();
     assert_fails(send(&mut rig, "big", vec![0; SIGNAL_BYTES_MAX + 1]), SignalError::Invalid);
     for number in 0..EARLY_SIGNALS_MAX {
@@ -258,7 +258,7 @@ fn limits_reject_the_excess_and_fit_in_a_snapshot() {
 }
 
 #[test]
-fn snapshot_restores_many_tiny_records() {
+fn snapshot_restores_many_empty_signals_and_timed_out_waits() {
     let mut rig = running(Options::default()).unchecked();
     for number in 2..500 {
         rig.submit(command(number));
@@ -273,7 +273,7 @@ fn snapshot_restores_many_tiny_records() {
 }
 
 #[test]
-fn full_cluster_accepts_only_awaited_signals() {
+fn only_awaited_signals_are_accepted_at_the_memory_limit() {
     let mut rig = running(Options::default());
     rig.submit_commands(2..20);
     suspend(&mut rig, "go");
@@ -284,7 +284,7 @@ fn full_cluster_accepts_only_awaited_signals() {
 }
 
 #[test]
-fn commands_receive_text_and_tasks_receive_json() {
+fn signal_value_is_text_for_commands_and_json_for_tasks() {
     let mut options = Options::default();
     options.meta.insert("task", "refund");
     let task = NewJob { options: Options::shared(options), ..payload(1, "shop", b"{}") };

@@ -74,7 +74,7 @@ fn submit_reader(rig: &mut Rig, inputs: impl IntoIterator<Item = u64>) {
 }
 
 #[test]
-fn elements_are_kept_as_long_as_their_array_under_every_limit() {
+fn elements_are_kept_as_long_as_their_array_under_every_retention_limit() {
     let age_ms = 10 * RULE_KEEPS_MS;
     let limits = |limits| Command::SetLimits(limits);
     let rule = |rule| Command::ChangeQueue(QueueName::default(), QueueChange::Retain(Some(rule)));
@@ -211,7 +211,7 @@ fn new_dependent_protects_retained_array_elements_from_eviction() {
 }
 
 #[test]
-fn lower_budget_or_memory_shortage_evicts_retained_elements() {
+fn lower_memory_limit_or_memory_shortage_evicts_retained_array_elements() {
     let rig = &mut rig(Level::ARRAY_RESULTS, small_limits(1));
     run_array(rig, ARRAY, 6, RESULT_BYTES);
     rig.apply(Command::SetLimits(Limits { resident_bytes_max: 200_000, ..small_limits(1) }));

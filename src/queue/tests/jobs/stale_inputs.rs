@@ -118,7 +118,7 @@ fn retrying_a_job_with_saved_steps_together_with_its_input_is_rejected() {
 }
 
 #[test]
-fn approval_is_not_replayed_after_an_input_ran_again() {
+fn received_signal_is_not_reused_after_an_input_reruns() {
     for is_batch in [false, true] {
         let mut rig = rig_with_running_reader(Level::WAITS, is_batch, 0);
         let ((job, fence), name) = (rig.attempt(READER), "ok".into());
@@ -152,16 +152,16 @@ fn explain_warns_that_stale_inputs_will_fail_a_pending_job() {
     let backoff = JobReason::Retry { attempt: 2, until_ms, exit_code: None, error: String::new() };
     for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 1) {
         rig.finish(READER, false);
-        let why = rig.machine.explain(id(READER)).unwrap();
+        let why = rig.machine.explain_job(id(READER)).unwrap();
         assert!(!why.reasons.iter().any(is_stale), "{why:?}");
-        assert!(why.sentence(&backoff).contains("attempt 2 starts in"));
+        assert!(why.format_reason(&backoff).contains("attempt 2 starts in"));
 
         rerun_input_successfully(rig);
-        let why = rig.machine.explain(id(READER)).unwrap();
+        let why = rig.machine.explain_job(id(READER)).unwrap();
         let first = why.reasons.first().unwrap();
         assert!(is_stale(first), "{why:?}");
-        assert!(why.sentence(first).contains(&format!("--restart {}", id(READER))));
-        assert!(why.sentence(&backoff).contains("attempt 2 is due in"));
+        assert!(why.format_reason(first).contains(&format!("--restart {}", id(READER))));
+        assert!(why.format_reason(&backoff).contains("attempt 2 is due in"));
     }
 }
 
@@ -176,7 +176,7 @@ fn running_job_with_stale_steps_fails_instead_of_completing() {
 }
 
 #[test]
-fn without_checkpoints_stale_inputs_mark_a_first_run_but_fail_a_retry() {
+fn stale_inputs_without_checkpoints_fail_only_a_retried_attempt() {
     for is_batch in [false, true] {
         let rig = &mut rig_with_running_reader(Level::PLACEMENT, is_batch, 1);
         let second = &mut rig.clone();
@@ -222,7 +222,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn no_event_order_completes_a_job_with_a_stale_step(
+    fn job_never_completes_with_a_step_saved_from_a_stale_input(
         is_batch: bool,
         events in prop::collection::vec((0u8..12, prop::bool::weighted(0.6)), 0..50),
     ) {

@@ -54,7 +54,7 @@ fn duplicate_keys_in_one_entry_create_one_job() {
 }
 
 #[test]
-fn timed_key_is_held_for_exactly_its_duration() {
+fn unique_for_holds_the_key_for_exactly_its_duration() {
     let mut rig = Rig::new();
     assert_eq!(rig.submit(unique_for(1, "k", 500)), SubmitOutcome::Created);
     rig.cancel(1);
@@ -86,7 +86,7 @@ fn retry_must_reacquire_the_key() {
 }
 
 #[test]
-fn retry_reacquires_a_timed_key() {
+fn retry_reacquires_an_expired_unique_key_unless_another_job_holds_it() {
     let mut rig = Rig::new();
     rig.submit(unique_for(1, "k", 100));
     rig.cancel(1);

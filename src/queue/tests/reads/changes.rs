@@ -51,7 +51,7 @@ fn job_lifecycle_emits_changes() {
 }
 
 #[test]
-fn failure_change_has_reason_and_retry_time() {
+fn failure_retry_cancel_and_purge_emit_change_events() {
     let mut rig = Rig::new();
     rig.register_command_worker("w", 1);
     rig.submit(command_with(1, Options { retries: 1, ..Options::default() }));
@@ -85,7 +85,7 @@ fn failure_change_has_reason_and_retry_time() {
 }
 
 #[test]
-fn worker_loss_precedes_its_job_changes() {
+fn worker_loss_event_precedes_the_events_of_its_jobs() {
     let mut rig = Rig::new();
     rig.register_command_worker("w", 2);
     rig.submit_commands([1, 2]);
@@ -101,7 +101,7 @@ fn worker_loss_precedes_its_job_changes() {
 }
 
 #[test]
-fn rules_and_purges_emit_changes() {
+fn queue_rule_changes_and_purges_emit_changes() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..Limits::default() });
     let change = QueueChange::Limit(Some(3));
     rig.apply(Command::ChangeQueue(queue("mail"), change));

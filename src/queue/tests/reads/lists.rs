@@ -257,9 +257,9 @@ fn cost_of_listing_the_newest_jobs_is_independent_of_job_count() {
             let numbers = (first..first + 100).map(|number| count - number);
             rig.apply_unchecked(Command::SubmitJob(numbers.map(command).collect()));
         }
-        let before = step_counter::total();
+        let before = step_counter::total_steps();
         assert_eq!(page(&rig, &newest_filter(10)).0, (1..=10).map(id).collect::<Vec<_>>());
-        step_counter::total() - before
+        step_counter::total_steps() - before
     };
     assert!(steps(10_000) <= 2 * steps(100));
 }

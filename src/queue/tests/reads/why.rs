@@ -80,7 +80,7 @@ fn reasons_are_ordered_by_importance() {
 }
 
 #[test]
-fn unsuitable_and_lost_workers_are_not_counted() {
+fn explain_does_not_count_unsuitable_or_lost_workers() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.submit(payload(2, "mail", b"x"));
@@ -101,7 +101,7 @@ fn unsuitable_and_lost_workers_are_not_counted() {
 }
 
 #[test]
-fn missing_tags_and_combinations_are_named() {
+fn explain_names_missing_tags_and_tag_combinations() {
     let mut rig = Rig::new();
     let serves = || registration("a", 1, 1, Serves::Commands);
     rig.register(Registration { tags: tags(&["gpu"]), ..serves() });
@@ -123,7 +123,7 @@ fn format_tags(tags: &[Tag]) -> String {
 }
 
 #[test]
-fn full_workers_and_jobs_ahead_are_counted() {
+fn explain_counts_full_workers_and_jobs_ahead() {
     let mut rig = Rig::new();
     rig.register_command_worker("a", 1);
     rig.register_command_worker("b", 2);
@@ -168,7 +168,7 @@ fn rate_limit_reason_names_the_next_start() {
 }
 
 #[test]
-fn failed_attempt_is_shown_with_its_retry() {
+fn explain_shows_the_last_error_and_the_retry_time() {
     let mut rig = Rig::new();
     rig.register_command_worker("w", 1);
     rig.submit(command_with(1, Options { retries: 1, backoff_ms: 8_000, ..Options::default() }));
@@ -188,7 +188,7 @@ fn failed_attempt_is_shown_with_its_retry() {
 }
 
 #[test]
-fn running_job_explains_its_worker_choice() {
+fn explain_shows_why_the_worker_of_a_running_job_was_chosen() {
     let mut rig = Rig::new();
     rig.register_command_worker("a", 4);
     rig.register_command_worker("b", 4);
@@ -243,7 +243,7 @@ fn explain_shows_the_outcome_of_a_finished_job() {
 }
 
 #[test]
-fn queue_position_is_exact_up_to_its_limit() {
+fn queue_position_is_exact_behind_20000_jobs() {
     let mut rig = Rig::new();
     for first in (0..20_000).step_by(100) {
         let jobs = (first..first + 100).map(command).collect();

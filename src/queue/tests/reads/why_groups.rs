@@ -19,7 +19,7 @@ fn higher_priority_count(rig: &Rig, number: u64) -> Option<u64> {
 }
 
 #[test]
-fn why_counts_higher_priority_jobs_in_all_groups() {
+fn explain_counts_higher_priority_jobs_in_all_groups() {
     use GroupRuleChange::{Limit, OrderedLimit};
     let urgent = || Options { priority: 9, ..Options::default() };
     for rule in [Limit(None), Limit(Some(1)), OrderedLimit(1)] {
@@ -59,7 +59,7 @@ fn run_now_hint_never_names_a_scheduled_job() {
 }
 
 #[test]
-fn deadlock_is_named_without_revealing_other_queues() {
+fn explain_reports_a_deadlock_without_revealing_other_queues() {
     let is_deadlocked =
         |rig: &Rig, number| rig.machine.why(id(number)).unwrap().reasons[0].name() == "deadlock";
     for callback_queue in ["q", "other"] {

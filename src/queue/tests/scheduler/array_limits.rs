@@ -69,7 +69,7 @@ fn report(rig: &mut Rig, position: u64, completed: bool) {
 }
 
 fn reasons(rig: &Rig, position: u64) -> Vec<String> {
-    rig.machine.explain(element(position)).unwrap().keys().map(|it| it.reason).collect()
+    rig.machine.explain_job(element(position)).unwrap().wire_reasons().map(|it| it.reason).collect()
 }
 
 fn with_retry(_: u64) -> Options {
@@ -77,7 +77,7 @@ fn with_retry(_: u64) -> Options {
 }
 
 #[test]
-fn retried_and_stopping_elements_obey_the_limit() {
+fn retried_and_stopping_elements_obey_the_array_concurrency_limit() {
     let rig = &mut rig_with_array(6, 2, with_retry);
     assert_eq!(start(rig), [0, 1]);
     assert_eq!(reasons(rig, 2), ["array_at_limit"]);
@@ -95,7 +95,7 @@ fn retried_and_stopping_elements_obey_the_limit() {
 }
 
 #[test]
-fn update_adds_raises_lowers_and_removes_the_limit() {
+fn update_adds_raises_lowers_and_removes_an_arrays_concurrency_limit() {
     let rig = &mut rig_with_array(1000, 0, with_retry);
     assert!(try_assign(rig, 0) && set_limit(rig, id(ARRAY), 1));
     assert!(!try_assign(rig, 1), "the limit applies before every element is held");
@@ -112,7 +112,7 @@ fn update_adds_raises_lowers_and_removes_the_limit() {
 }
 
 #[test]
-fn limit_is_positive_and_only_for_arrays() {
+fn array_limit_must_be_positive_and_applies_only_to_arrays() {
     let rig = &mut Rig::with_round_trips(Level::OWNERS);
     for job in [array_job(Some(3), Some(0)), array_job(None, Some(1))] {
         assert!(matches!(rig.submit(job), SubmitOutcome::Invalid(_)));
@@ -123,7 +123,7 @@ fn limit_is_positive_and_only_for_arrays() {
 }
 
 #[test]
-fn element_in_a_durable_wait_frees_its_place() {
+fn suspended_element_does_not_count_towards_the_array_limit() {
     for (sleep, reason) in [(false, "waiting"), (true, "sleeping")] {
         let rig = &mut rig_with_array(3, 1, with_retry);
         start(rig);
@@ -139,7 +139,7 @@ fn element_in_a_durable_wait_frees_its_place() {
         report(rig, 0, false);
         assert_eq!(start(rig), [1]);
         assert_eq!(reasons(rig, 0), [reason]);
-        let keys = rig.machine.explain(job).unwrap().keys().next().unwrap();
+        let keys = rig.machine.explain_job(job).unwrap().wire_reasons().next().unwrap();
         assert_eq!((keys.name.as_deref(), keys.until_ms.unwrap().0), (Some("go"), until_ms));
         rig.advance_clock(500);
         assert_eq!(reasons(rig, 0), ["array_at_limit"]);
@@ -150,7 +150,7 @@ fn element_in_a_durable_wait_frees_its_place() {
 
 /// Runs an array with a limit of 5, and continues from a snapshot halfway, as a new leader may.
 fn steps_per_element(size: u32) -> u64 {
-    let before = step_counter::total();
+    let before = step_counter::total_steps();
     let rig = &mut rig_with_array(size, 5, |_| owned_by("ann", Options::default()));
     for round in 0..size / 5 {
         let started = start(rig);
@@ -161,7 +161,7 @@ fn steps_per_element(size: u32) -> u64 {
         started.into_iter().for_each(|position| report(rig, position, true));
     }
     assert_eq!(rig.status(ARRAY), Status::Completed);
-    (step_counter::total() - before) / u64::from(size)
+    (step_counter::total_steps() - before) / u64::from(size)
 }
 
 #[test]
@@ -176,7 +176,8 @@ fn cost_per_element_is_independent_of_the_array_size() {
 fn active_count(rig: &Rig, positions: impl Iterator<Item = u64>) -> usize {
     let machine = &rig.machine;
     let is_active = |job: &JobId| {
-        machine.status_of(*job) == Some(Status::Running) || machine.stopping().get(*job).is_some()
+        machine.status_of(*job) == Some(Status::Running)
+            || machine.stopping_attempts().get(*job).is_some()
     };
     positions.map(element).filter(is_active).count()
 }
@@ -196,7 +197,7 @@ proptest! {
     })]
 
     #[test]
-    fn limits_hold_and_the_array_finishes(
+    fn random_operations_respect_limits_and_finish_the_array(
         is_ordered in any::<bool>(),
         steps in prop::collection::vec((0..10_u8, 0..8_u64, 0..4_u32), 20..60),
     ) {

@@ -28,7 +28,7 @@ fn two_groups(rule: GroupRuleChange) -> Rig {
 }
 
 #[test]
-fn exception_raises_restores_and_lifts_the_limit_of_one_group() {
+fn group_limit_override_can_be_raised_reset_and_made_unlimited() {
     let rig = &mut two_groups(GroupRuleChange::OrderedLimit(1));
     assert_eq!(rig.start_scheduled_jobs(), [1, 5]);
     assert!(change_exception(rig, "a", ExceptionChange::Limit(Some(2))));
@@ -43,7 +43,7 @@ fn exception_raises_restores_and_lifts_the_limit_of_one_group() {
 }
 
 #[test]
-fn own_rate_applies_in_a_queue_without_rules() {
+fn group_rate_override_applies_in_a_queue_without_rules() {
     let rig = &mut two_groups(GroupRuleChange::Limit(None));
     assert!(change_exception(
         rig,
@@ -60,7 +60,7 @@ fn own_rate_applies_in_a_queue_without_rules() {
 }
 
 #[test]
-fn exceptions_are_bounded_and_covered_by_the_digest() {
+fn group_overrides_are_bounded_and_affect_the_digest() {
     let rig = &mut Rig::at_level(Level::OWNERS).unchecked();
     let limit = ExceptionChange::Limit(Some(1));
     assert!(!change_exception(rig, "0", ExceptionChange::Limit(Some(0))));

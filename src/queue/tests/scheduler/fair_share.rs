@@ -41,7 +41,7 @@ fn finish_one(fleet: &mut Fleet, group: &str) -> Vec<u64> {
 }
 
 #[test]
-fn long_and_short_jobs_settle_at_two_each() {
+fn owners_of_long_and_short_jobs_converge_to_equal_shares() {
     let with_memory = |mib| sized_options(1, &[("gpu", 1), ("mem", mib)]);
     let tagged = |tag| Options { tags: tags(&[tag]), ..gpus(1) };
     let cases = [
@@ -73,7 +73,7 @@ fn long_and_short_jobs_settle_at_two_each() {
 }
 
 #[test]
-fn groups_without_owners_still_take_turns() {
+fn groups_without_owners_are_scheduled_round_robin() {
     let fleet = &mut lab(16, 4);
     submit(fleet, "", 8, in_group("long", gpus(1)));
     submit(fleet, "", 8, in_group("short", gpus(1)));
@@ -83,7 +83,7 @@ fn groups_without_owners_still_take_turns() {
 }
 
 #[test]
-fn newcomer_gets_the_next_device_unless_a_priority_is_higher() {
+fn least_busy_owner_gets_the_next_device_at_equal_priority() {
     let fleet = &mut lab(16, 4);
     let waiting = submit(fleet, "ann", 8, gpus(1));
     submit(fleet, "bob", 8, gpus(1));
@@ -99,7 +99,7 @@ fn newcomer_gets_the_next_device_unless_a_priority_is_higher() {
 }
 
 #[test]
-fn newcomer_takes_over_the_reservation_of_an_equal_job() {
+fn less_busy_owner_takes_over_a_reservation_of_the_same_size() {
     let fleet = &mut lab(5, 2);
     submit(fleet, "ann", 4, gpus(1));
     fleet.start();
@@ -127,7 +127,7 @@ fn job_that_needs_all_devices_starts_although_its_owner_is_busiest() {
 }
 
 #[test]
-fn reservation_holds_while_the_other_owner_falls_to_zero() {
+fn reservation_is_kept_while_the_jobs_of_another_owner_finish() {
     let fleet = &mut lab(16, 8);
     let second = submit(fleet, "ann", 2, gpus(4));
     submit(fleet, "bob", 12, gpus(1));
@@ -137,7 +137,7 @@ fn reservation_holds_while_the_other_owner_falls_to_zero() {
 }
 
 #[test]
-fn unused_turn_of_a_busy_owner_starves_no_job_without_an_owner() {
+fn skipping_a_busy_owner_does_not_starve_ownerless_jobs() {
     let fleet = &mut lab(4, 4);
     submit(fleet, "long", 8, Options::default());
     fleet.start();
@@ -148,7 +148,7 @@ fn unused_turn_of_a_busy_owner_starves_no_job_without_an_owner() {
 }
 
 #[test]
-fn proposed_and_stopping_attempts_count_for_their_owner() {
+fn proposed_and_stopping_attempts_count_towards_the_owner_share() {
     let fleet = &mut lab(8, 4);
     submit(fleet, "ann", 2, Options::default());
     fleet.start().into_iter().for_each(|job| _ = fleet.rig.cancel(job));
@@ -165,7 +165,7 @@ fn proposed_and_stopping_attempts_count_for_their_owner() {
 }
 
 #[test]
-fn device_has_a_holder_until_its_attempt_has_stopped() {
+fn device_holder_list_includes_a_cancelled_attempt_until_it_stops() {
     let fleet = &mut Fleet::with_round_trips().at_newest_level();
     let resources = [("gpu".to_owned(), "2,9,10".parse().unwrap())].into_iter().collect();
     let claim = ProcessClaim {

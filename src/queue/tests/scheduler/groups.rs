@@ -164,7 +164,7 @@ fn queue_with_many_tag_sets_is_scheduled_round_robin() {
 }
 
 #[test]
-fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
+fn queue_backlog_on_one_tag_does_not_starve_its_jobs_with_another_tag() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
     let mut rig = Rig::at_level(Level::GROUPS);
@@ -205,7 +205,7 @@ fn limit_applies_to_each_group_and_not_to_ungrouped_jobs() {
 }
 
 #[test]
-fn cancelled_attempt_holds_its_slot_until_it_has_stopped() {
+fn cancelled_attempt_counts_towards_the_group_limit_until_it_stops() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
     submit_to_groups(&mut rig, 1, &["a", "a"]);
@@ -219,7 +219,7 @@ fn cancelled_attempt_holds_its_slot_until_it_has_stopped() {
 }
 
 #[test]
-fn order_survives_retries_lost_workers_and_manual_retries() {
+fn group_order_survives_retries_and_worker_loss() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
     rig.submit(member_with(
@@ -271,7 +271,7 @@ fn empty_group_keeps_its_rate_state_for_one_period() {
 }
 
 #[test]
-fn rule_change_applies_immediately_and_unblocks_over_several_entries() {
+fn group_limit_drop_is_immediate_and_raise_unblocks_over_several_entries() {
     let mut rig = rig(2_000);
     let jobs = (0..1_200).map(|at| member(1 + at, "q", &format!("g{}", at % 600)));
     rig.apply(Command::SubmitJob(jobs.collect()));
@@ -289,7 +289,7 @@ fn rule_change_applies_immediately_and_unblocks_over_several_entries() {
 }
 
 #[test]
-fn explain_counts_groups_ahead_and_names_waiting_slot_holders() {
+fn explain_counts_groups_ahead_and_names_running_jobs_that_await_the_job() {
     let mut rig = rig(9);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
     submit_to_groups(&mut rig, 1, &["a", "b", "c", "d"]);
@@ -301,7 +301,7 @@ fn explain_counts_groups_ahead_and_names_waiting_slot_holders() {
 }
 
 #[test]
-fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
+fn groups_are_listed_busiest_first_and_jobs_filter_by_group() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["b", "a", "b", "c", "b", "c", ""]);
     rig.start_scheduled_jobs();
@@ -337,7 +337,7 @@ fn jobs_of_a_group_with_equal_options_share_one_allocation() {
 }
 
 #[test]
-fn job_of_a_full_group_counts_as_waiting() {
+fn job_blocked_by_its_group_limit_counts_as_waiting() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
     submit_to_groups(&mut rig, 1, &["a", "a"]);
@@ -361,7 +361,7 @@ fn explain_names_the_limit_on_tag_combinations() {
 }
 
 #[test]
-fn job_that_does_not_fit_is_not_overtaken_by_its_group() {
+fn rejection_at_the_memory_limit_also_rejects_later_group_members() {
     use SubmitOutcome::{Created, Exhausted, Known};
     let mut rig = rig(9);
     submit_to_groups(&mut rig, 1, &["a"]);

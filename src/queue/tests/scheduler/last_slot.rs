@@ -42,7 +42,7 @@ fn rig_with_busy_gpu(level: Level, rule: Command) -> Rig {
 }
 
 #[test]
-fn urgent_job_is_not_starved_by_limits_from_level_8() {
+fn concurrency_limits_do_not_starve_a_high_priority_job_from_level_8() {
     for level in [Level::GROUPS, Level::RESILIENCE] {
         for (rule, priority) in
             [(group_limit(1), 9), (group_limit(2), 9), (group_limit(1), 5), (queue_limit(1), 9)]
@@ -62,7 +62,7 @@ fn urgent_job_is_not_starved_by_limits_from_level_8() {
 }
 
 #[test]
-fn only_the_last_slot_is_reserved_until_the_urgent_job_starts() {
+fn high_priority_job_reserves_only_the_last_slot_of_a_queue_or_group_limit() {
     for rule in [group_limit(3), queue_limit(3)] {
         let mut rig = rig_with_busy_gpu(Level::RESILIENCE, rule);
         submit_to_groups(&mut rig, 1, &["a"; 4]);
@@ -78,7 +78,7 @@ fn only_the_last_slot_is_reserved_until_the_urgent_job_starts() {
 }
 
 #[test]
-fn slot_reservation_expires_while_a_long_attempt_blocks_the_job() {
+fn last_slot_reservation_expires_after_five_minutes() {
     let mut rig = rig_with_busy_gpu(Level::RESILIENCE, group_limit(1));
     rig.submit(gpu_job(1, "a", 9));
     submit_to_groups(&mut rig, 2, &["a"]);

@@ -36,7 +36,7 @@ fn setup(change: fn(&mut Setup)) -> Options {
 }
 
 #[test]
-fn neutral_options_give_the_order_and_workers_of_a_round() {
+fn placement_at_submit_matches_the_scheduler_for_simple_options() {
     let neutral = [
         Options::default(),
         options(|it| it.meta = [("task", "mail")].into_iter().collect()),
@@ -61,7 +61,7 @@ fn neutral_options_give_the_order_and_workers_of_a_round() {
 }
 
 #[test]
-fn options_that_affect_scheduling_wait_for_a_round() {
+fn scheduling_options_disable_placement_at_submit() {
     let mut fleet = idle_fleet();
     for options in [
         options(|it| it.priority = 0),
@@ -83,7 +83,7 @@ fn options_that_affect_scheduling_wait_for_a_round() {
 }
 
 #[test]
-fn job_with_options_overtakes_no_other_queue() {
+fn placement_at_submit_does_not_overtake_other_queues() {
     let mut fleet = idle_fleet();
     let jobs = ["q", "q", "other"].map(|queue| fleet.new_job(queue, options(|it| it.retries = 1)));
     assert_eq!(placed(&fleet, &jobs), None);

@@ -68,7 +68,7 @@ fn draining_queue_rejects_new_jobs_and_runs_existing_ones() {
 }
 
 #[test]
-fn limit_counts_running_and_proposed_jobs() {
+fn concurrency_limit_counts_running_and_proposed_jobs() {
     let mut rig = rig();
     submit_mail(&mut rig, 1..=5);
     change(&mut rig, "mail", QueueChange::Limit(Some(2)));
@@ -93,7 +93,7 @@ fn limit_counts_running_and_proposed_jobs() {
 }
 
 #[test]
-fn rate_spaces_job_starts_evenly() {
+fn rate_limit_spreads_job_starts_evenly() {
     let mut rig = rig();
     submit_mail(&mut rig, 1..=5);
     change(&mut rig, "mail", QueueChange::Rate(Some(Rate { count: 2, per_ms: 1_000 })));

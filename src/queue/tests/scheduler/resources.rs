@@ -136,7 +136,7 @@ fn proposed_and_stale_assignments_cannot_share_a_device() {
 
 #[test]
 fn stopping_and_detached_attempts_keep_their_devices() {
-    crate::seeded_bugs::plant_for_test();
+    crate::seeded_bugs::enable_bug_from_env();
     let mut rig = with_workers(&[("a", 8, "gpu=0,1")]);
     let cancelled = submit(&mut rig, "q", sized_options(1, "gpu=1"));
     let setup = Setup {
@@ -187,8 +187,8 @@ fn count_overtaking_small_jobs(small_queue: &str, rule: Option<QueueChange>, siz
 }
 
 #[test]
-fn large_job_starts_once_one_worker_has_finished_its_jobs() {
-    crate::seeded_bugs::plant_for_test();
+fn large_job_is_overtaken_by_a_bounded_number_of_small_jobs() {
+    crate::seeded_bugs::enable_bug_from_env();
     assert_eq!(count_overtaking_small_jobs("q", None, 0), 3);
     assert!(count_overtaking_small_jobs("other", None, 0) <= 5);
     assert!(count_overtaking_small_jobs("q", Some(QueueChange::Limit(Some(6))), 0) <= 7);
@@ -198,7 +198,7 @@ fn large_job_starts_once_one_worker_has_finished_its_jobs() {
 
 #[test]
 fn large_job_keeps_its_turn_while_small_jobs_start_on_other_workers() {
-    crate::seeded_bugs::plant_for_test();
+    crate::seeded_bugs::enable_bug_from_env();
     let mut rig = with_workers(&[("a", 2, "gpu=0,1"), ("b", 1, "")]);
     let first = submit(&mut rig, "q", sized_options(1, "gpu=1"));
     submit(&mut rig, "q", sized_options(1, "gpu=2"));
@@ -243,7 +243,7 @@ fn reservation_does_not_starve_jobs_for_other_workers() {
 
 #[test]
 fn reservation_leaves_unneeded_resources_to_other_jobs_and_is_explained() {
-    crate::seeded_bugs::plant_for_test();
+    crate::seeded_bugs::enable_bug_from_env();
     let mut rig = with_workers(&[("a", 4, "gpu=0,1")]);
     let first = submit(&mut rig, "q", sized_options(1, "gpu=1"));
     let large = submit(&mut rig, "q", sized_options(2, "gpu=2"));
@@ -268,7 +268,7 @@ fn reservation_leaves_unneeded_resources_to_other_jobs_and_is_explained() {
 }
 
 #[test]
-fn worker_is_not_reserved_while_its_running_job_awaits_another() {
+fn worker_is_not_reserved_for_a_large_job_while_its_job_awaits_a_child() {
     let mut rig = with_workers(&[("a", 2, "")]);
     let parent = submit(&mut rig, "q", Options::default());
     rig.start_scheduled_jobs();
@@ -309,7 +309,7 @@ fn jobs_waiting_for_a_device_do_not_block_a_multi_slot_reservation() {
 }
 
 #[test]
-fn job_that_fits_nowhere_reserves_nothing_and_says_why() {
+fn job_that_fits_no_worker_reserves_nothing_and_is_explained() {
     let mut rig = with_workers(&[("a", 4, "gpu=0,1"), ("b", 2, "mem=8GiB")]);
     for (slots, needs, expected) in [
         (1, "gpus=1", "none declares the resource `gpus` (only gpu, mem)"),
@@ -325,7 +325,7 @@ fn job_that_fits_nowhere_reserves_nothing_and_says_why() {
 }
 
 #[test]
-fn queue_position_is_a_lower_bound_with_mixed_sizes() {
+fn queue_position_is_a_lower_bound_if_jobs_need_different_slot_counts() {
     let mut rig = with_workers(&[]);
     let [_, second, _, last] =
         [2, 2, 3, 2].map(|slots| submit(&mut rig, "q", sized_options(slots, "")));
@@ -343,9 +343,9 @@ fn scheduling_cost_is_independent_of_jobs_that_do_not_fit() {
         let plain = submit(&mut rig, "q", Options::default());
         // The first round after a change reads the nodes that have changed.
         rig.schedule();
-        let before = step_counter::total();
+        let before = step_counter::total_steps();
         let pairs = schedule(&rig.machine, &|_, _| true, &Proposed::default(), 256);
-        let steps = step_counter::total() - before;
+        let steps = step_counter::total_steps() - before;
         assert_eq!(pairs.iter().map(|pair| pair.job).collect::<Vec<_>>(), [id(plain)]);
         steps
     });
@@ -353,7 +353,7 @@ fn scheduling_cost_is_independent_of_jobs_that_do_not_fit() {
 }
 
 #[test]
-fn different_sizes_of_unfinished_jobs_are_limited_at_level_8() {
+fn number_of_distinct_job_sizes_is_limited_at_level_8() {
     let mut rig = with_workers(&[]).unchecked();
     let jobs: Vec<_> = (1..=SIZES_MAX)
         .map(|n| submit(&mut rig, "q", sized_options(1, &format!("x={n}"))))

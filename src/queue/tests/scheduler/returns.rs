@@ -66,7 +66,7 @@ fn job_avoids_its_previous_worker_only_if_that_worker_declined_it() {
 }
 
 #[test]
-fn failure_after_a_decline_does_not_avoid_the_worker() {
+fn ordinary_failure_after_a_decline_is_retried_on_the_same_worker() {
     let mut fleet = with_canary(1, 8);
     let job = fleet.submit("q", Options { retries: 2, backoff_ms: 0, ..Options::default() });
     assert_eq!(run_one_attempt(&mut fleet, job, UNKNOWN, DELAY), "old0");

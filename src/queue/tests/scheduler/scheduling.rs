@@ -76,7 +76,7 @@ fn load_ties_go_to_the_least_recently_assigned_worker() {
 }
 
 #[test]
-fn load_ties_treat_proposed_assignments_as_most_recent() {
+fn tie_on_load_goes_to_the_least_recently_assigned_worker_counting_proposals() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=4);
     rig.register_command_worker("a", 4);
@@ -93,7 +93,7 @@ fn load_ties_treat_proposed_assignments_as_most_recent() {
 }
 
 #[test]
-fn assignment_recency_survives_a_worker_restart() {
+fn least_recently_assigned_worker_is_preferred_over_a_restarted_one() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=2);
     rig.register_command_worker("a", 1);
@@ -153,7 +153,7 @@ fn schedule_skips_dead_workers() {
 }
 
 #[test]
-fn schedule_counts_proposed_assignments() {
+fn scheduler_treats_proposed_jobs_and_their_slots_as_taken() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=6);
     rig.register_command_worker("a", 2);
@@ -194,7 +194,7 @@ fn proposals_for_an_old_incarnation_use_no_slots_of_the_new_one() {
 }
 
 #[test]
-fn schedule_is_limited_to_one_entry() {
+fn schedule_returns_at_most_4096_assignments() {
     let mut rig = Rig::new();
     rig.apply(Command::SubmitJob((1..=5_000).map(command).collect()));
     rig.register_command_worker("a", 4_096);
@@ -307,7 +307,7 @@ proptest! {
 
 /// Checks the generator: it must reach states in which the scheduler has a choice.
 #[test]
-fn generated_operations_reach_a_schedulable_state() {
+fn register_and_submit_operations_produce_a_schedulable_job() {
     let mut machine = Machine::new();
     let ops = [
         Op::Register { worker: 0, start: 1, slots: 2, serves: 0, gave_up: None },

@@ -37,7 +37,7 @@ fn worker_runs_only_the_commands_of_its_queues() {
 }
 
 #[test]
-fn dedicated_worker_runs_only_jobs_that_ask_for_it() {
+fn dedicated_worker_runs_only_jobs_needing_its_tags_or_resources() {
     let mut fleet = Fleet::with_round_trips();
     fleet.register("w", &Host { tags: &["gpu"], dedicated: true, ..host(8, &[("gpu", 2)]) });
     let others =
@@ -49,7 +49,7 @@ fn dedicated_worker_runs_only_jobs_that_ask_for_it() {
 }
 
 #[test]
-fn other_jobs_keep_their_turn_while_a_dedicated_worker_starts_jobs() {
+fn starts_on_a_dedicated_worker_do_not_skew_queue_round_robin() {
     let mut fleet = Fleet::with_round_trips();
     fleet.register("gpu", &Host { tags: &["gpu"], dedicated: true, ..host(1, &[]) });
     fleet.register("w", &host(1, &[]));

@@ -15,7 +15,7 @@ use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::workers::{Load, Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, reservations, schedule};
+use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, schedule, simulate_reservations};
 use crate::queue::tests::builders::{id, number, queue, tags};
 use crate::queue::tests::rig::snapshot_round_trip;
 use crate::queue::tests::scheduler::fleet::{Fleet, Host, in_group, sized_options};
@@ -42,23 +42,24 @@ struct Node<'a> {
 impl Node<'_> {
     /// `queue` is `None` if the job's queue does not count as one that a worker names.
     fn accepts(&self, machine: &Machine, job: &Job, queue: Option<&QueueName>) -> bool {
-        let (selection, tags) =
-            (machine.worker_job_selection(&self.worker.id), &job.options().tags);
+        let (selection, tags) = (machine.worker_job_filter(&self.worker.id), &job.options().tags);
         let has = |tag: &Tag| self.worker.tags.as_slice().contains(tag);
         tags.as_slice().iter().all(has)
-            && self.capacity.fits(&job.size())
+            && self.capacity.fits(&job.slots_and_needs())
             && (selection.queues.is_empty()
                 || queue.is_some_and(|it| selection.queues.contains(it)))
-            && (!selection.dedicated || !tags.is_empty() || !job.size().needs.is_empty())
+            && (!selection.dedicated || !tags.is_empty() || !job.slots_and_needs().needs.is_empty())
     }
 
     fn blocker_age_ms(&self, machine: &Machine, size: &Size) -> u64 {
         let mut room = self.capacity.clone();
         self.reserved.iter().for_each(|size| room.subtract(size));
         for job in self.worker.running.values().map(|id| machine.job(*id).unwrap()) {
-            room.subtract(&job.size());
+            room.subtract(&job.slots_and_needs());
             if !room.fits(size) {
-                return machine.now().since(machine.started_at(job.run.as_ref().unwrap()));
+                return machine
+                    .now()
+                    .since(machine.attempt_start_log_time(job.run.as_ref().unwrap()));
             }
         }
         0
@@ -66,7 +67,7 @@ impl Node<'_> {
 }
 
 fn reserve(machine: &Machine, nodes: &mut [Node<'_>], job: &Job) {
-    let size = job.size();
+    let size = job.slots_and_needs();
     let is_open = |node: &&mut Node<'_>| {
         let has_rest =
             node.room.slots > 0 && size.needs.iter().all(|it| node.room.amount(it.0) > 0);
@@ -75,7 +76,7 @@ fn reserve(machine: &Machine, nodes: &mut [Node<'_>], job: &Job) {
             && (node.reserved.is_empty() || has_rest)
     };
     let mut nodes: Vec<_> = nodes.iter_mut().filter(is_open).collect();
-    collections::sort_by_key(&mut nodes, |node| node.room.shortfall(&size));
+    collections::sort_by_key(&mut nodes, |node| node.room.shortfall_ppm(&size));
     let mut below_ms = u64::MAX;
     for node in nodes {
         let age_ms = node.blocker_age_ms(machine, &size);
@@ -95,8 +96,11 @@ fn naive_schedule(machine: &Machine) -> Vec<Pair> {
         let used = machine.occupied_slots(worker);
         nodes.push(Node {
             worker,
-            capacity: machine.capacity(worker),
-            room: WorkerCapacity::new(worker.slots - used, &machine.allocations().free(&worker.id)),
+            capacity: machine.total_capacity(worker),
+            room: WorkerCapacity::new(
+                worker.slots - used,
+                &machine.allocations().free_resources(&worker.id),
+            ),
             used,
             chosen: (0, worker.last_assigned.0),
             was_free: used < worker.slots,
@@ -108,10 +112,10 @@ fn naive_schedule(machine: &Machine) -> Vec<Pair> {
     collections::sort_by_key(&mut jobs, |job| job.place());
     let (mut pairs, mut reserving) = (Vec::new(), Vec::<(Kind<'_>, Size)>::new());
     for job in jobs {
-        let size = job.size();
+        let size = job.slots_and_needs();
         let names_queue = |node: &Node<'_>| {
             node.worker.is_free()
-                && machine.worker_job_selection(&node.worker.id).queues.contains(&job.queue)
+                && machine.worker_job_filter(&node.worker.id).queues.contains(&job.queue)
         };
         let named = nodes.iter().any(names_queue).then_some(&job.queue);
         let fitting = nodes.iter_mut().filter(|it| it.room.fits(&size));
@@ -125,7 +129,7 @@ fn naive_schedule(machine: &Machine) -> Vec<Pair> {
             (node.used, node.chosen) = (node.used + size.slots(), (pairs.len(), 0));
             continue;
         }
-        let kind = (size.rounded_down(), job.class(), named);
+        let kind = (size.rounded_down_to_size_class(), job.class(), named);
         let is_claimed = |node: &Node<'_>| {
             reserving.iter().any(|(other, size)| *other == kind && node.capacity.fits(size))
         };
@@ -186,7 +190,7 @@ fn run(seed: u64, has_turns: bool, check: fn(&Machine)) {
             4 => fleet.rig.advance_clock(rng.u64(0..3 * BLOCKER_AGE_MS_MIN)),
             5 => attempts.iter().take(2).for_each(|job| _ = fleet.rig.cancel(*job)),
             6 | 7 => {
-                let need = sized_options(1, &[("mem", rng.u64(1..50))]).size().needs;
+                let need = sized_options(1, &[("mem", rng.u64(1..50))]).slots_and_needs().needs;
                 let correction = Box::new(Correction { need, ..Correction::default() });
                 fleet.rig.apply(Command::UpdateJobs(vec![id(job)], correction, false));
             }
@@ -220,7 +224,7 @@ fn scheduled_pairs(machine: &Machine) -> Vec<Pair> {
 }
 
 #[test]
-fn sized_jobs_match_a_naive_scheduler() {
+fn resource_scheduling_matches_a_naive_scheduler() {
     for seed in 0..sample_or_full(3, 16) {
         println!("seed {seed}");
         run(seed, false, |machine| {
@@ -248,18 +252,19 @@ fn job_that_fits_a_free_worker_starts_unless_that_worker_is_reserved() {
             if !pairs.is_empty() {
                 return;
             }
-            let (reserved, _) = reservations(machine, id(0));
-            let free = machine.workers().filter(|it| machine.is_worker_free(it));
+            let (reserved, _) = simulate_reservations(machine, id(0));
+            let free = machine.workers().filter(|it| machine.has_free_slot_counting_stopping(it));
             let free: Vec<_> =
                 free.filter(|it| reserved.iter().all(|r| r.worker != it.id)).collect();
             for job in machine.jobs.values().filter(|job| job.status == Status::Pending) {
                 let is_unruled = machine.rules(&job.queue).is_none();
                 let group = machine.group_of(job);
                 let may_start =
-                    is_unruled && group.is_none_or(|it| it.is_schedulable_lane(&job.lane()));
-                let fits = free
-                    .iter()
-                    .any(|it| machine.accepts_job(it, job) && machine.has_room(it, &job.size()));
+                    is_unruled && group.is_none_or(|it| it.is_among_most_urgent_lanes(&job.lane()));
+                let fits = free.iter().any(|it| {
+                    machine.worker_accepts_job(it, job)
+                        && machine.has_free_capacity_for(it, &job.slots_and_needs())
+                });
                 assert!(
                     !(job.is_ready() && may_start && fits),
                     "job {} is overlooked",

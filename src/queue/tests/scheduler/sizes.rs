@@ -20,7 +20,7 @@ fn mem(mib: u64) -> Options {
 }
 
 #[test]
-fn exact_amounts_decide_the_fit_within_a_size_class() {
+fn job_fits_a_worker_by_its_exact_needs_not_by_its_size_class() {
     for group in ["", "g"] {
         let mut fleet = Fleet::with_round_trips();
         fleet.register("a", &host(8, &[("mem", 1000)]));
@@ -28,7 +28,7 @@ fn exact_amounts_decide_the_fit_within_a_size_class() {
         fleet.submit_all((1001..1100).rev().map(|mib| ("q".into(), in_group(group, mem(mib)))));
         let jobs = [700, 300, 100].map(|mib| fleet.submit("q", in_group(group, mem(mib))));
         assert_eq!(fleet.start(), jobs[..2]);
-        let (misfit, why) = fleet.rig.machine.first_unschedulable().unwrap();
+        let (misfit, why) = fleet.rig.machine.first_unschedulable_job().unwrap();
         assert_eq!((misfit.id, why.contains("the largest has mem=1000MiB")), (id(1), true));
         fleet.finish(jobs[1]);
         assert_eq!(fleet.start(), [jobs[2]]);
@@ -36,7 +36,7 @@ fn exact_amounts_decide_the_fit_within_a_size_class() {
 }
 
 #[test]
-fn level_9_lifts_the_limit_on_sizes_and_keeps_the_order_of_waiting_jobs() {
+fn level_9_lifts_the_limit_on_distinct_job_sizes_and_keeps_job_order() {
     let mut fleet = Fleet::unchecked();
     fleet.rig = Rig::at_level(Level::RESILIENCE).unchecked();
     let sizes = |from: u64| (from..).take(SIZES_MAX).map(|mib| ("q".into(), mem(mib)));
@@ -79,7 +79,7 @@ fn seconds_until_start(fleet: &mut Fleet, large: u64, running: Vec<u64>) -> u64 
 
 #[test]
 fn large_job_avoids_workers_with_endless_jobs() {
-    crate::seeded_bugs::plant_for_test();
+    crate::seeded_bugs::enable_bug_from_env();
     // The endless jobs have different ages, and the last cluster is too large to compare each time.
     for stuck in [1_u32, 3, 40] {
         let mut fleet = Fleet::unchecked();
@@ -105,7 +105,7 @@ fn large_job_avoids_workers_with_endless_jobs() {
 }
 
 #[test]
-fn reservation_moves_off_a_worker_blocked_by_a_detached_attempt() {
+fn large_job_does_not_wait_for_a_worker_held_by_a_detached_attempt() {
     let mut fleet = Fleet::unchecked();
     let stuck = host(4, &[("mem", 1000)]);
     fleet.register("stuck", &stuck);
@@ -127,7 +127,7 @@ fn reservation_moves_off_a_worker_blocked_by_a_detached_attempt() {
 }
 
 #[test]
-fn second_worker_is_reserved_only_behind_long_running_attempts() {
+fn large_job_reserves_a_second_worker_only_if_blocked_by_long_jobs() {
     for (age_ms, is_reserved) in [(BLOCKER_AGE_MS_MIN - 100, false), (BLOCKER_AGE_MS_MIN, true)] {
         let mut fleet = Fleet::with_round_trips();
         fleet.register("a", &host(4, &[]));
@@ -215,9 +215,9 @@ fn measure_scheduler_steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] 
     };
     unrelated(&mut fleet);
     let mut count = |work: &dyn Fn(&mut Fleet)| {
-        let before = step_counter::total();
+        let before = step_counter::total_steps();
         work(&mut fleet);
-        step_counter::total() - before
+        step_counter::total_steps() - before
     };
     let idle = count(&|fleet| assert_eq!(fleet.schedule(), []));
     let submit = count(&unrelated);
@@ -268,9 +268,9 @@ fn small_job_overtakes_large_ones_without_scanning_all_workers() {
         fleet.submit_all((0..500).map(|n| ("q".into(), mem(9000 - n))));
         assert_eq!(fleet.start(), NONE);
         fleet.submit("q", mem(100));
-        let before = step_counter::total();
+        let before = step_counter::total_steps();
         assert_eq!(fleet.schedule().len(), 1);
-        step_counter::total() - before
+        step_counter::total_steps() - before
     };
     let (few, many) = (steps(10), steps(400));
     assert!(many <= few + 100, "{few} steps with few workers, and {many} with many");
@@ -288,21 +288,21 @@ fn scheduling_cost_is_linear_in_distinct_job_sizes() {
         fleet.submit_all((0..sizes).map(|n| ("q".into(), mem(100 + n))));
         let plain = fleet.submit("q", Options::default());
         assert_eq!(fleet.schedule().len(), 1);
-        let before = step_counter::total();
+        let before = step_counter::total_steps();
         assert_eq!(number(fleet.schedule()[0].job), plain);
-        step_counter::total() - before
+        step_counter::total_steps() - before
     };
     let (few, many) = (examined(40), examined(160));
     assert!(many <= 5 * few, "{few} steps for 40 lines, and {many} for 160");
 }
 
 #[test]
-fn job_that_fits_nowhere_starts_when_a_larger_worker_registers() {
+fn job_that_fits_no_worker_starts_when_a_larger_one_registers() {
     let mut fleet = Fleet::unchecked();
     fleet.register("a", &host(4, &[("mem", 1000)]));
     let job = fleet.submit("q", sized_options(1, &[("licence", 1), ("mem", 2000)]));
     assert_eq!(fleet.start(), NONE);
     fleet.register("a", &host(4, &[("licence", 1), ("mem", 2000)]));
-    assert!(fleet.rig.machine.first_unschedulable().is_none());
+    assert!(fleet.rig.machine.first_unschedulable_job().is_none());
     assert_eq!(fleet.start(), [job]);
 }

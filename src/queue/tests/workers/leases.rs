@@ -84,7 +84,7 @@ fn lost_worker_keeps_only_its_leased_attempts() {
     );
     assert!(rig.try_report(1, verdict_with_output(true, 0), NextStep::Usual));
     assert_eq!(
-        (rig.status_and_attempt(1), rig.machine.lease_of(id(1))),
+        (rig.status_and_attempt(1), rig.machine.long_lease_of(id(1))),
         ((Status::Completed, 1), None)
     );
 }
@@ -106,7 +106,7 @@ fn at_most_once_job_starts_with_the_longest_automatic_lease_from_level_9() {
             rig.submit(command_with(number, options));
             rig.assign_one(number, "w", 1);
             assert_eq!(
-                rig.machine.lease_of(id(number)).map(|it| it.lease_ms),
+                rig.machine.long_lease_of(id(number)).map(|it| it.lease_ms),
                 lease_ms,
                 "{number}"
             );
@@ -115,7 +115,7 @@ fn at_most_once_job_starts_with_the_longest_automatic_lease_from_level_9() {
 }
 
 #[test]
-fn minimum_lease_raises_only_a_shorter_default() {
+fn minimum_lease_overrides_only_a_shorter_default_lease() {
     let mut rig = Rig::with_round_trips(Level::ELEMENTS);
     register(&mut rig, 1, Some(1), &[]);
     let cases = [
@@ -132,7 +132,11 @@ fn minimum_lease_raises_only_a_shorter_default() {
         let setup = Setup { lease, lease_min_ms: Some(MINUTE_MS), ..Setup::default() }.shared();
         rig.submit(command_with(number, Options { setup, ..Options::default() }));
         rig.assign_one(number, "w", 1);
-        assert_eq!(rig.machine.lease_of(id(number)).map(|it| it.lease_ms), lease_ms, "{number}");
+        assert_eq!(
+            rig.machine.long_lease_of(id(number)).map(|it| it.lease_ms),
+            lease_ms,
+            "{number}"
+        );
     }
     let grown_ms =
         rig.machine.lease_ms_if_extension_due(rig.machine.job(id(1)).unwrap(), 5 * MINUTE_MS);
@@ -160,13 +164,13 @@ fn repeated_registration_can_add_a_process_secret() {
 }
 
 #[test]
-fn lease_never_shrinks_and_does_not_grow_once_detached() {
+fn lease_never_shrinks_and_does_not_grow_after_worker_loss() {
     let mut rig = rig_with_running_jobs(Some(1), [Options::default()]);
     let (job, fence) = rig.attempt(1);
     rig.apply(Command::GrowLeases(vec![(job, fence, 30_000), (job, fence, 10_000)]));
     lose_worker(&mut rig);
     rig.apply(Command::GrowLeases(vec![(job, fence, 300_000)]));
-    assert_eq!(rig.machine.lease_of(job).unwrap().lease_ms, 30_000);
+    assert_eq!(rig.machine.long_lease_of(job).unwrap().lease_ms, 30_000);
 }
 
 #[test]
@@ -201,7 +205,7 @@ fn reregistration_can_keep_an_unreported_attempt_without_a_lease() {
     let mut rig = rig_with_running_jobs(Some(1), [Options::default(), Options::default()]);
     register(&mut rig, 2, Some(1), &[1]);
     assert_eq!(
-        (rig.status_and_attempt(2), rig.machine.lease_of(id(1))),
+        (rig.status_and_attempt(2), rig.machine.long_lease_of(id(1))),
         ((Status::Pending, 1), None)
     );
     assert!(rig.view(2).past[0].error.contains("the lease expired"));
@@ -219,7 +223,7 @@ fn lease_that_expired_before_reregistration_stays_expired() {
 }
 
 #[test]
-fn new_process_with_the_same_worker_name_leaves_leased_attempts_detached() {
+fn new_process_with_the_same_worker_name_does_not_adopt_leased_attempts() {
     for process in [Some(2), None] {
         let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
         register(&mut rig, 2, process, &[1]);
@@ -229,7 +233,7 @@ fn new_process_with_the_same_worker_name_leaves_leased_attempts_detached() {
 }
 
 #[test]
-fn forgetting_a_worker_ends_its_attempts_only_if_it_is_lost() {
+fn forget_ends_the_attempts_of_a_lost_worker_and_rejects_a_live_one() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     let mut forget = |name| rig.apply(Command::ForgetWorker(worker(name)));
     assert_eq!(forget("w"), Outcome::WorkerForgotten(ForgetOutcome::Live));
@@ -241,7 +245,7 @@ fn forgetting_a_worker_ends_its_attempts_only_if_it_is_lost() {
 }
 
 #[test]
-fn cancelled_attempt_blocks_its_retry_for_its_lease() {
+fn retry_waits_for_a_cancelled_attempt_with_a_long_lease_to_stop() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     let attempt = rig.attempt(1);
     rig.apply(Command::CancelJob(vec![id(1)]));
@@ -256,13 +260,13 @@ fn cancelled_attempt_blocks_its_retry_for_its_lease() {
 }
 
 #[test]
-fn timeout_waits_for_a_reconnecting_worker_to_report_its_result() {
+fn job_timeout_is_deferred_until_a_reconnected_worker_can_report() {
     let mut rig =
         rig_with_running_jobs(Some(1), [Options { timeout_ms: Some(1000), ..leased_options() }]);
     let expire = Command::ExpireAttempts(vec![rig.attempt(1)]);
     lose_worker(&mut rig);
     rig.apply_after(30_000, expire.clone());
-    assert_eq!(rig.machine.overdue(rig.machine.now(), 9).count(), 0);
+    assert_eq!(rig.machine.overdue_attempts(rig.machine.now(), 9).count(), 0);
     register(&mut rig, 2, Some(1), &[1]);
     rig.apply(expire.clone());
     assert_eq!(rig.status_and_attempt(1), (Status::Running, 1));
@@ -271,7 +275,7 @@ fn timeout_waits_for_a_reconnecting_worker_to_report_its_result() {
 }
 
 #[test]
-fn at_most_once_job_is_never_requeued() {
+fn possibly_started_at_most_once_job_fails_instead_of_being_requeued() {
     let faults: [Fault; 5] = [
         |rig| _ = lose_worker(rig),
         |rig| _ = register(rig, 2, None, &[]),
@@ -300,7 +304,7 @@ fn unstarted_at_most_once_job_is_requeued() {
 }
 
 #[test]
-fn restore_fails_at_most_once_jobs_and_respects_leases() {
+fn restore_marks_at_most_once_jobs_failed_and_respects_leases() {
     let mut rig = rig_with_running_jobs(Some(1), [lease_options(None, true), leased_options()]);
     rig.submit(command_with(3, lease_options(None, true)));
     let how = Rebase { now: Millis(1 << 40), ..Rebase::default() };
@@ -358,7 +362,7 @@ fn interrupted_attempt_keeps_its_number_reason_and_output() {
 }
 
 #[test]
-fn leased_jobs_become_suspects_only_when_their_attempts_are_lost() {
+fn leased_jobs_become_crash_suspects_only_when_attempts_are_lost() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     for incarnation in 2..=3 {
         register(&mut rig, incarnation, Some(1), &[]);

@@ -125,7 +125,9 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
             (setup.owner, granted.run_as_owner) = ("alice".parse().ok(), "alice".parse().ok())
         }
         "slots" => (setup.slots, granted.slots) = (Some(2), Some(2)),
-        "need" => (setup.need, granted.resources) = (setup.need.with("license", 1), one_license()),
+        "need" => {
+            (setup.need, granted.resources) = (setup.need.with_amount("license", 1), one_license())
+        }
         _ => panic!("add an example of the option `{name}`"),
     }
 }

@@ -16,7 +16,7 @@ fn state(rig: &Rig, name: &str) -> WorkerState {
 }
 
 #[test]
-fn register_new_worker_is_recorded() {
+fn registration_records_a_new_worker() {
     let mut rig = Rig::new();
     assert_eq!(rig.register(command_registration("w", 1)), RegisterOutcome::Registered);
     let it = rig.machine.worker(&worker("w")).unwrap();
@@ -74,7 +74,7 @@ fn payload_worker_cannot_use_a_node_name() {
 }
 
 #[test]
-fn abandoning_the_current_incarnation_uses_no_attempt() {
+fn reregistration_that_gives_up_the_previous_incarnation_costs_no_attempt() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("w", 1));
@@ -87,7 +87,7 @@ fn abandoning_the_current_incarnation_uses_no_attempt() {
 /// A process stalls. A second process takes its name and dies while holding a job. When the first
 /// resumes, it can release only its own jobs.
 #[test]
-fn abandoning_an_older_incarnation_uses_an_attempt() {
+fn giving_up_an_old_incarnation_still_charges_the_newer_ones_job_an_attempt() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("w", 1));
@@ -99,7 +99,7 @@ fn abandoning_an_older_incarnation_uses_an_attempt() {
 }
 
 #[test]
-fn new_incarnation_fails_a_job_without_attempts_left() {
+fn worker_restart_fails_a_job_without_attempts_left() {
     let mut rig = Rig::with_limits(Limits { attempts_max: 2, ..Limits::default() });
     rig.submit_commands([1]);
     rig.register(command_registration("node-3", 1));
@@ -299,7 +299,7 @@ fn deregistration_releases_all_jobs_and_stops_assignments() {
 }
 
 #[test]
-fn counts_of_workers_follow_their_states() {
+fn worker_counts_track_state_changes() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("a", 1));

@@ -90,14 +90,14 @@ fn crashing_job_does_not_fail_jobs_with_earlier_worker_losses() {
 }
 
 #[test]
-fn crashing_job_in_a_backlog_gets_only_one_uncounted_attempt() {
+fn crashing_job_in_a_backlog_fails_after_only_one_extra_attempt() {
     let mut rig = rig(Level::RESILIENCE, 4);
     rig.apply(Command::SubmitJob((1..=40).map(plain_job).collect()));
     assert_eq!(assert_only_culprit_fails(&mut rig, 1, 40), 4);
 }
 
 #[test]
-fn job_with_two_attempts_survives_a_crashing_neighbour() {
+fn job_with_two_attempts_survives_crashes_caused_by_another_job() {
     let mut rig = rig(Level::RESILIENCE, 10);
     rig.apply(Command::SetLimits(Limits { attempts_max: 2, ..Limits::default() }));
     rig.apply(Command::SubmitJob((1..=4).map(plain_job).collect()));
@@ -147,7 +147,7 @@ fn worker_crash_is_attributed_to_prefetched_jobs_below_level_10() {
 }
 
 #[test]
-fn started_jobs_of_a_prefetching_worker_become_suspects() {
+fn started_jobs_of_a_prefetching_worker_become_crash_suspects() {
     let mut rig = prefetching_rig(Level::ELEMENTS, 5);
     for _ in 0..3 {
         assert_eq!(start_and_crash(&mut rig, &[1, 2, 3]), 5);
@@ -181,14 +181,14 @@ fn worker_crash_does_not_count_towards_the_interruption_limit() {
 }
 
 #[test]
-fn suspects_are_not_isolated_below_level_8() {
+fn jobs_suspected_of_crashes_share_a_worker_below_level_8() {
     let mut rig = rig(Level::GROUPS, 4);
     crash_twice(&mut rig, (1..=3).map(plain_job));
     assert_eq!(rig.start_scheduled_jobs(), [1, 2, 3]);
 }
 
 #[test]
-fn other_jobs_overtake_a_waiting_suspect() {
+fn other_jobs_overtake_a_waiting_crash_suspect() {
     for group in ["", "g"] {
         let mut rig = rig(Level::RESILIENCE, 3);
         crash_twice(&mut rig, (1..=3).map(|number| member(number, "q", group)));
@@ -214,7 +214,7 @@ fn ordered_group_does_not_overtake_a_job_suspected_of_crashes() {
 }
 
 #[test]
-fn each_worker_gets_at_most_one_suspect_including_proposals() {
+fn worker_gets_at_most_one_crash_suspect_counting_proposed_jobs() {
     let mut rig = rig(Level::RESILIENCE, 4);
     crash_twice(&mut rig, (1..=4).map(plain_job));
     rig.register_command_worker("x", 4);
@@ -308,7 +308,7 @@ fn attempt_timeout_does_not_count_as_a_worker_crash() {
 
 /// A round without a live worker examines no queue, so it serves as the baseline.
 #[test]
-fn thousands_of_waiting_suspects_do_not_slow_down_a_round() {
+fn many_waiting_crash_suspects_do_not_slow_down_scheduling() {
     let mut rig = rig(Level::RESILIENCE, 4096);
     let jobs = (1..=3000).map(|number| member(number, &format!("q{}", number % 1500), "g"));
     rig.apply(Command::SubmitJob(jobs.collect()));

@@ -117,7 +117,7 @@ fn progress_is_kept_after_the_job_finishes() {
 }
 
 #[test]
-fn progress_of_a_finished_attempt_is_stale() {
+fn progress_report_is_rejected_unless_its_attempt_is_running() {
     let mut rig = Rig::new();
     rig.register_command_worker("w", 1);
     rig.submit_commands([1]);
@@ -196,7 +196,7 @@ fn retry_later_exit_code_uses_no_attempt() {
 }
 
 #[test]
-fn retry_later_backs_off_and_is_bounded() {
+fn try_later_exit_code_retries_with_backoff_a_limited_number_of_times() {
     let mut rig = Rig::new();
     rig.register_command_worker("w", 1);
     let options = Options { backoff_ms: 100, backoff_max_ms: 800, ..Options::default() };

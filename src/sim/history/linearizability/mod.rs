@@ -151,11 +151,11 @@ impl<'a, M: Model> Search<'a, M> {
             steps: 0,
             best: None,
         };
-        search.ranked = (0..history.len()).filter_map(|op| search.rank(op)).collect();
+        search.ranked = (0..history.len()).filter_map(|op| search.operation_rank(op)).collect();
         search
     }
 
-    fn rank(&self, op: usize) -> Option<(u64, usize)> {
+    fn operation_rank(&self, op: usize) -> Option<(u64, usize)> {
         let known = self.history.get(op).filter(|operation| operation.returned.is_some())?;
         Some((self.model.rank(&known.op)?, op))
     }
@@ -175,12 +175,12 @@ impl<'a, M: Model> Search<'a, M> {
                     if self.try_linearize(cursor, &mut next) {
                         self.list.first()
                     } else {
-                        self.list.after(cursor)
+                        self.list.next_event(cursor)
                     }
                 }
                 // The search could not place this operation before its return event.
                 None => {
-                    self.record_dead_end(cursor);
+                    self.record_if_deepest_dead_end(cursor);
                     match self.backtrack() {
                         Some(cursor) => cursor,
                         None => return Verdict::Illegal(self.best.expect("it was noted")),
@@ -193,11 +193,11 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Places an operation, and moves to the last unvisited state in `next`.
     fn try_linearize(&mut self, op: usize, next: &mut Vec<M::State>) -> bool {
-        let rank = self.rank(op);
+        let rank = self.operation_rank(op);
         if rank.zip(self.ranked.first()).is_some_and(|(own, lowest)| own.0 > lowest.0) {
             return false;
         }
-        let set = self.set ^ self.key(op);
+        let set = self.set ^ self.operation_hash(op);
         let unchanged = next.len() == 1 && next.first() == Some(&self.state);
         let operation = self.history.get(op);
         let is_settled =
@@ -228,9 +228,9 @@ impl<'a, M: Model> Search<'a, M> {
             let LinearizedOp { op, before, others, is_settled } = self.placed.pop()?;
             let is_known = self.has_known_outcome(op);
             self.list.relink_operation(op, is_known);
-            self.ranked.extend(self.rank(op));
+            self.ranked.extend(self.operation_rank(op));
             self.unplaced += usize::from(is_known);
-            self.set ^= self.key(op);
+            self.set ^= self.operation_hash(op);
             self.state = before;
             if is_settled {
                 continue;
@@ -239,7 +239,7 @@ impl<'a, M: Model> Search<'a, M> {
             if self.try_linearize(op, &mut others) {
                 return Some(self.list.first());
             }
-            return Some(self.list.after(op));
+            return Some(self.list.next_event(op));
         }
     }
 
@@ -247,11 +247,11 @@ impl<'a, M: Model> Search<'a, M> {
         self.history.get(op).is_some_and(|operation| operation.returned.is_some())
     }
 
-    fn key(&self, op: usize) -> u128 {
+    fn operation_hash(&self, op: usize) -> u128 {
         self.keys.get(op).copied().unwrap_or_default()
     }
 
-    fn record_dead_end(&mut self, at: usize) {
+    fn record_if_deepest_dead_end(&mut self, at: usize) {
         if self.best.as_ref().is_some_and(|best| best.placed.len() >= self.placed.len()) {
             return;
         }
@@ -259,7 +259,7 @@ impl<'a, M: Model> Search<'a, M> {
         let mut cursor = self.list.first();
         while cursor != at {
             stuck.push(cursor);
-            cursor = self.list.after(cursor);
+            cursor = self.list.next_event(cursor);
         }
         let placed = self.placed.iter().map(|placed| placed.op).collect();
         self.best = Some(Illegal { placed, stuck, state: format!("{:?}", self.state) });
@@ -304,14 +304,14 @@ impl EventList {
     }
 
     fn first(&self) -> usize {
-        self.after(2 * self.count)
+        self.next_event(2 * self.count)
     }
 
-    fn after(&self, event: usize) -> usize {
+    fn next_event(&self, event: usize) -> usize {
         self.next.get(event).copied().unwrap_or_default()
     }
 
-    fn before(&self, event: usize) -> usize {
+    fn previous_event(&self, event: usize) -> usize {
         self.prev.get(event).copied().unwrap_or_default()
     }
 
@@ -324,7 +324,7 @@ impl EventList {
         }
     }
 
-    /// Reverses the last `lift`.
+    /// Reverses the last `unlink_operation`.
     fn relink_operation(&mut self, op: usize, is_known: bool) {
         if is_known {
             self.relink(self.count + op);
@@ -333,11 +333,11 @@ impl EventList {
     }
 
     fn unlink(&mut self, event: usize) {
-        self.link(self.before(event), self.after(event));
+        self.link(self.previous_event(event), self.next_event(event));
     }
 
     fn relink(&mut self, event: usize) {
-        let (before, after) = (self.before(event), self.after(event));
+        let (before, after) = (self.previous_event(event), self.next_event(event));
         self.link(before, event);
         self.link(event, after);
     }

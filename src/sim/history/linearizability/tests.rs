@@ -106,7 +106,7 @@ fn stale_read_is_illegal_and_identified() {
 }
 
 #[test]
-fn unknown_write_may_apply_late_or_never() {
+fn write_with_an_unknown_outcome_may_apply_late_or_never() {
     let write = new_operation(Op::Write(2), 0, None);
     let late = [
         write.clone(),

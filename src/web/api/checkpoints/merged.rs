@@ -5,16 +5,16 @@ use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::format::input_limits::abridge;
+use crate::format::input_limits::truncate_middle;
 use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::types::{Fence, IdError, JobId};
 use crate::web::api::checkpoints::decode_checkpoint_value;
 use crate::web::api::handler::Input;
-use crate::web::api::json_payloads::item_texts;
+use crate::web::api::json_payloads::raw_list_items;
 use crate::web::api::responses::Json;
-use crate::web::request::{Call, parse_json};
+use crate::web::request::{Call, parse_json_ignoring_nulls};
 use crate::web::response::{self, RefusalShape};
 use crate::wire::message::{Refusal, Request};
 
@@ -34,7 +34,7 @@ pub(in crate::web::api) struct SavesBody {
 
 impl Input for SavesBody {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.parse(parse_saves).await
+        call.read_and_parse_body(parse_save_checkpoints_body).await
     }
 }
 
@@ -64,7 +64,7 @@ struct SaveBody {
 
 /// Parses each item separately, so that a malformed one fails alone. No tree is built, so the
 /// parsed values take no more memory than the body.
-fn parse_saves(body: &[u8]) -> Result<SavesBody, Refusal> {
+fn parse_save_checkpoints_body(body: &[u8]) -> Result<SavesBody, Refusal> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Outline {
@@ -73,17 +73,20 @@ fn parse_saves(body: &[u8]) -> Result<SavesBody, Refusal> {
 
     let invalid = |why: String| Refusal::invalid(format!("invalid body: {why}"));
     let text = str::from_utf8(body).map_err(|error| invalid(error.to_string()))?;
-    let outline: Outline = parse_json(body).map_err(|error| invalid(error.to_string()))?;
-    let items = (outline.checkpoints.len() <= SAVES_MAX).then(|| item_texts(text, "checkpoints"));
+    let outline: Outline =
+        parse_json_ignoring_nulls(body).map_err(|error| invalid(error.to_string()))?;
+    let items =
+        (outline.checkpoints.len() <= SAVES_MAX).then(|| raw_list_items(text, "checkpoints"));
     let wrong_count = || invalid(format!("`checkpoints` must list 1 to {SAVES_MAX} items"));
     let items = items.flatten().ok_or_else(wrong_count)?;
-    Ok(SavesBody { checkpoints: items.into_iter().map(parse_save).collect() })
+    Ok(SavesBody { checkpoints: items.into_iter().map(parse_checkpoint_write).collect() })
 }
 
-fn parse_save(item: &str) -> Result<CheckpointWrite, Refusal> {
-    let invalid = |why: &str| Refusal::invalid(format!("invalid checkpoint: {}", abridge(why)));
+fn parse_checkpoint_write(item: &str) -> Result<CheckpointWrite, Refusal> {
+    let invalid =
+        |why: &str| Refusal::invalid(format!("invalid checkpoint: {}", truncate_middle(why)));
     let save: SaveBody =
-        parse_json(item.as_bytes()).map_err(|error| invalid(&error.to_string()))?;
+        parse_json_ignoring_nulls(item.as_bytes()).map_err(|error| invalid(&error.to_string()))?;
     let id: JobId = save.id.parse().map_err(|error: IdError| invalid(&format!("id: {error}")))?;
     let operation = match (save.kind.as_str(), &save.version, &save.duration_ms) {
         ("step", None, _) => Operation::SaveStep,
@@ -114,12 +117,12 @@ pub(in crate::web::api) struct SaveResults {
     results: Vec<SaveResult>,
 }
 
-pub(in crate::web::api) async fn save(
+pub(in crate::web::api) async fn save_checkpoints(
     mut call: Call,
     body: SavesBody,
 ) -> Result<Json<SaveResults>, Refusal> {
     call.query.end()?;
-    call.reserve(body.checkpoints.len() * SAVE_BYTES)?;
+    call.reserve_memory(body.checkpoints.len() * SAVE_BYTES)?;
     // The requests are written to the leader together, which collects them into shared entries.
     let saves: Vec<_> = body.checkpoints.into_iter().map(|write| save_one(&call, write)).collect();
     let results = join_all(saves).await;

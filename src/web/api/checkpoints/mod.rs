@@ -68,7 +68,7 @@ pub(super) async fn save_step(call: Call, body: StepBody) -> Result<Json<Empty>,
         duration_ms: body.duration_ms.map(|ms| ms.0),
         ..CheckpointWrite::new((id, Fence(body.fence.0)), Operation::SaveStep, &body.name)
     };
-    save(&call, write).await
+    write_checkpoint(&call, write).await
 }
 
 /// The new value of a cursor.
@@ -102,13 +102,13 @@ pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Emp
         ..CheckpointWrite::new(attempt, Operation::SaveCursor, &body.name)
     };
     if body.version.is_some() || write.validation_error().is_some() {
-        return save(&call, write).await;
+        return write_checkpoint(&call, write).await;
     }
     call.client().save_cursor(attempt, &write.name, write.value).await?;
     Ok(Json::new(&Empty {}))
 }
 
-async fn save(call: &Call, write: CheckpointWrite) -> Result<Json<Empty>, Refusal> {
+async fn write_checkpoint(call: &Call, write: CheckpointWrite) -> Result<Json<Empty>, Refusal> {
     if let Some(fault) = write.validation_error() {
         return Err(Refusal::invalid(fault));
     }

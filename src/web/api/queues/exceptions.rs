@@ -5,13 +5,15 @@ use serde::Deserialize;
 
 use crate::format::number::Number;
 use crate::format::queue_rules::{
-    limit_exception, limit_or_default, rate_exception, rate_or_default,
+    parse_limit_or_default, parse_rate_or_default, to_limit_exception, to_rate_exception,
 };
 use crate::jobs::groups::ExceptionChange;
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{GroupName, QueueName};
 use crate::web::api::queues::ChangedShape;
-use crate::web::api::queues::rules::{RateBody, deserialize_present, rate_change, validate};
+use crate::web::api::queues::rules::{
+    RateBody, deserialize_as_some, parse_rate_change, validate_change,
+};
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
 use crate::web::response::misplaced;
@@ -25,10 +27,10 @@ use crate::wire::message::{Refusal, Reply, Request};
 pub(in crate::web::api) struct ExceptionBody {
     group: GroupName,
     /// Maximum number of running jobs.
-    #[serde(default, deserialize_with = "deserialize_present")]
+    #[serde(default, deserialize_with = "deserialize_as_some")]
     limit: Option<Option<LimitBody>>,
     /// Maximum number of starts per period.
-    #[serde(default, deserialize_with = "deserialize_present")]
+    #[serde(default, deserialize_with = "deserialize_as_some")]
     rate: Option<Option<RateBody>>,
 }
 
@@ -40,23 +42,23 @@ pub(in crate::web::api) enum LimitBody {
     Text(String),
 }
 
-pub(in crate::web::api) async fn patch(
+pub(in crate::web::api) async fn change_group_exception(
     call: Call,
     body: ExceptionBody,
 ) -> Result<Json<ChangedShape>, Refusal> {
     let queue: QueueName = call.name()?;
     call.query.end()?;
     let limit = body.limit.map(|limit| match limit {
-        Some(LimitBody::Text(text)) => limit_or_default(&text),
+        Some(LimitBody::Text(text)) => parse_limit_or_default(&text),
         Some(LimitBody::Number(limit)) => Ok(QueueChange::Limit(Some(limit))),
         None => Ok(QueueChange::Limit(None)),
     });
     let rate = body.rate.map(|rate| match rate {
-        Some(RateBody::Text(text)) => rate_or_default(&text),
-        rate => rate_change(rate),
+        Some(RateBody::Text(text)) => parse_rate_or_default(&text),
+        rate => parse_rate_change(rate),
     });
-    let limit = limit.map(|it| validate("limit", it).map(limit_exception));
-    let rate = rate.map(|it| validate("rate", it).map(rate_exception));
+    let limit = limit.map(|it| validate_change("limit", it).map(to_limit_exception));
+    let rate = rate.map(|it| validate_change("rate", it).map(to_rate_exception));
     let changes: Vec<ExceptionChange> = limit.into_iter().chain(rate).collect::<Result<_, _>>()?;
     let mut counts = None;
     for change in changes {

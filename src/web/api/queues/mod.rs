@@ -43,13 +43,13 @@ pub(super) async fn list(mut call: Call) -> Result<Read<QueuesShape>, Refusal> {
         let queues = rest.by_ref().take(LIST_QUEUES_MAX);
         let queues: Vec<_> = queues.map(|(name, queue)| queue_view(name, queue)).collect();
         let next = rest.next().and_then(|_| queues.last().map(|last| last.name.to_string()));
-        let queues = queues.iter().map(|view| queue_shape(machine, view)).collect();
+        let queues = queues.iter().map(|view| build_queue_json(machine, view)).collect();
         Ok(QueuesShape { queues, next, index: Number(machine.applied_index().0) })
     })
     .await
 }
 
-fn queue_shape(machine: &Machine, view: &QueueView) -> QueueShape {
+fn build_queue_json(machine: &Machine, view: &QueueView) -> QueueShape {
     let groups = machine.groups(&view.name, 0);
     QueueShape::new(view, groups.rules).with_exceptions(&groups.exceptions)
 }
@@ -67,7 +67,7 @@ pub(super) struct GroupsShape {
     index: Number,
 }
 
-pub(super) async fn groups(mut call: Call) -> Result<Read<GroupsShape>, Refusal> {
+pub(super) async fn list_groups(mut call: Call) -> Result<Read<GroupsShape>, Refusal> {
     let queue: QueueName = call.name()?;
     let limit = call.query.by("limit", values::count)?.unwrap_or(GROUPS_DEFAULT);
     let consistency = reads::consistency(&mut call.query)?;
@@ -96,7 +96,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<QueueShape>, Refusal> {
         // A queue may have nothing but exceptions for its groups.
         let unused = (!machine.groups(&name, 0).exceptions.is_empty()).then(Queue::default);
         let queue = machine.queue(&name).or(unused.as_ref()).ok_or_else(missing)?;
-        Ok(queue_shape(machine, &queue_view(&name, queue)))
+        Ok(build_queue_json(machine, &queue_view(&name, queue)))
     })
     .await
 }
@@ -111,10 +111,13 @@ pub(super) struct ChangedShape {
 }
 
 /// Applies rule changes one after the other. Idempotent.
-pub(super) async fn patch(call: Call, body: RulesBody) -> Result<Json<ChangedShape>, Refusal> {
+pub(super) async fn change_rules(
+    call: Call,
+    body: RulesBody,
+) -> Result<Json<ChangedShape>, Refusal> {
     let queue: QueueName = call.name()?;
     call.query.end()?;
-    let changes = body.changes()?;
+    let changes = body.into_changes()?;
     let mut shape =
         ChangedShape { queue: queue.to_string(), pending: Number(0), running: Number(0) };
     // These go first, so that a cluster below their level rejects the request as a whole.

@@ -22,16 +22,16 @@ pub(in crate::web::api) struct RulesBody {
     #[schemars(with = "bool")]
     draining: Option<bool>,
     /// Maximum number of running jobs.
-    #[serde(deserialize_with = "deserialize_present")]
+    #[serde(deserialize_with = "deserialize_as_some")]
     #[schemars(range(min = 1, max = LIMIT_MAX))]
     limit: Option<Option<u32>>,
     /// Maximum number of starts per period.
-    #[serde(deserialize_with = "deserialize_present")]
+    #[serde(deserialize_with = "deserialize_as_some")]
     rate: Option<Option<RateBody>>,
-    #[serde(deserialize_with = "deserialize_present")]
+    #[serde(deserialize_with = "deserialize_as_some")]
     retain: Option<Option<RetainBody>>,
     /// Maximum number of running jobs in each group.
-    #[serde(deserialize_with = "deserialize_present")]
+    #[serde(deserialize_with = "deserialize_as_some")]
     #[schemars(range(min = 1, max = LIMIT_MAX))]
     limit_per_group: Option<Option<u32>>,
     /// Start each group's jobs strictly in order. Requires `limit_per_group`, and ends when that
@@ -39,7 +39,7 @@ pub(in crate::web::api) struct RulesBody {
     #[schemars(with = "bool")]
     ordered: Option<bool>,
     /// Maximum number of starts per period in each group.
-    #[serde(deserialize_with = "deserialize_present")]
+    #[serde(deserialize_with = "deserialize_as_some")]
     rate_per_group: Option<Option<RateBody>>,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Changes {
 }
 
 /// Distinguishes `null` from an omitted key.
-pub(super) fn deserialize_present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub(super) fn deserialize_as_some<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
@@ -92,7 +92,7 @@ impl From<RetainBody> for Retain {
 }
 
 impl RulesBody {
-    pub(super) fn changes(self) -> Result<Changes, Refusal> {
+    pub(super) fn into_changes(self) -> Result<Changes, Refusal> {
         if self.ordered.is_some() && self.limit_per_group.is_none() {
             return Err(Refusal::invalid("ordered: specify limit_per_group too"));
         }
@@ -104,20 +104,20 @@ impl RulesBody {
             ("draining", self.draining.map(switch(QueueChange::Drain))),
             ("limit", self.limit.map(limit)),
             ("paused", self.paused.map(switch(QueueChange::Pause))),
-            ("rate", self.rate.map(rate_change)),
+            ("rate", self.rate.map(parse_rate_change)),
             ("retain", self.retain.map(retain)),
         ] {
-            queue.extend(change.map(|change| validate(key, change)).transpose()?);
+            queue.extend(change.map(|change| validate_change(key, change)).transpose()?);
         }
         // `false` clears both `paused` and `draining`, so apply it first.
         collections::sort_by_key(&mut queue, |change| *change != QueueChange::Resume);
         let mut per_group = Vec::new();
         for (key, change, ordered) in [
             ("limit_per_group", self.limit_per_group.map(limit), self.ordered == Some(true)),
-            ("rate_per_group", self.rate_per_group.map(rate_change), false),
+            ("rate_per_group", self.rate_per_group.map(parse_rate_change), false),
         ] {
             let Some(change) = change else { continue };
-            let change = queue_rules::to_group_rule(validate(key, change)?, ordered);
+            let change = queue_rules::to_group_rule(validate_change(key, change)?, ordered);
             per_group.push(change.map_err(Refusal::invalid)?);
         }
         if queue.is_empty() && per_group.is_empty() {
@@ -130,7 +130,7 @@ impl RulesBody {
     }
 }
 
-pub(super) fn validate(
+pub(super) fn validate_change(
     key: &str,
     change: Result<QueueChange, String>,
 ) -> Result<QueueChange, Refusal> {
@@ -138,7 +138,7 @@ pub(super) fn validate(
     change.map_err(|why| Refusal::invalid(format!("{key}: {why}")))
 }
 
-pub(super) fn rate_change(rate: Option<RateBody>) -> Result<QueueChange, String> {
+pub(super) fn parse_rate_change(rate: Option<RateBody>) -> Result<QueueChange, String> {
     match rate {
         None => Ok(QueueChange::Rate(None)),
         Some(RateBody::Object(rate)) => Ok(QueueChange::Rate(Some(rate))),

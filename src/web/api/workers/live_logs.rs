@@ -50,7 +50,7 @@ pub(in crate::web::api) struct ReadsShape {
     reads: Vec<ReadShape>,
 }
 
-pub(in crate::web::api) async fn long_poll_output_reads(
+pub(in crate::web::api) async fn long_poll_output_requests(
     call: Call,
     body: AwaitBody,
 ) -> Result<Json<ReadsShape>, Refusal> {
@@ -67,7 +67,8 @@ pub(in crate::web::api) async fn long_poll_output_reads(
             let OutputRead { ticket, job, fence, from, wait_ms, full } = read;
             if full {
                 // An HTTP worker keeps no output files.
-                send(&call, worker.clone(), read.empty_response(Found::Nothing)).await?;
+                send_output_answer(&call, worker.clone(), read.empty_response(Found::Nothing))
+                    .await?;
                 continue;
             }
             let [fence, from, wait_ms] = [fence.0, from, wait_ms].map(Number);
@@ -129,7 +130,7 @@ pub(in crate::web::api) async fn post_output_answer(
         return Err(Refusal::invalid(text));
     }
     let from = from.map_or(0, |from| from.0);
-    send(
+    send_output_answer(
         &call,
         worker,
         OutputAnswer { ticket, found, attempt, from, bytes, over: false, layout: None },
@@ -138,7 +139,11 @@ pub(in crate::web::api) async fn post_output_answer(
     Ok(Json::new(&Empty {}))
 }
 
-async fn send(call: &Call, worker: WorkerId, answer: OutputAnswer) -> Result<(), Refusal> {
+async fn send_output_answer(
+    call: &Call,
+    worker: WorkerId,
+    answer: OutputAnswer,
+) -> Result<(), Refusal> {
     let answer = Some(Box::new(answer));
     call.ask(Request::ServeOutput { worker, answer, wait_ms: 0 }).await.map(drop)
 }

@@ -24,7 +24,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{
     ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
-    WORKER_SLOTS_MAX, exit_error,
+    WORKER_SLOTS_MAX, exit_code_error,
 };
 use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease, Process, ProcessSecret};
 use crate::jobs::metadata::Metadata;
@@ -184,7 +184,7 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
         };
         let withdrawn = match call.ask(request).await {
             Ok(Reply::Registered) => None,
-            Ok(Reply::ProcessRegistered { withdrawn }) => Some(withdrawn_shapes(&withdrawn)),
+            Ok(Reply::ProcessRegistered { withdrawn }) => Some(withdrawn_to_json(&withdrawn)),
             Ok(_) => return Err(misplaced()),
             // The previous incarnation number came from a clock that was ahead. The rejection
             // contains the number to exceed.
@@ -324,7 +324,10 @@ pub(super) struct ReservedShape {
 }
 
 /// Waits for assignments, and sends the worker's heartbeats meanwhile.
-pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<ReservedShape>, Refusal> {
+pub(super) async fn reserve_jobs(
+    call: Call,
+    body: ReserveBody,
+) -> Result<Json<ReservedShape>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let ReserveBody { incarnation, draining, after, max, wait } = body;
@@ -410,7 +413,7 @@ struct WithdrawnShape {
     status: Option<&'static str>,
 }
 
-fn withdrawn_shapes(withdrawn: &[Withdrawn]) -> Vec<WithdrawnShape> {
+fn withdrawn_to_json(withdrawn: &[Withdrawn]) -> Vec<WithdrawnShape> {
     let shape = |it: &Withdrawn| WithdrawnShape {
         fence: Number(it.fence.0),
         status: it.status.map(Status::as_str),
@@ -437,7 +440,7 @@ pub(super) struct HeartbeatResponse {
     leases: Vec<AttemptLeaseShape>,
 }
 
-pub(super) async fn heartbeat(
+pub(super) async fn handle_heartbeat(
     call: Call,
     body: HeartbeatBody,
 ) -> Result<Json<HeartbeatResponse>, Refusal> {
@@ -456,7 +459,7 @@ pub(super) async fn heartbeat(
         lease_ms: Number(it.lease_ms),
     };
     let leases = leases.iter().map(shape).collect();
-    let response = HeartbeatResponse { intake, withdrawn: withdrawn_shapes(&withdrawn), leases };
+    let response = HeartbeatResponse { intake, withdrawn: withdrawn_to_json(&withdrawn), leases };
     Ok(Json::new(&response))
 }
 
@@ -507,14 +510,15 @@ struct EndBody {
 }
 
 impl EndBody {
-    fn report(self) -> Result<AttemptReport, Refusal> {
+    fn into_report(self) -> Result<AttemptReport, Refusal> {
         let retry_after_ms = self.retry_after_ms.map(|ms| ms.0);
         let next = NextStep::from_keys(self.is_final, retry_after_ms, self.hold_group);
-        let next = next.and_then(|next| next.with_counts_as_retry(self.counts));
-        let next = next.and_then(|next| next.with_release_flags(self.interrupted, self.unstarted));
+        let next = next.and_then(|next| next.with_delay_counted_as_retry(self.counts));
+        let next = next
+            .and_then(|next| next.with_interrupted_or_unstarted(self.interrupted, self.unstarted));
         let next = next.map_err(Refusal::invalid)?;
         let implied = match retry_after_ms {
-            _ if next.is_release() => Some("its worker stopped it".into()),
+            _ if next.is_interrupted_or_unstarted() => Some("its worker stopped it".into()),
             _ if self.exit_code.is_some() => None,
             Some(ms) => Some(format!("asked to be retried after {}", format_ms(ms))),
             None => self.is_final.then(|| "failed, and asked not to be retried".into()),
@@ -536,7 +540,7 @@ impl EndBody {
             error,
             layout: Layout::NONE,
         };
-        let verdict = verdict.with_streams(&output, &stderr, KEEP_OUTPUT_BYTES_MAX);
+        let verdict = verdict.with_stdout_and_stderr_tails(&output, &stderr, KEEP_OUTPUT_BYTES_MAX);
         Ok(AttemptReport::new(StatusUpdate { job, fence, verdict }, next))
     }
 }
@@ -599,7 +603,10 @@ pub(super) struct Reported {
 
 /// Reports finished attempts. A report for a withdrawn attempt gets `STALE_FENCE`, and only adds
 /// its output to the job.
-pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported>, Refusal> {
+pub(super) async fn report_attempts(
+    call: Call,
+    body: ReportBody,
+) -> Result<Json<Reported>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let ReportBody { jobs, reserve } = body;
@@ -609,7 +616,7 @@ pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported
             format!("the request has {} reports; the limit is {BATCH_UPDATES_MAX}", jobs.len());
         return Err(Refusal::invalid(text));
     }
-    let updates = jobs.into_iter().map(EndBody::report).collect::<Result<Vec<_>, _>>()?;
+    let updates = jobs.into_iter().map(EndBody::into_report).collect::<Result<Vec<_>, _>>()?;
     if updates.is_empty() {
         return Err(Refusal::invalid("the report has no jobs"));
     }
@@ -617,7 +624,7 @@ pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported
     if let Some(fault) = updates.iter().find_map(AttemptReport::fault) {
         return Err(Refusal::invalid(fault));
     }
-    let results = send_updates(&call, &updates).await?;
+    let results = send_reports(&call, &updates).await?;
     let each = updates.iter().map(|report| &report.update).zip(&results).map(|(update, result)| {
         ReportedShape {
             id: update.job.to_string(),
@@ -648,7 +655,7 @@ async fn apply_ok_codes_and_output_limit(
 ) -> Result<Vec<AttemptReport>, Refusal> {
     let undecided = |verdict: &Verdict| verdict.exit_code.filter(|_| verdict.completed);
     let is_plain =
-        |verdict: &Verdict| undecided(verdict).is_none() && verdict.fits(OUTPUT_BYTES_MAX);
+        |verdict: &Verdict| undecided(verdict).is_none() && verdict.output_fits(OUTPUT_BYTES_MAX);
     if updates.iter().all(|report| is_plain(&report.update.verdict)) {
         return Ok(updates);
     }
@@ -658,7 +665,8 @@ async fn apply_ok_codes_and_output_limit(
         for StatusUpdate { job, verdict, .. } in updates.iter_mut().map(|it| &mut it.update) {
             let options = machine.job(*job).map_or(Options::NONE, |job| job.options());
             if let Some(code) = undecided(verdict) {
-                verdict.error = exit_error(code, options.setup.as_deref().unwrap_or(Setup::NONE));
+                verdict.error =
+                    exit_code_error(code, options.setup.as_deref().unwrap_or(Setup::NONE));
                 verdict.completed = verdict.error.is_none();
             }
             *verdict = verdict.clone().truncated_to(options.output_limit());
@@ -669,7 +677,7 @@ async fn apply_ok_codes_and_output_limit(
 }
 
 /// Sends reports, splitting them over several requests if necessary. Repeating a report is safe.
-async fn send_updates(
+async fn send_reports(
     call: &Call,
     mut updates: &[AttemptReport],
 ) -> Result<Vec<Result<(), Refusal>>, Refusal> {
@@ -714,7 +722,7 @@ pub(super) struct Released {
 }
 
 /// Requeues jobs without using up an attempt.
-pub(super) async fn release(call: Call, body: ReleaseBody) -> Result<Json<Released>, Refusal> {
+pub(super) async fn release_jobs(call: Call, body: ReleaseBody) -> Result<Json<Released>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let ReleaseBody { incarnation, jobs, leaving } = body;

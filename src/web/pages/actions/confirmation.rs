@@ -16,7 +16,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    pub(super) fn respond(&self, frame: &PageContext, back: &str) -> Response {
+    pub(super) fn to_response(&self, frame: &PageContext, back: &str) -> Response {
         let body = html! {
             form #confirmation method="post" action="do" {
                 h1 #question { (self.label) "?" }
@@ -31,6 +31,10 @@ impl Confirmation {
                 }
             }
         };
-        layout::respond(frame, &Content::fixed("Confirm", body), StatusCode::OK)
+        layout::respond_with_layout(
+            frame,
+            &Content::without_refresh("Confirm", body),
+            StatusCode::OK,
+        )
     }
 }

@@ -10,7 +10,7 @@ use crate::net::replica_queries;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::{IdError, Index, JobId};
-use crate::web::pages::actions::{Confirmation, Outcome, required};
+use crate::web::pages::actions::{Confirmation, Outcome, require_field};
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::{Budget, JobFilter, State, failure};
 use crate::web::pages::widgets::body::job_label;
@@ -46,11 +46,14 @@ impl Operation {
     pub(crate) const BULK: [Self; 4] = [Self::RunNow, Self::Retry, Self::Cancel, Self::Purge];
 
     pub(super) fn parse(action: &str) -> Option<Self> {
-        Self::BULK.into_iter().chain([Self::Restart]).find(|operation| operation.action() == action)
+        Self::BULK
+            .into_iter()
+            .chain([Self::Restart])
+            .find(|operation| operation.action_name() == action)
     }
 
     /// Returns the name in forms.
-    pub(crate) fn action(self) -> &'static str {
+    pub(crate) fn action_name(self) -> &'static str {
         match self {
             Self::RunNow => "run-now",
             Self::Retry => "retry",
@@ -83,7 +86,7 @@ impl Operation {
     /// A job in a durable wait would only wait again if it ran now.
     pub(crate) fn applies_to_job(self, job: &Job) -> bool {
         self.applies_to(State::from_job(job))
-            && (self != Self::RunNow || job.awaited_signal().is_none())
+            && (self != Self::RunNow || job.awaited_signal_or_sleep().is_none())
     }
 
     pub(crate) fn is_destructive(self) -> bool {
@@ -115,7 +118,7 @@ impl Operation {
     }
 
     /// Asks whether to change `targets`. `scope` explains how they were chosen.
-    fn confirmation(
+    fn build_confirmation(
         self,
         frame: &PageContext,
         targets: &[&Job],
@@ -123,8 +126,8 @@ impl Operation {
         mut fields: Vec<(&'static str, String)>,
     ) -> Result<Confirmation, Refusal> {
         let (foreign, targets): (Vec<&Job>, Vec<&Job>) =
-            targets.iter().copied().partition(|job| frame.is_foreign(job));
-        let skipped = foreign_jobs_notice(foreign.len() as u64, targets.len() as u64)?;
+            targets.iter().copied().partition(|job| frame.is_viewer_denied_by_ownership(job));
+        let skipped = other_owners_notice_or_denial(foreign.len() as u64, targets.len() as u64)?;
         let consequence = match self {
             Self::RunNow => {
                 "Each job skips the rest of its delay or backoff, and any hold on its group ends. \
@@ -154,7 +157,7 @@ impl Operation {
             (skipped)
             (scope)
         };
-        fields.push(("do", self.action().into()));
+        fields.push(("do", self.action_name().into()));
         let (verb, jobs) = (self.label(), format_job_count(targets.len() as u64));
         let label =
             if self == Self::RunNow { format!("Run {jobs} now") } else { format!("{verb} {jobs}") };
@@ -163,7 +166,7 @@ impl Operation {
 }
 
 /// Says that an action skips other people's jobs. Fails if it would skip all of its jobs.
-pub(super) fn foreign_jobs_notice(foreign: u64, own: u64) -> Result<Markup, Refusal> {
+pub(super) fn other_owners_notice_or_denial(foreign: u64, own: u64) -> Result<Markup, Refusal> {
     if foreign > 0 && own == 0 {
         let text = "Nothing to do. Only its owner or an admin can change a command.";
         return Err(Refusal::new(Code::PermissionDenied, text));
@@ -173,7 +176,7 @@ pub(super) fn foreign_jobs_notice(foreign: u64, own: u64) -> Result<Markup, Refu
     } })
 }
 
-fn selected_ids(form: &mut Query) -> Result<Vec<JobId>, Refusal> {
+fn parse_selected_ids(form: &mut Query) -> Result<Vec<JobId>, Refusal> {
     let ids: Result<Vec<JobId>, IdError> = form.all("id").iter().map(|id| id.parse()).collect();
     let ids = ids.map_err(|error| Refusal::invalid(error.to_string()))?;
     match ids.len() {
@@ -201,7 +204,7 @@ async fn read_state_at_log_index<T: Send + 'static>(
     })
 }
 
-pub(super) async fn confirm_selected(
+pub(super) async fn confirmation_for_selected(
     call: &Call,
     frame: &PageContext,
     form: &mut Query,
@@ -209,11 +212,11 @@ pub(super) async fn confirm_selected(
 ) -> Result<Confirmation, Refusal> {
     let frame = frame.clone();
     if let Some(like) = form.get("like")? {
-        return confirm_similar_failures(call, frame, form, operation, like).await;
+        return confirmation_for_similar_failures(call, frame, form, operation, like).await;
     }
     // The list's form also has the fields for all matching jobs.
     let _unused = (form.text("filter")?, form.text("entry")?);
-    let ids = selected_ids(form)?;
+    let ids = parse_selected_ids(form)?;
     form.end()?;
     replica_queries::look(&call.ctx, move |look| {
         let known = ids.iter().filter_map(|id| look.machine.job(*id)).map(|job| &**job);
@@ -233,19 +236,19 @@ pub(super) async fn confirm_selected(
             }
         };
         let fields = targets.iter().map(|job| ("id", job.id.to_string())).collect();
-        operation.confirmation(&frame, &targets, &scope, fields)
+        operation.build_confirmation(&frame, &targets, &scope, fields)
     })
     .await?
 }
 
-async fn confirm_similar_failures(
+async fn confirmation_for_similar_failures(
     call: &Call,
     frame: PageContext,
     form: &mut Query,
     operation: Operation,
     like: JobId,
 ) -> Result<Confirmation, Refusal> {
-    let entry = Index(required(form.get("entry")?, "entry")?);
+    let entry = Index(require_field(form.get("entry")?, "entry")?);
     form.end()?;
     read_state_at_log_index(call, entry, move |machine| {
         let targets = similar_failures(machine, like);
@@ -253,23 +256,26 @@ async fn confirm_similar_failures(
             return Err(Refusal::invalid("no matching jobs"));
         }
         let scope = html! {
-            (retry_dependents_option(machine, operation, &targets))
+            (retry_dependents_checkbox(machine, operation, &targets))
             p .dim { "Jobs that fail later are not affected." }
         };
         let fields = vec![("like", like.to_string()), ("entry", entry.to_string())];
-        operation.confirmation(&frame, &targets, &scope, fields)
+        operation.build_confirmation(&frame, &targets, &scope, fields)
     })
     .await?
 }
 
 /// Offers to extend a retry to the jobs that failed because of its targets.
-pub(crate) fn retry_dependents_option(
+pub(crate) fn retry_dependents_checkbox(
     machine: &Machine,
     operation: Operation,
     targets: &[&Job],
 ) -> Markup {
-    let count =
-        if operation == Operation::Retry { machine.failed_because_of(targets).len() } else { 0 };
+    let count = if operation == Operation::Retry {
+        machine.jobs_failed_because_of(targets).len()
+    } else {
+        0
+    };
     html! {
         @if count > 0 { p .choices { label {
             input type="checkbox" name=(DEPENDENTS) value="yes" checked;
@@ -281,7 +287,8 @@ pub(crate) fn retry_dependents_option(
 
 /// Returns the ids of `targets`, and optionally of the jobs that failed because of them.
 fn target_ids(machine: &Machine, targets: &[&Job], with_dependents: bool) -> Vec<JobId> {
-    let dependents = if with_dependents { machine.failed_because_of(targets) } else { Vec::new() };
+    let dependents =
+        if with_dependents { machine.jobs_failed_because_of(targets) } else { Vec::new() };
     targets.iter().chain(&dependents).map(|job| job.id).collect()
 }
 
@@ -290,7 +297,7 @@ pub(super) async fn failed_dependents(call: &Call, ids: Vec<JobId>) -> Result<Ve
     replica_queries::queue(&call.ctx, Consistency::Linearizable, move |machine| {
         let causes: Vec<&Job> =
             ids.iter().filter_map(|id| machine.job(*id)).map(|it| &**it).collect();
-        machine.failed_because_of(&causes).iter().map(|job| job.id).collect()
+        machine.jobs_failed_because_of(&causes).iter().map(|job| job.id).collect()
     })
     .await
 }
@@ -302,20 +309,20 @@ fn similar_failures(machine: &Machine, like: JobId) -> Vec<&Job> {
     machine.failures().map(|job| &**job).filter(|job| Some(key(job)) == wanted).collect()
 }
 
-pub(super) async fn confirm_matching(
+pub(super) async fn confirmation_for_filter_matches(
     call: &Call,
     frame: &PageContext,
     form: &mut Query,
     operation: Operation,
 ) -> Result<Confirmation, Refusal> {
-    let query = required(form.text("filter")?, "filter")?;
-    let entry = Index(required(form.get("entry")?, "entry")?);
+    let query = require_field(form.text("filter")?, "filter")?;
+    let entry = Index(require_field(form.get("entry")?, "entry")?);
     let _selected = form.all("id");
     form.end()?;
     let (filter, frame) = (parse_filter(frame, &query)?, frame.clone());
     read_state_at_log_index(call, entry, move |machine| {
         let eligible = |job: &Job| operation.applies_to_job(job);
-        let found = filter.select(machine, usize::MAX, Budget::CONFIRMATION, eligible);
+        let found = filter.find_eligible(machine, usize::MAX, Budget::CONFIRMATION, eligible);
         // Changing only some of the jobs could start the others, or change their order.
         if found.is_partial && (found.jobs.is_empty() || operation != Operation::Purge) {
             return Err(Refusal::invalid(SEARCH_TIMED_OUT));
@@ -327,7 +334,7 @@ pub(super) async fn confirm_matching(
             p .chips { @for (name, value) in filter.terms.pairs() {
                 span .tag { (name) ": " (value) }
             } }
-            (retry_dependents_option(machine, operation, &found.jobs))
+            (retry_dependents_checkbox(machine, operation, &found.jobs))
             p .dim { (operation.eligibility_text()) " Jobs that match the filter later are not affected." }
             @if found.next.is_some() {
                 p .notice { "More jobs may match. Repeat the action for the rest." }
@@ -339,13 +346,13 @@ pub(super) async fn confirm_matching(
             ("count", found.jobs.len().to_string()),
             ("confirmed", "yes".into()),
         ];
-        operation.confirmation(&frame, &found.jobs, &scope, fields)
+        operation.build_confirmation(&frame, &found.jobs, &scope, fields)
     })
     .await?
 }
 
 /// Returns the jobs that a form selects: by a confirmed filter, by a similar failure, or by id.
-async fn targets(
+async fn resolve_target_ids(
     call: &Call,
     frame: &PageContext,
     form: &mut Query,
@@ -361,7 +368,7 @@ async fn targets(
             let limit = count.unwrap_or(usize::MAX);
             let select = move |machine: &Machine| {
                 let eligible = |job: &Job| operation.applies_to_job(job);
-                let found = filter.select(machine, limit, Budget::ACTION, eligible);
+                let found = filter.find_eligible(machine, limit, Budget::ACTION, eligible);
                 if found.is_partial && found.jobs.len() < limit {
                     return Err(Refusal::invalid(SEARCH_TIMED_OUT));
                 }
@@ -376,7 +383,7 @@ async fn targets(
             read_state_at_log_index(call, entry, select).await?
         }
         _ => {
-            let mut ids = selected_ids(form)?;
+            let mut ids = parse_selected_ids(form)?;
             if with_dependents {
                 ids.extend(failed_dependents(call, ids.clone()).await?);
             }
@@ -387,19 +394,19 @@ async fn targets(
 }
 
 /// `back` is the page on which the action began.
-pub(super) async fn perform(
+pub(super) async fn perform_operation(
     call: &Call,
     frame: &PageContext,
     form: &mut Query,
     operation: Operation,
     back: &str,
 ) -> Result<Outcome, Refusal> {
-    let ids = targets(call, frame, form, operation).await?;
+    let ids = resolve_target_ids(call, frame, form, operation).await?;
     form.end()?;
     let client = call.client();
     let results: Vec<Result<(), Refusal>> = match operation {
         Operation::RunNow => client.run_now(&ids).await?,
-        Operation::Retry => retry(call, &ids).await?,
+        Operation::Retry => retry_skipping_group_blockers(call, &ids).await?,
         Operation::Restart => {
             let mode = RetryMode { ignores_after: false, restarts: true };
             client.find_elements_and_retry(&ids, &Correction::default(), mode).await?
@@ -445,7 +452,10 @@ pub(super) async fn append_stale_result_count(
 }
 
 /// Retries jobs, except those that would block an ordered group. The results are in no order.
-pub(super) async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Refusal> {
+pub(super) async fn retry_skipping_group_blockers(
+    call: &Call,
+    ids: &[JobId],
+) -> Result<Vec<Result<(), Refusal>>, Refusal> {
     let (client, listed) = (call.client(), ids.to_vec());
     let (unchanged, mode) = (Correction::default(), RetryMode::default());
     if let [_] = ids {

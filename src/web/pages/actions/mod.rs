@@ -16,12 +16,12 @@ use hyper::header::{ACCEPT, HOST, HeaderValue, REFERER};
 use maud::html;
 
 use self::confirmation::Confirmation;
-pub(crate) use self::jobs::{DEPENDENTS, Operation, retry_dependents_option};
+pub(crate) use self::jobs::{DEPENDENTS, Operation, retry_dependents_checkbox};
 pub(crate) use self::signal::SEND_SIGNAL;
 pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
-use crate::format::input_limits::abridge;
+use crate::format::input_limits::truncate_middle;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::types::JobId;
@@ -68,19 +68,19 @@ pub(crate) fn required_right(action: &str) -> Right {
 pub(super) async fn handle_action(mut call: Call) -> Response {
     let frame = PageContext::new(&call);
     let is_script = call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain");
-    let respond = if is_script { text_response } else { page_response };
+    let respond = if is_script { text_response_for_javascript } else { browser_page_response };
     // Every action needs at least this right.
     if let Err(refusal) = rights::check_role(&call.pass, Right::Submit) {
         return response::with_connection_close(respond(
             &frame,
             Err(refusal),
-            &return_path(&call, None),
+            &same_host_return_url(&call, None),
         ));
     }
-    let form = call.parse(Query::from_form).await;
-    let back = return_path(&call, form.as_ref().ok().and_then(|form| form.peek("back")));
+    let form = call.read_and_parse_body(Query::from_form).await;
+    let back = same_host_return_url(&call, form.as_ref().ok().and_then(|form| form.peek("back")));
     let outcome = match form {
-        Ok(mut form) => perform(&call, &frame, &mut form, &back).await,
+        Ok(mut form) => dispatch_action(&call, &frame, &mut form, &back).await,
         Err(refusal) => Err(refusal),
     };
     let outcome = outcome.map_err(|refusal| match refusal.unknown {
@@ -89,15 +89,19 @@ pub(super) async fn handle_action(mut call: Call) -> Response {
             let message = format!("{}. {advice}", refusal.message.trim_end_matches('.'));
             Refusal { message, ..refusal }
         }
-        false => Refusal { message: abridge(&refusal.message).into_owned(), ..refusal },
+        false => Refusal { message: truncate_middle(&refusal.message).into_owned(), ..refusal },
     });
     respond(&frame, outcome, &back)
 }
 
 /// Responds to the script.
-fn text_response(frame: &PageContext, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+fn text_response_for_javascript(
+    frame: &PageContext,
+    outcome: Result<Outcome, Refusal>,
+    back: &str,
+) -> Response {
     let (status, message, link) = match outcome {
-        Ok(Outcome::Confirm(confirmation)) => return confirmation.respond(frame, back),
+        Ok(Outcome::Confirm(confirmation)) => return confirmation.to_response(frame, back),
         Ok(Outcome::Done(message)) => (StatusCode::OK, message, None),
         Ok(Outcome::Partial(message)) => (StatusCode::MULTI_STATUS, message, None),
         Ok(Outcome::Redirect { message, to }) => (StatusCode::OK, message, Some(to)),
@@ -115,9 +119,13 @@ fn text_response(frame: &PageContext, outcome: Result<Outcome, Refusal>, back: &
 }
 
 /// Responds to a browser that submitted the form itself.
-fn page_response(frame: &PageContext, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+fn browser_page_response(
+    frame: &PageContext,
+    outcome: Result<Outcome, Refusal>,
+    back: &str,
+) -> Response {
     match outcome {
-        Ok(Outcome::Confirm(confirmation)) => confirmation.respond(frame, back),
+        Ok(Outcome::Confirm(confirmation)) => confirmation.to_response(frame, back),
         Ok(Outcome::Done(_)) => see_other(back),
         Ok(Outcome::Redirect { to, .. }) => see_other(&to),
         Ok(Outcome::Partial(message)) => {
@@ -126,7 +134,11 @@ fn page_response(frame: &PageContext, outcome: Result<Outcome, Refusal>, back: &
                 p .notice { (message) }
                 p { a .button href=(back) { "Back" } }
             };
-            layout::respond(frame, &Content::fixed("Partly done", body), StatusCode::OK)
+            layout::respond_with_layout(
+                frame,
+                &Content::without_refresh("Partly done", body),
+                StatusCode::OK,
+            )
         }
         Ok(Outcome::Duplicate { refusal, holder }) => {
             let link = html! { p { a .button href=(job_url(frame, holder)) { "Open that job" } } };
@@ -138,7 +150,7 @@ fn page_response(frame: &PageContext, outcome: Result<Outcome, Refusal>, back: &
 
 /// Returns the page on which the action began, or the overview if that page is on another host.
 /// A confirmation form passes the page on as `carried`.
-fn return_path(call: &Call, carried: Option<&str>) -> String {
+fn same_host_return_url(call: &Call, carried: Option<&str>) -> String {
     let header = |name| call.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let page = carried.or_else(|| header(REFERER)).filter(|page| {
         let rest = page.strip_prefix("http://").or_else(|| page.strip_prefix("https://"));
@@ -148,15 +160,15 @@ fn return_path(call: &Call, carried: Option<&str>) -> String {
     page.unwrap_or("./").to_owned()
 }
 
-fn required<T>(value: Option<T>, name: &str) -> Result<T, Refusal> {
+fn require_field<T>(value: Option<T>, name: &str) -> Result<T, Refusal> {
     value.ok_or_else(|| Refusal::invalid(format!("the field `{name}` is required")))
 }
 
-fn unknown_action(action: &str) -> Refusal {
+fn unknown_action_error(action: &str) -> Refusal {
     Refusal::invalid(format!("unknown action {action:?}"))
 }
 
-async fn perform(
+async fn dispatch_action(
     call: &Call,
     frame: &PageContext,
     form: &mut Query,
@@ -170,30 +182,36 @@ async fn perform(
         return Err(Refusal::new(Code::Unavailable, message));
     }
     if let Some(action) = form.text("all")? {
-        let operation = Operation::parse(&action).ok_or_else(|| unknown_action(&action))?;
-        return jobs::confirm_matching(call, frame, form, operation).await.map(Outcome::Confirm);
+        let operation = Operation::parse(&action).ok_or_else(|| unknown_action_error(&action))?;
+        return jobs::confirmation_for_filter_matches(call, frame, form, operation)
+            .await
+            .map(Outcome::Confirm);
     }
     if let Some(action) = form.text("ask")? {
         let confirmation = match (Operation::parse(&action), WorkflowAction::parse(&action)) {
-            (Some(operation), _) => jobs::confirm_selected(call, frame, form, operation).await,
-            (None, Some(action)) => action.confirm(call, frame, form).await,
-            (None, None) => settings::confirm(form, &action),
+            (Some(operation), _) => {
+                jobs::confirmation_for_selected(call, frame, form, operation).await
+            }
+            (None, Some(action)) => action.prepare_confirmation(call, frame, form).await,
+            (None, None) => settings::build_confirmation(form, &action),
         };
         return confirmation.map(Outcome::Confirm);
     }
-    let action = required(form.text("do")?, "do")?;
+    let action = require_field(form.text("do")?, "do")?;
     if let Some(operation) = Operation::parse(&action) {
-        return jobs::perform(call, frame, form, operation, back).await;
+        return jobs::perform_operation(call, frame, form, operation, back).await;
     }
     if let Some(action) = WorkflowAction::parse(&action) {
         return action.perform(call, form).await;
     }
     match action.as_str() {
         "submit" => submit::submit_job(call, form).await,
-        UPDATE | RETRY_CORRECTED => update::perform(call, form, action == RETRY_CORRECTED).await,
+        UPDATE | RETRY_CORRECTED => {
+            update::update_or_retry_job(call, form, action == RETRY_CORRECTED).await
+        }
         SEND_SIGNAL => signal::send(call, form).await,
         "add-cron" => submit::save_cron(call, form, false).await,
         "edit-cron" => submit::save_cron(call, form, true).await,
-        _ => settings::perform(call, form, &action).await,
+        _ => settings::perform_settings_action(call, form, &action).await,
     }
 }

@@ -9,13 +9,13 @@ use crate::jobs::intake::Intake;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::format_count;
 use crate::types::{CronName, JobId, NodeId, QueueName, WorkerId};
-use crate::web::pages::actions::submit::submitted_outcome;
-use crate::web::pages::actions::{Confirmation, Outcome, required, unknown_action};
+use crate::web::pages::actions::submit::redirect_to_new_job;
+use crate::web::pages::actions::{Confirmation, Outcome, require_field, unknown_action_error};
 use crate::web::query::Query;
 use crate::web::request::{Call, new_id};
 use crate::wire::message::Refusal;
 
-pub(super) fn confirm(form: &mut Query, action: &str) -> Result<Confirmation, Refusal> {
+pub(super) fn build_confirmation(form: &mut Query, action: &str) -> Result<Confirmation, Refusal> {
     let (field, verb, explanation) = match action {
         "drain" => (
             "queue",
@@ -48,9 +48,9 @@ pub(super) fn confirm(form: &mut Query, action: &str) -> Result<Confirmation, Re
             "Close batch",
             "The callback runs as soon as all jobs in the batch have finished.",
         ),
-        _ => return Err(unknown_action(action)),
+        _ => return Err(unknown_action_error(action)),
     };
-    let target = required(form.text(field)?, field)?;
+    let target = require_field(form.text(field)?, field)?;
     form.end()?;
     Ok(Confirmation {
         label: if field == "id" { verb.into() } else { format!("{verb} {target}") },
@@ -60,7 +60,7 @@ pub(super) fn confirm(form: &mut Query, action: &str) -> Result<Confirmation, Re
     })
 }
 
-pub(super) async fn perform(
+pub(super) async fn perform_settings_action(
     call: &Call,
     form: &mut Query,
     action: &str,
@@ -72,7 +72,7 @@ pub(super) async fn perform(
         }
         "quiet" | "drain-worker" | "resume-worker" => change_worker(call, form, action).await,
         "forget-worker" => {
-            let worker: WorkerId = required(form.get("worker")?, "worker")?;
+            let worker: WorkerId = require_field(form.get("worker")?, "worker")?;
             form.end()?;
             let expired = call.client().forget_worker(worker.clone()).await?;
             let leases = format_count(expired, "lease", "leases");
@@ -82,7 +82,7 @@ pub(super) async fn perform(
             change_cron(call, form, action).await
         }
         "close" => {
-            let id: JobId = required(form.get("id")?, "id")?;
+            let id: JobId = require_field(form.get("id")?, "id")?;
             form.end()?;
             let (_, status) = call.client().close_batch_with_status(id).await?;
             let note = status.and_then(finished_callback_note).unwrap_or_default();
@@ -94,12 +94,12 @@ pub(super) async fn perform(
             let to = call.client().transfer(node).await?;
             Ok(Outcome::Done(format!("Transferring leadership to node {to}.")))
         }
-        _ => Err(unknown_action(action)),
+        _ => Err(unknown_action_error(action)),
     }
 }
 
 async fn change_queue(call: &Call, form: &mut Query, action: &str) -> Result<Outcome, Refusal> {
-    let queue: QueueName = required(form.get("queue")?, "queue")?;
+    let queue: QueueName = require_field(form.get("queue")?, "queue")?;
     let value = form.text("value")?.unwrap_or_default();
     let value = value.trim();
     form.end()?;
@@ -124,7 +124,7 @@ async fn change_group_rules(
     form: &mut Query,
     action: &str,
 ) -> Result<Outcome, Refusal> {
-    let queue: QueueName = required(form.get("queue")?, "queue")?;
+    let queue: QueueName = require_field(form.get("queue")?, "queue")?;
     let (value, is_ordered) = (form.text("value")?, form.text("ordered")?.is_some());
     let value = value.as_deref().unwrap_or_default().trim();
     form.end()?;
@@ -140,7 +140,7 @@ async fn change_group_rules(
 }
 
 async fn change_worker(call: &Call, form: &mut Query, action: &str) -> Result<Outcome, Refusal> {
-    let worker: WorkerId = required(form.get("worker")?, "worker")?;
+    let worker: WorkerId = require_field(form.get("worker")?, "worker")?;
     form.end()?;
     let (intake, result) = match action {
         "quiet" => (Intake::Quiet, "is quiet, and accepts no new jobs"),
@@ -152,7 +152,7 @@ async fn change_worker(call: &Call, form: &mut Query, action: &str) -> Result<Ou
 }
 
 async fn change_cron(call: &Call, form: &mut Query, action: &str) -> Result<Outcome, Refusal> {
-    let cron: CronName = required(form.get("cron")?, "cron")?;
+    let cron: CronName = require_field(form.get("cron")?, "cron")?;
     form.end()?;
     let change = match action {
         "pause-cron" => CronChange::Pause,
@@ -167,6 +167,6 @@ async fn change_cron(call: &Call, form: &mut Query, action: &str) -> Result<Outc
         CronChange::Remove => {
             Outcome::Redirect { message: format!("Cron {cron} deleted."), to: "crons".into() }
         }
-        CronChange::Trigger(id) => submitted_outcome(call, id).await,
+        CronChange::Trigger(id) => redirect_to_new_job(call, id).await,
     })
 }

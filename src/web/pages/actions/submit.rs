@@ -9,7 +9,7 @@ use crate::jobs::cron::{NewCron, Placing, UTC};
 use crate::jobs::job::NewJob;
 use crate::net::replica_queries;
 use crate::types::{CronName, JobId};
-use crate::web::pages::actions::{Outcome, required};
+use crate::web::pages::actions::{Outcome, require_field};
 use crate::web::pages::widgets::body::TASK_INPUT;
 use crate::web::pages::widgets::job_fields;
 use crate::web::pages::widgets::links::cron_path;
@@ -23,12 +23,12 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn submit_job(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
     let job = match (form.text("object")?, form.get::<JobId>("like")?) {
-        (Some(object), _) => job_fields::parse_object(&object)?,
-        (None, None) => job_fields::parse(form, None)?,
+        (Some(object), _) => job_fields::parse_job_json(&object)?,
+        (None, None) => job_fields::parse_job_form(form, None)?,
         (None, Some(like)) => {
             let original =
                 replica_queries::look(&call.ctx, move |look| look.machine.job(like)?.unpacked());
-            job_fields::parse(form, original.await?.as_ref())?
+            job_fields::parse_job_form(form, original.await?.as_ref())?
         }
     };
     form.end()?;
@@ -44,7 +44,7 @@ pub(super) async fn submit_job(call: &Call, form: &mut Query) -> Result<Outcome,
     let result = call.client().submit(job).await?;
     // If the client library had to resend the job, the job exists under its own id.
     if result.id == id {
-        return Ok(submitted_outcome(call, id).await);
+        return Ok(redirect_to_new_job(call, id).await);
     }
     let message = format!(
         "Not submitted: job {} holds the unique key `{}`. Change or remove the key.",
@@ -57,8 +57,8 @@ pub(super) async fn submit_job(call: &Call, form: &mut Query) -> Result<Outcome,
     })
 }
 
-pub(super) async fn submitted_outcome(call: &Call, id: JobId) -> Outcome {
-    redirect(call, "Job submitted.".into(), format!("jobs/{id}")).await
+pub(super) async fn redirect_to_new_job(call: &Call, id: JobId) -> Outcome {
+    redirect_after_catch_up(call, "Job submitted.".into(), format!("jobs/{id}")).await
 }
 
 /// Adds a cron, or replaces the cron of the same name if `is_edit` is set.
@@ -67,8 +67,8 @@ pub(super) async fn save_cron(
     form: &mut Query,
     is_edit: bool,
 ) -> Result<Outcome, Refusal> {
-    let name: CronName = required(form.get("cron")?, "cron")?;
-    let spec = required(form.text("spec")?, "spec")?;
+    let name: CronName = require_field(form.get("cron")?, "cron")?;
+    let spec = require_field(form.text("spec")?, "spec")?;
     let spec = schedule::spec(spec.trim()).map_err(Refusal::invalid)?;
     let tz = form.text("tz")?.map_or_else(|| UTC.into(), |tz| tz.trim().to_owned());
     let missed = form.get("missed")?.unwrap_or_default();
@@ -80,7 +80,7 @@ pub(super) async fn save_cron(
     if is_edit && original.is_none() {
         return Err(Refusal::not_found(format!("cron {name} has been deleted")));
     }
-    let NewJob { queue, body, options, .. } = job_fields::parse(form, original.as_ref())?;
+    let NewJob { queue, body, options, .. } = job_fields::parse_job_form(form, original.as_ref())?;
     form.end()?;
     let cron = NewCron { name: name.clone(), spec, tz, missed, queue, body, options };
     let placing = Placing { replace: is_edit, ..Placing::default() };
@@ -97,10 +97,10 @@ pub(super) async fn save_cron(
         (false, true) => "saved",
         (false, false) => "is unchanged",
     };
-    Ok(redirect(call, format!("Cron {name} {result}."), cron_path(&name)).await)
+    Ok(redirect_after_catch_up(call, format!("Cron {name} {result}."), cron_path(&name)).await)
 }
 
-pub(super) async fn redirect(call: &Call, message: String, to: String) -> Outcome {
+pub(super) async fn redirect_after_catch_up(call: &Call, message: String, to: String) -> Outcome {
     let caught_up = replica_queries::queue(&call.ctx, Consistency::Linearizable, |_| ());
     // The change is committed in any case, and the next page updates itself.
     let _caught_up = timeout(CATCH_UP_TIMEOUT, caught_up).await;

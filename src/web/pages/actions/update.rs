@@ -10,10 +10,10 @@ use crate::jobs::job::correction::Correction;
 use crate::jobs::options::PRIORITY_DEFAULT;
 use crate::types::JobId;
 use crate::web::pages::actions::jobs::{
-    DEPENDENTS, append_stale_result_count, failed_dependents, retry,
+    DEPENDENTS, append_stale_result_count, failed_dependents, retry_skipping_group_blockers,
 };
-use crate::web::pages::actions::submit::redirect;
-use crate::web::pages::actions::{Outcome, required};
+use crate::web::pages::actions::submit::redirect_after_catch_up;
+use crate::web::pages::actions::{Outcome, require_field};
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -21,12 +21,12 @@ use crate::wire::message::Refusal;
 pub(crate) const UPDATE: &str = "update";
 pub(crate) const RETRY_CORRECTED: &str = "retry-corrected";
 
-pub(super) async fn perform(
+pub(super) async fn update_or_retry_job(
     call: &Call,
     form: &mut Query,
     is_retry: bool,
 ) -> Result<Outcome, Refusal> {
-    let id: JobId = required(form.get("id")?, "id")?;
+    let id: JobId = require_field(form.get("id")?, "id")?;
     let mode = RetryMode { ignores_after: false, restarts: form.text("restart")?.is_some() };
     let correction = parse_edited_fields(form)?;
     let with_dependents = form.text(DEPENDENTS)?.is_some();
@@ -34,22 +34,24 @@ pub(super) async fn perform(
     let message = if is_retry {
         let dependents =
             if with_dependents { failed_dependents(call, vec![id]).await? } else { Vec::new() };
-        first_rejection(call.client().find_elements_and_retry(&[id], &correction, mode).await?)?;
+        fail_if_any_rejected(
+            call.client().find_elements_and_retry(&[id], &correction, mode).await?,
+        )?;
         if !dependents.is_empty() {
-            first_rejection(retry(call, &dependents).await?)?;
+            fail_if_any_rejected(retry_skipping_group_blockers(call, &dependents).await?)?;
         }
         append_stale_result_count(call, &[id], "Job requeued.".into()).await
     } else if correction.is_empty() {
         "Job unchanged.".into()
     } else {
         let (results, arrays) = call.client().update_jobs(&[id], &correction).await?;
-        first_rejection(results)?;
+        fail_if_any_rejected(results)?;
         arrays.first().map_or_else(|| "Job updated.".into(), ToString::to_string)
     };
-    Ok(redirect(call, message, format!("jobs/{id}")).await)
+    Ok(redirect_after_catch_up(call, message, format!("jobs/{id}")).await)
 }
 
-fn first_rejection(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {
+fn fail_if_any_rejected(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {
     results.into_iter().collect()
 }
 
@@ -63,31 +65,38 @@ fn parse_edited_fields(form: &mut Query) -> Result<Correction, Refusal> {
     };
     let mut options = CorrectionOptions::default();
     if let Some((new, old)) = edited("need", "old-need")? {
-        let list = |text: &str| (!text.is_empty()).then(|| parse("need", text, "")).transpose();
+        let list = |text: &str| {
+            (!text.is_empty()).then(|| parse_field_or_default("need", text, "")).transpose()
+        };
         let (old, new): (Option<NeedList>, Option<NeedList>) = (list(&old)?, list(&new)?);
         let removed = old.iter().flat_map(|it| it.0.iter()).map(|(name, _)| (name.to_owned(), 0));
         options.need = Some([NeedList(removed.collect())].into_iter().chain(new).collect());
     }
     if let Some((new, _)) = edited("slots", "old-slots")? {
-        options.slots = Some(parse("slots", &new, "1")?);
+        options.slots = Some(parse_field_or_default("slots", &new, "1")?);
     }
     if let Some((new, _)) = edited("job-timeout", "old-job-timeout")? {
-        options.job_timeout = Some(parse("job-timeout", &new, "none")?);
+        options.job_timeout = Some(parse_field_or_default("job-timeout", &new, "none")?);
     }
     if let Some((new, _)) = edited("priority", "old-priority")? {
-        options.priority = Some(parse("priority", &new, &PRIORITY_DEFAULT.to_string())?);
+        options.priority =
+            Some(parse_field_or_default("priority", &new, &PRIORITY_DEFAULT.to_string())?);
     }
     if let Some((new, _)) = edited("tag", "old-tag")? {
-        let tags = new.split([' ', ',']).map(|tag| parse("tag", tag, ""));
+        let tags = new.split([' ', ',']).map(|tag| parse_field_or_default("tag", tag, ""));
         options.tags = Some(tags.collect::<Result<_, _>>()?);
     }
     if let Some((new, _)) = edited("array-limit", "old-array-limit")? {
-        options.array_limit = Some(parse("array-limit", &new, "none")?);
+        options.array_limit = Some(parse_field_or_default("array-limit", &new, "none")?);
     }
-    options.correction().map_err(Refusal::invalid)
+    options.to_correction().map_err(Refusal::invalid)
 }
 
-fn parse<T: FromStr<Err: Display>>(name: &str, text: &str, default: &str) -> Result<T, Refusal> {
+fn parse_field_or_default<T: FromStr<Err: Display>>(
+    name: &str,
+    text: &str,
+    default: &str,
+) -> Result<T, Refusal> {
     let text = if text.is_empty() { default } else { text };
     text.parse().map_err(|why| Refusal::invalid(format!("{name}: {why}")))
 }

@@ -7,8 +7,8 @@ use crate::queue::job::Job;
 use crate::queue::query::workflow::Stage;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
-use crate::web::pages::actions::jobs::{append_stale_result_count, foreign_jobs_notice};
-use crate::web::pages::actions::{Confirmation, Operation, Outcome, required};
+use crate::web::pages::actions::jobs::{append_stale_result_count, other_owners_notice_or_denial};
+use crate::web::pages::actions::{Confirmation, Operation, Outcome, require_field};
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::display::{format_count, format_job_count};
 use crate::web::query::Query;
@@ -52,7 +52,7 @@ impl WorkflowAction {
         targets.filter(|job| included(job)).count() as u64
     }
 
-    fn consequence(self) -> &'static str {
+    fn consequence_text(self) -> &'static str {
         match self {
             Self::Retry => {
                 "Every job of the workflow that has failed or was cancelled is requeued, and waits \
@@ -65,29 +65,34 @@ impl WorkflowAction {
         }
     }
 
-    pub(super) async fn confirm(
+    pub(super) async fn prepare_confirmation(
         self,
         call: &Call,
         frame: &PageContext,
         form: &mut Query,
     ) -> Result<Confirmation, Refusal> {
-        let id: JobId = required(form.get("id")?, "id")?;
+        let id: JobId = require_field(form.get("id")?, "id")?;
         form.end()?;
         let frame = frame.clone();
         replica_queries::look(&call.ctx, move |look| {
             let graph = look.machine.workflow(id).ok_or_else(|| no_such_job(&look.machine, id))?;
-            let own = |stage: &Stage<'_>| self.target_count(stage, |job| !frame.is_foreign(job));
-            let foreign = |stage: &Stage<'_>| self.target_count(stage, |job| frame.is_foreign(job));
+            let own = |stage: &Stage<'_>| {
+                self.target_count(stage, |job| !frame.is_viewer_denied_by_ownership(job))
+            };
+            let foreign = |stage: &Stage<'_>| {
+                self.target_count(stage, |job| frame.is_viewer_denied_by_ownership(job))
+            };
             let all = || graph.stages.iter();
-            let skipped = foreign_jobs_notice(all().map(foreign).sum(), all().map(own).sum())?;
+            let skipped =
+                other_owners_notice_or_denial(all().map(foreign).sum(), all().map(own).sum())?;
             let stages = all().map(|stage| (stage.name, own(stage))).filter(|(_, own)| *own > 0);
-            self.confirmation(id, &stages.collect::<Vec<_>>(), &skipped)
+            self.build_confirmation(id, &stages.collect::<Vec<_>>(), &skipped)
         })
         .await?
     }
 
     /// `stages` has the name and the number of targets of each affected stage.
-    fn confirmation(
+    fn build_confirmation(
         self,
         id: JobId,
         stages: &[(&str, u64)],
@@ -101,7 +106,7 @@ impl WorkflowAction {
             )));
         }
         let explanation = html! {
-            p { (self.consequence()) }
+            p { (self.consequence_text()) }
             ul .examples {
                 @for (name, targets) in stages.iter().take(STAGES_SHOWN) {
                     li .line { bdi .task { (name) } " " span .dim { (format_job_count(*targets)) } }
@@ -123,7 +128,7 @@ impl WorkflowAction {
     }
 
     pub(super) async fn perform(self, call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
-        let id: JobId = required(form.get("id")?, "id")?;
+        let id: JobId = require_field(form.get("id")?, "id")?;
         form.end()?;
         let counts = match self {
             Self::Retry => call.client().retry_workflow_with_observer(id, |_| {}).await?,

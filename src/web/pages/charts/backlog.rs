@@ -41,7 +41,7 @@ struct Series {
 }
 
 impl Series {
-    fn add(&mut self, now: Millis, sample: Sample) {
+    fn record_peaks(&mut self, now: Millis, sample: Sample) {
         if sample.pending > 0 {
             self.last_busy = now;
         }
@@ -61,7 +61,7 @@ impl Series {
         }
     }
 
-    fn get(&self, range: Range, start: Millis) -> Option<Sample> {
+    fn sample_for_bucket(&self, range: Range, start: Millis) -> Option<Sample> {
         let (_, buckets) = Range::ALL.iter().zip(&self.ranges).find(|(it, _)| **it == range)?;
         buckets.iter().find(|(time, _)| *time == start).map(|(_, sample)| *sample)
     }
@@ -77,7 +77,7 @@ struct Samples {
 }
 
 impl Samples {
-    fn add(&mut self, machine: &Machine, now: Millis) {
+    fn sample_queues(&mut self, machine: &Machine, now: Millis) {
         let wait_ms = |name: &QueueName| {
             machine.first_waiting(name).map_or(0, |job| now.since(ready_since(machine, job)))
         };
@@ -87,7 +87,7 @@ impl Samples {
         let counts = machine.counts();
         let longest = queues.iter().map(|(name, _)| wait_ms(name)).max().unwrap_or_default();
         let ready = counts.pending.saturating_sub(counts.held);
-        self.all.add(now, Sample { pending: counts.pending, ready, wait_ms: longest });
+        self.all.record_peaks(now, Sample { pending: counts.pending, ready, wait_ms: longest });
 
         collections::sort_by_key(&mut queues, |(_, queue)| Reverse(queue.counts.pending()));
         for (name, queue) in queues.into_iter().take(QUEUES_MAX) {
@@ -96,7 +96,7 @@ impl Samples {
         for (name, series) in &mut self.queues {
             let counts = find_queue(machine, name).map(|queue| queue.counts).unwrap_or_default();
             let (pending, ready) = (counts.pending(), counts.waiting());
-            series.add(now, Sample { pending, ready, wait_ms: wait_ms(name) });
+            series.record_peaks(now, Sample { pending, ready, wait_ms: wait_ms(name) });
         }
     }
 
@@ -124,11 +124,11 @@ pub(crate) struct BacklogHistory {
 
 impl BacklogHistory {
     /// Samples until the node stops.
-    pub(crate) fn start(self: &Arc<Self>, ctx: &Arc<Ctx>) {
-        drop(tasks::spawn(Arc::clone(self).run(Arc::clone(ctx))));
+    pub(crate) fn start_sampling(self: &Arc<Self>, ctx: &Arc<Ctx>) {
+        drop(tasks::spawn(Arc::clone(self).run_sampling_loop(Arc::clone(ctx))));
     }
 
-    async fn run(self: Arc<Self>, ctx: Arc<Ctx>) {
+    async fn run_sampling_loop(self: Arc<Self>, ctx: Arc<Ctx>) {
         let (draining, interval_ms) = (ctx.stop.draining(), Range::MINUTES.bucket_ms);
         loop {
             // The state of a node that is not in sync would be misleading, so leave a gap.
@@ -137,7 +137,9 @@ impl BacklogHistory {
                 let sampled = replica_queries::look(&ctx, move |look| {
                     let samples = history.samples.lock();
                     let now = clock::wall().max(look.log_now);
-                    samples.unwrap_or_else(PoisonError::into_inner).add(&look.machine, now);
+                    samples
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .sample_queues(&look.machine, now);
                 });
                 if let Err(refusal) = sampled.await {
                     log::debug!("cannot sample the backlog: {}", refusal.message);
@@ -152,7 +154,7 @@ impl BacklogHistory {
     }
 
     /// Returns each bucket's peak values, and whether the wait time omits some queues.
-    pub(super) fn read(
+    pub(super) fn bucket_peaks(
         &self,
         queue: Option<&QueueName>,
         range: Range,
@@ -160,8 +162,10 @@ impl BacklogHistory {
     ) -> (Vec<Option<Sample>>, bool) {
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         let series = queue.map_or(Some(&samples.all), |queue| samples.queues.get(queue));
-        let buckets =
-            range.bucket_start_times(now).map(|start| series?.get(range, start)).collect();
+        let buckets = range
+            .bucket_start_times(now)
+            .map(|start| series?.sample_for_bucket(range, start))
+            .collect();
         (buckets, samples.is_partial && queue.is_none())
     }
 }
@@ -175,11 +179,11 @@ mod tests {
         let mut series = Series::default();
         let sample = |pending| Sample { pending, ..Sample::default() };
         for (ms, pending) in [(60_000, 3), (65_000, 9), (75_000, 1)] {
-            series.add(Millis(ms), sample(pending));
+            series.record_peaks(Millis(ms), sample(pending));
         }
-        assert_eq!(series.get(Range::HOUR, Millis(60_000)), Some(sample(9)));
-        assert_eq!(series.get(Range::MINUTES, Millis(70_000)), None);
-        (20..200).for_each(|bucket| series.add(Millis(bucket * 5000), sample(1)));
+        assert_eq!(series.sample_for_bucket(Range::HOUR, Millis(60_000)), Some(sample(9)));
+        assert_eq!(series.sample_for_bucket(Range::MINUTES, Millis(70_000)), None);
+        (20..200).for_each(|bucket| series.record_peaks(Millis(bucket * 5000), sample(1)));
         assert_eq!(series.ranges[0].len(), 60);
     }
 }

@@ -49,7 +49,7 @@ impl Charts {
         let is_young = frame.now.since(self.node_started) < YOUNG_NODE_MS;
         let range = self.range.unwrap_or(if is_young { Range::MINUTES } else { Range::HOUR });
         let series = queue.map_or(Some(rates.all()), |queue| rates.queue(queue));
-        let (samples, is_partial) = self.backlog.read(queue, range, frame.now);
+        let (samples, is_partial) = self.backlog.bucket_peaks(queue, range, frame.now);
         let sampled = |label, tone, shape, value: fn(Sample) -> u64| {
             let values = samples.iter().map(|sample| sample.map(value)).collect();
             Line { label, tone, shape, values }
@@ -58,7 +58,7 @@ impl Charts {
             label,
             tone,
             shape,
-            values: self.sums(series, range, frame.now, value),
+            values: self.sum_per_bucket(series, range, frame.now, value),
         };
         let chart = |title, subtitle, unit, lines| Chart { title, subtitle, unit, lines };
         let bucket = format_ms(range.bucket_ms);
@@ -97,7 +97,7 @@ impl Charts {
     }
 
     /// Sums a counter for each bucket. The buckets before the node started have no value.
-    fn sums(
+    fn sum_per_bucket(
         &self,
         series: Option<&Series>,
         range: Range,
@@ -105,7 +105,7 @@ impl Charts {
         value: fn(&Counts) -> u32,
     ) -> Vec<Option<u64>> {
         let steps_in = |ms: u64| usize::try_from(ms / range.step.ms()).unwrap_or_default();
-        let count = steps_in(now.since(range.start(now))) + 1;
+        let count = steps_in(now.since(range.first_bucket_start(now))) + 1;
         let steps = series.map(|series| series.last(range.step, count, now)).unwrap_or_default();
         let mut buckets = steps.chunks(steps_in(range.bucket_ms).max(1));
         let sum = |start: Millis| {
@@ -117,6 +117,6 @@ impl Charts {
 }
 
 /// Returns the number of jobs that completed in the last minute.
-pub(crate) fn completed_per_minute(series: &Series, now: Millis) -> u64 {
+pub(crate) fn completed_in_last_minute(series: &Series, now: Millis) -> u64 {
     series.last(Step::Second, 60, now).iter().map(|counts| u64::from(counts.completed)).sum()
 }

@@ -52,7 +52,7 @@ impl Unit {
     }
 
     /// Formats a round value for the axis.
-    fn label(self, value: u64) -> String {
+    fn axis_label(self, value: u64) -> String {
         match (self, value) {
             (_, 0) => "0".into(),
             (Self::Milliseconds, _) => format_ms(value),
@@ -85,7 +85,7 @@ impl Line {
     }
 
     /// Returns the paths of the filled area and of the outline.
-    fn paths(&self, scale: u64) -> (String, String) {
+    fn svg_paths(&self, scale: u64) -> (String, String) {
         let (mut fill, mut stroke, mut is_joined) = (String::new(), String::new(), false);
         for (value, x) in self.values.iter().zip((0..).map(|bucket: u64| bucket * BUCKET_WIDTH)) {
             let Some(value) = value else {
@@ -136,19 +136,19 @@ impl Chart {
                     @for level in 0..=2_u64 {
                         @let y = HEIGHT - level * HEIGHT / 2;
                         line .grid x1="0" x2="100%" y1=(y) y2=(y) {}
-                        text .y x="-8" y=(y + 4) { (self.unit.label(level * half)) }
+                        text .y x="-8" y=(y + 4) { (self.unit.axis_label(level * half)) }
                     }
                     (time_axis(frame, range))
                     svg viewBox={ "0 0 " (range.buckets * BUCKET_WIDTH) " " (HEIGHT) }
                         width="100%" height=(HEIGHT) preserveAspectRatio="none" {
                         @for line in &self.lines {
-                            @let (fill, stroke) = line.paths(2 * half);
+                            @let (fill, stroke) = line.svg_paths(2 * half);
                             g class=(line.tone) {
                                 path .fill .area[line.shape == Shape::Area] d=(fill) {}
                                 path .stroke d=(stroke) {}
                             }
                         }
-                        (self.tooltips(frame, range))
+                        (self.render_tooltips(frame, range))
                     }
                     @if is_empty { text .x x="50%" y=(HEIGHT / 4 + 4) { "No data recorded" } }
                 }
@@ -157,7 +157,7 @@ impl Chart {
     }
 
     /// Covers each bucket with a tooltip, and shades the buckets without data.
-    fn tooltips(&self, frame: &PageContext, range: Range) -> Markup {
+    fn render_tooltips(&self, frame: &PageContext, range: Range) -> Markup {
         let values = |bucket: usize| -> Vec<String> {
             let value = |line: &Line| {
                 let value = (*line.values.get(bucket)?)?;
@@ -197,7 +197,7 @@ pub(crate) fn task_chart(buckets: &[TaskEvents]) -> Markup {
         svg .spark role="img" aria-label={ "Peaks: " (peaks.join(", ")) }
             viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" {
             @for line in &lines {
-                @let (fill, stroke) = line.paths(scale);
+                @let (fill, stroke) = line.svg_paths(scale);
                 g class=(line.tone) {
                     path .fill .area[line.shape == Shape::Area] d=(fill) {}
                     path .stroke d=(stroke) {}
@@ -209,7 +209,7 @@ pub(crate) fn task_chart(buckets: &[TaskEvents]) -> Markup {
 
 /// Labels the times that are round in the viewer's zone.
 fn time_axis(frame: &PageContext, range: Range) -> Markup {
-    let (start, length) = (range.start(frame.now), range.buckets * range.bucket_ms);
+    let (start, length) = (range.first_bucket_start(frame.now), range.buckets * range.bucket_ms);
     let local = start.0.saturating_add_signed(frame.zone.offset_ms(start));
     let first = local.next_multiple_of(range.tick_ms) - local;
     let offsets = (0..).map(|tick| first + tick * range.tick_ms).take_while(|it| *it < length);
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn axis_maximum_is_a_round_number_at_or_above_the_peak() {
-        let top = |unit: Unit, peak| unit.label(2 * unit.middle_gridline_value(peak));
+        let top = |unit: Unit, peak| unit.axis_label(2 * unit.middle_gridline_value(peak));
         assert_eq!([0, 3, 120, 2_000_000].map(|it| top(Unit::Jobs, it)), ["2", "4", "200", "2M"]);
         let waits = [0, 45_000, 200_000_000].map(|it| top(Unit::Milliseconds, it));
         assert_eq!(waits, ["2s", "1m", "4d"]);

@@ -36,13 +36,14 @@ impl Range {
     }
 
     /// Returns the start of the first bucket. The last bucket contains `now`.
-    pub(super) fn start(self, now: Millis) -> Millis {
+    pub(super) fn first_bucket_start(self, now: Millis) -> Millis {
         Millis((now.0 / self.bucket_ms + 1).saturating_sub(self.buckets) * self.bucket_ms)
     }
 
     /// Iterates over the start times of the buckets.
     pub(super) fn bucket_start_times(self, now: Millis) -> impl Iterator<Item = Millis> {
-        (0..self.buckets).map(move |bucket| Millis(self.start(now).0 + bucket * self.bucket_ms))
+        (0..self.buckets)
+            .map(move |bucket| Millis(self.first_bucket_start(now).0 + bucket * self.bucket_ms))
     }
 }
 

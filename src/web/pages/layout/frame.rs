@@ -73,18 +73,18 @@ impl PageContext {
     }
 
     /// Returns whether the page shows the present.
-    pub(crate) fn is_live(&self) -> bool {
+    pub(crate) fn shows_current_state(&self) -> bool {
         self.at.is_none()
     }
 
     /// Returns whether to offer changes that need `right`. A historical view is read-only.
-    pub(crate) fn allows(&self, right: Right) -> bool {
-        self.is_live() && self.pass.role.has(right)
+    pub(crate) fn is_live_view_with_right(&self, right: Right) -> bool {
+        self.shows_current_state() && self.pass.role.has(right)
     }
 
     /// Fails unless the page may offer a form that needs `right`.
-    pub(crate) fn require(&self, right: Right) -> Result<(), Refusal> {
-        let message = match (self.is_live(), self.pass.role.has(right)) {
+    pub(crate) fn require_live_view_and_right(&self, right: Right) -> Result<(), Refusal> {
+        let message = match (self.shows_current_state(), self.pass.role.has(right)) {
             (true, true) => return Ok(()),
             (true, false) => format!("your token does not allow you to {}", right.in_words()),
             (false, _) => "a view of an earlier time is read-only".into(),
@@ -94,29 +94,30 @@ impl PageContext {
 
     /// Returns whether the viewer may submit commands, not only payloads.
     pub(crate) fn may_submit_command_jobs(&self) -> bool {
-        self.allows(Right::Submit) && (self.pass.commands || self.pass.role == Role::Admin)
+        self.is_live_view_with_right(Right::Submit)
+            && (self.pass.commands || self.pass.role == Role::Admin)
     }
 
     /// Returns whether a job has an owner for whom the viewer cannot act.
-    pub(crate) fn is_foreign(&self, job: &Job) -> bool {
+    pub(crate) fn is_viewer_denied_by_ownership(&self, job: &Job) -> bool {
         self.pass.role != Role::Admin
             && job.owner().is_some_and(|owner| owner.as_str() != &*self.pass.name)
     }
 
     /// Returns whether to offer changes of a job.
     pub(crate) fn may_change(&self, job: &Job) -> bool {
-        self.allows(Right::Submit)
+        self.is_live_view_with_right(Right::Submit)
             && (job.kind == Kind::Payload || self.may_submit_command_jobs())
-            && !self.is_foreign(job)
+            && !self.is_viewer_denied_by_ownership(job)
     }
 
     /// Returns the name under which the viewer owns commands.
-    pub(crate) fn viewer(&self) -> Option<GroupName> {
+    pub(crate) fn viewer_name(&self) -> Option<GroupName> {
         GroupName::new(&self.pass.name).ok()
     }
 
     /// Returns a link to another page at the same log index.
-    pub(crate) fn link(&self, to: &str) -> String {
+    pub(crate) fn page_url(&self, to: &str) -> String {
         let to = to.trim_end_matches('?');
         let Some(at) = self.at else { return format!("{}{to}", self.root_path) };
         let sign = if to.contains('?') { '&' } else { '?' };
@@ -133,26 +134,26 @@ impl PageContext {
     }
 
     /// Renders a relative time: `5m ago` or `in 20s`.
-    pub(crate) fn relative_time(&self, at: Millis) -> Markup {
+    pub(crate) fn render_relative_time(&self, at: Millis) -> Markup {
         let text = match (at.since(self.now), self.now.since(at)) {
             (0, 0..1000) => "just now".into(),
             (0, past) => format!("{} ago", format_age(past)),
             (ahead, _) => format!("in {}", format_age(ahead)),
         };
-        self.time(at, &text)
+        self.time_element(at, &text)
     }
 
     /// Renders a clock time in the viewer's zone.
-    pub(crate) fn clock_time(&self, at: Millis) -> Markup {
-        self.time(at, &self.zone.format_clock(at))
+    pub(crate) fn render_clock_time(&self, at: Millis) -> Markup {
+        self.time_element(at, &self.zone.format_clock(at))
     }
 
     /// Renders a clock time followed by the relative time.
-    pub(crate) fn time_with_age(&self, at: Millis) -> Markup {
-        html! { (self.clock_time(at)) " " span .dim { "(" (self.relative_time(at)) ")" } }
+    pub(crate) fn render_time_with_age(&self, at: Millis) -> Markup {
+        html! { (self.render_clock_time(at)) " " span .dim { "(" (self.render_relative_time(at)) ")" } }
     }
 
-    fn time(&self, at: Millis, text: &str) -> Markup {
+    fn time_element(&self, at: Millis, text: &str) -> Markup {
         html! { time datetime=(moment(at)) title=(self.zone.format_full(at)) { (text) } }
     }
 }

@@ -14,17 +14,17 @@ use crate::wire::message::Refusal;
 use crate::wire::reads::Consistency;
 
 /// Returns the applied index and the earliest index that can be shown.
-pub(super) async fn index_bounds(call: &Call) -> Result<(Index, Index), Refusal> {
+pub(super) async fn applied_and_earliest_index(call: &Call) -> Result<(Index, Index), Refusal> {
     replica_queries::look(&call.ctx, |look| (look.machine.applied_index(), look.past_from)).await
 }
 
 /// Redirects to the requested page at the last log entry that is no later than `time`.
 pub(crate) async fn redirect_to_time(call: &Call, time: &str) -> Result<Response, Refusal> {
     let frame = PageContext::new(call);
-    let time = frame.zone.parse_past(time.trim()).map_err(Refusal::invalid)?;
+    let time = frame.zone.parse_past_time(time.trim()).map_err(Refusal::invalid)?;
     let time_at =
         |index| replica_queries::queue(&call.ctx, Consistency::AtIndex(index), Machine::now);
-    let (mut high, mut low) = index_bounds(call).await?;
+    let (mut high, mut low) = applied_and_earliest_index(call).await?;
     let earliest = time_at(low).await?;
     if time < earliest {
         return Err(Refusal::not_found(format!(
@@ -49,7 +49,7 @@ pub(super) fn history_menu(frame: &PageContext) -> Markup {
     html! {
         details #past .menu {
             summary .button { "Look back" }
-            div .panel { strong { "Show this page at an earlier time" } (controls(frame)) }
+            div .panel { strong { "Show this page at an earlier time" } (history_controls(frame)) }
         }
     }
 }
@@ -61,9 +61,9 @@ pub(super) fn history_banner(frame: &PageContext, at: Index) -> Markup {
         section #past .past-bar aria-label="Look back" {
             strong {
                 @if frame.now.0 == 0 { "Before the first job" }
-                @else { "As of " (frame.clock_time(frame.now)) }
+                @else { "As of " (frame.render_clock_time(frame.now)) }
             }
-            (controls(frame))
+            (history_controls(frame))
             span .actions {
                 a #earlier .button href=(frame.current_page_url_at_index(Some(earlier))) { "\u{2190} Previous" }
                 a #later .button href=(frame.current_page_url_at_index(Some(later))) { "Next \u{2192}" }
@@ -73,7 +73,7 @@ pub(super) fn history_banner(frame: &PageContext, at: Index) -> Markup {
     }
 }
 
-fn controls(frame: &PageContext) -> Markup {
+fn history_controls(frame: &PageContext) -> Markup {
     let shown = frame.at.unwrap_or(frame.applied);
     let query = html! {
         @for (name, value) in form_urlencoded::parse(frame.query.as_bytes()) {

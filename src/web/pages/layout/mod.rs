@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 pub(crate) use self::frame::PageContext;
 pub(crate) use self::look_back::redirect_to_time;
-pub(crate) use self::shell::{Tab, respond};
+pub(crate) use self::shell::{Tab, respond_with_layout};
 pub(crate) use self::warning::Warning;
 pub(crate) use self::zone::Zone;
 use crate::clock;
@@ -44,12 +44,12 @@ pub(crate) struct Content {
 
 impl Content {
     /// Creates content that stays up to date.
-    pub(crate) fn live(title: impl Into<String>, body: Markup) -> Self {
+    pub(crate) fn auto_refreshing(title: impl Into<String>, body: Markup) -> Self {
         Self { title: title.into(), body, follows_log: true }
     }
 
     /// Creates content that is never reloaded, such as a form.
-    pub(crate) fn fixed(title: impl Into<String>, body: Markup) -> Self {
+    pub(crate) fn without_refresh(title: impl Into<String>, body: Markup) -> Self {
         Self { title: title.into(), body, follows_log: false }
     }
 }
@@ -80,10 +80,11 @@ async fn render_page_boxed(mut call: Call, tab: Tab, render: Render) -> Result<R
         render(seen, &frame).map_or_else(
             // The job or cron may exist at another index, so the page keeps following the log.
             |refusal| {
-                let content = Content { follows_log: true, ..error(&frame, &refusal, &html! {}) };
-                respond(&frame, &content, response::status(&refusal))
+                let content =
+                    Content { follows_log: true, ..error_content(&frame, &refusal, &html! {}) };
+                respond_with_layout(&frame, &content, response::status(&refusal))
             },
-            |content| respond(&frame, &content, StatusCode::OK),
+            |content| respond_with_layout(&frame, &content, StatusCode::OK),
         )
     };
     let Some(at) = at else {
@@ -94,7 +95,7 @@ async fn render_page_boxed(mut call: Call, tab: Tab, render: Render) -> Result<R
         })
         .await;
     };
-    let (applied, earliest_index) = look_back::index_bounds(&call).await?;
+    let (applied, earliest_index) = look_back::applied_and_earliest_index(&call).await?;
     if at > applied {
         let text = format!("log entry {at} does not exist yet: the latest entry is {applied}");
         return Err(Refusal::not_found(text));
@@ -119,10 +120,10 @@ pub(crate) fn error_page_with_remedy(
     refusal: &Refusal,
     remedy: &Markup,
 ) -> Response {
-    respond(frame, &error(frame, refusal, remedy), response::status(refusal))
+    respond_with_layout(frame, &error_content(frame, refusal, remedy), response::status(refusal))
 }
 
-fn error(frame: &PageContext, refusal: &Refusal, remedy: &Markup) -> Content {
+fn error_content(frame: &PageContext, refusal: &Refusal, remedy: &Markup) -> Content {
     let title = match refusal.code {
         Code::NotFound if frame.at.is_some() => "Not found at this time",
         Code::NotFound => "Not found",
@@ -139,7 +140,7 @@ fn error(frame: &PageContext, refusal: &Refusal, remedy: &Markup) -> Content {
         div .title { h1 { (title) } }
         p #problem .notice .bad { (capitalize(&refusal.message)) }
         (remedy)
-        p { a .button href=(frame.link("./")) { "Go to the overview" } }
+        p { a .button href=(frame.page_url("./")) { "Go to the overview" } }
     };
-    Content::fixed(title, body)
+    Content::without_refresh(title, body)
 }

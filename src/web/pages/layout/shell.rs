@@ -42,9 +42,13 @@ const TABS: [(Tab, &str, &str, &str); 10] = [
 ];
 
 /// Wraps a page's content in the layout.
-pub(crate) fn respond(frame: &PageContext, content: &Content, status: StatusCode) -> Response {
-    let files = format!("{}ui/{}", frame.root_path, assets::hash());
-    let is_updated = content.follows_log && frame.is_live();
+pub(crate) fn respond_with_layout(
+    frame: &PageContext,
+    content: &Content,
+    status: StatusCode,
+) -> Response {
+    let files = format!("{}ui/{}", frame.root_path, assets::content_hash());
+    let is_updated = content.follows_log && frame.shows_current_state();
     let addresses: Vec<&str> = frame.nodes.iter().map(|(_, address)| address.as_str()).collect();
     let warning = frame.warning.map(|warning| warning.text(&frame.zone));
     let page = html! {
@@ -63,15 +67,15 @@ pub(crate) fn respond(frame: &PageContext, content: &Content, status: StatusCode
                 data-nodes=(addresses.join(" ")) {
                 header {
                     a .skip href="#main" { "Skip to content" }
-                    (navigation(frame, is_updated))
+                    (render_navigation(frame, is_updated))
                     p #warning role="alert" { (warning.unwrap_or_default()) }
                 }
                 @if let Some(at) = frame.at { (look_back::history_banner(frame, at)) }
                 main #main tabindex="-1" { (content.body) }
-                (footer(frame))
+                (render_footer(frame))
                 div .toasts { div #held role="status" {} div #toast role="status" {} }
                 dialog #dialog aria-labelledby="question" {}
-                (shortcuts())
+                (shortcuts_dialog())
             }
         }
     };
@@ -83,13 +87,13 @@ pub(crate) fn respond(frame: &PageContext, content: &Content, status: StatusCode
     answer
 }
 
-fn navigation(frame: &PageContext, is_updated: bool) -> Markup {
+fn render_navigation(frame: &PageContext, is_updated: bool) -> Markup {
     html! {
         div .bar {
             a .brand href={ (frame.root_path) "./" } { "raftq" }
             nav #pages aria-label="Pages" {
                 @for (tab, name, to, key) in TABS {
-                    a href=(frame.link(to)) data-key=(key)
+                    a href=(frame.page_url(to)) data-key=(key)
                         aria-current=[(tab == frame.tab).then_some("page")] {
                         (name)
                         @if tab == Tab::Failed && frame.failed > 0 {
@@ -111,7 +115,7 @@ fn navigation(frame: &PageContext, is_updated: bool) -> Markup {
     }
 }
 
-fn footer(frame: &PageContext) -> Markup {
+fn render_footer(frame: &PageContext) -> Markup {
     html! {
         footer {
             span { "raftq " (env!("CARGO_PKG_VERSION")) }
@@ -140,7 +144,7 @@ fn content_security_policy(nodes: &[(NodeId, String)]) -> String {
     )
 }
 
-fn shortcuts() -> Markup {
+fn shortcuts_dialog() -> Markup {
     html! {
         dialog #keys aria-label="Keyboard shortcuts" {
             h2 { "Keyboard shortcuts" }

@@ -25,19 +25,19 @@ impl Zone {
     }
 
     /// Parses a past time, such as `14:00` or `10m`.
-    pub(crate) fn parse_past(&self, text: &str) -> Result<Millis, String> {
+    pub(crate) fn parse_past_time(&self, text: &str) -> Result<Millis, String> {
         times::past(text, clock::wall(), || Ok(self.0.clone()))
     }
 
     /// Formats a time with a `strftime` pattern.
     pub(crate) fn format(&self, at: Millis, pattern: &str) -> String {
-        let time = timestamp(at).map(|time| time.to_zoned(self.0.clone()));
+        let time = timestamp_from_millis(at).map(|time| time.to_zoned(self.0.clone()));
         time.map_or_else(|| times::written(at), |time| time.strftime(pattern).to_string())
     }
 
     /// Formats a time of day, with as much of the date as differs from today's.
     pub(crate) fn format_clock(&self, at: Millis) -> String {
-        let date = |at| timestamp(at).map(|time| self.0.to_datetime(time).date());
+        let date = |at| timestamp_from_millis(at).map(|time| self.0.to_datetime(time).date());
         let pattern = match date(at).zip(date(clock::wall())) {
             Some((date, today)) if date == today => "%H:%M:%S",
             Some((date, today)) if date.year() == today.year() => "%b %-d %H:%M:%S",
@@ -52,11 +52,12 @@ impl Zone {
 
     /// Returns the offset from UTC at a time.
     pub(crate) fn offset_ms(&self, at: Millis) -> i64 {
-        timestamp(at).map_or(0, |time| i64::from(self.0.to_offset(time).seconds()) * 1000)
+        timestamp_from_millis(at)
+            .map_or(0, |time| i64::from(self.0.to_offset(time).seconds()) * 1000)
     }
 }
 
-fn timestamp(at: Millis) -> Option<Timestamp> {
+fn timestamp_from_millis(at: Millis) -> Option<Timestamp> {
     Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()
 }
 
@@ -74,7 +75,7 @@ mod tests {
     #[test]
     fn times_are_parsed_and_shown_in_the_zone_of_the_cookie() {
         let new_york = zone("a=b; raftq-zone=America/New_York");
-        let at = new_york.parse_past("2020-07-01 14:00").unwrap();
+        let at = new_york.parse_past_time("2020-07-01 14:00").unwrap();
         assert_eq!(times::written(at), "2020-07-01T18:00:00Z");
         assert_eq!(new_york.format_full(at), "Wed 2020-07-01 14:00:00.000 EDT");
         assert_eq!(zone("raftq-zone=Nowhere").name(), "UTC");

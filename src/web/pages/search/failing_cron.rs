@@ -18,7 +18,7 @@ pub(crate) struct CronFailure<'a> {
 }
 
 impl<'a> CronFailure<'a> {
-    pub(crate) fn from_cron(machine: &'a Machine, cron: &Cron) -> Option<Self> {
+    pub(crate) fn from_last_run_if_failed(machine: &'a Machine, cron: &Cron) -> Option<Self> {
         let job = |id| machine.job(id).map(|job| &**job);
         let Some(last) = cron.lost.last_outcome else {
             // Outcomes are recorded only from level 7 on.
@@ -36,7 +36,7 @@ impl<'a> CronFailure<'a> {
         }
     }
 
-    pub(crate) fn error(&self) -> Option<String> {
-        failure::summary(self.job?)
+    pub(crate) fn error_summary(&self) -> Option<String> {
+        failure::error_summary(self.job?)
     }
 }

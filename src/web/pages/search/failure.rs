@@ -35,7 +35,7 @@ pub(crate) struct Group<'a> {
 /// that follows its elements is not a cause of its own.
 pub(crate) fn group_failures_by_cause<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> {
     let mut groups: BTreeMap<(&QueueName, String), (Vec<&Job>, &Job)> = BTreeMap::new();
-    for job in jobs.filter(|job| !(job.is_array() && job.ended_while_waiting())) {
+    for job in jobs.filter(|job| !(job.is_array() && job.ended_waiting_for_inputs())) {
         groups
             .entry((&job.queue, failure_grouping_key(job).unwrap_or_default()))
             .or_insert((Vec::new(), job))
@@ -50,22 +50,27 @@ pub(crate) fn group_failures_by_cause<'a>(jobs: impl Iterator<Item = &'a Job>) -
 
 /// Summarizes in one line why a job, or the last attempt of a pending job, did not succeed. If the
 /// error is only an exit code, the last line of output usually has the reason.
-pub(crate) fn summary(job: &Job) -> Option<String> {
-    let (error, output) = error_and_output(job)?;
-    let output = if EXITED_WITH.trimmed().is_in(error) { output } else { &[] };
+pub(crate) fn error_summary(job: &Job) -> Option<String> {
+    let (error, output) = last_failure_error_and_output(job)?;
+    let output = if EXITED_WITH.without_trailing_space().occurs_in(error) { output } else { &[] };
     let tail = output.get(output.len().saturating_sub(TAIL_BYTES)..).unwrap_or_default();
     let tail = readable(tail, Colours::Dropped);
-    let line =
-        lines(&tail).rfind(|line| phrases::parse_failed_step_name(line).is_none()).or_else(|| {
+    let line = non_blank_lines(&tail)
+        .rfind(|line| phrases::parse_failed_step_name(line).is_none())
+        .or_else(|| {
             // A Python traceback ends with its exception.
-            if TRACEBACK.is_in(error) { lines(error).next_back() } else { lines(error).next() }
+            if TRACEBACK.occurs_in(error) {
+                non_blank_lines(error).next_back()
+            } else {
+                non_blank_lines(error).next()
+            }
         });
     let line = line.unwrap_or("no error message");
     let start: String = line.chars().take(SUMMARY_CHARS_MAX).collect();
     Some(if start.len() < line.len() { format!("{start}\u{2026}") } else { start })
 }
 
-fn error_and_output(job: &Job) -> Option<(&str, &[u8])> {
+fn last_failure_error_and_output(job: &Job) -> Option<(&str, &[u8])> {
     match job.status {
         Status::Failed | Status::Cancelled => {
             let ending = job.ending.as_ref()?;
@@ -87,7 +92,8 @@ fn error_and_output(job: &Job) -> Option<(&str, &[u8])> {
 /// Returns the last step that failed in a job's failed attempt. `raftq step` and the libraries name
 /// it in the log, because programs compare the stored error. This may read the log from disk.
 pub(crate) fn failed_step(job: &Job) -> Option<String> {
-    let (_, output) = error_and_output(job).filter(|_| job.status != Status::Cancelled)?;
+    let (_, output) =
+        last_failure_error_and_output(job).filter(|_| job.status != Status::Cancelled)?;
     let kept = job.kept_output().and_then(|kept| kept.read());
     let output = kept.as_ref().map_or(output, |bytes| &**bytes);
     String::from_utf8_lossy(output)
@@ -97,7 +103,7 @@ pub(crate) fn failed_step(job: &Job) -> Option<String> {
         .map(String::from)
 }
 
-fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
+fn non_blank_lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
@@ -109,7 +115,7 @@ pub(crate) fn failure_grouping_key(job: &Job) -> Option<String> {
 
 /// Returns a failure's exit code, and its summary without the parts that differ from job to job.
 pub(crate) fn failure_pattern(job: &Job) -> Option<String> {
-    let text = mask_variable_parts(&summary(job)?);
+    let text = mask_variable_parts(&error_summary(job)?);
     Some(match job.ending.as_ref().and_then(|ending| ending.exit_code) {
         Some(code) => format!("{text} (exit code {code})"),
         None => text,
@@ -126,7 +132,7 @@ fn mask_variable_parts(error: &str) -> String {
     let (mut text, mut previous) = (String::new(), "");
     for part in error.split_inclusive(is_separator) {
         let word = part.trim_end_matches(|c| is_separator(c) || ":.".contains(c));
-        text.push_str(if is_variable_word(word) && !is_status_code(previous, word) {
+        text.push_str(if looks_like_id_number_or_path(word) && !is_status_code(previous, word) {
             "*"
         } else {
             word
@@ -139,7 +145,7 @@ fn mask_variable_parts(error: &str) -> String {
     text
 }
 
-fn is_variable_word(word: &str) -> bool {
+fn looks_like_id_number_or_path(word: &str) -> bool {
     let is_class = word.ends_with("Error") || word.ends_with("Exception");
     let is_hex = word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
     !is_class && (is_hex || word.contains(|c: char| c.is_ascii_digit() || "@/".contains(c)))

@@ -10,7 +10,7 @@ use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
 use crate::web::api;
 use crate::web::pages::layout::Zone;
-use crate::web::pages::search::scan::{Budget, ScanResult, find, scan};
+use crate::web::pages::search::scan::{Budget, ScanResult, find_jobs, scan_jobs};
 use crate::web::pages::search::text::SearchText;
 use crate::web::pages::search::{Count, State, failure};
 use crate::web::query::Query;
@@ -65,7 +65,7 @@ impl QueryParams {
         Self(self.0.iter().filter(|(other, _)| *other != name).cloned().collect())
     }
 
-    pub(crate) fn query(&self) -> String {
+    pub(crate) fn to_query_string(&self) -> String {
         form_urlencoded::Serializer::new(String::new()).extend_pairs(self.pairs()).finish()
     }
 }
@@ -94,8 +94,8 @@ impl JobFilter {
         let status = state.map(|state| state.map_or(Status::Pending, State::status));
         let text = query
             .by("text", |text| text_search::fault(text).map_or(Ok(SearchText::new(text)), Err))?;
-        let since = query.by("since", |time| zone.parse_past(time))?;
-        let until = query.by("until", |time| zone.parse_past(time))?;
+        let since = query.by("since", |time| zone.parse_past_time(time))?;
+        let until = query.by("until", |time| zone.parse_past_time(time))?;
         let cause = query.text("cause")?;
         let base = Filter { status, since, until, ..api::jobs::parse_filter(query)? };
         Ok(Self { state: state.flatten(), terms, text, cause, ..Self::from(base) })
@@ -124,12 +124,12 @@ impl JobFilter {
     }
 
     /// Returns one page of jobs. `total` is the number of matching jobs, if it is known.
-    pub(crate) fn page<'a>(&self, machine: &'a Machine, total: Option<u64>) -> ScanResult<'a> {
-        find(machine, &self.base, Budget::PAGE, total, |job| self.matches(job))
+    pub(crate) fn find_page<'a>(&self, machine: &'a Machine, total: Option<u64>) -> ScanResult<'a> {
+        find_jobs(machine, &self.base, Budget::PAGE, total, |job| self.matches(job))
     }
 
     /// Returns up to `limit` matching jobs that are also `eligible`, by id, which is faster.
-    pub(crate) fn select<'a>(
+    pub(crate) fn find_eligible<'a>(
         &self,
         machine: &'a Machine,
         limit: usize,
@@ -137,11 +137,11 @@ impl JobFilter {
         eligible: impl Fn(&Job) -> bool,
     ) -> ScanResult<'a> {
         let base = Filter { limit, by_submission: false, ..self.base.clone() };
-        find(machine, &base, budget, None, |job| eligible(job) && self.matches(job))
+        find_jobs(machine, &base, budget, None, |job| eligible(job) && self.matches(job))
     }
 
     /// Counts the jobs that would match in each of [`State::ALL`].
-    pub(crate) fn counts(&self, machine: &Machine) -> [Count; State::ALL.len()] {
+    pub(crate) fn count_by_state(&self, machine: &Machine) -> [Count; State::ALL.len()] {
         let mut counts = State::ALL.map(|state| (state, Count { value: 0, is_partial: false }));
         let exists = |status: &Status| machine.count(*status, self.base.queue.as_ref()) > 0;
         // With one scan per status, many completed jobs cannot hide the older failed ones.
@@ -149,9 +149,9 @@ impl JobFilter {
             let all = Filter { after: None, by_submission: false, ..self.base.clone() };
             let filter = Filter { status: Some(status), ..all };
             let mut left = machine.count(status, self.base.queue.as_ref());
-            let rest = scan(machine, &filter, Budget::COUNT, |job| {
+            let rest = scan_jobs(machine, &filter, Budget::COUNT, |job| {
                 let own = counts.iter_mut().find(|(state, _)| *state == State::from_job(job));
-                if let Some((_, count)) = own.filter(|_| self.matches_in_any_state(job)) {
+                if let Some((_, count)) = own.filter(|_| self.matches_cause_and_text(job)) {
                     count.value += 1;
                 }
                 left = left.saturating_sub(1);
@@ -166,10 +166,10 @@ impl JobFilter {
 
     fn matches(&self, job: &Job) -> bool {
         self.state.is_none_or(|state| State::from_job(job) == state)
-            && self.matches_in_any_state(job)
+            && self.matches_cause_and_text(job)
     }
 
-    fn matches_in_any_state(&self, job: &Job) -> bool {
+    fn matches_cause_and_text(&self, job: &Job) -> bool {
         self.cause
             .as_ref()
             .is_none_or(|cause| failure::failure_grouping_key(job).as_ref() == Some(cause))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::collections::{self, CollectExt};
 use crate::jobs::job::Status;
 use crate::queue::job::Job;
-use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure};
+use crate::queue::query::workflow::{Stage, WorkflowGraph, primary_failure};
 use crate::types::JobId;
 
 /// A workflow of at most this depth is shown without omissions.
@@ -24,14 +24,17 @@ pub(crate) struct Node<'a> {
 }
 
 /// Returns the nodes by ascending row. `origin` is the job whose workflow was asked for.
-pub(crate) fn outline<'a>(graph: &'a WorkflowGraph<'a>, origin: JobId) -> Vec<Node<'a>> {
+pub(crate) fn layout_workflow_nodes<'a>(
+    graph: &'a WorkflowGraph<'a>,
+    origin: JobId,
+) -> Vec<Node<'a>> {
     let stages =
         graph.stages.iter().enumerate().filter(|(_, stage)| !stage.has_only_redundant_arrays());
     let stages: Vec<Numbered<'a>> = stages.collect();
     let levels: Vec<_> = stages.chunk_by(|one, other| one.1.depth == other.1.depth).collect();
-    let levels: Vec<_> = levels.iter().zip(shown_levels(graph, &levels, origin)).collect();
+    let levels: Vec<_> = levels.iter().zip(choose_visible_depths(graph, &levels, origin)).collect();
     let rows = levels.chunk_by(|one, other| !one.1 && !other.1).map(|run| match run {
-        [(level, _)] => split_into_nodes(level),
+        [(level, _)] => group_stages_into_nodes(level),
         _ => vec![run.iter().flat_map(|(level, _)| level.iter().copied()).collect()],
     });
     let (mut nodes, mut node_of) = (Vec::new(), vec![None; graph.stages.len()]);
@@ -59,12 +62,16 @@ type Numbered<'a> = (usize, &'a Stage<'a>);
 
 /// Decides for each depth whether to show it. A deep workflow shows its ends, and the surroundings
 /// of the origin, the first failure and the first unfinished job.
-fn shown_levels(graph: &WorkflowGraph<'_>, levels: &[&[Numbered<'_>]], origin: JobId) -> Vec<bool> {
+fn choose_visible_depths(
+    graph: &WorkflowGraph<'_>,
+    levels: &[&[Numbered<'_>]],
+    origin: JobId,
+) -> Vec<bool> {
     let find = |is_wanted: &dyn Fn(&Job) -> bool| {
         let has_job = |(_, stage): &Numbered<'_>| stage.jobs.iter().any(|job| is_wanted(job));
         levels.iter().position(|level| level.iter().any(has_job))
     };
-    let failure = first_failure(&graph.jobs).map(|job| job.id);
+    let failure = primary_failure(&graph.jobs).map(|job| job.id);
     let centres = [
         Some(0),
         levels.len().checked_sub(1),
@@ -78,10 +85,12 @@ fn shown_levels(graph: &WorkflowGraph<'_>, levels: &[&[Numbered<'_>]], origin: J
 
 /// Divides the stages of one depth into nodes. If there are too many, those that need the least
 /// attention share the last node.
-fn split_into_nodes<'a>(level: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
+fn group_stages_into_nodes<'a>(level: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
     let (mut single, mut rest) = (level.to_vec(), None);
     if single.len() > ROW_NODES_MAX {
-        single.sort_by_cached_key(|(_, stage)| stage.jobs.iter().map(|job| urgency(job)).min());
+        single.sort_by_cached_key(|(_, stage)| {
+            stage.jobs.iter().map(|job| urgency_sort_key(job)).min()
+        });
         rest = Some(single.split_off(ROW_NODES_MAX - 1));
     }
     // Following the order of the inputs avoids most crossing edges.
@@ -90,9 +99,9 @@ fn split_into_nodes<'a>(level: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
 }
 
 /// Returns a key by which the jobs that hold up a workflow come first.
-pub(crate) fn urgency(job: &Job) -> u8 {
+pub(crate) fn urgency_sort_key(job: &Job) -> u8 {
     match job.status {
-        Status::Failed if !job.ended_while_waiting() => 0,
+        Status::Failed if !job.ended_waiting_for_inputs() => 0,
         Status::Running => 1,
         Status::Pending => 2,
         Status::Failed | Status::Cancelled => 3,

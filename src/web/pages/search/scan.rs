@@ -57,7 +57,7 @@ pub(crate) struct ScanResult<'a> {
 }
 
 /// Visits the jobs that pass `filter`. If the budget runs out, returns the cursor of the rest.
-pub(super) fn scan<'a>(
+pub(super) fn scan_jobs<'a>(
     machine: &'a Machine,
     filter: &Filter,
     budget: Budget,
@@ -86,7 +86,7 @@ pub(super) fn scan<'a>(
 
 /// Returns up to `filter.limit` jobs that pass `filter` and `matches`. If the caller knows that
 /// only `total` jobs match, the scan ends at the last of them.
-pub(super) fn find<'a>(
+pub(super) fn find_jobs<'a>(
     machine: &'a Machine,
     filter: &Filter,
     budget: Budget,
@@ -97,7 +97,7 @@ pub(super) fn find<'a>(
     if total == Some(0) {
         return found;
     }
-    let rest = scan(machine, filter, budget, |job| {
+    let rest = scan_jobs(machine, filter, budget, |job| {
         if !matches(job) {
             return ControlFlow::Continue(());
         }
@@ -114,19 +114,19 @@ pub(super) fn find<'a>(
 
 /// Finds up to `limit` jobs that refer to job `id`. Such jobs are usually submitted soon after it,
 /// so the search starts with the following ids.
-pub(crate) fn find_related(
+pub(crate) fn find_matching_jobs_near_id(
     machine: &Machine,
     id: JobId,
     limit: usize,
     matches: impl Fn(&Job) -> bool,
 ) -> ScanResult<'_> {
     let later = Filter { after: Some(id), limit, ..Filter::default() };
-    let mut found = find(machine, &later, Budget::RELATED, None, &matches);
+    let mut found = find_jobs(machine, &later, Budget::RELATED, None, &matches);
     let count = found.jobs.len();
     if count < limit {
         let earlier = Filter { newest: true, limit: limit - count, ..later };
 
-        let more = find(machine, &earlier, Budget::RELATED, None, &matches);
+        let more = find_jobs(machine, &earlier, Budget::RELATED, None, &matches);
         found.jobs.extend(more.jobs);
         found.next = found.next.or(more.next);
         found.is_partial |= more.is_partial;
@@ -155,7 +155,7 @@ mod tests {
         let search = |after, limit, total| {
             let filter = Filter { after, limit, ..Filter::default() };
             let matches = |job: &Job| [id(7), id(1000), id(1001)].contains(&job.id);
-            let found = find(&machine, &filter, budget, total, matches);
+            let found = find_jobs(&machine, &filter, budget, total, matches);
             (found.jobs.iter().map(|job| job.id).collect::<Vec<_>>(), found.next, found.is_partial)
         };
         assert_eq!(search(None, 10, None), (vec![id(7), id(1000)], Some(id(1000)), true));

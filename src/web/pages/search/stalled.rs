@@ -8,7 +8,7 @@ use crate::phrases;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
-use crate::web::pages::search::scan::{Budget, scan};
+use crate::web::pages::search::scan::{Budget, scan_jobs};
 
 /// During a rolling deployment, old workers decline a job a few times.
 const DECLINES_MIN: u32 = 5;
@@ -38,7 +38,7 @@ impl<'a> StalledJobs<'a> {
             return found;
         }
         let filter = Filter { status: Some(Status::Pending), ..Filter::default() };
-        let rest = scan(machine, &filter, Budget::PAGE, |job| {
+        let rest = scan_jobs(machine, &filter, Budget::PAGE, |job| {
             if is_repeatedly_declined(job) {
                 found.declined.entry(job.stage_name()).or_insert((0, job)).0 += 1;
             } else if is_blocked_by_failed_input(machine, job) {
@@ -58,7 +58,7 @@ impl<'a> StalledJobs<'a> {
 fn is_repeatedly_declined(job: &Job) -> bool {
     let extra = job.extra.as_ref().filter(|extra| extra.put_off >= DECLINES_MIN);
     let last = extra.and_then(|extra| extra.past.back());
-    !job.is_suspended() && last.is_some_and(|last| phrases::is_declined(&last.error))
+    !job.is_suspended() && last.is_some_and(|last| phrases::is_decline_error(&last.error))
 }
 
 /// Returns whether a pending job waits for an input that has failed or was cancelled.

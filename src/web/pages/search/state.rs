@@ -9,7 +9,7 @@ use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
 use crate::queue::queues::Queue;
 use crate::types::{Millis, QueueName};
-use crate::web::pages::search::scan::{Budget, scan};
+use crate::web::pages::search::scan::{Budget, scan_jobs};
 use crate::web::pages::widgets::display::number;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,12 +123,12 @@ impl<'a> StateCounts<'a> {
         if held > 0 {
             let (status, queue) = (Some(Status::Pending), queue.cloned());
             let filter = Filter { status, queue, newest: true, ..Filter::default() };
-            scan(machine, &filter, Budget::PAGE, |job| {
+            scan_jobs(machine, &filter, Budget::PAGE, |job| {
                 let state = State::from_job(job);
                 counts.scheduled += u64::from(state == State::Scheduled);
                 counts.retrying += u64::from(state == State::Retrying);
                 counts.blocked += u64::from(state == State::Blocked);
-                let is_done = counts.unscanned_pending_count() == 0;
+                let is_done = counts.unscanned_unready_count() == 0;
                 if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
         }
@@ -136,12 +136,12 @@ impl<'a> StateCounts<'a> {
     }
 
     /// Returns how many scheduled, retrying or blocked jobs the scan did not reach.
-    pub(crate) fn unscanned_pending_count(&self) -> u64 {
+    pub(crate) fn unscanned_unready_count(&self) -> u64 {
         self.held.saturating_sub(self.scheduled + self.retrying + self.blocked)
     }
 
     pub(crate) fn count(&self, state: State) -> Count {
-        let scanned = |value| Count { value, is_partial: self.unscanned_pending_count() > 0 };
+        let scanned = |value| Count { value, is_partial: self.unscanned_unready_count() > 0 };
         let exact = |value| Count { value, is_partial: false };
         let with_status = self.machine.count(state.status(), self.queue);
         match state {
@@ -163,13 +163,13 @@ impl<'a> StateCounts<'a> {
 /// Returns a queue that has jobs or rules.
 pub(crate) fn find_queue<'a>(machine: &'a Machine, name: &QueueName) -> Option<&'a Queue> {
     // The state machine offers only the queues after a name, so start just before this name.
-    let before = preceding_queue_name(name);
+    let before = name_sorting_just_before(name);
     let mut rest = machine.queues_after(before.as_ref());
     rest.find(|(other, _)| *other >= name).filter(|(other, _)| *other == name).map(|(_, it)| it)
 }
 
 /// Returns a name that sorts just before `name`, or `None` for the first possible name.
-fn preceding_queue_name(name: &QueueName) -> Option<QueueName> {
+fn name_sorting_just_before(name: &QueueName) -> Option<QueueName> {
     let mut text = name.as_str().to_owned();
     let last = text.pop()?;
     let lower = ('-'..last).rev().find_map(|c| QueueName::new(&format!("{text}{c}z")).ok());
@@ -183,7 +183,7 @@ pub(crate) fn ready_since(machine: &Machine, job: &Job) -> Millis {
     let retried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|it| it.ended_ms);
     let prerequisites = options.after.as_slice().iter().filter_map(|id| machine.job(*id));
     let unblocked = prerequisites.filter_map(|job| Some(job.ending.as_ref()?.finished_ms));
-    let times = [job.requested_start_ms(), retried, machine.woke_at(job)]
+    let times = [job.requested_start_ms(), retried, machine.wait_ended_at(job)]
         .into_iter()
         .flatten()
         .chain(unblocked);
@@ -195,11 +195,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queue_lookup_cursor_sorts_before_the_name() {
+    fn preceding_queue_name_sorts_before_its_input() {
         for name in ["mail", "a", "a-", "a.", "a0", "aA", "a_", "--", &"z".repeat(64)] {
             let name = QueueName::new(name).unwrap();
-            assert!(preceding_queue_name(&name).unwrap() < name, "{name}");
+            assert!(name_sorting_just_before(&name).unwrap() < name, "{name}");
         }
-        assert_eq!(preceding_queue_name(&QueueName::new("-").unwrap()), None);
+        assert_eq!(name_sorting_just_before(&QueueName::new("-").unwrap()), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Searches a job for text, which may have been copied from the job's page.
 
-use crate::format::display::command_line;
+use crate::format::display::format_command_line;
 use crate::jobs::text_search::Text;
 use crate::queue::job::{Job, Kind};
 use crate::web::pages::search::failure;
@@ -31,13 +31,14 @@ impl SearchText {
             || job.group().is_some_and(|group| is_in(group.as_str()))
             || options.cron.as_ref().is_some_and(|cron| is_in(cron.name.as_str()))
             || job.ending.as_ref().and_then(|ending| ending.error.as_deref()).is_some_and(is_in)
-            || failure::summary(job).is_some_and(|summary| is_in(&summary))
+            || failure::error_summary(job).is_some_and(|summary| is_in(&summary))
             || job.whole().is_some_and(|body| self.occurs_in_body(job.kind, &body))
     }
 
     fn occurs_in_body(&self, kind: Kind, body: &[u8]) -> bool {
         let text = || str::from_utf8(body).unwrap_or_default();
-        let quoted = || command_line(&text().split('\0').map(String::from).collect::<Vec<_>>());
+        let quoted =
+            || format_command_line(&text().split('\0').map(String::from).collect::<Vec<_>>());
         match (kind, &self.json) {
             (Kind::Command, _) => {
                 self.exact.is_in_words(body)

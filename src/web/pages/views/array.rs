@@ -20,7 +20,7 @@ use crate::web::pages::widgets::buttons::{confirm_button, primary_button};
 use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::display::{badge, format_count, number, short_id};
 use crate::web::pages::widgets::links::{
-    breadcrumb, job_url, list_url, to_batch, to_owner, to_queue, workflow_url,
+    batch_link, breadcrumb, job_list_url, job_url, owner_link, queue_link, workflow_url,
 };
 use crate::web::pages::widgets::states::state_badge;
 use crate::web::pages::widgets::{batch_members, body, failure_box, options};
@@ -32,7 +32,7 @@ const ERRORS_MAX: usize = 20;
 const INDEXES_MAX: usize = 50;
 
 /// Returns `None` if the job is not an array.
-pub(super) fn content(
+pub(super) fn page_content(
     seen: &PageState<'_>,
     frame: &PageContext,
     job: &Job,
@@ -40,7 +40,7 @@ pub(super) fn content(
 ) -> Option<Content> {
     let (members, size) = (job.members()?, u64::from(job.options().array_size()?));
     let path = format!("jobs/{}", job.id);
-    let is_running = seen.machine.elements_in(job, Status::Running).next().is_some();
+    let is_running = seen.machine.elements_with_status(job, Status::Running).next().is_some();
     let page = html! {
         (breadcrumb(frame, "jobs", "Jobs", &format!("Array {}", short_id(job.id))))
         div .title {
@@ -48,26 +48,26 @@ pub(super) fn content(
             @if job.status.is_final() { (state_badge(State::from_job(job))) }
             @else if is_running { (state_badge(State::Running)) }
             @else { (badge("ready", "Pending")) }
-            (actions(seen, frame, job, members))
+            (action_buttons(seen, frame, job, members))
         }
         div .columns {
             div {
-                (batch_members::progress(members, size, ("element", "elements")))
-                (failure_box::for_job(frame, job))
-                (failed_indexes(seen, frame, job, members))
-                @if job.status == Status::Pending { (wait_reasons::section(seen, frame, job)) }
-                (job_relations::dependents(seen, frame, job))
-                (batch_members::members(seen, frame, job.id, members, "Elements"))
+                (batch_members::render_progress(members, size, ("element", "elements")))
+                (failure_box::render_for_job(frame, job))
+                (render_failed_elements_by_error(seen, frame, job, members))
+                @if job.status == Status::Pending { (wait_reasons::render_section(seen, frame, job)) }
+                (job_relations::render_dependents(seen, frame, job))
+                (batch_members::render_members(seen, frame, job.id, members, "Elements"))
             }
             div {
-                (details(frame, job, size))
-                @let example = job_edit::representative_job(seen.machine, job);
-                (options::section(frame, &shared_element_options(example), &path, reveals_env))
+                (details_card(frame, job, size))
+                @let example = job_edit::sample_element_or_job(seen.machine, job);
+                (options::render_section(frame, &shared_element_options(example), &path, reveals_env))
             }
         }
         (CliAndCurl::new(&format!("show {}", job.id), &path).render(frame))
     };
-    Some(Content::live(format!("Array {}", body::job_preview(job)), page))
+    Some(Content::auto_refreshing(format!("Array {}", body::job_preview(job)), page))
 }
 
 /// Returns the options that an element shares with the others.
@@ -77,10 +77,15 @@ fn shared_element_options(element: &Job) -> Options {
     Options { meta, ..options.with_full_env().into_owned() }
 }
 
-fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, members: &Members) -> Markup {
+fn action_buttons(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    job: &Job,
+    members: &Members,
+) -> Markup {
     let (id, state) = (job.id.to_string(), State::from_job(job));
     let may_retry = Operation::Retry.applies_to(state) || members.failed > 0;
-    let label = match seen.machine.failed_because_of(&[job]).len() as u64 {
+    let label = match seen.machine.jobs_failed_because_of(&[job]).len() as u64 {
         0 => "Retry what failed".into(),
         others => {
             format!("Retry what failed, and {}", format_count(others, "dependent", "dependents"))
@@ -89,15 +94,15 @@ fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, members: &Membe
     html! {
         div .actions {
             @if may_retry && frame.may_change(job) {
-                (primary_button(frame, &label, Operation::Retry.action(), &[("id", &id), (DEPENDENTS, "yes")]))
+                (primary_button(frame, &label, Operation::Retry.action_name(), &[("id", &id), (DEPENDENTS, "yes")]))
             }
-            @if let Some(title) = job_edit::title(frame, job) {
-                a .button href=(frame.link(&format!("jobs/{id}/edit"))) { (title) }
+            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job) {
+                a .button href=(frame.page_url(&format!("jobs/{id}/edit"))) { (title) }
             }
             a .button href=(workflow_url(frame, job.id)) { "View workflow" }
             @for operation in [Operation::Cancel, Operation::Purge] {
                 @if operation.applies_to(state) && frame.may_change(job) {
-                    (confirm_button(frame, operation.label(), operation.action(), &[("id", &id)]))
+                    (confirm_button(frame, operation.label(), operation.action_name(), &[("id", &id)]))
                 }
             }
         }
@@ -105,15 +110,18 @@ fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, members: &Membe
 }
 
 /// Lists the failed indexes by error, starting with the most common error.
-fn failed_indexes(
+fn render_failed_elements_by_error(
     seen: &PageState<'_>,
     frame: &PageContext,
     array: &Job,
     members: &Members,
 ) -> Markup {
     let mut by_error = BTreeMap::<String, Vec<&Job>>::new();
-    for element in seen.machine.elements_in(array, Status::Failed).take(GROUPED_MAX) {
-        by_error.entry(failure::summary(element).unwrap_or_default()).or_default().push(element);
+    for element in seen.machine.elements_with_status(array, Status::Failed).take(GROUPED_MAX) {
+        by_error
+            .entry(failure::error_summary(element).unwrap_or_default())
+            .or_default()
+            .push(element);
     }
     let mut groups: Vec<_> = by_error.into_iter().collect();
     collections::sort_by_key(&mut groups, |(_, jobs)| {
@@ -127,7 +135,7 @@ fn failed_indexes(
             section #failed {
                 div .title {
                     h2 { "Failed elements" }
-                    a .actions href=(list_url(frame, &terms)) { "All failed elements" }
+                    a .actions href=(job_list_url(frame, &terms)) { "All failed elements" }
                 }
                 div .table { table .cards {
                     thead { tr { th .end { "Elements" } th { "Error and indexes" } } }
@@ -158,12 +166,12 @@ fn failure_row(frame: &PageContext, error: &str, elements: &[&Job]) -> Markup {
     }
 }
 
-fn details(frame: &PageContext, job: &Job, size: u64) -> Markup {
+fn details_card(frame: &PageContext, job: &Job, size: u64) -> Markup {
     html! {
         section #details .card {
             div .title {
                 h2 { "Details" }
-                a .actions href=(frame.link(&format!("log?job={}", job.id))) { "Events" }
+                a .actions href=(frame.page_url(&format!("log?job={}", job.id))) { "Events" }
             }
             div .snippet {
                 code { (job.id) }
@@ -174,13 +182,13 @@ fn details(frame: &PageContext, job: &Job, size: u64) -> Markup {
                 @if let Some(limit) = job.options().array_limit() {
                     dt { "Limit" } dd { (number(limit.into())) " at once" }
                 }
-                @if let Some(owner) = job.owner() { dt { "Owner" } dd { (to_owner(frame, owner)) } }
-                dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
-                @if let Some(batch) = job.options().batch { dt { "Batch" } dd { (to_batch(frame, batch)) } }
+                @if let Some(owner) = job.owner() { dt { "Owner" } dd { (owner_link(frame, owner)) } }
+                dt { "Queue" } dd { (queue_link(frame, &job.queue)) }
+                @if let Some(batch) = job.options().batch { dt { "Batch" } dd { (batch_link(frame, batch)) } }
                 @if let Some(key) = &job.options().unique { dt { "Unique key" } dd { (key) } }
-                dt { "Submitted" } dd { (frame.time_with_age(job.created_ms)) }
+                dt { "Submitted" } dd { (frame.render_time_with_age(job.created_ms)) }
                 @if let Some(ending) = &job.ending {
-                    dt { "Finished" } dd { (frame.time_with_age(ending.finished_ms)) }
+                    dt { "Finished" } dd { (frame.render_time_with_age(ending.finished_ms)) }
                 }
             }
         }

@@ -7,7 +7,7 @@ use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::layout::{Content, Tab, render_page};
 use crate::web::pages::views::array;
-use crate::web::pages::widgets::batch_members::{members, progress};
+use crate::web::pages::widgets::batch_members::{render_members, render_progress};
 use crate::web::pages::widgets::buttons::confirm_button;
 use crate::web::pages::widgets::display::{badge, short_id};
 use crate::web::pages::widgets::job_table;
@@ -15,10 +15,10 @@ use crate::web::pages::widgets::links::{breadcrumb, workflow_url};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(call: Call, id: JobId) -> Result<Response, Refusal> {
     render_page(call, Tab::Jobs, move |seen, frame| {
         let callback = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
-        if let Some(content) = array::content(seen, frame, callback, false) {
+        if let Some(content) = array::page_content(seen, frame, callback, false) {
             return Ok(content);
         }
         let not_a_batch = || Refusal::not_found(format!("job {id} is not the callback of a batch"));
@@ -39,11 +39,11 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
                     }
                 }
             }
-            (progress(counts, counts.submitted(), ("job", "jobs")))
-            section #callback { h2 { "Callback" } (job_table::table(frame, &[&**callback])) }
-            (members(seen, frame, id, counts, "Jobs"))
+            (render_progress(counts, counts.submitted(), ("job", "jobs")))
+            section #callback { h2 { "Callback" } (job_table::render_table(frame, &[&**callback])) }
+            (render_members(seen, frame, id, counts, "Jobs"))
         };
-        Ok(Content::live(title, body))
+        Ok(Content::auto_refreshing(title, body))
     })
     .await
 }

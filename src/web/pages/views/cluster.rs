@@ -14,7 +14,7 @@ use crate::web::pages::views::{certificates, health};
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::copy_commands::{CliAndCurl, PastReads};
 use crate::web::pages::widgets::display::{
-    badge, capitalize, format_age, format_size, hidden_heading, number,
+    badge, capitalize, format_age, format_size, number, screen_reader_column_heading,
 };
 use crate::web::remote_status;
 use crate::web::request::Call;
@@ -43,8 +43,9 @@ impl NodeMetrics {
     }
 }
 
-pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
-    let Health { status, findings: of_nodes } = call.site.health(&call.ctx).await?;
+pub(crate) async fn serve_page(call: Call) -> Result<Response, Refusal> {
+    let Health { status, findings: of_nodes } =
+        call.site.cached_or_fetched_health(&call.ctx).await?;
     let metrics = status.nodes.iter().map(|node| {
         let call = &call;
         async move {
@@ -60,31 +61,31 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
         }
     });
     let metrics = join_all(metrics).await;
-    let expiring = certificates::findings(&call.ctx, &status).await;
+    let expiring = certificates::expiry_findings(&call.ctx, &status).await;
     let served_by = call.ctx.config.node;
     let leaders = call.ctx.shared.leaders.all();
     render_page(call, Tab::Cluster, move |_, frame| {
-        let mut findings = health::node_findings(&of_nodes);
+        let mut findings = health::convert_node_findings(&of_nodes);
         findings.extend(expiring);
         let equivalent = CliAndCurl::new("cluster status", "cluster");
         let body = html! {
             div .title { h1 { "Cluster" } }
-            @if !frame.is_live() {
+            @if !frame.shows_current_state() {
                 p .notice {
                     "Node status is not recorded. This page shows the nodes as they are now."
                 }
             }
-            (health::list(&findings))
-            (nodes(frame, &status, &metrics, served_by))
-            div .columns { div { (leader_history(frame, &leaders)) } div { (details(&status)) } }
+            (health::render_findings(&findings))
+            (nodes_table(frame, &status, &metrics, served_by))
+            div .columns { div { (render_leader_history(frame, &leaders)) } div { (details_card(&status)) } }
             (CliAndCurl { historical: PastReads::Neither, ..equivalent }.render(frame))
         };
-        Ok(Content::live("Cluster", body))
+        Ok(Content::auto_refreshing("Cluster", body))
     })
     .await
 }
 
-fn nodes(
+fn nodes_table(
     frame: &PageContext,
     status: &ClusterStatus,
     metrics: &[NodeMetrics],
@@ -96,10 +97,10 @@ fn nodes(
                 th { "Node" } th { "Role" }
                 th .end title="Committed entries that the node has not applied" { "Lag" }
                 th { "State hash" } th .end { "Log on disk" } th .end { "State in memory" }
-                th .end { "Slowest sync" } th .end { "Connections" } (hidden_heading("Actions"))
+                th .end { "Slowest sync" } th .end { "Connections" } (screen_reader_column_heading("Actions"))
             } }
             tbody { @for (node, metrics) in status.nodes.iter().zip(metrics) {
-                (row(frame, status, node, *metrics, node.id == own))
+                (node_row(frame, status, node, *metrics, node.id == own))
             } }
         } }
         @if !status.from_leader {
@@ -108,7 +109,7 @@ fn nodes(
     }
 }
 
-fn row(
+fn node_row(
     frame: &PageContext,
     status: &ClusterStatus,
     node: &NodeStatus,
@@ -151,7 +152,7 @@ fn row(
     }
 }
 
-fn details(status: &ClusterStatus) -> Markup {
+fn details_card(status: &ClusterStatus) -> Markup {
     html! {
         section .card {
             h2 { "Details" }
@@ -171,7 +172,7 @@ fn details(status: &ClusterStatus) -> Markup {
 }
 
 /// Renders the leadership history, as this node saw it.
-fn leader_history(frame: &PageContext, leaders: &[Led]) -> Markup {
+fn render_leader_history(frame: &PageContext, leaders: &[Led]) -> Markup {
     let ends = [clock::wall()].into_iter().chain(leaders.iter().map(|led| led.at));
     html! {
         section {
@@ -192,7 +193,7 @@ fn leader_history(frame: &PageContext, leaders: &[Led]) -> Markup {
                             None => span .dim { "No leader" },
                         } }
                         td .end { (number(led.term.0)) }
-                        td .end { (frame.clock_time(led.at)) }
+                        td .end { (frame.render_clock_time(led.at)) }
                         td .end { @if ms < 1000 { (roughly(ms)) } @else { (format_age(ms)) } }
                     }
                 } }

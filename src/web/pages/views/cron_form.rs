@@ -9,22 +9,22 @@ use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::CronName;
 use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
-use crate::web::pages::views::cron::{find, missed_run_policy_label};
+use crate::web::pages::views::cron::{find_cron, missed_run_policy_label};
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, cron_path};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 /// `name` is the cron to edit, or `None` for a new cron.
-pub(crate) async fn page(call: Call, name: Option<CronName>) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(call: Call, name: Option<CronName>) -> Result<Response, Refusal> {
     render_page(call, Tab::Crons, move |seen, frame| {
-        frame.require(Right::Admin)?;
-        Ok(content(frame, name.map(|name| find(seen, &name)).transpose()?))
+        frame.require_live_view_and_right(Right::Admin)?;
+        Ok(page_content(frame, name.map(|name| find_cron(seen, &name)).transpose()?))
     })
     .await
 }
 
-fn content(frame: &PageContext, existing: Option<&Cron>) -> Content {
+fn page_content(frame: &PageContext, existing: Option<&Cron>) -> Content {
     let cron = existing.map(|cron| &*cron.new);
     let template = cron.map(|cron| Template {
         queue: &cron.queue,
@@ -73,9 +73,9 @@ fn content(frame: &PageContext, existing: Option<&Cron>) -> Content {
             p .form-error .wide role="alert" {}
             div .wide .actions {
                 button .primary { @if cron.is_some() { "Save" } @else { "Add cron" } }
-                a .button href=(frame.link(&back)) { "Back" }
+                a .button href=(frame.page_url(&back)) { "Back" }
             }
         }
     };
-    Content::fixed(title, body)
+    Content::without_refresh(title, body)
 }

@@ -11,9 +11,11 @@ use crate::web::pages::search::failure::{self, GROUPED_MAX, Group};
 use crate::web::pages::widgets::body::task_name;
 use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::copy_commands::CliAndCurl;
-use crate::web::pages::widgets::display::{format_job_count, hidden_heading, number};
+use crate::web::pages::widgets::display::{format_job_count, number, screen_reader_column_heading};
 use crate::web::pages::widgets::job_table;
-use crate::web::pages::widgets::links::{list_url, status_url, to_queue, workflow_url};
+use crate::web::pages::widgets::links::{
+    job_list_url, jobs_by_status_url, queue_link, workflow_url,
+};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
@@ -22,25 +24,27 @@ const GROUPS_SHOWN: usize = 50;
 /// Failures listed individually.
 const RECENT_SHOWN: usize = 25;
 
-pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
-    render_page(call, Tab::Failed, |seen, frame| Ok(Content::live("Failed", body(seen, frame))))
-        .await
+pub(crate) async fn serve_page(call: Call) -> Result<Response, Refusal> {
+    render_page(call, Tab::Failed, |seen, frame| {
+        Ok(Content::auto_refreshing("Failed", page_body(seen, frame)))
+    })
+    .await
 }
 
-fn body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
+fn page_body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
     let total = seen.machine.counts().failed;
     let recent: Vec<&Job> = seen.machine.failures().take(RECENT_SHOWN).map(|job| &**job).collect();
     let terms = QueryParams::default().with("status", "failed");
     html! {
         div .title { h1 { "Failed" } span .dim { (format_job_count(total)) } }
         @if total == 0 { p .empty { "No failed jobs." } } @else {
-            (by_cause(seen, frame, None))
+            (render_failure_groups(seen, frame, None))
             section #recent {
                 div .title {
                     h2 { "Recent failures" }
-                    a .actions href=(status_url(frame, "failed", None)) { "All failed jobs" }
+                    a .actions href=(jobs_by_status_url(frame, "failed", None)) { "All failed jobs" }
                 }
-                (job_table::table(frame, &recent))
+                (job_table::render_table(frame, &recent))
             }
         }
         (CliAndCurl { terms, ..CliAndCurl::newest_jobs() }.render(frame))
@@ -48,7 +52,7 @@ fn body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
 }
 
 /// Renders the groups of similar failures, in one queue or in all.
-pub(super) fn by_cause(
+pub(super) fn render_failure_groups(
     seen: &PageState<'_>,
     frame: &PageContext,
     queue: Option<&QueueName>,
@@ -64,11 +68,11 @@ pub(super) fn by_cause(
             @if !groups.is_empty() { div .table { table .cards {
                 thead { tr {
                     th .end { "Jobs" } th { "Task and error" } th { "Queue" }
-                    th .end { "Last failure" } (hidden_heading("Actions"))
+                    th .end { "Last failure" } (screen_reader_column_heading("Actions"))
                 } }
                 tbody data-hold {
                     @for group in groups.iter().take(GROUPS_SHOWN) {
-                        (row(seen, frame, group, is_complete))
+                        (failure_group_row(seen, frame, group, is_complete))
                     }
                 }
             } } }
@@ -85,7 +89,12 @@ pub(super) fn by_cause(
 }
 
 /// Unless the groups are complete, a retry may include older jobs than those counted.
-fn row(seen: &PageState<'_>, frame: &PageContext, group: &Group<'_>, is_complete: bool) -> Markup {
+fn failure_group_row(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    group: &Group<'_>,
+    is_complete: bool,
+) -> Markup {
     let Group { cause, jobs, newest } = group;
     let changeable = jobs.iter().filter(|job| frame.may_change(job)).count() as u64;
     let terms = QueryParams::default().with("status", "failed").with("queue", &newest.queue);
@@ -100,24 +109,25 @@ fn row(seen: &PageState<'_>, frame: &PageContext, group: &Group<'_>, is_complete
     let asks = jobs.len() > 1 || !is_complete || seen.machine.is_in_workflow(newest);
     let button = if asks { confirm_button } else { button };
     let pattern = failure::failure_pattern(newest).unwrap_or_default();
-    let example = failure::summary(newest).filter(|summary| !pattern.starts_with(summary.as_str()));
+    let example =
+        failure::error_summary(newest).filter(|summary| !pattern.starts_with(summary.as_str()));
     html! {
         tr data-key={ (newest.queue) " " (cause) } {
             td .end .error .fit data-label="jobs" { strong { (number(jobs.len() as u64)) } }
             td .main {
-                a href=(list_url(frame, &terms.with("cause", cause))) {
+                a href=(job_list_url(frame, &terms.with("cause", cause))) {
                     @if let Some(task) = task_name(newest.options()) { bdi .task { (task) } " " }
                     code { (pattern) }
                 }
-                @if newest.ended_while_waiting() {
+                @if newest.ended_waiting_for_inputs() {
                     div .detail {
                         "Failed while waiting for its inputs. "
                         a href=(workflow_url(frame, newest.id)) { "View the latest workflow" }
                     }
                 } @else if let Some(example) = example { div .detail { "Latest: " (example) } }
             }
-            td .nowrap data-label="queue" { (to_queue(frame, &newest.queue)) }
-            td .end { (frame.time_with_age(failure::finished_at(newest))) }
+            td .nowrap data-label="queue" { (queue_link(frame, &newest.queue)) }
+            td .end { (frame.render_time_with_age(failure::finished_at(newest))) }
             // Retry only the similar jobs that had failed by this index.
             td .buttons { @if changeable > 0 {
                 (button(frame, &label, "retry", &[("like", &like), ("entry", &entry)]))

@@ -4,7 +4,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_DISPOSITION, HeaderValue};
 use maud::{Markup, html};
 
-use crate::format::display::command_line;
+use crate::format::display::format_command_line;
 use crate::format::resources::format_usage;
 use crate::format::timeline::{Event, timeline};
 use crate::format::values;
@@ -30,11 +30,13 @@ use crate::web::pages::widgets::buttons::{
     button, confirm_button, primary_button, primary_confirm_button,
 };
 use crate::web::pages::widgets::copy_commands::CliAndCurl;
-use crate::web::pages::widgets::display::{capitalize, format_count, meter, number, short_id};
-use crate::web::pages::widgets::job_table::duration_ms;
+use crate::web::pages::widgets::display::{
+    capitalize, format_count, number, progress_bar, short_id,
+};
+use crate::web::pages::widgets::job_table::attempt_duration_ms;
 use crate::web::pages::widgets::links::{
-    breadcrumb, cron_path, to_batch, to_cron, to_group, to_job, to_owner, to_queue, to_worker,
-    workflow_url,
+    batch_link, breadcrumb, cron_link, cron_path, group_link, job_link, owner_link, queue_link,
+    worker_link, workflow_url,
 };
 use crate::web::pages::widgets::states::job_badge;
 use crate::web::pages::widgets::{body, failure_box, options};
@@ -43,7 +45,7 @@ use crate::web::response;
 use crate::wire::message::Refusal;
 use crate::wire::reads::Consistency;
 
-pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
     let reveals_env = options::parse_reveal_env_param(&mut call.query)?;
     let status =
         replica_queries::look(&call.ctx, move |look| Some(look.machine.job(id)?.status)).await?;
@@ -51,8 +53,8 @@ pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal>
     let live = if is_running { Some(LiveOutput::fetch(&call, id).await) } else { None };
     render_page(call, Tab::Jobs, move |seen, frame| {
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
-        let array = array::content(seen, frame, job, reveals_env);
-        Ok(array.unwrap_or_else(|| content(seen, frame, job, live.as_ref(), reveals_env)))
+        let array = array::page_content(seen, frame, job, reveals_env);
+        Ok(array.unwrap_or_else(|| page_content(seen, frame, job, live.as_ref(), reveals_env)))
     })
     .await
 }
@@ -70,7 +72,7 @@ pub(crate) async fn download_body(mut call: Call, id: JobId) -> Result<Response,
         None => replica_queries::look(&call.ctx, move |look| read(&look.machine)).await??,
     };
     let (bytes, ending) = match body {
-        Body::Command(words) => (command_line(&words).into(), "command"),
+        Body::Command(words) => (format_command_line(&words).into(), "command"),
         Body::Payload(bytes) => (bytes, "payload"),
     };
     let kind = HeaderValue::from_static("application/octet-stream");
@@ -81,7 +83,7 @@ pub(crate) async fn download_body(mut call: Call, id: JobId) -> Result<Response,
     Ok(answer)
 }
 
-fn content(
+fn page_content(
     seen: &PageState<'_>,
     frame: &PageContext,
     job: &Job,
@@ -90,80 +92,87 @@ fn content(
 ) -> Content {
     let (path, preview) = (format!("jobs/{}", job.id), body::job_preview(job));
     let progress = job.extra.as_ref().and_then(|extra| extra.progress.as_ref());
-    let body_url = frame.link(&format!("{path}/body"));
+    let body_url = frame.page_url(&format!("{path}/body"));
     let is_detached = seen.machine.leases().detachment(job.id).is_some();
     let is_in_workflow = seen.machine.is_in_workflow(job);
     let is_stalled = is_blocked_by_failed_input(seen.machine, job);
-    let cause =
-        (is_stalled || job.ended_while_waiting()).then(|| seen.machine.failed_input(job)).flatten();
-    let has_only_inputs = body::has_no_argument(job) && body::describe_input(job).is_some();
+    let cause = (is_stalled || job.ended_waiting_for_inputs())
+        .then(|| seen.machine.first_upstream_failure(job))
+        .flatten();
+    let has_only_inputs =
+        body::has_placeholder_payload(job) && body::describe_task_input(job).is_some();
     let checkpoints = job.checkpoints();
     let page = html! {
         (breadcrumb(frame, "jobs", "Jobs", &short_id(job.id)))
         div .title {
             h1 { (body::job_label(job)) }
             (job_badge(job))
-            (actions(seen, frame, job, is_in_workflow))
+            (action_buttons(seen, frame, job, is_in_workflow))
         }
         div .columns {
             div {
-                @if is_in_workflow { (workflow_link(frame, job, is_stalled)) }
+                @if is_in_workflow { (workflow_card(frame, job, is_stalled)) }
                 @if let Some(cause) = cause {
-                    (failure_box::for_other_job(frame, cause, "An earlier job did not complete"))
+                    (failure_box::render_for_other_job(frame, cause, "An earlier job did not complete"))
                 }
-                (failure_box::for_job(frame, job))
-                @if seen.machine.has_stale_work(job) { (stale_result_notice(job)) }
+                (failure_box::render_for_job(frame, job))
+                @if seen.machine.has_stale_result_or_steps(job) { (stale_result_notice(job)) }
                 (edit_cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
                     p #progress .card .progress {
-                        (meter(progress.percent.into(), 100, "Progress"))
+                        (progress_bar(progress.percent.into(), 100, "Progress"))
                         strong { (progress.percent) "%" } span { (progress.note) }
                     }
                 }
-                (job_signals::open_wait(seen, frame, job))
-                (wait_reasons::section(seen, frame, job))
-                (job_output::section(frame, job, live, is_detached))
-                (job_checkpoints::section(frame, job.id, &checkpoints))
-                (job_signals::section(seen, frame, job))
-                (job_relations::argument_source_note(frame, job))
+                (job_signals::render_awaited_signal_or_sleep(seen, frame, job))
+                (wait_reasons::render_section(seen, frame, job))
+                (job_output::render_section(frame, job, live, is_detached))
+                (job_checkpoints::render_section(frame, job.id, &checkpoints))
+                (job_signals::render_section(seen, frame, job))
+                (job_relations::task_input_section(frame, job))
                 @match job.unpacked() {
                     Some(_) if has_only_inputs => {},
-                    Some(whole) => (body::section(&whole, Some(&body_url))),
+                    Some(whole) => (body::render_section(&whole, Some(&body_url))),
                     None => p .notice { (capitalize(&no_payload(seen.machine, job.id).message)) },
                 }
-                (attempts(frame, job))
-                (job_relations::prerequisites(seen, frame, job))
-                (job_relations::dependents(seen, frame, job))
+                (render_attempts(frame, job))
+                (job_relations::render_prerequisites(seen, frame, job))
+                (job_relations::render_dependents(seen, frame, job))
             }
             div {
-                (details(seen, frame, job))
-                (options::section(frame, &job.options().with_full_env(), &path, reveals_env))
+                (details_card(seen, frame, job))
+                (options::render_section(frame, &job.options().with_full_env(), &path, reveals_env))
             }
         }
         (CliAndCurl::new(&format!("get {}", job.id), &path).render(frame))
     };
-    Content::live(body::task_name(job.options()).map_or(preview, String::from), page)
+    Content::auto_refreshing(body::task_name(job.options()).map_or(preview, String::from), page)
 }
 
-fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_in_workflow: bool) -> Markup {
+fn action_buttons(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    job: &Job,
+    is_in_workflow: bool,
+) -> Markup {
     let id = job.id.to_string();
     let is_offered = |operation: Operation| frame.may_change(job) && operation.applies_to_job(job);
-    let may_duplicate = frame.allows(Right::Submit)
+    let may_duplicate = frame.is_live_view_with_right(Right::Submit)
         && (job.kind == Kind::Payload || frame.may_submit_command_jobs())
-        && body::describe_input(job).is_none();
+        && body::describe_task_input(job).is_none();
     html! {
         div .actions {
             @for operation in [Operation::RunNow, Operation::Retry] {
                 @let is_likely = operation == Operation::RunNow || !is_in_workflow;
                 @let button = if is_likely { primary_button } else { button };
                 @if is_offered(operation) && !seen.machine.has_stale_checkpoints(job) {
-                    (button(frame, operation.label(), operation.action(), &[("id", &id)]))
+                    (button(frame, operation.label(), operation.action_name(), &[("id", &id)]))
                 }
             }
             @if job.has_checkpoints() && is_offered(Operation::Restart) {
-                (confirm_button(frame, "Restart", Operation::Restart.action(), &[("id", &id)]))
+                (confirm_button(frame, "Restart", Operation::Restart.action_name(), &[("id", &id)]))
             }
-            @if let Some(title) = job_edit::title(frame, job) {
+            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job) {
                 a .button href={ (id) "/edit" } { (title) }
             }
             @if may_duplicate {
@@ -171,7 +180,7 @@ fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_in_workflow:
             }
             @for operation in [Operation::Cancel, Operation::Purge] {
                 @if is_offered(operation) {
-                    (confirm_button(frame, operation.label(), operation.action(), &[("id", &id)]))
+                    (confirm_button(frame, operation.label(), operation.action_name(), &[("id", &id)]))
                 }
             }
         }
@@ -179,7 +188,7 @@ fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_in_workflow:
 }
 
 /// Links to the job's workflow. Retrying only the job would leave the later jobs failed.
-fn workflow_link(frame: &PageContext, job: &Job, is_stalled: bool) -> Markup {
+fn workflow_card(frame: &PageContext, job: &Job, is_stalled: bool) -> Markup {
     html! {
         div #workflow .card .title {
             span { "This job is part of a workflow." }
@@ -209,12 +218,13 @@ fn stale_result_notice(job: &Job) -> Markup {
 /// Points from a cron's failed run to the cron, because neither a retry nor a copy changes it.
 fn edit_cron_hint(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let Some(cron) = &job.options().cron else { return html! {} };
-    let is_editable = frame.allows(Right::Admin) && seen.machine.crons().get(&cron.name).is_some();
+    let is_editable = frame.is_live_view_with_right(Right::Admin)
+        && seen.machine.crons().get(&cron.name).is_some();
     html! {
         @if job.status == Status::Failed && is_editable {
             p #cron-hint .notice {
                 "Retry runs this job unchanged. To change it, "
-                a href=(frame.link(&format!("{}/edit", cron_path(&cron.name)))) {
+                a href=(frame.page_url(&format!("{}/edit", cron_path(&cron.name)))) {
                     "edit cron " (cron.name)
                 }
                 ", then click Run now."
@@ -224,7 +234,7 @@ fn edit_cron_hint(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Marku
 }
 
 /// Renders the attempts, if there has been more than one.
-fn attempts(frame: &PageContext, job: &Job) -> Markup {
+fn render_attempts(frame: &PageContext, job: &Job) -> Markup {
     let view = job.view_here(true);
     let Some(first) = view.past.first() else { return html! {} };
     html! {
@@ -235,14 +245,14 @@ fn attempts(frame: &PageContext, job: &Job) -> Markup {
                     th { "Attempt" } th { "Worker" } th { "Started" } th .end { "Duration" }
                     th { "Result" }
                 } }
-                tbody { @for event in timeline(&view).iter().rev() { (attempt(frame, event)) } }
+                tbody { @for event in timeline(&view).iter().rev() { (attempt_row(frame, event)) } }
             } }
             @if first.attempt > 1 { p .note { "Earlier attempts are not kept." } }
         }
     }
 }
 
-fn attempt(frame: &PageContext, event: &Event) -> Markup {
+fn attempt_row(frame: &PageContext, event: &Event) -> Markup {
     let Event::Attempt { attempt, worker, started_ms, ended_ms, error, .. } = event else {
         return html! {};
     };
@@ -251,7 +261,7 @@ fn attempt(frame: &PageContext, event: &Event) -> Markup {
         tr {
             td data-label="attempt" { (attempt) }
             td .nowrap { (worker.as_deref().unwrap_or_default()) }
-            td .nowrap { @if let Some(started) = started { (frame.clock_time(Millis(started.0))) } }
+            td .nowrap { @if let Some(started) = started { (frame.render_clock_time(Millis(started.0))) } }
             td .end { @if let Some((started, ended)) = started.zip(ended) {
                 (roughly(ended.0.saturating_sub(started.0)))
             } }
@@ -263,8 +273,8 @@ fn attempt(frame: &PageContext, event: &Event) -> Markup {
     }
 }
 
-fn details(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
-    let duration = duration_ms(frame, job);
+fn details_card(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+    let duration = attempt_duration_ms(frame, job);
     let run = job.run.as_ref().filter(|_| duration.is_some());
     let interrupted = job.extra.as_ref().map_or(0, |extra| extra.interrupted);
     let note = job.ending.as_ref().and_then(|ending| ending.error.as_deref());
@@ -272,30 +282,30 @@ fn details(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
         section #details .card {
             div .title {
                 h2 { "Details" }
-                a .actions href=(frame.link(&format!("log?job={}", job.id))) { "Events" }
+                a .actions href=(frame.page_url(&format!("log?job={}", job.id))) { "Events" }
             }
             div .snippet {
                 code { (job.id) }
                 button .script .small type="button" data-copy="code" { "Copy" }
             }
             dl .facts {
-                (origin_facts(seen, frame, job))
-                dt { "Submitted" } dd { (frame.time_with_age(job.created_ms)) }
+                (render_queue_and_origin(seen, frame, job))
+                dt { "Submitted" } dd { (frame.render_time_with_age(job.created_ms)) }
                 @if let Some(run) = run {
-                    dt { "Started" } dd { (frame.time_with_age(run.started_ms)) }
+                    dt { "Started" } dd { (frame.render_time_with_age(run.started_ms)) }
                 }
                 @if let Some(ending) = &job.ending {
-                    dt { "Finished" } dd { (frame.time_with_age(ending.finished_ms)) }
+                    dt { "Finished" } dd { (frame.render_time_with_age(ending.finished_ms)) }
                     @if let Some(code) = ending.exit_code { dt { "Exit code" } dd { (code) } }
                 }
                 @if let Some(ms) = duration { dt { "Duration" } dd { (roughly(ms)) } }
                 dt { "Attempt" } dd { (job.attempt) }
                 @if let Some(run) = run {
-                    dt { "Worker" } dd { (to_worker(frame, &run.worker)) }
+                    dt { "Worker" } dd { (worker_link(frame, &run.worker)) }
                     dt { "Fencing token" } dd { (number(run.fence.0)) }
                 }
-                @if job.status == Status::Running { (lease_facts(seen, frame, job)) }
-                (usage_facts(seen, job))
+                @if job.status == Status::Running { (render_lease(seen, frame, job)) }
+                (render_resource_usage(seen, job))
                 @if interrupted > 0 {
                     dt { "Interrupted" } dd { (format_count(interrupted.into(), "time", "times")) }
                 }
@@ -308,7 +318,7 @@ fn details(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
 }
 
 /// Renders what a job holds, and what its attempts have used.
-fn usage_facts(seen: &PageState<'_>, job: &Job) -> Markup {
+fn render_resource_usage(seen: &PageState<'_>, job: &Job) -> Markup {
     let grant = seen.machine.allocations().grant_of(job.id).map(|grant| &grant.resources);
     let past = job.extra.iter().flat_map(|extra| &extra.past).rev();
     let earlier = past.filter(|past| Some(past.fence) != job.fence());
@@ -321,45 +331,45 @@ fn usage_facts(seen: &PageState<'_>, job: &Job) -> Markup {
             dt { "Holds" } dd { (resources.to_string()) }
         }
         @for (label, fence) in attempts {
-            @let words = format_usage(job.usage(fence));
+            @let words = format_usage(job.attempt_usage(fence));
             @if !words.is_empty() { dt { (label) } dd { (words) } }
         }
     }
 }
 
 /// Renders the facts about a running attempt's lease.
-fn lease_facts(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
-    let lease = seen.machine.lease_of(job.id);
+fn render_lease(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+    let lease = seen.machine.long_lease_of(job.id);
     html! {
         dt { "Lease" } dd { (format_ms(lease.as_ref().map_or(LEASE_MS_MIN, |it| it.lease_ms))) }
         @if let Some((since, until)) = lease.and_then(|it| it.detached_ms.zip(it.expires_ms)) {
-            dt { "Contact lost" } dd { (frame.time_with_age(since)) }
-            dt { "Lease expires" } dd { (frame.time_with_age(until)) }
+            dt { "Contact lost" } dd { (frame.render_time_with_age(since)) }
+            dt { "Lease expires" } dd { (frame.render_time_with_age(until)) }
         }
     }
 }
 
 /// Renders the facts that say where a job belongs.
-fn origin_facts(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+fn render_queue_and_origin(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let options = job.options();
     html! {
-        dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
-        @if let Some(owner) = job.owner() { dt { "Owner" } dd { (to_owner(frame, owner)) } }
+        dt { "Queue" } dd { (queue_link(frame, &job.queue)) }
+        @if let Some(owner) = job.owner() { dt { "Owner" } dd { (owner_link(frame, owner)) } }
         @if let Some(group) = &options.group {
-            dt { "Group" } dd { (to_group(frame, &job.queue, group)) }
+            dt { "Group" } dd { (group_link(frame, &job.queue, group)) }
         }
         @if let Some(cron) = &options.cron {
             dt { "Cron" }
             dd {
-                @if seen.machine.crons().get(&cron.name).is_some() { (to_cron(frame, &cron.name)) }
+                @if seen.machine.crons().get(&cron.name).is_some() { (cron_link(frame, &cron.name)) }
                 @else { (cron.name) span .dim { " (deleted)" } }
             }
-            dt { "Scheduled for" } dd { (frame.clock_time(cron.slot_ms)) }
+            dt { "Scheduled for" } dd { (frame.render_clock_time(cron.slot_ms)) }
             @if let Some(failed) = cron.failed_job {
-                dt { "On failure of" } dd { (to_job(frame, failed)) }
+                dt { "On failure of" } dd { (job_link(frame, failed)) }
             }
         }
-        @if let Some(batch) = options.batch { dt { "Batch" } dd { (to_batch(frame, batch)) } }
-        @if job.members().is_some() { dt { "Callback of" } dd { (to_batch(frame, job.id)) } }
+        @if let Some(batch) = options.batch { dt { "Batch" } dd { (batch_link(frame, batch)) } }
+        @if job.members().is_some() { dt { "Callback of" } dd { (batch_link(frame, job.id)) } }
     }
 }

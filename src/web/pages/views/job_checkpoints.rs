@@ -8,13 +8,13 @@ use crate::types::JobId;
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::body::payload_preview;
 
-pub(super) fn section(frame: &PageContext, id: JobId, checkpoints: &[Checkpoint]) -> Markup {
+pub(super) fn render_section(frame: &PageContext, id: JobId, checkpoints: &[Checkpoint]) -> Markup {
     html! {
         @if !checkpoints.is_empty() { section #checkpoints {
             div .title {
                 h2 { "Steps and cursors" }
                 span .dim { (checkpoints.len()) " saved" }
-                @if frame.is_live() { div .actions {
+                @if frame.shows_current_state() { div .actions {
                     a .button .small href={ (frame.root_path) "api/v1/jobs/" (id) "/checkpoints" }
                         download={ (id) ".json" } { "Download values" }
                 } }
@@ -24,13 +24,13 @@ pub(super) fn section(frame: &PageContext, id: JobId, checkpoints: &[Checkpoint]
                     th { "Name and value" } th { "Kind" } th { "Saved" } th .end { "Duration" }
                     th .end { "Attempt" }
                 } }
-                tbody { @for saved in checkpoints { (row(frame, saved)) } }
+                tbody { @for saved in checkpoints { (checkpoint_row(frame, saved)) } }
             } }
         } }
     }
 }
 
-fn row(frame: &PageContext, saved: &Checkpoint) -> Markup {
+fn checkpoint_row(frame: &PageContext, saved: &Checkpoint) -> Markup {
     html! {
         tr data-key=(saved.name) {
             td .main {
@@ -42,7 +42,7 @@ fn row(frame: &PageContext, saved: &Checkpoint) -> Markup {
             td .nowrap {
                 @if saved.kind == CheckpointKind::Step { "Step" } @else { "Cursor" }
             }
-            td .nowrap { (frame.time_with_age(saved.saved_ms)) }
+            td .nowrap { (frame.render_time_with_age(saved.saved_ms)) }
             td .end data-label="duration" { @if let Some(ms) = saved.duration_ms { (roughly(ms)) } }
             td .end data-label="attempt" { (saved.attempt) }
         }

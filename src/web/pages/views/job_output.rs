@@ -43,7 +43,7 @@ impl LiveOutput {
         let read = async {
             loop {
                 match reader.next().await {
-                    Ok(Some(Heard::Bytes(bytes))) => output.append(&bytes),
+                    Ok(Some(Heard::Bytes(bytes))) => output.append_keeping_tail(&bytes),
                     Ok(Some(Heard::Attempt { .. } | Heard::End)) => output = Self::default(),
                     Ok(Some(Heard::Dropped(_))) => output.is_cut = true,
                     Ok(Some(Heard::Later)) => output.is_deferred = true,
@@ -57,7 +57,7 @@ impl LiveOutput {
         Self { is_current, ..output }
     }
 
-    fn append(&mut self, bytes: &[u8]) {
+    fn append_keeping_tail(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
         let surplus = self.bytes.len().saturating_sub(SHOWN_BYTES_MAX);
         self.bytes.drain(..surplus);
@@ -65,7 +65,7 @@ impl LiveOutput {
     }
 }
 
-pub(super) fn section(
+pub(super) fn render_section(
     frame: &PageContext,
     job: &Job,
     live: Option<&LiveOutput>,
@@ -75,15 +75,15 @@ pub(super) fn section(
     let has_result = is_task && job.status == Status::Completed;
     if let Some(view) = has_result.then(|| job.add_output_to_view(job.view_here(false))).flatten() {
         let url = format!("{}api/v1/jobs/{}/result?partial=true", frame.root_path, job.id);
-        let url = frame.is_live().then_some(url.as_str());
+        let url = frame.shows_current_state().then_some(url.as_str());
         let log = view.layout.only(Stream::Stderr, &view.output);
         let is_cut = view.layout.has_gap(Stream::Stderr);
         let shown =
             OutputBox { title: "Log", bytes: &log, is_cut, placeholder: "Nothing was logged." };
         return html! {
-            (body::data_section("result", "Result", &view.stdout(), url))
+            (body::render_data_section("result", "Result", &view.stdout(), url))
             @if view.is_stdout_cut() { p .notice { "The result was truncated." } }
-            (render(frame, job, &shown, false))
+            (render_output_box(frame, job, &shown, false))
         };
     }
     let kept = job.kept_output().map(|kept| (kept.read(), kept.is_cut));
@@ -95,7 +95,7 @@ pub(super) fn section(
         (None, Some(_), _) if job.run.is_none() => return html! {},
         (None, Some(ending), _) => (ending.output(), ending.output_cut, "No output."),
         (None, None, _) if job.status == Status::Pending => return html! {},
-        (None, None, None) if !frame.is_live() => {
+        (None, None, None) if !frame.shows_current_state() => {
             (&[][..], false, "The output of a running job is not recorded in the log.")
         }
         (None, None, None) => (&[][..], false, "No output yet."),
@@ -111,7 +111,7 @@ pub(super) fn section(
     };
     let is_behind = job.status == Status::Running && live.is_some_and(|live| !live.is_current);
     let title = if is_task { "Log" } else { "Output" };
-    render(frame, job, &OutputBox { title, bytes, is_cut, placeholder }, is_behind)
+    render_output_box(frame, job, &OutputBox { title, bytes, is_cut, placeholder }, is_behind)
 }
 
 /// The contents of the box.
@@ -123,13 +123,18 @@ struct OutputBox<'a> {
     placeholder: &'a str,
 }
 
-fn render(frame: &PageContext, job: &Job, shown: &OutputBox<'_>, is_behind: bool) -> Markup {
+fn render_output_box(
+    frame: &PageContext,
+    job: &Job,
+    shown: &OutputBox<'_>,
+    is_behind: bool,
+) -> Markup {
     let OutputBox { title, bytes, is_cut, placeholder } = *shown;
     let start = bytes.len().saturating_sub(SHOWN_BYTES_MAX);
     let (shown, is_partial) = (bytes.get(start..).unwrap_or_default(), is_cut || start > 0);
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let was_interrupted = last.is_some_and(|past| past.attempt == job.attempt);
-    let length = job.fence().and_then(|fence| job.usage(fence).output_bytes);
+    let length = job.fence().and_then(|fence| job.attempt_usage(fence).output_bytes);
     let has_file = is_cut && (length.is_some() || job.status == Status::Running);
     html! {
         section #job-output {
@@ -143,7 +148,7 @@ fn render(frame: &PageContext, job: &Job, shown: &OutputBox<'_>, is_behind: bool
                     button .script .small type="button" data-copy="#output" {
                         @if is_partial { "Copy this part" } @else { "Copy" }
                     }
-                    @if frame.is_live() {
+                    @if frame.shows_current_state() {
                         a .button .small
                             href={ (frame.root_path) "api/v1/jobs/" (job.id) "/output" }
                             download={ (job.id) ".txt" } { "Download" }

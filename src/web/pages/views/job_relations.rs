@@ -4,8 +4,8 @@ use maud::{Markup, html};
 
 use crate::queue::job::Job;
 use crate::web::pages::layout::{PageContext, PageState};
-use crate::web::pages::search::find_related;
-use crate::web::pages::widgets::body::describe_input;
+use crate::web::pages::search::find_matching_jobs_near_id;
+use crate::web::pages::widgets::body::describe_task_input;
 use crate::web::pages::widgets::display::format_count;
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::job_url;
@@ -14,14 +14,14 @@ use crate::web::pages::widgets::links::job_url;
 const DEPENDENTS_MAX: usize = 50;
 
 /// Says where the argument of a task in a chain or fan-in comes from.
-pub(super) fn argument_source_note(frame: &PageContext, job: &Job) -> Markup {
+pub(super) fn task_input_section(frame: &PageContext, job: &Job) -> Markup {
     let url = match (job.members(), job.options().after.as_slice()) {
-        (Some(_), _) => frame.link(&format!("batches/{}", job.id)),
+        (Some(_), _) => frame.page_url(&format!("batches/{}", job.id)),
         (None, [only]) => job_url(frame, *only),
         (None, _) => "#prerequisites".into(),
     };
     html! {
-        @if let Some(input) = describe_input(job) {
+        @if let Some(input) = describe_task_input(job) {
             section #input {
                 h2 { "Input" }
                 p .card { "The task receives the " a href=(url) { (input) } "." }
@@ -30,7 +30,7 @@ pub(super) fn argument_source_note(frame: &PageContext, job: &Job) -> Markup {
     }
 }
 
-pub(super) fn prerequisites(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+pub(super) fn render_prerequisites(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let ids = &job.options().after;
     let jobs: Vec<&Job> =
         ids.in_order().filter_map(|id| seen.machine.job(id)).map(|it| &**it).collect();
@@ -39,7 +39,7 @@ pub(super) fn prerequisites(seen: &PageState<'_>, frame: &PageContext, job: &Job
         @if !ids.is_empty() {
             section #prerequisites {
                 h2 { "Prerequisites" }
-                @if !jobs.is_empty() { (job_table::table(frame, &jobs)) }
+                @if !jobs.is_empty() { (job_table::render_table(frame, &jobs)) }
                 @if purged > 0 {
                     p .note {
                         (format_count(purged, "prerequisite has", "prerequisites have"))
@@ -51,14 +51,14 @@ pub(super) fn prerequisites(seen: &PageState<'_>, frame: &PageContext, job: &Job
     }
 }
 
-pub(super) fn dependents(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+pub(super) fn render_dependents(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let waits_for_job = |other: &Job| other.options().after.contains(job.id);
-    let found = find_related(seen.machine, job.id, DEPENDENTS_MAX, waits_for_job);
+    let found = find_matching_jobs_near_id(seen.machine, job.id, DEPENDENTS_MAX, waits_for_job);
     html! {
         @if !found.jobs.is_empty() {
             section #dependents {
                 h2 { "Dependents" }
-                (job_table::table(frame, &found.jobs))
+                (job_table::render_table(frame, &found.jobs))
             }
         }
         @if found.is_partial {

@@ -8,8 +8,12 @@ use crate::web::pages::actions::SEND_SIGNAL;
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
 
-pub(super) fn open_wait(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
-    let Some(wait) = seen.machine.open_wait(job) else { return html! {} };
+pub(super) fn render_awaited_signal_or_sleep(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    job: &Job,
+) -> Markup {
+    let Some(wait) = seen.machine.current_wait(job) else { return html! {} };
     let is_task = job.kind == Kind::Payload && task_name(job.options()).is_some();
     let hint = if is_task { r#"JSON, such as true or "yes""# } else { "Value" };
     html! {
@@ -17,7 +21,7 @@ pub(super) fn open_wait(seen: &PageState<'_>, frame: &PageContext, job: &Job) ->
             h2 { (if wait.sleep { "Sleeping: " } else { "Waiting for " }) bdi { (wait.name) } }
             @if let Some(until) = wait.until_ms { p {
                 (if wait.sleep { "Wakes at " } else { "Times out at " })
-                (frame.time_with_age(until)) "."
+                (frame.render_time_with_age(until)) "."
             } }
             @if frame.may_change(job) {
                 // The key keeps a half-typed value from being sent to the job's next wait.
@@ -37,7 +41,7 @@ pub(super) fn open_wait(seen: &PageState<'_>, frame: &PageContext, job: &Job) ->
     }
 }
 
-pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+pub(super) fn render_section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let signals = seen.machine.signals_of(job);
     html! {
         @if !signals.is_empty() { section #signals {
@@ -46,13 +50,13 @@ pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> M
                 thead { tr {
                     th { "Name and value" } th { "Status" } th { "Sender" } th { "Time" }
                 } }
-                tbody { @for signal in &signals { (row(frame, job, signal)) } }
+                tbody { @for signal in &signals { (signal_row(frame, job, signal)) } }
             } }
         } }
     }
 }
 
-fn row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
+fn signal_row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
     let status = match (signal.state, signal.sleep) {
         (SignalState::Unread, _) => "Unread",
         (SignalState::Open, _) if job.status.is_final() => "Unfinished",
@@ -74,8 +78,8 @@ fn row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
             td .nowrap { (status) }
             td data-label="sender" { @if let Some(sender) = &signal.sender { bdi { (sender) } } }
             td .nowrap {
-                @if let Some(sent) = signal.sent_ms { (frame.time_with_age(sent)) }
-                @else if let Some(until) = signal.until_ms { "until " (frame.time_with_age(until)) }
+                @if let Some(sent) = signal.sent_ms { (frame.render_time_with_age(sent)) }
+                @else if let Some(until) = signal.until_ms { "until " (frame.render_time_with_age(until)) }
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::web::pages::search::{
 };
 use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::copy_commands::CliAndCurl;
-use crate::web::pages::widgets::links::list_url;
+use crate::web::pages::widgets::links::job_list_url;
 use crate::web::pages::widgets::{job_table, states};
 use crate::web::request::Call;
 use crate::web::response::see_other;
@@ -33,7 +33,7 @@ const MORE_FILTERS: [(&str, &str, &str); 8] = [
     ("meta", "Metadata", "task=charge"),
 ];
 
-pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     if let Some(text) = call.query.text("find")? {
         return redirect_search(&mut call, text.trim()).await;
     }
@@ -44,7 +44,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
             render_page(call, Tab::Jobs, move |seen, frame| {
                 match seen.machine.cursor_error(&filter.base) {
                     Some(fault) => Err(Refusal::not_found(fault)),
-                    None => Ok(content(seen, frame, &filter)),
+                    None => Ok(page_content(seen, frame, &filter)),
                 }
             })
             .await
@@ -64,18 +64,18 @@ async fn redirect_search(call: &mut Call, typed: &str) -> Result<Response, Refus
     let found = replica_queries::look(&call.ctx, move |look| look.machine.find_id(&first, &last));
     let (path, terms) = match typed.parse::<JobId>().ok().or(found.await?) {
         Some(id) => (format!("jobs/{id}"), QueryParams::default()),
-        None => ("jobs".into(), search_terms(typed)),
+        None => ("jobs".into(), parse_search_terms(typed)),
     };
     let terms = call.query.text("at")?.map(|at| terms.with("at", at)).unwrap_or(terms);
-    Ok(see_other(&format!("{path}?{}", terms.query())))
+    Ok(see_other(&format!("{path}?{}", terms.to_query_string())))
 }
 
-fn search_terms(typed: &str) -> QueryParams {
+fn parse_search_terms(typed: &str) -> QueryParams {
     let (mut terms, mut text) = (QueryParams::default(), Vec::new());
     let mut rest = typed.trim_start();
     while !rest.is_empty() {
         let (name, value, after) = split_leading_filter_term(rest).unwrap_or_else(|| {
-            let (word, after) = first_word(rest);
+            let (word, after) = split_first_word(rest);
             ("text", word, after)
         });
         match name {
@@ -93,23 +93,23 @@ fn split_leading_filter_term(text: &str) -> Option<(&'static str, &str, &str)> {
     let (name, rest) = text.split_once(':')?;
     let name = FILTER_NAMES.into_iter().chain(["task"]).find(|it| it.eq_ignore_ascii_case(name))?;
     let quoted = rest.strip_prefix('"').and_then(|rest| rest.split_once('"'));
-    let (value, rest) = quoted.unwrap_or_else(|| first_word(rest));
+    let (value, rest) = quoted.unwrap_or_else(|| split_first_word(rest));
     (!value.is_empty()).then_some((name, value, rest))
 }
 
-fn first_word(text: &str) -> (&str, &str) {
+fn split_first_word(text: &str) -> (&str, &str) {
     text.split_once(char::is_whitespace).unwrap_or((text, ""))
 }
 
-fn content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -> Content {
+fn page_content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -> Content {
     let queue = filter.base.queue.as_ref();
     let counts = filter.has_only_status_and_queue().then(|| StateCounts::new(seen.machine, queue));
     let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.count(state));
     let total = count.filter(|count| !count.is_partial).map(|count| count.value);
-    let found = filter.page(seen.machine, total);
+    let found = filter.find_page(seen.machine, total);
     let by_state = match &counts {
         Some(counts) => State::ALL.map(|state| counts.count(state)),
-        None => filter.counts(seen.machine),
+        None => filter.count_by_state(seen.machine),
     };
     let all = counts.as_ref().map_or_else(
         || Count {
@@ -118,21 +118,21 @@ fn content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -> Con
         },
         |counts| Count { value: counts.total(), is_partial: false },
     );
-    let viewer = frame.viewer().filter(|_| seen.machine.keys().records_owners());
+    let viewer = frame.viewer_name().filter(|_| seen.machine.keys().is_recording_owners());
     let mine = viewer.map(|name| filter.terms.with("owner", name));
     let body = html! {
         div .title {
             h1 { "Jobs" }
-            @if frame.allows(Right::Submit) {
+            @if frame.is_live_view_with_right(Right::Submit) {
                 div .actions {
                     @if let Some(terms) = &mine {
-                        a .button href=(list_url(frame, terms)) { "My jobs" }
+                        a .button href=(job_list_url(frame, terms)) { "My jobs" }
                     }
                     a .button .primary href="jobs/new" { "New job" }
                 }
             }
         }
-        (tabs(frame, filter, all, &by_state))
+        (state_tabs(frame, filter, all, &by_state))
         @if let Some(counts) = &counts { (states::incomplete_counts_note(counts)) }
         @else if all.is_partial {
             p #partial-counts .note {
@@ -141,23 +141,23 @@ fn content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -> Con
         }
         (filter_form(frame, &filter.terms, false))
         (filter_chips(frame, filter))
-        div #list { (list(frame, filter, &found)) }
-        (paging(frame, filter, &found))
-        (equivalent_commands(frame, filter))
+        div #list { (render_job_list(frame, filter, &found)) }
+        (paging_links(frame, filter, &found))
+        (render_cli_and_curl(frame, filter))
     };
     let title = filter.state.map_or_else(|| "Jobs".into(), |it| format!("{} jobs", it.label()));
-    Content::live(title, body)
+    Content::auto_refreshing(title, body)
 }
 
-fn tabs(frame: &PageContext, filter: &JobFilter, all: Count, by_state: &[Count]) -> Markup {
+fn state_tabs(frame: &PageContext, filter: &JobFilter, all: Count, by_state: &[Count]) -> Markup {
     html! {
         nav #states .tabs aria-label="Job status" {
-            a href=(list_url(frame, &filter.terms.without("status")))
+            a href=(job_list_url(frame, &filter.terms.without("status")))
                 aria-current=[filter.base.status.is_none().then_some("page")] {
                 "All " span .count { (all) }
             }
             @for (state, count) in State::ALL.into_iter().zip(by_state) {
-                a href=(list_url(frame, &filter.terms.with("status", state.name())))
+                a href=(job_list_url(frame, &filter.terms.with("status", state.name())))
                     aria-current=[(filter.state == Some(state)).then_some("page")]
                     title=(state.description()) {
                     (state.label())
@@ -213,11 +213,11 @@ fn filter_chips(frame: &PageContext, filter: &JobFilter) -> Markup {
     };
     html! {
         p #chips .chips { @for (name, value) in shown {
-            a .tag href=(list_url(frame, &filter.terms.without_pair(name, value)))
+            a .tag href=(job_list_url(frame, &filter.terms.without_pair(name, value)))
                 title="Remove this filter" {
                 (name) ": "
                 @if let Some(at) = time(name) {
-                    (frame.clock_time(at)) " " (frame.zone.format(at, "%Z"))
+                    (frame.render_clock_time(at)) " " (frame.zone.format(at, "%Z"))
                 }
                 @else { (value) }
                 " \u{d7}"
@@ -226,7 +226,7 @@ fn filter_chips(frame: &PageContext, filter: &JobFilter) -> Markup {
     }
 }
 
-fn list(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
+fn render_job_list(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
     if found.jobs.is_empty() {
         return html! { p .empty {
             @if found.is_partial { "No matching jobs so far." }
@@ -235,7 +235,7 @@ fn list(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Mark
         } };
     }
     let is_offered = |operation: &Operation| {
-        frame.allows(required_right(operation.action()))
+        frame.is_live_view_with_right(required_right(operation.action_name()))
             && State::ALL
                 .into_iter()
                 .any(|it| filter.can_match_state(it) && operation.applies_to(it))
@@ -244,26 +244,31 @@ fn list(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Mark
     // A later page may have jobs of the viewer, unless the filter names somebody else.
     let shows_all_owners =
         filter.base.owner.is_some() || found.next.or(filter.base.after).is_none();
-    let is_read_only = shows_all_owners && found.jobs.iter().all(|job| frame.is_foreign(job));
+    let is_read_only =
+        shows_all_owners && found.jobs.iter().all(|job| frame.is_viewer_denied_by_ownership(job));
     if operations.is_empty() || is_read_only {
-        return job_table::table(frame, &found.jobs);
+        return job_table::render_table(frame, &found.jobs);
     }
     html! {
         form #selection method="post" action="do" {
             // Enter presses a form's first button, unless that button is disabled.
             button hidden disabled {}
-            (bulk_actions(frame, filter, &operations))
-            (job_table::selectable_table(frame, &found.jobs))
+            (bulk_action_buttons(frame, filter, &operations))
+            (job_table::render_selectable(frame, &found.jobs))
         }
     }
 }
 
 /// Renders the actions for the selected jobs, and for all jobs that match at this log index.
-fn bulk_actions(frame: &PageContext, filter: &JobFilter, operations: &[Operation]) -> Markup {
+fn bulk_action_buttons(
+    frame: &PageContext,
+    filter: &JobFilter,
+    operations: &[Operation],
+) -> Markup {
     let button = |name: &str, operation: Operation| {
         html! {
             button .small .danger[operation.is_destructive()] name=(name)
-                value=(operation.action()) { (operation.label()) @if name != "do" { "\u{2026}" } }
+                value=(operation.action_name()) { (operation.label()) @if name != "do" { "\u{2026}" } }
         }
     };
     html! {
@@ -281,7 +286,7 @@ fn bulk_actions(frame: &PageContext, filter: &JobFilter, operations: &[Operation
                 span .unselected .dim { "Select jobs, or filter to act on all matches" }
             } @else {
                 span .unselected {
-                    input type="hidden" name="filter" value=(filter.terms_with_absolute_times().query());
+                    input type="hidden" name="filter" value=(filter.terms_with_absolute_times().to_query_string());
                     input type="hidden" name="entry" value=(frame.applied);
                     span .dim { "All matching" }
                     @for &operation in operations { (button("all", operation)) }
@@ -291,7 +296,7 @@ fn bulk_actions(frame: &PageContext, filter: &JobFilter, operations: &[Operation
     }
 }
 
-fn paging(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
+fn paging_links(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
     let (cursor, label) = if filter.base.newest { ("before", "Older") } else { ("after", "Newer") };
     html! {
         div #paging .paging {
@@ -299,10 +304,10 @@ fn paging(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Ma
                 span .note { "This search is partial: it stopped early to keep the page fast." }
             }
             @if filter.base.after.is_some() {
-                a .button href=(list_url(frame, &filter.terms)) { "First page" }
+                a .button href=(job_list_url(frame, &filter.terms)) { "First page" }
             }
             @if let Some(next) = found.next {
-                a .button rel="next" href=(list_url(frame, &filter.terms.with(cursor, next))) {
+                a .button rel="next" href=(job_list_url(frame, &filter.terms.with(cursor, next))) {
                     @if found.is_partial { "Continue search" } @else { (label) } " \u{2192}"
                 }
             }
@@ -310,7 +315,7 @@ fn paging(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Ma
     }
 }
 
-fn equivalent_commands(frame: &PageContext, filter: &JobFilter) -> Markup {
+fn render_cli_and_curl(frame: &PageContext, filter: &JobFilter) -> Markup {
     let mut terms = filter.terms_with_absolute_times().without("cause");
     if let Some(status) = filter.base.status {
         terms = terms.with("status", status.as_str());
@@ -347,7 +352,7 @@ mod tests {
             ("task:charge meta:a=b:c", "meta=task%3Dcharge&meta=a%3Db%3Ac"),
             ("", ""),
         ] {
-            assert_eq!(search_terms(typed).query(), query, "{typed}");
+            assert_eq!(parse_search_terms(typed).to_query_string(), query, "{typed}");
         }
     }
 }

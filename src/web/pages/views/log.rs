@@ -17,7 +17,7 @@ use crate::web::pages::layout::{Content, PageContext, Tab, error_page_with_remed
 use crate::web::pages::search::QueryParams;
 use crate::web::pages::widgets::copy_commands::{CliAndCurl, PastReads};
 use crate::web::pages::widgets::display::{badge, capitalize};
-use crate::web::pages::widgets::links::{to_job, to_queue, to_worker};
+use crate::web::pages::widgets::links::{job_link, queue_link, worker_link};
 use crate::web::request::{Call, applied};
 use crate::web::response::misplaced;
 use crate::wire::message::{Code, Refusal, Reply, Request, Watch, Watched};
@@ -49,7 +49,7 @@ enum KeepPolicy {
     Last,
 }
 
-pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let terms = QueryParams::copy_from_query(&call.query, &["queue", "job"]);
     let (queue, job): (Option<QueueName>, Option<JobId>) =
         match call.query.get("queue").and_then(|queue| Ok((queue, call.query.get("job")?))) {
@@ -63,16 +63,16 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let until = call.query.peek("at").and_then(|at| at.parse().ok()).map(Index);
     let watch = Watch { queue, job, no_progress: false, ..Watch::default() };
     let list = match from {
-        Some(from) => match read(&call, &watch, from, until, KeepPolicy::First).await {
+        Some(from) => match read_events(&call, &watch, from, until, KeepPolicy::First).await {
             Err(refusal) if refusal.code == Code::FailedPrecondition => {
-                EventPage { is_gap: true, ..read_newest(&call, &watch, until).await? }
+                EventPage { is_gap: true, ..read_newest_events(&call, &watch, until).await? }
             }
             list => list?,
         },
-        None => read_newest(&call, &watch, until).await?,
+        None => read_newest_events(&call, &watch, until).await?,
     };
     render_page(call, Tab::Log, move |_, frame| {
-        Ok(Content::live("Log", body(frame, &list, &terms)))
+        Ok(Content::auto_refreshing("Log", page_body(frame, &list, &terms)))
     })
     .await
 }
@@ -87,7 +87,7 @@ async fn poll_watch(call: &Call, watch: Watch) -> Result<Watched, Refusal> {
 }
 
 /// Reads the events after a position, up to `until` or to the applied index.
-async fn read(
+async fn read_events(
     call: &Call,
     watch: &Watch,
     from: Position,
@@ -105,7 +105,7 @@ async fn read(
         list.next = next;
         list.events.extend(events.into_iter().filter(is_included));
         if keep == KeepPolicy::Last {
-            list.keep_newest();
+            list.truncate_to_newest_page();
         }
         if is_last || list.events.len() >= SHOWN_MAX {
             break;
@@ -117,7 +117,7 @@ async fn read(
 impl EventPage {
     /// Keeps only the newest events. The events of the last entry are all kept, even if they
     /// overflow the page.
-    fn keep_newest(&mut self) {
+    fn truncate_to_newest_page(&mut self) {
         let last = self.events.back().map(|event| event.position.index);
         let is_alone = |event: &Event| Some(event.position.index) == last;
         while self.events.len() > PAGE_SIZE && !self.events.front().is_some_and(is_alone) {
@@ -129,7 +129,7 @@ impl EventPage {
 }
 
 /// Reads the newest events up to `until`. Extends the range backward until enough events are found.
-async fn read_newest(
+async fn read_newest_events(
     call: &Call,
     watch: &Watch,
     until: Option<Index>,
@@ -139,7 +139,7 @@ async fn read_newest(
     let mut back: u64 = 4;
     loop {
         let start = Position::before(Index(end.0.saturating_sub(back) + 1));
-        match read(call, watch, start, until, KeepPolicy::Last).await {
+        match read_events(call, watch, start, until, KeepPolicy::Last).await {
             Ok(list) if list.events.len() >= PAGE_SIZE || start.index <= Index(1) => {
                 return Ok(list);
             }
@@ -151,11 +151,11 @@ async fn read_newest(
                 let from = events.first().map_or(next, |event| event.position);
                 let first =
                     events.into_iter().filter(|it| until.is_none_or(|at| it.position.index <= at));
-                let mut list = read(call, watch, next, until, KeepPolicy::Last).await?;
+                let mut list = read_events(call, watch, next, until, KeepPolicy::Last).await?;
                 if !list.is_cut {
                     list.from = from;
                     first.rev().for_each(|event| list.events.push_front(event));
-                    list.keep_newest();
+                    list.truncate_to_newest_page();
                 }
                 return Ok(list);
             }
@@ -164,7 +164,7 @@ async fn read_newest(
     }
 }
 
-fn body(frame: &PageContext, list: &EventPage, terms: &QueryParams) -> Markup {
+fn page_body(frame: &PageContext, list: &EventPage, terms: &QueryParams) -> Markup {
     let equivalent = CliAndCurl {
         terms: terms.clone(),
         historical: PastReads::Neither,
@@ -185,13 +185,13 @@ fn body(frame: &PageContext, list: &EventPage, terms: &QueryParams) -> Markup {
                     th { "Position" } th { "Time" } th { "Event" } th { "Job" } th { "Queue" }
                     th { "Worker" } th { "Details" }
                 } }
-                tbody { @for event in list.events.iter().rev() { (row(frame, event)) } }
+                tbody { @for event in list.events.iter().rev() { (event_row(frame, event)) } }
             }
         }
         @if list.events.is_empty() { p #no-events .empty { "No events in the retained history." } }
         @if list.is_cut { div .paging {
             // The older page shows the log as of the start of this page.
-            a .button href={ "log?" (terms.with("at", list.from.index).query()) } {
+            a .button href={ "log?" (terms.with("at", list.from.index).to_query_string()) } {
                 "Older \u{2192}"
             }
         } }
@@ -212,7 +212,7 @@ fn filter_form(frame: &PageContext, terms: &QueryParams) -> Markup {
     }
 }
 
-fn row(frame: &PageContext, event: &Event) -> Markup {
+fn event_row(frame: &PageContext, event: &Event) -> Markup {
     let Event { position, now_ms, change } = event;
     let Change { what, job, queue, worker, .. } = change;
     let (tone, name) = match what.as_str() {
@@ -233,21 +233,22 @@ fn row(frame: &PageContext, event: &Event) -> Markup {
                     (position)
                 }
             }
-            td .nowrap { (frame.clock_time(*now_ms)) }
+            td .nowrap { (frame.render_clock_time(*now_ms)) }
             td { (badge(tone, &capitalize(&name.replace('_', " ")))) }
-            td .nowrap { @if let Some(job) = job { (to_job(frame, *job)) } }
-            td .nowrap { @if let Some(queue) = queue { (to_queue(frame, queue)) } }
-            td .nowrap { @if let Some(worker) = worker { (to_worker(frame, worker)) } }
-            td .wide .dim { (details(change)) }
+            td .nowrap { @if let Some(job) = job { (job_link(frame, *job)) } }
+            td .nowrap { @if let Some(queue) = queue { (queue_link(frame, queue)) } }
+            td .nowrap { @if let Some(worker) = worker { (worker_link(frame, worker)) } }
+            td .wide .dim { (describe_change(change)) }
         }
     }
 }
 
-fn details(change: &Change) -> String {
+fn describe_change(change: &Change) -> String {
     let mut words: Vec<String> = Vec::new();
     words.extend(change.attempt.map(|attempt| format!("attempt {attempt}")));
     words.extend(change.fence.map(|fence| format!("fence {fence}")));
-    let has_code = change.error.as_ref().is_some_and(|it| EXITED_WITH.trimmed().is_in(it));
+    let has_code =
+        change.error.as_ref().is_some_and(|it| EXITED_WITH.without_trailing_space().occurs_in(it));
     words.extend(change.exit_code.filter(|_| !has_code).map(|code| format!("exit code {code}")));
     words.extend(change.rule.as_deref().map(rule_in_words));
     words.extend(change.intake.map(Intake::as_str).map(String::from));

@@ -9,17 +9,17 @@ use crate::queue::job::Kind;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::JobId;
 use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
-use crate::web::pages::widgets::body::describe_input;
+use crate::web::pages::widgets::body::describe_task_input;
 use crate::web::pages::widgets::job_fields::{self, Template};
-use crate::web::pages::widgets::links::{breadcrumb, job_url, to_job};
+use crate::web::pages::widgets::links::{breadcrumb, job_link, job_url};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let like: Option<JobId> = call.query.get("like")?;
     render_page(call, Tab::Jobs, move |seen, frame| {
-        frame.require(Right::Submit)?;
-        let Some(id) = like else { return Ok(content(frame, None)) };
+        frame.require_live_view_and_right(Right::Submit)?;
+        let Some(id) = like else { return Ok(page_content(frame, None)) };
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
         if job.is_array() {
             return Err(Refusal::failed_precondition(format!(
@@ -27,7 +27,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
                  or use `raftq submit --array`"
             )));
         }
-        if let Some(input) = describe_input(job) {
+        if let Some(input) = describe_task_input(job) {
             return Err(Refusal::failed_precondition(format!(
                 "job {id} cannot be duplicated, because it receives the {input} and a copy would \
                  not: retry the job, or submit its workflow again"
@@ -35,18 +35,18 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
         }
         let body = job.unpacked().ok_or_else(|| no_payload(seen.machine, id))?;
         // The copy belongs to the viewer, and only an admin can choose an owned command's group.
-        let gets_owner = job.kind == Kind::Command && seen.machine.keys().records_owners();
+        let gets_owner = job.kind == Kind::Command && seen.machine.keys().is_recording_owners();
         let mut options = job.options().with_full_env().into_owned();
-        options.group.take_if(|_| gets_owner && !frame.allows(Right::Admin));
+        options.group.take_if(|_| gets_owner && !frame.is_live_view_with_right(Right::Admin));
         let template = Template { queue: &job.queue, body: &body, options: &options };
-        Ok(content(frame, Some((id, &template))))
+        Ok(page_content(frame, Some((id, &template))))
     })
     .await
 }
 
-fn content(frame: &PageContext, original: Option<(JobId, &Template<'_>)>) -> Content {
+fn page_content(frame: &PageContext, original: Option<(JobId, &Template<'_>)>) -> Content {
     let title = if original.is_some() { "Duplicate job" } else { "New job" };
-    let back = original.map_or_else(|| frame.link("jobs"), |(id, _)| job_url(frame, id));
+    let back = original.map_or_else(|| frame.page_url("jobs"), |(id, _)| job_url(frame, id));
     let body = html! {
         (breadcrumb(frame, "jobs", "Jobs", title))
         div .title { h1 { (title) } }
@@ -54,7 +54,7 @@ fn content(frame: &PageContext, original: Option<(JobId, &Template<'_>)>) -> Con
             input type="hidden" name="do" value="submit";
             @if let Some((id, template)) = original {
                 input type="hidden" name="like" value=(id);
-                p .wide { "This submits a new job, based on job " (to_job(frame, id)) "." }
+                p .wide { "This submits a new job, based on job " (job_link(frame, id)) "." }
                 (uncopied_options_notice(template.options))
             }
             (job_fields::render(frame, original.map(|(_, template)| template)))
@@ -65,7 +65,7 @@ fn content(frame: &PageContext, original: Option<(JobId, &Template<'_>)>) -> Con
             }
         }
     };
-    Content::fixed(title, body)
+    Content::without_refresh(title, body)
 }
 
 /// Lists the options that a copy does not inherit.

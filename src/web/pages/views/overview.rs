@@ -13,7 +13,7 @@ use crate::web::pages::layout::{Content, PageContext, PageState, Tab, Warning, r
 use crate::web::pages::search::StateCounts;
 use crate::web::pages::views::certificates;
 use crate::web::pages::views::health::{self, Finding};
-use crate::web::pages::widgets::copy_commands::{base_url, snippet};
+use crate::web::pages::widgets::copy_commands::{copyable_snippet, render_base_url};
 use crate::web::pages::widgets::display::{format_count, number};
 use crate::web::pages::widgets::{queue_table, states};
 use crate::web::request::Call;
@@ -29,31 +29,32 @@ const QUEUES_SHOWN: usize = 10;
 /// Maximum number of queues to rank.
 const QUEUES_RANKED_MAX: usize = 10_000;
 
-pub(crate) async fn page(
+pub(crate) async fn serve_page(
     mut call: Call,
     backlog: Arc<BacklogHistory>,
 ) -> Result<Response, Refusal> {
     let charts = Charts::new(&mut call, backlog)?;
-    let Health { status, findings: mut of_nodes } = call.site.health(&call.ctx).await?;
-    of_nodes.retain(|it| !it.is_advice());
-    let expiring = certificates::findings(&call.ctx, &status).await;
+    let Health { status, findings: mut of_nodes } =
+        call.site.cached_or_fetched_health(&call.ctx).await?;
+    of_nodes.retain(|it| !it.is_advisory_only());
+    let expiring = certificates::expiry_findings(&call.ctx, &status).await;
     let is_in_sync = !of_nodes.iter().any(|it| it.is_problem || OUT_OF_SYNC.contains(&&*it.kind));
     render_page(call, Tab::Overview, move |seen, frame| {
         let mut findings = Vec::new();
-        if frame.is_live() {
-            findings.extend(health::node_findings(&of_nodes).into_iter().chain(expiring));
+        if frame.shows_current_state() {
+            findings.extend(health::convert_node_findings(&of_nodes).into_iter().chain(expiring));
         }
         findings.extend(health::queue_job_and_cron_findings(seen, frame));
         let body = html! {
             h1 .sr { "Overview" }
             (health_summary(seen, frame, (&status, is_in_sync), &findings))
-            @if seen.machine.queues().next().is_none() { (getting_started(frame)) } @else {
-                (states::tiles(frame, &StateCounts::new(seen.machine, None), None))
+            @if seen.machine.queues().next().is_none() { (getting_started_card(frame)) } @else {
+                (states::render_state_tiles(frame, &StateCounts::new(seen.machine, None), None))
                 (charts.render(seen, frame, None))
-                (queues(seen, frame))
+                (render_busiest_queues(seen, frame))
             }
         };
-        Ok(Content::live("Overview", body))
+        Ok(Content::auto_refreshing("Overview", body))
     })
     .await
 }
@@ -66,7 +67,7 @@ fn health_summary(
 ) -> Markup {
     let problems = findings.iter().filter(|finding| finding.is_problem).count() as u64;
     let warnings = findings.len() as u64 - problems;
-    let warning = frame.warning.filter(|_| frame.is_live());
+    let warning = frame.warning.filter(|_| frame.shows_current_state());
     let (tone, headline) = match (warning, problems, warnings) {
         (Some(Warning::NoLeader { .. }), ..) => ("bad", "No leader".into()),
         (Some(Warning::Behind), ..) => ("bad", "This node is out of sync".into()),
@@ -84,36 +85,36 @@ fn health_summary(
     let is_in_sync = is_in_sync && alive > 1;
     let counts = seen.machine.counts();
     // A detached attempt is running, but not in a live worker's slot.
-    let detached = seen.machine.lease_views().take_while(|it| it.detached_ms.is_some());
+    let detached = seen.machine.long_lease_views().take_while(|it| it.detached_ms.is_some());
     let busy = counts.running.saturating_sub(detached.filter(|it| !it.is_stopping).count() as u64);
     html! {
         section #verdict class={ "verdict " (tone) } {
             div .title {
                 h2 { (headline) }
                 p .summary {
-                    @if !frame.is_live() { span { "Node status is not recorded" } }
+                    @if !frame.shows_current_state() { span { "Node status is not recorded" } }
                     @else if status.from_leader {
-                        a href=(frame.link("cluster")) {
+                        a href=(frame.page_url("cluster")) {
                             (alive) " of "
                             (format_count(status.nodes.len() as u64, "node", "nodes")) " up"
                         }
                         @if let Some(leader) = status.leader { span { "Leader: node " (leader) } }
                         @if is_in_sync { span { "Replicas in sync" } }
-                    } @else { a href=(frame.link("cluster")) { "View nodes" } }
+                    } @else { a href=(frame.page_url("cluster")) { "View nodes" } }
                     @if warning.is_none() {
-                        a href=(frame.link("workers")) {
+                        a href=(frame.page_url("workers")) {
                             (number(busy)) " of "
                             (format_count(counts.slots_live, "slot", "slots")) " busy"
                         }
                     }
                 }
             }
-            (health::list(findings))
+            (health::render_findings(findings))
         }
     }
 }
 
-fn queues(seen: &PageState<'_>, frame: &PageContext) -> Markup {
+fn render_busiest_queues(seen: &PageState<'_>, frame: &PageContext) -> Markup {
     let mut rest = seen.machine.queues();
     let mut busiest: Vec<_> = rest.by_ref().take(QUEUES_RANKED_MAX).collect();
     let has_more = busiest.len() > QUEUES_SHOWN;
@@ -127,9 +128,9 @@ fn queues(seen: &PageState<'_>, frame: &PageContext) -> Markup {
         section #queues {
             div .title {
                 h2 { @if has_more { "Busiest queues" } @else { "Queues" } }
-                @if has_more { a .actions href=(frame.link("queues")) { "All queues" } }
+                @if has_more { a .actions href=(frame.page_url("queues")) { "All queues" } }
             }
-            (queue_table::table(seen, frame, &busiest))
+            (queue_table::render_table(seen, frame, &busiest))
             @if rest.next().is_some() { p .note {
                 "Only the first " (number(QUEUES_RANKED_MAX as u64)) " queues were ranked."
             } }
@@ -137,23 +138,23 @@ fn queues(seen: &PageState<'_>, frame: &PageContext) -> Markup {
     }
 }
 
-fn getting_started(frame: &PageContext) -> Markup {
+fn getting_started_card(frame: &PageContext) -> Markup {
     html! {
         section #getting-started .card .narrow {
             div .title {
                 h2 { "No jobs yet" }
-                @if frame.allows(Right::Submit) {
+                @if frame.is_live_view_with_right(Right::Submit) {
                     div .actions { a .button .primary href="jobs/new" { "New job" } }
                 }
             }
             p { "Submit a job from a terminal:" }
-            (snippet(&html! { "raftq submit --wait -- echo hello" }))
+            (copyable_snippet(&html! { "raftq submit --wait -- echo hello" }))
             p { "Or over HTTP, from any language:" }
-            (snippet(&html! {
-                r#"curl --json '{"command":["echo","hello"]}' "# (base_url(frame)) "api/v1/jobs"
+            (copyable_snippet(&html! {
+                r#"curl --json '{"command":["echo","hello"]}' "# (render_base_url(frame)) "api/v1/jobs"
             }))
             p { "Run a command every ten minutes:" }
-            (snippet(&html! { "raftq cron add tidy '*/10 * * * *' -- ./tidy" }))
+            (copyable_snippet(&html! { "raftq cron add tidy '*/10 * * * *' -- ./tidy" }))
         }
     }
 }

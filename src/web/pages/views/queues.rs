@@ -13,7 +13,7 @@ use crate::wire::message::Refusal;
 /// Queues per page.
 const PAGE_SIZE: usize = 200;
 
-pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let after: Option<QueueName> = call.query.get("after")?;
     render_page(call, Tab::Queues, move |seen, frame| {
         let mut rest = seen.machine.queues_after(after.as_ref());
@@ -24,15 +24,15 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
             @if queues.is_empty() {
                 p .empty { "No queues. A queue is created when a job is submitted to it." }
             } @else {
-                (queue_table::table(seen, frame, &queues))
+                (queue_table::render_table(seen, frame, &queues))
                 p .note { "Finished jobs are counted until they are purged." }
             }
             @if let Some(last) = last { div .paging {
-                a .button href=(frame.link(&format!("queues?after={last}"))) { "Next \u{2192}" }
+                a .button href=(frame.page_url(&format!("queues?after={last}"))) { "Next \u{2192}" }
             } }
             (CliAndCurl::new("queue list", "queues").render(frame))
         };
-        Ok(Content::live("Queues", body))
+        Ok(Content::auto_refreshing("Queues", body))
     })
     .await
 }

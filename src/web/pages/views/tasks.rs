@@ -14,7 +14,7 @@ use crate::types::Millis;
 use crate::web::pages::charts::task_chart;
 use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::widgets::display::number;
-use crate::web::pages::widgets::links::{list_url, task_terms, to_queue};
+use crate::web::pages::widgets::links::{job_list_url, queue_link, task_filter};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
@@ -39,7 +39,7 @@ impl Task<'_> {
     }
 }
 
-pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let parse = |name: &str| {
         let period = Period::ALL.into_iter().find(|period| period.name == name);
         period
@@ -48,21 +48,21 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let period = call.query.by("range", parse)?.unwrap_or(Period::HOUR);
     let started = call.ctx.shared.info.started;
     render_page(call, Tab::Tasks, move |seen, frame| {
-        Ok(Content::live("Tasks", body(seen, frame, period, started)))
+        Ok(Content::auto_refreshing("Tasks", page_body(seen, frame, period, started)))
     })
     .await
 }
 
 /// Returns the tasks that have stored jobs or events in the period, the busiest first.
-fn busiest_tasks<'a>(seen: &PageState<'a>, period: Period, now: Millis) -> Vec<Task<'a>> {
-    let (machine, rates) = (seen.machine, seen.rates.map(Rates::tasks));
-    let stored = machine.tasks().take(EXAMINED_MAX).map(|(name, _)| name);
-    let names = stored.chain(rates.into_iter().flat_map(|rates| rates.names())).collect_set();
+fn tasks_by_activity<'a>(seen: &PageState<'a>, period: Period, now: Millis) -> Vec<Task<'a>> {
+    let (machine, rates) = (seen.machine, seen.rates.map(Rates::task_rates));
+    let stored = machine.job_counts_by_task().take(EXAMINED_MAX).map(|(name, _)| name);
+    let names = stored.chain(rates.into_iter().flat_map(|rates| rates.task_names())).collect_set();
     let all = names.into_iter().map(|name| {
         let series = rates.and_then(|rates| rates.get(name));
         let events = series.map(|series| series.total(period, now)).unwrap_or_default();
         let events = rates.is_some().then_some(events);
-        Task { name, stored: machine.stored_jobs_of(name), series, events }
+        Task { name, stored: machine.job_counts_for_task(name), series, events }
     });
     let mut tasks: Vec<Task<'a>> = all
         .filter(|task| task.stored.counts.total() > 0 || task.event_and_active_job_count() > 0)
@@ -72,23 +72,23 @@ fn busiest_tasks<'a>(seen: &PageState<'a>, period: Period, now: Millis) -> Vec<T
 }
 
 /// `started` is when this node started.
-fn body(seen: &PageState<'_>, frame: &PageContext, period: Period, started: Millis) -> Markup {
-    let mut tasks = busiest_tasks(seen, period, frame.now);
-    let (found, since) = (tasks.len(), period.start(frame.now));
+fn page_body(seen: &PageState<'_>, frame: &PageContext, period: Period, started: Millis) -> Markup {
+    let mut tasks = tasks_by_activity(seen, period, frame.now);
+    let (found, since) = (tasks.len(), period.start_time(frame.now));
     tasks.truncate(SHOWN_MAX);
     collections::sort_by_key(&mut tasks, |task| task.name);
     html! {
         div .title {
             h1 { "Tasks" }
             @if seen.rates.is_some() {
-                span .dim { "Counted by this node since " (frame.clock_time(since.max(started))) }
+                span .dim { "Counted by this node since " (frame.render_clock_time(since.max(started))) }
                 nav .segments .actions aria-label="Time range" { @for other in Period::ALL {
-                    a href=(frame.link(&format!("tasks?range={}", other.name)))
+                    a href=(frame.page_url(&format!("tasks?range={}", other.name)))
                         aria-current=[(other == period).then_some("true")] { (other.name) }
                 } }
             } @else { span .dim { "The jobs that were stored at this time" } }
         }
-        @if seen.rates.is_some_and(|rates| rates.tasks().has_gaps_since(since)) {
+        @if seen.rates.is_some_and(|rates| rates.task_rates().has_gaps_since(since)) {
             p #partial .notice {
                 "A node counts at most " (TASKS_MAX) " tasks, so some figures are too low."
             }
@@ -112,7 +112,7 @@ fn body(seen: &PageState<'_>, frame: &PageContext, period: Period, started: Mill
                     th .end { "Completed" } th .end { "Failed" } th .end { "Failure rate" }
                     th .end { "Median" } th .end title="95th percentile" { "p95" }
                 } }
-                tbody data-hold { @for task in &tasks { (row(frame, task, period)) } }
+                tbody data-hold { @for task in &tasks { (task_row(frame, task, period)) } }
             } }
             p .note {
                 @if found > SHOWN_MAX {
@@ -130,13 +130,13 @@ fn body(seen: &PageState<'_>, frame: &PageContext, period: Period, started: Mill
     }
 }
 
-fn row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
+fn task_row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
     let Task { name, stored: StoredJobs { counts, retrying }, series, events } = *task;
-    let all = task_terms(name);
+    let all = task_filter(name);
     let cell = |status: &str, count: u64| {
         html! {
             td .end .zero[count == 0] .error[count > 0 && status == "failed"] data-label=(status) {
-                a href=(list_url(frame, &all.with("status", status))) { (number(count)) }
+                a href=(job_list_url(frame, &all.with("status", status))) { (number(count)) }
             }
         }
     };
@@ -145,13 +145,13 @@ fn row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
     let failed_alone = failed - failed_waiting;
     let finished = failed_alone + completed;
     let duration_ms =
-        |percent: usize| series?.duration_percentile_ms(period.start(frame.now), percent);
+        |percent: usize| series?.duration_percentile_ms(period.start_time(frame.now), percent);
     html! {
         tr data-key=(name) {
             td .main {
-                strong { a href=(list_url(frame, &all)) { bdi { (name) } } }
+                strong { a href=(job_list_url(frame, &all)) { bdi { (name) } } }
                 div .detail {
-                    @if let Some(queue) = queues.first() { "Queue " (to_queue(frame, queue)) }
+                    @if let Some(queue) = queues.first() { "Queue " (queue_link(frame, queue)) }
                     @if queues.len() > 1 { " and others" }
                     @if failed_waiting > 0 {
                         " \u{b7} " (number(failed_waiting)) " failed because of an input"
@@ -162,7 +162,7 @@ fn row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
                 @if let Some(series) = series { (task_chart(&series.buckets(period, frame.now))) }
             }
             td .end data-label="new/min" {
-                @if events.is_some() { (ratio(submitted * 60_000, period.length_ms())) }
+                @if events.is_some() { (format_ratio(submitted * 60_000, period.length_ms())) }
             }
             (cell("pending", counts.pending))
             (cell("retrying", retrying))
@@ -170,7 +170,7 @@ fn row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
             (cell("completed", events.map_or(counts.completed, |it| it.completed)))
             (cell("failed", events.map_or(counts.failed, |it| it.failed)))
             td .end .zero[failed_alone == 0] .error[failed_alone > 0] data-label="failure rate" {
-                @if finished > 0 { (ratio(failed_alone * 100, finished)) "%" }
+                @if finished > 0 { (format_ratio(failed_alone * 100, finished)) "%" }
             }
             @for (label, percent) in [("median", 50), ("p95", 95)] {
                 td .end data-label=(label) {
@@ -183,7 +183,7 @@ fn row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
 
 /// Formats a quotient with at most one decimal. It rounds down, so that 100% means all, and only 0
 /// is shown as 0.
-fn ratio(dividend: u64, divisor: u64) -> String {
+fn format_ratio(dividend: u64, divisor: u64) -> String {
     match dividend * 10 / divisor {
         0 if dividend > 0 => "<0.1".into(),
         tenths if tenths >= 1000 || tenths.is_multiple_of(10) => number(tenths / 10),
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn ratio_is_never_rounded_to_0_or_100_percent() {
-        let shown = [0, 1, 2500, 99_999, 100_000].map(|failed| ratio(failed * 100, 100_000));
+        let shown = [0, 1, 2500, 99_999, 100_000].map(|failed| format_ratio(failed * 100, 100_000));
         assert_eq!(shown, ["0", "<0.1", "2.5", "99.9", "100"]);
     }
 }

@@ -11,14 +11,14 @@ use crate::types::JobId;
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::display::format_count;
-use crate::web::pages::widgets::links::{queue_path, to_job};
+use crate::web::pages::widgets::links::{job_link, queue_path};
 
 /// Maximum workers that get a resume button.
 const RESUMABLE_MAX: usize = 6;
 
-pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
-    let Some(why) = seen.machine.explain(job.id) else { return html! {} };
-    let why = why.advanced_to(frame.now);
+pub(super) fn render_section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+    let Some(why) = seen.machine.explain_job(job.id) else { return html! {} };
+    let why = why.with_current_time(frame.now);
     // Other parts of the page show where a job runs, its lease, its wait, and how it ended.
     let is_shown = |it: &&JobReason| {
         let is_batch_of_array = job.is_array() && matches!(it, JobReason::Batch { .. });
@@ -41,13 +41,13 @@ pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> M
                     @else { "Notes" }
                 }
                 ul .findings { @for reason in reasons {
-                    li .holds[reason.holds()] .neutral[!reason.holds()] {
+                    li .holds[reason.blocks_assignment()] .neutral[!reason.blocks_assignment()] {
                         span {
                             @if let worded_reason!(text) = reason {
                                 (linkify_job_ids(seen, frame, job, text))
                             } @else { (render_reason_sentence(frame, &why, reason)) }
                         }
-                        (remedy(seen, frame, job, reason))
+                        (render_fix_action(seen, frame, job, reason))
                     }
                 } }
             }
@@ -61,12 +61,12 @@ fn linkify_job_ids(seen: &PageState<'_>, frame: &PageContext, job: &Job, text: &
     html! { @for part in text.split_inclusive(' ') {
         @let word = part.trim_end_matches([' ', ',', '.']);
         @if let Some(id) = word.parse().ok().filter(is_other_job) {
-            (to_job(frame, id)) (part.get(word.len()..).unwrap_or_default())
+            (job_link(frame, id)) (part.get(word.len()..).unwrap_or_default())
         } @else { (part) }
     } }
 }
 
-/// Like [`DetailedExplanation::sentence`], but with links and clock times.
+/// Like [`DetailedExplanation::format_reason`], but with links and clock times.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no link or time")]
 pub(super) fn render_reason_sentence(
     frame: &PageContext,
@@ -75,25 +75,25 @@ pub(super) fn render_reason_sentence(
 ) -> Markup {
     match reason {
         JobReason::Delayed { until_ms } => {
-            html! { "Scheduled for " (frame.time_with_age(*until_ms)) "." }
+            html! { "Scheduled for " (frame.render_time_with_age(*until_ms)) "." }
         }
         JobReason::Retry { attempt, until_ms: Some(until), .. } => {
-            html! { "Attempt " (attempt) " is scheduled for " (frame.time_with_age(*until)) "." }
+            html! { "Attempt " (attempt) " is scheduled for " (frame.render_time_with_age(*until)) "." }
         }
         JobReason::Retry { attempt, .. } => html! { "Attempt " (attempt) " is due." },
         JobReason::Expires { until_ms } => {
             html! {
-                "Expires at " (frame.time_with_age(*until_ms)) " unless it starts before then."
+                "Expires at " (frame.render_time_with_age(*until_ms)) " unless it starts before then."
             }
         }
         JobReason::After { job, status, more, .. } => html! {
-            "Waiting for job " (to_job(frame, *job))
+            "Waiting for job " (job_link(frame, *job))
             " (" (status.map_or("finished", Status::as_str)) ")"
             @if *more > 0 { " and " (format_count(*more, "other job", "other jobs")) } "."
             @if reason.awaits_retry_of_other_job() { " Retry that job to continue." }
         },
         JobReason::Batch { open, submitted, is_closed } => html! {
-            "Waiting for " a href=(frame.link(&format!("batches/{}", why.id))) { "its batch" } ": "
+            "Waiting for " a href=(frame.page_url(&format!("batches/{}", why.id))) { "its batch" } ": "
             (open) " of " (format_count(*submitted, "job", "jobs")) " unfinished."
             @if !is_closed { " The batch is still open." }
         },
@@ -102,12 +102,17 @@ pub(super) fn render_reason_sentence(
             @for (at, tag) in missing.iter().enumerate() { @if at > 0 { " or " } code { (tag) } }
             "."
         },
-        _ => html! { (why.sentence(reason)) },
+        _ => html! { (why.format_reason(reason)) },
     }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no remedy")]
-fn remedy(seen: &PageState<'_>, frame: &PageContext, job: &Job, reason: &JobReason) -> Markup {
+fn render_fix_action(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    job: &Job,
+    reason: &JobReason,
+) -> Markup {
     let queue = ("queue", job.queue.as_str());
     match reason {
         JobReason::Paused { .. } => button(frame, "Resume queue", "resume", &[queue]),
@@ -122,7 +127,7 @@ fn remedy(seen: &PageState<'_>, frame: &PageContext, job: &Job, reason: &JobReas
         }
         JobReason::Closed { .. } => resume_worker_buttons(seen, frame, job),
         JobReason::OutOfContact { .. } => html! {
-            @if let Some(lease) = seen.machine.lease_of(job.id) {
+            @if let Some(lease) = seen.machine.long_lease_of(job.id) {
                 @let target = [("worker", lease.worker.as_str())];
                 (confirm_button(frame, "Forget worker", "forget-worker", &target))
             }
@@ -136,13 +141,13 @@ fn remedy(seen: &PageState<'_>, frame: &PageContext, job: &Job, reason: &JobReas
         JobReason::GroupAtLimit { .. }
         | JobReason::GroupOrder { .. }
         | JobReason::GroupRate { .. } => {
-            let url = frame.link(&queue_path(&job.queue));
+            let url = frame.page_url(&queue_path(&job.queue));
             html! { a .button .small href={ (url) "#groups" } { "View groups" } }
         }
         JobReason::NoWorker { .. }
         | JobReason::NoWorkerWithTags { .. }
         | JobReason::Full { .. } => {
-            html! { a .button .small href=(frame.link("workers")) { "View workers" } }
+            html! { a .button .small href=(frame.page_url("workers")) { "View workers" } }
         }
         _ => html! {},
     }
@@ -153,7 +158,7 @@ fn resume_worker_buttons(seen: &PageState<'_>, frame: &PageContext, job: &Job) -
     let workers = seen.machine.workers().filter(|worker| {
         worker.state == WorkerState::Live
             && worker.intake != Intake::Open
-            && seen.machine.accepts_job(worker, job)
+            && seen.machine.worker_accepts_job(worker, job)
     });
     html! { @for worker in workers.take(RESUMABLE_MAX) {
         @let name = worker.id.as_str();

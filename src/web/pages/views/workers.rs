@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use crate::collections;
-use crate::format::lease::detached_counts;
+use crate::format::lease::count_detached_by_worker;
 use crate::format::resources::format_free_resources;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Serves;
@@ -14,8 +14,10 @@ use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_pag
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::copy_commands::CliAndCurl;
-use crate::web::pages::widgets::display::{badge, hidden_heading, meter, number};
-use crate::web::pages::widgets::links::{job_url, to_job, to_owner, to_queue, to_worker};
+use crate::web::pages::widgets::display::{
+    badge, number, progress_bar, screen_reader_column_heading,
+};
+use crate::web::pages::widgets::links::{job_link, job_url, owner_link, queue_link, worker_link};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
@@ -25,20 +27,22 @@ const SHOWN: usize = 500;
 /// Maximum rows in the table of devices.
 const HOLDERS_SHOWN: usize = 1000;
 
-pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
-    render_page(call, Tab::Workers, |seen, frame| Ok(Content::live("Workers", body(seen, frame))))
-        .await
+pub(crate) async fn serve_page(call: Call) -> Result<Response, Refusal> {
+    render_page(call, Tab::Workers, |seen, frame| {
+        Ok(Content::auto_refreshing("Workers", page_body(seen, frame)))
+    })
+    .await
 }
 
-fn body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
+fn page_body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
     let mut workers: Vec<&Worker> = seen.machine.workers().map(|worker| &**worker).collect();
-    let detached = detached_counts(seen.machine.lease_views());
+    let detached = count_detached_by_worker(seen.machine.long_lease_views());
     // Keep the order stable, because the rows have buttons.
     collections::sort_by_key(&mut workers, |it| {
         it.state != WorkerState::Live && !detached.contains_key(&it.id)
     });
     let counts = seen.machine.counts();
-    let has_resources = seen.machine.allocations().offers().next().is_some();
+    let has_resources = seen.machine.allocations().all_declared_resources().next().is_some();
     let free = |worker: &Worker| {
         let own = seen.machine.worker_resources(&worker.id);
         has_resources.then(|| own.as_ref().map(format_free_resources).unwrap_or_default())
@@ -59,23 +63,23 @@ fn body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
                 th { "Worker" } th { "Status" } th { "Slots in use" }
                 @if has_resources { th { "Free" } }
                 th { "Queues" } th { "Tags" }
-                th .end { "Registered" } (hidden_heading("Actions"))
+                th .end { "Registered" } (screen_reader_column_heading("Actions"))
             } }
             tbody data-hold { @for worker in workers.iter().take(SHOWN) {
                 @let detached = detached.get(&worker.id).copied().unwrap_or_default();
                 @let running = seen.machine.occupied_slots(worker).into();
-                @let selection = seen.machine.worker_job_selection(&worker.id);
-                (row(frame, worker, running, detached, free(worker), &selection))
+                @let selection = seen.machine.worker_job_filter(&worker.id);
+                (worker_row(frame, worker, running, detached, free(worker), &selection))
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
-        (devices(seen, frame, &workers))
+        (render_device_holders(seen, frame, &workers))
         (CliAndCurl::new("workers", "workers").render(frame))
     }
 }
 
 /// Lists which job holds each device.
-fn devices(seen: &PageState<'_>, frame: &PageContext, workers: &[&Worker]) -> Markup {
+fn render_device_holders(seen: &PageState<'_>, frame: &PageContext, workers: &[&Worker]) -> Markup {
     let holders = workers.iter().flat_map(|worker| {
         let holders = seen.machine.worker_resources(&worker.id).map(|it| it.holders);
         holders.into_iter().flatten().map(move |holder| (&worker.id, holder))
@@ -90,14 +94,14 @@ fn devices(seen: &PageState<'_>, frame: &PageContext, workers: &[&Worker]) -> Ma
                     th { "Worker" } th { "Device" } @if has_owners { th { "Owner" } } th { "Job" }
                 } }
                 tbody { @for (worker, holder) in holders.iter().take(HOLDERS_SHOWN) { tr {
-                    td .nowrap { (to_worker(frame, worker)) }
+                    td .nowrap { (worker_link(frame, worker)) }
                     td .nowrap { span .tag { (holder.resource) " " (holder.device) } }
                     @if has_owners { td .nowrap data-label="owner" {
-                        @if let Some(owner) = &holder.owner { (to_owner(frame, owner)) }
+                        @if let Some(owner) = &holder.owner { (owner_link(frame, owner)) }
                     } }
                     td .main { @if let Some(job) = seen.machine.job(holder.job) {
                         a href=(job_url(frame, job.id)) { (job_label(job)) }
-                    } @else { (to_job(frame, holder.job)) } }
+                    } @else { (job_link(frame, holder.job)) } }
                 } } }
             } }
             @if holders.len() > HOLDERS_SHOWN {
@@ -108,7 +112,7 @@ fn devices(seen: &PageState<'_>, frame: &PageContext, workers: &[&Worker]) -> Ma
 }
 
 /// `free` is `None` if the table has no column for resources.
-fn row(
+fn worker_row(
     frame: &PageContext,
     worker: &Worker,
     running: u64,
@@ -122,7 +126,7 @@ fn row(
         (WorkerState::Lost, _) => ("failed", "Lost"),
         (WorkerState::Left, _) => ("cancelled", "Stopped"),
         // Only the leader detects a lost worker.
-        (WorkerState::Live, _) if frame.is_live() && frame.warning.is_some() => {
+        (WorkerState::Live, _) if frame.shows_current_state() && frame.warning.is_some() => {
             ("cancelled", "Unknown")
         }
         (WorkerState::Live, Intake::Open) => ("completed", "Live"),
@@ -131,13 +135,13 @@ fn row(
     };
     html! {
         tr data-key=(worker.id) {
-            td .main { strong { (to_worker(frame, &worker.id)) } }
+            td .main { strong { (worker_link(frame, &worker.id)) } }
             td {
                 (badge(tone, label))
                 @if detached > 0 { " " (badge("warn", &format!("{detached} detached"))) }
             }
             td .nowrap { @if is_live {
-                (meter(running, worker.slots.into(), "Slots in use")) " "
+                (progress_bar(running, worker.slots.into(), "Slots in use")) " "
                 (running) " of " (worker.slots)
             } }
             @if let Some(free) = free {
@@ -149,18 +153,18 @@ fn row(
                 Serves::Commands => {
                     @if selection.queues.is_empty() { "all" }
                     @for (at, queue) in selection.queues.iter().enumerate() {
-                        @if at > 0 { ", " } (to_queue(frame, queue))
+                        @if at > 0 { ", " } (queue_link(frame, queue))
                     }
                     @if selection.dedicated { " (commands, dedicated)" } @else { " (commands)" }
                 }
                 Serves::Payloads(queues) => {
                     @for (at, queue) in queues.iter().enumerate() {
-                        @if at > 0 { ", " } (to_queue(frame, queue))
+                        @if at > 0 { ", " } (queue_link(frame, queue))
                     }
                 }
             } }
             td { @for tag in worker.tags.as_slice() { span .tag { (tag) } " " } }
-            td .end data-label="registered" { (frame.time_with_age(worker.registered_ms)) }
+            td .end data-label="registered" { (frame.render_time_with_age(worker.registered_ms)) }
             td .buttons {
                 @if is_live && worker.intake == Intake::Open {
                     (button(frame, "Quiet", "quiet", &target))

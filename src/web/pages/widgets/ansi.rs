@@ -15,7 +15,7 @@ struct Style {
 
 impl Style {
     /// Applies the parameters of an SGR sequence (ECMA-48 §8.3.117).
-    fn apply(&mut self, parameters: &str) {
+    fn apply_sgr(&mut self, parameters: &str) {
         let number = |code: &str| if code.is_empty() { Some(0) } else { code.parse().ok() };
         let mut codes = parameters.split(';').map(number);
         while let Some(code) = codes.next() {
@@ -45,7 +45,7 @@ pub(crate) fn render(output: &[u8]) -> Markup {
     let mut style = Style::default();
     let runs = parts.filter_map(|part| {
         let (parameters, text) = part.split_once('m')?;
-        style.apply(parameters);
+        style.apply_sgr(parameters);
         (!text.is_empty()).then_some((style, text))
     });
     html! {

@@ -11,7 +11,7 @@ use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::search::{Budget, JobFilter, QueryParams};
 use crate::web::pages::widgets::display::{format_count, format_job_count, number};
 use crate::web::pages::widgets::job_table;
-use crate::web::pages::widgets::links::list_url;
+use crate::web::pages::widgets::links::job_list_url;
 use crate::web::pages::widgets::states::stacked_bar;
 
 /// Maximum members to list.
@@ -22,7 +22,7 @@ const ORDER: [Status; 5] =
     [Status::Failed, Status::Running, Status::Pending, Status::Cancelled, Status::Completed];
 
 /// `total` may include members that are not submitted yet. `one` and `many` name a member.
-pub(crate) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) -> Markup {
+pub(crate) fn render_progress(counts: &Members, total: u64, (one, many): (&str, &str)) -> Markup {
     let finished = counts.submitted() - counts.open;
     let parts = [
         ("completed", counts.completed),
@@ -43,7 +43,7 @@ pub(crate) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) 
     }
 }
 
-pub(crate) fn members(
+pub(crate) fn render_members(
     seen: &PageState<'_>,
     frame: &PageContext,
     id: JobId,
@@ -58,7 +58,8 @@ pub(crate) fn members(
             is_cut = counts.submitted() > SHOWN_MAX as u64;
             break;
         }
-        let found = JobFilter::from(filter).select(seen.machine, room, Budget::RELATED, |_| true);
+        let found =
+            JobFilter::from(filter).find_eligible(seen.machine, room, Budget::RELATED, |_| true);
         is_cut |= found.next.is_some();
         shown.extend(found.jobs);
     }
@@ -67,11 +68,11 @@ pub(crate) fn members(
         section #members {
             div .title {
                 h2 { (title) }
-                a .actions href=(list_url(frame, &QueryParams::default().with("batch", id))) {
+                a .actions href=(job_list_url(frame, &QueryParams::default().with("batch", id))) {
                     "Filter, retry or cancel"
                 }
             }
-            @if !shown.is_empty() { (job_table::table(frame, &shown)) }
+            @if !shown.is_empty() { (job_table::render_table(frame, &shown)) }
             @else if !is_cut { p .empty { "No jobs." } }
             @if is_cut {
                 p .note {

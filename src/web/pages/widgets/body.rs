@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
 
-use crate::format::display::{command_line, quote};
+use crate::format::display::{format_command_line, quote};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::queue::job::{Job, Kind};
@@ -41,20 +41,20 @@ pub(crate) fn job_label(job: &Job) -> Markup {
 
 /// Returns the start of a job's command or payload. Never reads from disk.
 pub(crate) fn job_preview(job: &Job) -> String {
-    if has_no_argument(job) {
-        return describe_input(job).map(|input| format!("({input})")).unwrap_or_default();
+    if has_placeholder_payload(job) {
+        return describe_task_input(job).map(|input| format!("({input})")).unwrap_or_default();
     }
-    preview(job.kind, job.body.start(), job.body.len())
+    format_preview(job.kind, job.body.start(), job.body.len())
 }
 
 /// Returns whether a job's payload is what the task libraries send in place of an argument.
-pub(crate) fn has_no_argument(job: &Job) -> bool {
+pub(crate) fn has_placeholder_payload(job: &Job) -> bool {
     let is_task = job.kind == Kind::Payload && task_name(job.options()).is_some();
     is_task && matches!(job.body.start(), b"null" | b"{}")
 }
 
 /// Describes the argument that a task receives from its inputs, if any.
-pub(crate) fn describe_input(job: &Job) -> Option<String> {
+pub(crate) fn describe_task_input(job: &Job) -> Option<String> {
     job.options().meta.get(TASK_INPUT)?;
     let members = job.members().map_or(0, |members| members.submitted());
     Some(match job.options().after.as_slice().len() as u64 + members {
@@ -64,7 +64,7 @@ pub(crate) fn describe_input(job: &Job) -> Option<String> {
 }
 
 pub(crate) fn payload_preview(bytes: &[u8]) -> String {
-    preview(Kind::Payload, bytes, bytes.len())
+    format_preview(Kind::Payload, bytes, bytes.len())
 }
 
 pub(crate) fn body_preview(body: &Body) -> String {
@@ -72,14 +72,14 @@ pub(crate) fn body_preview(body: &Body) -> String {
         Body::Command(words) => {
             let bytes = words.iter().flat_map(|word| [0].into_iter().chain(word.bytes()));
             let start: Vec<u8> = bytes.skip(1).take(PREVIEW_BYTES + 1).collect();
-            preview(Kind::Command, &start, start.len())
+            format_preview(Kind::Command, &start, start.len())
         }
         Body::Payload(bytes) => payload_preview(bytes),
     }
 }
 
 /// `start` is the start of a body that has `len` bytes. NUL separates the words of a command.
-fn preview(kind: Kind, start: &[u8], len: usize) -> String {
+fn format_preview(kind: Kind, start: &[u8], len: usize) -> String {
     let start = start.get(..PREVIEW_BYTES).unwrap_or(start);
     let is_cut = start.len() < len;
     let text = String::from_utf8_lossy(start);
@@ -105,17 +105,22 @@ pub(crate) fn as_text(payload: &[u8]) -> Option<&str> {
 }
 
 /// Renders a command or payload. `url` serves all of it, for the Copy and Download buttons.
-pub(crate) fn section(body: &Body, url: Option<&str>) -> Markup {
+pub(crate) fn render_section(body: &Body, url: Option<&str>) -> Markup {
     match body {
         Body::Command(words) => {
-            data_section("body", "Command", command_line(words).as_bytes(), url)
+            render_data_section("body", "Command", format_command_line(words).as_bytes(), url)
         }
-        Body::Payload(bytes) => data_section("body", "Payload", bytes, url),
+        Body::Payload(bytes) => render_data_section("body", "Payload", bytes, url),
     }
 }
 
-/// Renders the start of some text, JSON or binary data, as for [`section`].
-pub(crate) fn data_section(id: &str, title: &str, bytes: &[u8], url: Option<&str>) -> Markup {
+/// Renders the start of some text, JSON or binary data, as for [`render_section`].
+pub(crate) fn render_data_section(
+    id: &str,
+    title: &str,
+    bytes: &[u8],
+    url: Option<&str>,
+) -> Markup {
     let text = as_text(bytes).ok_or(bytes);
     let (shown, shown_len, len) = match &text {
         Ok(text) => {
@@ -123,7 +128,7 @@ pub(crate) fn data_section(id: &str, title: &str, bytes: &[u8], url: Option<&str
             let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
             (if is_json { indent_json(start) } else { start.into() }, start.len(), text.len())
         }
-        Err(bytes) => (hex(bytes), bytes.len().min(HEX_BYTES), bytes.len()),
+        Err(bytes) => (hex_dump(bytes), bytes.len().min(HEX_BYTES), bytes.len()),
     };
     html! {
         section id=(id) {
@@ -148,7 +153,7 @@ pub(crate) fn data_section(id: &str, title: &str, bytes: &[u8], url: Option<&str
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn hex_dump(bytes: &[u8]) -> String {
     let line = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
     let lines = bytes.chunks(16).take(HEX_BYTES / 16).map(|bytes| line(bytes).join(" "));
     lines.collect::<Vec<_>>().join("\n")

@@ -9,7 +9,12 @@ type Fields<'a> = &'a [(&'a str, &'a str)];
 
 /// Renders a button that performs `action` at once.
 pub(crate) fn button(frame: &PageContext, label: &str, action: &str, fields: Fields<'_>) -> Markup {
-    form(frame, action, fields, &html! { button name="do" value=(action) { (label) } })
+    action_form_if_allowed(
+        frame,
+        action,
+        fields,
+        &html! { button name="do" value=(action) { (label) } },
+    )
 }
 
 /// Like [`button`], for the most likely action of a page.
@@ -19,7 +24,12 @@ pub(crate) fn primary_button(
     action: &str,
     fields: Fields<'_>,
 ) -> Markup {
-    form(frame, action, fields, &html! { button .primary name="do" value=(action) { (label) } })
+    action_form_if_allowed(
+        frame,
+        action,
+        fields,
+        &html! { button .primary name="do" value=(action) { (label) } },
+    )
 }
 
 /// Renders a button that asks for confirmation first.
@@ -34,7 +44,7 @@ pub(crate) fn confirm_button(
     let button = html! {
         button .danger[is_destructive] name="ask" value=(action) { (label) "\u{2026}" }
     };
-    form(frame, action, fields, &button)
+    action_form_if_allowed(frame, action, fields, &button)
 }
 
 /// Like [`confirm_button`], for the most likely action of a page.
@@ -45,13 +55,18 @@ pub(crate) fn primary_confirm_button(
     fields: Fields<'_>,
 ) -> Markup {
     let button = html! { button .primary name="ask" value=(action) { (label) "\u{2026}" } };
-    form(frame, action, fields, &button)
+    action_form_if_allowed(frame, action, fields, &button)
 }
 
-fn form(frame: &PageContext, action: &str, fields: Fields<'_>, button: &Markup) -> Markup {
+fn action_form_if_allowed(
+    frame: &PageContext,
+    action: &str,
+    fields: Fields<'_>,
+    button: &Markup,
+) -> Markup {
     let target = fields.first().map(|(_, value)| *value).unwrap_or_default();
     html! {
-        @if frame.allows(required_right(action)) {
+        @if frame.is_live_view_with_right(required_right(action)) {
             form .act method="post" action={ (frame.root_path) "do" }
                 data-key={ (action) " " (target) } {
                 @for (name, value) in fields { input type="hidden" name=(name) value=(value); }

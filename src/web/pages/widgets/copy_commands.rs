@@ -46,8 +46,8 @@ impl<'a> CliAndCurl<'a> {
         html! {
             details #equivalent {
                 summary { "Show as a command" }
-                (snippet(&html! { (self.command_line(frame)) }))
-                (snippet(&html! { "curl '" (base_url(frame)) "api/v1/" (self.url(frame)) "'" }))
+                (copyable_snippet(&html! { (self.command_line(frame)) }))
+                (copyable_snippet(&html! { "curl '" (render_base_url(frame)) "api/v1/" (self.api_path_and_query(frame)) "'" }))
                 @if let Some(note) = &self.note { p .dim { (note) } }
                 @if shows_present { p .dim { "This subcommand cannot show an earlier time." } }
             }
@@ -67,7 +67,7 @@ impl<'a> CliAndCurl<'a> {
         words.join(" ")
     }
 
-    fn url(&self, frame: &PageContext) -> String {
+    fn api_path_and_query(&self, frame: &PageContext) -> String {
         let terms = match frame.at.filter(|_| self.historical != PastReads::Neither) {
             Some(at) => self.terms.with("at_index", at),
             None => self.terms.clone(),
@@ -76,17 +76,17 @@ impl<'a> CliAndCurl<'a> {
             return self.route.into();
         }
         let sign = if self.route.contains('?') { '&' } else { '?' };
-        format!("{}{sign}{}", self.route, terms.query())
+        format!("{}{sign}{}", self.route, terms.to_query_string())
     }
 }
 
 /// Renders the site's URL. The script corrects it if the page is behind a proxy.
-pub(crate) fn base_url(frame: &PageContext) -> Markup {
+pub(crate) fn render_base_url(frame: &PageContext) -> Markup {
     html! { span data-base { (frame.scheme) "://" (frame.host) "/" } }
 }
 
 /// Renders a command with a button that copies it.
-pub(crate) fn snippet(command: &Markup) -> Markup {
+pub(crate) fn copyable_snippet(command: &Markup) -> Markup {
     html! {
         div .snippet {
             pre { (command) }

@@ -53,7 +53,7 @@ pub(crate) fn short_id(id: JobId) -> String {
     format!("{start}\u{2026}{end}")
 }
 
-pub(crate) fn meter(value: u64, max: u64, label: &str) -> Markup {
+pub(crate) fn progress_bar(value: u64, max: u64, label: &str) -> Markup {
     html! { progress max=(max.max(1)) value=(value) aria-label=(label) {} }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn badge(tone: &str, label: &str) -> Markup {
 }
 
 /// Renders a column heading that only screen readers announce.
-pub(crate) fn hidden_heading(label: &str) -> Markup {
+pub(crate) fn screen_reader_column_heading(label: &str) -> Markup {
     html! { th { span .sr { (label) } } }
 }
 
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_at_the_start_of_a_message_keep_their_case() {
+    fn capitalize_leaves_a_leading_field_name_unchanged() {
         let shown =
             ["no job 1", "queue=a b: invalid", "retries: at most 9", "é", ""].map(capitalize);
         assert_eq!(shown, ["No job 1", "queue=a b: invalid", "retries: at most 9", "é", ""]);

@@ -10,7 +10,7 @@ use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::links::job_url;
 
 /// Renders why the job, or the last attempt of a pending job, did not succeed.
-pub(crate) fn for_job(frame: &PageContext, job: &Job) -> Markup {
+pub(crate) fn render_for_job(frame: &PageContext, job: &Job) -> Markup {
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let title = match (job.status, last) {
         (Status::Pending, Some(past)) => format!("Attempt {} failed", past.attempt),
@@ -19,17 +19,23 @@ pub(crate) fn for_job(frame: &PageContext, job: &Job) -> Markup {
             "Error".into()
         }
     };
-    render(frame, job, "error", &title, &html! {})
+    render_failure_box(frame, job, "error", &title, &html! {})
 }
 
 /// Renders the failure of a job that the page is not about, with a link to it.
-pub(crate) fn for_other_job(frame: &PageContext, job: &Job, title: &str) -> Markup {
+pub(crate) fn render_for_other_job(frame: &PageContext, job: &Job, title: &str) -> Markup {
     let link = html! { p .line { a href=(job_url(frame, job.id)) { (job_label(job)) } } };
-    render(frame, job, "cause", title, &link)
+    render_failure_box(frame, job, "cause", title, &link)
 }
 
-fn render(frame: &PageContext, job: &Job, id: &str, title: &str, link: &Markup) -> Markup {
-    let Some(summary) = failure::summary(job) else { return html! {} };
+fn render_failure_box(
+    frame: &PageContext,
+    job: &Job,
+    id: &str,
+    title: &str,
+    link: &Markup,
+) -> Markup {
+    let Some(summary) = failure::error_summary(job) else { return html! {} };
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let (text, at) = match (&job.ending, last) {
         (Some(ending), _) => (ending.error.as_deref().unwrap_or_default(), ending.finished_ms),
@@ -38,7 +44,7 @@ fn render(frame: &PageContext, job: &Job, id: &str, title: &str, link: &Markup) 
     };
     html! {
         section id=(id) .failure .neutral[job.status == Status::Cancelled] {
-            div .title { h2 { (title) } span .dim { (frame.time_with_age(at)) } }
+            div .title { h2 { (title) } span .dim { (frame.render_time_with_age(at)) } }
             (link)
             @if let Some(step) = failure::failed_step(job) {
                 p .line { "Last failed step: " bdi .task { (step) } }

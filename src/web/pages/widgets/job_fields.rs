@@ -4,8 +4,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-use crate::format::display::command_line;
-use crate::format::job_options::{JobOptions, options_json_for_job_copy};
+use crate::format::display::format_command_line;
+use crate::format::job_options::{JobOptions, options_json_for_resubmit};
 use crate::format::{input_limits, new_job};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
@@ -39,11 +39,11 @@ pub(crate) struct Template<'a> {
 }
 
 /// Returns the value of the `kind` field, and the text that the user edits.
-fn editable_body(body: &Body) -> (&'static str, String) {
+fn body_kind_and_editable_text(body: &Body) -> (&'static str, String) {
     match body {
         Body::Command(words) => match words.as_slice() {
             [shell, flag, line] if shell == "sh" && flag == "-c" => ("command", line.clone()),
-            words => ("command", command_line(words)),
+            words => ("command", format_command_line(words)),
         },
         // A browser changes carriage returns in a text field.
         Body::Payload(bytes) => match as_text(bytes).filter(|text| !text.contains('\r')) {
@@ -55,8 +55,9 @@ fn editable_body(body: &Body) -> (&'static str, String) {
 
 pub(crate) fn render(frame: &PageContext, template: Option<&Template<'_>>) -> Markup {
     let blank = if frame.may_submit_command_jobs() { "command" } else { "payload" };
-    let (kind, text) = template.map_or((blank, String::new()), |it| editable_body(it.body));
-    let mut options = template.map(|it| options_json_for_job_copy(it.options)).unwrap_or_default();
+    let (kind, text) =
+        template.map_or((blank, String::new()), |it| body_kind_and_editable_text(it.body));
+    let mut options = template.map(|it| options_json_for_resubmit(it.options)).unwrap_or_default();
     options.extend(template.map(|it| ("queue".to_owned(), it.queue.as_str().into())));
     let values = FIELDS.map(|(key, ..)| {
         options.remove(key).map(|it| it.as_str().map_or_else(|| it.to_string(), String::from))
@@ -114,7 +115,7 @@ pub(crate) fn render(frame: &PageContext, template: Option<&Template<'_>>) -> Ma
 }
 
 /// Reads the fields. If the text was not edited, the job gets exactly the `original` body.
-pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob, Refusal> {
+pub(crate) fn parse_job_form(form: &mut Query, original: Option<&Body>) -> Result<NewJob, Refusal> {
     let mut options: Map<String, Value> = match form.text("options")? {
         Some(json) if !json.trim().is_empty() => {
             input_limits::check_json_tree_limits(json.as_bytes())
@@ -143,7 +144,7 @@ pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob,
     let kind = form.text("kind")?.unwrap_or_else(|| "command".into());
     let text = normalize_newlines(&form.text("line")?.unwrap_or_default());
     let is_unchanged = |body: &&Body| {
-        let (original_kind, original_text) = editable_body(body);
+        let (original_kind, original_text) = body_kind_and_editable_text(body);
         original_kind == kind && normalize_newlines(&original_text) == text
     };
     match (kind.as_str(), original.filter(is_unchanged)) {
@@ -160,7 +161,7 @@ pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob,
 }
 
 /// Reads a whole job in the format of a batch line.
-pub(crate) fn parse_object(object: &str) -> Result<NewJob, Refusal> {
+pub(crate) fn parse_job_json(object: &str) -> Result<NewJob, Refusal> {
     api::jobs::build_job(new_job::read(object.as_bytes()).map_err(Refusal::invalid)?, None)
 }
 
@@ -174,7 +175,8 @@ mod tests {
     use super::*;
 
     fn submit(form: &str, original: Option<&Body>) -> Result<NewJob, String> {
-        parse(&mut Query::new(form.as_bytes()), original).map_err(|refusal| refusal.message)
+        parse_job_form(&mut Query::new(form.as_bytes()), original)
+            .map_err(|refusal| refusal.message)
     }
 
     fn command(words: &[&str]) -> Body {
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_and_json_are_merged_unless_they_conflict() {
+    fn form_fields_and_json_options_are_merged_unless_they_conflict() {
         let job = submit(r#"kind=payload&retries=3&unique=7&options={"backoff":"2s"}"#, None);
         let options = job.unwrap().options.unwrap();
         assert_eq!((options.retries, options.backoff_ms), (3, 2000));

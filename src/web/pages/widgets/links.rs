@@ -25,72 +25,76 @@ pub(crate) fn cron_path(cron: &CronName) -> String {
 }
 
 /// Returns the URL of the jobs that match `terms`.
-pub(crate) fn list_url(frame: &PageContext, terms: &QueryParams) -> String {
-    frame.link(&format!("jobs?{}", terms.query()))
+pub(crate) fn job_list_url(frame: &PageContext, terms: &QueryParams) -> String {
+    frame.page_url(&format!("jobs?{}", terms.to_query_string()))
 }
 
 /// Returns the URL of the jobs with a status, in one queue or in all.
-pub(crate) fn status_url(frame: &PageContext, status: &str, queue: Option<&QueueName>) -> String {
+pub(crate) fn jobs_by_status_url(
+    frame: &PageContext,
+    status: &str,
+    queue: Option<&QueueName>,
+) -> String {
     let terms = QueryParams::default().with("status", status);
-    list_url(frame, &queue.map(|queue| terms.with("queue", queue)).unwrap_or(terms))
+    job_list_url(frame, &queue.map(|queue| terms.with("queue", queue)).unwrap_or(terms))
 }
 
 pub(crate) fn job_url(frame: &PageContext, id: JobId) -> String {
-    frame.link(&format!("jobs/{id}"))
+    frame.page_url(&format!("jobs/{id}"))
 }
 
-pub(crate) fn to_job(frame: &PageContext, id: JobId) -> Markup {
+pub(crate) fn job_link(frame: &PageContext, id: JobId) -> Markup {
     html! { a .mono href=(job_url(frame, id)) { (short_id(id)) } }
 }
 
-pub(crate) fn to_batch(frame: &PageContext, callback: JobId) -> Markup {
-    html! { a .mono href=(frame.link(&format!("batches/{callback}"))) { (short_id(callback)) } }
+pub(crate) fn batch_link(frame: &PageContext, callback: JobId) -> Markup {
+    html! { a .mono href=(frame.page_url(&format!("batches/{callback}"))) { (short_id(callback)) } }
 }
 
 /// Returns the URL of the workflow that a job is in.
 pub(crate) fn workflow_url(frame: &PageContext, job: JobId) -> String {
-    frame.link(&format!("workflows/{job}"))
+    frame.page_url(&format!("workflows/{job}"))
 }
 
 /// Returns the URL of a workflow's list of the jobs that match `terms`.
 pub(crate) fn workflow_jobs_url(frame: &PageContext, job: JobId, terms: &QueryParams) -> String {
-    frame.link(&format!("workflows/{job}?{}", terms.query())) + "#members"
+    frame.page_url(&format!("workflows/{job}?{}", terms.to_query_string())) + "#members"
 }
 
 /// Returns the filter for the jobs of a task.
-pub(crate) fn task_terms(task: &str) -> QueryParams {
+pub(crate) fn task_filter(task: &str) -> QueryParams {
     QueryParams::default().with("meta", format!("{TASK}={task}"))
 }
 
-pub(crate) fn to_queue(frame: &PageContext, queue: &QueueName) -> Markup {
-    html! { a href=(frame.link(&queue_path(queue))) { (queue) } }
+pub(crate) fn queue_link(frame: &PageContext, queue: &QueueName) -> Markup {
+    html! { a href=(frame.page_url(&queue_path(queue))) { (queue) } }
 }
 
-pub(crate) fn to_cron(frame: &PageContext, cron: &CronName) -> Markup {
-    html! { a href=(frame.link(&cron_path(cron))) { (cron) } }
+pub(crate) fn cron_link(frame: &PageContext, cron: &CronName) -> Markup {
+    html! { a href=(frame.page_url(&cron_path(cron))) { (cron) } }
 }
 
 /// Returns the filter for the jobs of a group.
-pub(crate) fn group_terms(queue: &QueueName, group: &GroupName) -> QueryParams {
+pub(crate) fn group_filter(queue: &QueueName, group: &GroupName) -> QueryParams {
     QueryParams::default().with("queue", queue).with("group", group)
 }
 
 /// Links to a group's jobs.
-pub(crate) fn to_group(frame: &PageContext, queue: &QueueName, group: &GroupName) -> Markup {
-    html! { a href=(list_url(frame, &group_terms(queue, group))) { bdi { (group) } } }
+pub(crate) fn group_link(frame: &PageContext, queue: &QueueName, group: &GroupName) -> Markup {
+    html! { a href=(job_list_url(frame, &group_filter(queue, group))) { bdi { (group) } } }
 }
 
 /// Links to an owner's jobs.
-pub(crate) fn to_owner(frame: &PageContext, owner: &GroupName) -> Markup {
-    html! { a href=(list_url(frame, &QueryParams::default().with("owner", owner))) { bdi { (owner) } } }
+pub(crate) fn owner_link(frame: &PageContext, owner: &GroupName) -> Markup {
+    html! { a href=(job_list_url(frame, &QueryParams::default().with("owner", owner))) { bdi { (owner) } } }
 }
 
 /// Links to a worker's jobs.
-pub(crate) fn to_worker(frame: &PageContext, worker: &WorkerId) -> Markup {
-    html! { a href=(list_url(frame, &QueryParams::default().with("worker", worker))) { (worker) } }
+pub(crate) fn worker_link(frame: &PageContext, worker: &WorkerId) -> Markup {
+    html! { a href=(job_list_url(frame, &QueryParams::default().with("worker", worker))) { (worker) } }
 }
 
 /// Renders the link from a detail page to its list.
 pub(crate) fn breadcrumb(frame: &PageContext, path: &str, list: &str, current: &str) -> Markup {
-    html! { p .breadcrumb { a href=(frame.link(path)) { (list) } " / " (current) } }
+    html! { p .breadcrumb { a href=(frame.page_url(path)) { (list) } " / " (current) } }
 }

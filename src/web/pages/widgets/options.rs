@@ -9,7 +9,7 @@ use crate::types::Millis;
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::QueryParams;
 use crate::web::pages::widgets::display::format_size;
-use crate::web::pages::widgets::links::list_url;
+use crate::web::pages::widgets::links::job_list_url;
 use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
@@ -24,7 +24,7 @@ pub(crate) fn parse_reveal_env_param(query: &mut Query) -> Result<bool, Refusal>
 }
 
 /// Renders the options that differ from the defaults. `path` is the path of the page.
-pub(crate) fn section(
+pub(crate) fn render_section(
     frame: &PageContext,
     options: &Options,
     path: &str,
@@ -35,13 +35,13 @@ pub(crate) fn section(
         options.rows().filter(|(name, is_set, _)| *is_set && is_listed(name)).collect();
     let env = options.setup.as_ref().map(|setup| &setup.env).filter(|env| !env.is_empty());
     html! {
-        (metadata(frame, &options.meta))
+        (metadata_card(frame, &options.meta))
         @if !rows.is_empty() {
             section #options .card {
                 h2 { "Options" }
                 dl .facts { @for (name, _, shown) in &rows {
                     dt { (cli_flag_for_option(name)) }
-                    dd { (value(frame, name, shown)) }
+                    dd { (render_option_value(frame, name, shown)) }
                 } }
             }
         }
@@ -51,9 +51,9 @@ pub(crate) fn section(
                     h2 { "Environment" }
                     div .actions {
                         @if reveals_env {
-                            a .button .small href={ (frame.link(path)) "#env" } { "Hide values" }
+                            a .button .small href={ (frame.page_url(path)) "#env" } { "Hide values" }
                         } @else {
-                            @let url = frame.link(&format!("{path}?env=show"));
+                            @let url = frame.page_url(&format!("{path}?env=show"));
                             a .button .small href={ (url) "#env" } { "Show values" }
                         }
                     }
@@ -67,7 +67,7 @@ pub(crate) fn section(
 }
 
 /// Renders metadata. Each value links to the jobs that share it.
-fn metadata(frame: &PageContext, meta: &Metadata) -> Markup {
+fn metadata_card(frame: &PageContext, meta: &Metadata) -> Markup {
     html! {
         @if !meta.is_empty() {
             section #metadata .card {
@@ -75,7 +75,7 @@ fn metadata(frame: &PageContext, meta: &Metadata) -> Markup {
                 dl .facts { @for (name, value) in meta.iter() {
                     @let terms = QueryParams::default().with("meta", format!("{name}={value}"));
                     dt { (name) }
-                    dd { a href=(list_url(frame, &terms)) {
+                    dd { a href=(job_list_url(frame, &terms)) {
                         @if value.trim().is_empty() { "(blank)" } @else { (value) }
                     } }
                 } }
@@ -92,10 +92,10 @@ fn cli_flag_for_option(name: &str) -> String {
     }
 }
 
-fn value(frame: &PageContext, name: &str, shown: &Shown<'_>) -> Markup {
+fn render_option_value(frame: &PageContext, name: &str, shown: &Shown<'_>) -> Markup {
     let Shown::Number(number) = *shown else { return html! { (shown.to_string()) } };
     html! {
-        @if name == "at_ms" { (frame.clock_time(Millis(number))) }
+        @if name == "at_ms" { (frame.render_clock_time(Millis(number))) }
         @else if name.ends_with("_ms") { (format_ms(number)) }
         @else if name.ends_with("_bytes") || name == "keep_output" { (format_size(number)) }
         @else { (number) }

@@ -11,11 +11,11 @@ use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::search::ready_since;
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::display::{
-    badge, format_age, format_job_count, hidden_heading, number,
+    badge, format_age, format_job_count, number, screen_reader_column_heading,
 };
-use crate::web::pages::widgets::links::{status_url, to_group, to_queue};
+use crate::web::pages::widgets::links::{group_link, jobs_by_status_url, queue_link};
 
-pub(crate) fn table(
+pub(crate) fn render_table(
     seen: &PageState<'_>,
     frame: &PageContext,
     queues: &[(&QueueName, &Queue)],
@@ -31,32 +31,32 @@ pub(crate) fn table(
                 th .end { "Completed" }
                 th .end { "Failed" }
                 th .end title="Jobs that completed in the last minute" { "Jobs/min" }
-                (hidden_heading("Actions"))
+                (screen_reader_column_heading("Actions"))
             } }
-            tbody data-hold { @for (name, queue) in queues { (row(seen, frame, name, queue)) } }
+            tbody data-hold { @for (name, queue) in queues { (queue_row(seen, frame, name, queue)) } }
         } }
     }
 }
 
-fn row(seen: &PageState<'_>, frame: &PageContext, name: &QueueName, queue: &Queue) -> Markup {
+fn queue_row(seen: &PageState<'_>, frame: &PageContext, name: &QueueName, queue: &Queue) -> Markup {
     let (counts, rules) = (&queue.counts, queue.rules.as_deref().copied().unwrap_or_default());
     let cell = |status: &str, count: u64| {
         html! {
             td .end .zero[count == 0] .error[count > 0 && status == "failed"] data-label=(status) {
-                a href=(status_url(frame, status, Some(name))) { (number(count)) }
+                a href=(jobs_by_status_url(frame, status, Some(name))) { (number(count)) }
             }
         }
     };
     let oldest = seen.machine.first_waiting(name).map(|job| ready_since(seen.machine, job));
     let series = seen.rates.and_then(|rates| rates.queue(name));
-    let rate = series.map(|series| charts::completed_per_minute(series, frame.now));
+    let rate = series.map(|series| charts::completed_in_last_minute(series, frame.now));
     html! {
         tr data-key=(name) {
             td .main {
-                strong { (to_queue(frame, name)) } " " (rule_badges(&rules))
+                strong { (queue_link(frame, name)) } " " (rule_badges(&rules))
                 @if let Some(group) = seen.machine.groups(name, 1).busiest.first() {
                     div .detail {
-                        "Busiest group: " (to_group(frame, name, &group.name))
+                        "Busiest group: " (group_link(frame, name, &group.name))
                         " (" (format_job_count(group.pending + group.running)) ")"
                     }
                 }

@@ -7,7 +7,7 @@ use crate::types::QueueName;
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::{State, StateCounts};
 use crate::web::pages::widgets::display::{badge, number};
-use crate::web::pages::widgets::links::status_url;
+use crate::web::pages::widgets::links::jobs_by_status_url;
 
 pub(crate) fn state_badge(state: State) -> Markup {
     badge(state.name(), state.label())
@@ -15,7 +15,7 @@ pub(crate) fn state_badge(state: State) -> Markup {
 
 /// Like [`state_badge`], but tells a durable wait or sleep from the other scheduled jobs.
 pub(crate) fn job_badge(job: &Job) -> Markup {
-    match job.awaited_signal() {
+    match job.awaited_signal_or_sleep() {
         Some((_, true)) => badge(State::Scheduled.name(), "Sleeping"),
         Some((_, false)) => badge(State::Scheduled.name(), "Waiting"),
         None => state_badge(State::from_job(job)),
@@ -44,7 +44,7 @@ pub(crate) fn stacked_bar(parts: &[(&str, u64)]) -> Markup {
 }
 
 /// Renders one tile per state, each of which links to its jobs.
-pub(crate) fn tiles(
+pub(crate) fn render_state_tiles(
     frame: &PageContext,
     counts: &StateCounts<'_>,
     queue: Option<&QueueName>,
@@ -53,7 +53,7 @@ pub(crate) fn tiles(
         div #tiles .tiles { @for state in State::ALL {
             @let count = counts.count(state);
             a class={ "tile " (state.name()) @if count.value == 0 { " zero" } }
-                href=(status_url(frame, state.name(), queue)) title=(state.description()) {
+                href=(jobs_by_status_url(frame, state.name(), queue)) title=(state.description()) {
                 span { (state.label()) }
                 strong { (count) }
             }
@@ -65,11 +65,11 @@ pub(crate) fn tiles(
 /// Explains the counts that are lower bounds, if any.
 pub(crate) fn incomplete_counts_note(counts: &StateCounts<'_>) -> Markup {
     html! {
-        @if counts.unscanned_pending_count() > 0 {
+        @if counts.unscanned_unready_count() > 0 {
             p #partial-counts .note {
                 "Counts with + are partial, because only the newest jobs were examined. "
                 "Scheduled, retrying or blocked jobs not yet counted: "
-                (number(counts.unscanned_pending_count())) "."
+                (number(counts.unscanned_unready_count())) "."
             }
         }
     }

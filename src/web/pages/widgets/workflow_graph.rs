@@ -11,7 +11,7 @@ use crate::queue::job::Job;
 use crate::queue::query::workflow::status_counts;
 use crate::types::JobId;
 use crate::web::pages::layout::PageContext;
-use crate::web::pages::search::{Node, QueryParams, failure, urgency};
+use crate::web::pages::search::{Node, QueryParams, failure, urgency_sort_key};
 use crate::web::pages::widgets::body::job_preview;
 use crate::web::pages::widgets::display::{format_count, format_job_count, number, short_id};
 use crate::web::pages::widgets::links::{job_url, workflow_jobs_url};
@@ -44,11 +44,11 @@ pub(crate) fn render(frame: &PageContext, origin: JobId, nodes: &[Node<'_>]) -> 
     let previous = [None].into_iter().chain(rows.iter().map(Some));
     html! {
         div .graph { @for (above, row) in previous.zip(&rows) {
-            @if let Some(above) = above { (edges(nodes, above, row)) }
+            @if let Some(above) = above { (render_edges(nodes, above, row)) }
             div .level { @for slot in row {
                 @if let Some(node) = nodes.get(slot.node).filter(|_| !slot.is_lane) {
                     @let is_awaited = nodes.iter().any(|it| it.after.contains(&slot.node));
-                    div .stage .awaited[is_awaited] { (card(frame, origin, nodes, node)) }
+                    div .stage .awaited[is_awaited] { (node_card(frame, origin, nodes, node)) }
                 } @else { div .lane {} }
             } }
         } }
@@ -71,7 +71,7 @@ fn row_cells(nodes: &[Node<'_>], row: usize) -> Vec<Slot> {
     all.scan(0, place).collect()
 }
 
-fn edges(nodes: &[Node<'_>], above: &[Slot], below: &[Slot]) -> Markup {
+fn render_edges(nodes: &[Node<'_>], above: &[Slot], below: &[Slot]) -> Markup {
     let is_edge = |from: &Slot, to: &Slot| match nodes.get(to.node).filter(|_| !to.is_lane) {
         Some(node) => node.after.contains(&from.node),
         None => from.node == to.node,
@@ -85,7 +85,7 @@ fn edges(nodes: &[Node<'_>], above: &[Slot], below: &[Slot]) -> Markup {
     }
 }
 
-fn title(node: &Node<'_>) -> String {
+fn node_title(node: &Node<'_>) -> String {
     match node.stages.as_slice() {
         [stage] => stage.name.into(),
         stages => format_count(stages.len() as u64, "more stage", "more stages"),
@@ -100,26 +100,26 @@ fn job_filter_for_node(node: &Node<'_>) -> QueryParams {
     if let [stage] = node.stages.as_slice() { terms.with("stage", stage.name) } else { terms }
 }
 
-fn card(frame: &PageContext, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Markup {
+fn node_card(frame: &PageContext, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Markup {
     let all: Vec<&Job> = node.stages.iter().flat_map(|stage| &stage.jobs).copied().collect();
     let (counts, terms) = (status_counts(&all), job_filter_for_node(node));
     let is_small = all.len() <= LISTED_MAX && node.stages.len() == 1;
-    let has_failed = |job: &Job| job.status == Status::Failed && !job.ended_while_waiting();
+    let has_failed = |job: &Job| job.status == Status::Failed && !job.ended_waiting_for_inputs();
     let listed = all.iter().filter(|job| is_small || has_failed(job));
     let listed = listed.take(if is_small { LISTED_MAX } else { FAILURES_MAX });
-    let tone = match all.iter().min_by_key(|job| urgency(job)) {
-        Some(job) if !job.ended_while_waiting() && job.status != Status::Pending => {
+    let tone = match all.iter().min_by_key(|job| urgency_sort_key(job)) {
+        Some(job) if !job.ended_waiting_for_inputs() && job.status != Status::Pending => {
             job.status.as_str()
         }
         Some(_) | None => "unfinished",
     };
     let inputs: Vec<String> =
-        node.after.iter().filter_map(|at| nodes.get(*at)).map(title).collect();
+        node.after.iter().filter_map(|at| nodes.get(*at)).map(node_title).collect();
     html! {
         div class={ "card " (tone) @if node.stages.len() > 1 { " merged" } } {
             div .title {
                 h3 .line {
-                    a href=(workflow_jobs_url(frame, origin, &terms)) { bdi { (title(node)) } }
+                    a href=(workflow_jobs_url(frame, origin, &terms)) { bdi { (node_title(node)) } }
                 }
                 @if all.len() > 1 { span .detail .nowrap { (format_job_count(counts.total())) } }
             }
@@ -136,12 +136,12 @@ fn card(frame: &PageContext, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>)
                     }
                 } }
             }
-            ul .plain { @for job in listed { (job_line(frame, job)) } }
+            ul .plain { @for job in listed { (job_list_item(frame, job)) } }
         }
     }
 }
 
-fn job_line(frame: &PageContext, job: &Job) -> Markup {
+fn job_list_item(frame: &PageContext, job: &Job) -> Markup {
     let preview = job_preview(job);
     html! {
         li data-key=(job.id) {
@@ -149,8 +149,8 @@ fn job_line(frame: &PageContext, job: &Job) -> Markup {
                 (job_badge(job)) " "
                 code { @if preview.is_empty() { (short_id(job.id)) } @else { (preview) } }
             }
-            @if job.ended_while_waiting() { div .line .detail { "Did not run" } }
-            @else if let Some(error) = failure::summary(job) {
+            @if job.ended_waiting_for_inputs() { div .line .detail { "Did not run" } }
+            @else if let Some(error) = failure::error_summary(job) {
                 div .line .detail .error[job.status != Status::Cancelled] title=(error) { (error) }
             }
         }

@@ -13,7 +13,7 @@ use crate::support::harness::until;
 use crate::support::samples::{Any, samples};
 
 #[test]
-fn table_has_every_change_that_a_submitter_can_request() {
+fn permission_tests_cover_every_change_a_submitter_can_request() {
     let (lab, rows) = (Lab::start(), table());
     for node in lab.leader_and_follower() {
         check_requests(&lab, node, &rows);

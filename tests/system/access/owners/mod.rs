@@ -153,11 +153,11 @@ fn check_table(place: usize) {
 }
 
 #[test]
-fn table_holds_through_the_leader() {
+fn owner_permissions_are_enforced_through_the_leader() {
     check_table(0);
 }
 
 #[test]
-fn table_holds_through_a_follower() {
+fn owner_permissions_are_enforced_through_a_follower() {
     check_table(1);
 }

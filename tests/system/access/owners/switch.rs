@@ -9,7 +9,7 @@ use crate::support::http;
 const SUBMIT: &str = r#"PUT jobs/{id} {"command":["true"]}"#;
 
 #[test]
-fn rights_follow_the_stored_owner() {
+fn toggling_owner_tracking_keeps_permissions_of_existing_jobs() {
     let lab = Lab::start();
     let [_, follower] = lab.leader_and_follower();
     for (owner, next, expected) in
@@ -26,7 +26,7 @@ fn rights_follow_the_stored_owner() {
 }
 
 #[test]
-fn submitter_cannot_choose_an_owner_while_the_switch_changes() {
+fn submitter_cannot_forge_an_owner_while_owner_tracking_is_toggled() {
     let lab = Lab::start();
     let calls = [
         SUBMIT,
@@ -60,7 +60,7 @@ fn submitter_cannot_choose_an_owner_while_the_switch_changes() {
 }
 
 #[test]
-fn node_without_run_as_gets_a_warning_but_no_alert() {
+fn warning_about_missing_run_as_appears_in_status_but_not_in_metrics() {
     const KIND: &str = "commands_are_admins";
     let mut cluster = Cluster::start("owners warning", 2, &[]);
     let warned = |cluster: &Cluster| Some(cluster.status()?.to_string().matches(KIND).count());

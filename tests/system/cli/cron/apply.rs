@@ -26,7 +26,7 @@ fn paused(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn edited_crontab_line_stays_paused_or_is_rejected_as_ambiguous() {
+fn editing_a_paused_crontab_line_keeps_the_pause_or_fails_as_ambiguous() {
     let cluster = Cluster::start("cron pause", 1, &[]);
     let first = "0 3 1 1 * ./job purge --days 3;;0 4 1 1 * ./job invoices";
     let twice = "0 3 1 1 * ./job purge;;0 4 1 1 * ./job purge";
@@ -82,7 +82,7 @@ fn edited_crontab_line_stays_paused_or_is_rejected_as_ambiguous() {
 }
 
 #[test]
-fn ambiguous_match_is_rejected_only_if_settings_would_change() {
+fn edited_line_is_rejected_if_its_cron_would_lose_its_tag_or_queue() {
     let cluster = Cluster::start("cron guess", 1, &[]);
     for flags in [["--tag", "db"], ["--queue", "night"]] {
         apply(&cluster, &[], "");
@@ -151,7 +151,7 @@ fn user_column_is_assumed_only_for_system_crontabs() {
 }
 
 #[test]
-fn on_failure_flag_covers_lines_without_their_own_command() {
+fn on_failure_flag_is_the_default_for_crontab_lines() {
     let cluster = Cluster::start("cron on-failure", 1, &[]);
     let file = "@yearly ./a\n# options: --retries 2\n@yearly ./b\n\
                 # options: --on-failure own\n@yearly ./c\n";

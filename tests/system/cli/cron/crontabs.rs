@@ -200,7 +200,7 @@ fn variables_apply_to_later_lines() {
 }
 
 #[test]
-fn random_lines_are_classified_and_commands_round_trip() {
+fn random_crontab_lines_cause_no_panic_and_commands_round_trip() {
     let parts: Vec<_> =
         "*|*|*|0|1|7|31|-|/|,|#|l|?|mon|@every|%|\\|=|'|\u{e9}|root| ".split('|').collect();
     let (mut rng, mut taken) = (fastrand::Rng::with_seed(2), 0);

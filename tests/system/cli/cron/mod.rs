@@ -196,7 +196,7 @@ fn unknown_outcome_has_a_retry_hint() {
 }
 
 #[test]
-fn add_shows_the_next_three_slots_and_warnings() {
+fn add_shows_the_next_three_run_times_and_warnings() {
     let node = node();
     let told = |args: &[&str]| {
         let mut command = node.command(&[&["cron", "add", "x"], args].concat());

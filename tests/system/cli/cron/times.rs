@@ -47,7 +47,7 @@ fn durations_parse_the_same_in_options_and_schedules() {
 }
 
 #[test]
-fn suggested_duration_has_the_intended_value() {
+fn invalid_duration_error_suggests_a_valid_spelling() {
     for (text, advised, seconds) in [
         ("90", "90s", 90),
         ("90", "90m", 5400),
@@ -167,7 +167,7 @@ fn any_time_input_round_trips_or_fails() {
 }
 
 #[test]
-fn past_time_warns_without_a_terminal() {
+fn start_time_in_the_past_warns_even_without_a_terminal() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let told = |at| stderr(&node.raftq(&["submit", "--at", at, "--", "true"]));
     assert!(told("2020-12-22 09:00Z").contains("is in the past: 2020-12-22T09:00:00Z"));

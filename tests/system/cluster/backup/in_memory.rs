@@ -157,7 +157,7 @@ fn b4_fences_increase_across_any_sequence_of_restores() {
 }
 
 #[test]
-fn b4_wrong_clock_is_rejected_unless_a_fence_floor_is_given() {
+fn b4_restore_rejects_a_wrong_clock_unless_a_fence_floor_is_given() {
     assert_eq!(queue().rebase(at(THEN - 1)).unwrap_err(), RebaseError::ClockBehind(1));
     assert_eq!(queue().rebase(at(THEN * 3)).unwrap_err(), RebaseError::TooHigh);
     let above = |fence, now| Rebase { fences_above: Some(fence), ..at(now) };

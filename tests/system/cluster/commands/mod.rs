@@ -95,7 +95,7 @@ fn results_separate_stdout_and_stderr_and_logs_interleave_them() {
 }
 
 #[test]
-fn thousands_of_writes_reach_the_right_stream() {
+fn interleaved_stdout_and_stderr_stay_separate() {
     let cluster = Cluster::start("order", 1, &[]);
     let mut rng = fastrand::Rng::with_seed(12);
     for _ in 0..10 {
@@ -253,7 +253,7 @@ fn out_of_range_options_are_rejected_with_a_hint() {
 }
 
 #[test]
-fn timed_out_command_gets_kill_after_to_clean_up() {
+fn timed_out_command_can_clean_up_until_kill_after() {
     let cluster = Cluster::start("kill after", 1, &[]);
     let script = "trap 'sleep 6; echo tidy; exit' TERM; sleep 60 & wait";
     let (code, stdout, stderr) =
@@ -262,7 +262,7 @@ fn timed_out_command_gets_kill_after_to_clean_up() {
 }
 
 #[test]
-fn cancelled_command_gets_kill_after_to_clean_up() {
+fn cancelled_command_can_clean_up_until_kill_after() {
     let cluster = Cluster::start("cancel", 1, &[]);
     let script = "trap 'sleep 6; rm lock; exit' TERM; sleep 60 & touch lock; wait";
     let id = cluster.ok(&[
@@ -283,7 +283,7 @@ fn cancelled_command_gets_kill_after_to_clean_up() {
 }
 
 #[test]
-fn exec_worker_keeps_its_environment_and_separates_streams() {
+fn exec_program_inherits_the_worker_env_and_has_separate_stdout_and_stderr() {
     let cluster = Cluster::start("exec", 1, &["--slots", "0"]);
     write_script(&cluster, "job", "#!/bin/sh\necho $GREETING $(cat); echo warning >&2; exit 3\n");
     let mut worker = Command::new(raftq_binary());

@@ -58,7 +58,7 @@ fn partial_id_finds_a_job_but_cancel_needs_the_last_8_digits() {
 }
 
 #[test]
-fn ids_come_from_files_and_pipes() {
+fn job_ids_can_be_read_from_files_and_pipes() {
     let cluster = two_waiting("files of ids");
     let both = format!("{ONE}  cancelled\n{TWO}  cancelled\n");
     assert_eq!(shell(&cluster, "raftq list | tee ids | raftq cancel -"), ok(&both, ""));
@@ -83,7 +83,7 @@ fn ids_come_from_files_and_pipes() {
 }
 
 #[test]
-fn csv_rows_and_lines_run_and_an_endless_batch_is_rejected() {
+fn csv_and_line_input_run_as_jobs_and_endless_input_is_rejected() {
     let cluster = Cluster::start("tables", 1, &[]);
     fs::write(cluster.dir().join("t.csv"), "name,dir\n$(echo x); 'a  b',/\n*,/usr\n").unwrap();
     let line = r#"raftq submit --wait --csv t.csv --unique {name} --chdir {dir} --env D={dir} -- sh -c 'echo "$1" $PWD $D' sh {name}"#;

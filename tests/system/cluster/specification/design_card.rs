@@ -73,7 +73,7 @@ fn top_level_files_match_the_specification() {
 
 /// An "async-std peer-to-peer node". A second reactor would need a second epoll instance.
 #[test]
-fn node_runs_only_one_reactor() {
+fn node_has_only_one_epoll_instance() {
     let (cluster, client) = start("card reactor", 1);
     submit(&client);
     let files = entries(format!("/proc/{}/fd", cluster.pid(1))).flat_map(fs::read_link);
@@ -180,7 +180,7 @@ impl Drop for ScriptCluster {
 /// "Used by: `scripts/cluster.sh 5` to launch nodes; a tiny client library over TCP;
 /// netcat-friendly debug commands." `tools/python/spec_client.rs` runs the 40-line client.
 #[test]
-fn script_starts_five_nodes_for_the_library_and_netcat() {
+fn cluster_script_starts_five_nodes_that_serve_both_protocols() {
     let cluster = ScriptCluster { dir: scratch("card script"), port: free_range(5) };
     let started = cluster.run("5");
     assert!(started.status.success(), "{started:?}");

@@ -161,7 +161,7 @@ fn heartbeat_and_election_intervals_match_the_specification() {
 /// "A node is shown as `is_alive: false` in `GetClusterStatus` if no successful
 /// AppendEntries/heartbeat has been received from it within this window" of 3 s.
 #[test]
-fn node_is_alive_for_3_s_after_its_last_response() {
+fn node_is_reported_alive_for_three_seconds_after_its_last_response() {
     let (mut cluster, client) = start("spec liveness", 3);
     let leader = cluster.leader();
     let silent = leader % 3 + 1;
@@ -188,7 +188,7 @@ fn node_is_alive_for_3_s_after_its_last_response() {
 /// "Client sends command to leader", which replicates it, and it is "applied to state machine".
 /// `SubmitJob` "adds a new job in Pending state".
 #[test]
-fn leader_takes_a_submit_and_every_node_applies_it() {
+fn leader_accepts_a_submit_and_every_node_applies_it() {
     let (cluster, client) = start("spec replication", 3);
     until("a follower names the leader", || {
         let follower = cluster.leader() % 3 + 1;

@@ -10,7 +10,7 @@ use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::{JobId, Tag};
-use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, retry_dependents_option};
+use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, retry_dependents_checkbox};
 use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::short_id;
@@ -18,23 +18,23 @@ use crate::web::pages::widgets::links::{breadcrumb, job_url};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(call: Call, id: JobId) -> Result<Response, Refusal> {
     render_page(call, Tab::Jobs, move |seen, frame| {
-        frame.require(Right::Submit)?;
+        frame.require_live_view_and_right(Right::Submit)?;
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
-        let title = title(frame, job).ok_or_else(|| {
+        let title = edit_form_title_if_allowed(frame, job).ok_or_else(|| {
             Refusal::failed_precondition(format!(
                 "job {id} cannot be edited: it must be pending, failed or cancelled, and a \
                  command needs a token that allows commands, and that is its owner's or an admin's"
             ))
         })?;
-        Ok(content(seen.machine, frame, job, title))
+        Ok(page_content(seen.machine, frame, job, title))
     })
     .await
 }
 
 /// Returns the form's title, if the viewer can correct this job.
-pub(super) fn title(frame: &PageContext, job: &Job) -> Option<&'static str> {
+pub(super) fn edit_form_title_if_allowed(frame: &PageContext, job: &Job) -> Option<&'static str> {
     let is_allowed = frame.may_change(job);
     match job.status {
         Status::Pending => is_allowed.then_some("Edit"),
@@ -45,18 +45,19 @@ pub(super) fn title(frame: &PageContext, job: &Job) -> Option<&'static str> {
 
 /// Returns the job whose options stand for this one. An array has none of the options of its
 /// elements, so it shows those of an element that an edit would change.
-pub(super) fn representative_job<'a>(machine: &'a Machine, job: &'a Job) -> &'a Job {
+pub(super) fn sample_element_or_job<'a>(machine: &'a Machine, job: &'a Job) -> &'a Job {
     if !job.is_array() {
         return job;
     }
-    let changed = machine.elements_in(job, job.status).next();
+    let changed = machine.elements_with_status(job, job.status).next();
     changed.or_else(|| machine.inputs_of(job).next()).unwrap_or(job)
 }
 
-fn content(machine: &Machine, frame: &PageContext, job: &Job, title: &'static str) -> Content {
-    let (example, is_pending) = (representative_job(machine, job), job.status == Status::Pending);
+fn page_content(machine: &Machine, frame: &PageContext, job: &Job, title: &'static str) -> Content {
+    let (example, is_pending) =
+        (sample_element_or_job(machine, job), job.status == Status::Pending);
     let (options, size, is_stale) =
-        (example.options(), example.size(), machine.has_stale_work(job));
+        (example.options(), example.slots_and_needs(), machine.has_stale_result_or_steps(job));
     let tags: Vec<&str> = options.tags.as_slice().iter().map(Tag::as_str).collect();
     let mut fields = vec![
         ("need", "Needs (NAME=AMOUNT)", size.needs.to_string(), "none"),
@@ -100,7 +101,7 @@ fn content(machine: &Machine, frame: &PageContext, job: &Job, title: &'static st
                 }
             }
             @if job.is_array() && !is_pending {
-                div .wide { (retry_dependents_option(machine, Operation::Retry, &[job])) }
+                div .wide { (retry_dependents_checkbox(machine, Operation::Retry, &[job])) }
             }
             p .form-error .wide role="alert" {}
             div .wide .actions {
@@ -109,5 +110,5 @@ fn content(machine: &Machine, frame: &PageContext, job: &Job, title: &'static st
             }
         }
     };
-    Content::fixed(title, body)
+    Content::without_refresh(title, body)
 }

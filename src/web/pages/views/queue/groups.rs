@@ -6,13 +6,17 @@ use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::job::Status;
 use crate::types::QueueName;
 use crate::web::pages::layout::{PageContext, PageState};
-use crate::web::pages::widgets::display::{badge, format_count, meter, number};
-use crate::web::pages::widgets::links::{group_terms, list_url, to_group};
+use crate::web::pages::widgets::display::{badge, format_count, number, progress_bar};
+use crate::web::pages::widgets::links::{group_filter, group_link, job_list_url};
 use crate::web::pages::widgets::queue_table::rate_text;
 
 const GROUPS_SHOWN: usize = 10;
 
-pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, queue: &QueueName) -> Markup {
+pub(super) fn render_section(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    queue: &QueueName,
+) -> Markup {
     let groups = seen.machine.groups(queue, GROUPS_SHOWN);
     let pending = seen.machine.count(Status::Pending, Some(queue));
     html! {
@@ -29,7 +33,7 @@ pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, queue: &QueueNa
                     } }
                     tbody data-hold { @for group in &groups.busiest {
                         @let rules = seen.machine.rules_of_group(queue, &group.name);
-                        (row(frame, queue, rules, group, pending))
+                        (group_row(frame, queue, rules, group, pending))
                     } }
                 } }
             }
@@ -38,7 +42,11 @@ pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, queue: &QueueNa
 }
 
 /// Lists the groups that have their own limit or rate.
-pub(super) fn exceptions(seen: &PageState<'_>, frame: &PageContext, queue: &QueueName) -> Markup {
+pub(super) fn render_group_exceptions(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    queue: &QueueName,
+) -> Markup {
     let all = seen.machine.groups(queue, 0).exceptions;
     let cell = |label: &str, is_own: bool, value: Option<String>| {
         html! { td .dim[!is_own] data-label=(label) {
@@ -51,7 +59,7 @@ pub(super) fn exceptions(seen: &PageState<'_>, frame: &PageContext, queue: &Queu
             div .table .tall tabindex="0" { table .cards {
                 thead { tr { th { "Group" } th { "Concurrency" } th { "Rate" } } }
                 tbody { @for own in &all { tr data-key=(own.group) {
-                    td .main { strong { (to_group(frame, queue, &own.group)) } }
+                    td .main { strong { (group_link(frame, queue, &own.group)) } }
                     (cell("concurrency", own.overrides_limit, own.limit.map(|it| it.to_string())))
                     (cell("rate", own.overrides_rate, own.rate.map(rate_text)))
                 } } }
@@ -61,7 +69,7 @@ pub(super) fn exceptions(seen: &PageState<'_>, frame: &PageContext, queue: &Queu
 }
 
 /// `pending` is the number of pending jobs in the whole queue.
-fn row(
+fn group_row(
     frame: &PageContext,
     queue: &QueueName,
     rules: GroupRules,
@@ -69,10 +77,10 @@ fn row(
     pending: u64,
 ) -> Markup {
     let cell = |status: &str, count: u64| {
-        let terms = group_terms(queue, &group.name).with("status", status);
+        let terms = group_filter(queue, &group.name).with("status", status);
         html! {
             td .end .zero[count == 0] data-label=(status) {
-                a href=(list_url(frame, &terms)) { (number(count)) }
+                a href=(job_list_url(frame, &terms)) { (number(count)) }
             }
         }
     };
@@ -80,20 +88,20 @@ fn row(
     let is_at_limit = rules.limit.is_some_and(|limit| group.running >= u64::from(limit));
     html! {
         tr data-key=(group.name) {
-            td .main { strong { (to_group(frame, queue, &group.name)) } }
+            td .main { strong { (group_link(frame, queue, &group.name)) } }
             td .nowrap {
-                (meter(group.pending, pending, "Share of pending jobs")) " "
+                (progress_bar(group.pending, pending, "Share of pending jobs")) " "
                 @if percent == 0 && group.pending > 0 { "<1" } @else { (percent) } "%"
             }
             (cell("pending", group.pending))
             (cell("running", group.running))
             td data-label="limited by" {
                 @if let Some(until) = group.held_until_ms {
-                    (badge("warn", "On hold")) " until " (frame.time_with_age(until))
+                    (badge("warn", "On hold")) " until " (frame.render_time_with_age(until))
                 } @else if is_at_limit {
                     "Concurrency per group"
                 } @else if let Some(next) = group.next_start_ms {
-                    "Rate per group, next start " (frame.relative_time(next))
+                    "Rate per group, next start " (frame.render_relative_time(next))
                 }
             }
         }

@@ -11,7 +11,7 @@ use crate::web::pages::widgets::queue_table::rate_text;
 
 const GROUP_LIMIT: &str = "group-limit";
 
-pub(super) fn section(frame: &PageContext, name: &QueueName, rules: &Rules) -> Markup {
+pub(super) fn render_section(frame: &PageContext, name: &QueueName, rules: &Rules) -> Markup {
     let (queue, per_group) = (("queue", name.as_str()), rules.per_group);
     let remove = |action: &str| match action {
         GROUP_LIMIT => confirm_button(frame, "Remove", "remove-group-limit", &[queue]),
@@ -21,7 +21,7 @@ pub(super) fn section(frame: &PageContext, name: &QueueName, rules: &Rules) -> M
         html! {
             div data-key=(action) {
                 p { span .dim { (label) } " " strong { (value.as_deref().unwrap_or("none")) } }
-                @if frame.allows(Right::Admin) { div .inline {
+                @if frame.is_live_view_with_right(Right::Admin) { div .inline {
                     form .inline method="post" action={ (frame.root_path) "do" } data-key="set" {
                         input type="hidden" name="queue" value=(name);
                         input name="value" size="10" placeholder=(placeholder) required

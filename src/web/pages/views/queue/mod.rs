@@ -16,7 +16,7 @@ use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_pag
 use crate::web::pages::search::{JobFilter, QueryParams, StateCounts};
 use crate::web::pages::views::{failed, health};
 use crate::web::pages::widgets::buttons::confirm_button;
-use crate::web::pages::widgets::links::{breadcrumb, list_url};
+use crate::web::pages::widgets::links::{breadcrumb, job_list_url};
 use crate::web::pages::widgets::queue_table::{pause_or_resume_button, rule_badges};
 use crate::web::pages::widgets::{job_table, states};
 use crate::web::request::Call;
@@ -25,7 +25,7 @@ use crate::wire::message::Refusal;
 const JOBS_SHOWN: usize = 10;
 
 /// A queue without jobs or rules is shown as empty, so that a user can set its rules in advance.
-pub(crate) async fn page(
+pub(crate) async fn serve_page(
     mut call: Call,
     name: QueueName,
     backlog: Arc<BacklogHistory>,
@@ -47,34 +47,39 @@ pub(crate) async fn page(
                     }
                 }
             }
-            (health::list(health::stuck_queue_finding(seen, frame, &name).as_slice()))
-            (states::tiles(frame, &counts, Some(&name)))
-            (groups::section(seen, frame, &name))
-            (limits::section(frame, &name, &rules))
-            (groups::exceptions(seen, frame, &name))
+            (health::render_findings(health::queue_without_worker_finding(seen, frame, &name).as_slice()))
+            (states::render_state_tiles(frame, &counts, Some(&name)))
+            (groups::render_section(seen, frame, &name))
+            (limits::render_section(frame, &name, &rules))
+            (groups::render_group_exceptions(seen, frame, &name))
             (charts.render(seen, frame, Some(&name)))
-            @if has_failures { (failed::by_cause(seen, frame, Some(&name))) }
-            (newest_jobs(seen, frame, &name, counts.total()))
+            @if has_failures { (failed::render_failure_groups(seen, frame, Some(&name))) }
+            (render_newest_jobs(seen, frame, &name, counts.total()))
         };
-        Ok(Content::live(format!("Queue {name}"), body))
+        Ok(Content::auto_refreshing(format!("Queue {name}"), body))
     })
     .await
 }
 
-fn newest_jobs(seen: &PageState<'_>, frame: &PageContext, name: &QueueName, total: u64) -> Markup {
+fn render_newest_jobs(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    name: &QueueName,
+    total: u64,
+) -> Markup {
     let base =
         Filter { queue: Some(name.clone()), newest: true, limit: JOBS_SHOWN, ..Filter::default() };
-    let found = JobFilter::from(base).page(seen.machine, Some(total));
+    let found = JobFilter::from(base).find_page(seen.machine, Some(total));
     html! {
         section #jobs {
             div .title {
                 h2 { "Newest jobs" }
-                a .actions href=(list_url(frame, &QueryParams::default().with("queue", name))) {
+                a .actions href=(job_list_url(frame, &QueryParams::default().with("queue", name))) {
                     "All jobs"
                 }
             }
             @if total == 0 { p .empty { "No jobs." } }
-            @if !found.jobs.is_empty() { (job_table::table(frame, &found.jobs)) }
+            @if !found.jobs.is_empty() { (job_table::render_table(frame, &found.jobs)) }
             @if found.is_partial {
                 p .note { "This list is partial: only the cluster's newest jobs were searched." }
             }

@@ -2,14 +2,14 @@
 
 use maud::{Markup, html};
 
-use super::{name, status_summary};
+use super::{status_badge, workflow_name};
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
-use crate::queue::query::workflow::{WorkflowGraph, first_failure, status_counts};
+use crate::queue::query::workflow::{WorkflowGraph, primary_failure, status_counts};
 use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::search::failure;
 use crate::web::pages::widgets::display::number;
-use crate::web::pages::widgets::links::{to_queue, workflow_url};
+use crate::web::pages::widgets::links::{queue_link, workflow_url};
 use crate::web::pages::widgets::states::stacked_bar;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -17,16 +17,16 @@ use crate::wire::message::Refusal;
 /// Workflows per page.
 const PAGE_SIZE: usize = 50;
 
-pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let before: Option<u64> = call.query.get("before")?;
     render_page(call, Tab::Workflows, move |seen, frame| {
-        Ok(Content::live("Workflows", body(seen, frame, before)))
+        Ok(Content::auto_refreshing("Workflows", page_body(seen, frame, before)))
     })
     .await
 }
 
-fn body(seen: &PageState<'_>, frame: &PageContext, before: Option<u64>) -> Markup {
-    let (graphs, next) = seen.machine.workflows(before, PAGE_SIZE);
+fn page_body(seen: &PageState<'_>, frame: &PageContext, before: Option<u64>) -> Markup {
+    let (graphs, next) = seen.machine.list_workflows(before, PAGE_SIZE);
     html! {
         div .title { h1 { "Workflows" } span .dim { "Newest first" } }
         @if graphs.is_empty() {
@@ -40,13 +40,13 @@ fn body(seen: &PageState<'_>, frame: &PageContext, before: Option<u64>) -> Marku
                     th { "Workflow" } th { "Status" } th { "Completed jobs" } th { "First queue" }
                     th .end { "Submitted" }
                 } }
-                tbody data-hold { @for graph in &graphs { (row(frame, graph)) } }
+                tbody data-hold { @for graph in &graphs { (workflow_row(frame, graph)) } }
             } }
         }
         div #paging .paging {
-            @if before.is_some() { a .button href=(frame.link("workflows")) { "First page" } }
+            @if before.is_some() { a .button href=(frame.page_url("workflows")) { "First page" } }
             @if let Some(next) = next {
-                a .button rel="next" href=(frame.link(&format!("workflows?before={next}"))) {
+                a .button rel="next" href=(frame.page_url(&format!("workflows?before={next}"))) {
                     "Older \u{2192}"
                 }
             }
@@ -54,27 +54,27 @@ fn body(seen: &PageState<'_>, frame: &PageContext, before: Option<u64>) -> Marku
     }
 }
 
-fn row(frame: &PageContext, graph: &WorkflowGraph<'_>) -> Markup {
+fn workflow_row(frame: &PageContext, graph: &WorkflowGraph<'_>) -> Markup {
     let Some(first) = graph.jobs.first() else { return html! {} };
     let counts = status_counts(&graph.jobs);
     html! {
         tr data-key=(first.id) {
             td .main {
-                strong { a href=(workflow_url(frame, first.id)) { bdi { (name(graph)) } } }
-                @if let Some(job) = first_failure(&graph.jobs) {
+                strong { a href=(workflow_url(frame, first.id)) { bdi { (workflow_name(graph)) } } }
+                @if let Some(job) = primary_failure(&graph.jobs) {
                     div .detail .error[job.status == Status::Failed] {
-                        bdi { (job.stage_name()) } ": " (failure::summary(job).unwrap_or_default())
+                        bdi { (job.stage_name()) } ": " (failure::error_summary(job).unwrap_or_default())
                     }
                 }
             }
-            td .nowrap { (status_summary(counts, !graph.stale.is_empty())) }
+            td .nowrap { (status_badge(counts, !graph.stale.is_empty())) }
             td .nowrap data-label="completed" {
                 (number(counts.completed)) " of " (number(counts.total()))
                 @if graph.is_too_large { "+" }
                 (stacked_bar(&Status::ALL.map(|status| (status.as_str(), counts.of(status)))))
             }
-            td .nowrap data-label="queue" { (to_queue(frame, &first.queue)) }
-            td .end { (frame.time_with_age(first.created_ms)) }
+            td .nowrap data-label="queue" { (queue_link(frame, &first.queue)) }
+            td .end { (frame.render_time_with_age(first.created_ms)) }
         }
     }
 }

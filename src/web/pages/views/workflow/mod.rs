@@ -12,12 +12,12 @@ use crate::jobs::job::Status;
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
 use crate::queue::job::Job;
-use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure, status_counts};
+use crate::queue::query::workflow::{Stage, WorkflowGraph, primary_failure, status_counts};
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::actions::{CANCEL_WORKFLOW, Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
-use crate::web::pages::search::{QueryParams, outline, urgency};
+use crate::web::pages::search::{QueryParams, layout_workflow_nodes, urgency_sort_key};
 use crate::web::pages::widgets::buttons::{confirm_button, primary_confirm_button};
 use crate::web::pages::widgets::copy_commands::{CliAndCurl, PastReads};
 use crate::web::pages::widgets::display::{
@@ -59,7 +59,7 @@ impl Selection {
     }
 
     /// Returns all selected jobs, starting with those that hold up the workflow.
-    fn jobs<'a>(&self, graph: &WorkflowGraph<'a>) -> Vec<&'a Job> {
+    fn selected_jobs_by_urgency<'a>(&self, graph: &WorkflowGraph<'a>) -> Vec<&'a Job> {
         let is_selected = |stage: &&Stage<'a>| {
             self.depths.as_ref().is_none_or(|depths| depths.contains(&stage.depth))
                 && self.stage.as_ref().is_none_or(|name| stage.name == name)
@@ -67,34 +67,34 @@ impl Selection {
         let all = graph.stages.iter().filter(is_selected).flat_map(|stage| &stage.jobs).copied();
         let mut jobs: Vec<&Job> =
             all.filter(|job| self.status.is_none_or(|status| job.status == status)).collect();
-        collections::sort_by_key(&mut jobs, |job| urgency(job));
+        collections::sort_by_key(&mut jobs, |job| urgency_sort_key(job));
         jobs
     }
 }
 
-pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
+pub(crate) async fn serve_page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
     let selection = Selection::parse(&mut call.query)?;
     render_page(call, Tab::Workflows, move |seen, frame| {
         let graph = seen.machine.workflow(id).ok_or_else(|| no_such_job(seen.machine, id))?;
-        Ok(content(frame, id, &graph, &selection))
+        Ok(page_content(frame, id, &graph, &selection))
     })
     .await
 }
 
-fn content(
+fn page_content(
     frame: &PageContext,
     id: JobId,
     graph: &WorkflowGraph<'_>,
     selection: &Selection,
 ) -> Content {
-    let (counts, name) = (status_counts(&graph.jobs), name(graph));
+    let (counts, name) = (status_counts(&graph.jobs), workflow_name(graph));
     let (command, route) = (format!("workflow show {id}"), format!("workflows/{id}"));
     let body = html! {
         (breadcrumb(frame, &format!("jobs/{id}"), &format!("Job {}", short_id(id)), "Workflow"))
         div .title {
             h1 { (name) }
-            (status_summary(counts, !graph.stale.is_empty()))
-            @if !graph.is_too_large { (actions(frame, id, &graph.jobs)) }
+            (status_badge(counts, !graph.stale.is_empty()))
+            @if !graph.is_too_large { (action_buttons(frame, id, &graph.jobs)) }
         }
         @if graph.is_too_large {
             p .notice {
@@ -103,9 +103,9 @@ fn content(
                 "nearest are shown. Retry or cancel them by queue or by batch."
             }
         }
-        @if let Some(job) = first_failure(&graph.jobs) {
-            (failure_box::for_other_job(frame, job, "First failure"))
-            @if job.status == Status::Failed && job.ended_while_waiting() {
+        @if let Some(job) = primary_failure(&graph.jobs) {
+            (failure_box::render_for_other_job(frame, job, "First failure"))
+            @if job.status == Status::Failed && job.ended_waiting_for_inputs() {
                 p .notice { "This job never ran, and none of its stored inputs is failed now." }
             }
         }
@@ -117,28 +117,28 @@ fn content(
                     " completed before an input ran again. "
                     "Completed jobs do not run again, so submit new ones if you need the results."
                 }
-                (job_table::table(frame, graph.stale.get(..PAGE_SIZE).unwrap_or(&graph.stale)))
+                (job_table::render_table(frame, graph.stale.get(..PAGE_SIZE).unwrap_or(&graph.stale)))
             }
         }
         section #stages {
-            div .title { h2 { "Stages" } span #progress .dim { (progress(frame, graph, counts)) } }
-            (workflow_graph::render(frame, id, &outline(graph, id)))
+            div .title { h2 { "Stages" } span #progress .dim { (render_progress(frame, graph, counts)) } }
+            (workflow_graph::render(frame, id, &layout_workflow_nodes(graph, id)))
         }
-        (list(frame, id, selection, &selection.jobs(graph)))
+        (render_job_list(frame, id, selection, &selection.selected_jobs_by_urgency(graph)))
         (CliAndCurl { historical: PastReads::Neither, ..CliAndCurl::new(&command, &route) }
             .render(frame))
     };
-    Content::live(format!("Workflow {name}"), body)
+    Content::auto_refreshing(format!("Workflow {name}"), body)
 }
 
 /// Names a workflow after its first and last stages.
-fn name(graph: &WorkflowGraph<'_>) -> String {
+fn workflow_name(graph: &WorkflowGraph<'_>) -> String {
     let [first, last] = [graph.stages.first(), graph.stages.last()].map(|it| Some(it?.name));
     let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
     if first == last { first.into() } else { format!("{first} \u{2192} {last}") }
 }
 
-fn status_summary(counts: StatusCounts, is_stale: bool) -> Markup {
+fn status_badge(counts: StatusCounts, is_stale: bool) -> Markup {
     match (counts.pending + counts.running, counts.failed, counts.cancelled) {
         (0, 0, 0) if is_stale => badge("warn", "Completed, with stale results"),
         (0, 0, 0) => badge("completed", "Completed"),
@@ -149,7 +149,7 @@ fn status_summary(counts: StatusCounts, is_stale: bool) -> Markup {
     }
 }
 
-fn actions(frame: &PageContext, id: JobId, jobs: &[&Job]) -> Markup {
+fn action_buttons(frame: &PageContext, id: JobId, jobs: &[&Job]) -> Markup {
     let id = id.to_string();
     let is_offered = |operation: Operation| {
         jobs.iter().any(|job| frame.may_change(job) && operation.applies_to_job(job))
@@ -166,7 +166,7 @@ fn actions(frame: &PageContext, id: JobId, jobs: &[&Job]) -> Markup {
     }
 }
 
-fn progress(frame: &PageContext, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> Markup {
+fn render_progress(frame: &PageContext, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> Markup {
     let end = |job: &&Job| job.ending.as_ref().map_or(frame.now, |ending| ending.finished_ms);
     let stages = graph.stages.iter().filter(|stage| !stage.has_only_redundant_arrays()).count();
     let start = graph.jobs.first().map(|job| job.created_ms);
@@ -174,14 +174,19 @@ fn progress(frame: &PageContext, graph: &WorkflowGraph<'_>, counts: StatusCounts
         (number(counts.completed)) " of " (format_job_count(counts.total())) " completed in "
         (format_count(stages as u64, "stage", "stages")) "."
         @if let Some((start, end)) = start.zip(graph.jobs.iter().map(end).max()) {
-            " Submitted " (frame.time_with_age(start))
+            " Submitted " (frame.render_time_with_age(start))
             @if counts.pending + counts.running == 0 { ", took " (roughly(end.since(start))) }
             "."
         }
     }
 }
 
-fn list(frame: &PageContext, id: JobId, selection: &Selection, selected: &[&Job]) -> Markup {
+fn render_job_list(
+    frame: &PageContext,
+    id: JobId,
+    selection: &Selection,
+    selected: &[&Job],
+) -> Markup {
     let Selection { terms, stage, status, skip, depths } = selection;
     let rest = selected.get(*skip..).unwrap_or_default();
     let shown = rest.get(..PAGE_SIZE).unwrap_or(rest);
@@ -206,7 +211,7 @@ fn list(frame: &PageContext, id: JobId, selection: &Selection, selected: &[&Job]
                 }
             }
             @if shown.is_empty() { p .empty { "No matching jobs." } }
-            @else { (job_table::table(frame, shown)) }
+            @else { (job_table::render_table(frame, shown)) }
             div .paging {
                 @if *skip > 0 { a .button href=(link(terms)) { "First page" } }
                 @if rest.len() > PAGE_SIZE {
