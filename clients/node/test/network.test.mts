@@ -95,6 +95,19 @@ test('a large argument crosses 1 Mbit/s once, and does not return with the resul
   assert.ok(link.bytes < 1.5 * 420_000, `${link.bytes} bytes`);
 });
 
+test('a large argument reaches a worker once, although it outlasts the poll', async (t) => {
+  const link = await startLink(t, 125);
+  const worker = new App({ addrs: link.address, logger: quiet });
+  worker.task('measure', { queue: 'far' }, (text: string) => text.length);
+  work(t, worker);
+  const measure = new App({ addrs: node }).declare<string, number>('measure', { queue: 'far' });
+  // The first jobs open the direct connection.
+  for (const size of [1, 1, 1, 520_000]) {
+    assert.equal(await (await measure.submit('x'.repeat(size))).result(), size);
+  }
+  assert.ok(link.bytes < 1.5 * 520_000, `${link.bytes} bytes`);
+});
+
 for (const fault of ['a frozen node', 'a NAT restart']) {
   test(`a large report leaves a dead connection after ${fault}`, async (t) => {
     const link = await startLink(t);

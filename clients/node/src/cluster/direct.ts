@@ -17,10 +17,13 @@ export type Exchange =
   | { status: number; text: string; isTokenWithheld: boolean }
   | { error: Error; isSent: boolean; isTimeout: boolean };
 
-interface Call {
+export interface Call {
   method: string;
   path: string;
   signal: AbortSignal | undefined;
+  isMinimal: boolean;
+  /** Until then, only a pause in the transfer of a response is a timeout. */
+  transferEnd: number;
 }
 
 interface Head {
@@ -51,6 +54,7 @@ export class DirectConnection {
   #bytes = 0;
   #head: Head | undefined;
   #settle: ((result: { status: number; text: string } | Error) => void) | undefined;
+  #extendTimeout: (() => void) | undefined;
 
   private constructor(socket: Socket, { host, port }: Address) {
     this.#socket = socket;
@@ -79,8 +83,8 @@ export class DirectConnection {
     this.#settle?.(error);
   }
 
-  send(call: Call, token: string | undefined, body: Buffer, timeoutMs: number) {
-    const { method, path, signal } = call;
+  send(call: Call, token: string | undefined, body: Buffer | undefined, timeoutMs: number) {
+    const { method, path, signal, isMinimal, transferEnd } = call;
     return new Promise<Exchange>((resolve) => {
       const isTokenWithheld = token !== undefined && !isPrivate(this.#socket);
       const authorization = token && !isTokenWithheld ? `authorization: Bearer ${token}\r\n` : '';
@@ -92,21 +96,28 @@ export class DirectConnection {
         this.close(new Error('no response in time'));
       };
       // If the event loop was blocked, first read a response that has arrived meanwhile.
-      const timer = setTimeout(() => setImmediate(expire), timeoutMs);
+      const startTimer = (ms: number) => setTimeout(() => setImmediate(expire), ms);
+      let timer = startTimer(timeoutMs);
+      this.#extendTimeout = () => {
+        clearTimeout(timer);
+        timer = startTimer(Math.max(1, Math.min(timeoutMs, transferEnd - performance.now())));
+      };
       const abort = () => this.close();
       signal?.addEventListener('abort', abort);
       const settle = (this.#settle = (result) => {
-        this.#settle = undefined;
+        this.#settle = this.#extendTimeout = undefined;
         this.#socket.unref();
         clearTimeout(timer);
         signal?.removeEventListener('abort', abort);
         if (result instanceof Error) resolve({ error: result, isSent: true, isTimeout });
         else resolve({ status: result.status, text: result.text, isTokenWithheld });
       });
+      const content =
+        body ? `content-type: application/json\r\ncontent-length: ${body.length}\r\n` : '';
       const head = `${method} /api/v1/${path} HTTP/1.1\r\nhost: ${this.#host}\r\n${authorization}` +
-        `content-type: application/json\r\ncontent-length: ${body.length}\r\n\r\n`;
+        `${isMinimal ? 'prefer: raftq-result\r\n' : ''}${content}\r\n`;
       // The timer alone would not keep the process alive if an application's tests replace it.
-      this.#socket.ref().write(Buffer.concat([Buffer.from(head), body]));
+      this.#socket.ref().write(body ? Buffer.concat([Buffer.from(head), body]) : head);
     });
   }
 
@@ -118,7 +129,8 @@ export class DirectConnection {
     const head = this.#head ?? parseHead(received());
     if (head instanceof Error) return this.close(head);
     this.#head = head;
-    if (!head || this.#bytes < head.end) return;
+    if (!head) return;
+    if (this.#bytes < head.end) return this.#extendTimeout?.();
     this.#settle({ status: head.status, text: received().toString('utf8', head.start, head.end) });
     if (head.isLast || this.#bytes > head.end) this.close();
     [this.#chunks, this.#bytes, this.#head] = [[], 0, undefined];

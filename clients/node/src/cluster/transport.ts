@@ -9,7 +9,7 @@ import {
   NodeAgent, TlsFailure, connectToNode, connectToUrl, isInstrumented, isPrivate, newRequest, reset,
 } from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
-import { DirectConnection, type Exchange, RESPONSE_BYTES_MAX } from './direct.js';
+import { type Call, DirectConnection, type Exchange, RESPONSE_BYTES_MAX } from './direct.js';
 import { isUnresolved, prefetch } from './resolver.js';
 import { Route } from './route.js';
 import { Semaphore } from './semaphore.js';
@@ -57,7 +57,7 @@ export interface RequestOptions {
   isMinimal?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
-  /** A write that is repeated all the time, and may use a `DirectConnection`. */
+  /** A request that is repeated all the time, and may use a `DirectConnection`. */
   isFrequent?: boolean;
   /** A failure is not retried, because the caller has another way. */
   isSingleTry?: boolean;
@@ -68,19 +68,14 @@ export interface RequestOptions {
 
 type Agents = Record<'node' | 'url', NodeAgent>;
 
-interface Message {
-  method: string;
-  path: string;
+interface Message extends Call {
   encodeBody: () => Buffer | undefined;
-  signal: AbortSignal | undefined;
   isRead: boolean;
-  isMinimal: boolean;
+  isLongPoll: boolean;
   /** The part of each try's time that is for a long upload, or 0. */
   uploadMs: number;
   /** A healthy node responds at once, as to a heartbeat. */
   isProbe: boolean;
-  /** Until then, only a pause in the transfer of a response is a timeout. */
-  transferEnd: number;
   isFrequent: boolean;
   isSingleTry: boolean;
   onUnknown: (() => void) | undefined;
@@ -179,7 +174,7 @@ export class Transport {
   readonly #uploadAgents: Agents;
   readonly #permits = new Semaphore(REQUESTS_MAX);
   readonly #routes: Route[];
-  /** By `Route.node`. */
+  /** At most two for each node, because a long poll must not occupy the one for writes. */
   readonly #direct = new Map<string, DirectConnection | 'opening'>();
   /** For each long upload in flight: what takes its extra time away, and its node. */
   readonly #uploads = new Map<() => void, string>();
@@ -249,7 +244,7 @@ export class Transport {
     const transferEnd = isLarge ? Infinity : deadline;
     const message = {
       method, path, encodeBody, signal, isRead, uploadMs, isProbe, transferEnd, isFrequent,
-      isMinimal, isSingleTry, onUnknown,
+      isMinimal, isSingleTry, onUnknown, isLongPoll: Boolean(options.waitMs),
     };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
@@ -349,16 +344,15 @@ export class Transport {
   }
 
   /** Opens a direct connection in the background. Until it is there, requests use `node:http`. */
-  #openDirect(route: Route): void {
-    for (const [node, direct] of this.#direct) {
-      if (direct !== 'opening' && direct.isClosed) this.#direct.delete(node);
+  #openDirect(route: Route, key: string): void {
+    for (const [other, direct] of this.#direct) {
+      if (direct !== 'opening' && direct.isClosed) this.#direct.delete(other);
     }
-    const { node } = route;
-    if (this.#direct.has(node)) return;
-    this.#direct.set(node, 'opening');
+    if (this.#direct.has(key)) return;
+    this.#direct.set(key, 'opening');
     DirectConnection.open(route, this.#credentials).then(
-      (opened) => this.#direct.set(node, opened),
-      () => this.#direct.delete(node),
+      (opened) => this.#direct.set(key, opened),
+      () => this.#direct.delete(key),
     );
   }
 
@@ -371,11 +365,12 @@ export class Transport {
     const { method, path, encodeBody, signal, uploadMs, isProbe, transferEnd, isFrequent } =
       message;
     const { address: { host, port, prefix }, node } = route;
+    const key = message.isLongPoll ? `${node} poll` : node;
     return new Promise((resolve) => {
       const body = encodeBody();
       const slowMs = (body?.length ?? 0) / SLOW_BYTES_PER_MS;
-      const direct = isFrequent && slowMs < LONG_UPLOAD_MS ? this.#direct.get(node) : undefined;
-      if (body && direct instanceof DirectConnection && direct.isIdle) {
+      const direct = isFrequent && slowMs < LONG_UPLOAD_MS ? this.#direct.get(key) : undefined;
+      if (direct instanceof DirectConnection && direct.isIdle) {
         return resolve(direct.send(message, token, body, timeoutMs));
       }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
@@ -440,7 +435,7 @@ export class Transport {
         // A proxy may respond in chunks.
         const { 'content-length': length, connection } = response.headers;
         const isPlain = length !== undefined && connection !== 'close' && prefix === undefined;
-        if (isFrequent && isPlain) this.#openDirect(route);
+        if (isFrequent && isPlain && route.node === node) this.#openDirect(route, key);
         const chunks: Buffer[] = [];
         let bytes = 0;
         response.on('error', fail);

@@ -51,6 +51,8 @@ export class Waiters {
   readonly #queue = new Set<Waiter>();
   readonly #inFlight = { singles: 0, shared: 0 };
   #oldNodeUntil = 0;
+  /** A process that waits only once has no use for a direct connection. */
+  #hasPolled = false;
 
   constructor(transport: Transport) {
     this.#transport = transport;
@@ -137,7 +139,9 @@ export class Waiters {
     const wait = `${waitMs}ms`;
     if (first && waiters.length === 1) {
       const path = waitMs > 0 ? `jobs/${first.id}?wait=${wait}` : `jobs/${first.id}`;
-      const options = { waitMs, isMinimal: true, signal: first.signal };
+      const options =
+        { waitMs, isMinimal: true, isFrequent: this.#hasPolled, signal: first.signal };
+      this.#hasPolled = true;
       const job = await this.#transport.request<JobBody>('GET', path, options);
       return isFinished(job.status) ? outcomes.set(first.id, stored(job)) : outcomes;
     }

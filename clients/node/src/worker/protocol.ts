@@ -503,7 +503,8 @@ export class Protocol {
       const wait = `${RESERVE_WAIT_MS}ms`;
       const max = this.#settings.slots;
       const body = { incarnation, after: session.after, max, wait, draining: this.#isDraining() };
-      const options = { waitMs: RESERVE_WAIT_MS, timeoutMs: GIVE_UP_MS, isLarge: true };
+      const options =
+        { waitMs: RESERVE_WAIT_MS, timeoutMs: GIVE_UP_MS, isLarge: true, isFrequent: true };
       const response = await this.#call<Reserved>('reserve', body, options);
       this.#checkLeases();
       if (response instanceof RaftqError) {
