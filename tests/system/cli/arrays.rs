@@ -250,7 +250,7 @@ fn array_fits_if_its_common_variables_fit_once() {
     let array = submit(&cluster, &options, "true");
     let list = cluster.ok(&["list", "--meta", "index=300", "--json"]);
     let last: serde_json::Value = serde_json::from_str(&list).unwrap();
-    assert_eq!(last["options"]["env"], serde_json::json!({"A": value, "B": "b300"}));
+    assert_eq!(last["env"], serde_json::json!({"A": value, "B": "b300"}));
     let element = last["id"].as_str().unwrap();
     for path in [format!("{array}?env=show"), format!("{element}?env=show")] {
         let page = get(cluster.addr(1), &format!("/jobs/{path}")).text();

@@ -87,10 +87,10 @@ fn updated_element_keeps_its_variables_after_the_array_is_purged() {
     run(&mut rig, &elements[1], false);
     rig.apply(Command::PurgeJob(vec![id(ARRAY), elements[0].id]));
     assert_eq!(rig.machine.jobs.len(), 1);
-    let correction = Correction { slots: Some(2), ..Correction::default() };
+    let correction = Correction { timeout_ms: Some(9000), ..Correction::default() };
     rig.apply(Command::UpdateJobs(element_ids(1..2), correction.into(), true));
     rig.restore();
-    assert_eq!(rig.machine.job(elements[1].id).unwrap().slots_and_needs().slots(), 2);
+    assert_eq!(rig.machine.job(elements[1].id).unwrap().options().timeout_ms, Some(9000));
     assert_eq!(rig.submit(elements[1].clone()), SubmitOutcome::Known);
     rig.apply(Command::RetryJob(element_ids(1..2)));
     run(&mut rig, &elements[1], true);
@@ -124,6 +124,8 @@ fn shared_variables_count_toward_retention_once_all_elements_finish() {
         run(&mut rig, &elements[0], completed);
         assert!(rig.machine.job(elements[0].id).is_some());
         run(&mut rig, &elements[1], completed);
+        // Retention keeps the elements for as long as their array exists.
+        rig.apply(Command::PurgeJob(vec![id(ARRAY)]));
         rig.apply_due_work();
         assert!(rig.machine.indexes.bytes() < bytes);
     }
