@@ -70,9 +70,7 @@ fn next_match_once_per_local_time(
     zone: &TimeZone,
     after: Timestamp,
 ) -> Option<Timestamp> {
-    // Skip matches before `after`. Such matches occur just after the clock is set back. Just after
-    // the clock was set back, some matching local times map to instants before `after`, so they are
-    // skipped.
+    // Skip matches before `after`. Such matches occur just after the clock is set back.
     let mut shown = zone.to_datetime(after);
     for _ in 0..REPEATED_MAX {
         shown = next_matching_local_time(fields, shown)?;

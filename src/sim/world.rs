@@ -418,6 +418,10 @@ impl World {
             self.queue.schedule(awake, what);
             return Ok(());
         }
+        self.handle_event(what)
+    }
+
+    fn handle_event(&mut self, what: EventKind) -> Result<(), Violation> {
         match what {
             EventKind::Tick { node, life } => self.tick_node(node, life),
             EventKind::Dial { from, life, to, pause_ms } => {

@@ -75,7 +75,7 @@ pub(super) fn show_progress_until_done(id: JobId, session: &Session, deadline: D
     }
 }
 
-/// `pace` is a number of elements, and the time in which they finished.
+/// `count` elements have finished in the time `took`.
 fn describe_progress(members: &Members, size: u64, (count, took): (u64, Duration)) -> String {
     let finished = members.submitted() - members.open;
     let mut text = format!("{finished} of {size} finished");

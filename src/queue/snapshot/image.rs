@@ -422,13 +422,7 @@ impl Machine {
     /// on disk are read. An unreadable payload yields the job's id as an error, and makes the image
     /// unusable.
     pub fn parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
-        let trailer = Trailer {
-            jobs: self.jobs.len() as u64,
-            workers: self.registry.len(),
-            forgotten: self.forgotten.len(),
-            crons: self.crons.len() as u64,
-            digest: self.digest(),
-        };
+        let trailer = self.image_trailer();
         let ruled = self.indexes.queues().iter();
         let mut ruled =
             ruled.filter_map(|(name, it)| Some((name, it.rules.as_deref()?))).peekable();
@@ -524,6 +518,16 @@ impl Machine {
             )
             .chain(encode_in_chunks(EXCEPTIONS, self.group_exception_records()))
             .chain(std::iter::once_with(move || encode_part(TRAILER, &trailer)))
+    }
+
+    fn image_trailer(&self) -> Trailer {
+        Trailer {
+            jobs: self.jobs.len() as u64,
+            workers: self.registry.len(),
+            forgotten: self.forgotten.len(),
+            crons: self.crons.len() as u64,
+            digest: self.digest(),
+        }
     }
 
     fn image_header(&self) -> Header {

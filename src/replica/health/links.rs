@@ -84,7 +84,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns what this node reports about its links. The caller of
-    /// [`Self::take_condition_report`] adds the bytes that are arriving, and the round trips.
+    /// [`Self::take_outgoing_health_report`] adds the bytes that are arriving, and the round trips.
     pub(super) fn own_link_report(&self) -> Links {
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
         Links {

@@ -57,9 +57,9 @@ impl<W> Replica<W> {
         self.propose(Command::ReleaseJob(release), self.now, Waits::Nobody);
     }
 
-    /// Calls `release_non_suspects` for the previous incarnation when a worker registers again.
-    /// Does nothing if the worker has not crashed: it has stopped its jobs itself, or has kept
-    /// some.
+    /// Calls `release_jobs_unrelated_to_crash` for the previous incarnation when a worker registers
+    /// again. Does nothing if the worker has not crashed: it has stopped its jobs itself, or has
+    /// kept some.
     pub(in crate::replica) fn release_non_suspects_if_worker_crashed(
         &mut self,
         new: &Registration,
