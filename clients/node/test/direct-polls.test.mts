@@ -45,3 +45,9 @@ test('a pending poll leaves submits their connection, and ends at an abort', asy
   abort.abort(new Error('stopped'));
   await assert.rejects(result, /stopped/);
 });
+
+test('polls return to node:http for good after a chunked response', async (t) => {
+  const { faults, job } = await startServer(t);
+  faults.push((response) => response.write('{'));
+  for (let poll = 0; poll < 50; poll++) assert.equal(await job.result(), false);
+});

@@ -34,6 +34,11 @@ interface Head {
   isLast: boolean;
 }
 
+/** A response that only `node:http` can read, such as a proxy's chunks. */
+export class UnsupportedResponse extends Error {
+  override message = 'unexpected form of response';
+}
+
 /** Returns nothing if the head is incomplete. */
 function parseHead(bytes: Buffer): Head | Error | undefined {
   const length = bytes.indexOf('\r\n\r\n');
@@ -41,7 +46,7 @@ function parseHead(bytes: Buffer): Head | Error | undefined {
   const head = bytes.toString('latin1', 0, length + 2);
   const status = /^HTTP\/1\.1 ([2-5]\d\d)/.exec(head)?.[1];
   const size = Number(/\r\ncontent-length: *(\d+)\r/i.exec(head)?.[1]);
-  if (!status || !(size <= RESPONSE_BYTES_MAX)) return new Error('unexpected form of response');
+  if (!status || !(size <= RESPONSE_BYTES_MAX)) return new UnsupportedResponse();
   const isLast = /\r\nconnection: *close/i.test(head);
   return { status: Number(status), start: length + 4, end: length + 4 + size, isLast };
 }

@@ -9,7 +9,9 @@ import {
   NodeAgent, TlsFailure, connectToNode, connectToUrl, isInstrumented, isPrivate, newRequest, reset,
 } from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
-import { type Call, DirectConnection, type Exchange, RESPONSE_BYTES_MAX } from './direct.js';
+import {
+  type Call, DirectConnection, type Exchange, RESPONSE_BYTES_MAX, UnsupportedResponse,
+} from './direct.js';
 import { isUnresolved, prefetch } from './resolver.js';
 import { Route } from './route.js';
 import { Semaphore } from './semaphore.js';
@@ -176,6 +178,7 @@ export class Transport {
   readonly #routes: Route[];
   /** At most two for each node, because a long poll must not occupy the one for writes. */
   readonly #direct = new Map<string, DirectConnection | 'opening'>();
+  #allowsDirect = true;
   /** For each long upload in flight: what takes its extra time away, and its node. */
   readonly #uploads = new Map<() => void, string>();
   /** The index of the route that gets the next request. */
@@ -348,7 +351,7 @@ export class Transport {
     for (const [other, direct] of this.#direct) {
       if (direct !== 'opening' && direct.isClosed) this.#direct.delete(other);
     }
-    if (this.#direct.has(key)) return;
+    if (this.#direct.has(key) || !this.#allowsDirect) return;
     this.#direct.set(key, 'opening');
     DirectConnection.open(route, this.#credentials).then(
       (opened) => this.#direct.set(key, opened),
@@ -371,7 +374,15 @@ export class Transport {
       const slowMs = (body?.length ?? 0) / SLOW_BYTES_PER_MS;
       const direct = isFrequent && slowMs < LONG_UPLOAD_MS ? this.#direct.get(key) : undefined;
       if (direct instanceof DirectConnection && direct.isIdle) {
-        return resolve(direct.send(message, token, body, timeoutMs));
+        return resolve(direct.send(message, token, body, timeoutMs).then((exchange) => {
+          if (!('error' in exchange && exchange.error instanceof UnsupportedResponse)) {
+            return exchange;
+          }
+          this.#allowsDirect = false;
+          // A poll can safely be repeated, and the node is not at fault.
+          const isPoll = message.isRead || message.isLongPoll;
+          return isPoll ? this.#exchange(route, token, message, timeoutMs) : exchange;
+        }));
       }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const agents = uploadMs > 0 ? this.#uploadAgents : this.#agents;
