@@ -117,7 +117,7 @@ fn every_job_option_has_a_flag_json_form_description_and_memory_size() {
         let copy: JobOptions =
             serde_json::from_value(options_json_for_resubmit(&options).into()).unwrap();
         let expected = Options::shared(options.clone()).filter(|_| !NOT_COPIED.contains(&flag));
-        assert_eq!(copy.options().unwrap(), expected, "`options_json_for_job_copy` of {line}");
+        assert_eq!(copy.options().unwrap(), expected, "`options_json_for_resubmit` of {line}");
 
         // A request accepts a duration under the key that a response gives it.
         for (key, is_set, value) in options.rows() {
