@@ -321,7 +321,8 @@ fn duplicate_process_and_wiped_directory_are_rejected() {
     cluster.ok(&["submit", "--wait", "--", "true"]);
     let status = until("a status", || cluster.status());
     let dead = status["nodes"].as_array().unwrap().iter().find(|n| n["id"] == victim).unwrap();
-    assert_eq!(dead["match_index"].as_u64(), Some(dead["match_index"].as_u64().unwrap_or(0)));
+    let commit_index = status["commit_index"].as_u64().unwrap();
+    assert!(dead["match_index"].as_u64().unwrap() < commit_index, "{status}");
 }
 
 #[test]
