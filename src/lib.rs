@@ -134,6 +134,8 @@ pub mod worker;
 
 mod collections;
 mod compat;
+#[cfg(test)]
+mod mutations;
 mod phrases;
 mod tasks;
 

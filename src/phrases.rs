@@ -317,6 +317,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::mutations::for_each_mutation;
 
     /// The tests of the Python and Node.js packages read the same file.
     const TABLE: &str = include_str!("../tests/support/phrases.txt");
@@ -413,6 +414,22 @@ mod tests {
         for pattern in all.iter().flat_map(|errors| errors.0) {
             let is_found = |line| text_after_parts(line, pattern.split('*')).is_some();
             assert!(examples.lines().any(is_found), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn text_parsed_from_a_mutated_message_is_a_part_of_it() {
+        for [.., example] in rows().filter(|[.., example]| example.len() > 4) {
+            for_each_mutation(example.as_bytes(), |bytes| {
+                let message = String::from_utf8_lossy(bytes);
+                let values = [
+                    interruption_reason(&message),
+                    parse_failed_step_name(&message),
+                    parse_key_holder_id(&message),
+                    ELEMENTS_FAILED.text_after(&message),
+                ];
+                assert!(values.into_iter().flatten().all(|value| message.contains(value)));
+            });
         }
     }
 }

@@ -345,6 +345,7 @@ mod tests {
     use crate::collections::CollectExt;
     use crate::jobs::command_setup::ENV_COUNT_MAX;
     use crate::jobs::job::Assignment;
+    use crate::mutations::for_each_mutation;
 
     fn start(words: &[&str]) -> Order {
         let argv = words.iter().map(ToString::to_string).collect();
@@ -445,5 +446,18 @@ mod tests {
         write_frame(&mut pipe, &Order::Stop).unwrap();
         pipe.pop();
         assert!(read_frame::<Order>(&mut pipe.as_slice()).is_err());
+    }
+
+    #[test]
+    fn both_frame_readers_agree_on_mutated_orders() {
+        for_each_mutation(&encode_frame(&start(&["echo", "hello"])).unwrap(), |mut bytes| {
+            let mut frames = Frames::default();
+            frames.push(bytes);
+            let order = match frames.take_request() {
+                Ok(Some(GuardRequest::Order(order))) => Some(order),
+                Ok(_) | Err(_) => None,
+            };
+            assert_eq!(order, read_frame::<Order>(&mut bytes).ok().flatten());
+        });
     }
 }

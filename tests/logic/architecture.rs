@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, the lowest layer first. A module imports only from lower layers.
-const LAYERS: [&[&str]; 10] = [
+const LAYERS: [&[&str]; 11] = [
+    &["mutations"],
     &["types", "collections", "phrases", "seeded_bugs"],
     &["clock", "tasks", "raft", "msgpack"],
     &["jobs"],

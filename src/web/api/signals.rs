@@ -115,3 +115,21 @@ pub(super) async fn wait_for_signal(
     };
     Ok(Json::new(&SignalShape::with_value(&signal)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutations::for_each_mutation;
+
+    #[test]
+    fn mutated_signal_is_rejected_or_keeps_its_json_value() {
+        let valid = br#"{ "name": "value", "value": { "value": [1.50, " a \" b \\", null] } }"#;
+        assert!(parse_signal(valid).is_ok());
+        let parse = |json: &[u8]| serde_json::from_slice::<serde_json::Value>(json);
+        for_each_mutation(valid, |body| {
+            if let (Ok(signal), Ok(sent)) = (parse_signal(body), parse(body)) {
+                assert_eq!(parse(&signal.value).unwrap(), sent["value"]);
+            }
+        });
+    }
+}

@@ -99,9 +99,9 @@ impl Condition {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mutations::for_each_mutation;
 
-    #[test]
-    fn node_health_report_round_trips_and_truncation_is_rejected() {
+    fn sample_condition() -> Condition {
         let disk = Some(DiskRoom { free_bytes: u64::MAX, ..DiskRoom::default() });
         let links = Some(Links {
             unheard: vec![NodeId(2), NodeId(3)],
@@ -111,19 +111,27 @@ mod tests {
         });
         let silent_ms = vec![(WorkerId::new("w").unwrap(), Incarnation(5), 2000); 100];
         let handover = Some(Handover { term: Term(4), silent_ms });
-        let condition = Condition {
-            wall_ms: Millis(7),
-            sync_ms: 9,
-            disk,
-            links,
-            handover,
-            ..Default::default()
-        };
+        Condition { wall_ms: Millis(7), sync_ms: 9, disk, links, handover, ..Default::default() }
+    }
+
+    #[test]
+    fn node_health_report_round_trips_and_truncation_is_rejected() {
+        let condition = sample_condition();
         let frame = condition.to_frame();
         assert_eq!(Condition::from_frame(&frame), Ok(condition));
         for length in 1..frame.body.len() {
             let truncated = Frame::new(kind::CONDITION, 0, frame.body.slice(..length));
             assert!(Condition::from_frame(&truncated).is_err(), "{length} bytes");
         }
+    }
+
+    #[test]
+    fn mutated_health_report_is_rejected_or_round_trips() {
+        for_each_mutation(&sample_condition().to_frame().body, |body| {
+            let frame = Frame::new(kind::CONDITION, 0, bytes::Bytes::copy_from_slice(body));
+            if let Ok(condition) = Condition::from_frame(&frame) {
+                assert_eq!(Condition::from_frame(&condition.to_frame()), Ok(condition));
+            }
+        });
     }
 }

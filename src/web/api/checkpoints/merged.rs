@@ -136,3 +136,23 @@ async fn save_one(call: &Call, write: Result<CheckpointWrite, Refusal>) -> SaveR
     };
     SaveResult { refusal: refusal.map(|it| RefusalShape::new(response::status(&it), &it)) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutations::for_each_mutation;
+
+    #[test]
+    fn mutated_saves_are_rejected_or_get_one_result_each() {
+        let id = JobId([7; 16]).to_string();
+        let step = serde_json::json!({"id": id, "fence": 9, "kind": "step", "name": "}, \"a\\"});
+        let valid = serde_json::json!({"checkpoints": [step, [1, 2], step]}).to_string();
+        assert!(parse_save_checkpoints_body(valid.as_bytes()).unwrap().checkpoints[2].is_ok());
+        for_each_mutation(valid.as_bytes(), |body| {
+            let sent = serde_json::from_slice::<serde_json::Value>(body);
+            if let (Ok(saves), Ok(sent)) = (parse_save_checkpoints_body(body), sent) {
+                assert_eq!(saves.checkpoints.len(), sent["checkpoints"].as_array().unwrap().len());
+            }
+        });
+    }
+}
