@@ -72,6 +72,8 @@ mod disk;
 )]
 mod inbox;
 mod lanes;
+#[path = "../../src/mutations.rs"]
+mod mutations;
 #[path = "../../src/phrases.rs"]
 #[expect(dead_code, reason = "only a part of it is used here")]
 mod phrases;
