@@ -72,6 +72,7 @@ mod disk;
 )]
 mod inbox;
 mod lanes;
+#[cfg(test)]
 #[path = "../../src/mutations.rs"]
 mod mutations;
 #[path = "../../src/phrases.rs"]
