@@ -77,7 +77,12 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
         await cursor.save(cursor.value + 1);
       }
     },
-    parallel: ({ branches }) => Promise.all(branches.map(run)),
+    async parallel({ branches }) {
+      const running = branches.map(run);
+      // The library waits for steps. A cursor's items are plain code, which the handler must await.
+      if (branches.flat().some(({ op }) => op === 'cursor')) await Promise.allSettled(running);
+      await Promise.all(running);
+    },
     detach: ({ step }) =>
       new Promise((resolve, reject) => actions.step(step, resolve).then(resolve, reject)),
     fail({ fails }) {
