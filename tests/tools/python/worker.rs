@@ -49,8 +49,13 @@ struct Python {
 }
 
 impl World {
+    /// Starts one node, so that no election can cost a worker its lease.
     fn new(name: &str) -> Self {
-        let cluster = Cluster::start(name, 3, &["--slots", "0"]);
+        Self::with_nodes(name, 1)
+    }
+
+    fn with_nodes(name: &str, nodes: usize) -> Self {
+        let cluster = Cluster::start(name, nodes, &["--slots", "0"]);
         let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
         Self { cluster, client }
     }
@@ -187,7 +192,7 @@ fn python_worker_completes_everything_while_the_leader_is_killed() {
 }
 
 fn kill_leader() -> Result<(), String> {
-    let mut world = World::new("python leader");
+    let mut world = World::with_nodes("python leader", 3);
     let watchdog = Watchdog::start(&world.cluster);
     let worker = world.worker("only");
     let ids = world.submit((0..300).map(|_| Job::payload("work", "20")));
@@ -223,13 +228,15 @@ fn python_workers_keep_their_jobs_while_the_leader_is_frozen() {
 /// `Err` if the election was too slow to finish well within a lease, or if a stall has cost a
 /// lease.
 fn freeze_leader() -> Result<(), String> {
-    let world = World::new("python frozen leader");
+    let world = World::with_nodes("python frozen leader", 3);
+    // A stall before the freeze also uses up part of a lease.
+    let watchdog = Watchdog::start(&world.cluster);
     let workers: Vec<Python> = (0..5).map(|number| world.worker(&format!("w{number}"))).collect();
     let gate = world.cluster.dir().join("gate");
     let ids = world.submit((0..20).map(|_| Job::payload("gate", gate.display().to_string())));
     until("all jobs run", || workers.iter().all(|it| it.count("gate") == 4).then_some(()));
 
-    let (leader, watchdog) = (world.cluster.leader(), Watchdog::start(&world.cluster));
+    let leader = world.cluster.leader();
     world.cluster.signal(leader, "STOP");
     let frozen = Instant::now();
     let leads = |node: usize| {
@@ -371,7 +378,7 @@ fn python_worker_outage_costs_no_attempt() {
 }
 
 fn kill_all_nodes() -> Result<(), String> {
-    let mut world = World::new("python alone");
+    let mut world = World::with_nodes("python alone", 3);
     let watchdog = Watchdog::start(&world.cluster);
     let first = world.worker("first");
     let before = world.held_by_first(&first);
@@ -466,7 +473,7 @@ print("all is said")
 "#;
 
 fn invalid_python_worker_is_rejected() {
-    let world = World::new("python wrong");
+    let world = World::with_nodes("python wrong", 3);
     let output = Command::new("timeout")
         .arg(WAIT_TIMEOUT.as_secs().to_string())
         .args([python(), "-c", WRONG, &world.cluster.addrs()])
