@@ -17,7 +17,7 @@ from table import Part
 
 # The exit code with which a part reports that this machine cannot run it.
 CANNOT_RUN = 77
-LIGHT_PARTS_MAX = 2
+CONCURRENT_PARTS_MAX = 2
 # A part that takes this many times its usual duration, and at least half an hour, has hung.
 SLOWDOWN_MAX = 8
 TIMEOUT_MIN_S = 1800
@@ -113,10 +113,10 @@ class Execution:
         loads = [it.part.load for it in self._running if it.part.load != "idle"]
         if part.load == "heavy":
             return not loads
-        if part.load == "light":
-            return "heavy" not in loads and len(loads) < LIGHT_PARTS_MAX
+        if part.load in ("light", "build"):
+            return set(loads) <= {part.load} and len(loads) < CONCURRENT_PARTS_MAX
         # An idle part starts with the part after it, so that the table decides what it runs beside.
-        return "heavy" not in loads
+        return set(loads) <= {"light"}
 
     def _poll(self) -> None:
         time.sleep(POLL_S)

@@ -10,7 +10,7 @@ from pathlib import Path
 import tomllib
 
 TIERS = ("setup", "quick", "gate", "long")
-LOADS = ("heavy", "light", "idle")
+LOADS = ("heavy", "light", "build", "idle")
 
 
 class UsageError(Exception):

@@ -180,6 +180,18 @@ class Runner(unittest.TestCase):
         )
         self.assertEqual(self.run_ci("run")[:2], (0, ".ci/run: 4 passed"))
 
+    def test_builds_overlap_only_with_each_other(self):
+        meets = "touch target/{}; timeout 30 sh -c 'until [ -e target/{} ]; do sleep 0.01; done'"
+        slow = f"test -e target/first; {meets.format('a', 'b')}; sleep 0.3; touch target/built"
+        for load in ("light", "idle"):
+            self.repository(
+                part("a", slow, "setup", load="build"),
+                part("b", meets.format("b", "a"), "setup", load="build"),
+                part("first", "sleep 0.3; touch target/first", load="light"),
+                part("last", "test -e target/built", after=["a", "b"], load=load),
+            )
+            self.assertEqual(self.run_ci("run")[:2], (0, ".ci/run: 2 passed"))
+
     def test_publishes_passes_of_committed_source_and_rotates(self):
         fields = {"tier": "long", "publish": "Title", "totals": r"^total: (.*)"}
         self.repository(*(part(name, "echo total: 7 jobs", **fields) for name in "ab"))
