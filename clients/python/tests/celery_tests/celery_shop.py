@@ -41,12 +41,13 @@ class AtomicFiles(FilesystemBackend):  # type: ignore[misc]
 
 def make_app(url: str, folder: str, **settings: object) -> Any:
     app = Celery("shop", set_as_current=False)
+    app.loader.override_backends = {"file": "celery_shop:AtomicFiles"}
     media = Exchange("media", type="topic")
     app.conf.update(
         broker_url=url,
         broker_transport="raftq.celery:Transport",
         broker_connection_timeout=30,
-        result_backend=f"celery_shop:AtomicFiles+file://{folder}",
+        result_backend=f"file://{folder}",
         result_chord_retry_interval=0.1,
         accept_content=["json", "pickle"],
         task_queues=[
