@@ -23,7 +23,10 @@ const MERGE_MS: u64 = 100;
 const ROUNDS_MAX: usize = 32;
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
+    // At the newest level, a completed array keeps its elements too, which would hide a reader that
+    // does not.
+    let level = if scenario.rng.bool() { Level::ELEMENTS } else { Level::NEWEST };
+    scenario.start(level, &[LARGE_WORKER])?;
     let finished_count_max = Some(scenario.rng.u64(0..2));
     let limits = LimitsChange { finished_count_max, ..LimitsChange::default() };
     scenario.call_leader(Request::ChangeLimits(limits))?;
@@ -49,8 +52,8 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
             return scenario.wait_until(
                 "the elements to be purged after their reader finished",
                 &|machine| {
-                    // A completed array that is still kept also keeps its elements.
-                    status(machine, array) == Some(Status::Completed)
+                    level >= Level::ARRAY_RESULTS
+                        && status(machine, array) == Some(Status::Completed)
                         || elements.iter().filter_map(|id| machine.job(*id)).count() < 2
                 },
             );
