@@ -62,6 +62,8 @@ pub struct Raft {
     pub(super) resigned_until: u64,
     /// The pre-votes received in the current round, including this node's own.
     pub(super) pre_votes: BTreeMap<NodeId, bool>,
+    /// This node has abandoned a pre-vote round for a rival in the current term.
+    pub(super) has_yielded: bool,
     /// The votes received as this term's candidate, including this node's own. They outlast the
     /// election timeout, because a slow disk delays a vote without invalidating it.
     pub(super) votes: BTreeMap<NodeId, bool>,
@@ -122,6 +124,7 @@ impl Raft {
             election_deadline: 0,
             resigned_until: 0,
             pre_votes: BTreeMap::new(),
+            has_yielded: false,
             votes: BTreeMap::new(),
             votes_due: 0,
             commit_index: hint.max(boot.applied_index),

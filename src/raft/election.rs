@@ -1,5 +1,6 @@
 //! Elections: timeouts, pre-votes, votes, and the change from one role to another.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::raft::core::{Raft, Role};
@@ -147,8 +148,24 @@ impl Raft {
             && self.bootstrap_allows_vote(last_index)
             // A node whose disk has hung would be unable to cast the real vote.
             && !self.is_disk_hung();
+        if granted {
+            self.yield_to_better_rival(from, last_index, last_term);
+        }
         let term = if granted { term } else { self.hard.term };
         self.send_when_durable(from, Message::PreVoteReply { term, granted });
+    }
+
+    /// Abandons this node's pre-vote round if a rival has a later log, or the same log and a lower
+    /// id. Otherwise, two nodes whose pre-votes cross would split the vote, which a slow link makes
+    /// likely. A node yields only once in a term, because the rival may be unable to win.
+    fn yield_to_better_rival(&mut self, rival: NodeId, last_index: Index, last_term: Term) {
+        let own_rank = (self.log.last_term(), self.log.last_index(), Reverse(self.config.id));
+        let is_outranked = (last_term, last_index, Reverse(rival)) > own_rank;
+        if self.role == Role::PreCandidate && is_outranked && !self.has_yielded {
+            self.has_yielded = true;
+            // `become_follower` would discard this term's votes, which can still elect this node.
+            self.role = Role::Follower;
+        }
     }
 
     /// Handles a pre-vote response. If a denial has a later term, this node adopts that term.
@@ -285,6 +302,7 @@ impl Raft {
         self.leader = None;
         self.pre_votes.clear();
         self.votes.clear();
+        self.has_yielded = false;
         self.held.clear();
         self.follower_state = FollowerState::default();
     }

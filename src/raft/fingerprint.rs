@@ -120,6 +120,7 @@ impl Raft {
             election_deadline: _,
             resigned_until: _,
             pre_votes,
+            has_yielded,
             votes,
             votes_due,
             log,
@@ -150,7 +151,7 @@ impl Raft {
             sum | (1 + u64::from(*granted)) << (2 * names.node(*id))
         };
         (pre_votes.iter().fold(0, mark), votes.iter().fold(0, mark), now < votes_due).hash(into);
-        (commit_index, applied_index, snapshot_index).hash(into);
+        (has_yielded, commit_index, applied_index, snapshot_index).hash(into);
         log.hash_state(into);
         disk.hash_state(names, into);
         // Held messages are released together, and the order of a broadcast depends on the original

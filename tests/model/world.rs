@@ -85,7 +85,8 @@ pub(crate) struct State {
     pub(crate) duplicates: u8,
     pub(crate) reads: u8,
     pub(crate) changes: u8,
-    /// The nodes are interchangeable, because no configuration distinguishes them.
+    /// The nodes are interchangeable, because no configuration distinguishes them, and their ids
+    /// break no tie between pre-candidates.
     is_symmetric: bool,
     pub(crate) broken: Option<Check>,
     /// The fingerprint; see [`State::seal`].
@@ -228,7 +229,7 @@ impl State {
             duplicates: 0,
             reads: 0,
             changes: 0,
-            is_symmetric: scope.changes == 0 && !scope.has_learner,
+            is_symmetric: scope.changes == 0 && !scope.has_learner && !scope.pre_votes,
             broken: None,
             print: 0,
         };
@@ -313,7 +314,7 @@ impl State {
     }
 
     /// An election timeout. Some scopes grant the pre-vote immediately. That is sound because a
-    /// pre-vote changes only the candidate (tested elsewhere), so it can only add elections.
+    /// pre-vote changes no term or vote (tested elsewhere), so granting it only adds elections.
     fn time_out(&mut self, scope: &Scope, node: usize) {
         let raft = &mut self.node_mut(node).raft;
         raft.campaign();

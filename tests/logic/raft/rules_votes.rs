@@ -1,5 +1,7 @@
 //! Rules about votes, terms and time, each broken once by a real engine.
 
+use std::collections::VecDeque;
+
 use raftq::raft::core::{Config, Role};
 use raftq::raft::message::{HardState, Message};
 use raftq::types::{Index, NodeId, Term, Ticks};
@@ -178,6 +180,84 @@ fn r09_reply_carries_the_updated_term() {
     world.inject(2, 1, vote(7, (1, 1)));
     world.persist(1);
     assert_eq!(world.take_sent(1), [(2, vote_reply(7, false))]);
+}
+
+/// Runs the cluster on links with a one-way delay, until a node leads. Returns the elapsed ticks.
+fn elect_with_delay(world: &mut World, delay_ticks: usize) -> u64 {
+    let mut in_transit = VecDeque::from(vec![VecDeque::new(); delay_ticks - 1]);
+    for ticks in 1..1000 {
+        in_transit.push_back(std::mem::take(&mut world.wire));
+        world.tick_all(1);
+        for packet in in_transit.pop_front().unwrap() {
+            world.inject(packet.from, packet.to, packet.message);
+        }
+        for id in world.ids() {
+            while world.persist(id) {}
+        }
+        if world.leader().is_some() {
+            return ticks;
+        }
+    }
+    panic!("no leader was elected");
+}
+
+/// Without the rule, almost half of these elections split the vote at a round trip of 80 ms.
+#[test]
+fn r10_slow_links_do_not_split_the_vote() {
+    for (nodes, delay_ticks) in [(3, 1), (3, 4), (5, 4), (7, 4)] {
+        for seed in 0..50 {
+            let mut world = World::tuned(nodes, seed, |_| {});
+            (0..nodes / 2).for_each(|at| world.crash(1 + (seed + at) % nodes, false));
+            elect_with_delay(&mut world, delay_ticks);
+            let term = world.raft(world.leader().unwrap()).term();
+            assert_eq!(term, Term(1), "{nodes} nodes, delay {delay_ticks}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn r10_pre_candidate_yields_only_to_a_better_rival() {
+    for (rival, term, last, role) in [
+        (1, 3, (2, 1), Role::Follower),
+        (3, 3, (2, 1), Role::Candidate),
+        (3, 3, (3, 1), Role::Follower),
+        (3, 3, (1, 2), Role::Follower),
+        (1, 3, (1, 1), Role::Candidate),
+        (1, 2, (3, 1), Role::Candidate),
+    ] {
+        let mut world = World::with_logs(&[&[1], &[1, 1], &[1]], &[2, 2, 2]);
+        world.raft_mut(2).campaign();
+        world.inject(rival, 2, pre_vote(term, last));
+        world.inject(3, 2, Message::PreVoteReply { term: Term(3), granted: true });
+        assert_eq!(world.raft(2).role(), role, "node {rival} in term {term} with {last:?}");
+    }
+}
+
+/// Only the last node reaches a majority. The others outrank it, and request pre-votes forever.
+#[test]
+fn r10_rivals_that_cannot_win_cost_one_timeout() {
+    for (nodes, delay_ticks) in [(5, 1), (5, 4), (5, 7), (7, 4), (7, 7)] {
+        for seed in 0..20 {
+            let mut world = World::tuned(nodes, seed, |_| {});
+            world.cut.extend((1..nodes).flat_map(|from| (1..nodes).map(move |to| (from, to))));
+            let ticks = elect_with_delay(&mut world, delay_ticks);
+            let limit = 2 * world.config(1).election_ticks_max + 4 * delay_ticks as u64;
+            assert!(ticks <= limit, "{nodes} nodes, delay {delay_ticks}, seed {seed}: {ticks}");
+        }
+    }
+}
+
+#[test]
+fn r10_pre_candidate_yields_once_in_each_term() {
+    let mut world = World::new(3);
+    for term in [1, 2] {
+        for role in [Role::Follower, Role::PreCandidate] {
+            world.raft_mut(2).campaign();
+            world.inject(1, 2, pre_vote(term, (0, 0)));
+            assert_eq!(world.raft(2).role(), role);
+        }
+        world.inject(3, 2, vote_reply(term, false));
+    }
 }
 
 /// Pre-vote responses are ignored once the election has started (openraft 511f33c7).
