@@ -41,6 +41,8 @@ impl Raft {
             (Role::PreCandidate | Role::Candidate, false) => {
                 self.become_follower(self.hard.term, None);
             }
+            // Late votes could still elect a former candidate.
+            (Role::Follower, false) => self.votes.clear(),
             // The election timer was restarted while this node waited. No node can be leader yet,
             // so the first election need not wait for a full timeout.
             (Role::Follower, true) if had_to_wait && self.leader.is_none() => {

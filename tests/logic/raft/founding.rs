@@ -2,7 +2,8 @@
 
 use raftq::raft::config::{ELECTION_TICKS_MIN, FOUNDING_PATIENCE_TICKS};
 use raftq::raft::core::Role;
-use raftq::types::NodeId;
+use raftq::raft::message::Message;
+use raftq::types::{NodeId, Term};
 
 use super::world::{World, append, matches, pre_vote, vote, vote_reply};
 
@@ -131,4 +132,21 @@ fn empty_node_follows_the_leader_of_a_discovered_cluster() {
     world.inject(2, 1, append(4, (0, 0), &[4, 4], 0));
     world.persist(1);
     assert_eq!(matches(&world.take_sent(1)), [2]);
+}
+
+#[test]
+fn late_vote_does_not_bootstrap_beside_a_known_cluster() {
+    for (knows_cluster, role) in [(false, Role::Leader), (true, Role::Follower)] {
+        let mut world = World::unconnected(3);
+        connect_all(&mut world, &[]);
+        world.raft_mut(2).campaign();
+        world.inject(1, 2, Message::PreVoteReply { term: Term(1), granted: true });
+        world.persist(2);
+        world.raft_mut(2).campaign();
+        world.inject(1, 2, pre_vote(2, (0, 0)));
+        assert_eq!(world.raft(2).role(), Role::Follower);
+        world.raft_mut(2).met(NodeId(3), knows_cluster);
+        world.inject(1, 2, vote_reply(1, true));
+        assert_eq!(world.raft(2).role(), role);
+    }
 }
