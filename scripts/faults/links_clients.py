@@ -229,6 +229,11 @@ class Network(Cluster):
             job = self.job(job_id)
             is_kept = (job["status"], job["fence"]) == ("completed", fence)
             kept[client.name] = kept.get(client.name, True) and is_kept
+            if not is_kept:
+                print(self.cli("get", job_id))
+                print(self.log_tails(f"{client.queue}-worker-*.log"))
+        if not all(kept.values()):
+            print(self.log_tails("node-*.log"))
         return kept
 
 
