@@ -186,8 +186,14 @@ class Network(Cluster):
     def start_caller(self, client: Client, mode: str, argument: object) -> Process:
         return self.start_far(client, "submitter", [*client.caller, mode, argument])
 
+    def has_far_workers(self) -> bool:
+        live = {it["id"] for it in self.query("workers") if it["state"] == "live"}
+        return bool(live - {f"node-{it}" for it in self.ids})
+
     @contextmanager
     def workers(self, chosen: Sequence[Client]) -> Iterator[None]:
+        # A killed worker is assigned jobs until its lease expires.
+        wait_until("earlier workers are lost", lambda: not self.has_far_workers(), CALL_S, 0.3)
         with ExitStack() as stack:
             for client in chosen:
                 if client.worker:
