@@ -8,7 +8,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 run() { cargo test --profile release-test --test model "$@" -- --nocapture; }
 case ${1:-middle} in
-    small | middle | large) RAFTQ_MODEL=${1:-middle} run scopes ;;
+    small | middle | large) RAFTQ_MODEL=${1:-middle} run every_built_in_scope ;;
     prints) RAFTQ_MODEL=middle RAFTQ_STATES=${RAFTQ_STATES:-100000} run equal_fingerprints ;;
     planted)
         for bug in ack-before-sync vote-not-persisted old-term-commit commit-unverified \
