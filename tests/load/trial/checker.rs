@@ -1,10 +1,10 @@
-//! Checks the queue's invariants from its event history alone.
+//! Checks the queue's invariants from its event history and the jobs' unique keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftq::jobs::change::{Event, Position, What};
 use raftq::jobs::queue_rules::QueueChange;
-use raftq::types::{Fence, JobId, QueueName};
+use raftq::types::{Fence, JobId, QueueName, UniqueKey};
 
 /// The maximum time between a leader's choice of a job and the log entry for it, by the log's
 /// clock. The leader may not have seen jobs that became ready during that time.
@@ -27,8 +27,12 @@ struct JobState {
 /// The waiting jobs of one queue and priority, in submit order, with the time each became ready.
 type WaitingJobs = BTreeMap<u64, (JobId, u64)>;
 
+pub(crate) type UniqueKeys = BTreeMap<JobId, UniqueKey>;
+
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
+    /// See [`blocked_by_cancelled_attempts`].
+    blocked_at_submit: BTreeSet<JobId>,
     jobs: BTreeMap<JobId, JobState>,
     lines: BTreeMap<(QueueName, u8), WaitingJobs>,
     running: BTreeMap<QueueName, BTreeSet<JobId>>,
@@ -44,8 +48,15 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
+    pub(crate) fn check(events: &[Event], keys: &UniqueKeys) -> Self {
+        let blocked_at_submit = blocked_by_cancelled_attempts(events, keys);
+        let mut checker = Self { blocked_at_submit, ..Self::default() };
+        events.iter().for_each(|event| checker.take(event));
+        checker
+    }
+
     /// Checks the next event.
-    pub(crate) fn take(&mut self, event: &Event) {
+    fn take(&mut self, event: &Event) {
         if event.position <= self.last {
             self.faults.push(format!("{} comes after {}", event.position, self.last));
         }
@@ -108,7 +119,7 @@ impl Checker {
     fn submitted(&mut self, event: &Event, id: JobId, queue: QueueName) {
         let place = self.jobs.len() as u64;
         let priority = event.change.priority.unwrap_or(5);
-        if event.change.held_ms.is_none() {
+        if event.change.held_ms.is_none() && !self.blocked_at_submit.contains(&id) {
             let line = self.lines.entry((queue.clone(), priority)).or_default();
             line.insert(place, (id, event.now_ms.0));
         }
@@ -185,6 +196,29 @@ impl Checker {
     }
 }
 
+/// Returns the new jobs that waited for a cancelled attempt with the same unique key to stop.
+///
+/// The stop has no event, so a job's second event decides: a job that was assigned without becoming
+/// due had been ready since its submit.
+fn blocked_by_cancelled_attempts(events: &[Event], keys: &UniqueKeys) -> BTreeSet<JobId> {
+    let mut stopping = BTreeSet::new();
+    let (mut undecided, mut blocked) = (BTreeSet::new(), BTreeSet::new());
+    for Event { change, .. } in events {
+        let Some((id, key)) = change.job.and_then(|id| keys.get_key_value(&id)) else { continue };
+        if undecided.remove(id) && change.what != What::Assigned {
+            blocked.insert(*id);
+        }
+        let key = (&change.queue, key);
+        match change.what {
+            What::Cancelled if change.fence.is_some() => _ = stopping.insert(key),
+            What::Assigned => _ = stopping.remove(&key),
+            What::Submitted if stopping.contains(&key) => _ = undecided.insert(*id),
+            _ => {}
+        }
+    }
+    blocked
+}
+
 /// Returns whether a worker reported the failure. The queue's own errors start with "worker".
 fn is_report(event: &Event) -> bool {
     event.change.error.as_ref().is_some_and(|error| !error.starts_with("worker "))
@@ -244,5 +278,31 @@ mod tests {
         found(&[(0, Submitted, 1), (0, Submitted, 1)], None, "submitted twice");
         let twice = [(9, Assigned, 1), (9, Completed, 1), (9, Completed, 1)];
         found(&then(&twice), None, "had ended");
+    }
+
+    #[test]
+    fn only_a_job_behind_a_cancelled_attempt_may_be_passed_over() {
+        use What::{Assigned, Cancelled, Completed, Due, Submitted};
+        // Job 1 runs until `end`. Job 2 then passes over job 3, whose next event is `next`.
+        let faults = |end, key, next| {
+            let mut events = [
+                event(1, 0, Submitted, 1),
+                event(2, 0, Assigned, 1),
+                event(3, 0, end, 1),
+                event(4, 0, Submitted, 3),
+                event(5, 0, Submitted, 2),
+                event(6, 5000, Assigned, 2),
+                event(7, 8000, next, 3),
+            ];
+            events[2].change.fence = Some(Fence(1));
+            let keys = [(1, "same"), (3, key)]
+                .map(|(job, key)| (JobId([job; 16]), UniqueKey::new(key).unwrap()));
+            Checker::check(&events, &keys.into()).faults.concat()
+        };
+        assert_eq!(faults(Cancelled, "same", Due), "");
+        assert_eq!(faults(Cancelled, "same", Cancelled), "");
+        assert!(faults(Cancelled, "same", Assigned).contains("passes over"));
+        assert!(faults(Cancelled, "other", Due).contains("passes over"));
+        assert!(faults(Completed, "same", Due).contains("passes over"));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use checker::Checker;
+use checker::{Checker, UniqueKeys};
 use futures::FutureExt as _;
 use raftq::client::blocking::{Client, run_worker};
 use raftq::client::job::{Job, new_id};
@@ -45,8 +45,8 @@ enum Expected {
     MaybeAccepted,
 }
 
-/// Returns a random job and its expected outcome.
-fn random_job(rng: &mut fastrand::Rng) -> (JobId, Job, Expected) {
+/// Returns a random job and its expected outcome, and adds its unique key to `keys`.
+fn random_job(rng: &mut fastrand::Rng, keys: &mut UniqueKeys) -> (JobId, Job, Expected) {
     let queue = format!("q{}", rng.usize(..QUEUES));
     let retries = rng.u32(0..3);
     let (payload, retries, expected) = match rng.u32(0..20) {
@@ -66,6 +66,7 @@ fn random_job(rng: &mut fastrand::Rng) -> (JobId, Job, Expected) {
     }
     if rng.u32(0..20) == 0 {
         let key = UniqueKey::new(&format!("key {}", rng.u32(0..5))).unwrap();
+        keys.insert(id, key.clone());
         job = job.unique(key);
     }
     (id, job, expected)
@@ -156,9 +157,10 @@ fn mixed_jobs_preserve_invariants_across_failovers() {
     let is_submitted = Arc::new(AtomicBool::new(false));
     let (submitting, told) = (client.clone(), Arc::clone(&is_submitted));
     let submitter = std::thread::spawn(move || {
-        let expected = submit(&submitting, jobs);
+        let mut keys = UniqueKeys::new();
+        let expected = submit(&submitting, jobs, &mut keys);
         told.store(true, Ordering::Release);
-        expected
+        (expected, keys)
     });
     let (mut kills, begun) = (0, Instant::now());
     while !is_submitted.load(Ordering::Acquire) || kills < 2 {
@@ -170,7 +172,7 @@ fn mixed_jobs_preserve_invariants_across_failovers() {
         cluster.spawn(leader);
         cluster.wait_connected();
     }
-    let expected = submitter.join().unwrap();
+    let (expected, keys) = submitter.join().unwrap();
     let mut left = u64::MAX;
     while left > 0 {
         // A queue with a limit of one is slow, so require only that it makes progress.
@@ -187,8 +189,7 @@ fn mixed_jobs_preserve_invariants_across_failovers() {
     drop(stop_workers);
     workers.into_iter().for_each(|worker| worker.join().unwrap());
 
-    let mut checker = Checker::default();
-    events.iter().for_each(|event| checker.take(event));
+    let checker = Checker::check(&events, &keys);
     assert_outcomes(&checker, &expected);
     let faults = hands.faults.lock().unwrap();
     assert!(faults.is_empty(), "{} in two hands: {:?}", faults.len(), &faults[..1]);
@@ -210,12 +211,12 @@ fn is_mark(event: &Event) -> bool {
 }
 
 /// Submits jobs in batches and cancels some. Returns the expected outcome of each created job.
-fn submit(client: &Client, jobs: usize) -> BTreeMap<JobId, Expected> {
+fn submit(client: &Client, jobs: usize, keys: &mut UniqueKeys) -> BTreeMap<JobId, Expected> {
     let mut rng = fastrand::Rng::with_seed(7);
     let mut expected = BTreeMap::new();
     let mut left = jobs;
     while left > 0 {
-        let batch: Vec<_> = (0..left.min(BATCH)).map(|_| random_job(&mut rng)).collect();
+        let batch: Vec<_> = (0..left.min(BATCH)).map(|_| random_job(&mut rng, keys)).collect();
         left -= batch.len();
         let results = client.submit_batch(batch.iter().map(|(_, job, _)| job.clone())).unwrap();
         for ((id, _, ends), result) in batch.iter().zip(results) {
