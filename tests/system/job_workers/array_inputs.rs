@@ -18,16 +18,24 @@ fn array(cluster: &Cluster, gate: &Gate, options: &[&str], name: &str) -> String
 
 #[test]
 fn job_token_reads_elements_beyond_the_retention_limit() {
+    for finish_order in [[0, 1], [1, 0]] {
+        merge_two_arrays_beyond_the_retention_limit(finish_order);
+    }
+}
+
+fn merge_two_arrays_beyond_the_retention_limit(finish_order: [usize; 2]) {
     let cluster = cluster("array inputs", 1);
     let token = worker_token(&cluster, "w");
     let env = [("RAFTQ_TOKEN", token.as_str())];
-    let _worker = Process::start(&cluster, "w.log", &["worker", "--commands"], &env);
+    // With a slot for each element, either array can finish first.
+    let args = ["worker", "--commands", "--slots", "9"];
+    let _worker = Process::start(&cluster, "w.log", &args, &env);
     cluster.ok(&["cluster", "limits", "--finished-keep", "3"]);
-    let gate = Gate::new(&cluster, "gate");
+    let gates = ["first", "second"].map(|name| Gate::new(&cluster, name));
     let script = format!("{ONLY_JOB_TOKEN}; raftq inputs");
     let batch = cluster.ok(&["batch", "open", "--", "sh", "-c", &script]).trim().to_owned();
-    let first = array(&cluster, &gate, &["--array", "8-12"], "a");
-    let second = array(&cluster, &gate, &["--array", "1-4", "--in-batch", &batch], "b");
+    let first = array(&cluster, &gates[0], &["--array", "8-12"], "a");
+    let second = array(&cluster, &gates[1], &["--array", "1-4", "--in-batch", &batch], "b");
     let element = cluster.json(&["list", "--batch", &first, "--limit", "1"]);
     let element = element["id"].as_str().unwrap();
     let script = format!(
@@ -39,12 +47,22 @@ fn job_token_reads_elements_beyond_the_retention_limit() {
         submit(&cluster, &["--after", job, "--tag", "absent"], "true");
     }
     cluster.ok(&["batch", "close", &batch]);
-    gate.open();
+    let arrays = [&first, &second];
+    for index in finish_order {
+        gates[index].open();
+        cluster.ok(&["wait", arrays[index]]);
+    }
     let (a, b) = ("a8\na9\na10\na11\na12\n", "b1\nb2\nb3\nb4\n");
     assert_eq!(result(&cluster, &merge), format!("{b}{a}{b}a8\n2\n"));
     assert_eq!(result(&cluster, &batch), b);
-    let is_purged = || cluster.ok(&["list", "--batch", &first, "--json"]).lines().count() <= 3;
-    until("the elements are purged", || is_purged().then_some(()));
+    // A completed array keeps its elements until newer jobs have displaced it.
+    for _ in 0..3 {
+        cluster.ok(&["wait", &submit(&cluster, &[], "true")]);
+    }
+    for array in arrays {
+        let is_purged = || cluster.ok(&["list", "--batch", array, "--json"]).is_empty();
+        until("the elements are purged", || is_purged().then_some(()));
+    }
 }
 
 #[test]
