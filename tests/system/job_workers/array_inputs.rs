@@ -50,6 +50,7 @@ fn merge_two_arrays_beyond_the_retention_limit(finish_order: [usize; 2]) {
     let arrays = [&first, &second];
     for index in finish_order {
         gates[index].open();
+        // At most two jobs finish after this array, so it is still retained.
         cluster.ok(&["wait", arrays[index]]);
     }
     let (a, b) = ("a8\na9\na10\na11\na12\n", "b1\nb2\nb3\nb4\n");
