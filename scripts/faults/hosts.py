@@ -215,16 +215,33 @@ def full_follower(binary: str) -> None:
 
 
 def small_follower(binary: str) -> None:
+    purge_backlog(binary, submitted=110, kept=0)
+    # The follower has no room for the entries before the purge.
+    purge_backlog(binary, submitted=250, kept=5)
+    # The snapshot takes many heartbeats to arrive.
+    purge_backlog(binary, submitted=110, kept=5, mbits=20)
+
+
+def purge_backlog(binary: str, submitted: int, kept: int, mbits: int | None = None) -> None:
     with Cluster(binary) as cluster:
         cluster.start_nodes()
         follower = cluster.followers()[0]
         cluster.fill(follower, 150)
-        jobs = submit_payloads(cluster, "big", 110)
+        jobs = submit_payloads(cluster, "big", submitted)[kept:]
         cluster.show_status()
         require(cluster.finds("disk_full", follower), "the backlog fills the small disk")
+        if mbits:
+            cluster.limit_links(mbits)
         cluster.cli("cancel", *jobs)
         cluster.cli("dead", "purge", "--cancelled", *jobs)
-        until("the follower catches up", 30, lambda: not cluster.status()["findings"])
+        purged_at = cluster.status()["commit_index"]
+
+        def has_caught_up() -> bool:
+            status = cluster.status()
+            has_purge = all((it["match_index"] or 0) >= purged_at for it in status["nodes"])
+            return has_purge and not status["findings"]
+
+        until("the follower catches up", 30, has_caught_up)
 
 
 def slow_links(binary: str) -> None:

@@ -180,9 +180,14 @@ impl Raft {
         self.snapshot_index
     }
 
-    /// Stops or resumes sending entries to a follower. The setting ends with the term.
+    /// Stops or resumes sending entries to a follower. The setting ends with the term. A running
+    /// snapshot transfer defers a resumption, because the disk may not hold both.
     pub(crate) fn set_replication_paused(&mut self, id: NodeId, is_paused: bool) {
-        self.peer_mut(id).into_iter().for_each(|peer| peer.is_paused = is_paused);
+        if let Some(peer) = self.peer_mut(id)
+            && (is_paused || peer.mode != ReplicationMode::Snapshot(Transfer::Running))
+        {
+            peer.is_paused = is_paused;
+        }
     }
 
     /// Sends a follower the snapshot instead of entries. Returns `false` if the snapshot has
@@ -206,6 +211,79 @@ impl Raft {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::config::{Boot, Config, SNAPSHOT_RETRY_TICKS};
+    use crate::raft::core::SendError;
+    use crate::raft::effects::Effects;
+    use crate::raft::message::{AppendOutcome, Configuration, Voter};
+    use crate::types::{ClusterId, Term, Ticks};
+
+    const PAUSED: NodeId = NodeId(3);
+
+    fn sync(raft: &mut Raft) {
+        while let Some(batch) = raft.effects().persist {
+            raft.persisted(batch.seq);
+        }
+    }
+
+    fn acknowledge(raft: &mut Raft, from: NodeId, match_index: Index) -> Effects {
+        let (term, session) = (raft.term(), raft.peer(from).unwrap().session);
+        let outcome = AppendOutcome::Accepted { match_index };
+        raft.step(from, Message::AppendReply { term, outcome, session, round: 0, healing: None });
+        raft.effects()
+    }
+
+    /// Returns a leader that has its whole log, and is sending a snapshot to an empty follower.
+    fn leader_with_forced_snapshot() -> Raft {
+        let voter = |id| Voter { id: NodeId(id), addr: format!("node-{id}:7101"), dir: None };
+        let (cluster, voters) = (ClusterId([1; 16]), (1..=3).map(voter).collect());
+        let boot = Boot::empty(Configuration { cluster, voters, ..Configuration::default() });
+        let mut raft = Raft::new(Config::new(NodeId(1)), boot, 1);
+        raft.campaign();
+        raft.step(NodeId(2), Message::PreVoteReply { term: Term(1), granted: true });
+        sync(&mut raft);
+        raft.step(NodeId(2), Message::VoteReply { term: Term(1), granted: true });
+        sync(&mut raft);
+        let last_index = raft.last_index();
+        raft.set_replication_paused(PAUSED, true);
+        drop(acknowledge(&mut raft, NodeId(2), last_index));
+        drop(acknowledge(&mut raft, PAUSED, Index(0)));
+        raft.snapshot_written(&raft.snapshot_meta(last_index).unwrap());
+        assert!(raft.force_snapshot_to(PAUSED));
+        assert_eq!(raft.effects().send_snapshot.len(), 1);
+        raft
+    }
+
+    #[test]
+    fn forced_snapshot_outlasts_heartbeats_until_the_follower_has_it() {
+        let mut raft = leader_with_forced_snapshot();
+        assert!(acknowledge(&mut raft, PAUSED, Index(0)).abort_snapshots.is_empty());
+        assert!(raft.is_sending_snapshot());
+        let index = raft.snapshot_index();
+        drop(acknowledge(&mut raft, PAUSED, index));
+        assert!(!raft.is_sending_snapshot());
+    }
+
+    #[test]
+    fn replication_resumes_only_after_the_transfer_has_ended() {
+        let mut raft = leader_with_forced_snapshot();
+        raft.set_replication_paused(PAUSED, false);
+        assert!(acknowledge(&mut raft, PAUSED, Index(0)).abort_snapshots.is_empty());
+        raft.snapshot_sent(PAUSED, Err(SendError));
+        raft.set_replication_paused(PAUSED, false);
+        drop(acknowledge(&mut raft, PAUSED, Index(0)));
+        assert_eq!(raft.peer(PAUSED).unwrap().mode, ReplicationMode::Replicate);
+    }
+
+    #[test]
+    fn failed_forced_snapshot_is_retried_after_a_delay() {
+        let mut raft = leader_with_forced_snapshot();
+        raft.snapshot_sent(PAUSED, Err(SendError));
+        for _ in 0..SNAPSHOT_RETRY_TICKS {
+            assert!(acknowledge(&mut raft, PAUSED, Index(0)).send_snapshot.is_empty());
+            raft.tick(Ticks(1));
+        }
+        assert_eq!(raft.effects().send_snapshot.len(), 1);
+    }
 
     #[test]
     fn write_window_tracks_recently_committed_bytes() {

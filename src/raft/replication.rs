@@ -425,6 +425,9 @@ impl Raft {
         match peer.mode {
             ReplicationMode::Replicate => {}
             ReplicationMode::Probe { .. } => peer.start_streaming(session),
+            // A paused follower gets no entries, so the log cannot replace its snapshot.
+            ReplicationMode::Snapshot(_)
+                if peer.is_paused && peer.match_index < peer.offered_index => {}
             ReplicationMode::Snapshot(transfer) => {
                 // The log still covers the follower's match index, so no snapshot is needed.
                 if self.log.term_at(peer.match_index).is_some() {

@@ -22,9 +22,15 @@ impl<W> Replica<W> {
             return self.own_disk_headroom();
         }
         match self.health.recent_report_of(id, self.now) {
-            Some(report) => Some(
-                report.condition.disk?.adjusted_for_usage_change(report.usage, self.disk_usage()),
-            ),
+            Some(report) => {
+                let reported = report.condition.disk?;
+                let mut room = reported.adjusted_for_usage_change(report.usage, self.disk_usage());
+                if self.raft.is_replication_paused(id) {
+                    // The entries that shrink the queue do not reach a paused follower.
+                    room.snapshot_bytes = room.snapshot_bytes.max(reported.snapshot_bytes);
+                }
+                Some(room)
+            }
             // An older node reports only that it is short. Its queue must be able to drain.
             None => {
                 self.capacity.older_full_disks.has_recent_shortage(id, self.now).then(|| DiskRoom {
