@@ -205,6 +205,14 @@ impl OwnDisk {
         room.shortfall_bytes(self.segment_bytes)
     }
 
+    /// Returns whether a snapshot of this size fits on a node, and either shrinks the node's queue
+    /// by a segment or ends its shortage.
+    pub(super) fn is_snapshot_worth_sending(&self, room: &DiskRoom, bytes: u64) -> bool {
+        let gain = room.snapshot_bytes.saturating_sub(bytes);
+        bytes + self.segment_bytes <= room.free_bytes
+            && (gain >= self.segment_bytes || (1..=gain).contains(&room.shortfall_bytes(0)))
+    }
+
     fn is_near_shortage(&self, room: &DiskRoom) -> bool {
         room.shortfall_bytes(TIGHT_SEGMENTS * self.segment_bytes) > 0
     }
@@ -366,6 +374,20 @@ mod tests {
             assert!(room.lacks_space_or_inodes() && !disk.is_too_full_for_entries(&room));
             assert_eq!(disk.queue_bytes_to_free(&room), 0);
         }
+    }
+
+    #[test]
+    fn snapshot_is_sent_if_it_fits_and_gains_a_segment_or_ends_the_shortage() {
+        let is_sent = |free: u64, queue: u64, bytes: u64| {
+            let disk = disk(free * MIB, 0, queue * MIB);
+            let room = disk.estimate_headroom(usage(0, queue * MIB)).unwrap();
+            disk.is_snapshot_worth_sending(&room, bytes)
+        };
+        for (free, queue, largest) in [(50, 100, 34), (110, 100, 84), (55, 12, 7)] {
+            assert!(is_sent(free, queue, largest * MIB));
+            assert!(!is_sent(free, queue, largest * MIB + 1));
+        }
+        assert!(!is_sent(60, 12, 0), "there is no shortage to end");
     }
 
     #[test]

@@ -186,6 +186,7 @@ impl<W> Replica<W> {
     }
 
     /// Stops sending entries to followers whose disks are full, unless the quorum needs them.
+    /// Even then, a running snapshot transfer finishes first.
     pub(in crate::replica) fn pause_or_resume_for_disk_space(&mut self) {
         let members = self.raft.configuration().members().map(|member| member.id);
         let changes: Vec<_> = members
@@ -207,11 +208,10 @@ impl<W> Replica<W> {
         for id in paused {
             let report = self.health.recent_report_of(id, self.now);
             let Some(room) = report.and_then(|it| it.condition.disk) else { continue };
-            let bytes_max = room.snapshot_bytes.min(room.free_bytes);
-            let fits = |bytes: u64| bytes + self.capacity.disk.segment_bytes <= bytes_max;
-            if fits(self.machine.bytes())
+            let helps = |bytes: u64| self.capacity.disk.is_snapshot_worth_sending(&room, bytes);
+            if helps(self.machine.bytes())
                 && !self.is_writing_snapshot()
-                && !(fits(self.snapshot_bytes()) && self.raft.force_snapshot_to(id))
+                && !(helps(self.snapshot_bytes()) && self.raft.force_snapshot_to(id))
             {
                 self.request_snapshot(false);
             }
