@@ -20,6 +20,7 @@ use crate::worker::guard::cgroup::Cgroup;
 use crate::worker::guard::command_output::{EVENTS_MAX, ExitWatch, Output, OutputChannels};
 use crate::worker::guard::launch::{LaunchError, Launcher, truncate};
 use crate::worker::guard::leftover_processes::{KilledProcesses, await_or_terminate_leftovers};
+use crate::worker::guard::orphan_signals::OrphanSignals;
 use crate::worker::guard::output_excerpt::{Excerpt, FinalOutput};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
@@ -178,9 +179,10 @@ fn stop_signal_that_killed_orphan(
     table: &Shared,
     channels: &OutputChannels,
 ) -> Option<i32> {
-    let is_undecided = table.lock().orphan_signals(fence)?.is_awaiting_guard_signal();
-    if is_undecided {
-        channels.notifier.wait_for_signal_report();
+    let is_undecided =
+        || table.lock().orphan_signals(fence).is_some_and(OrphanSignals::is_awaiting_guard_signal);
+    if is_undecided() {
+        channels.notifier.wait_for_signal(is_undecided);
     }
     table.lock().orphan_signals(fence)?.signal_that_also_hit_guard()
 }

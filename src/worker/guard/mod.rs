@@ -24,7 +24,7 @@ mod stream_order;
 mod thread_pool;
 mod wakeups;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Read};
@@ -130,7 +130,7 @@ fn run_guard(mut surroundings: Surroundings) -> io::Result<()> {
         wakeup_receiver,
         is_signalled: false,
         signals_checked_at: Moment(0),
-        forget_signal_at: None,
+        recent_signals: BTreeMap::new(),
         lease: None,
         lease_end: Moment(0),
         tick_at: None,
@@ -173,8 +173,8 @@ struct Guard {
     /// A signal has arrived and has not been reported yet.
     is_signalled: bool,
     signals_checked_at: Moment,
-    /// When the latest signal is no longer recent.
-    forget_signal_at: Option<Moment>,
+    /// The recent stop signals, each with the time at which a running script has outlived it.
+    recent_signals: BTreeMap<i32, Moment>,
     /// The lease deadline. `None` if no lease has arrived yet or the lease has expired.
     lease: Option<Moment>,
     /// The latest lease deadline, even if it has passed. A leased command's overtime starts here.
@@ -255,10 +255,10 @@ impl Guard {
     /// Reports a stop signal to the node. If the queue is full, a later call retries.
     fn report_pending_stop_signal(&mut self) {
         let earliest = std::mem::replace(&mut self.signals_checked_at, Moment::now());
-        if self.wakeup_receiver.take_signal() {
+        for signal in self.wakeup_receiver.take_signals() {
             self.is_signalled = true;
-            self.table.lock().record_guard_stop_signal(earliest);
-            self.forget_signal_at = Some(Moment::now().after(SIGNAL_RECENT));
+            self.table.lock().record_guard_stop_signal(signal, earliest);
+            self.recent_signals.insert(signal, Moment::now().after(SIGNAL_RECENT));
         }
         if self.is_signalled && self.try_send(&Event::Signalled, EVENTS_MAX) {
             self.is_signalled = false;
@@ -277,10 +277,10 @@ impl Guard {
             }
         }
         let stop_at = self.table.expire_leases(self.lease_end, now);
-        if self.forget_signal_at.take_if(|at| *at <= now).is_some() {
+        for (signal, _) in self.recent_signals.extract_if(.., |_, at| *at <= now) {
             // The sweep finds the orphans that the signal has killed.
             self.table.kill_orphans(OrphanFilter::Ownerless);
-            self.table.lock().clear_stop_signal_of_running_commands();
+            self.table.lock().clear_stop_signal_of_running_commands(signal);
         }
         if self.tick_at.is_some_and(|at| at <= now) {
             self.events.flush();
@@ -296,8 +296,8 @@ impl Guard {
         table.stop_timed_out(now, now.after(TIMEOUT_GRACE));
         let kill_at = table.send_scheduled_sigkills(now);
         let check_at = (!table.is_empty()).then(|| now.after(RUNNING_TICK));
-        let times = [kill_at, stop_at, self.lease, Some(tick_at), check_at, self.forget_signal_at];
-        times.into_iter().flatten().min()
+        let times = [kill_at, stop_at, self.lease, Some(tick_at), check_at];
+        times.into_iter().flatten().chain(self.recent_signals.values().copied()).min()
     }
 
     /// Extends and acknowledges the lease. The acknowledgement shows that the guard is alive. The

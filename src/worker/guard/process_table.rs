@@ -343,15 +343,17 @@ impl ProcessTable {
     }
 
     /// Records a stop signal that the guard has received at some time after `earliest`.
-    pub(super) fn record_guard_stop_signal(&mut self, earliest: Moment) {
-        self.commands.values_mut().for_each(|it| it.orphan_signals.on_guard_signalled(earliest));
+    pub(super) fn record_guard_stop_signal(&mut self, signal: i32, earliest: Moment) {
+        for command in self.commands.values_mut() {
+            command.orphan_signals.on_guard_signalled(signal, earliest);
+        }
     }
 
     /// Forgets that signal for the scripts that are still running. Leftover processes may take any
     /// time to clean up after it.
-    pub(super) fn clear_stop_signal_of_running_commands(&mut self) {
+    pub(super) fn clear_stop_signal_of_running_commands(&mut self, signal: i32) {
         let running = self.commands.values_mut().filter(|it| !it.process.has_exited());
-        running.for_each(|it| it.orphan_signals.forget_guard_signal());
+        running.for_each(|it| it.orphan_signals.forget(signal));
     }
 
     /// Returns the slot for a starting command's pid, or `None` if the command must not run.

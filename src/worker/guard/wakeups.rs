@@ -46,7 +46,8 @@ struct Progress {
 #[derive(Debug)]
 pub(super) struct WakeupReceiver {
     stream: UnixStream,
-    signalled: Arc<AtomicBool>,
+    /// Each stop signal, and whether it has arrived.
+    signals: [(i32, Arc<AtomicBool>); 3],
 }
 
 /// Creates the wakeup channel. After this call, stop signals wake the loop instead of killing the
@@ -55,15 +56,15 @@ pub(super) fn wakeup_channel() -> io::Result<(WakeupSender, WakeupReceiver)> {
     let (stream, end) = UnixStream::pair()?;
     stream.set_nonblocking(true)?;
     end.set_nonblocking(true)?;
-    let signalled = Arc::new(AtomicBool::new(false));
+    let signals = [SIGHUP, SIGINT, SIGTERM].map(|signal| (signal, Arc::default()));
     // Use handlers, not `SIG_IGN`, so that `exec` restores the default for commands.
-    for signal in [SIGHUP, SIGINT, SIGTERM] {
+    for (signal, has_arrived) in &signals {
         // Set the flag before the wakeup, so that the loop sees the flag.
-        signal_hook::flag::register(signal, Arc::clone(&signalled))?;
-        signal_hook::low_level::pipe::register(signal, end.try_clone()?)?;
+        signal_hook::flag::register(*signal, Arc::clone(has_arrived))?;
+        signal_hook::low_level::pipe::register(*signal, end.try_clone()?)?;
     }
     let state = SenderState { end, progress: Mutex::default(), on_progress: Condvar::new() };
-    Ok((WakeupSender(Arc::new(state)), WakeupReceiver { stream, signalled }))
+    Ok((WakeupSender(Arc::new(state)), WakeupReceiver { stream, signals }))
 }
 
 impl WakeupSender {
@@ -89,15 +90,22 @@ impl WakeupSender {
         self.0.on_progress.notify_all();
     }
 
-    /// Waits briefly for the guard to report a signal to the node. After the timeout, waits for one
-    /// turn of the guard's loop, which may have stalled.
+    /// Waits briefly for the guard to report a signal to the node.
     pub(super) fn wait_for_signal_report(&self) {
-        let is_unreported = |progress: &mut Progress| {
+        self.wait_briefly_while(|progress| {
             progress.reported_at.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
-        };
+        });
+    }
+
+    /// Waits briefly for the guard's loop to handle a signal that makes `is_awaited` false.
+    pub(super) fn wait_for_signal(&self, is_awaited: impl Fn() -> bool) {
+        self.wait_briefly_while(|_| is_awaited());
+    }
+
+    /// After the timeout, waits for one turn of the guard's loop, which may have stalled.
+    fn wait_briefly_while(&self, is_awaited: impl FnMut(&mut Progress) -> bool) {
         let changed = &self.0.on_progress;
-        let waited =
-            changed.wait_timeout_while(self.lock_progress(), SIGNAL_TIMEOUT, is_unreported);
+        let waited = changed.wait_timeout_while(self.lock_progress(), SIGNAL_TIMEOUT, is_awaited);
         let (progress, wait) = waited.unwrap_or_else(PoisonError::into_inner);
         if wait.timed_out() {
             let timed_out_at = Moment::now();
@@ -117,9 +125,10 @@ impl WakeupReceiver {
         while self.stream.read(&mut buffer).is_ok_and(|count| count > 0) {}
     }
 
-    /// Returns whether a signal has arrived since the last call.
-    pub(super) fn take_signal(&self) -> bool {
-        self.signalled.swap(false, Ordering::Relaxed)
+    /// Returns the signals that have arrived since the last call.
+    pub(super) fn take_signals(&self) -> impl Iterator<Item = i32> {
+        let arrived = self.signals.iter().filter(|(_, flag)| flag.swap(false, Ordering::Relaxed));
+        arrived.map(|(signal, _)| *signal)
     }
 }
 

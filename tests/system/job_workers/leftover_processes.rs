@@ -66,8 +66,8 @@ fn command_fails_if_shutdown_kills_its_background_process() {
     let work = |fence: u64| format!("sleep 600 & echo $! > work{fence}");
     guard.shell(1, &format!("echo $$ > shell1; {} {}", cleanup(1, 0), work(1)));
     guard.shell(2, &format!("echo $$ > shell2; {}", cleanup(2, 143)));
-    guard.shell(3, &format!("({}); sleep 3", work(3)));
-    // This script outlives the signal, and then stops its own helper.
+    // These scripts outlive the signal. The second then stops its own helper.
+    guard.shell(3, &format!("({}); until [ -e go3 ]; do sleep 0.05; done", work(3)));
     let helper = "until [ -e go ]; do sleep 0.05; done; kill $(cat work4)";
     guard.shell(4, &format!("({}); {helper}", work(4)));
     let pids = ["work1", "slow1", "slow2", "work3"].map(|file| guard.pid_in(file));
@@ -80,10 +80,54 @@ fn command_fails_if_shutdown_kills_its_background_process() {
         let Event::Ended { verdict, .. } = event else { return None };
         Some(verdict.error.unwrap_or_default())
     });
-    let errors: Vec<String> = errors.take(3).collect();
-    assert_eq!(errors, ["killed by signal 15 (SIGTERM) in the background"; 3]);
-    File::create(guard.folder.join("go")).unwrap();
-    assert!(guard.ended(4).0.completed);
+    let errors: Vec<String> = errors.take(2).collect();
+    assert_eq!(errors, ["killed by signal 15 (SIGTERM) in the background"; 2]);
+    for (fence, file) in [(3, "go3"), (4, "go")] {
+        File::create(guard.folder.join(file)).unwrap();
+        assert!(guard.ended(fence).0.completed, "case {fence}");
+    }
+}
+
+/// `pkill -HUP raftq` reaches the guard too.
+#[test]
+fn exit_code_0_stands_if_the_guard_gets_another_signal_than_the_background_process() {
+    let signals = [Signal::HUP, Signal::INT, Signal::TERM];
+    // A shell's background processes ignore SIGINT.
+    let pairs = signals.into_iter().flat_map(|it| [(it, Signal::HUP), (it, Signal::TERM)]);
+    for (to_guard, to_child) in pairs {
+        let mut guard = Guard::new("other-signal");
+        guard.lease(LONG);
+        guard.shell(
+            1,
+            "echo $$ > shell; env --default-signal sh -c 'echo $$ > child; exec sleep 600' &",
+        );
+        let child = guard.pid_in("child");
+        wait_gone(guard.pid_in("shell"));
+        kill_process(Pid::from_child(&guard.child), to_guard).unwrap();
+        kill_process(child, to_child).unwrap();
+        let (verdict, _) = guard.ended(1);
+        assert_eq!(verdict.completed, to_guard != to_child, "{to_guard:?}, {to_child:?}");
+    }
+}
+
+/// Both scripts handle the stop signal, which kills their helpers, and exit with 0.
+#[test]
+fn exit_code_0_stands_if_the_script_outlives_the_stop_signal_by_a_second() {
+    let mut guard = Guard::new("outlives");
+    guard.lease(LONG);
+    for (fence, last_work) in [(1, ":"), (2, "sleep 3")] {
+        let helper = format!("(sleep 600 >/dev/null 2>&1 & echo $! > helper{fence})");
+        let work = format!("sleep 600 & echo $! > work{fence}; echo $$ > shell{fence}; wait");
+        guard.shell(fence, &format!("{helper}; trap '{last_work}; exit 0' TERM; {work}"));
+    }
+    let pids = ["helper1", "helper2", "shell1", "shell2", "work1", "work2"];
+    let pids = pids.map(|file| guard.pid_in(file));
+    for pid in [Pid::from_child(&guard.child)].into_iter().chain(pids) {
+        kill_process(pid, Signal::TERM).unwrap();
+    }
+    let error = guard.ended(1).0.error;
+    assert_eq!(error.as_deref(), Some("killed by signal 15 (SIGTERM) in the background"));
+    assert!(guard.ended(2).0.completed);
 }
 
 #[test]
