@@ -50,6 +50,7 @@ NOT_DURABLE = (
     "message, and none is stored. Use a topic exchange, or set auto_delete"
 )
 NOT_STORED = "only publishers that declare a queue may use its bindings, since storing them failed"
+NOT_RENEWED = "an auto_delete queue may miss messages, since renewing its bindings failed"
 NOT_ROUTED = "only running no_ack consumers get a transient message, since reading bindings failed"
 
 Callback = Callable[[Any], object]
@@ -182,17 +183,25 @@ class Channel(StdChannel):  # type: ignore[misc]
             self._subscriptions[queue] = _Subscription(self, bindings, {REPLIES})
         self._store_declared(queue, {binding})
 
-    def _store_declared(self, queue: str, bindings: set[Binding], has_acks: bool = False) -> None:
-        is_temporary = queue in self.transport.temporary_queues
+    def _store_declared(
+        self, queue: str, bindings: set[Binding], has_acks: bool = False, is_renewal: bool = False
+    ) -> bool:
+        """Returns False after a failure, which only warns: a consumer has to start on a full
+        cluster too, in order to drain it."""
+        is_temporary = is_renewal or queue in self.transport.temporary_queues
+        loss, try_to = NOT_RENEWED if is_renewal else NOT_STORED, self.transport.cluster.try_to
 
-        def store(binding: Binding, cluster: Cluster) -> None:
+        def store(binding: Binding, cluster: Cluster) -> bool:
             is_acknowledged = has_acks and binding.type == "topic"
             self._router.store_declared(cluster, binding, is_temporary, is_acknowledged)
+            return True
 
-        for it in bindings:
-            if not _feed(it.exchange, it.type) and not _is_events(it.exchange, it.type):
-                # A consumer has to start on a full cluster too, in order to drain it.
-                self.transport.cluster.try_to(functools.partial(store, it), NOT_STORED)
+        results = [
+            try_to(functools.partial(store, it), loss, not is_renewal)
+            for it in bindings
+            if not _feed(it.exchange, it.type) and not _is_events(it.exchange, it.type)
+        ]
+        return all(results)
 
     @kombu_errors()
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
@@ -334,9 +343,9 @@ class Channel(StdChannel):  # type: ignore[misc]
             jobs = JobConsumer(self.transport.cluster, self.transport.inbox)
             jobs = self._optional_jobs.setdefault(queue, jobs)
             jobs.is_optional = True
-        if jobs and bindings and not is_durable and queue not in self._renewals:
-            self._store_declared(queue, bindings, not no_ack)
-            in_background(self._renew, queue, not no_ack, stop := threading.Event())
+        if jobs and not is_durable and queue not in self._renewals:  # It may be bound later.
+            is_stored = self._store_declared(queue, bindings, not no_ack)
+            in_background(self._renew, queue, not no_ack, is_stored, stop := threading.Event())
             self._renewals[queue] = stop
         if jobs:
             jobs.is_intermittent |= no_ack and not is_durable
@@ -348,9 +357,14 @@ class Channel(StdChannel):  # type: ignore[misc]
         jobs = self._optional_jobs.get(queue)
         return jobs is None or jobs.has_queues()
 
-    def _renew(self, queue: str, has_acks: bool, stop: threading.Event) -> None:
-        while not stop.wait(_routing.RENEWAL_S):
-            self._store_declared(queue, set(self._router.bindings.get(queue, ())), has_acks)
+    def _renew(self, queue: str, has_acks: bool, is_stored: bool, stop: threading.Event) -> None:
+        while not stop.wait(_routing.RENEWAL_S if is_stored else _routing.RENEWAL_RETRY_S):
+            bindings = set(self._router.bindings.get(queue, ()))
+            try:
+                is_stored = self._store_declared(queue, bindings, has_acks, is_renewal=True)
+            except Exception as error:  # The thread must outlive any one failure.
+                _warn(f"celery {NOT_RENEWED}", f"{NOT_RENEWED}: {error!r}")
+                is_stored = False
 
     def basic_cancel(self, consumer_tag: str, **_: object) -> None:
         queue = self._consumers.pop(consumer_tag, None)

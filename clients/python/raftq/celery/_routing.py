@@ -13,11 +13,11 @@ import math
 import re
 import time
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from celery._state import _get_active_apps
 
-from .._core import NOT_FOUND, RaftqError, Refused, _warn, log
+from .._core import NOT_FOUND, PERMISSION_DENIED, RaftqError, Refused, _warn, log
 from ._cluster import Cluster
 from ._messages import hashed_id
 
@@ -32,6 +32,8 @@ BINDINGS_MAX = 10_000
 DECLARED_MAX = 1_000
 # The binding of an `auto_delete` queue expires unless a consumer renews it.
 TEMPORARY_S, RENEWAL_S = 900.0, 300.0
+# The pause after a failed renewal.
+RENEWAL_RETRY_S = 1.0
 # A cached list lacks new bindings, so only tasks use one, unless the list is longer than this.
 UNCACHED_MAX, CACHE_S = 100, 5.0
 DEFAULT_EVENT_EXCHANGE = "celeryev"
@@ -79,6 +81,7 @@ class Router:
         self.types: dict[str, str] = {}
         self.bindings: dict[str, set[Binding]] = {}  # by queue
         self._cache: dict[bytes, tuple[float, list[Stored]]] = {}  # by batch, with the expiry
+        self._may_purge = True
 
     def binding(self, queue: str, exchange: str, key: str) -> Binding:
         return Binding(exchange, self.types.get(exchange, "direct"), key or "", queue)
@@ -123,7 +126,10 @@ class Router:
     def store_declared(
         self, cluster: Cluster, binding: Binding, is_temporary: bool, is_acknowledged: bool = False
     ) -> None:
-        """Stores or renews a binding, and removes the expired ones of its exchange."""
+        """Stores or renews a binding, and removes the expired ones of its exchange.
+
+        A member of a batch cannot be replaced, so a renewal adds a job, then removes the old one.
+        """
         if binding.is_implied():
             return
         with _tolerating_rejection(binding):
@@ -134,12 +140,27 @@ class Router:
             same = [it for it in same if it.is_acknowledged == is_acknowledged]
             if any(it.expiry >= wanted - RENEWAL_S / 2 for it in same):
                 return
-            cluster.client.cancel([it.job for it in stored if it.expiry < now])
-            if not same and sum(it.expiry >= now for it in stored) >= DECLARED_MAX:
+            self._remove(cluster, [it.job for it in stored if it.expiry < now])
+            live = [it for it in stored if it.expiry >= now]
+            if not same and len({(it.binding, it.is_acknowledged) for it in live}) >= DECLARED_MAX:
                 _warn_unknown(binding, f"the exchange has {DECLARED_MAX} bindings")
                 return
             meta = {"acknowledged": "1"} if is_acknowledged else {}
-            _submit(cluster, DECLARED, binding, {**meta, "expiry": str(wanted)})
+            job = _submit(cluster, DECLARED, binding, {**meta, "expiry": str(wanted)})
+            # Otherwise each poll of the queue would renew the binding until the cache expires.
+            stored.append(Stored(binding, job, is_acknowledged, wanted))
+            self._remove(cluster, [it.job for it in same if it.expiry >= now])
+
+    def _remove(self, cluster: Cluster, jobs: list[bytes]) -> None:
+        """An open batch keeps its cancelled jobs beyond retention. Only an admin may purge them."""
+        cluster.client.cancel(jobs)
+        try:
+            if self._may_purge:
+                cluster.client.purge(jobs)
+        except Refused as error:
+            if error.code != PERMISSION_DENIED:
+                raise
+            self._may_purge = False
 
     def _own(self, exchange: str, key: str) -> set[Binding]:
         own = (it for bindings in self.bindings.values() for it in bindings)
@@ -192,13 +213,12 @@ class Router:
         return stored
 
 
-def _submit(cluster: Cluster, kind: str, binding: Binding, meta: dict[str, str]) -> None:
+def _submit(cluster: Cluster, kind: str, binding: Binding, meta: dict[str, str]) -> bytes:
     batch, text = hashed_id(kind, binding.exchange), json.dumps(binding)
     submit = functools.partial(cluster.client.submit, queue=QUEUE)
     submit(payload=binding.exchange.encode(), job_id=batch, hold=True)
-    key = hashed_id(text, *meta).hex()
-    options: dict[str, Any] = {"unique": key, "replace": True} if meta else {"unique": key}
-    submit(payload=text.encode(), batch=batch, meta={"binding": text, **meta}, **options)
+    key = hashed_id(text, *meta.values()).hex()
+    return submit(payload=text.encode(), batch=batch, meta={"binding": text, **meta}, unique=key)
 
 
 @contextlib.contextmanager

@@ -260,6 +260,115 @@ class Exchanges(Case):
         self.assertEqual([it.purge() for it in (*queues, late)], [3, 3, 1, 1])
 
 
+class Renewals(Case):
+    """The clock advances by less than a binding's lifetime, so that no binding is created again."""
+
+    def setUp(self):
+        self.exchange, self.elapsed = kombu.Exchange(unique("x"), "topic"), 0.0
+        self.period = _routing.RENEWAL_S
+        self.cluster = self.connect().transport.cluster
+        clock = mock.Mock(wraps=time, time=lambda: time.time() + self.elapsed)
+        self.patch(_routing, "time", clock)
+        # Each release of the semaphore ends one regular pause between renewals.
+        self.ticks, wait = threading.Semaphore(0), threading.Event.wait
+
+        def wait_for_tick(event, timeout=None):
+            if timeout != self.period:
+                return wait(event, timeout)
+            while not (wait(event, 0.01) or self.ticks.acquire(blocking=False)):
+                pass
+            return event.is_set()
+
+        self.patch(threading.Event, "wait", wait_for_tick)
+
+    def patch(self, owner, name, value):
+        patch = mock.patch.object(owner, name, value, create=True)
+        self.addCleanup(patch.stop)
+        patch.start()
+
+    def queue(self, key="a.#", **options):
+        return kombu.Queue(unique("q"), self.exchange, key, **{"auto_delete": True, **options})
+
+    def jobs(self, status=None):
+        batch = _routing.hashed_id(_routing.DECLARED, self.exchange.name)
+        return self.shop.client.list(status, batch=batch)
+
+    def routed(self):
+        _, declared = _routing.Router().route(self.cluster, self.exchange.name, "a")
+        return {it.queue for it in declared}
+
+    def renew(self, count=1):
+        """Waits until the consumer has replaced its job, and `count` jobs are left."""
+        before = {it["id"] for it in self.jobs("pending")}
+
+        def is_renewed():
+            after = {it["id"] for it in self.jobs("pending")}
+            return after - before and len(after) == count
+
+        self.elapsed += self.period
+        self.ticks.release()
+        until(is_renewed, "the renewal")
+
+    def test_binding_is_renewed_before_it_expires(self):
+        queue, writing = self.queue(), self.connect()
+        with self.connect() as earlier:
+            listen(earlier, queue, True)
+        self.elapsed += self.period / 3  # The consumer restarts.
+        bodies = listen(reading := self.connect(), queue, True)
+        for number in range(5):
+            self.renew()
+            publish(writing, self.exchange, "a", number)
+        self.assertEqual(drain(reading, bodies, 5), [*range(5)])
+        until(lambda: len(self.jobs()) == 1, "the old jobs are purged")
+        reading.release()
+        self.elapsed += _routing.TEMPORARY_S
+        self.assertEqual(self.routed(), set())
+
+    def test_renewal_needs_no_admin_and_no_room_for_another_binding(self):
+        self.patch(_routing, "DECLARED_MAX", 1)
+        token = self.shop.cli("token", "add", unique("token"), "--queue", "celery.*").strip()
+        queue = self.queue(exclusive=True)
+        listen(self.connect(token=token), queue, True)
+        for _ in range(4):
+            self.renew()
+        self.assertEqual(self.routed(), {queue.name})
+
+    def test_binding_that_is_added_to_a_consumed_queue_is_renewed(self):
+        queue, reading = kombu.Queue(unique("q"), auto_delete=True), self.connect()
+        listen(reading, queue, True)
+        queue(reading).bind_to(self.exchange(reading), "a")
+        self.renew()
+
+    def test_failed_renewal_is_repeated_before_the_next_one_is_due(self):
+        self.patch(_routing, "RENEWAL_RETRY_S", 0.01)
+        listen(self.connect(), self.queue(), True)
+        with lose_responses(3), self.assertLogs("raftq", "WARNING"):
+            self.patch(_core._frames, "_warned", {})
+            self.renew()
+
+    def test_polling_renews_once_even_with_cached_bindings(self):
+        self.patch(_routing, "UNCACHED_MAX", 0)
+        self.patch(_routing, "CACHE_S", 3600)
+        queue = self.queue()(self.connect())
+        queue.declare()
+        for _ in range(4):
+            self.elapsed += self.period
+            before = self.jobs("pending")
+            queue.get()
+            (renewed,) = self.jobs("pending")
+            queue.get()
+            self.assertNotIn(renewed, before)
+            self.assertEqual(self.jobs("pending"), [renewed])
+        self.assertEqual(self.routed(), {queue.name})
+
+    def test_durable_declaration_outlasts_a_temporary_one(self):
+        queue = self.queue()
+        queue(self.connect()).declare()
+        kombu.Queue(queue.name, self.exchange, "a.#")(self.connect()).declare()
+        self.elapsed += 2 * _routing.TEMPORARY_S
+        self.assertEqual(self.routed(), {queue.name})
+
+
 class Degraded(Case):
     """What needed no request in 0.5.0 neither raises nor waits for long."""
 
