@@ -418,7 +418,7 @@ function newDurableState(job: Assignment, host: Host, life: Lifetime, context: J
     sealed: (waitingFor) => {
       Object.assign(context, { waitingFor });
       job.isSealed = true;
-      if (scope.hasRunningStep) host.log(STEPS_DELAY_WAIT);
+      if (scope.runningSteps > 0) host.log(STEPS_DELAY_WAIT);
       host.revised?.({ retries_left: job.retries_left, isSealed: true });
     },
   }));

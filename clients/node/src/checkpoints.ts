@@ -5,7 +5,8 @@ import { isObject } from './error-text.js';
 import { Final, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
 import { STEP_FAILED } from './phrases.js';
-import { type StepScope, nextTurn } from './step-scope.js';
+import { StepOrder } from './step-order.js';
+import type { StepScope } from './step-scope.js';
 import type { Signal, WaitRequest } from './waits.js';
 
 const VALUE_BYTES_MAX = 64 << 10;
@@ -49,6 +50,8 @@ export interface History {
 /** Where an attempt's checkpoints and waits are kept. */
 export interface CheckpointStore {
   read(): Promise<History>;
+  /** Returns the names of all checkpoints so far, in the order of their first saves. */
+  names(): Promise<string[]>;
   save(write: CheckpointWrite): Promise<void>;
   /** Returns the outcome of a wait, or else seals the attempt. */
   wait(request: WaitRequest): Promise<Signal>;
@@ -104,13 +107,13 @@ export class Checkpoints {
   readonly #used = new Set<string>();
   /** What earlier attempts have saved. It is read at the first use. */
   #earlier: Promise<{ saved: Map<string, Earlier>; signals: Map<string, Signal> }> | undefined;
-  /** The steps that wait to return their values, so that a race has the same winner again. */
-  readonly #returning: { position: number; resolve: () => void }[] = [];
+  readonly #order: StepOrder;
 
   constructor(store: CheckpointStore, scope: StepScope, owner: Owner) {
     this.#store = store;
     this.#scope = scope;
     this.#owner = owner;
+    this.#order = new StepOrder(scope, () => store.names());
   }
 
   async step(name: string, work: unknown): Promise<unknown> {
@@ -164,7 +167,7 @@ export class Checkpoints {
   async #stepValue(name: string, run: () => unknown): Promise<string> {
     const earlier = await this.#claim('step', name);
     if (earlier) {
-      await this.#inOrder(earlier.position);
+      await this.#order.replayed(name, earlier.position);
       return earlier.value;
     }
     const started = performance.now();
@@ -177,28 +180,17 @@ export class Checkpoints {
         throw error;
       }
     };
-    const value = await this.#scope.runStep(work, (value) => {
-      const durationMs = Math.round(performance.now() - started);
-      return this.#save({ name, kind: 'step', value, durationMs }, true);
-    });
-    if (this.#returning.length > 0) await this.#inOrder(Infinity);
-    return value;
-  }
-
-  /** Resolves one caller per turn, so that each branch reaches its next step before the others. */
-  #inOrder(position: number): Promise<void> {
-    return new Promise((resolve) => {
-      const index = this.#returning.findLastIndex((each) => each.position <= position) + 1;
-      this.#returning.splice(index, 0, { position, resolve });
-      if (this.#returning.length === 1) void this.#returnAll();
-    });
-  }
-
-  async #returnAll(): Promise<void> {
-    do {
-      await nextTurn();
-      this.#returning.shift()?.resolve();
-    } while (this.#returning.length > 0);
+    try {
+      // A step counts as running until its turn, so that a stopping worker lets it return.
+      return await this.#scope.runStep(work, (value) => {
+        const durationMs = Math.round(performance.now() - started);
+        return this.#order.saved(name, this.#save({ name, kind: 'step', value, durationMs }, true));
+      });
+    } catch (error) {
+      const turn = this.#order.failed(name);
+      if (turn) await turn;
+      throw error;
+    }
   }
 
   /** Marks a name as used, and returns what an earlier attempt has saved under it. */

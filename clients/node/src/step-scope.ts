@@ -48,7 +48,7 @@ export class StepScope {
   readonly #storing = new AbortController();
   /** The number of steps and saves that have been called, and have not settled. */
   #active = 0;
-  /** The number of steps that have started, and have neither failed nor been saved. */
+  /** The number of steps that have started, and have neither failed nor returned. */
   #running = 0;
   /** Calls that wait for a change of the fields. */
   readonly #waiters = new Set<() => void>();
@@ -103,8 +103,8 @@ export class StepScope {
     return this.#suspensionsThrown > 0 || this.#ending !== undefined;
   }
 
-  get hasRunningStep(): boolean {
-    return this.#running > 0;
+  get runningSteps(): number {
+    return this.#running;
   }
 
   isInStep(): boolean {

@@ -432,6 +432,7 @@ export class MemoryQueue implements Backend, TestQueue {
         steps = scope;
         return {
           read: async () => ({ checkpoints: await this.checkpoints(job.id), signals }),
+          names: () => Promise.resolve([...entry.checkpoints.keys()]),
           wait: (request) => Promise.resolve().then(() => this.#waitForSignal(entry, request)),
           save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
         };

@@ -33,6 +33,8 @@ export interface Relay {
   reshape?: (body: string) => string;
   /** Returns whether to forward the request, but drop its response. */
   isUnanswered?: (call: Call) => boolean;
+  /** Called when the node has responded. The response waits for the returned promise. */
+  delay?: (call: Call) => Promise<unknown> | undefined;
   /** Returns whether the response takes 4 s to transfer. */
   isSlow?: (call: Call) => boolean;
   close(): Promise<void>;
@@ -69,7 +71,9 @@ export async function startRelay(t: TestContext, node: string): Promise<Relay> {
       answer.on('data', (chunk: Buffer) => (relay.hasSeenLease ||= chunk.includes('"leases":[{')));
       if (isUnanswered) return;
       response.writeHead(answer.statusCode ?? 502);
-      if (relay.isSlow?.(call)) void text(answer).then((it) => trickle(response, it));
+      const delay = relay.delay?.(call);
+      if (delay) void Promise.all([text(answer), delay]).then(([it]) => response.end(it));
+      else if (relay.isSlow?.(call)) void text(answer).then((it) => trickle(response, it));
       else if (reshape) text(answer).then((it) => response.end(reshape(it)), () => response.end());
       else answer.pipe(response);
     }).on('error', () => response.destroy()).end(sent);

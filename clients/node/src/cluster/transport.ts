@@ -55,7 +55,7 @@ export interface RequestOptions {
   isRead?: boolean;
   /** The response can be large, so its transfer may outlast the request's timeout. */
   isLarge?: boolean;
-  /** The response may omit a job's payload, and its `output` if the job has completed. */
+  /** The response may omit a job's payload, saved values, and a completed job's `output`. */
   isMinimal?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;

@@ -38,11 +38,13 @@ export class ClusterStore implements CheckpointStore {
   }
 
   async read(): Promise<History> {
-    const { id, fence, has_checkpoints } = this.#job;
-    if (!has_checkpoints) return { checkpoints: [], signals: [] };
-    const path = `jobs/${id}/checkpoints?fence=${fence}`;
-    const body = await this.#request<CheckpointsBody>('GET', path, { isLarge: true });
+    if (!this.#job.has_checkpoints) return { checkpoints: [], signals: [] };
+    const body = await this.#list({ isMinimal: false });
     return { checkpoints: checkpointsOf(body), signals: body.signals ?? [] };
+  }
+
+  async names(): Promise<string[]> {
+    return (await this.#list({ isMinimal: true })).checkpoints.map(({ name }) => name);
   }
 
   save({ kind, name, value, version, durationMs }: CheckpointWrite): Promise<void> {
@@ -60,6 +62,12 @@ export class ClusterStore implements CheckpointStore {
     const body = { fence, ...wait, timeout_ms: timeoutMs };
     const tooOld = () => needsUpgrade('sleeps and waits', 11);
     return this.#request('POST', `jobs/${id}:wait-for`, { body }, tooOld);
+  }
+
+  #list(options: RequestOptions): Promise<CheckpointsBody> {
+    const { id, fence } = this.#job;
+    const path = `jobs/${id}/checkpoints?fence=${fence}`;
+    return this.#request('GET', path, { ...options, isLarge: true });
   }
 
   async #request<T>(

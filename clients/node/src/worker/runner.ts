@@ -96,7 +96,7 @@ class Runner {
   stop(graceMs: number, hasSuspects = false): void {
     this.#isStopping = true;
     for (const [key, abort] of this.#aborts) {
-      if (this.#scopes.get(abort)?.hasRunningStep) this.#noteSteps(key, true);
+      if (this.#scopes.get(abort)?.runningSteps) this.#noteSteps(key, true);
     }
     this.send({ type: 'stop', graceMs, hasSuspects });
   }
