@@ -308,6 +308,8 @@ export class Transport {
       const { host, text } = address;
       const lookup = `no response from a name server to the lookup of ${host}`;
       failures.set(text, isUnresolved(host) ? lookup : outcome.message);
+      // A router that has forgotten this connection has forgotten the idle ones too.
+      if ('error' in exchange && exchange.isSent) this.closeIdle();
       if ('error' in exchange && exchange.isTimeout) {
         responseMs *= 2;
         if (timeoutMs >= waitMs + SILENT_MS) this.#noteSilent(node);
@@ -337,7 +339,10 @@ export class Transport {
     // A healthy node is also silent during a long poll.
     if (isLongPoll) this.#silentSince ??= performance.now();
     else if (this.#silentSince === undefined) this.#silentSince = began;
-    else if (performance.now() - this.#silentSince >= RESPONSE_MS) this.rotate();
+    else if (performance.now() - this.#silentSince >= RESPONSE_MS) {
+      this.closeIdle();
+      this.rotate();
+    }
   }
 
   /** The kernel buffers an upload, so only other requests can tell a dead link from a slow one. */
