@@ -4,7 +4,8 @@
 // the others continue. Concurrent saves can overtake each other, even inside one request, and their
 // responses can too. The order of such saves is therefore read back from the store.
 
-import { type StepScope, nextTurn } from './step-scope.js';
+import { nextTurn } from './clock.js';
+import type { StepScope } from './step-scope.js';
 
 /** The position of a step that follows all those whose positions are known. */
 const LAST = Number.MAX_SAFE_INTEGER;

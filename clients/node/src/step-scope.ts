@@ -2,8 +2,8 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { setMaxListeners } from 'node:events';
-import * as timers from 'node:timers/promises';
 
+import { nextTurn } from './clock.js';
 import { Aborted, type Suspended } from './errors.js';
 
 /** What the steps need from the worker or the test queue. */
@@ -27,9 +27,6 @@ interface Frame {
   /** Shared by a step and its nested steps, which all fail if one of them tries to wait. */
   nest: { rejection?: Error };
 }
-
-/** Taken now, because an application's tests may replace the timers. */
-export const nextTurn = timers.setImmediate;
 
 /** A job has at most this many steps and waits, so a handler that calls more is in a loop. */
 const SUSPENSIONS_MAX = 2000;

@@ -1,7 +1,6 @@
 // An in-memory queue with its own clock, for testing tasks without a cluster.
 
 import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
-import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 
 import {
@@ -14,6 +13,7 @@ import {
   type StoredJob, isFinished,
 } from './backend.js';
 import type { Checkpoint, CheckpointWrite } from './checkpoints.js';
+import { nextTurn } from './clock.js';
 import { type Duration, durationMs } from './duration.js';
 import { Aborted, Final, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';

@@ -1,8 +1,7 @@
 // Follows the cluster's events for the jobs of one queue that have failed permanently.
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
 import type { FailureWatch } from '../backend.js';
+import { sleep } from '../clock.js';
 import { RaftqError, messageOf } from '../errors.js';
 import { type JobBody, stored } from './job-format.js';
 import type { Transport } from './transport.js';
@@ -61,7 +60,7 @@ export async function watchFailures(
         if (isExpired) after = undefined;
         else pauseMs = RETRY_MS;
       }
-      await sleep(pauseMs, undefined, { signal }).catch(() => undefined);
+      await sleep(pauseMs, { signal }).catch(() => undefined);
     }
   };
   return { done: follow() };

@@ -4,9 +4,8 @@
 // its own outcome and its own timeout. Requests can overtake each other, so a submit is held back
 // while another request has a job of its group or unique key.
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
 import type { Accepted } from '../backend.js';
+import { performance, sleep } from '../clock.js';
 import { RaftqError } from '../errors.js';
 import { TIMER_MS_MAX } from '../options.js';
 import { type Transport, isTemporary } from './transport.js';

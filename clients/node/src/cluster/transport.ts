@@ -1,7 +1,6 @@
 // Sends API requests, and fails over between nodes. Every request must be safe to repeat.
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
+import { performance, sleep } from '../clock.js';
 import { RaftqError, messageOf } from '../errors.js';
 import { UNKNOWN_PATH } from '../phrases.js';
 import type { Address } from './addresses.js';

@@ -1,9 +1,8 @@
 // Reads and saves an attempt's checkpoints and waits in the cluster, and retries through outages.
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
 import { type Assignment, label } from '../attempt.js';
 import type { CheckpointStore, CheckpointWrite, History } from '../checkpoints.js';
+import { sleep } from '../clock.js';
 import { type CheckpointsBody, checkpointsOf } from '../cluster/job-format.js';
 import {
   type RequestOptions, type Transport, isDenial, isTemporary, isUnknownPath, needsUpgrade,
@@ -85,7 +84,7 @@ export class ClusterStore implements CheckpointStore {
         if (isUnknownPath(error)) throw tooOld();
         this.#checkRetryable(error);
       }
-      await sleep(RETRY_MS, undefined, { signal }).catch(() => undefined);
+      await sleep(RETRY_MS, { signal }).catch(() => undefined);
     }
   }
 

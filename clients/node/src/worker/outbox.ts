@@ -2,6 +2,7 @@
 //
 // A port has no backpressure. Without a limit, a tight loop fills memory and delays heartbeats.
 
+import { performance } from '../clock.js';
 import { JobLog } from '../job-log.js';
 import type { ToProtocol } from './messages.js';
 

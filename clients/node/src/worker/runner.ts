@@ -5,13 +5,13 @@ import { randomBytes } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { MessageChannel, Worker, receiveMessageOnPort } from 'node:worker_threads';
 
 import {
   type Assignment, DECLINED_MS, type Input, type Outcome, type Uncaught, failedAttempt, isInTime,
   label, runAttempt, whyDeclined,
 } from '../attempt.js';
+import { nextTurn, performance, sleep } from '../clock.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError, Suspended } from '../errors.js';
 import { META_APP, readInternal } from '../meta.js';
@@ -104,7 +104,8 @@ class Runner {
   async run(settings: Settings): Promise<void> {
     const { port1, port2 } = this.#channel;
     const thread = startThread({ settings, port: port2 });
-    const pulse = setInterval(() => this.send({ type: 'pulse' }), PULSE_MS);
+    const stopped = new AbortController();
+    this.#pulse(stopped.signal).catch(() => undefined);
     try {
       await new Promise<void>((resolve, reject) => {
         this.#finish = (error) => (error ? reject(error) : resolve());
@@ -112,12 +113,20 @@ class Runner {
         port1.on('message', (message: ToRunner) => this.#receive(message));
       });
     } finally {
-      clearInterval(pulse);
+      stopped.abort();
       port1.close();
       const reason = new Aborted('shutdown', 'the worker has stopped');
       for (const abort of this.#aborts.values()) abort.abort(reason);
       this.#transport.close();
       await thread.terminate();
+    }
+  }
+
+  /** Shows the protocol thread that the event loop is not blocked. Rejects after the abort. */
+  async #pulse(signal: AbortSignal): Promise<never> {
+    for (;;) {
+      await sleep(PULSE_MS, { signal });
+      this.send({ type: 'pulse' });
     }
   }
 
@@ -181,7 +190,7 @@ class Runner {
     // By the next turn, Node.js has raised the rejections that the handler has left behind.
     if (this.#isPulseScheduled) return;
     this.#isPulseScheduled = true;
-    setImmediate(() => {
+    void nextTurn().then(() => {
       this.#isPulseScheduled = false;
       this.send({ type: 'pulse' });
     });
@@ -200,7 +209,7 @@ class Runner {
     const reason = job.at_most_once && (await whyDeclined(this.#app, job, inputs));
     if (reason) {
       this.#noteDeclined(job, reason);
-      await sleep(DECLINED_MS, undefined, { signal }).catch(() => undefined);
+      await sleep(DECLINED_MS, { signal }).catch(() => undefined);
       return { error: reason };
     }
     const unstarted = this.#unstarted(signal);
@@ -299,7 +308,7 @@ class Runner {
         if (!(error instanceof RaftqError)) throw error;
         if (error.code === 'FAILED_PRECONDITION') throw new Final(error.message);
         if (!isTemporary(error.code)) throw error;
-        await sleep(PULSE_MS, undefined, { signal });
+        await sleep(PULSE_MS, { signal });
         continue;
       }
       inputs.push(...page.inputs);
@@ -336,7 +345,8 @@ async function runStopHooks({ stopHooks, monitor }: Registry): Promise<void> {
     for (const hook of stopHooks) await monitor.guard('onStop', hook);
   })();
   const done = new AbortController();
-  const isLate = await Promise.race([running, sleep(STOP_HOOKS_MS, true, { signal: done.signal })]);
+  const late = sleep(STOP_HOOKS_MS, { signal: done.signal }).then(() => true);
+  const isLate = await Promise.race([running, late]);
   done.abort();
   if (isLate) monitor.logger.warn(`the onStop hooks did not finish within ${STOP_HOOKS_MS} ms`);
 }

@@ -5,6 +5,7 @@
 
 import { AsyncResource } from 'node:async_hooks';
 
+import { nextTick, performance } from '../clock.js';
 import type { Transport } from '../cluster/transport.js';
 
 const IN_FLIGHT_MAX = 2;
@@ -17,9 +18,6 @@ const BATCH_BYTES_MAX = 512 << 10;
 // it is short after a change of leader, and long with a node or proxy that lacks the route.
 const PAUSE_MS = 250;
 const PAUSE_MS_MAX = 60_000;
-
-/** Taken now, because an application's tests may replace it. */
-const nextTick = process.nextTick.bind(process);
 
 interface Entry {
   item: object;

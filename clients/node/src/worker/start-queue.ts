@@ -2,6 +2,8 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
+import { nextTurn, performance } from '../clock.js';
+
 /** No further handler starts if the event loop has not polled for this long. */
 const BLOCKED_MS = 10;
 
@@ -21,7 +23,7 @@ export class StartQueue {
   #schedule(isOverdue: boolean): void {
     this.#isScheduled = true;
     // The loop polls between these two levels of immediates.
-    this.#inContext(() => setImmediate(() => {
+    void this.#inContext(() => nextTurn().then(() => {
       const beforePoll = performance.now();
       let started = 0;
       const startNext = () => {
@@ -31,8 +33,8 @@ export class StartQueue {
         this.#starts.shift()?.();
       };
       // Each has its own immediate, so that it runs until it waits, and has its own context.
-      for (let count = this.#starts.length; count > 0; count--) setImmediate(startNext);
-      setImmediate(() => {
+      for (let count = this.#starts.length; count > 0; count--) void nextTurn().then(startNext);
+      void nextTurn().then(() => {
         this.#isScheduled = false;
         if (this.#starts.length > 0) this.#schedule(started === 0);
       });

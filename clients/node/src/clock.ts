@@ -1,0 +1,32 @@
+// Real time, for workers and requests. An application's tests may install fake timers, before or
+// after they load this package, but a cluster does not stop with them.
+
+import { scheduler } from 'node:timers/promises';
+
+/** Fake timers replace the global variable, but not this object. */
+export { performance } from 'node:perf_hooks';
+
+interface SleepOptions {
+  signal?: AbortSignal;
+}
+
+interface Scheduler {
+  wait?: (ms: number, options?: SleepOptions) => Promise<void>;
+}
+
+// Fake timers replace the functions of `node:timers`, and some also shadow `scheduler.wait`.
+const { wait = scheduler.wait.bind(scheduler) } = Object.getPrototypeOf(scheduler) as Scheduler;
+
+export function sleep(ms: number, options?: SleepOptions): Promise<void> {
+  return wait.call(scheduler, ms, options);
+}
+
+/** Resolves in its own immediate. */
+export function nextTurn(): Promise<void> {
+  return scheduler.yield();
+}
+
+/** Like `process.nextTick`. Jest's replacement has a `clock`, and hides the original. */
+export const nextTick: (callback: () => void) => void = 'clock' in process.nextTick
+  ? (callback) => void nextTurn().then(callback)
+  : process.nextTick.bind(process);

@@ -1,0 +1,80 @@
+// A real worker under fake timers, which an application's tests install before or after the import.
+
+import assert from 'node:assert/strict';
+import { after, describe, test } from 'node:test';
+
+import { startRelay } from './relay.mjs';
+import { Cluster, Process, path, stopAll, until } from './support.mjs';
+
+after(stopAll);
+const cluster = await Cluster.start(1);
+// A stall of the machine must not restart a job.
+await cluster.cli('cluster', 'limits', '--lease', '5m');
+
+const FAKES = {
+  'node:test': `
+    const { timers } = require('node:test').mock;
+    timers.enable();
+    globalThis.advance = (ms) => timers.tick(ms);`,
+  // Jest also replaces the clock and `nextTick`, which Node.js's own modules keep.
+  'Jest': `
+    let [now, timers] = [0, []];
+    const add = (callback, _ms, ...args) => {
+      const timer = { run: () => callback(...args), unref: () => timer };
+      timers.push(timer);
+      return timer;
+    };
+    const clear = (timer) => (timers = timers.filter((each) => each !== timer));
+    const nextTick = Object.assign(() => undefined, { clock: {} });
+    Object.assign(globalThis, {
+      setTimeout: add, setInterval: add, setImmediate: add, clearTimeout: clear,
+      performance: { now: () => now },
+      process: Object.create(process, { nextTick: { value: nextTick } }),
+      advance: (ms) => {
+        now += ms;
+        for (let round = 0; round < 2; round++) timers.splice(0).forEach((it) => it.run());
+      },
+    });`,
+};
+
+const LOAD = `const { App } = require(${JSON.stringify(path('../..'))});`;
+
+const PROGRAM = `
+  const app = new App({ logger: { info() {}, warn: console.log } });
+  const task = app.task('any', { queue: process.env.QUEUE }, async (_, job) => {
+    await job.step('alone', () => null);
+    // This expires the timers of the request that waits for the result.
+    advance(3_600_000);
+    return Promise.all([1, 2].map((n) => job.step(String(n), () => n)));
+  });
+  const stopping = new AbortController();
+  const worker = app.work({ signal: stopping.signal });
+  process.once('SIGUSR2', async () => {
+    console.log('result', await (await task.submit()).result());
+    stopping.abort();
+    await worker;
+    console.log('stopped');
+  });`;
+
+void describe('a worker runs jobs', { concurrency: true }, () => {
+  for (const [name, fake] of Object.entries(FAKES)) {
+    for (const [order, parts] of Object.entries({ before: [fake, LOAD], after: [LOAD, fake] })) {
+      test(`with the timers of ${name}, installed ${order} the import`, async (t) => {
+        const relay = await startRelay(t, cluster.addrs[0] ?? '');
+        const count = (verb: string) => relay.calls.filter((call) => call.verb === verb).length;
+        // The first save needs a retry.
+        relay.response = ({ verb }) => (
+          verb === 'save-step' && count(verb) === 1 ? [502, ''] : undefined
+        );
+        const env = { RAFTQ_ADDRS: relay.address, QUEUE: `${name.replace(':', '-')}-${order}` };
+        const program = Process.node(['--eval', [...parts, PROGRAM].join('\n')], env);
+        // By then, a worker that took its event loop for blocked would accept no jobs.
+        await until('five heartbeats', () => count('heartbeat') >= 5);
+        program.signal('SIGUSR2');
+        await program.printed('stopped');
+        assert.match(program.output, /^result \[ 1, 2 \]$/m);
+        assert.equal(await program.exited, 0);
+      });
+    }
+  }
+});
