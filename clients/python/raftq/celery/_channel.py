@@ -28,7 +28,7 @@ from ._messages import (
     REVOKED,
     Envelope,
     decoded_body,
-    identify,
+    publication,
     task_fields,
     to_message,
     valid_name,
@@ -238,8 +238,6 @@ class Channel(StdChannel):  # type: ignore[misc]
         properties: dict[str, Any] | None = None,
     ) -> Envelope:
         properties = {} if properties is None else properties
-        if NONCE not in properties:  # kombu passes the same dictionary when it retries.
-            identify(properties)
         properties.setdefault("priority", priority or 0)
         return {
             "body": body,
@@ -253,9 +251,12 @@ class Channel(StdChannel):  # type: ignore[misc]
     def basic_publish(
         self, message: Envelope, exchange: str = "", routing_key: str = "", **_: object
     ) -> None:
-        cluster, properties = self.transport.cluster, message["properties"]
         exchange, key = exchange or "", routing_key or ""
-        properties["delivery_info"] = {"exchange": exchange, "routing_key": key}
+        with publication(message, exchange, key) as copy:
+            self._publish(copy, exchange, key)
+
+    def _publish(self, message: Envelope, exchange: str, key: str) -> None:
+        cluster, properties = self.transport.cluster, message["properties"]
         if not exchange:
             _jobs.publish(cluster, valid_name(key), message)
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from functools import partial
 from typing import Any
@@ -40,8 +41,9 @@ def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
         with_eta = encode({**envelope, "eta": str(fields["eta"])})
         payload = with_eta if len(with_eta) <= JOB_BYTES_MAX else payload
     options = _options(cluster, envelope, fields)
-    # Stays the same when kombu repeats this call, so that the message is stored once.
-    spare_id = hashed_id(envelope["properties"][NONCE], queue)
+    # Stays the same when kombu repeats this call, so that the message is stored once. The nonce
+    # of a failed publish passes to the next message with the same properties, which may differ.
+    spare_id = hashed_id(hashlib.sha256(payload).hexdigest(), queue)
     submit_spare = partial(_upload, cluster, submit_body(spare_id, queue, None, payload, options))
     if _retries.save(cluster, queue, envelope, fields, payload, submit_spare):
         return

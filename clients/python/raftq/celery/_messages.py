@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import os
 import re
+from collections.abc import Iterator
 from typing import Any
 
 import kombu
@@ -31,9 +32,35 @@ class MessageTooLarge(EncodeError, ValueError):  # type: ignore[misc]
     """A message exceeds the size limit of a job."""
 
 
+class _Nonce(str):
+    """Copies of a message's properties share this object, so they all learn of a success."""
+
+    is_spent = False
+
+
 def identify(properties: dict[str, Any], **_: object) -> None:
     """Also handles `before_task_publish`, since Celery 5.7 copies the properties for each try."""
-    properties[NONCE] = os.urandom(12).hex()
+    properties[NONCE] = _Nonce(os.urandom(12).hex())
+
+
+@contextlib.contextmanager
+def publication(message: Envelope, exchange: str, key: str) -> Iterator[Envelope]:
+    """Yields a copy with its route and nonce, since messages and threads may share properties.
+
+    Only a failure leaves the nonce in the caller's properties, which kombu passes to its retry.
+    """
+    shared = message["properties"]
+    nonce = shared.pop(NONCE, None)
+    shared["delivery_info"] = route = {"exchange": exchange, "routing_key": key}
+    properties = {**shared, "delivery_info": route, NONCE: nonce}
+    if not isinstance(nonce, _Nonce) or nonce.is_spent:
+        identify(properties)
+    try:
+        yield {**message, "properties": properties}
+    except BaseException:
+        shared[NONCE] = properties[NONCE]
+        raise
+    properties[NONCE].is_spent = True
 
 
 def encode(envelope: Envelope) -> bytes:

@@ -479,6 +479,60 @@ class Publishing(Case):
                 kombu.Producer(self.connect()).publish("same", exchange=exchange.name, **options)
         self.assertEqual(drain(reading, bodies, 2), ["same", "same"])
 
+    def listening(self, kind):
+        """Returns an exchange of another connection, and a function that returns its messages."""
+        exchange, reading = kombu.Exchange(unique("x"), kind), self.connect()
+        bodies = listen(reading, kombu.Queue(unique("q"), exchange, "k", auto_delete=True), True)
+        (bound := exchange(self.connect())).declare()
+        return bound, partial(drain, reading, bodies)
+
+    def test_publish_that_has_succeeded_is_not_taken_for_a_retry(self):
+        for kind, mode in (("fanout", 2), ("direct", 2), ("topic", 1), ("topic", 2)):
+            (exchange, received), shared = self.listening(kind), {}
+            new = partial(exchange.Message, b"1", mode, content_type="application/json")
+            message = new()
+            for each in (message, message, new(shared), new(shared)):
+                exchange.publish(each, "k")
+            self.assertEqual(received(4), [1] * 4, kind)
+
+    def test_only_the_same_message_after_a_failure_is_a_retry(self):
+        queue, shared = kombu.Queue(unique("q"))(self.connect()), {}
+        channel = queue.channel
+        first, second = (channel.prepare_message(it, properties=shared) for it in "12")
+        for after_failure, count in (([first], 1), ([first, first], 2), ([second], 2)):
+            with lose_responses(1), self.assertRaises(_cluster.Unavailable):
+                channel.basic_publish(first, "", queue.name)
+            for message in after_failure:
+                channel.basic_publish(message, "", queue.name)
+            self.assertEqual(queue.purge(), count)
+
+    def test_threads_publish_one_message_at_the_same_time(self):
+        exchange, received = self.listening("fanout")
+        message = exchange.Message(b"1", content_type="application/json")
+        both, submit = threading.Barrier(2), _broadcasts.Broadcaster._submit
+
+        def submit_together(*args):
+            both.wait(DEADLINE_S)
+            submit(*args)
+
+        with mock.patch.object(_broadcasts.Broadcaster, "_submit", submit_together):
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(exchange.publish, [message] * 2))
+        self.assertEqual(received(2), [1, 1])
+
+    def test_task_that_is_published_again_from_its_signal_is_another_job(self):
+        sent = {}
+
+        def record(body, headers, properties, **_):
+            sent.update(body=body, headers=headers, **properties)
+
+        celery.signals.before_task_publish.connect(record)
+        self.addCleanup(celery.signals.before_task_publish.disconnect, record)
+        result = self.shop.send("note", "x")
+        for _ in range(2):
+            publish(self.connect(), None, "celery", **sent)
+        self.assertEqual(len(self.shop.client.list(meta={"celery_id": result.id})), 3)
+
     def test_commands_have_no_size_limit_and_0_5_0_reads_compressed_ones(self):
         app = self.shop.new_app(control_exchange=unique("control"))
         readers = self.connect(), self.connect(self.old)
