@@ -51,6 +51,7 @@ NOT_DURABLE = (
 )
 NOT_STORED = "only publishers that declare a queue may use its bindings, since storing them failed"
 NOT_RENEWED = "an auto_delete queue may miss messages, since renewing its bindings failed"
+NOT_REVOKED = "a revoked retry may run after its workers restart, since cancelling it failed"
 NOT_ROUTED = "only running no_ack consumers get a transient message, since reading bindings failed"
 
 Callback = Callable[[Any], object]
@@ -263,9 +264,14 @@ class Channel(StdChannel):  # type: ignore[misc]
         kind, broadcast = self._router.types.get(exchange), self.transport.broadcaster.publish
         if feed := _feed(exchange, kind):
             is_control = exchange.endswith(".pidbox")
-            if feed == BROADCASTS and is_control:
-                _jobs.revoke(cluster, decoded_body(message))
-            return broadcast(feed, message, is_control)
+            is_command = feed == BROADCASTS and is_control
+            ids = _jobs.revoked_ids(decoded_body(message)) if is_command else []
+            unreached = _jobs.revoke(cluster, ids)
+            broadcast(feed, message, is_control)
+            if unreached:  # The scan must not delay the command, which may terminate a task.
+                revoke = functools.partial(_jobs.revoke_spares, task_ids=unreached)
+                cluster.try_to(revoke, NOT_REVOKED, is_brief=False)
+            return None
         is_task = bool(task_fields(message))
         is_event = not is_task and _is_events(exchange, kind)
         if kind == "topic" and properties.get("delivery_mode") == TRANSIENT and not is_task:

@@ -4,14 +4,28 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
 from kombu.utils.functional import maybe_list
 
 from .. import _core
-from .._core import JOB_BYTES_MAX, SUBMIT_JOB, TRY_SECONDS, RaftqError, Refused, log, submit_body
-from . import _retries
+from .._core import (
+    JOB_BYTES_MAX,
+    LIST_JOBS,
+    LIST_JOBS_MAX,
+    SUBMIT_JOB,
+    TRY_SECONDS,
+    RaftqError,
+    Refused,
+    Result,
+    list_body,
+    log,
+    submit_body,
+)
+from . import _retries, _routing
+from ._broadcasts import RETENTION
 from ._cluster import Cluster
 from ._messages import (
     NONCE,
@@ -115,7 +129,7 @@ def purge(cluster: Cluster, queue: str) -> int:
     _, pending = counts(cluster, queue)
     total = 0
     while total < pending:
-        jobs = cluster.client.list("pending", queue, limit=_core.LIST_JOBS_MAX)
+        jobs = cluster.client.list("pending", queue, limit=LIST_JOBS_MAX)
         results = cluster.client.cancel(job["id"] for job in jobs).values()
         if not (count := sum(not isinstance(each, RaftqError) for each in results)):
             break
@@ -123,38 +137,89 @@ def purge(cluster: Cluster, queue: str) -> int:
     return total
 
 
-def revoke(cluster: Cluster, command: dict[str, Any]) -> None:
-    """If a command revokes pending tasks, cancels them, so that it holds without any worker.
-
-    A member of a group has to reach a worker, which counts it towards its chord.
-    """
+def revoked_ids(command: dict[str, Any]) -> list[str]:
+    """Returns the task ids that a command revokes for every worker."""
     if command.get("method") != "revoke" or command.get("destination") or command.get("pattern"):
-        return
-    ids = {job_id(each): each for each in maybe_list(command["arguments"].get("task_id")) or ()}
-    notices = {it: _notice(cluster.client.get(it), ids[it]) for it in _pending(cluster, [*ids])}
+        return []
+    return [str(each) for each in maybe_list(command["arguments"].get("task_id")) or ()]
+
+
+def revoke(cluster: Cluster, task_ids: list[str]) -> set[str]:
+    """Cancels the tasks' own jobs if they are pending, so that the revoke holds without any worker.
+
+    Returns the other ids, whose tasks may wait in a job with a spare id. A member of a group is
+    left out: it has to reach a worker, which counts it towards its chord.
+    """
+    ids = {job_id(each): each for each in task_ids}
+    jobs = cluster.client.wait(ids, timeout=0)
+    cancelled = _cancel(cluster, {it: ids[it] for it in ids if _is_revocable(jobs[it])})
+    members = {it for it in ids if "celery_group" in _meta(jobs[it])}
+    return {ids[it] for it in ids.keys() - cancelled - members}
+
+
+def revoke_spares(cluster: Cluster, task_ids: set[str]) -> None:
+    """Cancels the pending jobs of retries, replacements and reused ids, in one scan."""
+    prefixes = {each[:META_CHARS_MAX] for each in task_ids}
+    only = {"meta": {"celery_id": min(prefixes)}} if len(prefixes) == 1 else {}
+    found = {}
+    for job in _scan_pending(cluster, only):
+        if _is_revocable(job) and (task_id := _meta(job)["celery_id"]) in prefixes:
+            if len(task_id) == META_CHARS_MAX:  # It may be truncated.
+                envelope = json.loads(cluster.client.get(job["id"])["body"]["payload"])
+                task_id = envelope["headers"].get("id") or envelope["properties"]["correlation_id"]
+            if task_id in task_ids:
+                found[job["id"]] = task_id
+    _cancel(cluster, found)
+
+
+def _scan_pending(cluster: Cluster, filters: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Holds one page at a time. A token that is limited to some queues has to name each."""
+
+    def scan(queue: str | None) -> Iterator[dict[str, Any]]:
+        page: dict[str, Any] = {"more": True}
+        while page["more"]:
+            body = list_body("pending", queue, None, page.get("after"), LIST_JOBS_MAX, **filters)
+            page = cluster.client.call(LIST_JOBS, body)
+            yield from page["jobs"]
+
+    try:
+        yield from scan(None)
+    except Refused as error:
+        if error.code != _core.PERMISSION_DENIED:
+            raise
+        for each in cluster.client.queues():
+            if each["pending"] and each["name"] not in (*RETENTION, _routing.QUEUE):
+                yield from scan(each["name"])
+
+
+def _cancel(cluster: Cluster, task_ids: dict[bytes, str]) -> set[bytes]:
+    """Replaces pending jobs with notices. Returns those that it has cancelled."""
+    notices = {it: _notice(cluster.client.get(it), task_ids[it]) for it in task_ids}
     # Reading them takes time, and a cancel would terminate a task that has started meanwhile.
-    ends = cluster.client.cancel(_pending(cluster, [*notices])).items()
-    cancelled = [notices[each] for each, end in ends if not isinstance(end, RaftqError)]
-    for result in cluster.client.submit_batch(cancelled):
+    jobs = cluster.client.wait(notices, timeout=0)
+    ends = cluster.client.cancel(it for it in notices if _is_revocable(jobs[it])).items()
+    cancelled = [each for each, end in ends if not isinstance(end, RaftqError)]
+    for result in cluster.client.submit_batch([notices[each] for each in cancelled]):
         if isinstance(result, RaftqError):
             log.warning("a task is revoked, but no worker may send task_revoked: %s", result)
+    return set(cancelled)
 
 
-def _pending(cluster: Cluster, ids: list[bytes]) -> list[bytes]:
-    return [
-        each
-        for each, job in cluster.client.wait(ids, timeout=0).items()
-        if not isinstance(job, RaftqError) and job["status"] == "pending"
-        if (meta := job.get("options", {}).get("meta", {})).get("celery_id")
-        if "celery_group" not in meta
-    ]
+def _meta(job: Result) -> dict[str, str]:
+    return {} if isinstance(job, RaftqError) else job.get("options", {}).get("meta", {})
 
 
-def _notice(job: dict[str, Any], task_id: object) -> dict[str, Any]:
+def _is_revocable(job: Result) -> bool:
+    meta = _meta(job)
+    is_pending = not isinstance(job, RaftqError) and job["status"] == "pending"
+    return is_pending and "celery_id" in meta and not meta.keys() & {"celery_group", REVOKED}
+
+
+def _notice(job: dict[str, Any], task_id: str) -> dict[str, Any]:
     """Returns a copy of a task without the key `body`, so that an older worker cannot run it."""
     envelope, meta = json.loads(job["body"]["payload"]), {**job["options"]["meta"], REVOKED: "1"}
     envelope[REVOKED] = envelope.pop("body")
-    envelope["headers"].update(id=str(task_id), expires=None)
+    envelope["headers"].update(id=task_id, expires=None)
     envelope["properties"].pop(NONCE, None)  # This makes room for the new key.
     options = {"priority": PRIORITY_MAX, "meta": meta, "setup": job["options"].get("setup")}
     own_id = hashed_id(REVOKED, job["id"].hex(), str(job["attempt"]))

@@ -118,6 +118,10 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
             raise self.retry(args=[left - 1], exc=KeyError(left), **options)
         return self.request.retries
 
+    @task("hand_over", bind=True)
+    def hand_over(self: Any, name: str) -> None:
+        raise self.replace(app.tasks["note"].s(name).set(countdown=3600))
+
     @task("hold_then_retry", bind=True)
     def hold_then_retry(self: Any, name: str) -> str:
         if not self.request.retries:

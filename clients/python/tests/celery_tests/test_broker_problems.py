@@ -12,8 +12,8 @@ from unittest import mock
 import celery
 from celery.exceptions import WorkerLostError
 from celery_support import DEADLINE_S, Shop, unique, until, value
-from raftq import Client
-from raftq.celery import MessageTooLarge
+from raftq import Client, _core
+from raftq.celery import MessageTooLarge, _jobs
 
 SHORT_LEASE_S = 6
 SHORT_LEASE = {"broker_transport_options": {"lease": SHORT_LEASE_S, "visibility_timeout": 1}}
@@ -239,6 +239,57 @@ class Problems(unittest.TestCase):
         self.assertEqual(value(shop.send("total", [1])), 1)
         self.assertEqual((shop.revoked(), shop.all_runs()), (expected, []))
         self.assertEqual((unheard.state, shop.client.list("failed")), ("REVOKED", []))
+
+    def test_revoke_reaches_a_task_that_has_moved_to_another_job(self):
+        shop = self.start()
+        worker, count_down = shop.worker("-P", "solo"), shop.app.tasks["count_down"]
+        changes = {"queue": "videos"}, {"priority": 7}, {"headers": {"x": "x" * 70_000}}
+        moved = [count_down.delay(1, countdown=3600, **change) for change in changes]
+        moved += [shop.send("hand_over", "replaced"), reused := shop.send("total", [1])]
+        for result in moved:
+            shop.ended(result, "completed")
+        self.assertEqual(worker.stop(), 0)
+        shop.send("note", "reused", task_id=reused.id)
+        shop.client.purge([shop.job(moved[1])["id"]])
+        moved[0].revoke()
+        for _ in range(2):
+            shop.app.control.revoke([result.id for result in moved])
+        shop.worker("-P", "solo")
+        until(lambda: len(shop.revoked()) == len(moved), "the signals")
+        self.assertEqual(value(shop.send("total", [1])), 1)
+        self.assertEqual(shop.revoked(), ["0", "0", "0", "replaced", "reused"])
+        self.assertEqual(({it.state for it in moved[:4]}, shop.all_runs()), ({"REVOKED"}, []))
+
+    def test_revoke_of_many_ids_scans_the_pending_jobs_once(self):
+        shop, call, scans = self.start(), Client.call, []
+
+        def count_scans(client, kind, body, *args):
+            page = call(client, kind, body, *args)
+            if kind == _core.LIST_JOBS and not body["after"]:
+                scans.append(body["queue"])
+            return page
+
+        def pending():
+            jobs = shop.client.list("pending", "celery")
+            metas = [job["options"]["meta"] for job in jobs]
+            return [it["celery_id"] for it in metas if "celery_revoked" not in it]
+
+        token = shop.token("submitter", "celery", "celery.*")
+        limited = shop.new_app(url=f"raftq://:{token}@{shop.addr(1)}")
+        for app, queue in ((shop.app, None), (limited, "celery")):
+            # The metadata has only the start of a long id.
+            kept, *ids = (unique(prefix) for prefix in ("x" * 200, "x" * 200, "a", "b", "c"))
+            for task_id in [kept, *ids] * 2:
+                shop.send("note", "x", task_id=task_id)
+            with mock.patch.object(Client, "call", count_scans):
+                app.control.revoke([kept, *ids])  # Their own jobs are pending.
+                self.assertEqual(scans, [])
+                with mock.patch.object(_jobs, "LIST_JOBS_MAX", 2, create=True):
+                    app.control.revoke([*ids, "unknown"])
+            self.assertEqual((pending(), scans), ([kept[:160]], [queue]))
+            app.control.revoke(kept)
+            self.assertEqual(pending(), [])
+            scans.clear()
 
     def test_worker_of_0_4_0_runs_no_revoked_task(self):
         shop = self.start()
