@@ -7,11 +7,15 @@ import os
 import signal
 import socket
 import sys
+import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import raftq
+from raftq._running._worker import TaskWorker
 from support import DEADLINE_S, Cluster, require, until
 
 GREEN = """
@@ -54,11 +58,12 @@ class Case(unittest.TestCase):
 
 
 class Monitored(Case):
-    def start(self, **env):
+    def start(self, *flags, **env):
         require("sentry_sdk", "opentelemetry.sdk")
         self.path = self.cluster.folder / "events"
         self.path.touch()
-        return self.cluster.start_worker("worker", "monitored_tasks", EVENTS=str(self.path), **env)
+        env["EVENTS"] = str(self.path)
+        return self.cluster.start_worker("worker", "monitored_tasks", *flags, **env)
 
     def events(self, kind):
         lines = self.path.read_text().rpartition("\n")[0].splitlines()
@@ -144,12 +149,67 @@ class Monitored(Case):
         gate.touch()
         self.assertEqual([[job.result(DEADLINE_S)]], self.events("importing"))
 
+    def test_a_stopping_worker_requeues_the_jobs_that_wait_for_a_process(self):
+        gate = self.cluster.folder / "gate"
+        worker = self.start("--grace", "1h", IMPORT_GATE=str(gate))
+        jobs = [self.submit("pid", at_most_once=each) for each in (False, True)]
+        until(lambda: len(self.events("importing")) == 2, "a process for each job")
+        self.stop(worker)  # The imports never finish, and the grace period does not end.
+        self.start()
+        for job in jobs:  # They have no retries.
+            job.result(DEADLINE_S)
+
     def test_a_process_is_replaced_by_count_and_by_memory(self):
         options = {"max_jobs_per_process": 2, "max_process_memory": 200 << 20}
         self.start(OPTIONS=json.dumps(options))
         pids = [self.submit("pid", {"megabytes": m}).result(DEADLINE_S) for m in (0, 0, 200, 0)]
         self.assertEqual([pids.index(pid) for pid in pids], [0, 0, 2, 3])
         until(lambda: len(self.events("stop")) == 2, "both processes to exit normally")
+
+
+class Stopping(Case):
+    def test_a_job_whose_inputs_arrive_after_the_stop_is_requeued(self):
+        calls, reading = [], threading.Barrier(5, timeout=DEADLINE_S)
+
+        async def coroutine(value: int):
+            calls.append(value)
+
+        self.app.task(coroutine, name="coroutine")
+        self.app.task(lambda value: calls.append(value), name="thread")
+        self.app.task(lambda: 1, name="first")
+        first = bytes.fromhex(self.submit("first").id)
+        jobs = [
+            self.client.submit(
+                payload=b"null",
+                queue="tasks",
+                meta={"task": name, "task_input": "result"},
+                after=[first],
+                at_most_once=is_once,
+            )
+            for name in ("thread", "coroutine")
+            for is_once in (False, True)
+        ]
+        self.cluster.enter_context(mock.patch("logging.basicConfig"))
+        worker, inputs = TaskWorker(self.app, None, slots=4), raftq.Client.inputs
+
+        def read_slowly(*args):
+            reading.wait()
+            until(lambda: worker._worker._stops, "the stop")
+            return inputs(*args)
+
+        with ThreadPoolExecutor() as pool, mock.patch.object(raftq.Client, "inputs", read_slowly):
+            with contextlib.ExitStack() as stack:
+                stack.callback(worker._worker.stop)
+                pool.submit(worker.run)
+                reading.wait()
+        self.assertEqual(calls, [])
+        worker = TaskWorker(self.app, None)
+        with ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+            stack.callback(worker._worker.stop)
+            pool.submit(worker.run)
+            for job in jobs:  # They have no retries.
+                self.app.job(job.hex()).result(DEADLINE_S)
+        self.assertEqual(calls, [1] * 4)
 
 
 class Hangs(Case):

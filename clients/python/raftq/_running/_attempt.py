@@ -73,7 +73,7 @@ class Outcome(NamedTuple):
     is_captured: bool = False
     """Whether the task's process has sent the failure to Sentry."""
     is_unstarted: bool = False
-    """Whether the task was never called, because it had no process."""
+    """Whether the task was never called, because it had no process or its worker is stopping."""
     counts: bool = False
     """Whether the delay uses a retry."""
 

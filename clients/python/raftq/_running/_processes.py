@@ -44,6 +44,12 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _KILLED = Outcome(error="the task's process was killed, because its attempt ended")
 
 
+def is_worker_stopping(job: Job) -> bool:
+    """Whether a job whose task has not been called must be requeued. The grace period is only for
+    tasks that are running."""
+    return job._worker._stops > 0
+
+
 class ProcessPool:
     """Child processes that run one job at a time. They are spawned, because the worker has
     threads whose locks a forked child would inherit."""
@@ -91,7 +97,7 @@ class ProcessPool:
         try:
             if cause := child.wait_until_ready(job):
                 return self._failed_to_start(cause)
-            if job.cancelled():
+            if job.cancelled() or is_worker_stopping(job):
                 is_intact = True  # It has no job, so its import may continue.
                 return Outcome(is_unstarted=True) if not job._timeout_error() else _KILLED
             self._pause_s = self._paused_until = 0.0
@@ -213,12 +219,12 @@ class _Child:
         self._is_killed = self._was_cancelled = self._was_stopped = self._is_in_step = False
 
     def wait_until_ready(self, job: Job) -> Outcome | None:
-        """Returns the failure if the process cannot start. Gives up if the attempt ends."""
+        """Returns the failure if the process cannot start. Gives up if the job may not start."""
         if self.is_ready:
             return None
         with job._untimed():
             try:
-                while not self.is_ready and not job.cancelled():
+                while not (self.is_ready or job.cancelled() or is_worker_stopping(job)):
                     if message := self._receive():
                         if message[0] == "failed":
                             return Outcome(*message[1])

@@ -46,7 +46,7 @@ from ._grant import gpu_warning
 from ._live_logs import LiveLogs
 from ._logs import FORMAT, JobLog, capturing
 from ._neighbours import Neighbours, with_label
-from ._processes import ProcessPool
+from ._processes import ProcessPool, is_worker_stopping
 from ._progress import ProgressReporter
 from ._sentry import attempt_scope
 
@@ -224,6 +224,8 @@ class TaskWorker:
         if isinstance(task, Outcome):
             return task, None
         previous = read_inputs(context, lambda: self._inputs(job))
+        if is_worker_stopping(job) and not job._timeout_error():
+            return Outcome(is_unstarted=True), None
         if isinstance(previous, Outcome):
             return previous, None
         if not task._in_process:
@@ -237,6 +239,7 @@ class TaskWorker:
             except RaftqError as error:
                 if error.code == FAILED_PRECONDITION:
                     raise Final(f"cannot read the results of the previous step: {error}") from None
-                if not job.at_most_once or error.is_final() or job.cancelled():
+                is_over = job.cancelled() or is_worker_stopping(job)
+                if not job.at_most_once or error.is_final() or is_over:
                     raise RetryAfter(INPUTS_DELAY_S) from error
             time.sleep(INPUTS_DELAY_S)  # The job gets no other attempt.
