@@ -166,10 +166,12 @@ class Client:
 
     A request that gets no connection within `timeout` fails with RESOURCE_EXHAUSTED. If an exception such as
     KeyboardInterrupt interrupts a request, the client remains usable, and the request may still take effect.
+    While the cluster is full, a submit may exceed `timeout` by half a second to get the response to its last try.
     """
 
     _own_token = ""
     _is_timeout_soft = False  # a slow transfer may outlast `timeout`, because no user has chosen it
+    _full_until = 0.0  # a submit has just been rejected for lack of room, and is retried before this time
 
     def __init__(self, seeds: Union[str, Sequence[str]], timeout: float = 15.0, max_connections: int = 16,
                  token: Optional[str] = None) -> None:
@@ -718,9 +720,12 @@ class Client:
             detour = _detours.get(self.cluster)
             if detour:
                 detour.probe()
+            # Submits wait for room until their deadline. Cutting the last try short would make its outcome unknown.
+            is_waiting = began < self._full_until and kind in (SUBMIT_JOB, SUBMIT_BATCH)
+            end = max(deadline, began + LAST_TRY_SECONDS) if is_waiting else deadline
             try:
                 # Any node will do, unless a follower has just named the leader.
-                connection = self._connection(connections, address, kind, deadline, faults,
+                connection = self._connection(connections, address, kind, end, faults,
                                               None if is_redirected else stagger)
                 if connection.address != address:  # it may only be farther away than the node that won
                     self._forget_leader(address)
@@ -728,8 +733,8 @@ class Client:
                 is_redirected = False
                 lease._pool.local.try_began = clock()  # the property would cost a `getpid`
                 reply = self._request(connection, kind, {**sent, "forward": True} if detour else sent,
-                                      min(deadline, time.monotonic() + one_try + sent.get("wait_ms", 0) / 1000),
-                                      math.inf if is_soft else deadline)
+                                      min(end, time.monotonic() + one_try + sent.get("wait_ms", 0) / 1000),
+                                      math.inf if is_soft else end)
                 if detour:
                     detour.via = address
                 self._leader = address
@@ -801,6 +806,8 @@ class Client:
             if maybe and kind in _UNREPEATABLE:
                 break
             is_full = last.code == RESOURCE_EXHAUSTED
+            if is_full and kind in (SUBMIT_JOB, SUBMIT_BATCH):
+                self._full_until = time.monotonic() + max(delay, PAUSE_MAX) + LAST_TRY_SECONDS
             longest = WORKER_PAUSE_MAX if kind in _WORKER_KINDS else PAUSE_MAX
             longest = PAUSE_SOON if began < started + SOON_SECONDS and not is_full else longest
             pause = min(2 * pause, longest) if delay else pause
