@@ -1,4 +1,4 @@
-"""Checks the effects of generated programs against the five rules of the task libraries.
+"""Checks the effects of generated programs against the six rules of the task libraries.
 
 All processes append their events to one file, so an event's position is its place in a causal
 order. Violations follow from that order. Times only excuse what a stalled host can cause.
@@ -7,6 +7,7 @@ order. Violations follow from that order. Times only excuse what a stalled host 
                  and `exit` has the `outcome` `ok` if the handler has returned a value.
     begin, end   a step or a cursor's item, whose `outcome` is `ok`, `failed` or `aborted`
     saved        a step has returned its `value` to the handler
+    won          a race has ended, and `winner` is the position of its first branch to end
     context      the attempt has left a context variable set
     kept         a local variable of the job's previous attempt is still in memory
     stop         the driver has sent SIGTERM to a `worker`
@@ -29,6 +30,7 @@ RULES = {
     3: "a deploy honours the grace and repeats no step",
     4: "submits keep their order",
     5: "a flow is a graph",
+    6: "a race keeps its winner",
 }
 
 # Each rule must be exercised by one in this many programs.
@@ -63,9 +65,10 @@ class Verdict:
     # Attempts that a deploy has ended.
     requeued: int = 0
 
-    def neglected_rules(self, programs):
+    def neglected_rules(self, programs, has_races=False):
         least = max(1, programs // PROGRAMS_PER_EXERCISE)
-        return [rule for rule in RULES if len(self.exercised[rule]) < least]
+        rules = [rule for rule in RULES if has_races or rule != 6]
+        return [rule for rule in rules if len(self.exercised[rule]) < least]
 
 
 class Attempt:
@@ -171,6 +174,7 @@ class Checker:
             attempts = self.attempts[job["name"]]
             self.check_status(job, attempts)
             self.check_values(attempts)
+            self.check_winners(attempts)
             for index, attempt in enumerate(attempts):
                 later = attempts[index + 1 :]
                 self.check_scope(job, attempt, later)
@@ -209,6 +213,17 @@ class Checker:
                 is_own = str(value).startswith(f"{saved['job']}/{name}/")
                 if not is_own or values.setdefault(name, value) != value:
                     self.violate(2, f"{name} returned {value!r} in {attempt}")
+
+    def check_winners(self, attempts):
+        """The winner's steps are saved when a race ends, so nothing excuses another winner."""
+        winners = {}
+        for attempt in attempts:
+            for won in attempt.all("won"):
+                name, winner = won["name"], won["winner"]
+                if name in winners:
+                    self.exercise(6)
+                if (first := winners.setdefault(name, winner)) != winner:
+                    self.violate(6, f"branch {winner} won {name} in {attempt}, instead of {first}")
 
     def check_scope(self, job, attempt, later):
         """The handler and its steps get the time to end, and do so before the next attempt."""

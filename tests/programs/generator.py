@@ -6,9 +6,11 @@ A program has a `number` and one of these kinds:
 
     step      sleeps for `ms` in a step, which fails in the first `fails` attempts. If it is
               `impatient`, the program interrupts the save, and calls the step again. It first runs
-              its own `ops`, if it has any.
+              its own `ops`, if it has any. If `ms` is null, it returns at once.
     cursor    sleeps for `ms` and saves a cursor, `count` times
     parallel  runs `branches` concurrently, and fails as soon as one of them does
+    race      runs `branches` of steps concurrently, records which one ends first, and waits for
+              all. A branch's end passes through as many helpers as its entry in `helpers` says.
     detach    starts a `step`, and does not wait for its end
     fail      fails in the first `fails` attempts
     hang      waits until the attempt is aborted, cleans up, and fails. With `cancel`, the driver
@@ -39,7 +41,8 @@ SHORT_KILL_AFTER_MS = 50
 # Each run of this many programs has the same mix of shapes, so that a short run covers every rule.
 DECK = 50
 SHAPES = {
-    "plain": 21,
+    "plain": 18,
+    "races": 3,
     "outliving": 6,
     "impatient": 2,
     "timeout": 3,
@@ -62,9 +65,9 @@ TRIAL_DEPLOYS = 10
 class Builder:
     """Builds one program. Each name in `SHAPES` is a method."""
 
-    def __init__(self, seed, number, language):
+    def __init__(self, seed, number, language, has_races=False):
         self.rng = random.Random(f"{seed}/{number}")
-        self.number, self.language = number, language
+        self.number, self.language, self.has_races = number, language, has_races
         self.names = (f"s{n}" for n in itertools.count())
         self.retries = 0
 
@@ -116,6 +119,27 @@ class Builder:
 
     def plain(self):
         return self.jobs(self.ops(1, 5))
+
+    def race(self, times, steps_max):
+        def branch():
+            steps = range(self.rng.randint(1, steps_max))
+            return [{**self.step(), "ms": self.rng.choice(times)} for _ in steps]
+
+        count = self.rng.randint(2, 3)
+        # Mostly, the branch that starts first has the longest way back.
+        helpers = sorted(self.rng.sample(range(3), count), reverse=self.rng.random() < 0.8)
+        branches = [branch() for _ in range(count)]
+        return {"op": "race", "name": next(self.names), "branches": branches, "helpers": helpers}
+
+    def races(self):
+        """A tie, a close race, and one between longer branches. Each is replayed."""
+        if not self.has_races:
+            return self.plain()
+        ops = [self.race([None], 1), self.race([0, 1, 2], 1), self.race([None, 0, 5], 2)]
+        self.rng.shuffle(ops)
+        ops.insert(self.rng.randint(1, len(ops)), {"op": "fail", "fails": 1})
+        self.retries = 2
+        return self.jobs([*ops, {"op": "fail", "fails": 2}])
 
     def outliving(self):
         """The handler ends while one of its steps is running."""
@@ -207,11 +231,11 @@ class Builder:
         return {"kind": "rivals", "id": self.id(), **names}
 
 
-def program(seed, number, language):
+def program(seed, number, language, has_races=False):
     """Returns the same program for the same arguments."""
     shapes = [shape for shape, count in SHAPES.items() for _ in range(count)]
     random.Random(f"{seed}/deck/{number // DECK}").shuffle(shapes)
-    builder = Builder(seed, number, language)
+    builder = Builder(seed, number, language, has_races)
     return {"number": number, **getattr(builder, shapes[number % DECK])()}
 
 

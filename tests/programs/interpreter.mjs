@@ -43,7 +43,7 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
       note('end', { name, outcome: 'aborted' });
       throw error;
     }
-    await sleep(ms);
+    if (ms !== null) await sleep(ms);
     note('end', { name, outcome: job.attempt <= fails ? 'failed' : 'ok' });
     if (job.attempt <= fails) throw new Error('planned');
     rows.push(name);
@@ -81,6 +81,12 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
       const running = branches.map(run);
       // The library waits for steps. A cursor's items are plain code, which the handler must await.
       if (branches.flat().some(({ op }) => op === 'cursor')) await Promise.allSettled(running);
+      await Promise.all(running);
+    },
+    async race({ name, branches, helpers }) {
+      const through = async (count, ops) => await (count > 0 ? through(count - 1, ops) : run(ops));
+      const running = branches.map((ops, index) => through(helpers[index], ops).then(() => index));
+      note('won', { name, winner: await Promise.race(running) });
       await Promise.all(running);
     },
     detach: ({ step }) =>

@@ -286,7 +286,8 @@ class Async(Attempt):
                 if begun:
                     begun.set()
                 await self.run(op.get("ops", []))
-                await asyncio.sleep(op["ms"] / 1000)
+                if op["ms"] is not None:
+                    await asyncio.sleep(op["ms"] / 1000)
             if is_impatient:
                 asyncio.get_running_loop().call_soon(first.cancel)
             return value
@@ -312,6 +313,8 @@ class Async(Attempt):
                     await cursor.asave(cursor.value + 1)
             elif op["op"] == "parallel":
                 await asyncio.gather(*map(self.run, op["branches"]))
+            elif op["op"] == "race":
+                await self.race(op)
             elif op["op"] == "detach":
                 await self.detach(op["step"])
             elif op["op"] == "scan":
@@ -322,6 +325,20 @@ class Async(Attempt):
             else:
                 for seconds in self.pauses(op):
                     await asyncio.sleep(seconds)
+
+    async def race(self, op: dict[str, Any]) -> None:
+        ended: list[int] = []
+
+        async def through(count: int, ops: list[Any]) -> None:
+            await (asyncio.create_task(through(count - 1, ops)) if count else self.run(ops))
+
+        async def branch(index: int) -> None:
+            await through(op["helpers"][index], op["branches"][index])
+            ended.append(index)
+            if len(ended) == 1:
+                self.record("won", name=op["name"], winner=index)
+
+        await asyncio.gather(*map(branch, range(len(op["branches"]))))
 
     async def scan(self, op: dict[str, Any]) -> str:
         asyncio.get_running_loop().set_default_executor(self.threads)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs generated programs in the task libraries, and checks their effects against five rules.
+"""Runs generated programs in the task libraries, and checks their effects against six rules.
 
 Run it with a Python that has msgpack, after `cargo build --bins --example program_interpreter` and
 `npm ci && npm run build` in clients/node. To try a release, unpack its
@@ -38,6 +38,9 @@ SLOTS = {
     "rust-async": 48,
     "rust-blocking": 32,
 }
+
+# Races between threads, and races in Rust, are not supported.
+RACING = ("node", "python-async")
 
 # A run has hung if it records no event for this long.
 SILENCE_S = 150
@@ -222,12 +225,12 @@ def describe_violations(run, verdict, options):
 def try_runtime(runtime, count, options):
     """Prints the results of one runtime, and returns whether it has passed."""
     name, started = runtime.name, time.monotonic()
-    seed = f"{options.seed}/{name}"
+    seed, has_races = f"{options.seed}/{name}", name in RACING
     if options.deploy_trial:
         programs = generator.deploy_trial(seed, options.deploy_trial)
     else:
         numbers = range(options.first, options.first + count)
-        programs = [generator.program(seed, number, runtime.language) for number in numbers]
+        programs = [generator.program(seed, each, runtime.language, has_races) for each in numbers]
     with Run(existing(options.raftq), options.nodes, runtime, programs) as run:
         try:
             verdict = run.judge()
@@ -242,7 +245,7 @@ def try_runtime(runtime, count, options):
     else:
         counts = "/".join(str(len(each)) for each in verdict.exercised.values())
         facts = f"{len(programs)} programs, {deploys} deploys, rules exercised by {counts}"
-        neglected = verdict.neglected_rules(len(programs))
+        neglected = verdict.neglected_rules(len(programs), has_races)
     faults += [f"{name} FAILED: too few programs exercised rule {rule}" for rule in neglected]
     excused = ", ".join(f"{count} {why}" for why, count in sorted(verdict.excused.items()))
     summary = f"{name}: {facts}, {len(verdict.violations)} violations"

@@ -59,6 +59,7 @@ class Scope(Case):
         verdict = judge(whole(1))
         self.expect(verdict)
         self.assertEqual(verdict.neglected_rules(1), [1, 2, 3, 4, 5])
+        self.assertEqual(verdict.neglected_rules(1, has_races=True), [1, 2, 3, 4, 5, 6])
 
     def test_step_must_end_before_the_next_attempt(self):
         first = [event("start", 1), begin(1), event("exit", 1)]
@@ -142,6 +143,24 @@ class Deploys(Case):
         self.expect(late_jobs(LATE_JOBS_MAX + 1), 3)
 
 
+class Races(Case):
+    def judge(self, *attempts):
+        events = []
+        for number, winners in enumerate(attempts, 1):
+            won = [event("won", number, name=name, winner=it) for name, it in winners.items()]
+            events += [event("start", number), *won, event("exit", number)]
+        return judge(events, ops=[])
+
+    def test_each_race_keeps_its_winner(self):
+        self.expect(self.judge({"r": 0}, {"r": 0, "s": 1}, {"r": 0, "s": 1}))
+        self.expect(self.judge({"r": 0}, {"r": 1}), 6)
+        self.expect(self.judge({"r": 0}, {}, {"r": 0, "s": 1}, {"r": 0, "s": 0}), 6)
+
+    def test_only_a_replayed_race_exercises_the_rule(self):
+        self.assertFalse(self.judge({"r": 0}, {"s": 0}).exercised[6])
+        self.assertTrue(self.judge({"r": 0}, {"r": 0}).exercised[6])
+
+
 class Submits(Case):
     def judge(self, events, group=None, key=None, replace=False):
         target = {"group": group, "key": key, "replace": replace}
@@ -186,6 +205,14 @@ class Generator(unittest.TestCase):
 
         self.assertEqual(deck(1), deck(1))
         self.assertNotEqual(deck(1), deck(2))
+
+    def test_races_are_generated_only_on_request(self):
+        def has_race(has_races):
+            deck = [generator.program(1, n, "python", has_races) for n in range(generator.DECK)]
+            jobs = [job for program in deck for job in program.get("jobs", [])]
+            return any(op["op"] == "race" for job in jobs for op in job["ops"])
+
+        self.assertEqual([has_race(False), has_race(True)], [False, True])
 
 
 if __name__ == "__main__":
