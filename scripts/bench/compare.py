@@ -1,4 +1,4 @@
-"""Measures raftq beside release 0.5.0, xargs, HyperQueue, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
+"""Measures raftq beside release 0.6.0, xargs, HyperQueue, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
 
 import argparse
 import contextlib
@@ -94,7 +94,7 @@ idle. The floor is no product: a leader and two followers that write, sync and c
 In submit-tasks, raftq's jobs have metadata, keep_output and retries, as those of the task libraries do. In the other
 cells they have no options. The client merges concurrent submits with equal options.
 
-The system `before` is release 0.5.0 with its own Python and Node.js code. Its binary comes from --before or $RAFTQ_OLD_e30625d, or is
+The system `before` is release 0.6.0 with its own Python and Node.js code. Its binary comes from --before or $RAFTQ_OLD_26f3862, or is
 built from its commit.
 
 A cell that fails in any repeat shows FAILED instead of its figures.
@@ -187,8 +187,8 @@ def parse():
                         help="the binary under test (default: $RAFTQ, or a build of this checkout)")
     parser.add_argument("--driver", type=executable, metavar="BINARY",
                         help="a build of tests/compare, which contains raftq's client library (default: build it)")
-    parser.add_argument("--before", type=executable, metavar="BINARY", help="the raftq to compare with (default: 0.5.0)")
-    parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: that of 0.5.0)")
+    parser.add_argument("--before", type=executable, metavar="BINARY", help="the raftq to compare with (default: 0.6.0)")
+    parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: that of 0.6.0)")
     parser.add_argument("--before-driver", type=executable, metavar="BINARY", help="the driver for --before (default: the same)")
     parser.add_argument("--python", type=executable, metavar="BINARY",
                         help="an interpreter with msgpack, dramatiq, redis, dbos and hyperqueue (default: a virtual environment that pip fills)")
@@ -381,7 +381,7 @@ class Run:
             return peer_version(name, programs)
         parts = [SYSTEMS[name].version(programs)]
         if name == "before" and "python" in self.args.plan:
-            parts.append("its own raftq.py" if self.args.before_py else "the raftq.py of 0.5.0")
+            parts.append("its own raftq.py" if self.args.before_py else "the raftq.py of 0.6.0")
         if name == "before" and any(cell in CELLS for cell in self.args.plan):
             parts.append("its own driver" if self.args.before_driver else "the same driver and client library as raftq")
         return "; ".join(parts)

@@ -27,8 +27,8 @@ from cluster import free_ports
 from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, held_by, program, say, until
 from upgrade_packages import ROUND_S, Packages, missing_tool, packages_for
 
-# The commit of the latest release, 0.5.0.
-RELEASED = "e30625d"
+# The commit of the latest release, 0.6.0.
+RELEASED = "26f3862"
 
 NODES = 3
 ORDERS = list(itertools.permutations(range(1, NODES + 1)))
@@ -78,7 +78,7 @@ the Python and Node.js packages of the older release, which need Node.js and msg
 Exit code 77: one of these is missing.
 
 The older binary is the one given with --old, or else the one in the environment variable RAFTQ_OLD_<COMMIT> (for example
-RAFTQ_OLD_e30625d). Without either, it is built from its commit.
+RAFTQ_OLD_26f3862). Without either, it is built from its commit.
 """
 
 

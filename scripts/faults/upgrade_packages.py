@@ -16,7 +16,7 @@ from cluster import Cluster, Failure, Process
 RELEASES = Path(__file__).resolve().parents[2] / "tests/released"
 
 # The releases that have packages, by their highest cluster level.
-COMMITS = {7: "8e84b4f", 8: "4c6ec0e", 9: "87a25dc", 10: "e30625d"}
+COMMITS = {7: "8e84b4f", 8: "4c6ec0e", 9: "87a25dc", 10: "e30625d", 11: "26f3862"}
 
 # Longer than the programs wait for a result.
 ROUND_S = 120

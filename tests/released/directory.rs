@@ -141,12 +141,12 @@ impl World {
     }
 
     /// Compares the tokens, and the payloads that stay on disk. 43d448b has neither.
-    fn check_tokens_and_large_payloads(&self, large_jobs: usize) {
+    fn check_tokens_and_large_payloads(&self, counts: (usize, usize)) {
         let expected = |name: &str| {
             rows(&fs::read(self.dir.join(format!("expected/{name}.jsonl"))).unwrap(), "id")
         };
         let (tokens, jobs) = (expected("tokens"), expected("large"));
-        assert_eq!((tokens.len(), jobs.len()), (2, large_jobs));
+        assert_eq!((tokens.len(), jobs.len()), counts);
         let found = rows(&self.stdout(&["token", "list", "--json"]), "id");
         assert!(found.keys().eq(tokens.keys()), "{found:?}");
         for (id, token) in &tokens {
@@ -269,35 +269,40 @@ fn directory_of_43d448b_opens_intact_across_restarts() {
 
 #[test]
 fn directory_of_04e96b8_opens_intact_across_restarts() {
-    check_across_restarts("04e96b8", 2);
+    check_across_restarts("04e96b8", (2, 2));
 }
 
 #[test]
 fn directory_of_8e84b4f_opens_intact_across_restarts() {
-    check_across_restarts("8e84b4f", 3);
+    check_across_restarts("8e84b4f", (2, 3));
 }
 
 #[test]
 fn directory_of_4c6ec0e_opens_intact_across_restarts() {
-    check_across_restarts("4c6ec0e", 4);
+    check_across_restarts("4c6ec0e", (2, 4));
 }
 
 #[test]
 fn directory_of_87a25dc_opens_intact_across_restarts() {
-    check_across_restarts("87a25dc", 9);
+    check_across_restarts("87a25dc", (2, 9));
 }
 
 #[test]
 fn directory_of_e30625d_opens_intact_across_restarts() {
-    check_across_restarts("e30625d", 10);
+    check_across_restarts("e30625d", (2, 10));
 }
 
-fn check_across_restarts(release: &str, large_jobs: usize) {
+#[test]
+fn directory_of_26f3862_opens_intact_across_restarts() {
+    check_across_restarts("26f3862", (3, 14));
+}
+
+fn check_across_restarts(release: &str, tokens_and_large_jobs: (usize, usize)) {
     let mut world = World::new(release, "released directory");
     for _ in 0..2 {
         world.start();
         world.check();
-        world.check_tokens_and_large_payloads(large_jobs);
+        world.check_tokens_and_large_payloads(tokens_and_large_jobs);
         world.stop();
     }
 }
@@ -306,38 +311,45 @@ fn check_across_restarts(release: &str, large_jobs: usize) {
 fn backup_of_04e96b8_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 91, "level": 6, "jobs": 4021, "crons": 3, "tokens": 2});
-    check_backup("04e96b8", &summary, 2);
+    check_backup("04e96b8", &summary, (2, 2));
 }
 
 #[test]
 fn backup_of_8e84b4f_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 109, "level": 7, "jobs": 4031, "crons": 4, "tokens": 2});
-    check_backup("8e84b4f", &summary, 3);
+    check_backup("8e84b4f", &summary, (2, 3));
 }
 
 #[test]
 fn backup_of_4c6ec0e_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 118, "level": 8, "jobs": 4034, "crons": 5, "tokens": 2});
-    check_backup("4c6ec0e", &summary, 4);
+    check_backup("4c6ec0e", &summary, (2, 4));
 }
 
 #[test]
 fn backup_of_87a25dc_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 131, "level": 9, "jobs": 4045, "crons": 5, "tokens": 2});
-    check_backup("87a25dc", &summary, 9);
+    check_backup("87a25dc", &summary, (2, 9));
 }
 
 #[test]
 fn backup_of_e30625d_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 135, "level": 10, "jobs": 4047, "crons": 5, "tokens": 2});
-    check_backup("e30625d", &summary, 10);
+    check_backup("e30625d", &summary, (2, 10));
 }
 
-fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
+#[test]
+fn backup_of_26f3862_is_restored_intact() {
+    let summary =
+        serde_json::json!({"index": 155, "level": 11, "jobs": 4063, "crons": 5, "tokens": 3});
+    check_backup("26f3862", &summary, (3, 14));
+}
+
+fn check_backup(release: &str, expected: &Value, tokens_and_large_jobs: (usize, usize)) {
     let mut world = World::new(release, "released backup");
     let backup = world.dir.join("backup");
     let summary = world.stdout(&["backup", "inspect", "--json", backup.to_str().unwrap()]);
@@ -347,7 +359,7 @@ fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
     world.expect_at_most_once_jobs_to_fail();
     world.start();
     world.check();
-    world.check_tokens_and_large_payloads(large_jobs);
+    world.check_tokens_and_large_payloads(tokens_and_large_jobs);
     world.stop();
 }
 
@@ -379,6 +391,11 @@ fn directory_of_87a25dc_passes_doctor() {
 #[test]
 fn directory_of_e30625d_passes_doctor() {
     check_with_doctor("e30625d", (116, 136));
+}
+
+#[test]
+fn directory_of_26f3862_passes_doctor() {
+    check_with_doctor("26f3862", (136, 156));
 }
 
 /// Checks that `doctor` finds a healthy log with these first and last indexes, and changes nothing.

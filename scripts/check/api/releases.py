@@ -9,4 +9,5 @@ RELEASES = {
     "0.3.0": _RELEASED / "4c6ec0e",
     "0.4.0": _RELEASED / "87a25dc",
     "0.5.0": _RELEASED / "e30625d",
+    "0.6.0": _RELEASED / "26f3862",
 }

@@ -18,6 +18,7 @@ pub(crate) fn tests() -> Vec<Test> {
             python_client_of_4c6ec0e_works_with_the_current_node,
             python_client_of_87a25dc_works_with_the_current_node,
             python_client_of_e30625d_works_with_the_current_node,
+            python_client_of_26f3862_works_with_the_current_node,
             python_program_of_43d448b_works_with_the_current_client,
             python_command_line_of_43d448b_works_with_the_current_node,
             python_command_line_of_04e96b8_works_with_the_current_node,
@@ -25,20 +26,24 @@ pub(crate) fn tests() -> Vec<Test> {
             python_command_line_of_4c6ec0e_works_with_the_current_node,
             python_command_line_of_87a25dc_works_with_the_current_node,
             python_command_line_of_e30625d_works_with_the_current_node,
+            python_command_line_of_26f3862_works_with_the_current_node,
             python_package_of_8e84b4f_runs_tasks,
             python_package_of_4c6ec0e_runs_tasks,
             python_package_of_87a25dc_runs_tasks,
             python_package_of_e30625d_runs_tasks,
+            python_package_of_26f3862_runs_tasks,
             python_tasks_of_8e84b4f_run_with_the_current_package,
             python_tasks_of_4c6ec0e_run_with_the_current_package,
             python_tasks_of_87a25dc_run_with_the_current_package,
             python_tasks_of_e30625d_run_with_the_current_package,
+            python_tasks_of_26f3862_run_with_the_current_package,
         }
         [NODE_JS] => {
             nodejs_package_of_8e84b4f_runs_tasks,
             nodejs_package_of_4c6ec0e_runs_tasks,
             nodejs_package_of_87a25dc_runs_tasks,
             nodejs_package_of_e30625d_runs_tasks,
+            nodejs_package_of_26f3862_runs_tasks,
         }
     }
 }
@@ -94,6 +99,10 @@ fn python_client_of_e30625d_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("e30625d", dir));
 }
 
+fn python_client_of_26f3862_works_with_the_current_node() {
+    run_program(|dir| unpack_python_file("26f3862", dir));
+}
+
 fn python_program_of_43d448b_works_with_the_current_client() {
     run_program(|_| python_path().into());
 }
@@ -120,6 +129,10 @@ fn python_command_line_of_87a25dc_works_with_the_current_node() {
 
 fn python_command_line_of_e30625d_works_with_the_current_node() {
     run_subcommands("e30625d");
+}
+
+fn python_command_line_of_26f3862_works_with_the_current_node() {
+    run_subcommands("26f3862");
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
@@ -172,6 +185,10 @@ fn python_package_of_e30625d_runs_tasks() {
     run_released_python_package("e30625d");
 }
 
+fn python_package_of_26f3862_runs_tasks() {
+    run_released_python_package("26f3862");
+}
+
 fn python_tasks_of_8e84b4f_run_with_the_current_package() {
     run_current_python_package("8e84b4f");
 }
@@ -188,6 +205,10 @@ fn python_tasks_of_e30625d_run_with_the_current_package() {
     run_current_python_package("e30625d");
 }
 
+fn python_tasks_of_26f3862_run_with_the_current_package() {
+    run_current_python_package("26f3862");
+}
+
 fn nodejs_package_of_8e84b4f_runs_tasks() {
     run_released_nodejs_package("8e84b4f");
 }
@@ -202,6 +223,10 @@ fn nodejs_package_of_87a25dc_runs_tasks() {
 
 fn nodejs_package_of_e30625d_runs_tasks() {
     run_released_nodejs_package("e30625d");
+}
+
+fn nodejs_package_of_26f3862_runs_tasks() {
+    run_released_nodejs_package("26f3862");
 }
 
 fn run_released_python_package(release: &str) {
