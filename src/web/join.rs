@@ -73,6 +73,10 @@ fn redeem_ticket_for_certificate(dir: &Path, asked: &Asked, now: Millis) -> Resu
     verified.map_err(|why| format!("the new certificate would be invalid: {why}\n"))?;
     // Removing the file claims the ticket, so only one of two concurrent requests succeeds.
     fs::remove_file(&path).map_err(|_taken| NO_TICKET)?;
+    // Otherwise a power cut could make the ticket valid again.
+    if let Err(error) = fs::File::open(dir.join(INVITATIONS)).and_then(|dir| dir.sync_all()) {
+        log::warn!("cannot sync the removal of {}: {error}", path.display());
+    }
     log::info!("issued a certificate to node {node}");
     Ok(Given { certificate, authority: pair.certificate })
 }

@@ -1,12 +1,14 @@
-//! Real nodes on file systems that are small, unlimited or out of inodes.
+//! Real nodes on file systems that are small, unlimited or out of inodes, and files after a
+//! power cut.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-use crate::needs::{MOUNT_NAMESPACE, Test, tests};
+use crate::needs::{EXT4, MOUNT_NAMESPACE, Test, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::certificates::{Process, assert_contains};
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{Cluster, scratch, until};
 use crate::support::probe::wait_listening;
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -15,6 +17,9 @@ pub(crate) fn tests() -> Vec<Test> {
             file_system_reporting_zero_size_is_not_treated_as_full,
             inode_exhaustion_is_reported_and_recoverable,
             doctor_reports_a_full_disk_if_a_snapshot_of_the_jobs_would_not_fit,
+        }
+        [MOUNT_NAMESPACE, EXT4] => {
+            certificates_survive_a_power_cut,
         }
     }
 }
@@ -101,4 +106,22 @@ fn doctor_reports_a_full_disk_if_a_snapshot_of_the_jobs_would_not_fit() {
     fs::write(node.data().join("filler"), vec![0; filler]).unwrap();
     node.wait_for_finding("nearly full");
     assert_contains(&node.doctor(), "FULL");
+}
+
+/// A copy of a mounted image has only what was synced. The journal does not commit by itself here.
+fn certificates_survive_a_power_cut() {
+    const SCRIPT: &str = r#"
+        truncate -s 16M image && mkfs.ext4 -q image && mkdir live cut
+        mount -o loop,commit=600 image live
+        XDG_CONFIG_HOME=$PWD/settings "$0" cert init live/new/tls --peers 1=127.0.0.1:1 "$@"
+        cp image copy && mount -o loop copy cut
+        find cut -name node.key | grep . && diff -r live/new cut/new"#;
+    for flags in [&[][..], &["--all"]] {
+        let dir = scratch("cert power cut");
+        let mut command = Command::new("unshare");
+        command.args(["-m", "sh", "-ec", SCRIPT]).arg(raftq_binary()).args(flags);
+        let output = command.current_dir(&dir).output().unwrap();
+        fs::remove_dir_all(&dir).unwrap();
+        assert!(output.status.success(), "{flags:?}: {}", text(&output));
+    }
 }

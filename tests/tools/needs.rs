@@ -31,6 +31,8 @@ pub(crate) const MOUNT_NAMESPACE: Need = Need {
     what: "root and a mount namespace",
     probe: "unshare --mount mount --bind /proc/version /proc/meminfo",
 };
+pub(crate) const EXT4: Need =
+    Need { what: "mkfs.ext4 and a loop device", probe: "mkfs.ext4 -V && losetup --find" };
 pub(crate) const FUSE: Need = Need {
     what: "root, nsenter and FUSE",
     probe: "unshare --mount sh -ec 'nsenter --version; exec 9<>/dev/fuse; \

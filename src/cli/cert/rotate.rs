@@ -21,7 +21,7 @@ use crate::cli::cert::ca_directory::{
 use crate::cli::cert::install::replace_ca;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
-use crate::cli::support::owned_files::{FileAccess, write_synced_files};
+use crate::cli::support::owned_files::{FileAccess, sync_dir, write_synced_files};
 use crate::client::http::one_request;
 use crate::clock;
 use crate::net::tls::{CA, CA_KEY, INVITATIONS};
@@ -156,6 +156,7 @@ fn switch_to_new_ca(args: &CheckedStep) -> Result<(), Failure> {
         }
         Ok(()) | Err(_) => {}
     }
+    sync_dir(dir)?;
     CaDirectory::open(dir)?.reissue_local_certs()?;
     narrate(&format!(
         "raftq: the new CA now signs certificates. Replace the certificates of the other nodes and \

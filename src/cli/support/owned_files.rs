@@ -2,7 +2,7 @@
 //! root may create certificates for a node that runs as another user.
 
 use std::ffi::OsString;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -35,11 +35,25 @@ pub(in crate::cli) fn create_private_dir(dir: &Path) -> Result<(), Failure> {
     let above = dir.parent().filter(|above| !above.as_os_str().is_empty());
     above.map_or(Ok(()), create_private_dir)?;
     let made = fs::DirBuilder::new().mode(0o700).create(dir);
-    let made = made.and_then(|()| inherit_owner_if_root(dir, above.unwrap_or(Path::new("."))));
-    made.map_err(|error| Failure::at_path(dir, error))
+    let above = above.unwrap_or(Path::new("."));
+    let made = made.and_then(|()| inherit_owner_if_root(dir, above));
+    made.map_err(|error| Failure::at_path(dir, error))?;
+    sync_dir(above)
 }
 
-/// Writes files into a directory. All files are synced before any file is renamed into place.
+/// Makes the names in a directory durable. A directory that cannot be read, or whose file system
+/// cannot sync directories, is accepted as it is.
+pub(in crate::cli) fn sync_dir(dir: &Path) -> Result<(), Failure> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    match File::open(dir.join(".")).and_then(|dir| dir.sync_all()) {
+        Err(error) if !matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => {
+            Err(Failure::at_path(dir, error))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Writes files into a directory, durably. All files are synced before any is renamed into place.
 pub(in crate::cli) fn write_synced_files(
     dir: &Path,
     files: &[(&str, &str, FileAccess)],
@@ -55,7 +69,8 @@ pub(in crate::cli) fn write_synced_files(
     }
     ready.iter().try_for_each(|(new, path)| {
         fs::rename(new, path).map_err(|error| Failure::at_path(path, error))
-    })
+    })?;
+    sync_dir(dir)
 }
 
 fn create_synced_file(new: &Path, text: &str, readers: FileAccess, dir: &Path) -> io::Result<()> {
@@ -67,6 +82,6 @@ fn create_synced_file(new: &Path, text: &str, readers: FileAccess, dir: &Path) -
     let mode = if readers == FileAccess::Owner { 0o600 } else { 0o644 };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(new)?;
     file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    inherit_owner_if_root(new, dir)
+    inherit_owner_if_root(new, dir)?;
+    file.sync_all()
 }
