@@ -98,8 +98,9 @@ export interface RunningJob extends JobContext {
    * step's `Final` replaces its error. A step that is no longer awaited still runs, and keeps its
    * name. Once `signal` has aborted, steps throw its reason, and are not saved.
    *
-   * Saved steps return in the order of their saves. A `Date` becomes a string, and no value becomes
-   * `null`. `tsc` cannot check a type parameter, so a generic wrapper calls `step<unknown>()`.
+   * Overlapping steps return one at a time, in the order of their saves, in every attempt. A `Date`
+   * becomes a string, and no value becomes `null`. `tsc` cannot check a type parameter, so a
+   * generic wrapper calls `step<unknown>()`.
    *
    * @throws {Final} if the name was already used in this attempt, or if the value cannot be stored.
    */

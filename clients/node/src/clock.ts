@@ -27,6 +27,6 @@ export function nextTurn(): Promise<void> {
 }
 
 /** Like `process.nextTick`. Jest's replacement has a `clock`, and hides the original. */
-export const nextTick: (callback: () => void) => void = 'clock' in process.nextTick
+export const nextTick: (callback: () => void) => void = 'clock' in Reflect.get(process, 'nextTick')
   ? (callback) => void nextTurn().then(callback)
   : process.nextTick.bind(process);
