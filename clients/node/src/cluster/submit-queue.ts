@@ -8,7 +8,7 @@ import type { Accepted } from '../backend.js';
 import { performance, sleep } from '../clock.js';
 import { RaftqError } from '../errors.js';
 import { TIMER_MS_MAX } from '../options.js';
-import { type Transport, isTemporary } from './transport.js';
+import { PAUSE_MS_MAX, type Transport, isTemporary } from './transport.js';
 
 const IN_FLIGHT_MAX = 4;
 
@@ -30,6 +30,7 @@ const SUBMIT_BYTES = 4096;
 /** With less time left, a request would only turn a certain failure into an unknown outcome. */
 const SEND_MS_MIN = 20;
 
+/** The pause before rejected jobs are sent again. It doubles while the cluster is full. */
 const RETRY_MS = 100;
 
 interface Entry {
@@ -51,6 +52,10 @@ type Result = Accepted | { code: string; error: string; unknown?: boolean };
 function record(entry: Entry, code: string, message: string, unknown = false): RaftqError {
   entry.error = new RaftqError(code, message, { unknown: unknown || entry.error?.unknown });
   return entry.error;
+}
+
+function lacksRoom({ error }: Entry): boolean {
+  return error?.code === 'RESOURCE_EXHAUSTED';
 }
 
 export class SubmitQueue {
@@ -136,13 +141,15 @@ export class SubmitQueue {
   }
 
   /** Settles every entry. */
-  async #deliver(entries: Entry[]): Promise<void> {
-    const { requestMs } = this.#transport;
+  async #deliver(entries: Entry[], pauseMs = RETRY_MS): Promise<void> {
+    const transport = this.#transport;
+    const { requestMs } = transport;
     const now = performance.now();
     const batch = entries.filter((entry) => {
       if (entry.deadline - now >= Math.min(SEND_MS_MIN, requestMs / 10)) return true;
-      const message = `the submit waited ${requestMs} ms behind others of this process, ` +
-        'and was not sent: check the cluster, or raise `requestTimeout`';
+      // Room may have appeared during the pause, and the transport gives this last try its time.
+      if (lacksRoom(entry) && transport.fullDuring(entry.deadline)) return true;
+      const message = transport.notSentMessage('submit', requestMs, entry.deadline);
       entry.reject(entry.error ?? record(entry, 'RESOURCE_EXHAUSTED', message));
       return false;
     });
@@ -153,9 +160,11 @@ export class SubmitQueue {
       const message = `no response within ${requestMs} ms; the request may still take effect`;
       entry.reject(record(entry, 'UNAVAILABLE', message, true));
     };
+    const leastMs = transport.fullDuring(last.deadline)?.tryMs ?? 0;
+    const leftMs = ({ deadline }: Entry) => Math.max(deadline - now, leastMs);
     const timers = batch
       .filter((entry) => entry.deadline < last.deadline - DEADLINE_SPREAD_MS)
-      .map((entry) => setTimeout(expire, Math.min(entry.deadline - now, TIMER_MS_MAX), entry));
+      .map((entry) => setTimeout(expire, Math.min(leftMs(entry), TIMER_MS_MAX), entry));
     let results: Result[];
     try {
       results = await this.#request(batch, last.deadline - now).finally(() => {
@@ -187,13 +196,17 @@ export class SubmitQueue {
       const error = record(entry, result.code, result.error, result.unknown);
       // A retry would store this job after a later one, and could replace it.
       const isOvertaken = entry.keys.some((key) => (lastAccepted.get(key) ?? 0) > index);
-      if (isTemporary(error.code) && !isOvertaken) return true;
+      if (lacksRoom(entry)) transport.noteFull(error.message, now);
+      const hasTime = performance.now() < entry.deadline;
+      if (isTemporary(error.code) && !isOvertaken && hasTime) return true;
       entry.reject(error);
       return false;
     });
-    if (again.length === 0) return;
-    await sleep(RETRY_MS);
-    return this.#deliver(again);
+    const [first] = again;
+    if (!first) return;
+    await sleep(Math.min(pauseMs, Math.max(first.deadline - performance.now(), RETRY_MS)));
+    const nextMs = again.every(lacksRoom) ? Math.min(2 * pauseMs, PAUSE_MS_MAX) : RETRY_MS;
+    return this.#deliver(again, nextMs);
   }
 
   async #request(batch: Entry[], timeoutMs: number): Promise<Result[]> {

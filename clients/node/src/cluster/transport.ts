@@ -32,7 +32,13 @@ const SILENT_MS = 2000;
 
 // The pause between tries doubles from the first to the second value.
 const PAUSE_MS = 10;
-const PAUSE_MS_MAX = 1000;
+export const PAUSE_MS_MAX = 1000;
+
+/** The part of a try in which the node may retry. That bridges a short overload. */
+const NODE_RETRY_SHARE = 0.2;
+
+/** After a full cluster's rejection, the next try may take this much longer than that one did. */
+const FULL_SLACK_MS = 1000;
 
 /** Everything that is needed to reach a cluster. It can be sent to another thread. */
 export interface Connection {
@@ -67,12 +73,22 @@ export interface RequestOptions {
   signal?: AbortSignal | undefined;
 }
 
+/** A rejection with `RESOURCE_EXHAUSTED`. */
+interface Full {
+  at: number;
+  message: string;
+  /** The least time for a later try, even beyond its deadline. */
+  tryMs: number;
+}
+
 type Agents = Record<'node' | 'url', NodeAgent>;
 
 interface Message extends Call {
   encodeBody: () => Buffer | undefined;
   isRead: boolean;
   isLongPoll: boolean;
+  /** A write that this class retries if the cluster is full, so that it learns the reason. */
+  awaitsRoom: boolean;
   /** The part of each try's time that is for a long upload, or 0. */
   uploadMs: number;
   /** A healthy node responds at once, as to a heartbeat. */
@@ -184,6 +200,7 @@ export class Transport {
   #current = 0;
   /** Since when callers have aborted tries at this node, without any response from it. */
   #silentSince: number | undefined;
+  #lastFull: Full | undefined;
 
   constructor(connection: Connection, warn: (message: string) => void) {
     this.warn = warn;
@@ -224,6 +241,27 @@ export class Transport {
     }
   }
 
+  /** Records that a full cluster has rejected a try that started at `began`. */
+  noteFull(message: string, began: number): void {
+    const at = performance.now();
+    // An older node retries for so long that another try would overrun the deadline by far.
+    if (at - began >= RESPONSE_MS) return;
+    this.#lastFull = { at, message, tryMs: at - began + FULL_SLACK_MS };
+  }
+
+  /** Returns the latest such rejection, unless it precedes the call that has this deadline. */
+  fullDuring(deadline: number): Full | undefined {
+    const full = this.#lastFull;
+    return full && full.at >= deadline - this.requestMs ? full : undefined;
+  }
+
+  /** Returns the message for a `request` or `submit` whose deadline has passed in a queue. */
+  notSentMessage(what: string, waitedMs: number, deadline: number): string {
+    const full = this.fullDuring(deadline);
+    return `the ${what} waited ${waitedMs} ms behind others of this process, and was not sent: ` +
+      (full?.message ?? 'check the cluster, or raise `requestTimeout`');
+  }
+
   /** Closes all connections, and fails the requests that use them. */
   close(): void {
     for (const agent of this.#allAgents()) agent.destroy();
@@ -244,19 +282,19 @@ export class Transport {
     const isProbe = isUrgent === true && waitMs === 0;
     const encodeBody = bodyEncoder(body);
     const transferEnd = isLarge ? Infinity : deadline;
+    const isLongPoll = Boolean(options.waitMs);
+    // A worker's own requests have short deadlines, and their own retries.
+    const awaitsRoom = !isRead && !isLongPoll && !path.startsWith('workers/');
     const message = {
       method, path, encodeBody, signal, isRead, uploadMs, isProbe, transferEnd, isFrequent,
-      isMinimal, isSingleTry, onUnknown, isLongPoll: Boolean(options.waitMs),
+      isMinimal, isSingleTry, onUnknown, isLongPoll, awaitsRoom, nodeRetryMs: undefined,
     };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
       signal?.throwIfAborted();
-      throw new RaftqError(
-        'RESOURCE_EXHAUSTED',
-        `the request waited ${timeoutMs} ms behind others of this process, and was not sent: ` +
-          'check the cluster, or raise `requestTimeout`',
-      );
+      const reason = this.notSentMessage('request', timeoutMs, deadline);
+      throw new RaftqError('RESOURCE_EXHAUSTED', reason);
     }
     try {
       return (await send()) as T;
@@ -271,6 +309,8 @@ export class Transport {
 
   async #failOver(message: Message, waitMs: number, retryMs: number, deadline: number) {
     const failures = new Map<string, string>();
+    /** The addresses whose latest failure was a full cluster's rejection. */
+    const fullAt = new Set<string>();
     const tlsFailures = new Map<Route, number>();
     const isUntrusted = (route: Route) => (tlsFailures.get(route) ?? 0) >= route.size;
     let unknown = false;
@@ -283,8 +323,14 @@ export class Transport {
       const { address, node, turn } = route;
       const { token } = this.#credentials;
       const began = performance.now();
-      const timeoutMs = Math.min(waitMs + responseMs, deadline - began);
-      const exchange = await this.#exchange(route, token, message, Math.max(1, timeoutMs));
+      // If the deadline cut this try short, a definite rejection would become an unknown outcome.
+      const leastMs = (message.awaitsRoom ? this.fullDuring(deadline)?.tryMs : undefined) ?? 1;
+      const timeoutMs = Math.min(waitMs + responseMs, Math.max(deadline - began, leastMs));
+      if (message.awaitsRoom) {
+        message.nodeRetryMs = Math.floor(NODE_RETRY_SHARE * Math.min(timeoutMs, RESPONSE_MS));
+        message.transferEnd = Math.max(message.transferEnd, began + timeoutMs);
+      }
+      const exchange = await this.#exchange(route, token, message, timeoutMs);
       const isCurrent = this.#current === index && route.turn === turn;
       if (isCurrent) {
         if (!('error' in exchange)) this.#silentSince = undefined;
@@ -307,6 +353,12 @@ export class Transport {
       const { host, text } = address;
       const lookup = `no response from a name server to the lookup of ${host}`;
       failures.set(text, isUnresolved(host) ? lookup : outcome.message);
+      if (message.awaitsRoom && outcome.code === 'RESOURCE_EXHAUSTED') {
+        fullAt.add(text);
+        this.noteFull(outcome.message, began);
+      } else {
+        fullAt.delete(text);
+      }
       // A router that has forgotten this connection has forgotten the idle ones too.
       if ('error' in exchange && exchange.isSent) this.closeIdle();
       if ('error' in exchange && exchange.isTimeout) {
@@ -316,20 +368,26 @@ export class Transport {
       if ('error' in exchange && exchange.error instanceof TlsFailure) {
         tlsFailures.set(route, (tlsFailures.get(route) ?? 0) + 1);
       }
+      // Only this node may be overloaded, but leaving it is of no use once another has failed.
+      const isBest = fullAt.has(text) && failures.size > fullAt.size;
       // Concurrent requests that fail on the same node move on by one node in total.
-      if (isCurrent) this.rotate();
+      if (isCurrent && !isBest) this.rotate();
       if (message.isSingleTry) throw outcome;
 
       const pauseMs = Math.min(PAUSE_MS * 2 ** tries, PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
       // The time for a long poll is not time for retries.
       outageEnd ??= Math.min(deadline, performance.now() + retryMs);
-      if (performance.now() + pauseMs >= outageEnd || this.#routes.every(isUntrusted)) {
+      const leftMs = outageEnd - performance.now();
+      // Room may appear at any moment, so a full cluster gets its last try at the deadline.
+      const hasLastTry = fullAt.size > 0 && this.fullDuring(deadline) && leftMs > 0;
+      if ((pauseMs >= leftMs && !hasLastTry) || this.#routes.every(isUntrusted)) {
         const reasons = [...failures].map(([node, reason]) => `${node}: ${reason}`).join('; ');
         const effect = unknown ? '; the request may have taken effect' : '';
         const summary = `no node accepted the request (${reasons})${effect}`;
-        throw new RaftqError(outcome.code, summary, { unknown });
+        const code = fullAt.size > 0 ? 'RESOURCE_EXHAUSTED' : outcome.code;
+        throw new RaftqError(code, summary, { unknown });
       }
-      await sleep(pauseMs);
+      await sleep(Math.min(pauseMs, leftMs));
     }
   }
 
@@ -424,6 +482,8 @@ export class Transport {
       };
       if (uploadMs > 0) this.#uploads.set(shorten, node);
       if (message.isMinimal) request.setHeader('prefer', 'raftq-result');
+      const { nodeRetryMs } = message;
+      if (nodeRetryMs !== undefined) request.setHeader('raftq-retry-ms', nodeRetryMs);
       // Any other large body gets time for a slow link once the node has shown that this connection
       // works. The body does not wait for that, and time remains for a try at another node.
       const extraMs = Math.min(slowMs, transferEnd - RESPONSE_MS - shortEnd);
