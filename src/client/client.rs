@@ -725,6 +725,11 @@ impl Client {
         Self { relay: Some(Relay { pass: Arc::clone(pass), veto }), order: None, ..self.clone() }
     }
 
+    /// Returns when a relay's caller wants `RESOURCE_EXHAUSTED` instead of a further retry.
+    pub(super) fn exhausted_deadline(&self) -> Moment {
+        self.relay.as_ref().map_or(Moment::NEVER, |relay| relay.veto.exhausted_deadline())
+    }
+
     /// Sends a request to one node without retrying. The error is a message for display.
     pub(crate) async fn request_once(
         &self,

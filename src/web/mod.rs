@@ -12,6 +12,7 @@ pub mod origin_check;
 pub(crate) mod pages;
 pub mod query;
 pub mod reads;
+mod relay_limits;
 mod remote_status;
 pub mod request;
 pub mod response;

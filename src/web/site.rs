@@ -11,7 +11,7 @@ use hyper::header::{
 };
 use hyper::{Method, StatusCode};
 
-use crate::client::client::{CallOptions, Client, RelayCheck};
+use crate::client::client::{CallOptions, Client};
 use crate::jobs::access::Pass;
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
@@ -29,6 +29,7 @@ use crate::web::origin_check;
 use crate::web::origin_check::Hosts;
 use crate::web::pages::BacklogHistory;
 use crate::web::query::Query;
+use crate::web::relay_limits::RelayLimits;
 use crate::web::request::Call;
 use crate::web::response;
 use crate::web::state::Inner;
@@ -120,19 +121,13 @@ impl Site for Pages {
     }
 
     fn forward(&self, pass: &Arc<Pass>, request: Message) -> Option<BoxFuture<'static, Reply>> {
-        let client = self.site.client.for_relay(pass, Arc::new(StallEpoch::current()));
+        let limits = RelayLimits::new(StallEpoch::current());
+        let client = self.site.client.for_relay(pass, Arc::new(limits));
         let forwarded = async move {
             let reply = client.call(request, CallOptions::timeout(FORWARD_TIMEOUT)).await;
             reply.unwrap_or_else(|error| Reply::Refused(Refusal::from(&error)))
         };
         Some(forwarded.boxed())
-    }
-}
-
-/// A write is not forwarded, or forwarded again, after a stall.
-impl RelayCheck for StallEpoch {
-    fn refusal(&self) -> Option<Refusal> {
-        self.ensure_no_stall_since().err()
     }
 }
 
@@ -196,9 +191,13 @@ async fn serve_request(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bo
             }
         }
     };
+    let limits = match RelayLimits::from_headers(epoch, &head.headers) {
+        Ok(limits) => limits,
+        Err(refusal) => return response::refused(&refusal),
+    };
     let call = Call {
         ctx,
-        client: site.client.for_relay(&pass, Arc::new(epoch)),
+        client: site.client.for_relay(&pass, Arc::new(limits)),
         pass,
         site,
         path: head.uri.path().to_owned(),

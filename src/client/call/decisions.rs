@@ -95,6 +95,8 @@ pub struct Call {
     pinned_node: Option<Addr>,
     started_at: Moment,
     deadline: Moment,
+    /// `RESOURCE_EXHAUSTED` is not retried after this time. It never interrupts a try.
+    exhausted_deadline: Moment,
     not_before: Moment,
     /// The node to try next: the hinted leader, or a node that requested a retry.
     next: Option<Addr>,
@@ -166,6 +168,7 @@ impl Call {
             pinned_node,
             started_at: now,
             deadline,
+            exhausted_deadline: Moment::NEVER,
             not_before: now,
             next: None,
             last: None,
@@ -191,6 +194,10 @@ impl Call {
     #[must_use]
     pub fn deadline(&self) -> Moment {
         self.deadline
+    }
+
+    pub(super) fn set_exhausted_deadline(&mut self, deadline: Moment) {
+        self.exhausted_deadline = deadline;
     }
 
     pub fn step(&mut self, cluster: &mut Cluster, now: Moment) -> Step {
@@ -423,7 +430,8 @@ impl Call {
         };
         self.pause = self.pause.saturating_mul(2).min(longest);
         self.hops = 0;
-        let left = self.deadline.since(now);
+        let deadline = if is_full { self.exhausted_deadline } else { Moment::NEVER };
+        let left = deadline.min(self.deadline).since(now);
         let pause = least.saturating_add(bound.mul_f64(self.rng.f64()));
         if pause < left {
             self.not_before = now.after(pause);

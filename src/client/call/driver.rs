@@ -40,6 +40,11 @@ const LAST_ATTEMPT_MARGIN: Duration = Duration::from_millis(500);
 pub(crate) trait RelayCheck: Debug + Send + Sync + RefUnwindSafe {
     /// Returns the reason, from the moment at which no further write may be sent.
     fn refusal(&self) -> Option<Refusal>;
+
+    /// Returns until when the caller wants `RESOURCE_EXHAUSTED` to be retried.
+    fn exhausted_deadline(&self) -> Moment {
+        Moment::NEVER
+    }
 }
 
 /// Sends a request, with retries. With `only`, no other node is tried.
@@ -106,8 +111,10 @@ pub(in crate::client) async fn relay_with_retries(
     veto: &dyn RelayCheck,
     deadline: Moment,
 ) -> Result<Reply, Error> {
-    let (began, veto) = (clock::now(), request.is_change().then_some(veto));
-    let call = Call::new(request, only.clone(), &mut pool.lock_cluster(), began, deadline);
+    let (began, exhausted_deadline) = (clock::now(), veto.exhausted_deadline());
+    let veto = request.is_change().then_some(veto);
+    let mut call = Call::new(request, only.clone(), &mut pool.lock_cluster(), began, deadline);
+    call.set_exhausted_deadline(exhausted_deadline);
     Driver { veto, ..Driver::new(pool, call, only, false, began) }.run(began).await
 }
 

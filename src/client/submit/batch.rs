@@ -172,7 +172,7 @@ impl Client {
                 }
             };
             is_first = false;
-            let mut pause = ITEMS_PAUSE;
+            let (mut pause, mut retry_until) = (ITEMS_PAUSE, deadline);
             let mut again = Vec::new();
             let Request::SubmitBatch(jobs) = &*request else { unreachable!("it was built above") };
             for ((at, job), result) in places.iter().copied().zip(jobs).zip(answered) {
@@ -181,6 +181,9 @@ impl Client {
                 {
                     let asked = Duration::from_millis(refusal.retry_after_ms.unwrap_or(0));
                     pause = pause.max(asked);
+                    if refusal.code == Code::ResourceExhausted {
+                        retry_until = deadline.min(self.exhausted_deadline());
+                    }
                     again.push((at, job.clone()));
                 }
                 if let Some(place) = results.get_mut(at) {
@@ -189,7 +192,7 @@ impl Client {
             }
             drop_superseded_retries(&mut again, places.iter().copied().zip(jobs), results);
             let next = clock::now().after(pause);
-            if again.is_empty() || next >= deadline {
+            if again.is_empty() || next >= retry_until {
                 return Ok(());
             }
             clock::sleep_until(next).await;

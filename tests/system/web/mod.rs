@@ -3,6 +3,7 @@
 mod api;
 mod arrays;
 mod corrections;
+mod full_cluster;
 pub(crate) mod heartbeats;
 mod owners;
 mod pages;
