@@ -2,6 +2,7 @@
 //! bounded channels, steps the replica, and dispatches the output.
 
 mod dispatch;
+mod gaps;
 mod receive;
 mod stopwatch;
 
@@ -17,6 +18,7 @@ use crate::net::server::Net;
 use crate::net::shared::Shared;
 use crate::node::fatal_errors::{Stop, spawn_essential_thread};
 use crate::node::memory::ResourceSample;
+use crate::node::raft_thread::gaps::TurnGaps;
 use crate::node::raft_thread::stopwatch::Stopwatch;
 use crate::node::repair::Repairs;
 use crate::queue::machine::Machine;
@@ -67,9 +69,13 @@ impl RaftThread {
         let (discard, discarded) = bounded::<Machine>(DISCARDS_MAX);
         spawn_essential_thread("discard", move || discarded.iter().for_each(drop))?;
         let mut state = LoopState::new(discard);
+        let mut gaps = TurnGaps::default();
         self.register_waker();
         while let Some(inputs) = self.receive_inputs(&mut state)? {
             let stopwatch = Stopwatch::start();
+            if let Some(line) = gaps.record_turn(stopwatch.started_at()) {
+                log::info!("{line}");
+            }
             let output = self.step_replica(inputs)?;
             self.dispatch_output(&mut state, output);
             self.dispatch_health_check_output();

@@ -41,6 +41,10 @@ impl Stopwatch {
         Self { started_at: at, cpu_before: reading.cpu }
     }
 
+    pub(super) fn started_at(&self) -> Duration {
+        self.started_at
+    }
+
     pub(super) fn record_elapsed(self, metrics: &Metrics, now: Ticks) {
         let took = clock::monotonic().saturating_sub(self.started_at);
         let worked = match took > Duration::from_micros(metrics.turn_cpu_micros_max.value()) {
