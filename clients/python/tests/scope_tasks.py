@@ -17,17 +17,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 from pathlib import Path
 from typing import Any, Optional
-from unittest import mock
 
 import raftq
 from raftq._core import _worker
-from raftq._job import _scope, _turns
+from raftq._job import _scope
 from support import DEADLINE_S, until
 
 # A stall must not end the wait for a step. The worker scenarios check the real limit.
 vars(_worker)["_STEP_WAIT_SECONDS_MAX"] = 3600
-# Nor may it end a turn.
-vars(_turns)["EXTRA_S"] = 3600
 
 app = raftq.App(defaults={"backoff": "1ms", "kill_after": "1m", "lease": "5m"})
 user: ContextVar[Optional[str]] = ContextVar("user", default=None)
@@ -483,45 +480,6 @@ async def races() -> list[str]:
     return [*order, f"{len(first)} first"]
 
 
-async def races_through_tasks(path: Path, before: int, after: int) -> None:
-    """Notes each attempt's winner. The first branch passes through these numbers of other tasks."""
-    job, has_finished = raftq.current(), asyncio.Event()
-
-    async def fast() -> None:
-        has_finished.set()
-
-    async def pass_through(count: int) -> None:
-        if count:
-            await asyncio.gather(pass_through(count - 1))
-
-    async def branch(name: str, function: Any, before: int = 0, after: int = 0) -> None:
-        await pass_through(before)
-        await job.astep(name, function)
-        await pass_through(after)
-        order.append(name)
-
-    async def slow() -> None:
-        await has_finished.wait()
-        asyncio.get_running_loop().call_soon(block_until_saved)
-
-    def block_until_saved() -> None:
-        """A busy loop learns of both saves at once."""
-        until(lambda: not is_saving(job), "the saves")
-
-    order: list[str] = []
-    await asyncio.gather(branch("slow", slow), branch("fast", fast, before, after))
-    note(path, order[0])
-    assert job.attempt > 1
-
-
-async def spins_beside_steps() -> None:
-    job = raftq.current()
-    with mock.patch.object(_turns, "EXTRA_S", 0.01, create=True):
-        steps = asyncio.gather(*(job.astep(name, asyncio.sleep, 0) for name in "abc"))
-        while not steps.done():
-            await asyncio.sleep(0)
-
-
 def work_until_frozen(path: Path) -> str:
     note(path, "working")
     wait_for(path, ".frozen")
@@ -627,7 +585,5 @@ PROGRESSING = everywhere(progresses)
 CLEANING = everywhere(cleans_up, acleans_up)
 TWO_EFFECTS = everywhere(has_two_effects)
 RACING = everywhere(races, retries=1)
-RACING_THROUGH_TASKS = app.task(races_through_tasks, retries=1)
-SPINNING = app.task(spins_beside_steps)
 INTERRUPTING = [*everywhere(times_out_a_save), alarms_a_save]
 HOARDING = everywhere(hoards, ahoards)

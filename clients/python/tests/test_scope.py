@@ -82,16 +82,6 @@ class Everywhere:
             with self.subTest(task.name):
                 self.assertEqual(task.submit().result(DEADLINE_S), ["fast", "slow", "1 first"])
 
-    def test_a_race_keeps_its_winner_through_any_number_of_tasks(self):
-        for depths in ((0, 0), (0, 1), (3, 0), (0, 4), (0, 30), (30, 0), (30, 30)):
-            with self.subTest(depths):
-                path = self.new_path()
-                tasks.RACING_THROUGH_TASKS.submit(path, *depths).result(DEADLINE_S)
-                self.assertEqual(words(path), ["fast", "fast"])
-
-    def test_a_coroutine_that_never_pauses_does_not_withhold_steps(self):
-        tasks.SPINNING.submit().result(DEADLINE_S)
-
 
 class InMemory(Everywhere, Case):
     siblings = tasks.FAILING_SIBLINGS[::2]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import contextvars
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -217,9 +216,6 @@ class Context:
 
     def _is_active(self) -> bool:
         return active.get() is self
-
-    def _is_active_in(self, variables: contextvars.Context) -> bool:
-        return variables.get(active) is self
 
     def _end_steps(self) -> None:
         """Waits for the steps that outlive the task, and rejects new ones."""

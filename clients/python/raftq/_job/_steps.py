@@ -55,7 +55,6 @@ class Ledger:
         self._lock, self._loading = threading.Lock(), threading.Lock()
         self._reads: dict[asyncio.AbstractEventLoop, asyncio.Future[Any]] = {}
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
-        self._returned_asteps = 0
 
     def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
@@ -77,11 +76,10 @@ class Ledger:
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
         await self.aread()
-        saved, returned = self._claim("step", name), self._returned_asteps
+        saved = self._claim("step", name)
         try:
-            if saved:  # Nothing records whether it has overlapped another.
-                await self._wait_for_turn(saved["position"], lambda: True)
-                self._returned_asteps += 1
+            if saved:
+                await self._wait_for_turn(saved["position"])
                 return codec.decode(saved["value"])
             run = await self.scope.astart_step()
             if function is asyncio.to_thread and args:
@@ -93,8 +91,7 @@ class Ledger:
             await completion(self._write_later(run, result.write))
             # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
             if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
-                await self._wait_for_turn(math.inf, lambda: self._returned_asteps != returned)
-            self._returned_asteps += 1
+                await self._wait_for_turn(math.inf)
             return result.value
         except BaseException:
             self._used.discard(name)
@@ -254,11 +251,11 @@ class Ledger:
         self.scope.start_save(run)
         return self._results[codec.name]
 
-    async def _wait_for_turn(self, position: float, may_race: Callable[[], bool]) -> None:
+    async def _wait_for_turn(self, position: float) -> None:
         loop = asyncio.get_running_loop()
         if loop not in self._turns:
-            self._turns[loop] = Turns(loop, self._context._is_active_in)
-        await self._turns[loop].wait(position, may_race)
+            self._turns[loop] = Turns(loop)
+        await self._turns[loop].wait(position)
 
     def _claim(self, kind: Kind, name: str) -> Map | None:
         """Marks a name as used, and returns what an earlier attempt has saved under it."""
