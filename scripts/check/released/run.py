@@ -27,7 +27,13 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 PYTHON = os.environ.get("RAFTQ_PYTHON") or sys.executable
 
-RELEASES = {"0.2.0": "8e84b4f", "0.3.0": "4c6ec0e", "0.4.0": "87a25dc", "0.5.0": "e30625d"}
+RELEASES = {
+    "0.2.0": "8e84b4f",
+    "0.3.0": "4c6ec0e",
+    "0.4.0": "87a25dc",
+    "0.5.0": "e30625d",
+    "0.6.0": "26f3862",
+}
 
 # Includes the type check. A test file that crashes can otherwise lose its later tests unnoticed.
 TEST_COUNTS = {
@@ -35,10 +41,12 @@ TEST_COUNTS = {
     "python 0.3.0": 212,
     "python 0.4.0": 308,
     "python 0.5.0": 339,
+    "python 0.6.0": 377,
     "nodejs 0.2.0": 58,
     "nodejs 0.3.0": 199,
     "nodejs 0.4.0": 263,
     "nodejs 0.5.0": 292,
+    "nodejs 0.6.0": 369,
 }
 
 # What the tests read from today's tree, apart from the two packages.
