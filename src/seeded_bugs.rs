@@ -177,10 +177,14 @@ pub enum Bug {
     SignalLosesWakeUp,
     /// A signal is accepted after its wait has timed out, so the wait has two outcomes.
     SignalAfterTimeout,
+    /// A catch-up ignores the follower's free space, and fills its disk.
+    CatchUpIgnoresSpace,
+    /// The leader writes no fresh snapshot for a follower, which then stays behind after a purge.
+    CatchUpKeepsOldFile,
 }
 
 impl Bug {
-    pub const ALL: [Self; 80] = [
+    pub const ALL: [Self; 82] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -261,6 +265,8 @@ impl Bug {
         Self::GroupExceptionIgnored,
         Self::SignalLosesWakeUp,
         Self::SignalAfterTimeout,
+        Self::CatchUpIgnoresSpace,
+        Self::CatchUpKeepsOldFile,
     ];
 
     #[must_use]
@@ -346,6 +352,8 @@ impl Bug {
             Self::GroupExceptionIgnored => "group-exception-ignored",
             Self::SignalLosesWakeUp => "signal-loses-wake-up",
             Self::SignalAfterTimeout => "signal-after-timeout",
+            Self::CatchUpIgnoresSpace => "catch-up-ignores-space",
+            Self::CatchUpKeepsOldFile => "catch-up-keeps-old-file",
         }
     }
 }

@@ -113,6 +113,11 @@ fn random_link_fault_trials_pass_on_three_and_five_nodes() {
 }
 
 #[test]
+fn catch_up_leaves_the_last_segment_and_lets_a_purge_commit() {
+    sim("--trial catch-up --seed 0 --minutes 20");
+}
+
+#[test]
 fn random_scenario_simulation_preserves_invariants() {
     sim("--trial random-scenarios --seed 0 --minutes 10");
 }

@@ -494,9 +494,8 @@ impl Inbox {
         self.send_and_wake(&self.peers, event)
     }
 
-    /// Enqueues an event that must not be lost, and returns whether there was room. Links produce
-    /// few events, so the lane is full only if the Raft thread has stalled. The event is then
-    /// dropped, and the link produces it again after a timeout.
+    /// Enqueues an event, and returns whether there was room. Links produce few events, so the lane
+    /// is full only if the Raft thread has stalled. The caller must then recover from the loss.
     #[must_use]
     pub fn peer_event(&self, event: PeerEvent) -> bool {
         self.send_and_wake(&self.events, event)

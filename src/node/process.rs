@@ -270,6 +270,7 @@ fn start_replica(
         .set_commands_run_as_admin(config.slots > 0 && command_user_if_different(config).is_none());
     let [former_bytes, _newest] = storage.snapshots().two_newest_sizes();
     replica.set_previous_snapshot_bytes(former_bytes);
+    replica.set_recovered_log_sizes(storage.log_sizes());
     if let Some(disk) = memory::measure_disk_space(&config.data) {
         replica.set_lack_of_inodes(disk.lacks_inodes);
         disk.space.into_iter().for_each(|space| replica.look_at_disk(space));
@@ -374,6 +375,7 @@ impl Node {
             net: Arc::clone(&net),
             shared: Arc::clone(&shared),
             control: control_out,
+            segment_bytes: config.segment_bytes,
             resource_samples: memory::spawn_sampler(lookout, config.data.clone())?,
             notices: (config.slots > 0).then_some(notices),
         };

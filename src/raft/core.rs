@@ -1,8 +1,8 @@
 //! The Raft core: it takes messages, ticks and proposals, and returns [`Effects`].
 //!
 //! This file holds the state and the entry points. The protocol is in `election`, `bootstrap`,
-//! `follower`, `replication`, `flow`, `progress`, `durability`, `apply`, `read`, `transfer`,
-//! `members` and `healing`.
+//! `follower`, `replication`, `catch_up`, `flow`, `progress`, `durability`, `apply`, `read`,
+//! `transfer`, `members` and `healing`.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -115,7 +115,7 @@ pub struct ReadLog {
     pub bytes_max: usize,
 }
 
-/// A request to send a snapshot to a follower whose next entry is no longer in the log.
+/// A request to send a snapshot to a follower, in place of the entries that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendSnapshot {
     pub to: NodeId,

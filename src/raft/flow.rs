@@ -75,6 +75,11 @@ pub(super) struct Lag {
 }
 
 impl Lag {
+    /// Returns whether the follower has stored entries within the last second.
+    pub(super) fn is_advancing(&self, now: u64) -> bool {
+        self.stored > Index(0) && now - self.advanced_at <= LAGGING_TICKS
+    }
+
     pub(super) fn update_lag_ticks(&mut self, match_index: Index, last_index: Index, now: u64) {
         if std::mem::replace(&mut self.stored, match_index) < match_index {
             self.advanced_at = now;
@@ -179,111 +184,11 @@ impl Raft {
     pub(crate) fn snapshot_index(&self) -> Index {
         self.snapshot_index
     }
-
-    /// Stops or resumes sending entries to a follower. The setting ends with the term. A running
-    /// snapshot transfer defers a resumption, because the disk may not hold both.
-    pub(crate) fn set_replication_paused(&mut self, id: NodeId, is_paused: bool) {
-        if let Some(peer) = self.peer_mut(id)
-            && (is_paused || peer.mode != ReplicationMode::Snapshot(Transfer::Running))
-        {
-            peer.is_paused = is_paused;
-        }
-    }
-
-    /// Sends a follower the snapshot instead of entries. Returns `false` if the snapshot has
-    /// nothing new for it.
-    pub(crate) fn force_snapshot_to(&mut self, id: NodeId) -> bool {
-        let (session, snapshot_index) = (self.next_unique_number(), self.snapshot_index);
-        let Some(peer) = self.peer_mut(id).filter(|it| it.match_index < snapshot_index) else {
-            return false;
-        };
-        if peer.mode == ReplicationMode::Replicate {
-            peer.enter_snapshot_mode(session);
-        }
-        true
-    }
-
-    pub(crate) fn is_replication_paused(&self, id: NodeId) -> bool {
-        self.role == Role::Leader && self.peer(id).is_some_and(|peer| peer.is_paused)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::config::{Boot, Config, SNAPSHOT_RETRY_TICKS};
-    use crate::raft::core::SendError;
-    use crate::raft::effects::Effects;
-    use crate::raft::message::{AppendOutcome, Configuration, Voter};
-    use crate::types::{ClusterId, Term, Ticks};
-
-    const PAUSED: NodeId = NodeId(3);
-
-    fn sync(raft: &mut Raft) {
-        while let Some(batch) = raft.effects().persist {
-            raft.persisted(batch.seq);
-        }
-    }
-
-    fn acknowledge(raft: &mut Raft, from: NodeId, match_index: Index) -> Effects {
-        let (term, session) = (raft.term(), raft.peer(from).unwrap().session);
-        let outcome = AppendOutcome::Accepted { match_index };
-        raft.step(from, Message::AppendReply { term, outcome, session, round: 0, healing: None });
-        raft.effects()
-    }
-
-    /// Returns a leader that has its whole log, and is sending a snapshot to an empty follower.
-    fn leader_with_forced_snapshot() -> Raft {
-        let voter = |id| Voter { id: NodeId(id), addr: format!("node-{id}:7101"), dir: None };
-        let (cluster, voters) = (ClusterId([1; 16]), (1..=3).map(voter).collect());
-        let boot = Boot::empty(Configuration { cluster, voters, ..Configuration::default() });
-        let mut raft = Raft::new(Config::new(NodeId(1)), boot, 1);
-        raft.campaign();
-        raft.step(NodeId(2), Message::PreVoteReply { term: Term(1), granted: true });
-        sync(&mut raft);
-        raft.step(NodeId(2), Message::VoteReply { term: Term(1), granted: true });
-        sync(&mut raft);
-        let last_index = raft.last_index();
-        raft.set_replication_paused(PAUSED, true);
-        drop(acknowledge(&mut raft, NodeId(2), last_index));
-        drop(acknowledge(&mut raft, PAUSED, Index(0)));
-        raft.snapshot_written(&raft.snapshot_meta(last_index).unwrap());
-        assert!(raft.force_snapshot_to(PAUSED));
-        assert_eq!(raft.effects().send_snapshot.len(), 1);
-        raft
-    }
-
-    #[test]
-    fn forced_snapshot_outlasts_heartbeats_until_the_follower_has_it() {
-        let mut raft = leader_with_forced_snapshot();
-        assert!(acknowledge(&mut raft, PAUSED, Index(0)).abort_snapshots.is_empty());
-        assert!(raft.is_sending_snapshot());
-        let index = raft.snapshot_index();
-        drop(acknowledge(&mut raft, PAUSED, index));
-        assert!(!raft.is_sending_snapshot());
-    }
-
-    #[test]
-    fn replication_resumes_only_after_the_transfer_has_ended() {
-        let mut raft = leader_with_forced_snapshot();
-        raft.set_replication_paused(PAUSED, false);
-        assert!(acknowledge(&mut raft, PAUSED, Index(0)).abort_snapshots.is_empty());
-        raft.snapshot_sent(PAUSED, Err(SendError));
-        raft.set_replication_paused(PAUSED, false);
-        drop(acknowledge(&mut raft, PAUSED, Index(0)));
-        assert_eq!(raft.peer(PAUSED).unwrap().mode, ReplicationMode::Replicate);
-    }
-
-    #[test]
-    fn failed_forced_snapshot_is_retried_after_a_delay() {
-        let mut raft = leader_with_forced_snapshot();
-        raft.snapshot_sent(PAUSED, Err(SendError));
-        for _ in 0..SNAPSHOT_RETRY_TICKS {
-            assert!(acknowledge(&mut raft, PAUSED, Index(0)).send_snapshot.is_empty());
-            raft.tick(Ticks(1));
-        }
-        assert_eq!(raft.effects().send_snapshot.len(), 1);
-    }
 
     #[test]
     fn write_window_tracks_recently_committed_bytes() {

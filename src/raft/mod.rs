@@ -2,6 +2,7 @@
 
 mod apply;
 mod bootstrap;
+mod catch_up;
 pub mod config;
 pub mod configuration;
 pub mod core;
@@ -25,6 +26,8 @@ mod rng;
 pub mod status;
 mod transfer;
 
+#[cfg(feature = "server")]
+pub(crate) use catch_up::{Follower, PAUSED, Stage, UNLIMITED};
 #[cfg(feature = "server")]
 pub(crate) use meter::{METERED_TICKS, RateMeter};
 #[cfg(feature = "server")]

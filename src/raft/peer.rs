@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
+use crate::raft::catch_up::{PAUSED, UNLIMITED};
 use crate::raft::flow::Lag;
 use crate::raft::progress::Progress;
 use crate::raft::status::{PeerState, PeerStatus};
@@ -17,15 +18,17 @@ pub(super) enum ReplicationMode {
     },
     /// Entries are pipelined without waiting for responses.
     Replicate,
-    /// The peer's next entry is no longer in the log.
+    /// The peer's next entry is no longer in the log, or the caller has chosen a snapshot.
     Snapshot(Transfer),
 }
 
 /// The progress of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Transfer {
-    /// The transfer will be requested in this turn's effects.
+    /// The transfer will be requested in this turn's effects, unless the caller directs otherwise.
     Due,
+    /// The caller has chosen a snapshot, whose file may not be written yet.
+    Chosen,
     Running,
     /// Fully sent, but the follower has not yet reported it as installed.
     Sent {
@@ -90,8 +93,12 @@ pub(super) struct Peer {
     pub(super) offered_index: Index,
     /// Transfers that have failed since the peer last received entries.
     pub(super) failed_transfers: u32,
-    /// The peer gets heartbeats but no entries, because it has no room for them.
-    pub(super) is_paused: bool,
+    /// The peer gets no entry after this one, because it has no room for more.
+    pub(super) send_limit: Index,
+    /// The peer gets a snapshot instead of the entries up to this one.
+    pub(super) snapshot_min: Index,
+    /// The peer had stopped advancing, and the caller has not directed it since it responded.
+    pub(super) is_returning: bool,
 }
 
 impl Peer {
@@ -119,8 +126,15 @@ impl Peer {
             progress: Progress::default(),
             offered_index: Index(0),
             failed_transfers: 0,
-            is_paused: false,
+            send_limit: UNLIMITED,
+            snapshot_min: Index(0),
+            is_returning: false,
         }
+    }
+
+    /// Returns whether the peer gets heartbeats but no entries.
+    pub(super) fn is_paused(&self) -> bool {
+        self.send_limit == PAUSED
     }
 
     /// Resets the state for a new term. A new leader probes from the end of its own log.
@@ -160,7 +174,7 @@ impl Peer {
     pub(super) fn clear_leader_state(&mut self) {
         self.healing = None;
         self.rollback_signs = 0;
-        self.match_index = Index(0);
+        (self.match_index, self.snapshot_min, self.send_limit) = (Index(0), Index(0), UNLIMITED);
         self.start_probing(Index(1), self.session);
     }
 
@@ -252,7 +266,7 @@ impl Peer {
             progress: _,
             offered_index: _,
             failed_transfers: _,
-            is_paused: _,
+            is_returning: _,
             last_contact: _,
             responded_at: _,
             mode,
@@ -267,8 +281,10 @@ impl Peer {
             heartbeat,
             healing,
             read,
+            send_limit,
+            snapshot_min,
         } = self;
-        (mode, match_index, next_index, session).hash(into);
+        (mode, match_index, next_index, session, send_limit, snapshot_min).hash(into);
         (sent_commit, sent_round, acked_round, heartbeat, healing).hash(into);
         read.map(|DiskRead { token, from }| (token, from)).hash(into);
     }

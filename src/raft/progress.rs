@@ -100,7 +100,7 @@ impl Peer {
     pub(super) fn is_being_sent_missing_data(&self, last_index: Index) -> bool {
         let is_sent = match self.mode {
             ReplicationMode::Probe { .. } | ReplicationMode::Replicate => {
-                !self.is_paused && self.rollback_signs == 0
+                self.match_index < self.send_limit && self.rollback_signs == 0
             }
             ReplicationMode::Snapshot(transfer) => transfer == Transfer::Running,
         };

@@ -127,7 +127,7 @@ impl Raft {
                 ReplicationMode::Snapshot(Transfer::Sent { since, .. }) => {
                     self.now >= since + SNAPSHOT_INSTALL_TICKS
                 }
-                ReplicationMode::Snapshot(Transfer::Due | Transfer::Running)
+                ReplicationMode::Snapshot(Transfer::Due | Transfer::Chosen | Transfer::Running)
                 | ReplicationMode::Probe { .. }
                 | ReplicationMode::Replicate => false,
             };
@@ -280,17 +280,17 @@ impl Raft {
                 peer.next_index > self.log.last_index()
                     && peer.sent_commit < self.leader_state.announce_up_to
             }
-            ReplicationMode::Snapshot(Transfer::Due) => {
-                let index_min = self.log.first_index().prev();
+            ReplicationMode::Snapshot(Transfer::Due | Transfer::Chosen)
+                if self.snapshot_index >= peer.snapshot_min =>
+            {
+                let index_min = self.log.first_index().prev().max(peer.snapshot_min);
                 let (to, term) = (peer.id, self.hard.term);
                 self.out.send_snapshot.push(SendSnapshot { to, term, index_min });
                 peer.mode = ReplicationMode::Snapshot(Transfer::Running);
                 peer.offered_index = self.snapshot_index;
                 false
             }
-            ReplicationMode::Snapshot(
-                Transfer::Running | Transfer::Sent { .. } | Transfer::Paused { .. },
-            ) => false,
+            ReplicationMode::Snapshot(_) => false,
         };
         if is_asking || peer.heartbeat || peer.sent_round < self.leader_state.round {
             self.send_append(peer, Vec::new());
@@ -302,11 +302,10 @@ impl Raft {
     fn stream_entries(&mut self, peer: &mut Peer) {
         let (entries_max, bytes_max) =
             (self.config.inflight_entries_max, self.config.inflight_bytes_max);
-        let last_index = self.log.last_index();
+        let last_index = self.log.last_index().min(peer.send_limit);
         let append_bytes_max = self.config.append_bytes_max;
         while peer.next_index <= last_index
             && peer.read.is_none()
-            && !peer.is_paused
             && !peer.is_inflight_full(entries_max, bytes_max)
         {
             match self.log.copy_in_memory_entries(peer.next_index, last_index, append_bytes_max) {
@@ -318,7 +317,7 @@ impl Raft {
 
     fn request_log_read_for(&mut self, peer: &mut Peer) {
         let (token, from) = (self.next_unique_number(), peer.next_index);
-        let to = self.log.first_in_memory_index().prev();
+        let to = self.log.first_in_memory_index().prev().min(peer.send_limit);
         peer.read = Some(DiskRead { token, from });
         let bytes_max = self.config.append_bytes_max;
         self.out.read_log.push(ReadLog { token, from, to, bytes_max });
@@ -372,7 +371,9 @@ impl Raft {
             return;
         }
         let (now, newest_round) = (self.now, self.leader_state.round);
+        let liveness_ticks = self.config.liveness_ticks;
         let Some(peer) = self.peer_mut(from) else { return };
+        peer.is_returning |= now - peer.responded_at > liveness_ticks;
         peer.last_contact = Some(now);
         peer.responded_at = now;
         if session != peer.session {
@@ -424,10 +425,11 @@ impl Raft {
         peer.record_accepted(match_index, self.now);
         match peer.mode {
             ReplicationMode::Replicate => {}
-            ReplicationMode::Probe { .. } => peer.start_streaming(session),
-            // A paused follower gets no entries, so the log cannot replace its snapshot.
-            ReplicationMode::Snapshot(_)
-                if peer.is_paused && peer.match_index < peer.offered_index => {}
+            ReplicationMode::Probe { .. } => {
+                peer.is_returning |= !peer.lag.is_advancing(self.now);
+                peer.start_streaming(session);
+            }
+            ReplicationMode::Snapshot(_) if peer.match_index < peer.snapshot_min => {}
             ReplicationMode::Snapshot(transfer) => {
                 // The log still covers the follower's match index, so no snapshot is needed.
                 if self.log.term_at(peer.match_index).is_some() {
@@ -502,9 +504,10 @@ impl Raft {
             && let Some(read) = peer.read.take()
         {
             match result {
-                // The follower may have acknowledged these entries meanwhile.
+                // The follower may have acknowledged these entries, or been paused, meanwhile.
                 Ok(entries)
                     if read.from == peer.next_index
+                        && entries.last().is_some_and(|last| last.index <= peer.send_limit)
                         && self.are_loaded_entries_valid(&entries, read.from) =>
                 {
                     self.send_append(peer, entries);

@@ -53,7 +53,7 @@ impl Raft {
             silence.is_some_and(|ticks| ticks <= self.config.check_quorum_ticks)
                 && peer.mode == ReplicationMode::Replicate
                 && peer.healing.is_none()
-                && !peer.is_paused
+                && !peer.is_paused()
         };
         let near = self.voting_peers().filter(is_near);
         let best = near.max_by_key(|peer| (prefers(peer.id), peer.match_index, peer.last_contact));

@@ -61,7 +61,7 @@ pub(super) struct Compaction {
     /// any such file.
     held_bytes: u64,
     is_writing: bool,
-    /// Set when a repair needs a new file.
+    /// Set when a repair or a follower needs a new file.
     is_requested: bool,
     /// The estimated size of the newest file.
     file_estimate: u64,
@@ -211,6 +211,35 @@ impl<W> Replica<W> {
         self.compaction.is_writing
     }
 
+    /// Returns the index and the size of the newest file, which may still be being written.
+    pub(super) fn newest_snapshot_file(&self) -> (Index, u64) {
+        match self.is_writing_snapshot() && !self.is_damaged() {
+            true => (self.compaction.file_index, self.compaction.file_estimate),
+            false => (self.raft.snapshot_index(), self.compaction.file_bytes),
+        }
+    }
+
+    pub(super) fn estimated_snapshot_bytes(&self) -> u64 {
+        estimate_file_bytes(&self.machine)
+    }
+
+    /// Returns whether a requested file would be written. Damage can delay a file without limit.
+    pub(super) fn can_write_snapshot_file(&self) -> bool {
+        self.can_start_snapshot_file() && self.snapshot_fits_on_disk() && !self.is_damaged()
+    }
+
+    fn can_start_snapshot_file(&self) -> bool {
+        !self.applied.configuration.voters.is_empty() && self.now >= self.compaction.retry_at
+    }
+
+    /// Returns whether a file that includes an entry exists, is being written, or soon will be.
+    pub(super) fn is_snapshot_file_coming(&self, index: Index) -> bool {
+        index <= self.newest_snapshot_file().0
+            || index <= self.machine.applied_index()
+                && self.compaction.is_requested
+                && self.can_write_snapshot_file()
+    }
+
     /// Returns the latest image of the queue that can be rolled forward to `index`.
     pub(super) fn image_at_or_before(&self, index: Index) -> Option<&Machine> {
         let snapshot = self.compaction.snapshot.iter().filter(|it| it.applied_index() <= index);
@@ -239,8 +268,7 @@ impl<W> Replica<W> {
     }
 
     fn start_snapshot_file_if_due(&mut self) {
-        let knows_members = !self.applied.configuration.voters.is_empty();
-        if self.compaction.is_writing || !knows_members || self.now < self.compaction.retry_at {
+        if self.compaction.is_writing || !self.can_start_snapshot_file() {
             return;
         }
         let estimate = estimate_file_bytes(&self.machine);

@@ -14,6 +14,7 @@ use crate::replica::access::authorization::Callers;
 use crate::replica::backlog::Backlog;
 use crate::replica::capacity::Capacity;
 use crate::replica::capacity::cycle_searches::CycleSearchBudget;
+use crate::replica::catch_up::LogSizes;
 use crate::replica::compaction::Compaction;
 use crate::replica::drafts::ProposalBatches;
 use crate::replica::health::HealthState;
@@ -136,6 +137,7 @@ pub struct Replica<W> {
     pub(super) health: HealthState,
     pub(super) cluster: ClusterKnowledge,
     pub(super) compaction: Compaction,
+    pub(super) log_sizes: LogSizes,
     pub(super) rates: Rates,
     purge_log: PurgeLog,
     pub(super) readiness: Readiness,
@@ -187,6 +189,7 @@ impl<W> Replica<W> {
             capacity: Capacity::default(),
             health: HealthState::default(),
             cluster: ClusterKnowledge::default(),
+            log_sizes: LogSizes::default(),
             rates: Rates::default(),
             purge_log: PurgeLog::default(),
             readiness: Readiness::default(),
@@ -207,6 +210,9 @@ impl<W> Replica<W> {
         let elapsed = self.start_turn(turn);
         self.process_inputs_and_ticks(inputs, elapsed);
         self.flush_pending_requests();
+        if self.leader.is_some() && (elapsed.0 > 0 || self.raft.is_catch_up_starting()) {
+            self.direct_followers();
+        }
         self.replicate_and_apply();
         if self.out.unknown.is_some() {
             // The log has an entry that this version cannot apply, so stop responding.
@@ -383,6 +389,7 @@ impl<W> Replica<W> {
             Input::LogRead { token, result } => self.on_log_read(token, result),
             Input::Released { first_index } => {
                 self.raft.log_released(first_index);
+                self.log_sizes.forget_before(first_index);
                 self.out.discard.extend(self.reads.past.remove_images_before(first_index));
             }
             Input::SnapshotWritten { meta, bytes } => {
@@ -458,8 +465,8 @@ impl<W> Replica<W> {
         } = effects;
         if let Some(batch) = persist {
             assert!(self.out.persist.is_none(), "two batches in one turn: {}", batch.seq);
-            self.capacity.disk.log_bytes +=
-                batch.entries.iter().map(|entry| entry.weight() as u64).sum::<u64>();
+            let step_bytes = self.log_size_step_bytes();
+            self.capacity.disk.log_bytes += self.log_sizes.record_batch(&batch, step_bytes);
             self.out.persist = Some(batch);
         }
         if let Some(meta) = install {
@@ -546,6 +553,7 @@ impl<W> Replica<W> {
                 }
                 self.clock.observe(stamped.now, self.now);
                 let [dropped, _] = self.machine.totals();
+                let bytes_before = self.machine.bytes();
                 let applied = self.machine.apply(entry.index, &stamped);
                 // A restarted node applies old entries again, and must not report them as news.
                 if self.readiness.is_ready()
@@ -554,9 +562,11 @@ impl<W> Replica<W> {
                     self.purge_log.count_purges(&self.machine, &applied, dropped, self.now);
                 }
                 self.out.payloads.append(&mut payloads::brought(entry, &stamped, &self.machine));
-                if !applied.events.is_empty() {
+                let freed_bytes = bytes_before.saturating_sub(self.machine.bytes());
+                if !applied.events.is_empty() || freed_bytes > self.log_size_step_bytes() {
                     // Announce the commit now, because a worker or a waiting client may be
-                    // connected to a follower. Entries without events matter only to the scheduler.
+                    // connected to a follower. A successor must also know of a large purge, to send
+                    // a small snapshot. Other entries matter only to the scheduler.
                     self.raft.announce_commit();
                 }
                 changed = applied.changes.len();

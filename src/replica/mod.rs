@@ -7,6 +7,7 @@
 pub(crate) mod access;
 mod backlog;
 pub mod capacity;
+mod catch_up;
 mod compaction;
 pub mod core;
 mod drafts;

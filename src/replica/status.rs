@@ -87,6 +87,10 @@ impl<W> Replica<W> {
         self.cluster.damaged = nodes;
     }
 
+    pub(super) fn is_damaged(&self) -> bool {
+        self.cluster.damaged.contains(&self.raft.id())
+    }
+
     fn role_label_of(&self, member: Member<'_>, status: &Status) -> &'static str {
         let is_own = member.id == status.id;
         let heals = match is_own {

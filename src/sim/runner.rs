@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::cluster::restores::Restores;
 use crate::sim::faults::{Fault, Groups};
-use crate::sim::hosts::HostFaultTrial;
+use crate::sim::hosts::{HostFaultTrial, catch_up};
 use crate::sim::shrink::shrink;
 use crate::sim::world::{Broken, Plan, Report, World, mix};
 use crate::sim::{links, scenarios};
@@ -119,15 +119,16 @@ fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
         }
         restores.run_restored_clusters(&mut world)?;
         hosts.as_mut().map_or(Ok(()), HostFaultTrial::run)?;
-        Ok((scenarios::run_all_scenarios(&plan)?, links::run_random_trial(&plan)?))
+        let scenarios = scenarios::run_all_scenarios(&plan)?;
+        Ok((scenarios, [links::run_random_trial(&plan)?, catch_up::run_random_trial(&plan)?]))
     }));
     match outcome {
-        Ok(Ok(((trace, mut counts), on_bad_links))) => {
+        Ok(Ok(((trace, mut counts), trials))) => {
             world.mix_into_trace(trace);
             counts.add(world.lease_counts());
             let mut report = world.report();
             hosts.iter().for_each(|hosts| report.add(&hosts.world.report()));
-            on_bad_links.iter().for_each(|trial| report.add(trial));
+            trials.iter().flatten().for_each(|trial| report.add(trial));
             Ok((report, counts))
         }
         Ok(Err(what)) => Err(world.broken(what)),

@@ -17,6 +17,7 @@ pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Viol
         "bulk-coverage" => check_bulk_and_release_coverage(),
         "token-coverage" => check_token_coverage(),
         "bulk-scenario" => scenarios::check_every_bulk_action_is_compared(),
+        "catch-up" => hosts::catch_up::run_random_trials_for(seed, minutes),
         "host-conditions" => hosts::run_every_host_fault(),
         "link-states" => matrix::run_every_fault_combination(),
         "random-links" => links::run_random_trials_for(seed, minutes),

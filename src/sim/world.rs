@@ -17,6 +17,7 @@ use crate::sim::actors::crons::CronPatience;
 use crate::sim::checks::Checks;
 use crate::sim::checks::expiries::ExpiryChecker;
 use crate::sim::checks::healing::HealingRequests;
+use crate::sim::checks::last_segments::LastSegments;
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::oracle::Oracle;
 use crate::sim::cluster::network::Network;
@@ -180,6 +181,8 @@ pub struct World {
     pub(super) transfers: Transfers,
     pub(super) oracle: Oracle,
     pub(super) healing_requests: HealingRequests,
+    /// Only in worlds where no other program takes disk space during a catch-up.
+    pub(super) last_segments: Option<LastSegments>,
     pub(super) limits: Limits,
     pub(super) faults: Vec<Fault>,
     /// The length of each round's fault phase, in ms.
@@ -259,6 +262,7 @@ impl World {
             transfers: Transfers::new(rng.fork()),
             oracle: Oracle::default(),
             healing_requests: HealingRequests::default(),
+            last_segments: None,
             limits: random_limits(&mut rng.fork()),
             faults,
             rounds,

@@ -491,6 +491,17 @@ impl<D: Disk> Storage<D> {
         Arc::clone(lock(&self.catalogue).alarm.damage())
     }
 
+    /// Returns the room in the current segment. The value is exact only while the log is idle.
+    pub(crate) fn unused_log_bytes(&self) -> u64 {
+        let allocated: u64 = lock(&self.catalogue).segments.values().map(|(_, bytes)| bytes).sum();
+        allocated.saturating_sub(self.log_bytes())
+    }
+
+    /// Returns the ranges of entries on disk, each with its size in bytes.
+    pub(crate) fn log_sizes(&self) -> Vec<((Index, Index), u64)> {
+        lock(&self.catalogue).blocks.sizes()
+    }
+
     pub(crate) fn log_scrubber(&self) -> LogScrubber<D::File> {
         LogScrubber::new(Arc::clone(&self.catalogue), self.keeper.now().salt)
     }

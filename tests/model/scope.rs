@@ -9,7 +9,7 @@ use raftq::types::{Index, NodeId, Term};
 
 use crate::check::Check;
 use crate::disk::Disk;
-use crate::world::{Action, History, NODES, State, id};
+use crate::world::{Action, Direction, History, NODES, State, id};
 
 /// The bounds of a search. States outside them are not explored.
 #[derive(Clone, Debug)]
@@ -32,6 +32,8 @@ pub(crate) struct Scope {
     pub(crate) reads: u8,
     /// Total number of voter changes.
     pub(crate) changes: u8,
+    /// Total number of times that a leader pauses, resumes or chooses a snapshot for a follower.
+    pub(crate) directions: u8,
     /// The third node begins as a learner.
     pub(crate) has_learner: bool,
     /// Clients propose entries. Otherwise only leaders create entries.
@@ -97,6 +99,10 @@ pub(crate) enum Situation {
     Changed,
     /// A later leader has undone a voter change.
     ChangeUndone,
+    /// A leader has committed an entry that its paused follower lacks.
+    CommitWithoutPaused,
+    /// A snapshot was installed although its sender still has its whole log.
+    InstallInsteadOfLog,
 }
 
 impl Situation {
@@ -117,6 +123,8 @@ impl Situation {
             Self::HealedLeads => "a node that healed leads",
             Self::Changed => "a change of voters committed",
             Self::ChangeUndone => "a change of voters undone",
+            Self::CommitWithoutPaused => "a commit without a paused follower",
+            Self::InstallInsteadOfLog => "a snapshot installed instead of the log",
         }
     }
 
@@ -139,6 +147,12 @@ impl Situation {
                     && state.nodes.iter().all(|node| node.raft.configuration_index() == Index(0))
             }
             Self::Install => *installs > 0,
+            Self::CommitWithoutPaused => state
+                .paused
+                .is_some_and(|node| state.nodes[node].raft.last_index().0 < committed.len() as u64),
+            Self::InstallInsteadOfLog => {
+                *installs > 0 && leaders.filter(|node| node.disk.first == 1).count() > 0
+            }
             Self::CommitAfterInstall => {
                 let last = &state.nodes[NODES - 1];
                 let reach = last.disk.snapshot.as_ref().map(|(meta, _)| meta.index);
@@ -291,6 +305,15 @@ impl Scope {
             let held = own.disk.snapshot.as_ref().map_or(Index(0), |(meta, _)| meta.index);
             if self.compacts && own.raft.applied_index() > held {
                 actions.push(Action::Compact(node));
+            }
+            if is_leader && state.directions < self.directions {
+                if own.raft.applied_index() > held {
+                    actions.push(Action::WriteSnapshot(node));
+                }
+                for other in (0..NODES).filter(|other| *other != node) {
+                    let directions = [Direction::Pause, Direction::Resume, Direction::Snapshot];
+                    actions.extend(directions.map(|it| Action::Direct(node, other, it)));
+                }
             }
             if is_leader && state.read.is_none() && state.reads < self.reads {
                 actions.push(Action::Read(node));

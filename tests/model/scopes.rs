@@ -14,6 +14,7 @@ const MINIMAL: Scope = Scope {
     duplicates: 0,
     reads: 0,
     changes: 0,
+    directions: 0,
     has_learner: false,
     proposes: false,
     heartbeats: false,
@@ -76,6 +77,19 @@ pub(crate) const COMPACTED: Scope = Scope {
     compacts: true,
     syncs_at_once: true,
     sights: &[Situation::CommitOfTwoTerms, Situation::Install],
+    ..MINIMAL
+};
+
+/// A leader pauses a follower, resumes it, or chooses a snapshot although it has the log.
+pub(crate) const PAUSES: Scope = Scope {
+    name: "paused followers",
+    start: Start::Led,
+    terms: 1,
+    directions: 2,
+    proposes: true,
+    compacts: true,
+    syncs_at_once: true,
+    sights: &[Situation::CommitWithoutPaused, Situation::InstallInsteadOfLog],
     ..MINIMAL
 };
 
@@ -159,6 +173,7 @@ pub(crate) fn scopes(size: Size) -> Vec<Scope> {
                 ..FIGURE_8
             },
             READS,
+            Scope { messages: 1, ..PAUSES },
             Scope { messages: 1, ..REMOVAL },
             Scope { messages: 1, ..PROMOTION },
             Scope {
@@ -190,6 +205,8 @@ pub(crate) fn scopes(size: Size) -> Vec<Scope> {
             },
             FIGURE_8,
             Scope { messages: 3, ..READS },
+            PAUSES,
+            Scope { terms: 2, entries: 3, messages: 1, directions: 1, ..PAUSES },
             HEALING,
             REMOVAL,
             PROMOTION,
@@ -234,6 +251,7 @@ pub(crate) fn custom(words: &str) -> Scope {
             "damages" => scope.damages = number(),
             "duplicates" => scope.duplicates = number(),
             "changes" => scope.changes = number(),
+            "directions" => scope.directions = number(),
             "has_learner" => scope.has_learner = number() > 0,
             "reads" => scope.reads = number(),
             "proposes" => scope.proposes = number() > 0,
@@ -324,6 +342,8 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::GroupExceptionIgnored
         | Bug::SignalLosesWakeUp
         | Bug::SignalAfterTimeout
+        | Bug::CatchUpIgnoresSpace
+        | Bug::CatchUpKeepsOldFile
         | Bug::StaleAttemptSaves
         | Bug::CursorRewinds
         | Bug::AssignmentHidesSteps

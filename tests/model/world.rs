@@ -85,6 +85,9 @@ pub(crate) struct State {
     pub(crate) duplicates: u8,
     pub(crate) reads: u8,
     pub(crate) changes: u8,
+    pub(crate) directions: u8,
+    /// The follower that the last direction has paused.
+    pub(crate) paused: Option<usize>,
     /// The nodes are interchangeable, because no configuration distinguishes them, and their ids
     /// break no tie between pre-candidates.
     is_symmetric: bool,
@@ -121,6 +124,18 @@ pub(crate) enum Action {
     Read(usize),
     /// A leader removes another voter, or promotes a learner.
     Change(usize, usize),
+    /// A leader writes a snapshot, and keeps its log.
+    WriteSnapshot(usize),
+    /// A leader decides what a follower gets.
+    Direct(usize, usize, Direction),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Pause,
+    Resume,
+    /// A snapshot of everything that the leader has applied, once that is written.
+    Snapshot,
 }
 
 pub(crate) fn id(node: usize) -> NodeId {
@@ -229,6 +244,8 @@ impl State {
             duplicates: 0,
             reads: 0,
             changes: 0,
+            directions: 0,
+            paused: None,
             is_symmetric: scope.changes == 0 && !scope.has_learner && !scope.pre_votes,
             broken: None,
             print: 0,
@@ -303,7 +320,9 @@ impl State {
                 self.node_mut(node).raft.tick(Ticks(0));
                 self.turn(scope, node);
             }
-            Action::Compact(node) => self.compact(scope, node),
+            Action::Compact(node) => self.compact(scope, node, true),
+            Action::WriteSnapshot(node) => self.compact(scope, node, false),
+            Action::Direct(node, other, direction) => self.direct(scope, node, other, direction),
             Action::Read(node) => {
                 self.reads += 1;
                 self.read = Some(Read { node, floor: self.history.committed.len() as u64 });
@@ -363,13 +382,26 @@ impl State {
         node.raft.persisted(seq);
     }
 
-    fn compact(&mut self, scope: &Scope, node: usize) {
+    fn direct(&mut self, scope: &Scope, node: usize, other: usize, direction: Direction) {
+        self.directions += 1;
+        self.paused = (direction == Direction::Pause).then_some(other);
+        let raft = &mut self.node_mut(node).raft;
+        let (send_limit, snapshot_min) = match direction {
+            Direction::Pause => (Index(0), Index(0)),
+            Direction::Resume => (Index(u64::MAX), Index(0)),
+            Direction::Snapshot => (Index(u64::MAX), raft.applied_index()),
+        };
+        raft.direct_replication(id(other), send_limit, snapshot_min);
+        self.turn(scope, node);
+    }
+
+    fn compact(&mut self, scope: &Scope, node: usize, releases: bool) {
         let own = self.node_mut(node);
         let meta = own.raft.snapshot_meta(own.raft.applied_index()).unwrap();
         own.disk.snapshot = Some((meta.clone(), own.machine.clone()));
         own.raft.snapshot_written(&meta);
         let first = meta.index.0 + 1;
-        if first > own.disk.first && first <= own.disk.last() + 1 {
+        if releases && first > own.disk.first && first <= own.disk.last() + 1 {
             let gone = usize::try_from(first - own.disk.first).unwrap();
             own.disk.entries.drain(..gone);
             own.disk.first = first;
@@ -536,6 +568,7 @@ impl State {
         (committed, endangered, installs).hash(&mut hasher);
         self.read.map(|read| (names.order[read.node], read.floor)).hash(&mut hasher);
         self.damaged.map(|node| names.order[node]).hash(&mut hasher);
+        (self.directions, self.paused.map(|node| names.order[node])).hash(&mut hasher);
         let counts =
             (self.crashes, self.damages, self.duplicates, self.reads, self.changes, self.broken);
         counts.hash(&mut hasher);

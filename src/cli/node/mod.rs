@@ -196,8 +196,10 @@ pub struct NodeArgs {
     #[arg(long, hide = true)]
     pub end_with_stdin: bool,
 
-    /// How much log to keep before the newest snapshot, so that a lagging node can catch up without
-    /// a snapshot.
+    /// The least amount of log to keep, even if a snapshot covers it.
+    ///
+    /// A lagging node catches up from this log, unless a snapshot is much smaller, or only a
+    /// snapshot fits on its disk. A node whose own disk is nearly full keeps less.
     ///
     /// The defaults of --segment and --snapshot-at are derived from this size.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = values::size, allow_hyphen_values = true)]

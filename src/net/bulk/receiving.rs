@@ -20,6 +20,7 @@ use crate::net::shared::{Ctx, Lane, SnapshotFile};
 use crate::queue::machine::Machine;
 use crate::raft::effects::Offer;
 use crate::raft::message::SnapshotMeta;
+use crate::replica::capacity::disk::{SEGMENT_BYTES, received_snapshot_fits};
 use crate::tasks;
 use crate::types::{DirId, NodeId, Term};
 use crate::wire::error::WireError;
@@ -28,9 +29,6 @@ use crate::wire::kind;
 use crate::wire::peer::bulk::{BulkMessage, CHUNK_BYTES};
 use crate::wire::peer::condition::Condition;
 use crate::wire::peer::repair::RepairMessage;
-
-/// A received snapshot leaves this much space for elections and purges.
-const RESERVED_FREE_BYTES: u64 = 16 << 20;
 
 /// How often the receiver sends a keepalive while it checks and decodes a file.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -180,7 +178,8 @@ async fn receive_file(
     // The free space is 0 until it has been measured.
     let (free, is_short) =
         (ctx.metrics().disk_free_bytes.value(), ctx.metrics().disk_is_short.value());
-    if file.bytes - next > free.saturating_sub(RESERVED_FREE_BYTES) && (free > 0 || is_short > 0) {
+    if !received_snapshot_fits(file.bytes - next, free, SEGMENT_BYTES) && (free > 0 || is_short > 0)
+    {
         return Ok(Err(format!(
             "the snapshot does not fit into the {free} free bytes of the disk"
         )));

@@ -25,6 +25,9 @@ const ATTEMPTS_MAX: u32 = 5;
 
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
+/// A Raft thread that takes no event for this many pauses has lost its term.
+const REPORT_ATTEMPTS_MAX: u32 = 25;
+
 /// Why an attempt failed.
 #[derive(Debug)]
 enum TransferError {
@@ -89,9 +92,14 @@ pub async fn run(ctx: Arc<Ctx>, transfer: Transfer, ended: Receiver<()>) {
         }
         Err(None) => log::info!("the snapshot transfer to node {to} was cancelled"),
     }
-    if !ctx.shared.inbox.peer_event(PeerEvent::Sent { to, outcome }) {
-        log::warn!("cannot notify the Raft thread that the snapshot transfer to node {to} ended");
+    // Raft has no deadline for a transfer, so it must learn of the end even after a stall.
+    for _ in 0..REPORT_ATTEMPTS_MAX {
+        if ctx.shared.inbox.peer_event(PeerEvent::Sent { to, outcome: outcome.clone() }) {
+            return;
+        }
+        task::sleep(ATTEMPT_PAUSE).await;
     }
+    log::warn!("cannot notify the Raft thread that the snapshot transfer to node {to} ended");
 }
 
 async fn send_with_retries(

@@ -10,6 +10,7 @@ use crate::node::raft_thread::{LoopState, RaftThread};
 use crate::replica::capacity::disk::Cleanup;
 use crate::replica::input::Output;
 use crate::replica::view::{Notice, View};
+use crate::wire::peer::condition::LogRoom;
 
 impl RaftThread {
     pub(super) fn dispatch_output(&self, state: &mut LoopState, output: Output<ReplyTo>) {
@@ -100,7 +101,9 @@ impl RaftThread {
         if self.shared.inbox.take_new_link_flag() {
             self.replica.prepare_own_condition_report();
         }
-        if let Some(condition) = self.replica.take_outgoing_health_report() {
+        if let Some(mut condition) = self.replica.take_outgoing_health_report() {
+            let unused_bytes = self.storage.unused_log_bytes();
+            condition.set_log_room(LogRoom { file_bytes: self.segment_bytes, unused_bytes });
             if let Some((files, room)) = self.output_files.as_ref().zip(condition.disk) {
                 files.set_min_free_bytes(room.snapshot_bytes.saturating_add(room.reserve_bytes));
             }

@@ -49,6 +49,7 @@ pub(super) enum Control {
 pub(super) struct RaftThread {
     pub(super) replica: Replica<ReplyTo>,
     pub(super) storage: Storage,
+    pub(super) segment_bytes: u64,
     pub(super) repairs: Arc<Repairs>,
     pub(super) storage_events: Receiver<Event>,
     /// Requests from sessions.

@@ -18,7 +18,7 @@ use crate::types::{Index, TICK_MS, Ticks};
 use crate::wire::peer::condition::DiskRoom;
 
 /// The size of a log segment, which is the unit of all thresholds.
-const SEGMENT_BYTES: u64 = 16 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// 1/16 of the disk is reserved for the log and for other programs.
 const RESERVE_DIVISOR: u64 = 16;
@@ -37,12 +37,23 @@ const RESERVE_PER_BYTE: u64 = 4;
 /// A node starts deleting its spare files this many segments before it rejects submits.
 const TIGHT_SEGMENTS: u64 = 5;
 
+/// A received snapshot may take this fraction of the last segment: 1 MiB.
+const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
+
 /// A node expects more space for this long after it last gained some or began to delete files.
 const RECLAIM_TICKS: u64 = 2_000 / TICK_MS;
 
 /// Returns the free space below which a node with a queue of this size cannot accept a job.
 pub(crate) fn min_free_bytes(total_bytes: u64, queue_bytes: u64) -> u64 {
     queue_bytes.saturating_add(safety_reserve_bytes(total_bytes, queue_bytes, SEGMENT_BYTES))
+}
+
+/// Returns whether a node accepts a snapshot of which it lacks `bytes`. The snapshot must leave the
+/// last segment, unless it is no larger than a few entries. A disk that is already full can then
+/// still be emptied by a purge.
+pub(crate) fn received_snapshot_fits(bytes: u64, free_bytes: u64, segment_bytes: u64) -> bool {
+    bytes <= free_bytes.saturating_sub(segment_bytes)
+        || bytes <= (free_bytes / 2).min(segment_bytes / SMALL_SNAPSHOT_DIVISOR)
 }
 
 fn safety_reserve_bytes(total_bytes: u64, queue_bytes: u64, segment_bytes: u64) -> u64 {
@@ -129,6 +140,8 @@ pub(in crate::replica) struct OwnDisk {
     /// The last sample, and the usage at that time.
     sample: Option<(DiskSpace, Usage)>,
     lacks_inodes: bool,
+    /// The leader has reported that this node cannot catch up, so its space counts as tight.
+    pub(in crate::replica) lacks_room_to_catch_up: bool,
     /// The usage when less than one segment was left beyond the snapshot, and in all.
     snapshot_floor: Option<Usage>,
     log_floor: Option<Usage>,
@@ -144,6 +157,7 @@ impl Default for OwnDisk {
             log_bytes: 0,
             sample: None,
             lacks_inodes: false,
+            lacks_room_to_catch_up: false,
             snapshot_floor: None,
             log_floor: None,
             reclaimed_at: None,
@@ -183,6 +197,7 @@ impl OwnDisk {
             output_bytes,
             is_reclaiming: false,
             lacks_inodes: self.lacks_inodes,
+            log: None,
         })
     }
 
@@ -205,12 +220,11 @@ impl OwnDisk {
         room.shortfall_bytes(self.segment_bytes)
     }
 
-    /// Returns whether a snapshot of this size fits on a node, and either shrinks the node's queue
-    /// by a segment or ends its shortage.
-    pub(super) fn is_snapshot_worth_sending(&self, room: &DiskRoom, bytes: u64) -> bool {
-        let gain = room.snapshot_bytes.saturating_sub(bytes);
-        bytes + self.segment_bytes <= room.free_bytes
-            && (gain >= self.segment_bytes || (1..=gain).contains(&room.shortfall_bytes(0)))
+    /// Returns whether a queue of this size is a segment smaller than a node's own, or would end
+    /// that node's shortage.
+    pub(super) fn is_relieved_by_queue(&self, room: &DiskRoom, queue_bytes: u64) -> bool {
+        let gain = room.snapshot_bytes.saturating_sub(queue_bytes);
+        gain >= self.segment_bytes || (1..=gain).contains(&room.shortfall_bytes(0))
     }
 
     fn is_near_shortage(&self, room: &DiskRoom) -> bool {
@@ -236,6 +250,10 @@ impl<W> Replica<W> {
     /// Scales the thresholds to the simulator's small segments.
     pub(crate) fn set_segment_bytes(&mut self, bytes: u64) {
         self.capacity.disk.segment_bytes = bytes;
+    }
+
+    pub(in crate::replica) fn segment_bytes(&self) -> u64 {
+        self.capacity.disk.segment_bytes
     }
 
     pub(in crate::replica) fn disk_usage(&self) -> Usage {
@@ -269,8 +287,8 @@ impl<W> Replica<W> {
         let usage = self.disk_usage();
         let disk = &mut self.capacity.disk;
         disk.update_low_space_baselines(usage);
-        let is_tight =
-            disk.estimate_headroom(usage).is_some_and(|room| disk.is_near_shortage(&room));
+        let is_tight = disk.lacks_room_to_catch_up
+            || disk.estimate_headroom(usage).is_some_and(|room| disk.is_near_shortage(&room));
         if is_tight != disk.reclaimed_at.is_some() {
             disk.reclaimed_at = is_tight.then_some(self.now);
             self.drop_old_images_if_disk_low();
@@ -381,13 +399,22 @@ mod tests {
         let is_sent = |free: u64, queue: u64, bytes: u64| {
             let disk = disk(free * MIB, 0, queue * MIB);
             let room = disk.estimate_headroom(usage(0, queue * MIB)).unwrap();
-            disk.is_snapshot_worth_sending(&room, bytes)
+            received_snapshot_fits(bytes, room.free_bytes, SEGMENT_BYTES)
+                && disk.is_relieved_by_queue(&room, bytes)
         };
         for (free, queue, largest) in [(50, 100, 34), (110, 100, 84), (55, 12, 7)] {
             assert!(is_sent(free, queue, largest * MIB));
             assert!(!is_sent(free, queue, largest * MIB + 1));
         }
         assert!(!is_sent(60, 12, 0), "there is no shortage to end");
+    }
+
+    #[test]
+    fn only_a_small_received_snapshot_may_take_from_the_last_segment() {
+        for (free, largest) in [(0, 0), (MIB, MIB / 2), (17 * MIB, MIB), (20 * MIB, 4 * MIB)] {
+            assert!(received_snapshot_fits(largest, free, SEGMENT_BYTES));
+            assert!(!received_snapshot_fits(largest + 1, free, SEGMENT_BYTES));
+        }
     }
 
     #[test]

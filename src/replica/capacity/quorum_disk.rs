@@ -24,12 +24,7 @@ impl<W> Replica<W> {
         match self.health.recent_report_of(id, self.now) {
             Some(report) => {
                 let reported = report.condition.disk?;
-                let mut room = reported.adjusted_for_usage_change(report.usage, self.disk_usage());
-                if self.raft.is_replication_paused(id) {
-                    // The entries that shrink the queue do not reach a paused follower.
-                    room.snapshot_bytes = room.snapshot_bytes.max(reported.snapshot_bytes);
-                }
-                Some(room)
+                Some(reported.adjusted_for_usage_change(report.usage, self.disk_usage()))
             }
             // An older node reports only that it is short. Its queue must be able to drain.
             None => {
@@ -49,14 +44,17 @@ impl<W> Replica<W> {
 
     fn is_short_of_disk(&self, id: NodeId) -> bool {
         self.disk_headroom_of(id).is_some_and(|room| room.lacks_space_or_inodes())
+            || self.bytes_required_to_catch_up(id).is_some()
     }
 
-    /// Returns whether the voters that keep up and satisfy `is_fit` are a majority.
+    /// Returns whether the voters that keep up and satisfy `is_fit` are a majority. A new leader
+    /// does not count its dead predecessor, whose last message is still recent.
     pub(in crate::replica) fn has_in_sync_majority_where(
         &self,
         is_fit: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let fit = self.voter_ids().filter(|id| self.is_keeping_up(*id) && is_fit(*id));
+        let is_in_sync = |id| self.is_keeping_up(id) && self.raft.has_acknowledged_entries(id);
+        let fit = self.voter_ids().filter(|id| is_in_sync(*id) && is_fit(*id));
         fit.count() >= majority(self.voter_ids().count())
     }
 
@@ -185,49 +183,24 @@ impl<W> Replica<W> {
         limit.min(self.capacity.disk.segment_bytes / 16)
     }
 
-    /// Stops sending entries to followers whose disks are full, unless the quorum needs them.
-    /// Even then, a running snapshot transfer finishes first.
-    pub(in crate::replica) fn pause_or_resume_for_disk_space(&mut self) {
-        let members = self.raft.configuration().members().map(|member| member.id);
-        let changes: Vec<_> = members
-            .filter(|id| *id != self.raft.id())
-            .filter(|id| {
-                self.should_pause_for_full_disk(*id) != self.raft.is_replication_paused(*id)
-            })
-            .collect();
-        for id in changes {
-            self.raft.set_replication_paused(id, !self.raft.is_replication_paused(id));
-        }
-    }
-
-    /// Sends a snapshot to each paused follower once the queue has shrunk. The follower's own copy
-    /// of the queue keeps its disk short, and cannot shrink without entries.
-    pub(in crate::replica) fn send_snapshots_to_paused_peers(&mut self) {
-        let members = self.raft.configuration().members().map(|member| member.id);
-        let paused: Vec<_> = members.filter(|id| self.raft.is_replication_paused(*id)).collect();
-        for id in paused {
-            let report = self.health.recent_report_of(id, self.now);
-            let Some(room) = report.and_then(|it| it.condition.disk) else { continue };
-            let helps = |bytes: u64| self.capacity.disk.is_snapshot_worth_sending(&room, bytes);
-            if helps(self.machine.bytes())
-                && !self.is_writing_snapshot()
-                && !(helps(self.snapshot_bytes()) && self.raft.force_snapshot_to(id))
-            {
-                self.request_snapshot(false);
-            }
-        }
-    }
-
-    fn should_pause_for_full_disk(&self, id: NodeId) -> bool {
-        let Some(room) = self.disk_headroom_of(id).filter(DiskRoom::lacks_space_or_inodes) else {
-            return false;
+    /// Returns whether a follower's disk is full, and the others form a majority with room. A
+    /// paused follower counts as full for as long as it is short of space.
+    pub(in crate::replica) fn should_pause_for_full_disk(
+        &self,
+        id: NodeId,
+        is_paused: bool,
+    ) -> bool {
+        let is_full = |room: DiskRoom| {
+            room.lacks_space_or_inodes()
+                && (is_paused || self.capacity.disk.is_too_full_for_entries(&room))
         };
-        match self.raft.is_replication_paused(id) {
-            true => self.has_in_sync_majority_where(|other| other != id),
-            false => {
-                self.capacity.disk.is_too_full_for_entries(&room)
-                    && self.node_blocking_submits().is_none()
-            }
-        }
+        self.disk_headroom_of(id).is_some_and(is_full)
+            && self.has_in_sync_majority_where(|other| other != id && !self.is_short_of_disk(other))
+    }
+
+    /// Returns whether a queue of this size is enough smaller than a follower's copy to matter.
+    pub(in crate::replica) fn would_queue_size_relieve(&self, id: NodeId, bytes: u64) -> bool {
+        let room = self.health.recent_report_of(id, self.now).and_then(|it| it.condition.disk);
+        room.is_some_and(|it| self.capacity.disk.is_relieved_by_queue(&it, bytes))
     }
 }

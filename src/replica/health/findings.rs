@@ -118,6 +118,9 @@ impl<W> Replica<W> {
 
     fn full_disk_finding(&self, id: NodeId) -> Option<Finding> {
         let room = self.disk_headroom_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
+        if let Some(required_bytes) = self.bytes_required_to_catch_up(id) {
+            return Some(self.no_room_to_catch_up_finding(id, required_bytes));
+        }
         let is_blocking_outputs = self.jobs_await_disk_space() && id == self.raft.id();
         if !room.lacks_space_or_inodes() {
             let cause = "Fewer jobs run at once, because the disks could not store all the output \
@@ -156,6 +159,26 @@ impl<W> Replica<W> {
         let remedy =
             format!("Free or add space there, but delete nothing in its data directory.{purge}");
         Some(Finding::problem(kinds::DISK_FULL, Some(id), cause, &remedy))
+    }
+
+    fn no_room_to_catch_up_finding(&self, id: NodeId, required_bytes: u64) -> Finding {
+        let free_bytes = self.condition_of(id).and_then(|it| it.disk).map_or(0, |it| it.free_bytes);
+        let (effect, remedy) = match self.has_in_sync_majority_where(|other| other != id) {
+            true => (
+                "the cluster tolerates one failure less",
+                "Or remove jobs, with `raftq queue retain` or `raftq dead purge`.",
+            ),
+            false => ("nothing commits", "Or start the nodes that are down."),
+        };
+        let cause = format!(
+            "The disk of node {id} is too full for it to catch up: {} MiB are free, and it needs \
+             {} MiB. It votes but gets no entries, so {effect}.",
+            free_bytes >> 20,
+            required_bytes.div_ceil(1 << 20)
+        );
+        let remedy =
+            format!("Free or add space there, but delete nothing in its data directory. {remedy}");
+        Finding::problem(kinds::DISK_FULL, Some(id), cause, &remedy)
     }
 
     fn slow_disk_finding(&self, id: NodeId) -> Option<Finding> {

@@ -20,6 +20,9 @@ const CHECK_TICKS: u64 = 1_000 / TICK_MS;
 /// How long a peer's report is used.
 const REPORT_TICKS_MAX: u64 = 5_000 / TICK_MS;
 
+/// A peer's log is idle once its reports have shown the same last entry for this long.
+const LOG_IDLE_TICKS: u64 = 500 / TICK_MS;
+
 /// A disk is slow if its writes take this long.
 const SLOW_SYNC_MS: u64 = 250;
 
@@ -32,9 +35,17 @@ const HAND_OVER_TICKS: u64 = 5_000 / TICK_MS;
 #[derive(Clone, Debug)]
 pub(super) struct Report {
     pub(super) condition: Condition,
-    received_at: Ticks,
+    pub(super) received_at: Ticks,
+    /// When the first report with the same last entry arrived.
+    log_changed_at: Ticks,
     /// This node's usage when the report arrived.
     pub(super) usage: Usage,
+}
+
+impl Report {
+    pub(super) fn is_log_idle(&self) -> bool {
+        self.received_at.0 - self.log_changed_at.0 >= LOG_IDLE_TICKS
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,8 +83,16 @@ impl<W> Replica<W> {
         }
         self.receive_link_report(from, &condition);
         let was_unheard = self.is_voter(from) && self.has_stopped_reporting(from);
-        let report = Report { condition, received_at: self.now, usage: self.disk_usage() };
-        self.health.reports.insert(from, report);
+        if self.raft.leader() == Some(from) {
+            let is_named = condition.lacking_room.contains(&self.raft.id());
+            self.capacity.disk.lacks_room_to_catch_up = is_named;
+        }
+        let last_index = |it: &Condition| it.links.as_ref().map(|links| links.last_index);
+        let former = self.health.recent_report_of(from, self.now);
+        let former = former.filter(|it| last_index(&it.condition) == last_index(&condition));
+        let log_changed_at = former.map_or(self.now, |it| it.log_changed_at);
+        let (received_at, usage) = (self.now, self.disk_usage());
+        self.health.reports.insert(from, Report { condition, received_at, log_changed_at, usage });
         if was_unheard {
             // Until the leader knows of this link, it lets no other node stop.
             self.prepare_own_condition_report();
@@ -111,10 +130,14 @@ impl<W> Replica<W> {
         let is_reclaiming = self.is_reclaiming_space();
         let handover = self.health.handover.as_ref();
         let handover = handover.filter(|(_, at)| self.now.0 - at.0 <= REPORT_TICKS_MAX);
+        let members = self.raft.configuration().members().map(|member| member.id);
         Condition {
             links: Some(self.own_link_report()),
             handover: handover.map(|(handover, _)| handover.clone()),
             commands_are_admins: self.health.commands_are_admins,
+            lacking_room: members
+                .filter(|id| self.bytes_required_to_catch_up(*id).is_some())
+                .collect(),
             wall_ms: self.wall,
             sync_ms: self.raft.min_recent_sync_ticks() * TICK_MS,
             writing_ms: self.raft.pending_write_age_ticks() * TICK_MS,
@@ -153,7 +176,7 @@ impl<W> Replica<W> {
             self.refresh_log_clock();
             self.release_log_entries();
             self.request_cleanup_if_disk_low();
-            self.send_snapshots_to_paused_peers();
+            self.capacity.disk.lacks_room_to_catch_up &= self.leader.is_none();
             self.log_finding_changes();
             self.hand_over_if_disk_slow_or_full();
         }

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use crate::jobs::command::Pair;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Proposed, RoundHints};
+use crate::replica::catch_up::CatchUps;
 use crate::replica::leader::clock_steps::ClockSteps;
 use crate::replica::leader::leases::PendingLeases;
 use crate::replica::leader::name_claims::NameClaims;
@@ -63,6 +64,7 @@ pub(super) struct LeaderState {
     pub(super) level_upgrade: LevelUpgrade,
     pub(super) member_checks: MemberChecks,
     pub(super) throttle: Throttle,
+    pub(super) catch_ups: CatchUps,
     /// The term of the previous leader, until its [`Liveness::silent_workers`] have arrived.
     awaited_handover: Option<Term>,
 }

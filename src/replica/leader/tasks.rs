@@ -100,7 +100,6 @@ impl<W> Replica<W> {
         self.schedule_jobs();
         self.fire_crons();
         self.purge_if_memory_or_disk_low();
-        self.pause_or_resume_for_disk_space();
         self.advance_clock_if_timer_due();
     }
 

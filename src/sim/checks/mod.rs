@@ -10,6 +10,7 @@ mod groups;
 pub(super) mod healing;
 pub mod holders;
 mod inputs;
+pub(super) mod last_segments;
 pub(crate) mod leases;
 pub(super) mod oracle;
 mod ordering;

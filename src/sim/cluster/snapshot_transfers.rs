@@ -8,10 +8,12 @@ use crate::node::snapshots::finish_transfer;
 use crate::phrases::SNAPSHOT_IO_FAILED;
 use crate::raft::core::SendError;
 use crate::raft::effects::{Offer, SendSnapshot};
+use crate::replica::capacity::disk::received_snapshot_fits;
 use crate::replica::input::Input;
+use crate::sim::checks::last_segments::LastSegments;
 use crate::sim::cluster::uplinks::Connection;
 use crate::sim::event::{EventKind, TransferStep};
-use crate::sim::settings::SCALED_WINDOW_BYTES;
+use crate::sim::settings::{SCALED_SEGMENT_BYTES, SCALED_WINDOW_BYTES};
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, node_index};
 use crate::storage::snapshot::{SnapshotError, SnapshotFile};
@@ -232,8 +234,12 @@ impl World {
             self.retry_or_end_transfer(other, to, TransferEnd::Final);
         }
         let Some(store) = self.node_mut(to).and_then(|node| node.store.as_ref()) else { return };
+        let fits = |bytes| {
+            let free_bytes = store.settled_free_bytes();
+            free_bytes.is_none_or(|it| received_snapshot_fits(bytes, it, SCALED_SEGMENT_BYTES))
+        };
         match store.snapshots().begin(&file) {
-            Ok(offset) if offset <= file.bytes => {
+            Ok(offset) if offset <= file.bytes && fits(file.bytes - offset) => {
                 if let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) {
                     transfer.offset = Some(offset);
                 }
@@ -341,6 +347,7 @@ impl World {
         let Some(store) = self.node_mut(to).and_then(|node| node.store.as_ref()) else {
             return Ok(());
         };
+        let free_bytes = store.settled_free_bytes();
         let (meta, machine) = match finish_transfer(store.snapshots(), file.id) {
             Ok(received) => received,
             Err(why) if SNAPSHOT_IO_FAILED.occurs_in(&why) => {
@@ -355,6 +362,9 @@ impl World {
                 return Err(format!("node {to} received a snapshot that it cannot use: {why}"));
             }
         };
+        if let Some(free_bytes) = free_bytes.filter(|_| self.last_segments.is_some()) {
+            LastSegments::check_snapshot(to, file.bytes, free_bytes)?;
+        }
         self.report.installs += 1;
         if let Some(durable) = self.durable.get_mut(node_index(to)) {
             durable.snapshot = durable.snapshot.max(meta.index);

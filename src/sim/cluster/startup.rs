@@ -1,6 +1,7 @@
 //! Starts simulated nodes from their disks, normally or with healing.
 
 use crate::node::membership::{build_boot_state, initial_view};
+use crate::replica::capacity::disk::DiskSpace;
 use crate::replica::core::{Config, Replica};
 use crate::replica::input::Turn;
 use crate::sim::cluster::storage::{Opened, StartError, Store};
@@ -126,11 +127,16 @@ impl World {
         }
         node.started = now;
         node.paused_until = 0;
+        let log_sizes = store.log_sizes();
         node.store = Some(store);
         let turn = Turn { now: Ticks(0), wall: node.wall_time(now) };
         let mut replica = Replica::new(config, boot, machine, turn);
         replica.set_credential_lookup(Requester::credential);
         replica.set_segment_bytes(node.settings.storage.segment_bytes);
+        replica.set_recovered_log_sizes(log_sizes);
+        if let Some((total_bytes, free_bytes)) = node.disk.total_and_free_bytes() {
+            replica.look_at_disk(DiskSpace { total_bytes, free_bytes, half_written_bytes: 0 });
+        }
         // In other worlds, the random limit on uncommitted bytes stays within reach.
         if self.is_scaled || node.life % 2 == 0 {
             replica.set_window_bytes_min(SCALED_WINDOW_BYTES);

@@ -22,6 +22,7 @@ use crate::storage::recover::open_log;
 use crate::storage::snapshot::Snapshots;
 use crate::storage::threads::{Ready, Recovered};
 use crate::types::{Index, NodeId, Term};
+use crate::wire::peer::condition::LogRoom;
 
 /// An idle log is sealed after this long, as in the real log thread.
 const SEAL_AFTER_MS: u64 = 200;
@@ -272,6 +273,21 @@ impl Store {
             Err(error) if error.is_out_of_space() => Ok(None),
             Err(error) => Err(format!("a snapshot cannot be written: {error}")),
         }
+    }
+
+    pub(super) fn log_sizes(&self) -> Vec<((Index, Index), u64)> {
+        lock(&self.log.shared()).blocks.sizes()
+    }
+
+    pub(super) fn log_room(&self) -> LogRoom {
+        let file_bytes = self.spare.bytes;
+        LogRoom { file_bytes, unused_bytes: file_bytes.saturating_sub(self.log.filled()) }
+    }
+
+    /// Returns the free space once the next segment is prepared, if the disk's size is limited.
+    pub(super) fn settled_free_bytes(&self) -> Option<u64> {
+        let owed_bytes = if self.needs_next_segment() { self.spare.bytes } else { 0 };
+        self.disk.total_and_free_bytes().map(|(_, free)| free.saturating_sub(owed_bytes))
     }
 
     pub(in crate::sim) fn snapshots(&self) -> &Snapshots<SimDisk> {

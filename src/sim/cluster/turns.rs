@@ -156,6 +156,9 @@ impl World {
         }
         if let Some(batch) = output.persist {
             self.oracle.check_written_entries(id, &batch)?;
+            if let Some(check) = &mut self.last_segments {
+                check.record_batch(id, &batch, self.oracle.commit_index());
+            }
             let seq = batch.seq;
             let Some(node) = self.node_mut(id) else { return Ok(()) };
             let after = node.random_sync_ms(now);
@@ -223,6 +226,7 @@ impl World {
         let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
         let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
+        sender.store.iter().for_each(|store| condition.set_log_room(store.log_room()));
         let is_linked = |node: &&Node| {
             self.host_for_node_id(from, node.name) == Some(node.id)
                 && self.can_nodes_connect(from, node.id)
@@ -347,8 +351,14 @@ impl World {
         if store.batch.as_ref().is_none_or(|batch| batch.seq != seq) {
             return Ok(());
         }
+        let free_before = store.settled_free_bytes();
         let written = store.write_pending_batch(now);
-        let wants_segment = store.needs_next_segment();
+        let (wants_segment, free_after) = (store.needs_next_segment(), store.settled_free_bytes());
+        if let Some((check, free_bytes)) =
+            self.last_segments.as_ref().zip(free_before.zip(free_after))
+        {
+            check.check_write(id, free_bytes, matches!(written, Ok(None)))?;
+        }
         match written {
             Ok(Some(batch)) => {
                 if let Some(durable) = self.durable.get_mut(node_index(id)) {

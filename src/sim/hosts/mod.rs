@@ -10,6 +10,7 @@
 //! cluster then gets a backlog of small and large jobs.
 
 mod backlog;
+pub(super) mod catch_up;
 mod condition;
 
 use fastrand::Rng;
@@ -107,22 +108,11 @@ impl HostFaultTrial {
     ) -> Result<(), Violation> {
         for since_ms in (1..=duration_ms / STEP_MS).map(|step| step * STEP_MS) {
             self.submitter.poll_and_submit(&mut self.world, job_bytes, &mut self.rng);
-            self.deliver_disk_space_samples()?;
+            deliver_disk_space_samples(&mut self.world)?;
             self.world.run_for(STEP_MS)?;
             check(self, since_ms)?;
         }
         Ok(())
-    }
-
-    fn deliver_disk_space_samples(&mut self) -> Result<(), Violation> {
-        let spaces = self.world.nodes.iter().filter_map(|node| {
-            let (total_bytes, free_bytes) = node.disk.total_and_free_bytes()?;
-            Some((node.id, DiskSpace { total_bytes, free_bytes, half_written_bytes: 0 }))
-        });
-        let spaces: Vec<_> = spaces.collect();
-        spaces
-            .into_iter()
-            .try_for_each(|(id, space)| self.world.deliver_input(id, Input::Disk(space)))
     }
 
     fn check_progress_and_findings(&self, since_ms: u64) -> Result<(), Violation> {
@@ -207,6 +197,15 @@ impl HostFaultTrial {
         let findings: String = self.findings().iter().map(|it| format!("  {it}\n")).collect();
         format!("{}{findings}  {}\n", self.world.describe_nodes(), self.submitter.last_rejection())
     }
+}
+
+fn deliver_disk_space_samples(world: &mut World) -> Result<(), Violation> {
+    let spaces = world.nodes.iter().filter_map(|node| {
+        let (total_bytes, free_bytes) = node.disk.total_and_free_bytes()?;
+        Some((node.id, DiskSpace { total_bytes, free_bytes, half_written_bytes: 0 }))
+    });
+    let spaces: Vec<_> = spaces.collect();
+    spaces.into_iter().try_for_each(|(id, space)| world.deliver_input(id, Input::Disk(space)))
 }
 
 /// Runs a cluster under each kind of condition.

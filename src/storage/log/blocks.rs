@@ -166,6 +166,11 @@ impl Blocks {
         Some(oldest.first.max(Index((newest.last.0 + 1).saturating_sub(entries_max))))
     }
 
+    /// Returns the first and last entry of each block, and the block's size in bytes.
+    pub(crate) fn sizes(&self) -> Vec<((Index, Index), u64)> {
+        self.blocks.iter().map(|block| ((block.first, block.last), block.to - block.from)).collect()
+    }
+
     /// Returns the blocks that hold the entries `from` to `to`.
     #[must_use]
     pub fn covering(&self, from: Index, to: Index) -> Vec<Block> {

@@ -26,6 +26,9 @@ pub(crate) struct Condition {
     /// The node runs commands as its own user. Nodes up to 0.5.0 omit this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) commands_are_admins: bool,
+    /// The followers that have no room to catch up. Only a leader from 0.7.0 on names any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lacking_room: Vec<NodeId>,
 }
 
 /// What reaches a node, and what it knows of the cluster's progress.
@@ -83,9 +86,26 @@ pub(crate) struct DiskRoom {
     /// Set while it cannot count on creating files. Nodes up to 0.3.0 omit it.
     #[serde(default)]
     pub(crate) lacks_inodes: bool,
+    /// Nodes up to 0.6.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) log: Option<LogRoom>,
+}
+
+/// How a node's log takes disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogRoom {
+    /// The size of each new segment.
+    pub(crate) file_bytes: u64,
+    /// The room in the current segment, which is no longer part of the free space.
+    pub(crate) unused_bytes: u64,
 }
 
 impl Condition {
+    /// Adds what only storage knows.
+    pub(crate) fn set_log_room(&mut self, log: LogRoom) {
+        self.disk.iter_mut().for_each(|disk| disk.log = Some(log));
+    }
+
     pub(crate) fn to_frame(&self) -> Frame {
         Frame::new(kind::CONDITION, 0, named::encode(self))
     }

@@ -98,6 +98,8 @@ impl WakeupSender {
     }
 
     /// Waits briefly for the guard's loop to handle a signal that makes `is_awaited` false.
+    /// `is_awaited` may lock the process table, so the loop must not hold that lock when it marks
+    /// its progress.
     pub(super) fn wait_for_signal(&self, is_awaited: impl Fn() -> bool) {
         self.wait_briefly_while(|_| is_awaited());
     }

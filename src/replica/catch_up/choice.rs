@@ -1,0 +1,250 @@
+//! Chooses between the log and a snapshot for one follower, from sizes alone.
+
+use crate::replica::capacity::disk::received_snapshot_fits;
+use crate::wire::peer::condition::LogRoom;
+
+/// A follower is up to date while it lacks at most this fraction of a segment: 8 MiB. Such entries
+/// always fit into the segment that its log has prepared.
+const UP_TO_DATE_DIVISOR: u64 = 2;
+
+/// A snapshot must save at least this fraction of a segment, 4 MiB. It costs a write and an
+/// installation, and the follower loses its recent changes for watchers.
+const SAVING_DIVISOR: u64 = 4;
+
+pub(super) fn is_up_to_date(missing_bytes: u64, segment_bytes: u64) -> bool {
+    missing_bytes <= segment_bytes / UP_TO_DATE_DIVISOR
+}
+
+/// How a follower catches up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    Log,
+    NewestFile,
+    FreshFile,
+}
+
+/// The entries that a follower lacks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Missing {
+    pub(super) committed_bytes: u64,
+    /// Includes the uncommitted entries, without which the follower cannot restore a quorum.
+    pub(super) all_bytes: u64,
+}
+
+/// A snapshot file that is ahead of the follower.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct File {
+    pub(super) bytes: u64,
+    /// Includes the committed entries after the file.
+    pub(super) bytes_with_log: u64,
+}
+
+/// What a follower has reported about its disk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    pub(super) free_bytes: u64,
+    /// The size of its own state, whose files it deletes after installing a snapshot.
+    pub(super) state_bytes: u64,
+    pub(super) log: LogRoom,
+}
+
+/// Everything on which the choice depends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizes {
+    pub(super) segment_bytes: u64,
+    /// The estimated size of a fresh file.
+    pub(super) state_bytes: u64,
+    /// `None` if the log is gone.
+    pub(super) missing: Option<Missing>,
+    pub(super) newest: Option<File>,
+    /// The leader can write a file that is ahead of both the follower and the newest file.
+    pub(super) can_write_file: bool,
+    /// Without a report, everything is assumed to fit.
+    pub(super) space: Option<Space>,
+}
+
+impl Sizes {
+    /// Returns the shorter way that fits. If neither fits, returns a snapshot to offer, if any.
+    pub(super) fn choose(&self, has_snapshot_failed: bool) -> Option<Way> {
+        let Some(missing) = self.missing.filter(|_| self.fits(Way::Log)) else {
+            return self.choose_file();
+        };
+        let is_shorter =
+            |way: &Way| self.fits(*way) && self.transfer_bytes(*way) < missing.committed_bytes;
+        let file = self.choose_file().filter(|_| self.is_log_long() && !has_snapshot_failed);
+        Some(file.filter(is_shorter).unwrap_or(Way::Log))
+    }
+
+    /// Returns the file to offer, even one that seems too large. Only the follower knows how much
+    /// of its disk holds a partly received file, which it can resume or delete.
+    pub(super) fn choose_file(&self) -> Option<Way> {
+        let fresh = self.can_write_file.then_some(Way::FreshFile);
+        let Some(newest) = self.newest else { return fresh };
+        if self.fits(Way::NewestFile) && !self.is_outdated(newest.bytes_with_log) {
+            return Some(Way::NewestFile);
+        }
+        // While the state does not fit, a growing log alone must not cause one file after another.
+        let fresh = fresh.filter(|_| self.fits(Way::FreshFile) || self.is_outdated(newest.bytes));
+        // The follower would accept this file, and then have room for neither way.
+        let is_dead_end = self.space.is_some_and(|space| {
+            let freed_bytes = space.free_bytes.saturating_add(space.state_bytes);
+            self.file_fits(newest.bytes, space.free_bytes)
+                && !self.file_fits(newest.bytes_with_log, freed_bytes)
+        });
+        fresh.or((!is_dead_end).then_some(Way::NewestFile))
+    }
+
+    /// Returns whether the log is gone, or much larger than the state.
+    pub(super) fn is_log_long(&self) -> bool {
+        let bytes_max = 2 * self.state_bytes + self.segment_bytes / SAVING_DIVISOR;
+        let is_long = |bytes| bytes > bytes_max && !is_up_to_date(bytes, self.segment_bytes);
+        self.missing.is_none_or(|it| is_long(it.committed_bytes))
+    }
+
+    /// A fresh file needs to save only half as much as a snapshot, because it costs only a write.
+    fn is_outdated(&self, bytes: u64) -> bool {
+        2 * bytes > 3 * self.state_bytes + self.segment_bytes / SAVING_DIVISOR
+    }
+
+    /// Returns whether the catch-up is too short to depend on the follower's free space.
+    pub(super) fn is_short(&self) -> bool {
+        let file_bytes = self.newest.map(|it| it.bytes_with_log);
+        let bytes = self.missing.map(|it| it.all_bytes).or(file_bytes);
+        bytes.is_some_and(|it| is_up_to_date(it, self.segment_bytes))
+    }
+
+    fn transfer_bytes(&self, way: Way) -> u64 {
+        match way {
+            Way::Log => self.missing.map_or(u64::MAX, |it| it.all_bytes),
+            Way::NewestFile => self.newest.map_or(u64::MAX, |it| it.bytes_with_log),
+            Way::FreshFile => self.state_bytes,
+        }
+    }
+
+    fn file_fits(&self, bytes: u64, free_bytes: u64) -> bool {
+        received_snapshot_fits(bytes, free_bytes, self.segment_bytes)
+    }
+
+    /// Returns the free space with which a way leaves the last segment.
+    fn required_bytes(&self, way: Way) -> u64 {
+        let bytes = self.transfer_bytes(way);
+        let bytes = match self.space.filter(|_| way == Way::Log && bytes < u64::MAX) {
+            Some(Space { log, .. }) if bytes <= log.unused_bytes => return 0,
+            Some(Space { log, .. }) => (bytes - log.unused_bytes).next_multiple_of(log.file_bytes),
+            None => bytes,
+        };
+        bytes.saturating_add(self.segment_bytes)
+    }
+
+    /// Returns the least free space with which the follower could catch up, if it has less.
+    pub(super) fn least_required_bytes(&self) -> Option<u64> {
+        let file = if self.can_write_file { Way::FreshFile } else { Way::NewestFile };
+        let bytes = self.required_bytes(Way::Log).min(self.required_bytes(file));
+        (self.space?.free_bytes < bytes && bytes < u64::MAX).then_some(bytes)
+    }
+
+    pub(super) fn fits(&self, way: Way) -> bool {
+        let free_bytes = self.space.map_or(u64::MAX, |it| it.free_bytes);
+        match way {
+            Way::Log if self.missing.is_none() => false,
+            Way::Log => self.is_short() || self.required_bytes(way) <= free_bytes,
+            Way::NewestFile | Way::FreshFile => {
+                self.file_fits(self.transfer_bytes(way), free_bytes)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Way::{FreshFile, Log, NewestFile};
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// All sizes are in MiB. `newest` has the file, and the log after it.
+    fn sizes(state: u64, lacks: Option<u64>, newest: Option<(u64, u64)>, free: u64) -> Sizes {
+        let log = LogRoom { file_bytes: 16 * MIB, unused_bytes: 0 };
+        let space = Space { free_bytes: free * MIB, state_bytes: 0, log };
+        let file = |(file, log)| File { bytes: file * MIB, bytes_with_log: (file + log) * MIB };
+        Sizes {
+            segment_bytes: 16 * MIB,
+            state_bytes: state * MIB,
+            missing: lacks.map(|it| Missing { committed_bytes: it * MIB, all_bytes: it * MIB }),
+            newest: newest.map(file),
+            can_write_file: true,
+            space: Some(space),
+        }
+    }
+
+    #[test]
+    fn shorter_way_is_chosen_if_both_fit() {
+        for (state, lacks, newest, expected) in [
+            (0, Some(8), None, Log),
+            (5, Some(14), None, Log),
+            (5, Some(15), None, FreshFile),
+            (5, Some(100), Some((4, 5)), NewestFile),
+            (5, Some(100), Some((4, 6)), FreshFile),
+            (55, None, Some((135, 125)), FreshFile),
+            (100, None, Some((60, 40)), NewestFile),
+            (100, Some(100), Some((60, 40)), Log),
+        ] {
+            let sizes = sizes(state, lacks, newest, 1000);
+            assert_eq!(sizes.choose(false), Some(expected), "{sizes:?}");
+        }
+    }
+
+    #[test]
+    fn uncommitted_entries_cause_no_snapshot() {
+        let missing = Some(Missing { committed_bytes: 0, all_bytes: 60 * MIB });
+        assert_eq!(Sizes { missing, ..sizes(0, None, None, 1000) }.choose(false), Some(Log));
+        let full = Sizes { missing, can_write_file: false, ..sizes(0, None, None, 20) };
+        assert_eq!((full.choose(false), full.least_required_bytes()), (None, Some(80 * MIB)));
+    }
+
+    #[test]
+    fn other_way_is_chosen_if_one_is_impossible() {
+        let long = sizes(5, Some(100), None, 1000);
+        assert_eq!(long.choose(true), Some(Log));
+        assert_eq!(Sizes { can_write_file: false, ..long }.choose(false), Some(Log));
+        assert_eq!(sizes(40, Some(49), None, 80).choose(false), Some(Log));
+        assert_eq!(sizes(40, Some(49), None, 79).choose(false), Some(FreshFile));
+        assert_eq!(sizes(40, Some(49), None, 79).choose(true), Some(FreshFile));
+        assert_eq!(sizes(40, None, Some((30, 20)), 65).choose(false), Some(FreshFile));
+    }
+
+    #[test]
+    fn follower_that_lacks_a_few_entries_gets_them_on_a_full_disk() {
+        assert_eq!(sizes(100, Some(8), None, 0).choose(false), Some(Log));
+        assert_ne!(sizes(100, Some(9), None, 31).choose(false), Some(Log));
+        assert_eq!(sizes(100, Some(16), None, 32).choose(false), Some(Log));
+    }
+
+    #[test]
+    fn log_takes_space_in_whole_files_after_the_current_one() {
+        for (lacks, free, file, unused, fits) in [
+            (22, 44, 16, 6, true),
+            (23, 44, 16, 6, false),
+            (12, 0, 16, 12, true),
+            (28, 44, 1, 0, true),
+            (29, 44, 1, 0, false),
+            (9, 79, 64, 0, false),
+        ] {
+            let log = LogRoom { file_bytes: file * MIB, unused_bytes: unused * MIB };
+            let space = Some(Space { free_bytes: free * MIB, state_bytes: 0, log });
+            let sizes = Sizes { space, ..sizes(100, Some(lacks), None, free) };
+            assert_eq!(sizes.fits(Log), fits, "{sizes:?}");
+        }
+    }
+
+    #[test]
+    fn follower_without_room_is_offered_one_file_and_no_dead_end() {
+        assert_eq!(sizes(110, Some(60), None, 33).choose(false), Some(FreshFile));
+        assert_eq!(sizes(110, Some(900), Some((110, 800)), 33).choose(false), Some(NewestFile));
+        let dead_end = sizes(260, None, Some((135, 125)), 200);
+        assert_eq!(dead_end.choose(false), None);
+        assert_eq!(dead_end.least_required_bytes(), Some(276 * MIB));
+        let space = dead_end.space.map(|space| Space { state_bytes: 100 * MIB, ..space });
+        assert_eq!(Sizes { space, ..dead_end }.choose(false), Some(NewestFile));
+    }
+}

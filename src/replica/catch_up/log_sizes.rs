@@ -1,0 +1,141 @@
+//! Estimates the size of any range of the log, most of which is only on disk.
+
+use std::collections::VecDeque;
+
+use crate::raft::effects::Persist;
+use crate::types::Index;
+
+/// The running total of the log's bytes at some of its entries.
+///
+/// Less than one step of bytes lies between two marks, apart from the entry that has the second
+/// mark. A result is therefore wrong by less than one step.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct LogSizes {
+    /// Ascending in both values.
+    marks: VecDeque<(Index, u64)>,
+    /// The last entry, and the total at that entry.
+    end: (Index, u64),
+}
+
+impl LogSizes {
+    /// Records a batch for the disk, and returns the size of its entries.
+    pub(in crate::replica) fn record_batch(&mut self, batch: &Persist, step_bytes: u64) -> u64 {
+        if let Some(meta) = &batch.reset {
+            *self = Self { marks: VecDeque::new(), end: (meta.index, 0) };
+        }
+        if let Some(first) = batch.entries.first().filter(|it| it.index <= self.end.0) {
+            while self.marks.pop_back_if(|(index, _)| *index >= first.index).is_some() {}
+            self.end = (first.index.prev(), self.marked_bytes());
+        }
+        let before = self.end.1;
+        for entry in &batch.entries {
+            self.append(entry.index, entry.weight() as u64, step_bytes);
+        }
+        self.end.1 - before
+    }
+
+    /// Records entries that were found at startup. Each is assumed to have the average size.
+    pub(super) fn record_block(&mut self, (first, last): (Index, Index), bytes: u64, step: u64) {
+        let count = last.0 - first.0 + 1;
+        let parts = bytes.div_ceil(step).clamp(1, count);
+        for part in 1..=parts {
+            self.append(Index(first.0 - 1 + count * part / parts), bytes / parts, step);
+        }
+    }
+
+    fn append(&mut self, index: Index, bytes: u64, step_bytes: u64) {
+        self.end = (index, self.end.1 + bytes);
+        if self.end.1 - self.marked_bytes() >= step_bytes {
+            self.marks.push_back(self.end);
+        }
+    }
+
+    fn marked_bytes(&self) -> u64 {
+        self.marks.back().map_or(0, |(_, bytes)| *bytes)
+    }
+
+    /// Forgets the entries that storage has released.
+    pub(in crate::replica) fn forget_before(&mut self, first_index: Index) {
+        while self.marks.get(1).is_some_and(|(index, _)| *index < first_index) {
+            self.marks.pop_front();
+        }
+    }
+
+    fn total_at(&self, index: Index) -> u64 {
+        if index >= self.end.0 {
+            return self.end.1;
+        }
+        let count = self.marks.partition_point(|(marked, _)| *marked <= index);
+        count.checked_sub(1).and_then(|at| self.marks.get(at)).map_or(0, |(_, bytes)| *bytes)
+    }
+
+    /// Returns the size of the entries after `after`, up to and including `last`.
+    pub(super) fn bytes_between(&self, after: Index, last: Index) -> u64 {
+        self.total_at(last).saturating_sub(self.total_at(after))
+    }
+
+    /// Returns how far the log after `after` fits into `bytes`, or `None` if all of it fits.
+    pub(super) fn last_index_within(&self, after: Index, bytes: u64) -> Option<Index> {
+        let total_max = self.total_at(after).saturating_add(bytes);
+        (self.end.1 > total_max).then(|| {
+            let count = self.marks.partition_point(|(_, total)| *total <= total_max);
+            let mark = count.checked_sub(1).and_then(|at| self.marks.get(at));
+            mark.map_or(after, |(index, _)| after.max(*index))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::message::{Entry, EntryKind};
+    use crate::types::Term;
+
+    const STEP: u64 = 1000;
+
+    #[test]
+    fn sizes_are_within_a_step_through_appends_overwrites_and_releases() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let (mut sizes, mut weights, mut released) = (LogSizes::default(), Vec::new(), 0);
+        for _ in 0..500 {
+            if rng.u32(0..10) == 0 {
+                weights.truncate(rng.usize(released..=weights.len()));
+            }
+            let entry = |index| {
+                let bytes = if rng.u32(0..9) == 0 { rng.usize(0..9000) } else { rng.usize(0..200) };
+                let (kind, data) = (EntryKind::Command, vec![0; bytes].into());
+                Entry { index: Index(index as u64), term: Term(1), kind, data }
+            };
+            let entries: Vec<Entry> = (weights.len() + 1..).take(20).map(entry).collect();
+            let added: Vec<u64> = entries.iter().map(|it| it.weight() as u64).collect();
+            let batch = Persist { entries, ..Persist::default() };
+            assert_eq!(sizes.record_batch(&batch, STEP), added.iter().sum::<u64>());
+            weights.extend(added);
+            released = released.max(weights.len().saturating_sub(200));
+            sizes.forget_before(Index(released as u64 + 1));
+            assert!(sizes.marks.len() <= 202);
+
+            let after = rng.usize(released..=weights.len());
+            let exact = |last: usize| weights[after..last].iter().sum::<u64>();
+            let last = rng.usize(after..=weights.len());
+            let estimate = sizes.bytes_between(Index(after as u64), Index(last as u64));
+            // Each overwrite can lose up to a step.
+            assert!(estimate.abs_diff(exact(last)) < 4 * STEP, "{estimate}, not {}", exact(last));
+            let limit = sizes.last_index_within(Index(after as u64), 20_000);
+            let limit = limit.map_or(weights.len(), |it| usize::try_from(it.0).unwrap());
+            assert!(exact(limit) < 20_000 + 4 * STEP);
+            assert!(limit == weights.len() || exact(limit) > 20_000 - 9100 - 2 * STEP);
+        }
+    }
+
+    #[test]
+    fn large_recovered_block_is_divided_evenly() {
+        let mut sizes = LogSizes::default();
+        sizes.record_block((Index(11), Index(110)), 100 * STEP, STEP);
+        sizes.record_block((Index(111), Index(111)), 7 * STEP, STEP);
+        assert_eq!(sizes.bytes_between(Index(10), Index(111)), 107 * STEP);
+        assert_eq!(sizes.bytes_between(Index(60), Index(110)), 50 * STEP);
+        assert_eq!(sizes.last_index_within(Index(60), 5 * STEP), Some(Index(65)));
+        assert_eq!(sizes.last_index_within(Index(110), STEP), Some(Index(110)));
+    }
+}
