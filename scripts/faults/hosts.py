@@ -18,7 +18,19 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from datetime import datetime, timezone
 
-from hosts_world import MIB, Cluster, require, run_trials, system, trial_parser, until
+import hosts_catch_up
+from hosts_catch_up import filled_by_older_release, purge, wait_until_caught_up
+from hosts_world import (
+    MIB,
+    Cluster,
+    payload,
+    require,
+    run_trials,
+    submit_payloads,
+    system,
+    trial_parser,
+    until,
+)
 from upgrade import released as build_release
 
 DAY = 86_400
@@ -34,17 +46,6 @@ head -c 1000000 /dev/urandom
 def submit_at(cluster: Cluster, seconds: int) -> str:
     date = datetime.fromtimestamp(time.time() + seconds, timezone.utc)
     return cluster.cli("submit", "--at", f"{date:%Y-%m-%dT%H:%M:%SZ}", "--", "true")
-
-
-def payload(cluster: Cluster, size: int = 1_000_000) -> str:
-    (cluster.folder / "payload").write_bytes(os.urandom(size))
-    return f"@{cluster.folder / 'payload'}"
-
-
-def submit_payloads(cluster: Cluster, queue: str, count: int, size: int = 1_000_000) -> list[str]:
-    words = ("--timeout", "60s", "submit", "--queue", queue, "--payload", payload(cluster, size))
-    with ThreadPoolExecutor(8) as pool:
-        return list(pool.map(lambda _: cluster.cli(*words), range(count)))
 
 
 def count(cluster: Cluster, queue: str, status: str) -> int:
@@ -232,16 +233,13 @@ def purge_backlog(binary: str, submitted: int, kept: int, mbits: int | None = No
         require(cluster.finds("disk_full", follower), "the backlog fills the small disk")
         if mbits:
             cluster.limit_links(mbits)
-        cluster.cli("cancel", *jobs)
-        cluster.cli("dead", "purge", "--cancelled", *jobs)
-        purged_at = cluster.status()["commit_index"]
+        purge(cluster, jobs)
+        wait_until_caught_up(cluster)
 
-        def has_caught_up() -> bool:
-            status = cluster.status()
-            has_purge = all((it["match_index"] or 0) >= purged_at for it in status["nodes"])
-            return has_purge and not status["findings"]
 
-        until("the follower catches up", 30, has_caught_up)
+def already_filled(binary: str) -> None:
+    released = os.environ.get("RAFTQ_OLD_26f3862") or build_release("26f3862")  # noqa: SIM112
+    filled_by_older_release(binary, released)
 
 
 def slow_links(binary: str) -> None:
@@ -432,6 +430,8 @@ TRIALS: list[Callable[[str], None]] = [
     spare_files,
     full_follower,
     small_follower,
+    *hosts_catch_up.TRIALS,
+    already_filled,
     slow_links,
     slow_syncs,
     hung_follower,

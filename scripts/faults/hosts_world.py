@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import shutil
 import struct
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -265,3 +267,14 @@ class Cluster(cluster.Cluster):
         for line in [*result.stdout.splitlines(), f"exit code {result.returncode}"]:
             print(f"  | {line}", flush=True)
         return result.returncode
+
+
+def payload(cluster: Cluster, size: int = 1_000_000) -> str:
+    (cluster.folder / "payload").write_bytes(os.urandom(size))
+    return f"@{cluster.folder / 'payload'}"
+
+
+def submit_payloads(cluster: Cluster, queue: str, count: int, size: int = 1_000_000) -> list[str]:
+    words = ("--timeout", "60s", "submit", "--queue", queue, "--payload", payload(cluster, size))
+    with ThreadPoolExecutor(8) as pool:
+        return list(pool.map(lambda _: cluster.cli(*words), range(count)))

@@ -16,8 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import links_clients
-from hosts import count, payload
-from hosts_world import Cluster, require, run_trials, trial_parser, until
+from hosts import count
+from hosts_world import Cluster, payload, require, run_trials, trial_parser, until
 
 CLIENTS = 4
 

@@ -1,0 +1,176 @@
+"""The trials of hosts.py in which a follower must catch up, with a small disk or a slow link."""
+
+from __future__ import annotations
+
+import re
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+
+from hosts_world import Cluster, require, submit_payloads, until
+
+SEGMENT_MIB = 16
+
+
+def purge(cluster: Cluster, jobs: Sequence[str]) -> None:
+    cluster.cli("--timeout", "60s", "cancel", *jobs)
+    cluster.cli("--timeout", "60s", "dead", "purge", "--cancelled", *jobs)
+
+
+def wait_until_caught_up(cluster: Cluster) -> None:
+    committed = cluster.status()["commit_index"]
+
+    def has_caught_up() -> bool:
+        status = cluster.status()
+        has_log = all((it["match_index"] or 0) >= committed for it in status["nodes"])
+        return has_log and not status["findings"]
+
+    until("every node has caught up", 30, has_caught_up)
+
+
+def kill_leader_and_require_writes(cluster: Cluster, seconds: float) -> None:
+    cluster.kill(cluster.leader())
+    began = time.monotonic()
+    until("writes resume after the leader's death", 45, cluster.accepts)
+    require(time.monotonic() - began <= seconds, f"writes resume within {seconds} s")
+
+
+@contextmanager
+def keeping_last_segment(cluster: Cluster, node: int) -> Iterator[None]:
+    is_over, samples = threading.Event(), [cluster.free_mib(node)]
+
+    def sample() -> None:
+        while not is_over.wait(0.01):
+            samples.append(cluster.free_mib(node))
+
+    sampler = threading.Thread(target=sample)
+    sampler.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        sampler.join()
+        print(f"  node {node} had at least {min(samples)} MiB free", flush=True)
+    require(min(samples) >= SEGMENT_MIB, "the catch-up leaves the last segment")
+
+
+def pause_follower_with_backlog(cluster: Cluster, free_mib: int) -> tuple[int, list[str]]:
+    """Returns the paused follower, and the jobs of the backlog."""
+    cluster.start_nodes()
+    follower = cluster.followers()[0]
+    cluster.fill(follower, free_mib)
+    jobs = submit_payloads(cluster, "big", 110)
+    until("the backlog fills the small disk", 10, lambda: cluster.finds("disk_full", follower))
+    return follower, jobs
+
+
+def stop_for_six_seconds(cluster: Cluster, node: int) -> None:
+    cluster.kill(node)
+    time.sleep(6)
+    cluster.show_status()
+    cluster.start_node(node)
+    until("jobs are accepted after the outage", 30, cluster.accepts)
+
+
+def outage_beside_paused(binary: str) -> None:
+    """While another node is down, the quorum needs a follower that has no room for the log."""
+    for stops_leader in (False, True):
+        with Cluster(binary) as cluster:
+            follower, jobs = pause_follower_with_backlog(cluster, 80)
+            other = next(it for it in cluster.followers() if it != follower)
+            with keeping_last_segment(cluster, follower):
+                stop_for_six_seconds(cluster, cluster.leader() if stops_leader else other)
+            purge(cluster, jobs)
+            wait_until_caught_up(cluster)
+            kill_leader_and_require_writes(cluster, 5)
+
+
+def returning_follower(binary: str) -> None:
+    """The leader's newest file is much larger than the queue, or soon will be."""
+    for returns_before_purge in (False, True):
+        with Cluster(binary) as cluster:
+            cluster.start_nodes()
+            follower = cluster.followers()[0]
+            cluster.fill(follower, 160)
+            cluster.kill(follower)
+            jobs = submit_payloads(cluster, "big", 260)
+            with keeping_last_segment(cluster, follower):
+                if returns_before_purge:
+                    cluster.start_node(follower)
+                    until("the finding", 20, lambda: cluster.finds("disk_full"))
+                    cluster.show_status()
+                purge(cluster, jobs[55:])
+                if not returns_before_purge:
+                    cluster.start_node(follower)
+                wait_until_caught_up(cluster)
+            kill_leader_and_require_writes(cluster, 5)
+
+
+def purged_backlog(binary: str) -> None:
+    """The quorum needs a follower that has missed a backlog, of which 5 MB are left."""
+    for is_full in (True, False):
+        with Cluster(binary) as cluster:
+            if is_full:
+                _, jobs = pause_follower_with_backlog(cluster, 150)
+            else:
+                cluster.start_nodes()
+                follower = cluster.followers()[0]
+                cluster.kill(follower)
+                jobs = submit_payloads(cluster, "big", 60)
+            cluster.limit_links(20)
+            purge(cluster, jobs[5:])
+            if not is_full:
+                cluster.start_node(follower)
+            kill_leader_and_require_writes(cluster, 5)
+
+
+def spare_files_before_catch_up(binary: str) -> None:
+    """The backlog fits only once the follower has deleted the log that it keeps for others."""
+    with Cluster(binary) as cluster:
+        cluster.start_nodes()
+        for _ in range(3):
+            purge(cluster, submit_payloads(cluster, "big", 50))
+        follower = cluster.followers()[0]
+        cluster.fill(follower, 190)
+        cluster.kill(follower)
+        submit_payloads(cluster, "big", 190)
+        cluster.start_node(follower)
+        cluster.kill(next(it for it in cluster.followers() if it != follower))
+        until("a cancel commits", 45, lambda: cluster.call("queue", "pause", "big").returncode == 0)
+
+
+def filled_by_older_release(binary: str, released: str) -> None:
+    """0.6.0 fills a paused follower. After the upgrade, a purge alone must repair it."""
+    with Cluster(released) as cluster:
+        follower, jobs = pause_follower_with_backlog(cluster, 80)
+        stop_for_six_seconds(cluster, next(it for it in cluster.followers() if it != follower))
+        require(cluster.free_mib(follower) < SEGMENT_MIB, "the release has filled the disk")
+        cluster.binary = binary
+        for node in cluster.ids:
+            cluster.kill(node)
+            cluster.start_node(node)
+        until("jobs are accepted after the upgrade", 30, cluster.accepts)
+        purge(cluster, jobs)
+        wait_until_caught_up(cluster)
+        kill_leader_and_require_writes(cluster, 5)
+
+
+def frozen_leader(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start_nodes()
+        leader = cluster.nodes[cluster.leader()]
+        leader.freeze()
+        time.sleep(1)
+        leader.thaw()
+        gap = re.compile(r"took no turn for \d{4,} ms")
+        until("the log explains the election", 10, lambda: gap.search(leader.log()))
+
+
+TRIALS: list[Callable[[str], None]] = [
+    outage_beside_paused,
+    returning_follower,
+    purged_backlog,
+    spare_files_before_catch_up,
+    frozen_leader,
+]
