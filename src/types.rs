@@ -136,8 +136,11 @@ impl Level {
     /// The variables that an array's elements have in common are stored once.
     pub(crate) const SHARED_ENV: Self = Self(11);
 
+    /// The level after that of version 0.6.0. `docs/levels.md` lists what it changes.
+    pub(crate) const SHARING: Self = Self(12);
+
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self::ARRAY_RESULTS;
+    pub const NEWEST: Self = Self::SHARING;
 
     /// Returns the next level.
     #[must_use]
