@@ -16,7 +16,6 @@ mod healing;
 mod log;
 mod members;
 pub mod message;
-mod meter;
 mod peer;
 mod progress;
 pub mod quorum;
@@ -29,7 +28,7 @@ mod transfer;
 #[cfg(feature = "server")]
 pub(crate) use catch_up::{Follower, PAUSED, Stage, UNLIMITED};
 #[cfg(feature = "server")]
-pub(crate) use meter::{METERED_TICKS, RateMeter};
+pub(crate) use flow::{METERED_TICKS, RateMeter};
 #[cfg(feature = "server")]
 pub(crate) use progress::ReceiveReport;
 

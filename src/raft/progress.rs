@@ -6,7 +6,7 @@
 //! because any byte counts.
 
 use crate::raft::core::{Raft, Role};
-use crate::raft::meter::RateMeter;
+use crate::raft::flow::RateMeter;
 use crate::raft::peer::{Peer, ReplicationMode, Transfer};
 use crate::raft::quorum::majority;
 use crate::seeded_bugs::{Bug, is_planted};

@@ -1,9 +1,14 @@
 //! Flow control: the leader measures how fast entries commit and how far each follower lags, so
 //! that a full link delays large writes and nothing else.
 
+mod meter;
+
+#[cfg(feature = "server")]
+pub(crate) use meter::METERED_TICKS;
+pub(crate) use meter::RateMeter;
+
 use crate::raft::core::{Raft, Role};
 use crate::raft::message::Message;
-use crate::raft::meter::RateMeter;
 use crate::raft::peer::{Peer, ReplicationMode, Transfer};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, NodeId, TICK_MS};
