@@ -48,7 +48,7 @@ impl Model for Scope {
         }
         sometimes!(Leader TwoLeaders Commit CommitOfTwoTerms CommitAfterCrash Install
             CommitAfterInstall Danger DangerOverwritten DangerCommitted ReadAnswered Healed HealedLeads
-            Changed ChangeUndone);
+            Changed ChangeUndone CommitWithoutPaused InstallInsteadOfLog);
         properties
     }
 }

@@ -87,44 +87,50 @@ impl LogSizes {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
     use crate::raft::message::{Entry, EntryKind};
     use crate::types::Term;
 
     const STEP: u64 = 1000;
 
-    #[test]
-    fn sizes_are_within_a_step_through_appends_overwrites_and_releases() {
-        let mut rng = fastrand::Rng::with_seed(1);
-        let (mut sizes, mut weights, mut released) = (LogSizes::default(), Vec::new(), 0);
-        for _ in 0..500 {
-            if rng.u32(0..10) == 0 {
-                weights.truncate(rng.usize(released..=weights.len()));
-            }
-            let entry = |index| {
-                let bytes = if rng.u32(0..9) == 0 { rng.usize(0..9000) } else { rng.usize(0..200) };
-                let (kind, data) = (EntryKind::Command, vec![0; bytes].into());
-                Entry { index: Index(index as u64), term: Term(1), kind, data }
-            };
-            let entries: Vec<Entry> = (weights.len() + 1..).take(20).map(entry).collect();
-            let added: Vec<u64> = entries.iter().map(|it| it.weight() as u64).collect();
-            let batch = Persist { entries, ..Persist::default() };
-            assert_eq!(sizes.record_batch(&batch, STEP), added.iter().sum::<u64>());
-            weights.extend(added);
-            released = released.max(weights.len().saturating_sub(200));
-            sizes.forget_before(Index(released as u64 + 1));
-            assert!(sizes.marks.len() <= 202);
+    /// Appends entries of these sizes after `after`.
+    fn append(sizes: &mut LogSizes, after: usize, data_bytes: &[usize]) -> Vec<u64> {
+        let entry = |(index, bytes): (u64, &usize)| {
+            let (kind, data) = (EntryKind::Command, vec![0; *bytes].into());
+            Entry { index: Index(index), term: Term(1), kind, data }
+        };
+        let entries: Vec<Entry> = (after as u64 + 1..).zip(data_bytes).map(entry).collect();
+        let weights: Vec<u64> = entries.iter().map(|it| it.weight() as u64).collect();
+        let recorded = sizes.record_batch(&Persist { entries, ..Persist::default() }, STEP);
+        assert_eq!(recorded, weights.iter().sum::<u64>());
+        weights
+    }
 
-            let after = rng.usize(released..=weights.len());
+    proptest! {
+        #[test]
+        fn sizes_are_within_a_step_and_an_overwrite_loses_less_than_another(
+            first in vec(prop_oneof![8 => 0..200_usize, 1 => 0..9000_usize], 100),
+            second in vec(0..2000_usize, 50),
+            (kept, released, after, count) in (50..=100_usize, 0..50_u64, 50..=100_usize, 0..50_usize),
+        ) {
+            let mut sizes = LogSizes::default();
+            let mut weights = append(&mut sizes, 0, &first);
+            weights.truncate(kept);
+            weights.extend(append(&mut sizes, kept, &second));
+            sizes.forget_before(Index(released + 1));
+            prop_assert!(sizes.marks.iter().filter(|(index, _)| index.0 <= released).count() <= 1);
+
             let exact = |last: usize| weights[after..last].iter().sum::<u64>();
-            let last = rng.usize(after..=weights.len());
+            let last = weights.len().min(after + count);
             let estimate = sizes.bytes_between(Index(after as u64), Index(last as u64));
-            // Each overwrite can lose up to a step.
-            assert!(estimate.abs_diff(exact(last)) < 4 * STEP, "{estimate}, not {}", exact(last));
+            prop_assert!(estimate.abs_diff(exact(last)) < 2 * STEP);
             let limit = sizes.last_index_within(Index(after as u64), 20_000);
             let limit = limit.map_or(weights.len(), |it| usize::try_from(it.0).unwrap());
-            assert!(exact(limit) < 20_000 + 4 * STEP);
-            assert!(limit == weights.len() || exact(limit) > 20_000 - 9100 - 2 * STEP);
+            prop_assert!(exact(limit) < 20_000 + STEP);
+            prop_assert!(limit == weights.len() || exact(limit) > 20_000 - 9100 - 2 * STEP);
         }
     }
 

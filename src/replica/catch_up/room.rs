@@ -41,7 +41,7 @@ impl Room {
         })
     }
 
-    /// Returns how many bytes of entries may follow `last_index`, as choices in order of preference.
+    /// Returns how many bytes of entries may follow `last_index`, in order of preference.
     ///
     /// A batch that does not fit into the current log file wastes the rest of that file, which can
     /// be half of it. If at most one new file fits, the current one is therefore filled first. One
