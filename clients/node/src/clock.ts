@@ -1,13 +1,16 @@
-// Real time, for workers and requests. An application's tests may install fake timers, before or
+// Real time, for workers and pauses. An application's tests may install fake timers, before or
 // after they load this package, but a cluster does not stop with them.
 
 import { scheduler } from 'node:timers/promises';
 
-/** Fake timers replace the global variable, but not this object. */
-export { performance } from 'node:perf_hooks';
+/** A monotonic time in ms. Fake timers replace `hrtime` and every `performance`, but not this. */
+export function realNow(): number {
+  return process.uptime() * 1000;
+}
 
 interface SleepOptions {
   signal?: AbortSignal;
+  ref?: boolean;
 }
 
 interface Scheduler {

@@ -38,7 +38,10 @@ export type AppOptions = Optional<{
   caFile: string | null;
   /** The path of a client certificate. Default: `RAFTQ_CERT` or the user's `client.pem`. */
   certFile: string;
-  /** How long a request keeps trying the nodes. Default 15 s, at most 50 s. */
+  /**
+   * How long a request keeps trying the nodes. Default 15 s, at most 50 s. If the cluster is full,
+   * the last try starts at this deadline, and may take up to 2.5 s more.
+   */
   requestTimeout: Duration;
   /** Default: lines on stderr. */
   logger: Logger;

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { after, describe, test } from 'node:test';
 
 import { startRelay } from './relay.mjs';
-import { Cluster, Process, path, stopAll, until } from './support.mjs';
+import { Cluster, Process, path, serve, stopAll, until } from './support.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
@@ -25,9 +25,11 @@ const FAKES = {
       return timer;
     };
     const clear = (timer) => (timers = timers.filter((each) => each !== timer));
+    require('node:perf_hooks').performance.now = () => now;
     const nextTick = Object.assign(() => undefined, { clock: {} });
     Object.assign(globalThis, {
-      setTimeout: add, setInterval: add, setImmediate: add, clearTimeout: clear,
+      setTimeout: add, setInterval: add, clearTimeout: clear,
+      setImmediate: (callback, ...args) => add(callback, 0, ...args),
       performance: { now: () => now },
       process: Object.create(process, { nextTick: { value: nextTick } }),
       advance: (ms) => {
@@ -77,4 +79,20 @@ void describe('a worker runs jobs', { concurrency: true }, () => {
       });
     }
   }
+});
+
+test('a submit and a read time out when the fake clock passes their deadline', async (t) => {
+  let requests = 0;
+  const silent = await serve(() => requests++);
+  t.after(() => silent.close());
+  const calls = `
+    const app = new App({ addrs: '${silent.address}' });
+    for (const call of [app.declare('any').submit(), app.queue('any').counts()]) {
+      call.catch((error) => console.log(error.code));
+    }
+    process.once('SIGUSR2', () => advance(20_000));`;
+  const program = Process.node(['--eval', [FAKES.Jest, LOAD, calls].join('\n')], {});
+  await until('the requests', () => requests >= 2);
+  program.signal('SIGUSR2');
+  await program.printed('UNAVAILABLE\nUNAVAILABLE');
 });

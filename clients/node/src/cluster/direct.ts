@@ -4,7 +4,6 @@
 
 import type { Socket } from 'node:net';
 
-import { performance } from '../clock.js';
 import type { Address } from './addresses.js';
 import { IDLE_MS, connectToNode, isPrivate, reset } from './connect.js';
 import type { Credentials } from './credentials.js';

@@ -5,7 +5,7 @@
 // while another request has a job of its group or unique key.
 
 import type { Accepted } from '../backend.js';
-import { performance, sleep } from '../clock.js';
+import { sleep } from '../clock.js';
 import { RaftqError } from '../errors.js';
 import { TIMER_MS_MAX } from '../options.js';
 import { PAUSE_MS_MAX, type Transport, isTemporary } from './transport.js';

@@ -1,6 +1,8 @@
 // Sends API requests, and fails over between nodes. Every request must be safe to repeat.
+//
+// Timeouts and deadlines follow the application's clock, so that its tests can advance them.
 
-import { performance, sleep } from '../clock.js';
+import { realNow, sleep } from '../clock.js';
 import { RaftqError, messageOf } from '../errors.js';
 import { UNKNOWN_PATH } from '../phrases.js';
 import type { Address } from './addresses.js';
@@ -60,7 +62,7 @@ export interface RequestOptions {
   isRead?: boolean;
   /** The response can be large, so its transfer may outlast the request's timeout. */
   isLarge?: boolean;
-  /** The response may omit a job's payload, saved values, and a completed job's `output`. */
+  /** The response may omit a job's payload, and its `output` if the job has completed. */
   isMinimal?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
@@ -330,7 +332,14 @@ export class Transport {
         message.nodeRetryMs = Math.floor(NODE_RETRY_SHARE * Math.min(timeoutMs, RESPONSE_MS));
         message.transferEnd = Math.max(message.transferEnd, began + timeoutMs);
       }
+      const realBegan = realNow();
       const exchange = await this.#exchange(route, token, message, timeoutMs);
+      const isTimeout = 'error' in exchange && exchange.isTimeout;
+      // Fake timers have ended a long poll that a healthy node may still hold.
+      if (tries === 0 && message.isLongPoll && isTimeout && realNow() - realBegan < waitMs) {
+        deadline += performance.now() - began;
+        message.transferEnd = Math.max(message.transferEnd, deadline);
+      }
       const isCurrent = this.#current === index && route.turn === turn;
       if (isCurrent) {
         if (!('error' in exchange)) this.#silentSince = undefined;
@@ -361,7 +370,7 @@ export class Transport {
       }
       // A router that has forgotten this connection has forgotten the idle ones too.
       if ('error' in exchange && exchange.isSent) this.closeIdle();
-      if ('error' in exchange && exchange.isTimeout) {
+      if (isTimeout) {
         responseMs *= 2;
         if (timeoutMs >= waitMs + SILENT_MS) this.#noteSilent(node);
       }

@@ -2,7 +2,7 @@
 //
 // A port has no backpressure. Without a limit, a tight loop fills memory and delays heartbeats.
 
-import { performance } from '../clock.js';
+import { realNow } from '../clock.js';
 import { JobLog } from '../job-log.js';
 import type { ToProtocol } from './messages.js';
 
@@ -44,7 +44,7 @@ export class Outbox {
   }
 
   #schedule(): void {
-    const now = performance.now();
+    const now = realNow();
     if (now >= this.#intervalEnd) {
       this.#intervalEnd = now + INTERVAL_MS;
       this.#messages = 0;

@@ -11,7 +11,7 @@ import {
   type Assignment, DECLINED_MS, type Input, type Outcome, type Uncaught, failedAttempt, isInTime,
   label, runAttempt, whyDeclined,
 } from '../attempt.js';
-import { nextTurn, performance, sleep } from '../clock.js';
+import { nextTurn, realNow, sleep } from '../clock.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError, Suspended } from '../errors.js';
 import { META_APP, readInternal } from '../meta.js';
@@ -368,8 +368,8 @@ export async function work(
   const stop = () => runner.stop(grace);
   let firstSignalAt: number | undefined;
   const onSignal = () => {
-    firstSignalAt ??= performance.now();
-    const isSecond = performance.now() - firstSignalAt >= REPEATED_SIGNAL_MS;
+    firstSignalAt ??= realNow();
+    const isSecond = realNow() - firstSignalAt >= REPEATED_SIGNAL_MS;
     if (isSecond) runner.send({ type: 'hurry' });
     else stop();
   };

@@ -5,7 +5,7 @@
 
 import { AsyncResource } from 'node:async_hooks';
 
-import { nextTick, performance } from '../clock.js';
+import { nextTick, realNow } from '../clock.js';
 import type { Transport } from '../cluster/transport.js';
 
 const IN_FLIGHT_MAX = 2;
@@ -71,7 +71,7 @@ export class SaveMerger {
   }
 
   #flush(): void {
-    if (this.#pending === 1 || performance.now() < this.#pausedUntil) {
+    if (this.#pending === 1 || realNow() < this.#pausedUntil) {
       for (const entry of this.#queue) entry.settle(false);
     }
     while (this.#queue.size > 0 && this.#inFlight < IN_FLIGHT_MAX) void this.#sendBatch();
@@ -107,7 +107,7 @@ export class SaveMerger {
       this.#pauseMs = PAUSE_MS;
       return saved;
     } catch {
-      this.#pausedUntil = performance.now() + this.#pauseMs;
+      this.#pausedUntil = realNow() + this.#pauseMs;
       this.#pauseMs = Math.min(this.#pauseMs * 2, PAUSE_MS_MAX);
       return [];
     }

@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { nextTurn, performance } from '../clock.js';
+import { nextTurn, realNow } from '../clock.js';
 
 /** No further handler starts if the event loop has not polled for this long. */
 const BLOCKED_MS = 10;
@@ -24,10 +24,10 @@ export class StartQueue {
     this.#isScheduled = true;
     // The loop polls between these two levels of immediates.
     void this.#inContext(() => nextTurn().then(() => {
-      const beforePoll = performance.now();
+      const beforePoll = realNow();
       let started = 0;
       const startNext = () => {
-        const isBlocked = performance.now() - beforePoll > BLOCKED_MS;
+        const isBlocked = realNow() - beforePoll > BLOCKED_MS;
         if (isBlocked && (started > 0 || !isOverdue)) return;
         started++;
         this.#starts.shift()?.();
