@@ -184,7 +184,8 @@ export class Checkpoints {
       // A step counts as running until its turn, so that a stopping worker lets it return.
       return await this.#scope.runStep(work, (value) => {
         const durationMs = Math.round(performance.now() - started);
-        return this.#order.saved(name, this.#save({ name, kind: 'step', value, durationMs }, true));
+        const send = () => this.#save({ name, kind: 'step', value, durationMs }, true);
+        return this.#order.save(name, name.length + value.length, send);
       });
     } catch (error) {
       const turn = this.#order.failed(name);

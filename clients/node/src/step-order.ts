@@ -5,6 +5,7 @@
 // responses can too. The order of such saves is therefore read back from the store.
 
 import { nextTurn } from './clock.js';
+import { SavePacer } from './save-pacer.js';
 import type { StepScope } from './step-scope.js';
 
 /** The position of a step that follows all those whose positions are known. */
@@ -23,6 +24,7 @@ interface Turn {
 export class StepOrder {
   readonly #scope: StepScope;
   readonly #readNames: () => Promise<string[]>;
+  readonly #pacer = new SavePacer();
   /** By name, as of the last read. */
   #positions = new Map<string, number>();
   /** The saves in flight, by name. */
@@ -44,8 +46,28 @@ export class StepOrder {
     return this.#wait(name, 'replayed', position);
   }
 
-  /** Resolves when a running step, whose save has just started, may return. */
-  async saved(name: string, saving: Promise<void>): Promise<void> {
+  /** Saves a running step with `send`, and resolves when the step may return. */
+  async save(name: string, bytes: number, send: () => Promise<void>): Promise<void> {
+    const isHeld = this.#pacer.isPacing && this.#scope.runningSteps > 1;
+    if (isHeld) this.#startTurns();
+    let isAlone: boolean;
+    try {
+      isAlone = await this.#pacer.save(bytes, isHeld, () => this.#track(name, send()));
+      if (isAlone && !this.#isTakingTurns) return;
+    } finally {
+      if (this.#scope.runningSteps > 1) this.#startTurns();
+    }
+    await this.#wait(name, isAlone ? 'saved' : 'overlapped', this.#position(name));
+  }
+
+  /** Returns a promise if a step's error must wait for steps that were saved before it. */
+  failed(name: string): Promise<void> | undefined {
+    const isBehind = this.#waiting.some(({ kind }) => kind !== 'replayed');
+    return isBehind ? this.#wait(name, 'failed', LAST) : undefined;
+  }
+
+  /** Returns whether no other save was in flight at the same time. */
+  async #track(name: string, saving: Promise<void>): Promise<boolean> {
     const [isFirst, number] = [this.#saving.size === 0, ++this.#savesStarted];
     this.#saving.set(name, saving);
     try {
@@ -53,18 +75,7 @@ export class StepOrder {
     } finally {
       this.#saving.delete(name);
     }
-    const isAlone = isFirst && number === this.#savesStarted;
-    if (!isAlone || this.#isTakingTurns) {
-      await this.#wait(name, isAlone ? 'saved' : 'overlapped', this.#position(name));
-    } else if (this.#scope.runningSteps > 1) {
-      void this.#takeTurns();
-    }
-  }
-
-  /** Returns a promise if a step's error must wait for steps that were saved before it. */
-  failed(name: string): Promise<void> | undefined {
-    const isBehind = this.#waiting.some(({ kind }) => kind !== 'replayed');
-    return isBehind ? this.#wait(name, 'failed', LAST) : undefined;
+    return isFirst && number === this.#savesStarted;
   }
 
   #position(name: string): number {
@@ -75,10 +86,15 @@ export class StepOrder {
     return new Promise((resolve, reject) => {
       const index = this.#waiting.findLastIndex((each) => each.position <= position) + 1;
       this.#waiting.splice(index, 0, { name, position, kind, resolve, reject });
-      if (!this.#isTakingTurns) void this.#takeTurns();
+      this.#startTurns();
     });
   }
 
+  #startTurns(): void {
+    if (!this.#isTakingTurns) void this.#takeTurns();
+  }
+
+  /** Returns the waiting steps, and then starts the saves that have gathered meanwhile. */
   async #takeTurns(): Promise<void> {
     this.#isTakingTurns = true;
     for (;;) {
@@ -100,6 +116,7 @@ export class StepOrder {
       }
     }
     this.#isTakingTurns = false;
+    this.#pacer.release();
   }
 
   #saveBefore(position: number): Promise<void> | undefined {
@@ -112,10 +129,11 @@ export class StepOrder {
     const overlapped = this.#waiting.filter(({ kind }) => kind === 'overlapped');
     for (const turn of overlapped) turn.kind = 'saved';
     try {
-      const names = await this.#readNames();
+      const names = await this.#pacer.read(this.#readNames);
       this.#positions = new Map(names.map((name, position) => [name, position]));
     } catch (error) {
-      for (const turn of overlapped) turn.reject(error);
+      // The steps are saved, so only an abort fails them. Otherwise the responses set the order.
+      if (this.#scope.signal.aborted) for (const turn of overlapped) turn.reject(error);
       return;
     }
     for (const turn of this.#waiting) turn.position = this.#position(turn.name);

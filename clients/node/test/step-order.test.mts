@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, after, test } from 'node:test';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
 import { App, Final, type RunningJob } from 'raftq';
 
@@ -50,6 +50,16 @@ function declare(app: App, queue: string, body: Body): () => Promise<string[]> {
   };
 }
 
+/** Runs the steps of a list that is too long to be read for every few of them. */
+function pool(count: number): Body {
+  return (step) => {
+    let next = 0;
+    return Promise.all(NAMES.map(async () => {
+      while (next < count) await step(`s${next++}`, () => 'x'.repeat(16_000));
+    }));
+  };
+}
+
 const BODIES: Record<string, Body> = {
   'steps that end together': together,
   'branches of several steps': (step) => Promise.all(NAMES.map(async (name) => {
@@ -72,6 +82,7 @@ const BODIES: Record<string, Body> = {
       .filter((name) => job.attempt > 1 || name.startsWith('old'))
       .map((name) => step(name)),
   ),
+  'a pool of steps with a long list': pool(12),
   'large values, which need several requests': (step) => Promise.all(
     Array.from({ length: 10 }, (_, n) => step(`s${n}`, () => '"'.repeat(n % 3 ? 30_000 : 1))),
   ),
@@ -169,6 +180,44 @@ test('many parallel steps need few requests', async (t) => {
   ));
   // The second read is that of the retry.
   assert.deepEqual([isMerged, isRead].map((it) => relay.calls.filter(it).length), [1, 2]);
+});
+
+test('a pool does not repeat a read that is slower than its saves', async (t) => {
+  const began = performance.now();
+  let readMs: number | undefined;
+  // Each read takes three times as long as everything before the first.
+  const delay = (call: Call) => (
+    isRead(call) ? sleep((readMs ??= 3 * (performance.now() - began))) : undefined
+  );
+  const { relay } = await behindRelay(t, { delay }, pool(60));
+  const reads = relay.calls.filter(isRead).length;
+  assert.ok(reads < 8, `${reads} reads`);
+});
+
+test('a save that waits for room does not block the steps of a long list', async (t) => {
+  let hasRoom = false;
+  const response = (call: Call): [number, string] | undefined => (
+    !hasRoom && call.body.includes('"name":"large"')
+      ? [429, refusal('RESOURCE_EXHAUSTED', 'full')] : undefined
+  );
+  const body: Body = async (step, job) => {
+    await pool(4)(step, job);
+    const [large, others] = [step('large'), step('a').then(() => step('b'))];
+    await Promise.all([large, others.then(() => (hasRoom = true))]);
+  };
+  assert.equal((await behindRelay(t, { response }, body)).saved.at(-1), 'large');
+});
+
+test('a rejected read of the order fails no saved step', async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  relay.response = (call) => (isRead(call) ? [500, refusal('INTERNAL', 'a bug')] : undefined);
+  const app = new App({ addrs: relay.address, logger: quiet });
+  const task = app.task('unread', { queue: 'unread', retries: 0 }, (_: void, job) => (
+    Promise.all(NAMES.map((name) => job.step(name, () => name)))
+  ));
+  work(t, app);
+  assert.deepEqual(await (await task.submit()).result(), NAMES);
+  assert.ok(relay.calls.some(isRead));
 });
 
 test('steps that overlap no other need no read', async (t) => {

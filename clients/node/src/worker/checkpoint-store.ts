@@ -38,12 +38,12 @@ export class ClusterStore implements CheckpointStore {
 
   async read(): Promise<History> {
     if (!this.#job.has_checkpoints) return { checkpoints: [], signals: [] };
-    const body = await this.#list({ isMinimal: false });
+    const body = await this.#list();
     return { checkpoints: checkpointsOf(body), signals: body.signals ?? [] };
   }
 
   async names(): Promise<string[]> {
-    return (await this.#list({ isMinimal: true })).checkpoints.map(({ name }) => name);
+    return (await this.#list()).checkpoints.map(({ name }) => name);
   }
 
   save({ kind, name, value, version, durationMs }: CheckpointWrite): Promise<void> {
@@ -63,10 +63,10 @@ export class ClusterStore implements CheckpointStore {
     return this.#request('POST', `jobs/${id}:wait-for`, { body }, tooOld);
   }
 
-  #list(options: RequestOptions): Promise<CheckpointsBody> {
+  #list(): Promise<CheckpointsBody> {
     const { id, fence } = this.#job;
     const path = `jobs/${id}/checkpoints?fence=${fence}`;
-    return this.#request('GET', path, { ...options, isLarge: true });
+    return this.#request('GET', path, { isLarge: true });
   }
 
   async #request<T>(
