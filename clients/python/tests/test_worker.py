@@ -211,6 +211,20 @@ class Stopping(Case):
                 self.app.job(job.hex()).result(DEADLINE_S)
         self.assertEqual(calls, [1] * 4)
 
+    def test_a_job_that_waits_for_nothing_runs_once_it_has_a_thread(self):
+        self.app.task(lambda: 1, name="plain")
+        self.cluster.enter_context(mock.patch("logging.basicConfig"))
+        job, worker = self.submit("plain"), TaskWorker(self.app, None, grace=DEADLINE_S)
+        attempt = worker._attempt
+
+        def stop_first(*args):
+            worker._worker.stop()
+            return attempt(*args)
+
+        with mock.patch.object(worker, "_attempt", stop_first), ThreadPoolExecutor() as pool:
+            pool.submit(worker.run).result()
+        self.assertEqual(self.client.get(bytes.fromhex(job.id))["status"], "completed")
+
 
 class Hangs(Case):
     def test_sys_exit_in_a_subtask_fails_only_its_job(self):

@@ -224,7 +224,9 @@ class TaskWorker:
         if isinstance(task, Outcome):
             return task, None
         previous = read_inputs(context, lambda: self._inputs(job))
-        if is_worker_stopping(job) and not job._timeout_error():
+        # A job that has not waited for inputs has just been started, before the stop.
+        has_waited = previous != [] or context.failure is not None
+        if has_waited and is_worker_stopping(job) and not job._timeout_error():
             return Outcome(is_unstarted=True), None
         if isinstance(previous, Outcome):
             return previous, None
