@@ -40,7 +40,7 @@ export type AppOptions = Optional<{
   certFile: string;
   /**
    * How long a request keeps trying the nodes. Default 15 s, at most 50 s. If the cluster is full,
-   * the last try starts at this deadline, and may take up to 2.5 s more.
+   * the last try starts at this deadline, and may take up to 4 s more.
    */
   requestTimeout: Duration;
   /** Default: lines on stderr. */
