@@ -121,6 +121,7 @@ impl Job {
             queue: self.queue.clone(),
             checkpoints,
             signals: Vec::new(),
+            position: None,
         })
     }
 

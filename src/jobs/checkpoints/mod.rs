@@ -67,6 +67,9 @@ pub struct JobCheckpoints {
     /// Set only in a read of all checkpoints, so that replaying a wait needs no write.
     #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) signals: Vec<Signal>,
+    /// After a save, the number of checkpoints that were first saved before this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) position: Option<u64>,
 }
 
 /// What a [`CheckpointWrite`] does.

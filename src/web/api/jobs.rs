@@ -155,8 +155,12 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
 }
 
 /// Unlike a parameter, this header (RFC 7240) is ignored by older nodes.
+pub(super) fn prefers(call: &Call, preference: &str) -> bool {
+    call.headers.get_all("prefer").iter().any(|value| value == preference)
+}
+
 pub(super) fn prefers_result_only(call: &Call) -> bool {
-    call.headers.get_all("prefer").iter().any(|value| value == "raftq-result")
+    prefers(call, "raftq-result")
 }
 
 /// Waits up to `wait` for a job to finish.

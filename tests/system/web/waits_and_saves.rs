@@ -186,3 +186,25 @@ fn batched_checkpoint_saves_share_log_entries_and_fail_independently() {
         assert_eq!(call(addr, "POST", "jobs:save-checkpoints", &body).status, 400);
     }
 }
+
+#[test]
+fn save_returns_its_position_only_on_request() {
+    let rig = Rig::start("save positions");
+    let (addr, id) = (rig.cluster.addr(1), rig.submit());
+    let fence = rig.reserve(&id);
+    let save = |path: &str, body: &Value| {
+        let headers = ["Content-Type: application/json", "Prefer: raftq-position"];
+        request(addr, "POST", &format!("/api/v1/{path}"), &headers, &body.to_string()).json()
+    };
+    let (alone, first) = (format!("jobs/{id}:save-step"), json!({"fence": fence, "name": "first"}));
+    assert_eq!(rig.post(&alone, &first), json!({}));
+    let step = |name| json!({"id": id, "fence": fence, "kind": "step", "name": name});
+    let names = ["a", "b", "first", "c"];
+    let merged = save("jobs:save-checkpoints", &json!({"checkpoints": names.map(step)}));
+    let listed = get(addr, &format!("/api/v1/jobs/{id}/checkpoints")).json();
+    for (at, name) in names.into_iter().enumerate() {
+        let position = merged["results"][at]["position"].as_u64().unwrap();
+        assert_eq!(listed["checkpoints"][usize::try_from(position).unwrap()]["name"], name);
+    }
+    assert_eq!(save(&alone, &first), json!({"position": 0}));
+}

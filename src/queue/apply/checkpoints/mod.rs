@@ -51,13 +51,16 @@ impl Machine {
                 let record = Record { user: (write.fence, write.call), ..former.clone() };
                 self.change_job(write.job, |job| job.put_checkpoint(record));
             }
-            (_, Some(former)) if has_same_version_and_value(former, write) => {}
+            (_, Some(former)) if has_same_version_and_value(former, write) => {
+                listing.position = Some(former.position);
+            }
             (Operation::SaveStep | Operation::SaveCursor, _) => {
                 let is_progress = former.is_none_or(|former| former.saved.value != write.value);
                 let record = match self.build_checkpoint_record(job, former, write) {
                     Ok(record) => record,
                     Err(rejection) => return rejection,
                 };
+                listing.position = Some(record.position);
                 self.change_job(write.job, |job| {
                     job.put_checkpoint(record);
                     if is_progress {

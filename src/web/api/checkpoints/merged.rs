@@ -10,13 +10,13 @@ use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::types::{Fence, IdError, JobId};
-use crate::web::api::checkpoints::decode_checkpoint_value;
+use crate::web::api::checkpoints::{decode_checkpoint_value, send_write};
 use crate::web::api::handler::Input;
 use crate::web::api::json_payloads::raw_list_items;
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_json_ignoring_nulls};
 use crate::web::response::{self, RefusalShape};
-use crate::wire::message::{Refusal, Request};
+use crate::wire::message::Refusal;
 
 /// Maximum checkpoints per request.
 const SAVES_MAX: usize = 1000;
@@ -109,6 +109,9 @@ fn parse_checkpoint_write(item: &str) -> Result<CheckpointWrite, Refusal> {
 struct SaveResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     refusal: Option<RefusalShape>,
+    /// With `Prefer: raftq-position`, the checkpoint's index in the job's list of checkpoints.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<u64>,
 }
 
 /// One result per checkpoint, in request order.
@@ -130,11 +133,14 @@ pub(in crate::web::api) async fn save_checkpoints(
 }
 
 async fn save_one(call: &Call, write: Result<CheckpointWrite, Refusal>) -> SaveResult {
-    let refusal = match write {
-        Ok(write) => call.ask(Request::WriteCheckpoint(Box::new(write))).await.err(),
-        Err(refusal) => Some(refusal),
+    let saved = match write {
+        Ok(write) => send_write(call, write).await,
+        Err(refusal) => Err(refusal),
     };
-    SaveResult { refusal: refusal.map(|it| RefusalShape::new(response::status(&it), &it)) }
+    SaveResult {
+        position: saved.as_ref().ok().and_then(|it| it.position),
+        refusal: saved.err().map(|it| RefusalShape::new(response::status(&it), &it)),
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub(super) mod merged;
 
 use bytes::Bytes;
+use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +13,13 @@ use crate::format::shapes::checkpoints::CheckpointShape;
 use crate::format::shapes::signals::SignalShape;
 use crate::format::{schema, values};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
+use crate::net::http::messages::Response;
 use crate::types::{Fence, JobId};
-use crate::web::api::jobs::Empty;
-use crate::web::api::responses::Json;
+use crate::web::api::jobs::{Empty, prefers};
+use crate::web::api::operation;
+use crate::web::api::responses::{Json, Output};
 use crate::web::request::Call;
-use crate::web::response::misplaced;
+use crate::web::response::{self, misplaced};
 use crate::wire::message::{Refusal, Reply, Request};
 
 /// A job's steps and cursors, in the order of their first saves.
@@ -60,7 +63,7 @@ pub(super) struct StepBody {
     duration_ms: Option<Number>,
 }
 
-pub(super) async fn save_step(call: Call, body: StepBody) -> Result<Json<Empty>, Refusal> {
+pub(super) async fn save_step(call: Call, body: StepBody) -> Result<Saved, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
     let write = CheckpointWrite {
@@ -93,7 +96,7 @@ pub(super) struct CursorBody {
     version: Option<Number>,
 }
 
-pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Empty>, Refusal> {
+pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Saved, Refusal> {
     let attempt = (call.name()?, Fence(body.fence.0));
     call.query.end()?;
     let write = CheckpointWrite {
@@ -105,15 +108,37 @@ pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Emp
         return write_checkpoint(&call, write).await;
     }
     call.client().save_cursor(attempt, &write.name, write.value).await?;
-    Ok(Json::new(&Empty {}))
+    Ok(Saved { position: None })
 }
 
-async fn write_checkpoint(call: &Call, write: CheckpointWrite) -> Result<Json<Empty>, Refusal> {
+/// The response to a save. It is empty, unless the caller prefers `raftq-position`.
+#[derive(Serialize)]
+pub(super) struct Saved {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<u64>,
+}
+
+impl Output for Saved {
+    fn into_response(self) -> Response {
+        response::json(StatusCode::OK, &self)
+    }
+
+    fn describe(operation: &mut operation::Operation<'_>) {
+        Json::<Empty>::describe(operation);
+    }
+}
+
+async fn write_checkpoint(call: &Call, write: CheckpointWrite) -> Result<Saved, Refusal> {
     if let Some(fault) = write.validation_error() {
         return Err(Refusal::invalid(fault));
     }
-    call.ask(Request::WriteCheckpoint(Box::new(write))).await?;
-    Ok(Json::new(&Empty {}))
+    send_write(call, write).await
+}
+
+async fn send_write(call: &Call, write: CheckpointWrite) -> Result<Saved, Refusal> {
+    let reply = call.ask(Request::WriteCheckpoint(Box::new(write))).await?;
+    let Reply::Checkpoints(saved) = reply else { return Err(misplaced()) };
+    Ok(Saved { position: saved.position.filter(|_| prefers(call, "raftq-position")) })
 }
 
 fn decode_checkpoint_value(text: Option<String>, base64: Option<String>) -> Result<Bytes, Refusal> {
