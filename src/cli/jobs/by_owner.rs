@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::cli::jobs::{self, ASKED_AT_ONCE_MAX, CancelArgs, print_status_changes};
-use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::owner_filter::{self, OwnerFilter, owner_of};
@@ -12,7 +12,7 @@ use crate::cli::support::session::{Session, convert_item_result};
 use crate::format::display::format_job_count;
 use crate::jobs::job::Status;
 use crate::phrases::HAS_OPEN_ELEMENTS;
-use crate::types::{GroupName, JobId};
+use crate::types::{GroupName, JobId, QueueName};
 use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Refusal};
 
 /// Options of `cancel`.
@@ -73,12 +73,30 @@ fn cancel_owned_jobs(owner: &GroupName, session: &Session, out: &mut Out) -> Out
     print_status_changes(results, "not cancelled", session, out)
 }
 
-/// Reads one list for all statuses, because a job could move between two lists.
+/// A token that is limited to some queues can list only one queue at a time.
 fn fetch_unfinished_ids(owner: &GroupName, session: &Session) -> Result<Vec<JobId>, Failure> {
+    match fetch_unfinished_ids_in(None, owner, session) {
+        Err(failure) if failure.exit == Exit::Denied => {
+            let mut ids = Vec::new();
+            for queue in session.queues()? {
+                ids.extend(fetch_unfinished_ids_in(Some(&queue.name), owner, session)?);
+            }
+            Ok(ids)
+        }
+        result => result,
+    }
+}
+
+/// Reads one list for all statuses, because a job could move between two lists.
+fn fetch_unfinished_ids_in(
+    queue: Option<&QueueName>,
+    owner: &GroupName,
+    session: &Session,
+) -> Result<Vec<JobId>, Failure> {
     let limit = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
     let (mut ids, mut after) = (Vec::new(), None);
     loop {
-        let filter = Filter { after, limit, ..Filter::default() };
+        let filter = Filter { queue: queue.cloned(), after, limit, ..Filter::default() };
         let page = owner_filter::fetch_page(Some(owner), filter, ReadArgs::default(), session)?;
         ids.extend(page.jobs.iter().filter(|job| !job.status.is_final()).map(|job| job.id));
         // Unlike the last job's id, this cursor stays valid if that job is purged.
