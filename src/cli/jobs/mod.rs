@@ -2,6 +2,8 @@
 
 pub(super) mod by_owner;
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 
 use crate::cli::arrays;
@@ -32,6 +34,9 @@ use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
 /// Maximum number of jobs that `dead` reads in one request.
 pub const ASKED_AT_ONCE_MAX: usize = 128;
+
+/// Maximum number of jobs for which stderr repeats the same denial.
+const DENIALS_SHOWN_MAX: u64 = 5;
 
 /// Options of `get`.
 #[derive(Clone, Debug, Args)]
@@ -375,6 +380,16 @@ pub fn show_failed(
     out: &mut Out,
 ) -> Result<(), Failure> {
     narrate(&format!("raftq: job {id}: {}", failure.message));
+    print_failed_row(id, failure, refused, session, out)
+}
+
+fn print_failed_row(
+    id: JobId,
+    failure: &Failure,
+    refused: &str,
+    session: &Session,
+    out: &mut Out,
+) -> Result<(), Failure> {
     if session.json() {
         return out.json(&FailedShape::new(id, &failure.message));
     }
@@ -458,25 +473,43 @@ fn cancel_ids(ids: Vec<JobId>, session: &Session, out: &mut Out) -> Outcome {
     print_status_changes(ids.into_iter().zip(results), "not cancelled", session, out)
 }
 
-/// Prints one line per job: its new status, or `unchanged` and the reason.
+/// Prints one line per job: its new status, or `unchanged` and the reason. Several failures get a
+/// summary.
 pub(super) fn print_status_changes(
     results: impl Iterator<Item = (JobId, Result<&'static str, Failure>)>,
     unchanged: &str,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
-    let mut exit = Exit::Ok;
+    let (mut exit, mut total, mut failed, mut unknown) = (Exit::Ok, 0, 0, 0);
+    let mut denials = BTreeMap::<String, u64>::new();
     for (id, result) in results {
+        total += 1;
         match result {
             Ok(status) if session.json() => out.json(&ChangedShape::new(id, status))?,
             Ok(status) => out.line(&format!("{id}  {status}"))?,
             Err(failure) => {
-                show_failed(id, &failure, unchanged, session, out)?;
+                let is_repeated = failure.exit == Exit::Denied && {
+                    let reason = failure.message.replace(&id.to_string(), "ID");
+                    let count = denials.entry(reason).or_default();
+                    *count += 1;
+                    *count > DENIALS_SHOWN_MAX
+                };
+                let print = if is_repeated { print_failed_row } else { show_failed };
+                print(id, &failure, unchanged, session, out)?;
                 exit = worse(exit, failure.exit);
+                *if failure.exit == Exit::Unknown { &mut unknown } else { &mut failed } += 1;
             }
         }
     }
     out.flush()?;
+    for (reason, count) in denials.iter().filter(|(_, count)| **count > DENIALS_SHOWN_MAX) {
+        narrate(&format!("raftq: {count} jobs in all: {reason}"));
+    }
+    if failed + unknown > 1 {
+        let rest = if unknown > 0 { format!(", and {unknown} unknown") } else { String::new() };
+        narrate(&format!("raftq: {failed} of {total} jobs {unchanged}{rest}"));
+    }
     Ok(exit)
 }
 
