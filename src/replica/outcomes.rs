@@ -16,6 +16,7 @@ use crate::jobs::lease::ForgetOutcome;
 use crate::phrases::{
     HAS_OPEN_ELEMENTS, KEY_TAKEN, UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG, WRONG_STATUS,
 };
+use crate::queue::machine::Machine;
 use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::replica::reads::change_history;
 use crate::replica::waiters::submitted;
@@ -29,7 +30,7 @@ pub(super) const RETRY_AFTER_MS: u64 = 50;
 
 /// Returns the response for an entry that belongs to one request. Returns `None` for outcomes that
 /// are handled elsewhere, and for the leader's own commands.
-pub(super) fn reply_for_outcome(outcome: &Outcome) -> Option<Reply> {
+pub(super) fn reply_for_outcome(outcome: &Outcome, machine: &Machine) -> Option<Reply> {
     Some(match outcome {
         Outcome::Cancelled(results) => {
             Reply::Cancelled(results.iter().map(result_of_cancel).collect())
@@ -61,12 +62,12 @@ pub(super) fn reply_for_outcome(outcome: &Outcome) -> Option<Reply> {
         Outcome::CronAdded(result) => add_cron_reply(result),
         Outcome::KeysChanged(result) => token_change_reply(result),
         Outcome::Bulk(result) => {
-            result_of_bulk_operation(result).map_or_else(Reply::Refused, Reply::BulkState)
+            result_of_bulk_operation(result, machine).map_or_else(Reply::Refused, Reply::BulkState)
         }
         Outcome::CommandDenied(id) => Reply::Refused(command_denied_error(*id)),
-        Outcome::OtherOwner(id) => Reply::Refused(other_owner_error(*id)),
+        Outcome::OtherOwner(id) => Reply::Refused(other_owner_error(*id, machine)),
         Outcome::PartlyDenied { denied, rest } => {
-            insert_denied_results(reply_for_outcome(rest)?, denied)
+            insert_denied_results(reply_for_outcome(rest, machine)?, denied, machine)
         }
         Outcome::WaitState(Ok(signal)) => Reply::WaitState(signal.clone()),
         Outcome::SignalSent(Ok(receipt)) => Reply::SignalSent(*receipt),
@@ -97,7 +98,11 @@ pub(super) fn queue_full_error() -> Refusal {
     Refusal::exhausted(message, 1000)
 }
 
-pub(super) fn result_of_submit(id: JobId, outcome: &SubmitOutcome) -> Result<Submitted, Refusal> {
+pub(super) fn result_of_submit(
+    id: JobId,
+    outcome: &SubmitOutcome,
+    machine: &Machine,
+) -> Result<Submitted, Refusal> {
     match outcome {
         SubmitOutcome::Created => Ok(submitted(id, true)),
         SubmitOutcome::Known => Ok(submitted(id, false)),
@@ -111,11 +116,11 @@ pub(super) fn result_of_submit(id: JobId, outcome: &SubmitOutcome) -> Result<Sub
             "the queue is being drained and accepts no new jobs; `queue resume` reopens it",
         )),
         SubmitOutcome::Invalid(fault) => Err(Refusal::invalid(fault.clone())),
-        SubmitOutcome::Untied(why) => Err(job_reference_rejection(*why)),
+        SubmitOutcome::Untied(why) => Err(job_reference_rejection(*why, machine)),
     }
 }
 
-pub(super) fn job_reference_rejection(why: Untied) -> Refusal {
+pub(super) fn job_reference_rejection(why: Untied, machine: &Machine) -> Refusal {
     match why {
         Untied::NoPrerequisite(other) => Refusal::not_found(format!(
             "this job depends on job {other}, which was not found; omit the dependency if that \
@@ -148,7 +153,8 @@ pub(super) fn job_reference_rejection(why: Untied) -> Refusal {
             Code::PermissionDenied,
             format!(
                 "this job's id, unique key or batch is that of job {other}, which belongs to \
-                 another owner: use one of your own"
+                 another owner{}: use one of your own",
+                owner_in_parentheses(other, machine)
             ),
         ),
         Untied::NotABatch(callback) => not_a_batch_error(callback),
@@ -166,18 +172,25 @@ pub(super) fn command_denied_error(id: JobId) -> Refusal {
     Refusal::new(Code::PermissionDenied, text)
 }
 
-fn other_owner_error(id: JobId) -> Refusal {
-    let text = format!("job {id} belongs to another owner: ask that person or an admin");
+fn other_owner_error(id: JobId, machine: &Machine) -> Refusal {
+    let owner = owner_in_parentheses(id, machine);
+    let text = format!("job {id} belongs to another owner{owner}: ask that person or an admin");
     Refusal::new(Code::PermissionDenied, text)
 }
 
+/// Returns nothing if the job has been purged since its change was denied.
+fn owner_in_parentheses(id: JobId, machine: &Machine) -> String {
+    let owner = machine.job(id).and_then(|job| job.owner());
+    owner.map(|owner| format!(" ({owner})")).unwrap_or_default()
+}
+
 /// Inserts the results of other owners' jobs at their positions in the request, which ascend.
-fn insert_denied_results(mut reply: Reply, denied: &[(usize, JobId)]) -> Reply {
+fn insert_denied_results(mut reply: Reply, denied: &[(usize, JobId)], machine: &Machine) -> Reply {
     for &(at, id) in denied {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other request is denied in part")]
         match &mut reply {
-            Reply::Cancelled(results) => results.insert(at, Err(other_owner_error(id))),
-            Reply::Retried(results) => results.insert(at, Err(other_owner_error(id))),
+            Reply::Cancelled(results) => results.insert(at, Err(other_owner_error(id, machine))),
+            Reply::Retried(results) => results.insert(at, Err(other_owner_error(id, machine))),
             _ => unreachable!("the response has no result for each job"),
         }
     }
@@ -216,19 +229,28 @@ pub(super) fn close_batch_reply(outcome: CloseOutcome, status: Option<Status>) -
     }
 }
 
-pub(super) fn atomic_submit_reply(ids: &[JobId], outcome: &AtomicOutcome, index: Index) -> Reply {
+pub(super) fn atomic_submit_reply(
+    ids: &[JobId],
+    outcome: &AtomicOutcome,
+    machine: &Machine,
+) -> Reply {
+    let index = machine.applied_index();
     match outcome {
         Ok(created) => {
             let at = |submitted| Ok(Submitted { index: Some(index), ..submitted });
             let each = ids.iter().zip(created).map(|(id, created)| at(submitted(*id, *created)));
             Reply::SubmittedBatch(each.collect())
         }
-        Err(not_taken) => Reply::Refused(atomic_submit_rejection(ids, not_taken)),
+        Err(not_taken) => Reply::Refused(atomic_submit_rejection(ids, not_taken, machine)),
     }
 }
 
 /// Builds the rejection of an atomic submit. The rejection identifies the job at fault.
-pub(super) fn atomic_submit_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
+pub(super) fn atomic_submit_rejection(
+    ids: &[JobId],
+    not_taken: &NotTaken,
+    machine: &Machine,
+) -> Refusal {
     let NotTaken { position, outcome } = not_taken;
     let id = ids.get(*position).copied().unwrap_or_default();
     let refusal = if let SubmitOutcome::Taken(holder) = outcome {
@@ -236,7 +258,7 @@ pub(super) fn atomic_submit_rejection(ids: &[JobId], not_taken: &NotTaken) -> Re
             "job {holder}{KEY_TAKEN}: wait for that job to finish, or cancel it"
         ))
     } else {
-        result_of_submit(id, outcome)
+        result_of_submit(id, outcome, machine)
             .err()
             .unwrap_or_else(|| Refusal::internal("this job was accepted, but the others were not"))
     };
@@ -366,12 +388,18 @@ pub(super) fn result_of_purge(outcome: &PurgeOutcome) -> Result<(), Refusal> {
     }
 }
 
-fn result_of_bulk_operation(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
+fn result_of_bulk_operation(
+    outcome: &BulkOutcome,
+    machine: &Machine,
+) -> Result<BulkState, Refusal> {
     match outcome {
         BulkOutcome::Unfinished => Ok(BulkState::default()),
         BulkOutcome::Finished { action, rejected, more } => {
             let refused = rejected.iter().filter_map(|(item, why)| {
-                Some(Refusal { item: Some(*item), ..result_of_bulk_job(*action, *why).err()? })
+                Some(Refusal {
+                    item: Some(*item),
+                    ..result_of_bulk_job(*action, *why, machine).err()?
+                })
             });
             Ok(BulkState { done: !more, refused: refused.collect() })
         }
@@ -389,11 +417,11 @@ fn result_of_bulk_operation(outcome: &BulkOutcome) -> Result<BulkState, Refusal>
 }
 
 /// Returns the error that a job would get from the action's own request.
-fn result_of_bulk_job(action: Action, why: Rejection) -> Result<(), Refusal> {
+fn result_of_bulk_job(action: Action, why: Rejection, machine: &Machine) -> Result<(), Refusal> {
     match why {
         Rejection::NotFound => result_of_retry(&RetryOutcome::NotFound),
         Rejection::Denied(id) => Err(command_denied_error(id)),
-        Rejection::OtherOwner(id) => Err(other_owner_error(id)),
+        Rejection::OtherOwner(id) => Err(other_owner_error(id, machine)),
         Rejection::Taken(other) => result_of_retry(&RetryOutcome::Taken(other)),
         Rejection::Cycle(other) => result_of_retry(&RetryOutcome::Cycle(other)),
         Rejection::Status(status) => match action {

@@ -97,7 +97,7 @@ impl<W> Replica<W> {
                 self.reject(waiter, Refusal { retry_after_ms: Some(RETRY_AFTER_MS), ..refusal });
             }
             (Waits::Atomic { waiter, ids }, Some(Outcome::SubmittedAtomic(result))) => {
-                let reply = atomic_submit_reply(&ids, result, self.machine.applied_index());
+                let reply = atomic_submit_reply(&ids, result, &self.machine);
                 self.respond(waiter, reply);
             }
             (
@@ -121,7 +121,7 @@ impl<W> Replica<W> {
                 self.respond_to_registration(waiter, &worker, incarnation, result, reply);
             }
             (Waits::Cron { waiter, change }, Some(Outcome::CronChanged(result))) => {
-                self.respond(waiter, crons::cron_change_reply(change, result));
+                self.respond(waiter, crons::cron_change_reply(change, result, &self.machine));
             }
             (Waits::Members { waiter, done }, None) => {
                 self.respond(waiter, Reply::MembersChanged(done))
@@ -134,7 +134,7 @@ impl<W> Replica<W> {
                 self.respond(waiter, outcomes::close_batch_reply(*result, status));
             }
             (Waits::Whole { waiter }, Some(whole)) => {
-                let reply = outcomes::reply_for_outcome(whole);
+                let reply = outcomes::reply_for_outcome(whole, &self.machine);
                 self.respond(waiter, reply.expect("only client commands have waiters"));
             }
             (_, outcome) => panic!("the outcome does not match the proposal: {outcome:?}"),
@@ -148,14 +148,14 @@ impl<W> Replica<W> {
         let mut next = || results.next().expect("each job in an entry has an outcome");
         for submit in submits {
             let (waiter, reply) = match submit {
-                Submit::Job { waiter, id } => match result_of_submit(id, next()) {
+                Submit::Job { waiter, id } => match result_of_submit(id, next(), &self.machine) {
                     Ok(submitted) => (waiter, Reply::Submitted(at(submitted))),
                     Err(refusal) => (waiter, Reply::Refused(refusal)),
                 },
                 Submit::Batch { waiter, ids, refused } => {
                     let results = ids.into_iter().zip(refused).map(|(id, refused)| match refused {
                         Some(refusal) => Err(refusal),
-                        None => result_of_submit(id, next()).map(at),
+                        None => result_of_submit(id, next(), &self.machine).map(at),
                     });
                     (waiter, Reply::SubmittedBatch(results.collect()))
                 }

@@ -109,8 +109,9 @@ impl<W> Replica<W> {
     /// Like [`Replica::admit_job`], but for a whole request. The request counts as one submit when
     /// the queue is full, and has its own budget for cycle searches.
     fn admit_atomic_submit(&mut self, jobs: &[NewJob], ids: &[JobId]) -> Result<(), Refusal> {
-        let reject =
-            |position, outcome| Err(atomic_submit_rejection(ids, &NotTaken { position, outcome }));
+        let reject = |position, outcome| {
+            Err(atomic_submit_rejection(ids, &NotTaken { position, outcome }, &self.machine))
+        };
         let mut faults = jobs.iter().map(NewJob::fault).enumerate();
         if let Some((position, fault)) = faults.find_map(|(at, fault)| Some((at, fault?))) {
             return reject(position, SubmitOutcome::Invalid(fault));

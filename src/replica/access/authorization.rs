@@ -200,7 +200,7 @@ impl<W> Replica<W> {
         }
         referenced_jobs(job)
             .find(|(id, _)| self.is_job_hidden_from(token, *id))
-            .map(|(_, why)| job_reference_rejection(why))
+            .map(|(_, why)| job_reference_rejection(why, &self.machine))
     }
 
     /// Checks the caller again after a read is confirmed. This node may have applied a revocation

@@ -201,6 +201,7 @@ pub(in crate::replica) fn list_crons(machine: &Machine, filter: &CronFilter) -> 
 pub(in crate::replica) fn cron_change_reply(
     change: CronChange,
     outcome: &CronChangeOutcome,
+    machine: &Machine,
 ) -> Reply {
     match outcome {
         CronChangeOutcome::Changed { next_ms } => {
@@ -211,7 +212,7 @@ pub(in crate::replica) fn cron_change_reply(
             Reply::CronChanged(CronChanged { next_ms: *next_ms, job })
         }
         CronChangeOutcome::NotFound => Reply::Refused(no_such_cron_error()),
-        CronChangeOutcome::Refused(id, outcome) => match result_of_submit(*id, outcome) {
+        CronChangeOutcome::Refused(id, outcome) => match result_of_submit(*id, outcome, machine) {
             Err(refusal) => Reply::Refused(refusal),
             Ok(submitted) => {
                 Reply::CronChanged(CronChanged { next_ms: None, job: Some(submitted.id) })

@@ -180,3 +180,25 @@ fn group_overrides_can_be_set_listed_and_removed() {
     assert!(queue("list").1.ends_with("paused,group-exceptions=1\n"));
     assert!(queue("groups q").2.contains("group 'acme': no limit"));
 }
+
+#[test]
+fn cancel_of_own_jobs_works_with_a_limited_token() {
+    let cluster = Cluster::start("owners limited", 1, &["--slots", "0"]);
+    let [alice, bob] = users(&cluster);
+    let token = add_token(&cluster, "alice", &["--commands", "--queue", "a", "--queue", "b*"]);
+    let own = ["a", "b1", "c"].map(|queue| alice.ok(&format!("submit --queue {queue} -- true")));
+    bob.ok("submit --queue a -- true");
+    assert_eq!(User { cluster: &cluster, token }.ids("cancel --mine"), own[..2]);
+}
+
+#[test]
+fn many_denials_name_the_owner_and_end_with_a_summary() {
+    let cluster = Cluster::start("owners summary", 1, &["--slots", "0"]);
+    let [alice, bob] = users(&cluster);
+    bob.ok("submit --array 1-30 -- true {index}");
+    let ids = [alice.ok("submit -- true"), bob.ids("list --group bob").join(" ")].join(" ");
+    let (code, stdout, stderr) = alice.run(&format!("cancel {ids}"));
+    assert_eq!((code, stdout.lines().count(), stderr.lines().count()), (7, 31, 7), "{stderr}");
+    assert!(stderr.contains("30 jobs in all: job ID belongs to another owner (bob)"), "{stderr}");
+    assert!(stderr.ends_with("raftq: 30 of 31 jobs not cancelled\n"), "{stderr}");
+}
