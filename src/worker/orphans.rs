@@ -81,6 +81,10 @@ pub(super) fn kill_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u
     let groups = commands.iter().filter_map(|(_, pid)| pid.map(u32::cast_signed)).collect_set();
     kill_matching_and_wait(|pid| {
         let Some(stat) = proc::stat(pid).filter(|stat| !stat.zombie) else { return false };
+        // A command's first process may have changed its mark and its group.
+        if stat.parent == guard.as_raw_pid() && groups.contains(&pid.as_raw_pid()) {
+            return true;
+        }
         match proc::command_fence_under_guard(pid, name) {
             Some(fence) => fences.contains(&fence),
             None => stat.session == guard.as_raw_pid() && groups.contains(&stat.group),

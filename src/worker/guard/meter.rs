@@ -131,6 +131,7 @@ impl UsageSampler {
             }
             for (fence, meter) in due {
                 let mut roots = orphans.remove(&Some(fence)).unwrap_or_default();
+                roots.retain(|orphan| table.lock().believes_mark(fence, *orphan));
                 roots.push(meter.pid);
                 if self.sample_and_check_memory_limit(fence, &meter, &roots) {
                     table.lock().kill(fence);

@@ -15,6 +15,7 @@ mod output_excerpt;
 pub(super) mod piped_variables;
 mod pipes;
 mod privileges;
+mod process_accounts;
 pub(super) mod process_mark;
 mod process_table;
 mod process_tree;

@@ -16,6 +16,7 @@ use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::orphan_signals::OrphanSignals;
+use crate::worker::guard::process_accounts::UsedAccounts;
 use crate::worker::guard::spawn::{self, PidSlot, Reaped};
 use crate::worker::proc::{self, Stat};
 use crate::worker::supervisor::signalled_commands::stop_signal_from_exit;
@@ -58,7 +59,7 @@ impl Shared {
 
     /// Kills all commands and orphans immediately. Returns the number of commands.
     pub(super) fn kill_all(&self, why: KillReason) -> usize {
-        let count = self.stop_selected(why, |_| true, Command::kill);
+        let count = self.stop_selected(why, |_| true, |command, _| command.kill());
         self.kill_orphans(OrphanFilter::All);
         count
     }
@@ -68,7 +69,7 @@ impl Shared {
         let count = self.stop_selected(
             why,
             |command| command.long_lease_deadlines().is_none(),
-            Command::kill,
+            |command, _| command.kill(),
         );
         self.kill_orphans(OrphanFilter::Unleased);
         count
@@ -89,10 +90,11 @@ impl Shared {
             return Some(first);
         }
         let is_due = |command: &Command| stop_at(command).is_some_and(|at| at <= now);
-        let count = self.stop_selected(KillReason::LeaseLost, is_due, |command| {
+        let count = self.stop_selected(KillReason::LeaseLost, is_due, |command, accounts| {
             command.has_expired = true;
             command.terminate(
                 command.long_lease_deadlines().map_or(now, |it| lease_end.after(it.kill)),
+                accounts,
             );
         });
         log::warn!("stopping {count} commands whose leases have expired");
@@ -108,7 +110,7 @@ impl Shared {
         &self,
         why: KillReason,
         is_selected: impl Fn(&Command) -> bool,
-        stop: impl Fn(&mut Command),
+        stop: impl Fn(&mut Command, &UsedAccounts),
     ) -> usize {
         let fences = self.lock().stop_matching_commands(why, is_selected, &stop);
         let children = proc::own_children();
@@ -148,6 +150,7 @@ pub(in crate::worker) enum TerminationStage {
 #[derive(Debug, Default)]
 pub(in crate::worker) struct ProcessTable {
     commands: BTreeMap<Fence, Command>,
+    accounts: UsedAccounts,
     /// Threads that are running a command or have yet to report its exit.
     pub(super) threads: usize,
     /// The guard is exiting, and is waiting for those threads.
@@ -158,6 +161,8 @@ pub(in crate::worker) struct ProcessTable {
 struct Command {
     fence: Fence,
     process: Process,
+    /// The account of the command, under `--run-as-owner`.
+    uid: Option<u32>,
     /// The pid of a command that is still starting, once its process exists.
     slot: Arc<PidSlot>,
     kill_reason: Option<KillReason>,
@@ -218,14 +223,20 @@ pub(in crate::worker) enum OrphanFilter {
     Unleased,
     /// The orphans of one command.
     Of(Fence),
-    /// Orphans whose command is not in the table. If the table is empty, unidentified orphans are
-    /// included too.
+    /// Orphans whose command is not in the table, and unidentified orphans that can belong to no
+    /// command in it.
     Ownerless,
 }
 
 impl Command {
     fn long_lease_deadlines(&self) -> Option<LeaseDeadlines> {
         LeaseDeadlines::new(self.lease_ms, self.kill_after_ms)
+    }
+
+    /// Returns whether to believe the mark or group of a process that has this account. See
+    /// [`UsedAccounts::account_of`].
+    fn may_own_process_of(&self, account: Option<u32>) -> bool {
+        account.is_none() || account == self.uid
     }
 
     /// Returns the command's first process, unless it does not exist yet or has been reaped.
@@ -244,8 +255,10 @@ impl Command {
             return;
         }
         self.process = Process::Running(pid);
-        if self.is_signalled {
-            signal_group(pid, if self.kill_at.is_some() { Signal::TERM } else { Signal::KILL });
+        if self.is_signalled && self.kill_at.is_some() {
+            signal_group(pid, Signal::TERM);
+        } else if self.is_signalled {
+            self.kill();
         }
     }
 
@@ -262,17 +275,17 @@ impl Command {
         }
     }
 
-    fn stop_with_reason(&mut self, why: KillReason, kill_at: Moment) {
+    fn stop_with_reason(&mut self, why: KillReason, kill_at: Moment, accounts: &UsedAccounts) {
         let has_ended = matches!(self.process, Process::Ended(_) | Process::Reaped);
         // If the command has already exited, the timeout applies only to its leftover processes.
         if why != KillReason::TimedOut || !has_ended {
             self.kill_reason.get_or_insert(why);
         }
-        self.terminate(kill_at);
+        self.terminate(kill_at, accounts);
     }
 
     /// Sends `SIGTERM` and schedules `SIGKILL`. A repeated call can only shorten the grace period.
-    fn terminate(&mut self, kill_at: Moment) {
+    fn terminate(&mut self, kill_at: Moment, accounts: &UsedAccounts) {
         if self.is_signalled {
             self.kill_at = self.kill_at.map(|before| before.min(kill_at));
             return;
@@ -287,6 +300,7 @@ impl Command {
             let adopted = proc::children_of_main_and_current_thread().into_iter();
             let adopted =
                 adopted.filter(|it| *it != group && proc::fence_of(*it) == Some(self.fence));
+            let adopted = adopted.filter(|it| self.may_own_process_of(accounts.account_of(*it)));
             let descendants = proc::process_trees([group].into_iter().chain(adopted));
             signal_group(group, Signal::TERM);
             self.sigterm_outside_process_group(&descendants);
@@ -310,6 +324,10 @@ impl Command {
     fn kill(&mut self) {
         self.is_signalled = true;
         self.kill_at = None;
+        // The first process may have joined another group.
+        if let Process::Running(pid) = self.process {
+            signal_process(pid, Signal::KILL);
+        }
         if let Some(group) = self.process.signalable_group() {
             signal_group(group, Signal::KILL);
         }
@@ -362,6 +380,23 @@ impl ProcessTable {
         Some(Arc::clone(&command.slot))
     }
 
+    /// Records the account of a command, before its process exists.
+    pub(super) fn record_account(&mut self, fence: Fence, uid: u32) {
+        self.accounts.insert(uid);
+        self.commands.entry(fence).and_modify(|command| command.uid = Some(uid));
+    }
+
+    /// Returns whether to believe that a process with a command's mark belongs to that command.
+    pub(super) fn believes_mark(&self, fence: Fence, pid: Pid) -> bool {
+        let command = self.commands.get(&fence);
+        command.is_none_or(|it| it.may_own_process_of(self.accounts.account_of(pid)))
+    }
+
+    /// Returns the fence in a process's mark, unless that command has another account.
+    fn believed_fence_of(&self, pid: Pid) -> Option<Fence> {
+        proc::fence_of(pid).filter(|fence| self.believes_mark(*fence, pid))
+    }
+
     /// Records a command's pid. Signals the command now if a stop was requested during its start.
     pub(in crate::worker) fn record_pid(&mut self, fence: Fence, pid: Pid) {
         if let Some(command) = self.commands.get_mut(&fence) {
@@ -401,14 +436,14 @@ impl ProcessTable {
     /// affect the verdict.
     pub(in crate::worker) fn terminate_keeping_verdict(&mut self, fence: Fence, kill_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.terminate(kill_at);
+            command.terminate(kill_at, &self.accounts);
         }
     }
 
     /// Stops a command gracefully: `SIGTERM` now, `SIGKILL` at `kill_at`.
     pub(in crate::worker) fn stop_gracefully(&mut self, fence: Fence, kill_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.stop_with_reason(KillReason::Ordered, kill_at);
+            command.stop_with_reason(KillReason::Ordered, kill_at, &self.accounts);
         }
     }
 
@@ -424,7 +459,7 @@ impl ProcessTable {
                 command.times_out_at = None;
                 let grace = command.kill_after_ms.map(Duration::from_millis);
                 let kill_at = grace.map_or(kill_at, |grace| now.after(grace));
-                command.stop_with_reason(KillReason::TimedOut, kill_at);
+                command.stop_with_reason(KillReason::TimedOut, kill_at, &self.accounts);
             }
         }
     }
@@ -434,14 +469,14 @@ impl ProcessTable {
         &mut self,
         why: KillReason,
         is_selected: impl Fn(&Command) -> bool,
-        stop: impl Fn(&mut Command),
+        stop: impl Fn(&mut Command, &UsedAccounts),
     ) -> BTreeSet<Fence> {
         let mut selected = BTreeSet::new();
         for (fence, command) in self.commands.iter_mut().filter(|(_, it)| is_selected(it)) {
             selected.insert(*fence);
             if !command.process.has_exited() {
                 command.kill_reason.get_or_insert(why);
-                stop(command);
+                stop(command, &self.accounts);
             }
         }
         selected
@@ -453,18 +488,21 @@ impl ProcessTable {
         why: KillReason,
         selected: &BTreeSet<Fence>,
         children: &[Pid],
-        stop: impl Fn(&mut Command),
+        stop: impl Fn(&mut Command, &UsedAccounts),
     ) {
         let orphans = self.reap_and_list_orphans(children);
-        let groups = orphans.iter().map(|(_, stat)| stat.group).collect_set();
+        let groups = orphans.iter().map(|(pid, stat)| (stat.group, self.accounts.account_of(*pid)));
+        let groups = groups.collect_set();
         let fences: BTreeSet<Fence> =
-            orphans.iter().filter_map(|(pid, _)| proc::fence_of(*pid)).collect();
+            orphans.iter().filter_map(|(pid, _)| self.believed_fence_of(*pid)).collect();
         for (fence, command) in self.commands.iter_mut().filter(|(it, _)| selected.contains(it)) {
             let group = command.process.signalable_group().map(Pid::as_raw_pid);
-            if fences.contains(fence) || group.is_some_and(|it| groups.contains(&it)) {
+            let has_member =
+                |group| [None, command.uid].iter().any(|it| groups.contains(&(group, *it)));
+            if fences.contains(fence) || group.is_some_and(has_member) {
                 command.kill_reason.get_or_insert(why);
             }
-            stop(command);
+            stop(command, &self.accounts);
         }
     }
 
@@ -530,7 +568,8 @@ impl ProcessTable {
             Some(stat.group) == group || proc::fence_of(*pid) == Some(fence)
         };
         let left = self.reap_and_list_orphans(children).into_iter().filter(is_left);
-        let left: Vec<Pid> = left.map(|(pid, _)| pid).collect();
+        let left = left.map(|(pid, _)| pid).filter(|pid| self.believes_mark(fence, *pid));
+        let left: Vec<Pid> = left.collect();
         self.commands.entry(fence).and_modify(|command| command.leftovers.clone_from(&left));
         left
     }
@@ -569,6 +608,7 @@ impl ProcessTable {
     /// Records the signal if an external stop signal killed an orphan. Reaps the orphan if
     /// `may_reap` is set.
     fn record_zombie_signal_and_reap(&mut self, pid: Pid, stat: Stat, may_reap: bool) {
+        let account = self.accounts.account_of(pid);
         let mut options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         options.set(WaitIdOptions::NOWAIT, !may_reap);
         let Ok(Some(end)) = waitid(WaitId::Pid(pid), options) else { return };
@@ -578,6 +618,7 @@ impl ProcessTable {
         };
         let is_owner = |command: &&mut Command| {
             command.process.signalable_group().map(Pid::as_raw_pid) == Some(stat.group)
+                && command.may_own_process_of(account)
                 || command.leftovers.contains(&pid)
         };
         if let Some(command) =
@@ -598,22 +639,24 @@ impl ProcessTable {
     }
 
     fn orphan_matches_filter(&self, which: OrphanFilter, pid: Pid, starting: bool) -> bool {
+        let possible_commands = || {
+            let account = self.accounts.account_of(pid);
+            self.commands.values().filter(move |command| command.may_own_process_of(account))
+        };
         match which {
             OrphanFilter::All => true,
-            OrphanFilter::Unleased => match proc::fence_of(pid) {
+            OrphanFilter::Unleased => match self.believed_fence_of(pid) {
                 Some(fence) => {
                     self.commands.get(&fence).and_then(Command::long_lease_deadlines).is_none()
                 }
-                None => {
-                    self.commands.values().all(|command| command.long_lease_deadlines().is_none())
-                }
+                None => possible_commands().all(|command| command.long_lease_deadlines().is_none()),
             },
-            OrphanFilter::Of(fence) => proc::fence_of(pid) == Some(fence),
+            OrphanFilter::Of(fence) => self.believed_fence_of(pid) == Some(fence),
             // A child between fork and exec still looks like the guard, and is not an orphan.
             OrphanFilter::Ownerless if starting => false,
-            OrphanFilter::Ownerless => match proc::fence_of(pid) {
+            OrphanFilter::Ownerless => match self.believed_fence_of(pid) {
                 Some(fence) => !self.commands.contains_key(&fence),
-                None => self.commands.is_empty(),
+                None => possible_commands().next().is_none(),
             },
         }
     }
@@ -623,7 +666,13 @@ impl ProcessTable {
 fn signal_orphan(pid: Pid, stat: Stat, signal: Signal) {
     if stat.group == pid.as_raw_pid() {
         signal_group(pid, signal);
-    } else if let Err(error) = kill_process(pid, signal) {
+    } else {
+        signal_process(pid, signal);
+    }
+}
+
+fn signal_process(pid: Pid, signal: Signal) {
+    if let Err(error) = kill_process(pid, signal) {
         log_failed_signal(pid, error);
     }
 }
@@ -687,7 +736,7 @@ mod tests {
             assert_eq!(table.send_scheduled_sigkills(kill_at), None);
         });
         let all = stop_while_starting(|table, _| {
-            table.stop_matching_commands(KillReason::LeaseLost, |_| true, Command::kill);
+            table.stop_matching_commands(KillReason::LeaseLost, |_| true, |it, _| it.kill());
         });
         assert_eq!((late, all), (Some(Signal::KILL.as_raw()), Some(Signal::KILL.as_raw())));
     }
@@ -701,6 +750,16 @@ mod tests {
         table.stop_gracefully(fence, Moment::now().after(Duration::from_secs(60)));
         assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
         assert!(table.pid_slot_unless_killed(fence).is_none(), "a killed command must not start");
+    }
+
+    #[test]
+    fn first_process_is_killed_in_another_group() {
+        let (mut table, fence) = (ProcessTable::default(), Fence(1));
+        assert!(table.try_insert(fence, None));
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        table.record_pid(fence, Pid::from_child(&child));
+        table.kill(fence);
+        assert_eq!(child.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
     }
 
     #[test]

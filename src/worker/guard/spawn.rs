@@ -18,8 +18,9 @@
 
 use std::convert::Infallible;
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint, c_void};
+use std::fs::File;
 use std::mem::{self, MaybeUninit};
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
@@ -132,6 +133,26 @@ pub(super) fn reap(child: Pid) -> Result<Reaped, Errno> {
         resident_bytes_max: u64::try_from(usage.ru_maxrss).unwrap_or_default().saturating_mul(1024),
         page_faults: u64::try_from(usage.ru_minflt).unwrap_or_default(),
     })
+}
+
+/// The requests `_IO(0xb7, 2)` and `_IO(0xb7, 4)` of ioctl_ns(2).
+const NS_GET_PARENT: c_long = 0xb702;
+const NS_GET_OWNER_UID: c_long = 0xb704;
+
+/// Returns the uid that created a user namespace.
+pub(super) fn namespace_owner(namespace: &File) -> Option<u32> {
+    let (fd, mut uid): (_, libc::uid_t) = (namespace.as_raw_fd(), 0);
+    // SAFETY: The request writes one `uid_t`, and `uid` outlives the call.
+    let result = unsafe { libc::syscall(libc::SYS_ioctl, fd, NS_GET_OWNER_UID, &raw mut uid) };
+    (result == 0).then_some(uid)
+}
+
+pub(super) fn parent_namespace(namespace: &File) -> Option<File> {
+    // SAFETY: The request has no argument.
+    let result = unsafe { libc::syscall(libc::SYS_ioctl, namespace.as_raw_fd(), NS_GET_PARENT) };
+    let fd = c_int::try_from(result).ok().filter(|fd| *fd >= 0)?;
+    // SAFETY: The descriptor is new, so nothing else owns it.
+    Some(unsafe { File::from_raw_fd(fd) })
 }
 
 /// Receives a child's pid from the kernel before the child runs. Other threads can then kill a
@@ -485,7 +506,6 @@ fn set_signal_mask(mask: &libc::sigset_t) {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
     use std::os::fd::AsFd;
 
     use rustix::process::{WaitOptions, waitpid};
