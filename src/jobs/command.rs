@@ -279,6 +279,10 @@ impl Command {
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
             }
+            Self::RegisterProcess(_, claim) if claim.account.is_some() => Level::SHARING,
+            Self::ReportAttempts(all) if all.iter().any(|it| it.next.account_fault().is_some()) => {
+                Level::SHARING
+            }
             Self::RegisterProcess(_, claim) if !claim.selection.is_empty() => Level::PLACEMENT,
             Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
             Self::RetryJobIgnoringAfter(_)

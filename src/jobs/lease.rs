@@ -6,6 +6,7 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::duration::format_ms;
+use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::resources::{Resources, Selection};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
@@ -151,6 +152,10 @@ pub struct Process {
     pub(crate) kept: Vec<(JobId, Fence)>,
     pub(crate) resources: Resources,
     pub(crate) selection: Selection,
+    /// Below level 12, the cluster ignores this.
+    pub(crate) account: Option<CommandAccount>,
+    /// The registration is repeated only to declare `account`, and so needs level 12.
+    pub(crate) needs_account: bool,
 }
 
 /// A [`Process`] as the log stores it.
@@ -164,6 +169,8 @@ pub struct ProcessClaim {
     pub(crate) resources: Resources,
     #[serde(default)]
     pub(crate) selection: Selection,
+    #[serde(default)]
+    pub(crate) account: Option<CommandAccount>,
 }
 
 /// A record is an array, which can omit only its last fields.
@@ -173,24 +180,27 @@ struct StoredClaim {
     kept: Vec<(JobId, Fence)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     resources: Option<Resources>,
-    #[serde(skip_serializing_if = "Selection::is_empty")]
-    selection: Selection,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    selection: Option<Selection>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<CommandAccount>,
 }
 
 impl From<ProcessClaim> for StoredClaim {
-    fn from(ProcessClaim { id, kept, resources, selection }: ProcessClaim) -> Self {
-        let resources = Some(resources).filter(|it| !it.is_empty() || !selection.is_empty());
-        Self { id, kept, resources, selection }
+    fn from(ProcessClaim { id, kept, resources, selection, account }: ProcessClaim) -> Self {
+        let selection = Some(selection).filter(|it| !it.is_empty() || account.is_some());
+        let resources = Some(resources).filter(|it| !it.is_empty() || selection.is_some());
+        Self { id, kept, resources, selection, account }
     }
 }
 
 #[cfg(feature = "server")]
 impl From<Process> for ProcessClaim {
-    fn from(Process { secret, kept, resources, selection }: Process) -> Self {
+    fn from(Process { secret, kept, resources, selection, account, .. }: Process) -> Self {
         use sha2::{Digest, Sha256};
         let mut id = [0; 16];
         id.iter_mut().zip(Sha256::digest(secret.0)).for_each(|(byte, hashed)| *byte = hashed);
-        Self { id: ProcessId(id), kept, resources, selection }
+        Self { id: ProcessId(id), kept, resources, selection, account }
     }
 }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::StatusUpdate;
+use crate::jobs::job::owners::AccountFault;
 use crate::jobs::resources::Usage;
 use crate::types::{Fence, JobId, Level};
 
@@ -33,6 +34,20 @@ pub enum NextStep {
     CountedRetryAfter(u64),
     /// Like `HoldGroup`, but the retry uses an attempt.
     CountedHoldGroup(u64),
+    /// The command did not start, because its host lacks the owner's account or membership. The job
+    /// waits for another worker, if there is one.
+    AccountMissing,
+    /// Like `AccountMissing`, but the host could not look the account up. The job only waits.
+    AccountLookupFailed,
+}
+
+impl From<AccountFault> for NextStep {
+    fn from(fault: AccountFault) -> Self {
+        match fault {
+            AccountFault::Missing => Self::AccountMissing,
+            AccountFault::LookupFailed => Self::AccountLookupFailed,
+        }
+    }
 }
 
 impl NextStep {
@@ -100,6 +115,20 @@ impl NextStep {
         }
     }
 
+    /// Adds the key `account_fault` of a report to the result of [`NextStep::from_keys`].
+    pub(crate) fn with_account_fault(self, fault: Option<AccountFault>) -> Result<Self, String> {
+        match (self, fault) {
+            (_, None) => Ok(self),
+            (Self::Usual, Some(fault)) => Ok(fault.into()),
+            _ => Err("`account_fault` conflicts with other keys that say what happens next".into()),
+        }
+    }
+
+    pub(crate) fn account_fault(self) -> Option<AccountFault> {
+        let faults = [AccountFault::Missing, AccountFault::LookupFailed];
+        faults.into_iter().find(|fault| self == Self::from(*fault))
+    }
+
     /// Returns whether the attempt has no result of its own.
     pub(crate) fn is_interrupted_or_unstarted(self) -> bool {
         matches!(self, Self::Interrupted | Self::Unstarted)
@@ -118,7 +147,12 @@ impl NextStep {
             | Self::HoldGroup(ms)
             | Self::CountedRetryAfter(ms)
             | Self::CountedHoldGroup(ms) => Some(ms),
-            Self::Usual | Self::Final | Self::Interrupted | Self::Unstarted => None,
+            Self::Usual
+            | Self::Final
+            | Self::Interrupted
+            | Self::Unstarted
+            | Self::AccountMissing
+            | Self::AccountLookupFailed => None,
         }
     }
 }
@@ -145,9 +179,8 @@ impl AttemptReport {
         self.next == NextStep::Usual && self.usage.is_empty()
     }
 
-    /// Returns the level that these reports require, as [`Command::ReportAttempts`].
-    ///
-    /// [`Command::ReportAttempts`]: crate::jobs::command::Command::ReportAttempts
+    /// Returns the level that a request with these reports requires. An account fault needs none of
+    /// its own, because lower levels take it for an ordinary failure.
     pub(crate) fn required_level(reports: &[Self]) -> Level {
         if reports.iter().any(|report| report.next.is_delay_counted_as_retry()) {
             return Level::PLACEMENT;

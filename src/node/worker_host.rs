@@ -57,6 +57,9 @@ impl NodeHost {
         let (Request::RegisterWorker(new) | Request::RegisterProcess(new, _)) = request else {
             return true;
         };
+        if matches!(request, Request::RegisterProcess(_, process) if process.needs_account) {
+            return true;
+        }
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
         self.shared.inbox.ask(Ask::LocalWorker { worker, incarnation }).is_ok()
     }

@@ -148,6 +148,8 @@ impl Constraints {
             NextStep::Unstarted => fold.u8(5),
             NextStep::CountedRetryAfter(ms) => fold.u8(6).u64(ms),
             NextStep::CountedHoldGroup(ms) => fold.u8(7).u64(ms),
+            NextStep::AccountMissing => fold.u8(8),
+            NextStep::AccountLookupFailed => fold.u8(9),
         };
         if is_suspect {
             fold.u8(b's').u8(u8::from(had_unclear_death));

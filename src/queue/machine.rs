@@ -31,6 +31,7 @@ use crate::queue::index::leases::Leases;
 use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
 use crate::queue::index::resources::Allocations;
+use crate::queue::index::sharing::accounts::Accounts;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::submissions::Submissions;
 use crate::queue::index::unique_keys::Uniques;
@@ -87,6 +88,7 @@ pub struct Machine {
     pub(in crate::queue) draining: DrainingWorkers,
     pub(in crate::queue) leases: Leases,
     pub(in crate::queue) allocations: Allocations,
+    pub(in crate::queue) accounts: Accounts,
     pub(in crate::queue) bulk: Operations,
     pub(in crate::queue) crons: Crons,
     pub(in crate::queue) keys: Arc<Keys>,
@@ -201,6 +203,7 @@ impl Machine {
             draining: DrainingWorkers::default(),
             leases: Leases::default(),
             allocations: Allocations::default(),
+            accounts: Accounts::default(),
             bulk: Operations::default(),
             crons: Crons::default(),
             keys: Arc::default(),
@@ -321,7 +324,7 @@ impl Machine {
             }
             Command::ReportAttempts(reports) => {
                 let each = reports.iter().map(|it| {
-                    let outcome = self.apply_report(&it.update, it.next, events);
+                    let outcome = self.apply_attempt_report(it, events);
                     self.record_usage(it.update.job, it.update.fence, it.usage);
                     outcome
                 });
@@ -591,6 +594,7 @@ impl Machine {
             + self.stopping.accounted_bytes()
             + self.leases.accounted_bytes()
             + self.allocations.accounted_bytes()
+            + self.accounts.accounted_bytes()
             + self.bulk.accounted_bytes()
             + self.crons.bytes()
             + self.keys.accounted_bytes()
@@ -666,7 +670,9 @@ impl Machine {
         let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.digest_sum());
         let sum =
             sum.wrapping_add(self.leases.digest_sum()).wrapping_add(self.calendar.digest_sum());
-        let sum = sum.wrapping_add(self.allocations.digest_sum());
+        let sum = sum
+            .wrapping_add(self.allocations.digest_sum())
+            .wrapping_add(self.accounts.digest_sum());
         Digest(sum.wrapping_add(self.bulk.digest_sum()).wrapping_add(self.scalar_fields_hash()))
     }
 

@@ -49,6 +49,7 @@
 //! | `dependencies`, `relations` | the dependents of each job, and the members of each batch |
 //! | `uniques` | the holder of each unique key |
 //! | `stopping`, `leases`, `allocations` | stopping attempts, long leases, and granted resources |
+//! | `accounts` | the Unix accounts of workers, and those of owners that they cannot confirm |
 //!
 //! **Change a job only inside `Machine::change_job`.** It removes the job from the indexes, makes
 //! the change, and adds the job again. That also updates the [`digest`], a hash by which nodes

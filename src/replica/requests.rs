@@ -222,7 +222,16 @@ impl<W> Replica<W> {
 
     /// Reports that say what happens next get their own entry, which suspends refills until it is
     /// applied. A refill therefore never overlooks a hold on a group.
-    fn propose_attempt_reports(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
+    fn propose_attempt_reports(
+        &mut self,
+        mut reports: Vec<AttemptReport>,
+        waiter: W,
+        arrived: Ticks,
+    ) {
+        if self.raft.configuration().level < Level::SHARING {
+            let faults = reports.iter_mut().filter(|it| it.next.account_fault().is_some());
+            faults.for_each(|report| report.next = NextStep::Usual);
+        }
         if reports.iter().all(|report| report.next == NextStep::Usual) {
             return self.buffer_reports(reports, waiter, arrived);
         }
@@ -249,7 +258,7 @@ impl<W> Replica<W> {
     fn register_worker(
         &mut self,
         new: Registration,
-        process: Option<Process>,
+        mut process: Option<Process>,
         waiter: W,
         arrived: Ticks,
     ) {
@@ -258,6 +267,17 @@ impl<W> Replica<W> {
             && let Some(refusal) = self.level_too_low_rejection(Level::PLACEMENT)
         {
             return self.reject(waiter, refusal);
+        }
+        if let Some(Process { account, needs_account, .. }) = &mut process {
+            match self.level_too_low_rejection(Level::SHARING) {
+                Some(refusal) if *needs_account => return self.reject(waiter, refusal),
+                Some(_) => *account = None,
+                None if *needs_account && self.machine.has_account_of(&new) => {
+                    return self
+                        .respond(waiter, Reply::ProcessRegistered { withdrawn: Vec::new() });
+                }
+                None => {}
+            }
         }
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
         let process = process.filter(|_| self.level_too_low_rejection(Level::RESILIENCE).is_none());

@@ -12,6 +12,7 @@ use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::NewCron;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
+use crate::jobs::job::owners::{AccountFault, CommandAccount};
 use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
@@ -94,10 +95,13 @@ impl Request {
             Self::RegisterWorker(registration) => {
                 named::encode_into(&RegisterBody::from(registration), out);
             }
-            Self::RegisterProcess(registration, Process { secret, kept, resources, selection }) => {
+            Self::RegisterProcess(registration, process) => {
+                let Process { secret, kept, resources, selection, account, needs_account } =
+                    process;
                 let kept = kept.iter().map(|&(job, fence)| Held { job, fence }).collect();
                 let (process, resources) = (Some(*secret), resources.clone());
                 let mut body = RegisterBody { process, kept, resources, ..registration.into() };
+                (body.account, body.needs_account) = (account.clone(), *needs_account);
                 if !selection.is_empty() {
                     body.serves = ServesBody::SelectedCommands(selection.clone());
                 }
@@ -380,6 +384,8 @@ fn read_register(name: &'static str, body: &[u8]) -> Result<Request, WireError> 
         process,
         kept,
         resources,
+        account,
+        needs_account,
     } = named::decode(name, body)?;
     let invalid = |reason: String| Err(WireError::Invalid { name, reason });
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
@@ -409,12 +415,17 @@ fn read_register(name: &'static str, body: &[u8]) -> Result<Request, WireError> 
             .or_else(|| selection.validation_error()),
     )?;
     check_count(name, "kept attempts", kept.len(), ATTEMPTS_MAX)?;
+    if account.is_some() && (serves != Serves::Commands || process.is_none()) {
+        return invalid("`account` is only for a command worker with `process`".into());
+    }
+    let account = account.as_ref().map(CommandAccount::truncated);
     let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
     let kept: Vec<_> = kept.into_iter().map(|Held { job, fence }| (job, fence)).collect();
     match process {
-        Some(secret) => {
-            Ok(Request::RegisterProcess(new, Process { secret, kept, resources, selection }))
-        }
+        Some(secret) => Ok(Request::RegisterProcess(
+            new,
+            Process { secret, kept, resources, selection, account, needs_account },
+        )),
         None if !selection.is_empty() => invalid("`selected_commands` needs `process`".into()),
         None if kept.is_empty() && resources.is_empty() => Ok(Request::RegisterWorker(new)),
         None => invalid("`kept` and `resources` need `process`".into()),
@@ -474,6 +485,10 @@ struct RegisterBody {
     kept: Vec<Held>,
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     resources: Resources,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<CommandAccount>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    needs_account: bool,
 }
 
 /// A selection is a variant and not a key of its own, because older nodes ignore unknown keys.
@@ -494,7 +509,19 @@ impl From<&Registration> for RegisterBody {
             Serves::Payloads(queues) => ServesBody::Payloads(queues),
         };
         let (process, kept, resources) = (None, Vec::new(), Resources::NONE);
-        Self { worker, incarnation, slots, serves, tags, gave_up, process, kept, resources }
+        Self {
+            worker,
+            incarnation,
+            slots,
+            serves,
+            tags,
+            gave_up,
+            process,
+            kept,
+            resources,
+            account: None,
+            needs_account: false,
+        }
     }
 }
 
@@ -528,6 +555,8 @@ struct UpdateBody {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     unstarted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    account_fault: Option<AccountFault>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     cpu_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     peak_memory_bytes: Option<u64>,
@@ -556,6 +585,7 @@ impl From<&StatusUpdate> for UpdateBody {
             counts: false,
             interrupted: false,
             unstarted: false,
+            account_fault: None,
             cpu_ms: None,
             peak_memory_bytes: None,
             output_bytes: None,
@@ -570,7 +600,14 @@ impl From<&AttemptReport> for UpdateBody {
         let interrupted = report.next == NextStep::Interrupted;
         let unstarted = report.next == NextStep::Unstarted;
         let Usage { cpu_ms, peak_memory_bytes, output_bytes } = report.usage;
-        let plain = Self { cpu_ms, peak_memory_bytes, output_bytes, ..Self::from(&report.update) };
+        let account_fault = report.next.account_fault();
+        let plain = Self {
+            account_fault,
+            cpu_ms,
+            peak_memory_bytes,
+            output_bytes,
+            ..Self::from(&report.update)
+        };
         Self { is_final, retry_after_ms, hold_group, counts, interrupted, unstarted, ..plain }
     }
 }
@@ -583,6 +620,7 @@ impl UpdateBody {
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
             .and_then(|next| next.with_delay_counted_as_retry(self.counts))
             .and_then(|next| next.with_interrupted_or_unstarted(self.interrupted, self.unstarted))
+            .and_then(|next| next.with_account_fault(self.account_fault))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;

@@ -221,6 +221,7 @@ impl Reply {
                         + it.job_selection().memory_bytes()
                 })
                 .sum(),
+            Self::Owners(it) => (1 + it.workers.len()).saturating_mul(ITEM_OVERHEAD_BYTES),
             Self::NeedsChecked(why) => ITEM_OVERHEAD_BYTES + why.as_ref().map_or(0, String::len),
             Self::FullOutput(output) => {
                 ITEM_OVERHEAD_BYTES

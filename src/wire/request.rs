@@ -826,6 +826,7 @@ impl Request {
             Self::UpdateJobs { options, .. } if options.array_limit.is_some() => Level::OWNERS,
             Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
             Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
+            Self::RegisterProcess(_, process) if process.needs_account => Level::SHARING,
             _ => self.call().level,
         }
     }

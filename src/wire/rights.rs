@@ -224,6 +224,9 @@ pub fn shown(pass: &Pass, mut reply: Reply) -> Reply {
     // Only the node that admitted the caller knows who is reading.
     if let Reply::Owners(it) = &mut reply {
         (it.caller, it.is_admin) = (pass.name.to_string(), pass.role == Role::Admin);
+        if pass.is_bound() {
+            it.workers.clear();
+        }
     }
     if !pass.is_bound() {
         return reply;

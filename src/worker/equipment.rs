@@ -8,6 +8,7 @@ use clap::Args;
 
 use crate::format::{resources, values};
 use crate::jobs::job::WORKER_SLOTS_MAX;
+use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::resources::{GPU, MEMORY, Resources, Selection};
 use crate::types::WorkerId;
 use crate::worker::gpus;
@@ -193,6 +194,7 @@ impl EquipmentArgs {
             files,
             is_never_cloned: self.never_cloned,
             owner_group: None,
+            account: None,
         })
     }
 }
@@ -205,6 +207,8 @@ pub(crate) struct WorkerSetup {
     pub(crate) selection: Selection,
     /// The Unix group whose members' commands run in their own accounts.
     pub(crate) owner_group: Option<String>,
+    /// Only for a command worker.
+    pub(crate) account: Option<CommandAccount>,
     pub(crate) files: OutputFiles,
     pub(crate) is_never_cloned: bool,
 }
@@ -217,6 +221,7 @@ impl Default for WorkerSetup {
             files: OutputFiles::new(None),
             is_never_cloned: false,
             owner_group: None,
+            account: None,
         }
     }
 }

@@ -191,7 +191,8 @@ impl Runner {
             set_child_subreaper(Some(getpid()))?;
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
-        let WorkerSetup { resources, selection, owner_group, files, is_never_cloned } = equipment;
+        let WorkerSetup { resources, selection, owner_group, account, files, is_never_cloned } =
+            equipment;
         let process =
             process_secret::inherit_or_create_secret(config.notes.as_deref(), is_never_cloned);
         if process.is_none() && !selection.is_empty() {
@@ -225,6 +226,7 @@ impl Runner {
             process,
             resources,
             selection,
+            account,
         };
         let saved = config.notes.as_deref().and_then(saved_reports::read_or_warn);
         let status = Arc::new(SharedStatus { incarnation: first.0.into(), running: 0.into() });

@@ -328,6 +328,7 @@ impl Worker {
             process: ProcessSecret::random(),
             resources: self.resources,
             selection: Selection::default(),
+            account: None,
         };
         let first = Incarnation::first(clock::wall_time(), fastrand::u64(..));
         let protocol = WorkerProtocol::new(profile, first, fastrand::u64(..));

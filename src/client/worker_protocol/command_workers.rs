@@ -7,7 +7,7 @@ use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{Shutdown, StopReason, WorkerProtocol};
 use crate::jobs::command::StatusUpdate;
-use crate::jobs::next_step::AttemptReport;
+use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::resources::{Resources, Usage};
 use crate::types::{Fence, Incarnation};
 
@@ -100,7 +100,12 @@ impl WorkerProtocol {
 
     /// Returns the other unacknowledged reports, which an earlier release would misread.
     pub(crate) fn unacked_reports_with_extras(&self) -> Vec<AttemptReport> {
-        self.pending_reports().filter(|report| !report.is_status_only()).cloned().collect()
+        // An earlier release would reject the whole file because of an account fault.
+        let readable = |report: &AttemptReport| AttemptReport {
+            next: report.next.account_fault().map_or(report.next, |_| NextStep::Unstarted),
+            ..report.clone()
+        };
+        self.pending_reports().filter(|report| !report.is_status_only()).map(readable).collect()
     }
 
     /// Takes over unsent reports and incarnations from the previous process. Before registering,

@@ -35,6 +35,9 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(15);
 const DECLARE_AFTER: u32 = 3;
 const DECLARE_EVERY: u32 = 10;
 
+/// A worker declares its account once in this many heartbeats, until the cluster accepts it.
+const DECLARE_ACCOUNT_EVERY: u32 = 3;
+
 impl WorkerProtocol {
     /// Returns when the lease expires, or `None` without a lease.
     pub(crate) fn current_lease_expiry(&self) -> Option<Moment> {
@@ -90,7 +93,8 @@ impl WorkerProtocol {
     fn process_info(&self, secret: ProcessSecret, kept: Vec<(JobId, Fence)>) -> Process {
         let (resources, selection) =
             (self.profile.resources.clone(), self.profile.selection.clone());
-        Process { secret, kept, resources, selection }
+        let account = self.profile.account.clone();
+        Process { secret, kept, resources, selection, account, needs_account: false }
     }
 
     fn build_registration(&self) -> Registration {
@@ -123,6 +127,27 @@ impl WorkerProtocol {
                 CallTag::DeclareProcess { incarnation: self.incarnation },
                 request,
                 CALL_TIMEOUT,
+            );
+        }
+    }
+
+    /// Repeats the registration until the cluster has the worker's account, because its level may
+    /// have been too low. This adds at most one log entry.
+    fn reregister_for_account(&mut self) {
+        let is_wanted = self.profile.account.is_some()
+            && !self.session.has_declared_account
+            && self.supports_leases
+            && self.is_registered()
+            && self.stop.is_none();
+        let Some(secret) = self.profile.process.filter(|_| is_wanted) else { return };
+        let count = self.session.heartbeats_without_account;
+        self.session.heartbeats_without_account = count.wrapping_add(1);
+        if count.is_multiple_of(DECLARE_ACCOUNT_EVERY) {
+            let process = Process { needs_account: true, ..self.process_info(secret, Vec::new()) };
+            self.queue_outgoing_request(
+                CallTag::DeclareAccount { incarnation: self.incarnation },
+                Request::RegisterProcess(self.build_registration(), process),
+                self.profile.timing.lease,
             );
         }
     }
@@ -266,6 +291,7 @@ impl WorkerProtocol {
         }
         leases.into_iter().for_each(|lease| self.extend_attempt_lease(lease));
         self.reregister_for_long_leases();
+        self.reregister_for_account();
     }
 
     /// Applies an operator's setting for whether this worker accepts jobs.

@@ -37,6 +37,7 @@ use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::Serves;
 use crate::jobs::job::attempt::Attempt;
+use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::AttemptReport;
 use crate::jobs::options::Tags;
@@ -104,6 +105,8 @@ pub(crate) struct ProtocolConfig {
     pub(crate) resources: Resources,
     /// This also needs a secret.
     pub(crate) selection: Selection,
+    /// Only for a command worker with a secret.
+    pub(crate) account: Option<CommandAccount>,
 }
 
 /// Identifies a call, to match its response.
@@ -111,6 +114,7 @@ pub(crate) struct ProtocolConfig {
 pub(crate) enum CallTag {
     Register { incarnation: Incarnation, sent: Moment },
     DeclareProcess { incarnation: Incarnation },
+    DeclareAccount { incarnation: Incarnation },
     Heartbeat { incarnation: Incarnation, sent: Moment, draining: bool },
     Reserve { incarnation: Incarnation },
     Report,
@@ -233,6 +237,10 @@ struct Session {
     heartbeats_in_flight: u32,
     /// Counts the heartbeats in a row that were acknowledged while jobs ran without long leases.
     busy_heartbeats: u32,
+    /// The cluster is known to have the worker's account.
+    has_declared_account: bool,
+    /// The heartbeats that were acknowledged before that.
+    heartbeats_without_account: u32,
     /// The `draining` flag of the last heartbeat sent.
     sent_draining: bool,
     /// The `draining` flag of the last heartbeat acknowledged.
@@ -430,13 +438,15 @@ impl WorkerProtocol {
 
     pub(crate) fn on_response(&mut self, tag: CallTag, answer: Result<Reply, Error>, now: Moment) {
         if let Err(error) = &answer {
-            let level = if error.is_retryable() { log::Level::Debug } else { log::Level::Info };
+            let is_expected = error.is_retryable() || matches!(tag, CallTag::DeclareAccount { .. });
+            let level = if is_expected { log::Level::Debug } else { log::Level::Info };
             log::log!(level, "worker {}: {error}", self.profile.worker);
         }
         match tag {
             CallTag::Register { incarnation, .. }
             | CallTag::Heartbeat { incarnation, .. }
             | CallTag::DeclareProcess { incarnation }
+            | CallTag::DeclareAccount { incarnation }
             | CallTag::Reserve { incarnation }
             | CallTag::Release { incarnation, .. }
                 if incarnation != self.incarnation => {}
@@ -447,6 +457,7 @@ impl WorkerProtocol {
             CallTag::DeclareProcess { .. } => {
                 self.supports_leases |= matches!(answer, Ok(Reply::ProcessRegistered { .. }));
             }
+            CallTag::DeclareAccount { .. } => self.session.has_declared_account |= answer.is_ok(),
             CallTag::Reserve { .. } => self.on_reserve_response(answer, now),
             CallTag::Release { count, .. } => self.on_release_response(count, answer, now),
             CallTag::Report => self.on_report_response(answer, now),

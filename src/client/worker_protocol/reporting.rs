@@ -107,6 +107,7 @@ impl WorkerProtocol {
         result: Result<(), Refusal>,
     ) -> Option<AttemptReport> {
         match result {
+            Ok(()) if report.next.account_fault().is_some() => self.abandoned += 1,
             Ok(()) => self.finished += u64::from(!is_requeue(&report)),
             Err(refusal) if refusal.is_retryable() || refusal.unknown => return Some(report),
             // The cluster had already taken the job back, as the worker usually knows.

@@ -196,6 +196,10 @@ reasons! {
         TooLarge = "no_worker_large_enough", blocks: true { workers: u64 }
         /// The workers that could run the job have `--queue` or `--dedicated`.
         NotSelected = "workers_kept_for_others", blocks: true { workers: u64 }
+        /// These workers, of which `worker` is one, cannot confirm the account of the owner `group`.
+        OwnerAccount = "owner_account", blocks: true {
+            group: GroupName, worker: WorkerId, workers: u64
+        }
         ResourcesBusy = "resources_busy", blocks: true { worker: WorkerId, workers: u64 }
         /// The room that the job needs is reserved for a larger job.
         WorkerReserved = "worker_reserved", blocks: true { worker: WorkerId, job: Option<JobId> }
@@ -204,7 +208,7 @@ reasons! {
         BulkOperation = "bulk_operation", blocks: true {}
         /// Running jobs hold the slots that the job needs while they wait for other jobs.
         HoldersWaiting = "holders_waiting", blocks: false { running: u64, jobs: Vec<JobId> }
-        /// Owners with fewer running jobs come first.
+        /// Owners with less of a resource, or with fewer running jobs, come first.
         FairShare = "fair_share", blocks: false { group: GroupName, running: u64, groups: u64 }
         /// Other groups and queues come first.
         Turn = "turn", blocks: false { groups: u64, queues: u64, is_more: bool }

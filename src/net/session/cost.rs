@@ -73,6 +73,7 @@ pub(super) fn response_bytes_estimate(request: &Request) -> usize {
         }
         Request::WaitJobs { ids, .. } => ids.len(),
         Request::ListWorkers
+        | Request::GetOwners
         | Request::ListLeases { job: None, .. }
         | Request::ListResources { .. }
         | Request::ReadCheckpoints { name: None, .. }

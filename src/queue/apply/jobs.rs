@@ -265,6 +265,9 @@ impl Machine {
             }
             self.allocate_job_resources(pair.job, fence, &pair.worker, &size);
             self.advance_round_robin_and_rate(pair.job, &pair.worker);
+            if self.accounts.has_failed_checks() {
+                self.record_repeated_check(pair.job, &pair.worker);
+            }
             held += 1;
         }
         held

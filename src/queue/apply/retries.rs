@@ -330,6 +330,10 @@ impl Machine {
                 return outcome;
             }
         }
+        // A host may have been repaired for this retry.
+        if let Some(owner) = job.options().owner_unix_account() {
+            self.accounts.forget_checks_of(owner);
+        }
         self.reset_to_pending(&job, unmet.unfinished | unmet.failed, ignores_after);
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;

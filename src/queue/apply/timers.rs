@@ -30,6 +30,7 @@ impl Machine {
             self.next_group_deadline_ms(),
             self.next_idle_cleanup_ms(),
             self.bulk.next_deadline_ms(self.now),
+            self.accounts.next_timer_ms(),
         ];
         others.into_iter().fold(timer, min_of_options)
     }
@@ -42,9 +43,15 @@ impl Machine {
         min_of_options(timer, date)
     }
 
-    /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.
+    /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups
+    /// and of account checks.
     pub(in crate::queue) fn fire_timers(&mut self, events: &mut Vec<Event>) {
         self.fire_due_group_timers();
+        for _ in 0..FIRED_PER_ENTRY_MAX {
+            if !self.accounts.has_failed_checks() || !self.accounts.fire_timer(self.now) {
+                break;
+            }
+        }
         for _ in 0..FIRED_PER_ENTRY_MAX {
             let Some((_, timer)) = self.earliest_timer().filter(|(at, _)| *at <= self.now) else {
                 break;

@@ -100,6 +100,13 @@ impl Machine {
                     {
                         self.record_process_and_resources(&new.worker, claim);
                     }
+                    // Or before it supported accounts.
+                    if let Some(claim) = claim.filter(|it| it.account.is_some())
+                        && self.leases.process_of(&new.worker) == Some(claim.id)
+                        && former.serves == Serves::Commands
+                    {
+                        self.accounts.declare(&new.worker, claim.account.clone());
+                    }
                     RegisterOutcome::Registered
                 }
                 // A departed incarnation has stopped its commands. A delayed registration must not
@@ -259,12 +266,16 @@ impl Machine {
         self.leases.set_process(worker, None);
         self.allocations.set_declared_resources(worker, Resources::NONE);
         self.registry.set_job_selection(worker, Selection::default());
+        self.accounts.declare(worker, None);
     }
 
     pub(super) fn record_process_and_resources(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
         self.leases.set_process(worker, Some(claim.id));
         self.allocations.set_declared_resources(worker, claim.resources.clone());
         self.registry.set_job_selection(worker, claim.selection.clone());
+        if self.registry.get(worker).is_some_and(|it| it.serves == Serves::Commands) {
+            self.accounts.declare(worker, claim.account.clone());
+        }
         self.registry.invalidate_cached_capacity(worker);
     }
 
@@ -348,6 +359,7 @@ pub(in crate::queue) fn is_valid_registration(new: &Registration) -> bool {
 fn is_valid_claim(new: &Registration, claim: &ProcessClaim) -> bool {
     claim.resources.validation_error().or_else(|| claim.selection.validation_error()).is_none()
         && (claim.selection.is_empty() || new.serves == Serves::Commands)
+        && claim.account.as_ref().is_none_or(|account| *account == account.truncated())
 }
 
 /// Returns whether the queue list is non-empty, free of duplicates and within the limit.

@@ -6,9 +6,11 @@ use std::sync::{Arc, OnceLock};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::resources::{Needs, Resource, Resources, Selection, Size};
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::hardware::HardwareIndex;
+use crate::queue::index::sharing::accounts::FailedCheck;
 use crate::queue::index::skyline::ResourceVector;
 use crate::queue::job::Job;
 use crate::queue::memo::Memo;
@@ -115,6 +117,9 @@ pub(in crate::queue) enum ResourceRecord {
     Offer(WorkerId, Resources),
     Grant(Grant),
     Selection(WorkerId, Selection),
+    /// From level 12 on, like the next.
+    Account(WorkerId, CommandAccount),
+    FailedCheck(FailedCheck),
 }
 
 /// All offers and grants.

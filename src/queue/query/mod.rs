@@ -11,6 +11,7 @@ mod why_arrays;
 mod why_deadlock;
 mod why_groups;
 mod why_leases;
+mod why_owners;
 mod why_resources;
 mod why_slots;
 mod why_suspects;

@@ -75,12 +75,14 @@ impl Machine {
         let running = known.map_or(0, Queue::active_count);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
         let rate = rules.wakes_ms().map(|at| self.calendar.to_wall_time(at)).zip(rules.rate);
-        let (lack, full) = match self.worker_availability_for(job) {
+        let availability = self.worker_availability_for(job);
+        let is_free = matches!(availability, Availability::Free);
+        let (lack, full) = match availability {
             Availability::None(reason) => (Some(reason), None),
             Availability::Full(reason) => (None, Some(reason)),
-            Availability::Free => (None, None),
+            Availability::Free | Availability::Avoided => (None, None),
         };
-        let (group_limit, reservation) =
+        let (group_limit, mut reservation) =
             (self.group_limit_reason(job), self.reservation_reason(job));
         let shortage = Shortage {
             workers: full.is_some() || reservation.is_some(),
@@ -88,6 +90,15 @@ impl Machine {
             queue_rate: rate.is_some(),
             group_limit: group_limit.is_some(),
         };
+        let has_reservation = matches!(reservation, Some(JobReason::HasReservation { .. }));
+        let fair_share = self.fair_share_reason(job, shortage, has_reservation);
+        if let Some(JobReason::HasReservation { text, worker }) = &mut reservation
+            && fair_share.is_some()
+        {
+            *text = format!("It is next on worker {worker}, unless another owner goes first.");
+        }
+        // While another worker is free, the job is about to start there.
+        let account = self.owner_account_reason(job).filter(|_| !is_free || reservation.is_some());
         let found = [
             self.has_stale_checkpoints(job).then(|| stale_inputs_reason(job.id)),
             self.deadlock_reason(job),
@@ -102,6 +113,7 @@ impl Machine {
             self.started_job_with_same_key(job).map(key_in_use_reason),
             rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),
             lack,
+            account,
             self.array_limit_reason(job),
             self.group_hold_reason(job),
             self.group_order_reason(job),
@@ -117,7 +129,7 @@ impl Machine {
             reservation,
             self.slots_held_by_waiters_reason(job, shortage),
             self.jobs_ahead_reason(job, shortage),
-            self.fair_share_reason(job, shortage),
+            fair_share,
             self.round_robin_reason(job, shortage),
         ];
         let mut reasons: Vec<JobReason> = found.into_iter().flatten().collect();
@@ -215,6 +227,12 @@ impl Machine {
         if fitting.is_empty() {
             return Availability::None(workers_stopping_reason(workers));
         }
+        if let Some(avoided) = self.workers_avoided_by(job) {
+            fitting.retain(|worker| !avoided.contains(worker));
+            if fitting.is_empty() {
+                return Availability::Avoided;
+            }
+        }
         if let Some(reason) = self.resources_busy_reason(job, &fitting) {
             return Availability::Full(reason);
         }
@@ -235,6 +253,8 @@ enum Availability {
     None(JobReason),
     /// The eligible workers have no room for the job.
     Full(JobReason),
+    /// No eligible worker can confirm the account of the job's owner.
+    Avoided,
     Free,
 }
 

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::collections::CollectExt;
 use crate::jobs::reason::{JobReason, format_count};
 use crate::jobs::resources::Size;
-use crate::queue::index::ready_lines::{Class, GroupFront, Lane, Position};
+use crate::queue::index::ready_lines::{Class, Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -23,7 +22,7 @@ pub(super) const AHEAD_LEAVES_MAX: usize = 4096;
 const RUNNING_MAX: usize = 16_384;
 
 /// Maximum number of workers, classes and lines to examine when counting the queues ahead.
-const EXAMINED_MAX: usize = 256;
+pub(super) const EXAMINED_MAX: usize = 256;
 
 /// The limits that a job shares with other jobs and that are currently reached.
 #[derive(Clone, Copy)]
@@ -114,42 +113,6 @@ impl Machine {
         (total > 0).then_some(JobReason::HoldersWaiting { text, running: total, jobs })
     }
 
-    /// Counts the owners who go before a ready job's owner, because they have fewer running jobs.
-    pub(super) fn fair_share_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
-        let shares_limit = shortage.queue_limit || shortage.queue_rate;
-        let owner = job.owner().filter(|_| job.is_ready() && (shares_limit || shortage.workers))?;
-        let running = self.owner_active_count(job)?;
-        let live = self.registry.iter().filter(|it| it.state == WorkerState::Live);
-        let workers: Vec<_> = live
-            .filter(|it| shares_limit || self.worker_accepts_job(it, job))
-            .take(EXAMINED_MAX)
-            .collect();
-        let lines = self.indexes.ready_lines().lines_of(&job.queue).take(EXAMINED_MAX);
-        let rivals = lines.filter(|(lane, _)| {
-            lane.rank == job.priority_rank()
-                && workers.iter().any(|it| self.registry.accepts_lane(it, lane))
-        });
-        let fronts = rivals.flat_map(|(_, line)| line.groups().values()).take(EXAMINED_MAX);
-        let ahead = fronts
-            .filter(|it| self.active_count_of_first_job_owner(it).is_some_and(|it| it < running));
-        let groups = ahead.map(|front| &front.group).collect_set().len() as u64;
-        let text = format!(
-            "Its owner '{owner}' has {} in this queue; {} first.",
-            format_count(running, "running job", "running jobs"),
-            format_count(groups, "owner with fewer goes", "owners with fewer go")
-        );
-        (groups > 0).then(|| JobReason::FairShare { text, group: owner.clone(), running, groups })
-    }
-
-    /// Returns the number of attempts by which a job's owner is compared with other owners.
-    fn owner_active_count(&self, job: &Job) -> Option<u64> {
-        Some(self.indexes.groups().get(&job.queue, job.fair_share_owner()?)?.active_count())
-    }
-
-    fn active_count_of_first_job_owner(&self, front: &GroupFront) -> Option<u64> {
-        self.owner_active_count(self.jobs.get(&front.job)?)
-    }
-
     /// Counts the other groups and queues whose turn comes before this job's.
     pub(super) fn round_robin_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         let is_contended = shortage.workers || shortage.queue_limit || shortage.queue_rate;
@@ -189,12 +152,9 @@ impl Machine {
         };
         let (groups, is_all) = line.groups().count_below(&own, AHEAD_LEAVES_MAX);
         // Between two owners, the turn only breaks a tie.
-        let own_count = self.owner_active_count(job);
         let ahead = line.groups().iter().take(EXAMINED_MAX).take_while(|(it, _)| **it < own);
-        let counts = ahead.filter_map(|(_, front)| {
-            Some((own_count?, self.active_count_of_first_job_owner(front)?))
-        });
-        let groups = groups - counts.filter(|(own, other)| own != other).count() as u64;
+        let rivals = ahead.filter_map(|(_, front)| self.jobs.get(&front.job));
+        let groups = groups - rivals.filter(|it| self.are_owners_unequal(job, it)).count() as u64;
         Some((groups + u64::from(ungrouped.is_some_and(|it| it < own)), is_all))
     }
 

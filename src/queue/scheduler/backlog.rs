@@ -209,6 +209,9 @@ impl<'a> Backlog<'a> {
         let worker = workers.best_non_declining_worker(pool, job, &size).unwrap_or(target.worker);
         let number = workers.allocate_capacity(pool, worker, &size)?;
         quota.record_start(group);
+        if !is_plain && self.contenders.is_some() {
+            quota.record_held_resources(self.machine.job(job)?);
+        }
         let overtaken = line.advance_past_started_job(is_grouped, number, workers);
         let loses_turn = |(_, it): &mut (JobId, KeptTurn)| lane.size.is_at_least(&it.lane.size);
         for (job, turns) in self.reserving.extract_if(.., loses_turn) {

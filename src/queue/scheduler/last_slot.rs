@@ -114,6 +114,16 @@ impl<'a> SlotReservations<'a> {
         job: JobId,
         rival: &Lane,
     ) -> bool {
+        // A job that waits for its owner's account may wait for long.
+        let machine = self.machine;
+        if machine.accounts.has_failed_checks()
+            && machine
+                .job(job)
+                .and_then(|job| machine.workers_avoided_by(job))
+                .is_some_and(|it| it.has_recent_check())
+        {
+            return false;
+        }
         let job = Some(job)
             .filter(|_| !lane.size.is_one_slot_without_needs())
             .and_then(|id| self.machine.job(id));

@@ -74,6 +74,9 @@ use crate::queue::scheduler::workers::FreeWorkers;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, JobId, WorkerId};
 
+pub(in crate::queue) use crate::queue::scheduler::fair_share::{
+    is_larger_than_running_jobs, is_much_larger,
+};
 pub(in crate::queue) use crate::queue::scheduler::last_slot::SlotReservations;
 pub(crate) use crate::queue::scheduler::memory::RoundHints;
 pub use crate::queue::scheduler::proposed::Proposed;
@@ -91,7 +94,8 @@ enum Choice {
 ///
 /// Jobs are considered by priority. Within a priority, queues take turns. Within a queue, groups
 /// take turns, and the jobs without a group count as one group. Each group starts its oldest job.
-/// Among owners, the one with the fewest running jobs goes first (see `fair_share.rs`).
+/// Among owners, a resource goes to those who hold least of it, and otherwise the one with the
+/// fewest running jobs goes first (see `fair_share.rs`).
 ///
 /// A job is skipped if its queue or group is blocked, or if no suitable live worker has room for
 /// it. A skipped job blocks other jobs only in an ordered group, or if a worker or the last slot of
@@ -99,7 +103,8 @@ enum Choice {
 ///
 /// Each job goes to the least loaded suitable worker, counting proposed assignments. Ties go to
 /// the least recently chosen worker, and then are broken by name. A job avoids the workers that
-/// have returned it, unless it fits on no other.
+/// have returned it, unless it fits on no other. It never goes to a worker that has just failed to
+/// confirm its owner's account (see `apply/accounts.rs`).
 ///
 /// A round without ready jobs or free slots costs a few index lookups. Otherwise each proposed job
 /// costs about one lookup, as does each class that a worker can accept now. Each new assignment

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn};
+use crate::queue::index::sharing::owned_jobs::shared_needs;
 use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
@@ -14,6 +15,10 @@ use crate::queue::scheduler::proposed::Proposed;
 use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::{FreeWorkers, StartOrReserve};
 use crate::types::{GroupName, JobId};
+
+/// How many jobs of a group are examined in a row while their owners avoid all free workers. A
+/// later job may have another owner, or fit on another worker.
+const AVOIDING_JOBS_MAX: usize = 8;
 
 /// A turn that reflects proposals, which sort after all applied assignments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +99,27 @@ impl<'a> Cursor<'a> {
             self.rest.skip_to_matching_vector(&sizes, &mut has_target);
             self.advance_to_unproposed(source.proposed);
         }
+    }
+
+    /// Moves to the first job with a target that its owner need not avoid, and returns the target.
+    /// `plain` is the target of all jobs that avoid no worker, unless they are sized.
+    fn seek_job_with_usable_worker(
+        &mut self,
+        source: ScanContext<'a>,
+        workers: &mut FreeWorkers<'a>,
+        plain: Option<StartOrReserve<'a>>,
+    ) -> Option<StartOrReserve<'a>> {
+        for _ in 0..AVOIDING_JOBS_MAX {
+            let any = plain.or_else(|| self.seek_startable_or_reservable_job(source, workers))?;
+            let job = source.machine.job(self.first?.1)?;
+            let Some(avoided) = source.machine.workers_avoided_by(job) else { return Some(any) };
+            if let Some(target) = workers.find_target_avoiding(source.pool, job, avoided) {
+                return Some(target);
+            }
+            self.advance_to_unproposed(source.proposed);
+        }
+        self.first = None;
+        None
     }
 
     /// Returns the oldest job that the start of `first` overtakes, and that some worker could run.
@@ -253,8 +279,11 @@ impl<'a> ReadyJobScan<'a> {
                 continue;
             }
             let mut first = self.groups.first_entry()?;
-            let target = plain
-                .or_else(|| first.get_mut().1.seek_startable_or_reservable_job(source, workers));
+            let cursor = &mut first.get_mut().1;
+            let target = match machine.accounts.has_failed_checks() {
+                true => cursor.seek_job_with_usable_worker(source, workers, plain),
+                false => plain.or_else(|| cursor.seek_startable_or_reservable_job(source, workers)),
+            };
             let (name, key) = (first.get().0, first.get().1.sort_key());
             if key != Some(*first.key()) {
                 let moved = first.remove();
@@ -278,7 +307,12 @@ impl<'a> ReadyJobScan<'a> {
     ) {
         let ScanContext { machine, lane, pool, .. } = self.source;
         let Some(first) = self.group_target else { return };
-        let plain = lane.size.is_one_slot_without_needs().then_some(first);
+        let mut plain = lane.size.is_one_slot_without_needs().then_some(first);
+        // The first group may have avoided the best worker.
+        if plain.is_some() && machine.accounts.has_failed_checks() {
+            plain = workers
+                .find_worker_to_start_on_or_reserve(pool, &ResourceVector::from_size(&Size::PLAIN));
+        }
         let mut listed = Vec::new();
         while listed.len() < CONTENDERS_MAX
             && let Some(target) = self.find_next_group(quota, workers, plain)
@@ -286,7 +320,11 @@ impl<'a> ReadyJobScan<'a> {
         {
             let (job, active) =
                 (cursor.first.and_then(|(_, id)| machine.job(id)), quota.active_count(name));
-            all.extend(job.map(|job| Contender { line, pool, key, job, target, active }));
+            all.extend(job.map(|job| {
+                let held =
+                    shared_needs(job).map(|(name, _)| (name, quota.held_by_owner(job, name)));
+                Contender { line, pool, key, job, target, active, held: held.collect() }
+            }));
             listed.push((key, (name, cursor)));
         }
         self.groups.extend(listed);

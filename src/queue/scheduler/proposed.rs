@@ -193,6 +193,22 @@ impl Proposed {
         self.queues.get(queue).and_then(|queue| queue.groups.get(group)).copied().unwrap_or(0)
     }
 
+    /// Returns how much of a resource the proposals of a group need.
+    pub(super) fn amount_for_group(
+        &self,
+        queue: &QueueName,
+        group: &GroupName,
+        name: &str,
+    ) -> u128 {
+        if self.count_in_group(queue, &GroupKey::new(group)) == 0 {
+            return 0;
+        }
+        let all = self.jobs.values();
+        let own =
+            all.filter(|it| it.queue.as_ref() == Some(queue) && it.group.as_ref() == Some(group));
+        own.map(|it| u128::from(it.size.needs.get(name))).sum()
+    }
+
     /// Iterates over a queue's starts that are not yet part of the state, oldest first.
     pub(super) fn unapplied_starts(
         &self,

@@ -6,7 +6,9 @@ use crate::jobs::groups::GroupRules;
 use crate::queue::index::group_key::GroupKey;
 use crate::queue::index::groups::Group;
 use crate::queue::index::ready_lines::Lane;
+use crate::queue::index::sharing::owned_jobs::shared_needs;
 use crate::queue::index::sorted_map::Iter;
+use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::last_slot::SlotReservations;
 use crate::queue::scheduler::proposed::Proposed;
@@ -29,6 +31,8 @@ pub(super) struct Quota<'a> {
     rules: GroupRules,
     /// The groups that this round has examined.
     groups: BTreeMap<GroupKey, GroupQuota<'a>>,
+    /// What owners hold of each resource, including proposals. It is filled as needed.
+    held: BTreeMap<(&'a GroupName, &'a str), u128>,
     /// How many groups were skipped because of a rule change.
     outdated: usize,
 }
@@ -90,6 +94,7 @@ impl<'a> Quota<'a> {
             is_limited,
             rules,
             groups,
+            held: BTreeMap::new(),
             outdated: 0,
         }
     }
@@ -120,6 +125,26 @@ impl<'a> Quota<'a> {
     /// Returns the number of running, stopping and proposed attempts of an examined group.
     pub(super) fn active_count(&self, group: &GroupName) -> u64 {
         self.groups.get(&GroupKey::new(group)).map_or(0, |quota| quota.active)
+    }
+
+    /// Returns how much of a resource a job's owner holds, with stopping and proposed attempts.
+    pub(super) fn held_by_owner(&mut self, job: &'a Job, resource: &'a str) -> u128 {
+        self.held_entry(job, resource).map_or(0, |held| *held)
+    }
+
+    /// Adds the needs of a job that starts to what its owner holds.
+    pub(super) fn record_held_resources(&mut self, job: &'a Job) {
+        for (resource, amount) in shared_needs(job) {
+            self.held_entry(job, resource).into_iter().for_each(|it| *it += u128::from(amount));
+        }
+    }
+
+    fn held_entry(&mut self, job: &'a Job, resource: &'a str) -> Option<&mut u128> {
+        let owner = job.fair_share_owner()?;
+        Some(self.held.entry((owner, resource)).or_insert_with(|| {
+            self.machine.amount_held_by(self.queue, owner, resource)
+                + self.proposed.amount_for_group(self.queue, owner, resource)
+        }))
     }
 
     pub(super) fn may_examine_more_groups(&self) -> bool {

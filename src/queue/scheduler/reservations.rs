@@ -12,6 +12,7 @@
 
 use crate::collections;
 use crate::jobs::resources::Size;
+use crate::queue::apply::accounts::AvoidedWorkers;
 use crate::queue::index::hardware::HardwareProfile;
 use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::skyline::ResourceVector;
@@ -87,6 +88,7 @@ impl<'a> EligibleHardware<'a> {
         candidates: &Candidates<'a>,
         point: &ResourceVector,
         may_be_claimed: bool,
+        avoided: Option<AvoidedWorkers<'a>>,
     ) -> Option<&'a Worker> {
         let (machine, demand) = (self.machine, self.demand);
         let suits = |worker: &&Worker| {
@@ -103,18 +105,28 @@ impl<'a> EligibleHardware<'a> {
                 continue;
             }
             let names = &known.model.workers;
-            known.example = known.example.or_else(|| match &self.tagged_workers {
-                Some(few) => {
-                    few.iter().copied().filter(|it| names.binary_search(&it.id).is_ok()).find(suits)
-                }
+            let find = |wanted: &dyn Fn(&&Worker) -> bool| match &self.tagged_workers {
+                Some(few) => few
+                    .iter()
+                    .copied()
+                    .filter(|it| names.binary_search(&it.id).is_ok())
+                    .find(wanted),
                 None => {
-                    names.iter().filter_map(|it| machine.worker(it)).map(|it| &**it).find(suits)
+                    names.iter().filter_map(|it| machine.worker(it)).map(|it| &**it).find(wanted)
                 }
-            });
-            if known.example.is_some() {
-                return known.example;
+            };
+            known.example = known.example.or_else(|| find(&suits));
+            let Some(example) = known.example else {
+                known.is_unsuitable = true;
+                continue;
+            };
+            let found = match avoided.filter(|it| it.contains(example)) {
+                Some(avoided) => find(&|it| !avoided.contains(it) && suits(it)),
+                None => Some(example),
+            };
+            if found.is_some() {
+                return found;
             }
-            known.is_unsuitable = true;
         }
         None
     }
@@ -130,11 +142,13 @@ struct PendingReservation<'a> {
     job: JobId,
     demand: Demand<'a>,
     size: Size,
+    avoided: Option<AvoidedWorkers<'a>>,
 }
 
 impl PendingReservation<'_> {
     fn can_run_on(&self, machine: &Machine, worker: &Worker) -> bool {
         Demand { size: &self.size, ..self.demand }.is_met_by(machine, worker)
+            && !self.avoided.is_some_and(|it| it.contains(worker))
     }
 
     /// A further reservation requires that some of every need is left. Jobs that wait for the same
@@ -159,8 +173,14 @@ impl<'a> Reservations<'a> {
         Self { machine, unresolved: Vec::new(), resolved: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, job: JobId, demand: Demand<'a>, size: Size) {
-        self.unresolved.push(PendingReservation { job, demand, size });
+    pub(super) fn add(
+        &mut self,
+        job: JobId,
+        demand: Demand<'a>,
+        size: Size,
+        avoided: Option<AvoidedWorkers<'a>>,
+    ) {
+        self.unresolved.push(PendingReservation { job, demand, size, avoided });
     }
 
     /// Returns whether the undecided reservations could keep a job from starting on a worker. If

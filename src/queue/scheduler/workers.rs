@@ -5,17 +5,18 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 use crate::jobs::resources::Size;
+use crate::queue::apply::accounts::AvoidedWorkers;
 use crate::queue::index::ready_lines::Work;
 use crate::queue::index::skyline::{ResourceVector, SkylineKind};
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::index::workers::{CachedRoom, Place, Worker};
+use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::{Candidate, Candidates, Demand, WorkerRank};
 use crate::queue::scheduler::memory::RoundHints;
 use crate::queue::scheduler::points::FreeCapacities;
 use crate::queue::scheduler::proposed::Proposed;
 use crate::queue::scheduler::reservations::{EligibleHardware, Reservation, Reservations};
-use crate::queue::scheduler::returns::DeclinedBy;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Incarnation, JobId, WorkerId};
 
@@ -213,13 +214,61 @@ impl<'a> FreeWorkers<'a> {
         if let Some(worker) = self.least_loaded_fitting_worker(pool, point) {
             return Some(StartOrReserve { worker, is_reserving: false });
         }
-        let worker = self.find_large_enough_worker(pool, point, false)?;
+        let worker = self.find_large_enough_worker(pool, point, false, None)?;
         (!is_planted(Bug::NoReservation)).then_some(StartOrReserve { worker, is_reserving: true })
     }
 
     /// Returns whether a sized job of a pool would fit on a worker that has nothing else to do.
     pub(super) fn fits_an_idle_worker(&mut self, pool: usize, point: &ResourceVector) -> bool {
-        self.find_large_enough_worker(pool, point, true).is_some()
+        self.find_large_enough_worker(pool, point, true, None).is_some()
+    }
+
+    /// Like [`FreeWorkers::find_worker_to_start_on_or_reserve`], for a job that avoids workers.
+    ///
+    /// A worker gets to repeat its check only if no other has room. A job with a firm reservation
+    /// waits even then, because it would lose what it has collected while it is away.
+    pub(super) fn find_target_avoiding(
+        &mut self,
+        pool: usize,
+        job: &Job,
+        avoided: AvoidedWorkers<'a>,
+    ) -> Option<StartOrReserve<'a>> {
+        let point = &ResourceVector::from_size(&job.slots_and_needs());
+        let unreservable = self.workers_not_to_reserve(pool, point, avoided);
+        let unusable =
+            if self.memory.has_firm_reservation(job.id) { unreservable } else { avoided };
+        let fitting = [avoided.with_doubtful(), unusable]
+            .into_iter()
+            .find_map(|avoided| self.find_fitting_worker(pool, point, |it| avoided.contains(it)));
+        if let Some(worker) = fitting {
+            return Some(StartOrReserve { worker, is_reserving: false });
+        }
+        let worker = self.find_large_enough_worker(pool, point, false, Some(unreservable))?;
+        Some(StartOrReserve { worker, is_reserving: true })
+    }
+
+    /// Adds the doubtful workers to those that a job avoids, if another worker is large enough.
+    fn workers_not_to_reserve(
+        &mut self,
+        pool: usize,
+        point: &ResourceVector,
+        avoided: AvoidedWorkers<'a>,
+    ) -> AvoidedWorkers<'a> {
+        let all = avoided.with_doubtful();
+        self.find_large_enough_worker(pool, point, true, Some(all)).map_or(avoided, |_| all)
+    }
+
+    /// Returns whether a job of a pool can start now.
+    pub(super) fn can_start(&mut self, pool: usize, job: &Job) -> bool {
+        match self.machine.workers_avoided_by(job) {
+            Some(avoided) => {
+                self.find_target_avoiding(pool, job, avoided).is_some_and(|it| !it.is_reserving)
+            }
+            None => {
+                let point = ResourceVector::from_size(&job.slots_and_needs());
+                self.least_loaded_fitting_worker(pool, &point).is_some()
+            }
+        }
     }
 
     fn find_large_enough_worker(
@@ -227,6 +276,7 @@ impl<'a> FreeWorkers<'a> {
         pool: usize,
         point: &ResourceVector,
         any: bool,
+        avoided: Option<AvoidedWorkers<'a>>,
     ) -> Option<&'a Worker> {
         let machine = self.machine;
         let WorkerPool { demand, models, .. } = self.pools.get_mut(pool)?;
@@ -234,7 +284,7 @@ impl<'a> FreeWorkers<'a> {
             return None;
         }
         let models = models.get_or_insert_with(|| EligibleHardware::new(machine, *demand));
-        models.find_large_enough_worker(&self.candidates, point, any)
+        models.find_large_enough_worker(&self.candidates, point, any, avoided)
     }
 
     /// Returns the least loaded worker on which a job of a pool fits now.
@@ -251,7 +301,7 @@ impl<'a> FreeWorkers<'a> {
         if pool.unfit.iter().any(|unfit| unfit.is_within(point)) {
             return None;
         }
-        let found = self.find_fitting_worker(at, point, &DeclinedBy::new());
+        let found = self.find_fitting_worker(at, point, |_| false);
         if found.is_none() {
             let pool = self.pools.get_mut(at)?;
             pool.unfit.retain(|unfit| !point.is_within(unfit));
@@ -270,7 +320,11 @@ impl<'a> FreeWorkers<'a> {
     ) -> Option<&'a Worker> {
         let job = self.machine.job(job)?;
         let returners = self.memory.returns.take_declining_workers(job)?;
-        let found = self.find_fitting_worker(pool, &ResourceVector::from_size(size), &returners);
+        let avoided = self.machine.workers_avoided_by(job).map(AvoidedWorkers::with_doubtful);
+        let found = self.find_fitting_worker(pool, &ResourceVector::from_size(size), |worker| {
+            returners.contains(&(worker.incarnation, worker.id.clone()))
+                || avoided.is_some_and(|it| it.contains(worker))
+        });
         self.memory.returns.store_declining_workers(job, returners);
         found
     }
@@ -279,7 +333,7 @@ impl<'a> FreeWorkers<'a> {
         &mut self,
         at: usize,
         point: &ResourceVector,
-        avoided: &DeclinedBy,
+        is_avoided: impl Fn(&Worker) -> bool,
     ) -> Option<&'a Worker> {
         let (demand, mut skipped, mut found) = (self.pools.get(at)?.demand, Vec::new(), None);
         while found.is_none()
@@ -287,7 +341,7 @@ impl<'a> FreeWorkers<'a> {
         {
             let candidate = self.candidates.get(first.worker)?;
             let worker = candidate.worker;
-            if !avoided.is_empty() && avoided.contains(&(worker.incarnation, worker.id.clone())) {
+            if is_avoided(worker) {
                 skipped.extend(self.pools.get_mut(at)?.workers.pop());
             } else if !candidate.can_start_job(demand, point) {
                 // One small job makes every worker a candidate for the large jobs of its pool.
@@ -371,12 +425,16 @@ impl<'a> FreeWorkers<'a> {
 
     /// Lets a job reserve workers, after its [`StartOrReserve`] said that it may.
     pub(super) fn add_reservation(&mut self, pool: usize, job: JobId, size: Size) {
+        let machine = self.machine;
+        let avoided = machine.job(job).and_then(|job| machine.workers_avoided_by(job));
+        let avoided = avoided
+            .map(|it| self.workers_not_to_reserve(pool, &ResourceVector::from_size(&size), it));
         if let Some(WorkerPool { demand, models: Some(models), claims, .. }) =
             self.pools.get_mut(pool)
         {
             *claims += 1;
             models.claim_hardware_large_enough_for(&size);
-            self.reservations.add(job, *demand, size);
+            self.reservations.add(job, *demand, size, avoided);
         }
     }
 

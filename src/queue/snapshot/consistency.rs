@@ -16,6 +16,7 @@ use crate::queue::index::leases::Leases;
 use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
 use crate::queue::index::resources::Allocations;
+use crate::queue::index::sharing::accounts::Accounts;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::submissions::Submissions;
 use crate::queue::index::unique_keys::Uniques;
@@ -58,6 +59,8 @@ impl Machine {
                 .all_declared_resources()
                 .all(|(worker, _)| self.worker_supports_leases(worker))
         );
+        assert_eq!(rebuilt.accounts, self.accounts, "the index of accounts is inconsistent");
+        assert!(self.accounts.declared().keys().all(|it| self.worker_supports_leases(it)));
         self.assert_waits_and_batches_valid();
         assert_eq!(rebuilt.crons, self.crons, "the cron index is inconsistent");
         assert_eq!(rebuilt.digest(), self.digest());
@@ -148,6 +151,7 @@ impl Machine {
             draining: DrainingWorkers::default(),
             leases: Leases::default(),
             allocations: Allocations::default(),
+            accounts: Accounts::default(),
             crons: Crons::default(),
             ..self.clone()
         };

@@ -124,7 +124,7 @@ pub(in crate::queue) const BULK: u8 = 19;
 pub(in crate::queue) const LEASES: u8 = 20;
 /// The relation of the two clocks, from [`Level::RESILIENCE`] on, unless it is the default.
 pub(in crate::queue) const CALENDAR: u8 = 21;
-/// Offers and grants of resources, from [`Level::RESILIENCE`] on.
+/// Offers and grants of resources, from [`Level::RESILIENCE`] on, and later also accounts.
 pub(in crate::queue) const RESOURCES: u8 = 22;
 /// Checkpoints as (job, record), from [`Level::RESILIENCE`] on.
 pub(in crate::queue) const CHECKPOINTS: u8 = 23;

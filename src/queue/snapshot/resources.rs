@@ -1,4 +1,4 @@
-//! The offers, grants and selections in an image.
+//! The offers, grants, selections and accounts in an image.
 
 use crate::jobs::job::{Serves, Status, WORKER_SLOTS_MAX};
 use crate::queue::index::resources::{Grant, ResourceRecord};
@@ -14,9 +14,13 @@ impl Machine {
         let selections = self.registry.job_filters_by_worker();
         let selections =
             selections.map(|(id, it)| ResourceRecord::Selection(id.clone(), it.clone()));
+        let accounts = self.accounts.declared().iter();
+        let accounts = accounts.map(|(id, it)| ResourceRecord::Account(id.clone(), (**it).clone()));
         offers
             .chain(self.allocations.grants().cloned().map(ResourceRecord::Grant))
             .chain(selections)
+            .chain(accounts)
+            .chain(self.accounts.failed_checks().cloned().map(ResourceRecord::FailedCheck))
     }
 
     pub(super) fn apply_resource_record(&mut self, record: ResourceRecord) {
@@ -28,6 +32,10 @@ impl Machine {
             ResourceRecord::Selection(worker, selection) => {
                 self.registry.set_job_selection(&worker, selection)
             }
+            ResourceRecord::Account(worker, account) => {
+                self.accounts.declare(&worker, Some(account))
+            }
+            ResourceRecord::FailedCheck(check) => self.accounts.put_check(check),
         }
     }
 
@@ -51,6 +59,15 @@ impl Machine {
                     && self.worker(worker).is_some_and(|it| it.serves == Serves::Commands)
                     && !selection.is_empty()
                     && selection.validation_error().is_none()
+            }
+            ResourceRecord::Account(worker, account) => {
+                self.level >= Level::SHARING
+                    && self.worker_supports_leases(worker)
+                    && self.worker(worker).is_some_and(|it| it.serves == Serves::Commands)
+                    && *account == account.truncated()
+            }
+            ResourceRecord::FailedCheck(check) => {
+                self.level >= Level::SHARING && check.checked_ms <= self.now
             }
         };
         if !is_valid || self.level < Level::RESILIENCE {

@@ -3,7 +3,7 @@
 use crate::jobs::access::{Pass, Role};
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::Status;
-use crate::jobs::job::owners::OwnerSettings;
+use crate::jobs::job::owners::{CommandWorker, OwnerSettings};
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::resources::Size;
@@ -64,6 +64,11 @@ pub(crate) fn build_reply_for_caller(
             enabled: machine.keys().is_recording_owners(),
             caller: pass.map(|pass| pass.name.to_string()).unwrap_or_default(),
             is_admin: pass.is_some_and(|pass| pass.role == Role::Admin),
+            workers: machine
+                .accounts_of_command_workers()
+                .into_iter()
+                .map(|(worker, account)| CommandWorker { worker, account })
+                .collect(),
         }),
         Request::ReadInputs(read) => inputs_reply(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),

@@ -146,6 +146,7 @@ impl Worker {
         let profile = ProtocolConfig {
             resources: resources::worker_resources(number),
             selection: Selection::default(),
+            account: None,
             worker: name(number),
             // The first worker of each kind has all tags. Otherwise some jobs would never finish.
             tags: if number < 3 { tagged() } else { Tags::default() },

@@ -50,7 +50,7 @@ impl ProtocolChecker {
     pub(in crate::sim) fn record_input(&mut self, input: &Input, own: Incarnation, now: Moment) {
         match input {
             Input::Response(tag, answer) => self.on_response(*tag, answer, own),
-            Input::Measured(..) => {}
+            Input::Measured(..) | Input::AccountFault(..) => {}
             Input::Notice(Notice::Begin { assignment, deaths, .. })
                 if deaths.count >= DEATHS_MIN =>
             {
@@ -127,7 +127,10 @@ impl ProtocolChecker {
     ) -> Result<(), Violation> {
         match action {
             // Repeating a registration ends no incarnation.
-            Action::Call { tag: CallTag::DeclareProcess { .. }, .. } => {}
+            Action::Call {
+                tag: CallTag::DeclareProcess { .. } | CallTag::DeclareAccount { .. },
+                ..
+            } => {}
             Action::Call { request, .. } => return self.check_request(request),
             Action::Order(Order::Start(start)) => {
                 self.ordered.insert(start.fence, now);

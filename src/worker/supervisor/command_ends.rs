@@ -35,7 +35,13 @@ impl Supervisor {
     /// Handles a command that exited by itself.
     pub(super) fn on_exited(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
-        if matches!(attempt.stage, Stage::Killed { .. }) {
+        if let Some(fault) = attempt.account_fault {
+            if !matches!(attempt.stage, Stage::Running) {
+                return self.requeue_unstarted_job(fence, "its worker gave it up");
+            }
+            self.attempts.remove(&fence);
+            self.protocol.finish_with_next_step(fence, verdict, fault.into(), now);
+        } else if matches!(attempt.stage, Stage::Killed { .. }) {
             // The guard does not know of the kill, which may have cut the output short.
             self.requeue_interrupted_job(fence, Some(verdict));
         } else if !self.signalled.may_be_caused_by_shutdown(&verdict, self.stop.is_some(), now) {

@@ -24,6 +24,7 @@ use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
     CallTag, Interruption, JobSource, LeaseDeadlines, ProtocolConfig, StopReport, WorkerProtocol,
 };
+use crate::jobs::job::owners::AccountFault;
 use crate::jobs::job::{Verdict, attempt};
 use crate::jobs::resources::Usage;
 use crate::replica::view::{Deaths, Notice};
@@ -56,6 +57,8 @@ pub(crate) enum Input {
     Guard(Event),
     /// What a command has used. The event of its end follows.
     Measured(Fence, Usage),
+    /// A command did not start because of its owner's account. The event of its end follows.
+    AccountFault(Fence, AccountFault),
     /// An attempt ended with this verdict before its command was sent to the guard.
     NotStarted(Fence, Verdict),
     GuardStarted,
@@ -100,6 +103,7 @@ struct SupervisedAttempt {
     pid: Option<u32>,
     /// If a leased command has not exited by this time, the worker kills it.
     overdue_at: Option<Moment>,
+    account_fault: Option<AccountFault>,
     stage: Stage,
 }
 
@@ -226,6 +230,9 @@ impl Supervisor {
             Input::Notice(notice) => self.apply_notice(notice, now),
             Input::Guard(event) => self.handle_guard_event(event, now),
             Input::Measured(fence, usage) => self.protocol.record_usage(fence, usage),
+            Input::AccountFault(fence, fault) => {
+                self.attempts.entry(fence).and_modify(|it| it.account_fault = Some(fault));
+            }
             Input::NotStarted(fence, verdict) => self.on_exited(fence, verdict, now),
             Input::GuardStarted => self.guard.on_started(now),
             Input::CommandsKilled(fences) => self.on_commands_killed(&fences),
@@ -396,6 +403,7 @@ impl Supervisor {
             lease_ms: start.lease_ms,
             pid: None,
             overdue_at: None,
+            account_fault: None,
             stage: Stage::Pending(Box::new(start)),
         };
         self.attempts.insert(fence, attempt);

@@ -31,6 +31,7 @@ fn registered_worker(
     let profile = ProtocolConfig {
         resources: Resources::default(),
         selection: Selection::default(),
+        account: None,
         worker: WorkerId::new("w").unwrap(),
         serves: Serves::Commands,
         tags: Tags::default(),
@@ -294,4 +295,21 @@ fn guard_crash_is_blamed_on_the_isolated_job_only_without_lease_support() {
         worker.probations.current.as_mut().unwrap().start(Moment(0));
         assert_eq!(worker.find_guard_crash_suspects().len(), blamed);
     }
+}
+
+#[test]
+fn account_fault_is_reported_without_pausing_the_worker() {
+    let (mut worker, now) = (busy_worker(JobSource::LongPoll), Moment(10));
+    let (fence, verdict) = (Fence(7), Verdict::failed("no account".into()));
+    worker.handle_input(Input::AccountFault(fence, AccountFault::Missing), now);
+    worker.handle_input(Input::Guard(Event::Ended { fence, verdict, taken: false }), now);
+    let mut steps = Vec::new();
+    for action in worker.step(now) {
+        let Action::Call { request, .. } = action else { continue };
+        assert!(!matches!(request, Request::Heartbeat { draining: true, .. }));
+        if let Request::ReportAttempts(reports) = request {
+            steps.extend(reports.iter().map(|it| it.next));
+        }
+    }
+    assert_eq!((steps, worker.attempt_count()), (vec![NextStep::AccountMissing], 0));
 }

@@ -32,6 +32,7 @@ fn protocol(seed: u64) -> WorkerProtocol {
     let profile = ProtocolConfig {
         resources: Resources::default(),
         selection: Selection::default(),
+        account: None,
         worker: WorkerId::new("w").unwrap(),
         serves: Serves::Payloads(vec![QueueName::new("mail").unwrap()]),
         tags: Tags::default(),
@@ -473,9 +474,9 @@ fn random_runs_preserve_invariants() {
                 let answer = match tag {
                     _ if bad && dice.u8(..) < 40 => Err(incarnation_ended_error()),
                     _ if bad => Err(unreachable_error()),
-                    CallTag::Register { .. } | CallTag::DeclareProcess { .. } => {
-                        Ok(Reply::Registered)
-                    }
+                    CallTag::Register { .. }
+                    | CallTag::DeclareProcess { .. }
+                    | CallTag::DeclareAccount { .. } => Ok(Reply::Registered),
                     CallTag::Heartbeat { .. } => Ok(ack()),
                     CallTag::Reserve { .. } => {
                         fence += 1;

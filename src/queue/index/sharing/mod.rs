@@ -1,6 +1,7 @@
 //! The indexes by which owners, single groups and arrays share a queue.
 
+pub(in crate::queue) mod accounts;
 pub(super) mod array_places;
 pub(in crate::queue) mod group_exceptions;
-pub(super) mod owned_jobs;
+pub(in crate::queue) mod owned_jobs;
 pub(super) mod shared_envs;

@@ -1,4 +1,4 @@
-//! Owners share a queue by their numbers of running jobs.
+//! Owners share a queue by the resources that they hold, and by their numbers of running jobs.
 
 use crate::jobs::command::Command;
 use crate::jobs::job::{Serves, Status};
@@ -72,6 +72,103 @@ fn owners_of_long_and_short_jobs_converge_to_equal_shares() {
     }
 }
 
+/// Returns a group's running jobs that hold a GPU, oldest first.
+fn running_on_gpus(fleet: &Fleet, group: &str) -> Vec<u64> {
+    let has_gpu = |job: &u64| fleet.rig.job(*job).slots_and_needs().needs.get("gpu") > 0;
+    running(fleet, group).into_iter().filter(has_gpu).collect()
+}
+
+#[test]
+fn owners_share_devices_evenly_whatever_else_they_run() {
+    let mixed = |slots, mib| sized_options(slots, &[("gpu", 1), ("mem", mib)]);
+    let cases = [(gpus(1), gpus(1)), (mixed(2, 64), mixed(1, 4)), (mixed(1, 4), mixed(2, 64))];
+    for (case, (anns, bobs)) in cases.into_iter().enumerate() {
+        let fleet = &mut Fleet::unchecked().at_newest_level();
+        fleet.register("w", &host(32, &[("gpu", 4), ("mem", 999)]));
+        submit(fleet, "bob", 6, Options::default());
+        submit(fleet, "ann", 16, anns);
+        fleet.start();
+        submit(fleet, "bob", 16, bobs);
+        // These fill the remaining slots, so that reservations become firm.
+        submit(fleet, "eve", 64, Options::default());
+        fleet.start();
+        for (step, owner) in ["ann", "ann", "ann", "bob", "bob", "ann", "bob"].iter().enumerate() {
+            fleet.finish(running_on_gpus(fleet, owner)[0]);
+            fleet.start();
+            finish_one(fleet, "eve");
+            let held = ["ann", "bob"].map(|it| running_on_gpus(fleet, it).len());
+            assert_eq!(held, if step == 0 { [3, 1] } else { [2, 2] }, "case {case}, step {step}");
+        }
+    }
+}
+
+#[test]
+fn proposed_and_stopping_attempts_count_towards_the_devices_of_an_owner() {
+    let fleet = &mut lab(16, 6);
+    submit(fleet, "bob", 6, Options::default());
+    let stopping = submit(fleet, "ann", 1, gpus(2));
+    fleet.start();
+    fleet.rig.cancel(stopping);
+    submit(fleet, "ann", 8, gpus(1));
+    submit(fleet, "bob", 8, gpus(1));
+    let (mut proposed, mut singly) = (Proposed::default(), Vec::new());
+    for _ in 0..4 {
+        let pairs = schedule(&fleet.rig.machine, &|_, _| true, &proposed, 1);
+        proposed.add(&pairs, &fleet.rig.machine);
+        singly.push(number(pairs[0].job));
+    }
+    assert_eq!(singly, [16, 17, 8, 18]);
+    assert_eq!(fleet.start(), singly);
+}
+
+#[test]
+fn memory_is_not_shared_by_amount() {
+    let fleet = &mut lab(4, 1);
+    submit(fleet, "ann", 4, sized_options(1, &[("mem", 400)]));
+    submit(fleet, "bob", 4, sized_options(1, &[("mem", 4)]));
+    fleet.start();
+    assert_eq!(["ann", "bob"].map(|it| running(fleet, it).len()), [2, 2]);
+}
+
+#[test]
+fn owners_who_each_hold_least_of_one_resource_do_not_block_each_other() {
+    let fleet = &mut Fleet::with_round_trips().at_newest_level();
+    fleet.register("w", &host(8, &[("gpu", 2), ("license", 2)]));
+    submit(fleet, "ann", 1, gpus(1));
+    submit(fleet, "bob", 1, sized_options(1, &[("license", 1)]));
+    fleet.start();
+    for owner in ["ann", "bob"] {
+        submit(fleet, owner, 1, sized_options(1, &[("gpu", 1), ("license", 1)]));
+    }
+    assert_eq!(fleet.start().len(), 1);
+}
+
+#[test]
+fn why_names_the_owner_who_keeps_a_device_after_a_tie() {
+    let fleet = &mut lab(16, 4);
+    let waiting = ["ann", "bob"].map(|owner| submit(fleet, owner, 4, gpus(1)) - 1);
+    fleet.start();
+    for job in waiting {
+        let text = fleet.rig.reason(job, "fair_share");
+        assert!(text.contains("holds gpu=2 and has 2 running jobs"), "{text}");
+    }
+    assert!(fleet.rig.reason(waiting[0], "has_reservation").contains("unless another owner"));
+    assert_eq!(finish_one(fleet, "bob"), [waiting[1]]);
+}
+
+#[test]
+fn why_blames_no_owner_who_holds_more_devices() {
+    let fleet = &mut lab(16, 4);
+    submit(fleet, "bob", 6, Options::default());
+    submit(fleet, "ann", 8, gpus(1));
+    fleet.start();
+    let job = submit(fleet, "bob", 1, gpus(1));
+    let reasons = fleet.rig.machine.explain_job(fleet.rig.job(job).id).unwrap().reasons;
+    let names: Vec<_> = reasons.iter().map(|it| it.name()).collect();
+    assert_eq!(names, ["resources_busy", "has_reservation"]);
+    assert_eq!(finish_one(fleet, "ann"), [job]);
+}
+
 #[test]
 fn groups_without_owners_are_scheduled_round_robin() {
     let fleet = &mut lab(16, 4);
@@ -91,7 +188,7 @@ fn least_busy_owner_gets_the_next_device_at_equal_priority() {
     let new = submit(fleet, "eve", 1, gpus(1));
     assert_eq!(
         fleet.rig.reason(waiting, "fair_share"),
-        "Its owner 'ann' has 2 running jobs in this queue; 1 owner with fewer goes first."
+        "Its owner 'ann' holds gpu=2 in this queue; 1 owner with less goes first."
     );
     let urgent = submit(fleet, "ann", 1, Options { priority: 9, ..gpus(1) });
     assert_eq!(finish_one(fleet, "bob"), [urgent]);
@@ -129,11 +226,11 @@ fn job_that_needs_all_devices_starts_although_its_owner_is_busiest() {
 #[test]
 fn reservation_is_kept_while_the_jobs_of_another_owner_finish() {
     let fleet = &mut lab(16, 8);
-    let second = submit(fleet, "ann", 2, gpus(4));
+    let second = submit(fleet, "ann", 2, gpus(3));
     submit(fleet, "bob", 12, gpus(1));
-    [1, 3, 4, 5, 6].into_iter().for_each(|job| assert!(fleet.rig.try_assign(job)));
-    (0..3).for_each(|_| assert_eq!(finish_one(fleet, "bob"), NONE));
-    assert_eq!(finish_one(fleet, "bob"), [second]);
+    [1, 3, 4, 5, 6, 7].into_iter().for_each(|job| assert!(fleet.rig.try_assign(job)));
+    (0..2).for_each(|_| assert_eq!(finish_one(fleet, "bob"), NONE));
+    assert_eq!(finish_one(fleet, "bob"), [second], "although Bob holds fewer by now");
 }
 
 #[test]
@@ -173,6 +270,7 @@ fn device_holder_list_includes_a_cancelled_attempt_until_it_stops() {
         kept: Vec::new(),
         resources,
         selection: Selection::default(),
+        account: None,
     };
     fleet.rig.apply(Command::RegisterProcess(registration("w", 1, 4, Serves::Commands), claim));
     submit(fleet, "ann", 1, gpus(2));

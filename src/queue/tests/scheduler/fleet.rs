@@ -85,6 +85,7 @@ impl Fleet {
             kept: Vec::new(),
             resources: host.resources.iter().map(offer).collect(),
             selection: Selection { queues, dedicated: host.dedicated },
+            account: None,
         };
         let new = Registration { tags: tags(host.tags), ..new };
         let outcome = self.rig.apply(Command::RegisterProcess(new, claim));

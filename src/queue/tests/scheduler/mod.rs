@@ -1,5 +1,6 @@
 //! Which job starts next and where, under the rules of queues and groups.
 
+mod accounts;
 mod array_limits;
 mod exceptions;
 mod fair_share;

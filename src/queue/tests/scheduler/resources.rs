@@ -43,7 +43,7 @@ fn register(rig: &mut Rig, name: &str, slots: u32, resources: &str) {
     let resources = pairs(resources).map(|(name, all)| (name, all.parse().unwrap())).collect();
     rig.apply(Command::RegisterProcess(
         new,
-        ProcessClaim { id, kept: Vec::new(), resources, selection },
+        ProcessClaim { id, kept: Vec::new(), resources, selection, account: None },
     ));
 }
 

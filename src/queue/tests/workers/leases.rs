@@ -54,7 +54,13 @@ fn register(rig: &mut Rig, incarnation: u64, process: Option<u8>, kept: &[u64]) 
             let (id, resources) = (ProcessId([it; 16]), Resources::default());
             Command::RegisterProcess(
                 new,
-                ProcessClaim { id, kept, resources, selection: Selection::default() },
+                ProcessClaim {
+                    id,
+                    kept,
+                    resources,
+                    selection: Selection::default(),
+                    account: None,
+                },
             )
         }
         None => Command::RegisterWorker(new),

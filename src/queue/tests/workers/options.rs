@@ -41,6 +41,7 @@ fn received_attempt(options: Options) -> Attempt {
         kept: Vec::new(),
         resources: one_license(),
         selection: Selection::default(),
+        account: None,
     };
     rig.apply(Command::RegisterProcess(new, claim));
     let callback = command_with(CALLBACK, Options { hold: true, ..Options::default() });

@@ -106,7 +106,14 @@ fn parse_worker_process_info(
         None => Err(Refusal::invalid("`kept` and `resources` need `process`")),
         Some(Ok(JobId(bytes))) => {
             let (secret, selection) = (ProcessSecret(bytes), Selection::default());
-            Ok(Some(Process { secret, kept, resources, selection }))
+            Ok(Some(Process {
+                secret,
+                kept,
+                resources,
+                selection,
+                account: None,
+                needs_account: false,
+            }))
         }
         Some(Err(_)) => Err(Refusal::invalid("`process` must be 32 hexadecimal digits")),
     }
