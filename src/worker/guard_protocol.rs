@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::attempt::Attempt;
+use crate::jobs::job::owners::AccountFault;
 use crate::jobs::job::{Body, Verdict};
 use crate::jobs::resources::{MEMORY, Resource, Usage};
 use crate::types::{Fence, GroupName, JobId, QueueName};
@@ -85,6 +86,9 @@ pub(super) struct Settings {
     /// The worker's slots. An older worker that has restarted its guard omits them.
     #[serde(default)]
     pub(super) slots: u32,
+    /// The worker's name, for errors.
+    #[serde(default)]
+    pub(super) worker: String,
 }
 
 /// A further message from a guard. [`Event`] cannot gain variants, because it was released.
@@ -93,6 +97,8 @@ pub(super) enum Measurement {
     /// What a command has used. Its [`Event::Ended`] follows.
     Usage(Fence, Usage),
     FileCreated,
+    /// A command did not start because of its owner's account. Its [`Event::Ended`] follows.
+    AccountFault(Fence, AccountFault),
 }
 
 /// Reads a frame of the event pipe, like [`read_frame`].

@@ -1,10 +1,12 @@
 //! `--run-as-owner`: the accounts that commands may use, and what that requires of the worker.
 
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, absolute};
 
 use nix::unistd::Group;
 
+use crate::jobs::job::owners::{AccountFault, CommandAccount};
 use crate::worker::proc::ENV_CA;
 use crate::worker::user::{Credentials, User};
 
@@ -13,37 +15,70 @@ const UID_MIN: u32 = 1000;
 
 const STICKY_BIT: u32 = 0o1000;
 
+/// Why a command cannot run in its owner's account.
+#[derive(Debug)]
+pub(super) struct AccountError {
+    /// `None` if the job must not wait for another host.
+    pub(super) fault: Option<AccountFault>,
+    pub(super) why: String,
+}
+
+impl AccountError {
+    pub(super) fn missing(why: String) -> Self {
+        Self { fault: Some(AccountFault::Missing), why }
+    }
+
+    fn lookup_failed(why: String) -> Self {
+        Self { fault: Some(AccountFault::LookupFailed), why }
+    }
+}
+
 /// Finds the account of a job's owner. Nothing is cached, so that a removal from `group` applies
 /// to the next command.
-pub(super) fn find_account(owner: &str, group: &str) -> Result<(User, Credentials), String> {
-    let failed = |error| format!("cannot look up the account: {error}. Check the user database");
-    let user = User::find_by_name(owner).map_err(failed)?.ok_or(
-        "this host has no account of that name. Create it, or use a token that is named after an \
-         account",
-    )?;
+pub(super) fn find_account(owner: &str, group: &str) -> Result<(User, Credentials), AccountError> {
+    let failed = |error: io::Error| AccountError {
+        // Any other error describes an invalid entry.
+        fault: error.raw_os_error().map(|_| AccountFault::LookupFailed),
+        why: format!("cannot look up the account: {error}. Check the user database"),
+    };
+    let user = User::find_by_name(owner).map_err(failed)?.ok_or_else(|| {
+        let why = "this host has no account of that name. Create it, or use a token that is named \
+                   after an account";
+        AccountError::missing(why.into())
+    })?;
     if user.uid() < UID_MIN {
-        return Err(format!(
+        let why = format!(
             "the account's uid {} is below {UID_MIN}. Use a token that is named after a person's \
              account",
             user.uid()
-        ));
+        );
+        return Err(AccountError { fault: None, why });
     }
     let (credentials, gid) =
         (user.credentials_with_current_groups().map_err(failed)?, group_id(group)?);
     if credentials.groups.iter().all(|it| it.as_raw() != gid) {
-        return Err(format!(
+        return Err(AccountError::missing(format!(
             "the account is not in the group {group} on this host. Ask an admin to add it"
-        ));
+        )));
     }
     Ok((user, credentials))
 }
 
-fn group_id(name: &str) -> Result<u32, String> {
+fn group_id(name: &str) -> Result<u32, AccountError> {
     match Group::from_name(name) {
         Ok(Some(group)) => Ok(group.gid.as_raw()),
-        Ok(None) => Err(format!("this host has no group {name:?}. Create it with groupadd")),
-        Err(error) => Err(format!("cannot look up the group {name:?}: {error}")),
+        Ok(None) => Err(AccountError::missing(format!(
+            "this host has no group {name:?}. Create it with groupadd"
+        ))),
+        Err(error) => {
+            Err(AccountError::lookup_failed(format!("cannot look up the group {name:?}: {error}")))
+        }
     }
+}
+
+/// Describes the accounts of a command worker with these `--run-as` and `--run-as-owner`.
+pub(crate) fn command_account(run_as: Option<&User>, owner_group: Option<&str>) -> CommandAccount {
+    CommandAccount::new(&run_as.cloned().unwrap_or_else(User::current).to_string(), owner_group)
 }
 
 /// Checks `--run-as-owner` against `--run-as`. `dirs` are `--data` and `--output-dir`.
@@ -56,8 +91,8 @@ pub(crate) fn check_run_as_owner(
         "commands without an owner need an account other than root: name one with --run-as".into()
     } else if !rustix::process::geteuid().is_root() {
         "only root can run commands as their owners. Start raftq as root".into()
-    } else if let Err(why) = group_id(group) {
-        why
+    } else if let Err(error) = group_id(group) {
+        error.why
     } else if let Some(dir) = dirs.into_iter().flatten().find_map(ancestor_writable_by_others) {
         format!(
             "a user other than root can write to {dir}, so a command could replace root's files. \

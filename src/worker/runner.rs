@@ -388,6 +388,7 @@ impl Driver {
                 output: self.files.active_dir(),
                 cgroups,
                 slots: self.config.slots,
+                worker: self.config.worker.to_string(),
             });
         }
     }
@@ -514,6 +515,10 @@ fn spawn_guard(
         Measurement::Usage(fence, usage) => {
             let _has_stopped =
                 own_inbox.send_blocking(Message::Input(Input::Measured(fence, usage)));
+        }
+        Measurement::AccountFault(fence, fault) => {
+            let _has_stopped =
+                own_inbox.send_blocking(Message::Input(Input::AccountFault(fence, fault)));
         }
         Measurement::FileCreated => files.notify_new_file(),
     };

@@ -74,9 +74,16 @@ impl User {
         if self.home.is_dir() { &self.home } else { Path::new("/") }
     }
 
+    /// Returns the home directory if this process may not look it up, although the user perhaps
+    /// may. On NFS with `root_squash`, root has no special rights.
+    pub(super) fn home_if_hidden(&self) -> Option<&Path> {
+        let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+        self.home.metadata().is_err_and(is_denied).then_some(&self.home)
+    }
+
     /// Returns the variables that override the node's values in a command's environment.
-    pub(super) fn environment(&self) -> [(&'static str, String); 3] {
-        let home = self.home_or_root_dir().display().to_string();
+    pub(super) fn environment(&self, home: &Path) -> [(&'static str, String); 3] {
+        let home = home.display().to_string();
         [("HOME", home), ("USER", self.name.clone()), ("LOGNAME", self.name.clone())]
     }
 

@@ -70,6 +70,12 @@ pub(super) fn run_and_report(
                 verdict
             }
             Err(LaunchError::Command(error)) => Verdict::failed(error),
+            Err(LaunchError::Account(fault, error)) => {
+                if account.shared.is_configured() {
+                    channels.queue_measurement(Measurement::AccountFault(fence, fault));
+                }
+                Verdict::failed(error)
+            }
             Err(LaunchError::Host(why)) => {
                 unfit = Some(why.clone());
                 Verdict::failed(why)

@@ -126,11 +126,12 @@ pub struct Surroundings {
 
 impl Surroundings {
     /// Builds a command's environment. Job settings override node options, which override defaults.
-    /// `user` is `None` if the command runs as the guard's user.
+    /// `user` is `None` if the command runs as the guard's user. `home` overrides the user's.
     pub(in crate::worker) fn environment_for(
         &self,
         start: &Start,
         user: Option<&User>,
+        home: Option<&Path>,
     ) -> Environment {
         let defaults = &self.defaults;
         let is_clean = defaults.clean_env || start.clean && !defaults.inherit_env;
@@ -138,8 +139,9 @@ impl Surroundings {
             if is_clean { self.minimal_base_environment() } else { Environment::inherited() };
         found.inherits_descriptors = user.is_none();
         if let Some(user) = user.or_else(|| is_clean.then(|| &*OWN_USER)) {
-            found.dir = user.home_or_root_dir().into();
-            user.environment().into_iter().for_each(|(name, value)| found.set(name, value));
+            let home = home.unwrap_or_else(|| user.home_or_root_dir());
+            found.dir = home.into();
+            user.environment(home).into_iter().for_each(|(name, value)| found.set(name, value));
         }
         if let Some(dir) = &defaults.command_dir {
             found.dir.clone_from(dir);

@@ -4,35 +4,40 @@
 //! process survives to kill the command. The command's descendants do not get this signal. A
 //! process mark identifies them instead.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::ffi::{CString, OsStr, c_int, c_uint};
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{PathBuf, absolute};
+use std::path::{Path, PathBuf, absolute};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::param::page_size;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit};
 
+use crate::jobs::job::owners::AccountFault;
 use crate::jobs::output_layout::Stream;
 use crate::jobs::output_path;
 use crate::phrases::{BAD_DIRECTORY, BAD_OUTPUT_FILE, CANNOT_START, CANNOT_SWITCH_USER};
+use crate::worker::clock::Moment;
 use crate::worker::emptied_files::{self, RESUMES};
 use crate::worker::guard::environment::{Environment, Surroundings};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_mark::AncestryMarker;
 use crate::worker::guard::process_table::Shared;
 use crate::worker::guard::spawn::{
-    ARGUMENT_PAGES_MAX, OOM_FILE, SpawnPlan, SpawnStep, Spawned, inherited_descriptors,
-    signals_to_reset, spawn,
+    ARGUMENT_PAGES_MAX, OOM_FILE, SpawnPlan, SpawnStep, Spawned, WithoutHome,
+    inherited_descriptors, signals_to_reset, spawn,
 };
 use crate::worker::guard::spawn_errors::{SearchContext, explain_launch_error};
 use crate::worker::guard_protocol::Start;
 use crate::worker::huge_pages;
-use crate::worker::owner_accounts;
+use crate::worker::owner_accounts::{self, AccountError};
 use crate::worker::proc;
 use crate::worker::user::{Credentials, User};
 
@@ -47,6 +52,12 @@ const PROGRAM_BYTES_QUOTED: usize = 256;
 /// Linux's limit for one argument, including its NUL (`MAX_ARG_STRLEN`: 32 pages of 4 KiB).
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
 
+/// Minimum time before the same problem with an account is logged again.
+const ACCOUNT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum number of such problems that are logged in that time.
+const ACCOUNT_WARNINGS_MAX: usize = 256;
+
 /// Why a command did not start.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::worker) enum LaunchError {
@@ -54,6 +65,8 @@ pub(in crate::worker) enum LaunchError {
     Command(String),
     /// This host cannot start the command now, but another host might be able to.
     Host(String),
+    /// This host cannot start the commands of this owner. The cluster decides what follows.
+    Account(AccountFault, String),
 }
 
 impl LaunchError {
@@ -71,6 +84,16 @@ pub(super) struct Launcher {
     signals: Vec<c_int>,
     /// `None` if the kernel does not show the score.
     oom_score: Option<String>,
+    worker_name: OnceLock<String>,
+    /// When each recent problem with an account was logged.
+    account_warnings: Mutex<BTreeMap<String, Moment>>,
+}
+
+/// How one command runs.
+struct Identity<'a> {
+    credentials: Option<&'a Credentials>,
+    is_owner: bool,
+    without_home: Option<WithoutHome>,
 }
 
 impl Launcher {
@@ -85,7 +108,13 @@ impl Launcher {
             inherited: inherited_descriptors()?,
             signals: signals_to_reset(),
             oom_score: score.trim().parse().ok().map(raise),
+            worker_name: OnceLock::new(),
+            account_warnings: Mutex::default(),
         })
+    }
+
+    pub(super) fn set_worker_name(&self, name: &str) {
+        self.worker_name.get_or_init(|| name.into());
     }
 
     /// Starts a command that is in the table, and waits for its `exec`. The calling thread must
@@ -104,9 +133,10 @@ impl Launcher {
             return Err(LaunchError::Command(format!("{CANNOT_START}an empty command")));
         };
         let program = truncate(program, PROGRAM_BYTES_QUOTED);
-        let (owner, credentials) = find_owner_account(start, program)?.unzip();
+        let (owner, credentials) = self.find_owner_account(start, program)?.unzip();
         let user = owner.as_ref().or(self.surroundings.user.as_ref());
-        let found = self.surroundings.environment_for(start, user);
+        let hidden_home = owner.as_ref().and_then(User::home_if_hidden);
+        let found = self.surroundings.environment_for(start, user, hidden_home);
         let cannot_start = |error: &io::Error| {
             let reason =
                 describe_launch_error_with_advice(error, &start.argv, &found, user.is_some());
@@ -114,8 +144,15 @@ impl Launcher {
         };
         let credentials =
             credentials.map(Ok).or_else(|| user.map(User::reload_credentials)).transpose();
-        let spawned =
-            credentials.and_then(|it| self.spawn(start, &found, it.as_ref(), table, cgroup));
+        let spawned = credentials.and_then(|credentials| {
+            let without_home = hidden_home.map(|home| self.plan_without_home(start, user, home));
+            let identity = Identity {
+                credentials: credentials.as_ref(),
+                is_owner: owner.is_some(),
+                without_home: without_home.transpose()?,
+            };
+            self.spawn(start, &found, &identity, table, cgroup)
+        });
         let (Spawned { pid, failure }, mut pipes) = match spawned {
             Ok(spawned) => spawned.ok_or_else(not_started)?,
             Err(error) => {
@@ -137,9 +174,8 @@ impl Launcher {
         }
         let error = io::Error::from(errno);
         // A fault of one account must not pause the worker for everybody.
-        if let (SpawnStep::SwitchUser, Some(owner)) = (step, &owner) {
-            let why = format!("{error}. In a user namespace, map the account and its groups");
-            return Err(run_as_owner_error(program, &owner.to_string(), &why));
+        if let (SpawnStep::SwitchUser | SpawnStep::LinkKeyrings, Some(owner)) = (step, &owner) {
+            return Err(self.owner_error(program, &owner.to_string(), switch_error(step, &error)));
         }
         let mut text = if step == SpawnStep::Chdir {
             let folder = working_dir(&found).display().to_string();
@@ -160,6 +196,10 @@ impl Launcher {
             )
         } else if step == SpawnStep::SwitchUser {
             format!("{CANNOT_SWITCH_USER}: {error}. Check the node's privileges")
+        } else if step == SpawnStep::JoinKeyring {
+            format!(
+                "{CANNOT_START}a session keyring: {error}. Check root's quota in /proc/key-users"
+            )
         } else {
             cannot_start(&error)
         };
@@ -167,7 +207,8 @@ impl Launcher {
         pipes.read(|_, log| {
             text.extend(emptied_files::leading_file_emptied_notices(log).flat_map(|it| ["; ", it]))
         });
-        let is_its_own = !matches!(step, SpawnStep::Setup | SpawnStep::SwitchUser);
+        let is_its_own =
+            !matches!(step, SpawnStep::Setup | SpawnStep::JoinKeyring | SpawnStep::SwitchUser);
         Err(LaunchError::new(is_its_own && !is_transient_exec_error(errno.raw_os_error()), text))
     }
 
@@ -177,7 +218,7 @@ impl Launcher {
         &self,
         start: &Start,
         found: &Environment,
-        user: Option<&Credentials>,
+        identity: &Identity<'_>,
         table: &Shared,
         cgroup: Option<BorrowedFd<'_>>,
     ) -> io::Result<Option<(Spawned, Pipes)>> {
@@ -187,10 +228,7 @@ impl Launcher {
         }
         let argv = start.argv.iter().map(|word| c_string(word.as_bytes()));
         let argv = argv.collect::<io::Result<Vec<_>>>()?;
-        let env = found.variables.iter();
-        let env =
-            env.map(|(name, value)| c_string([name.as_bytes(), value.as_bytes()].join(&b'=')));
-        let env = env.collect::<io::Result<Vec<_>>>()?;
+        let env = variables_for_exec(found)?;
         let dir = c_string(found.dir.as_os_str().as_bytes())?;
         let [stdout_path, stderr_path] = output_paths(start)?;
         let notices = [(Stream::Stdout, &stdout_path), (Stream::Stderr, &stderr_path)];
@@ -225,25 +263,77 @@ impl Launcher {
             limits: &limits,
             oom_score: self.oom_score.as_deref(),
             cgroup,
-            user,
+            user: identity.credentials,
+            has_own_keyring: identity.is_owner,
+            without_home: identity.without_home.as_ref(),
         };
+        if let Some(user) = identity.credentials.filter(|_| start.owner_group.is_some()) {
+            table.lock().record_account(start.fence, user.uid.as_raw());
+        }
         let Some(slot) = table.lock().pid_slot_unless_killed(start.fence) else { return Ok(None) };
         Ok(Some((huge_pages::with_original_thp_setting(|| spawn(&plan, &slot))?, pipes)))
     }
+
+    /// Prepares for the case that a user cannot reach `home` either.
+    fn plan_without_home(
+        &self,
+        start: &Start,
+        user: Option<&User>,
+        home: &Path,
+    ) -> io::Result<WithoutHome> {
+        let found = self.surroundings.environment_for(start, user, Some(Path::new("/")));
+        Ok(WithoutHome {
+            home: c_string(home.as_os_str().as_bytes())?,
+            dir: c_string(found.dir.as_os_str().as_bytes())?,
+            env: variables_for_exec(&found)?,
+        })
+    }
+
+    /// Returns the owner's account if the command must run in it.
+    fn find_owner_account(
+        &self,
+        start: &Start,
+        program: &str,
+    ) -> Result<Option<(User, Credentials)>, LaunchError> {
+        let (Some(owner), Some(group)) = (&start.owner, &start.owner_group) else {
+            return Ok(None);
+        };
+        let account = owner_accounts::find_account(owner.as_str(), group);
+        account.map(Some).map_err(|error| self.owner_error(program, owner.as_str(), error))
+    }
+
+    /// Logs why a command cannot run as its owner, and returns the job's error.
+    fn owner_error(&self, program: &str, owner: &str, error: AccountError) -> LaunchError {
+        let worker = self.worker_name.get().map_or("", String::as_str);
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let why = format!("{owner:?}: {} (worker {worker} on {})", error.why, host.trim());
+        let now = Moment::now();
+        let mut warned = self.account_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warned.retain(|_, at| now.since(*at) < ACCOUNT_WARNING_INTERVAL);
+        if warned.len() < ACCOUNT_WARNINGS_MAX && !warned.contains_key(&why) {
+            log::warn!("cannot run commands as their owner {why}");
+            warned.insert(why.clone(), now);
+        }
+        let text = format!("{CANNOT_START}'{program}' as its owner {why}");
+        match error.fault {
+            Some(fault) => LaunchError::Account(fault, text),
+            None => LaunchError::Command(text),
+        }
+    }
 }
 
-/// Returns the owner's account if the command must run in it.
-fn find_owner_account(
-    start: &Start,
-    program: &str,
-) -> Result<Option<(User, Credentials)>, LaunchError> {
-    let (Some(owner), Some(group)) = (&start.owner, &start.owner_group) else { return Ok(None) };
-    let account = owner_accounts::find_account(owner.as_str(), group);
-    account.map(Some).map_err(|why| run_as_owner_error(program, owner.as_str(), &why))
+/// Describes why a child could not become its owner.
+fn switch_error(step: SpawnStep, error: &io::Error) -> AccountError {
+    if step == SpawnStep::LinkKeyrings {
+        let why = format!("cannot link the account's keyrings: {error}. Check /proc/key-users");
+        return AccountError { fault: None, why };
+    }
+    AccountError::missing(format!("{error}. In a user namespace, map the account and its groups"))
 }
 
-fn run_as_owner_error(program: &str, owner: &str, why: &str) -> LaunchError {
-    LaunchError::Command(format!("{CANNOT_START}'{program}' as its owner {owner:?}: {why}"))
+fn variables_for_exec(found: &Environment) -> io::Result<Vec<CString>> {
+    let all = found.variables.iter();
+    all.map(|(name, value)| c_string([name.as_bytes(), value.as_bytes()].join(&b'='))).collect()
 }
 
 /// Returns the files for the attempt's stdout and stderr.

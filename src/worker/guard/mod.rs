@@ -224,6 +224,7 @@ impl Guard {
                 let order = match order {
                     GuardRequest::Order(order) => order,
                     GuardRequest::Configure(Configure::Settings(settings)) => {
+                        self.launcher.set_worker_name(&settings.worker);
                         self.accounting.configure(settings);
                         continue;
                     }

@@ -68,6 +68,8 @@ fn probe_user_switch(user: &User) -> io::Result<Option<(SpawnStep, Errno)>> {
         oom_score: None,
         cgroup: None,
         user: Some(&user.reload_credentials()?),
+        has_own_keyring: false,
+        without_home: None,
     };
     let Spawned { pid, failure } = spawn(&plan, &PidSlot::default())?;
     retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?;

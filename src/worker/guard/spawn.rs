@@ -83,6 +83,16 @@ pub(super) struct SpawnPlan<'a> {
     /// The `cgroup.procs` file of the cgroup that the child joins.
     pub(super) cgroup: Option<BorrowedFd<'a>>,
     pub(super) user: Option<&'a Credentials>,
+    /// Whether `user` gets a new session keyring.
+    pub(super) has_own_keyring: bool,
+    pub(super) without_home: Option<&'a WithoutHome>,
+}
+
+/// Replaces a plan's directory and variables if the user finds no directory at `home`.
+pub(super) struct WithoutHome {
+    pub(super) home: CString,
+    pub(super) dir: CString,
+    pub(super) env: Vec<CString>,
 }
 
 /// The step at which a child failed.
@@ -91,7 +101,9 @@ pub(super) struct SpawnPlan<'a> {
 pub(super) enum SpawnStep {
     /// Setting up the process group, the descriptors or the parent-death signal.
     Setup,
+    JoinKeyring,
     SwitchUser,
+    LinkKeyrings,
     Chdir,
     OpenStdout,
     OpenStderr,
@@ -188,7 +200,9 @@ impl Report {
         let errno = Some(self.errno.load(Ordering::Acquire)).filter(|errno| *errno != 0)?;
         let number = self.step.load(Ordering::Relaxed);
         let steps = [
+            SpawnStep::JoinKeyring,
             SpawnStep::SwitchUser,
+            SpawnStep::LinkKeyrings,
             SpawnStep::Chdir,
             SpawnStep::OpenStdout,
             SpawnStep::OpenStderr,
@@ -291,6 +305,7 @@ pub(super) fn spawn(plan: &SpawnPlan<'_>, slot: &PidSlot) -> io::Result<Spawned>
         words.iter().map(|word| word.as_ptr()).chain([ptr::null()]).collect()
     };
     let (argv, env) = (pointers(plan.argv), pointers(plan.env));
+    let env_without_home = plan.without_home.map(|it| pointers(&it.env)).unwrap_or_default();
     let (local, shared) = (Report::default(), plan.user.map(|_| SharedReport::new()).transpose()?);
     let report = shared.as_ref().map_or(&local, SharedReport::report);
     let memory = if shared.is_some() { 0 } else { libc::CLONE_VM };
@@ -299,7 +314,15 @@ pub(super) fn spawn(plan: &SpawnPlan<'_>, slot: &PidSlot) -> io::Result<Spawned>
     let top = stack.as_mut_ptr().wrapping_add(1).cast();
     let guard = getpid();
     let mask = block_signals();
-    let child = Child { plan, argv: &argv, env: &env, report, guard, mask };
+    let child = Child {
+        plan,
+        argv: &argv,
+        env: &env,
+        env_without_home: &env_without_home,
+        report,
+        guard,
+        mask,
+    };
     let argument = ptr::from_ref(&child).cast_mut().cast();
     // SAFETY: `CLONE_VFORK` suspends this thread until the child has executed a program or exited.
     // `stack`, `child` and everything that `child` borrows therefore outlive the child's use of
@@ -322,6 +345,8 @@ struct Child<'a> {
     /// Pointers to the strings of `plan.argv` and `plan.env`, each followed by a null pointer.
     argv: &'a [*const c_char],
     env: &'a [*const c_char],
+    /// The same for `plan.without_home`.
+    env_without_home: &'a [*const c_char],
     report: &'a Report,
     guard: Pid,
     /// The signal mask from before all signals were blocked.
@@ -342,15 +367,28 @@ impl Child<'_> {
         self.set_up().map_err(|errno| (SpawnStep::Setup, errno))?;
         // Switch users after the setup, which needs the node's privileges.
         if let Some(user) = self.plan.user {
+            // Root creates the keyring, because a user's quota would allow only 200 commands.
+            let has_joined = self.plan.has_own_keyring
+                && keyctl(libc::KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
+                    .map_err(|errno| (SpawnStep::JoinKeyring, errno))?;
             switch_user(user).map_err(|errno| (SpawnStep::SwitchUser, errno))?;
+            // The worker's own keyring must never get these links.
+            if has_joined {
+                link_user_keyrings().map_err(|errno| (SpawnStep::LinkKeyrings, errno))?;
+            }
             // Switching users clears the parent-death signal.
             self.die_with_guard().map_err(|errno| (SpawnStep::Setup, errno))?;
         }
         // The remaining steps can hang on a file system, so let signals through.
         set_signal_mask(&self.mask);
         // Change directory after switching users, so that the new user's permissions apply.
-        if !self.plan.dir.is_empty() {
-            chdir(self.plan.dir).map_err(|errno| (SpawnStep::Chdir, errno))?;
+        let is_dir = |path| stat(path).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_dir());
+        let (dir, env) = match self.plan.without_home.filter(|it| !is_dir(it.home.as_c_str())) {
+            Some(without) => (without.dir.as_c_str(), self.env_without_home),
+            None => (self.plan.dir, self.env),
+        };
+        if !dir.is_empty() {
+            chdir(dir).map_err(|errno| (SpawnStep::Chdir, errno))?;
         }
         let [stdout, stderr] = self.plan.output_paths;
         let [stdout_notice, stderr_notice] = self.plan.emptied_notices;
@@ -362,7 +400,7 @@ impl Child<'_> {
             let file = open_output_file(path, stderr_notice);
             file.and_then(dup2_stderr).map_err(|errno| (SpawnStep::OpenStderr, errno))?;
         }
-        Err((SpawnStep::Exec, self.search_and_exec()))
+        Err((SpawnStep::Exec, self.search_and_exec(env)))
     }
 
     fn set_up(&self) -> Result<(), Errno> {
@@ -419,16 +457,16 @@ impl Child<'_> {
 
     /// Executes the program, searching for it as `posix_spawnp` does. Unlike `execvp`, this never
     /// passes a file to a shell. Returns only on failure.
-    fn search_and_exec(&self) -> Errno {
+    fn search_and_exec(&self, env: &[*const c_char]) -> Errno {
         let Some(program) = self.plan.argv.first() else { return Errno::NOENT };
         if program.is_empty() || program.as_bytes().contains(&b'/') {
-            return self.exec(program);
+            return self.exec(program, env);
         }
         let elsewhere = [Errno::NOENT, Errno::NOTDIR, Errno::NODEV, Errno::STALE, Errno::TIMEDOUT];
         let (mut buffer, mut last) = ([0; PATH_BYTES_MAX], Errno::NOENT);
         for dir in self.plan.path.split(|byte| *byte == b':') {
             let file = join_path(&mut buffer, dir, program);
-            let errno = file.map_or(Errno::NAMETOOLONG, |file| self.exec(file));
+            let errno = file.map_or(Errno::NAMETOOLONG, |file| self.exec(file, env));
             if errno == Errno::ACCESS {
                 // Keep searching, but report this error in preference to `ENOENT`.
                 last = errno;
@@ -439,9 +477,9 @@ impl Child<'_> {
         last
     }
 
-    fn exec(&self, file: &CStr) -> Errno {
+    fn exec(&self, file: &CStr, env: &[*const c_char]) -> Errno {
         // SAFETY: Both arrays end with a null pointer, and their strings live as long as `plan`.
-        unsafe { libc::execve(file.as_ptr(), self.argv.as_ptr(), self.env.as_ptr()) };
+        unsafe { libc::execve(file.as_ptr(), self.argv.as_ptr(), env.as_ptr()) };
         Errno::from_raw_os_error(nix::errno::Errno::last_raw())
     }
 }
@@ -475,6 +513,25 @@ fn switch_user(user: &Credentials) -> Result<(), Errno> {
     // these three also empties the ambient set (capabilities(7)).
     let none = CapabilitySet::empty();
     set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
+}
+
+/// Lets the process find its user's keys, as it could without a session keyring (keyrings(7)).
+fn link_user_keyrings() -> Result<(), Errno> {
+    for keyring in [libc::KEY_SPEC_USER_KEYRING, libc::KEY_SPEC_USER_SESSION_KEYRING] {
+        keyctl(libc::KEYCTL_LINK, keyring, libc::KEY_SPEC_SESSION_KEYRING)?;
+    }
+    Ok(())
+}
+
+/// Calls keyctl(2). Returns `false` if the call is forbidden, as in most containers, or missing.
+fn keyctl(operation: u32, first: i32, second: i32) -> Result<bool, Errno> {
+    let [operation, first, second] = [operation.cast_signed(), first, second].map(c_long::from);
+    // SAFETY: The callers pass only numbers and null pointers.
+    if unsafe { libc::syscall(libc::SYS_keyctl, operation, first, second) } >= 0 {
+        return Ok(true);
+    }
+    let errno = Errno::from_raw_os_error(nix::errno::Errno::last_raw());
+    if [Errno::PERM, Errno::NOSYS].contains(&errno) { Ok(false) } else { Err(errno) }
 }
 
 /// Writes `dir/name` to `buffer`, or only `name` if `dir` is empty. Returns `None` if the path does
@@ -529,6 +586,8 @@ mod tests {
             oom_score: None,
             cgroup: None,
             user: None,
+            has_own_keyring: false,
+            without_home: None,
         };
         let Spawned { pid, failure } = spawn(&plan, &slot).unwrap();
         assert_eq!(slot.get(), Some(pid));
