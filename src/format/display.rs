@@ -1,6 +1,7 @@
 //! Formats times, command arguments and free text for display.
 
 use crate::jobs::job::Status;
+use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::terminal::is_control_or_bidi_char;
 use crate::types::Millis;
 
@@ -55,6 +56,11 @@ pub fn quote(word: &str) -> String {
 /// Writes `1 job` or `2 jobs`.
 pub(crate) fn format_job_count(jobs: u64) -> String {
     if jobs == 1 { "1 job".into() } else { format!("{jobs} jobs") }
+}
+
+/// Formats the accounts of a live command worker. An older worker declares none.
+pub(crate) fn format_account(account: Option<&CommandAccount>) -> String {
+    account.map_or_else(|| "unknown".into(), |it| plain(&it.to_string()).to_string())
 }
 
 /// Says that a bulk change has left out other people's jobs, if it has.

@@ -24,6 +24,7 @@ use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::groups::{GroupException, GroupRules, GroupView};
 use crate::jobs::intake::{Intake, Progress};
 use crate::jobs::job::cause::Cause;
+use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
@@ -653,6 +654,12 @@ pub struct WorkerShape {
     /// The devices that jobs hold. A shared device appears once for each job.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     devices: Vec<HeldDeviceShape>,
+    /// The account in which a live worker runs the commands that do not run as their owners.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_as: Option<String>,
+    /// The Unix group whose members' commands run in their own accounts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_as_owner: Option<String>,
     incarnation: Number,
     registered_ms: Number,
 }
@@ -691,6 +698,11 @@ impl WorkerShape {
         let devices = all.iter().flat_map(|it| &it.holders).map(HeldDeviceShape::from).collect();
         Self { detached, queues, dedicated, resources, free, devices, ..shape }
     }
+
+    pub(crate) fn with_account(self, account: Option<&CommandAccount>) -> Self {
+        let run_as = account.map(|it| it.run_as.clone());
+        Self { run_as, run_as_owner: account.and_then(|it| it.run_as_owner.clone()), ..self }
+    }
 }
 
 impl From<&WorkerView> for WorkerShape {
@@ -715,6 +727,8 @@ impl From<&WorkerView> for WorkerShape {
             resources: Resources::NONE,
             free: Resources::NONE,
             devices: Vec::new(),
+            run_as: None,
+            run_as_owner: None,
             incarnation: Number(worker.incarnation.0),
             registered_ms: Number(worker.registered_ms.0),
         }

@@ -611,6 +611,10 @@ fn start_worker(
         let files = [CA, CERTIFICATE].map(|name| dir.join(name).display().to_string());
         guard_args.extend(["--certificates".into()].into_iter().chain(files));
     }
+    let account =
+        owner_accounts::command_account(config.run_as.as_ref(), equipment.owner_group.as_deref());
+    log::info!("commands run as {account}");
+    let equipment = WorkerSetup { account: Some(account), ..equipment };
     let built_in = runner::Config {
         worker,
         slots: config.slots,

@@ -4,6 +4,7 @@ mod certificate_expiry;
 mod interrupted_jobs;
 pub mod limits;
 pub mod members;
+mod shared_accounts;
 
 use std::time::Duration;
 
@@ -75,6 +76,9 @@ pub enum ClusterVerb {
     /// Expiring certificates are listed if you have the CA, and do not change the exit code. With
     /// --json, each entry of "certificates" has node, state (valid, expiring or expired), expires,
     /// ca_state and ca_expires.
+    ///
+    /// With owners on, a note names each worker that runs everybody's commands in one account, or
+    /// is too old to say ("notes" in JSON). Notes do not change the exit code either.
     Status(StatusArgs),
     /// Print the leader's id; exit code 4 if there is none.
     Leader,
@@ -267,6 +271,8 @@ struct StatusShape {
     cluster: ClusterShape,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     certificates: Vec<CertificateShape>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<shared_accounts::Note>,
 }
 
 /// Polls again after half a second if a node may lack committed entries. If the entries are still
@@ -300,9 +306,10 @@ fn print_status(
     out: &mut Out,
 ) -> Result<(), Failure> {
     let certificates = Certificates::fetch_from_members(status);
+    let notes = shared_accounts::fetch_notes(status, session);
     if session.json() {
         let cluster = ClusterShape::new(status, behind).with_findings(findings);
-        out.json(&StatusShape { cluster, certificates: certificates.to_json_shapes() })?;
+        out.json(&StatusShape { cluster, certificates: certificates.to_json_shapes(), notes })?;
         return out.flush();
     }
     let leader = match status.leader {
@@ -353,6 +360,7 @@ fn print_status(
         out.line(&format!("{}: {}", finding.severity(), plain(&finding.to_string())))?;
     }
     certificates.warnings().iter().try_for_each(|warning| out.line(warning))?;
+    notes.iter().try_for_each(|note| out.line(&format!("note: {}", plain(&note.text))))?;
     out.flush()
 }
 

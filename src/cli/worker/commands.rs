@@ -16,6 +16,7 @@ use crate::cli::worker::exec::ExecHost;
 use crate::client::client::Client;
 use crate::client::error::Error;
 use crate::jobs::job::Verdict;
+use crate::jobs::job::owners::CommandAccount;
 use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, JobTokens, TOKEN_VARIABLE};
 use crate::node::file_limit;
 use crate::types::WorkerId;
@@ -162,6 +163,10 @@ impl CommandFlags {
     /// Returns `--command-dir`, if this is a command worker.
     pub(super) fn default_working_dir(&self) -> Option<&Path> {
         self.defaults.command_dir.as_deref().filter(|_| self.commands)
+    }
+
+    pub(super) fn command_account(&self) -> CommandAccount {
+        owner_accounts::command_account(self.run_as.as_ref(), self.run_as_owner.as_deref())
     }
 
     /// Returns the user that runs commands, unless the worker runs as the same user.

@@ -535,10 +535,16 @@ fn start_worker_and_wait(
         .build_worker_setup(&name, is_named, data, memory_bytes)
         .map_err(startup_error)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
+    let account = flags.commands.then(|| flags.command_account());
+    let runs_as = account.as_ref().map(|it| format!(". Commands run as {it}")).unwrap_or_default();
     let (runner, serves) = if flags.commands {
         let owner_group = flags.run_as_owner.clone();
-        let equipment =
-            WorkerSetup { selection: queue_selection(args, flags), owner_group, ..equipment };
+        let equipment = WorkerSetup {
+            selection: queue_selection(args, flags),
+            owner_group,
+            account,
+            ..equipment
+        };
         let serves = equipment.selection.to_string();
         (commands::start_command_worker(flags, config, equipment, host, client), serves)
     } else {
@@ -551,7 +557,7 @@ fn start_worker_and_wait(
     let _janitor = Janitor::start(files, client.clone_with_new_connections(), name.clone());
     let slots = args.slots;
     narrate(&format!(
-        "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"
+        "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully{runs_as}"
     ));
     match lifecycle.run_until_stopped(runner) {
         Ok(report) => report_stop_reason(name.as_str(), &report, args, flags, session),

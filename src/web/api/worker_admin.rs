@@ -31,6 +31,7 @@ pub(super) async fn list(mut call: Call) -> Result<Read<WorkersShape>, Refusal> 
             .map(|view| {
                 let detached = detached.get(&view.id).copied().unwrap_or_default();
                 WorkerShape::new(&view, detached, machine.worker_resources(&view.id).as_ref())
+                    .with_account(machine.account_of_worker(&view.id))
             })
             .collect();
         Ok(WorkersShape { workers, index: Number(machine.applied_index().0) })

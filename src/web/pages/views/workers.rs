@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use crate::collections;
+use crate::format::display::format_account;
 use crate::format::lease::count_detached_by_worker;
 use crate::format::resources::format_free_resources;
 use crate::jobs::intake::Intake;
@@ -47,6 +48,11 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
         let own = seen.machine.worker_resources(&worker.id);
         has_resources.then(|| own.as_ref().map(format_free_resources).unwrap_or_default())
     };
+    let accounts = seen.machine.accounts_of_command_workers();
+    let account = |worker: &Worker| {
+        let own = accounts.get(&worker.id).map(|it| format_account(it.as_ref()));
+        (!accounts.is_empty()).then(|| own.unwrap_or_default())
+    };
     html! {
         div .title {
             h1 { "Workers" }
@@ -63,13 +69,14 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
                 th { "Worker" } th { "Status" } th { "Slots in use" }
                 @if has_resources { th { "Free" } }
                 th { "Queues" } th { "Tags" }
+                @if !accounts.is_empty() { th { "Runs as" } }
                 th .end { "Registered" } (screen_reader_column_heading("Actions"))
             } }
             tbody data-hold { @for worker in workers.iter().take(SHOWN) {
                 @let detached = detached.get(&worker.id).copied().unwrap_or_default();
                 @let running = seen.machine.occupied_slots(worker).into();
                 @let selection = seen.machine.worker_job_filter(&worker.id);
-                (worker_row(frame, worker, running, detached, free(worker), &selection))
+                (worker_row(frame, worker, running, detached, free(worker), &selection, account(worker)))
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
@@ -111,7 +118,7 @@ fn render_device_holders(seen: &PageState<'_>, frame: &PageContext, workers: &[&
     }
 }
 
-/// `free` is `None` if the table has no column for resources.
+/// `free` and `account` are `None` if the table lacks their columns.
 fn worker_row(
     frame: &PageContext,
     worker: &Worker,
@@ -119,6 +126,7 @@ fn worker_row(
     detached: u32,
     free: Option<Vec<String>>,
     selection: &Selection,
+    account: Option<String>,
 ) -> Markup {
     let target = [("worker", worker.id.as_str())];
     let is_live = worker.state == WorkerState::Live;
@@ -164,6 +172,9 @@ fn worker_row(
                 }
             } }
             td { @for tag in worker.tags.as_slice() { span .tag { (tag) } " " } }
+            @if let Some(account) = account {
+                td data-label=[(!account.is_empty()).then_some("runs as")] { (account) }
+            }
             td .end data-label="registered" { (frame.render_time_with_age(worker.registered_ms)) }
             td .buttons {
                 @if is_live && worker.intake == Intake::Open {
