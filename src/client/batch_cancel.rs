@@ -1,12 +1,12 @@
 //! Cancels the members of a batch.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::Client;
 use crate::client::error::Error;
 use crate::jobs::job::Status;
-use crate::types::{JobId, QueueName};
+use crate::types::{GroupName, JobId, QueueName};
 use crate::wire::message::{Code, Filter, LIST_JOBS_MAX};
 
 /// Running members can add members, so the batch is listed again until nothing is left to cancel.
@@ -46,15 +46,14 @@ impl Client {
             // Closing a batch needs the same right, and closing it again changes nothing.
             self.close_batch(callback).await?;
         }
-        let (mut total, mut skipped) = (0, BTreeSet::new());
+        let (mut total, mut skipped) = (0, BTreeMap::new());
         for _ in 0..PASSES_MAX {
             let mut open =
                 self.list_member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
-            open.retain(|id| !skipped.contains(id));
+            open.retain(|id| !skipped.contains_key(id));
             let ids: Vec<JobId> = callback_to_cancel.take().into_iter().chain(open).collect();
             if ids.is_empty() {
-                return ChangeCounts { changed: total, skipped: skipped.len() as u64 }
-                    .fail_if_all_skipped();
+                return ChangeCounts::unless_all_skipped(total, &skipped);
             }
             total += self.cancel_and_count(&ids, &mut skipped, |_| {}).await?;
         }
@@ -98,7 +97,7 @@ impl Client {
     pub(super) async fn cancel_and_count(
         &self,
         ids: &[JobId],
-        skipped: &mut BTreeSet<JobId>,
+        skipped: &mut BTreeMap<JobId, GroupName>,
         mut cancelled: impl FnMut(JobId),
     ) -> Result<u64, Error> {
         let results = self.cancel(ids).await?;
@@ -111,7 +110,7 @@ impl Client {
                     count += 1;
                 }
                 Err(no) if matches!(no.code, Code::FailedPrecondition | Code::NotFound) => {}
-                Err(_) if skipped.contains(id) => {}
+                Err(_) if skipped.contains_key(id) => {}
                 Err(refusal) => {
                     return Err(Error::Refused {
                         refusal: Box::new(refusal),

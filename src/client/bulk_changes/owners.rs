@@ -1,11 +1,12 @@
 //! Leaves other people's jobs out of a change of a workflow or a batch.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
-use crate::jobs::job::owners::OwnerSettings;
-use crate::types::JobId;
+use crate::collections::CollectExt;
+use crate::jobs::job::owners::{OwnerSettings, format_owners};
+use crate::types::{GroupName, JobId};
 use crate::wire::message::{Code, Refusal, Reply, Request};
 
 /// What a change of a workflow or a batch has done.
@@ -18,11 +19,17 @@ pub(crate) struct ChangeCounts {
 
 impl ChangeCounts {
     /// Fails if there were only other people's jobs to change.
-    pub(in crate::client) fn fail_if_all_skipped(self) -> Result<Self, Error> {
-        if self.changed > 0 || self.skipped == 0 {
-            return Ok(self);
+    pub(in crate::client) fn unless_all_skipped(
+        changed: u64,
+        skipped: &BTreeMap<JobId, GroupName>,
+    ) -> Result<Self, Error> {
+        if changed > 0 || skipped.is_empty() {
+            return Ok(Self { changed, skipped: skipped.len() as u64 });
         }
-        let why = "nothing was changed, because other people own these jobs: ask them or an admin";
+        let why = format!(
+            "nothing was changed, because other people own these jobs ({}): ask them or an admin",
+            format_owners(skipped.values())
+        );
         let refusal = Box::new(Refusal::new(Code::PermissionDenied, why));
         Err(Error::Refused { refusal, story: Box::default() })
     }
@@ -37,12 +44,12 @@ impl Client {
         Ok(settings)
     }
 
-    /// Returns the jobs whose change was denied, and that have other owners.
+    /// Returns the jobs whose change was denied, and that have other owners, with those owners.
     pub(in crate::client) async fn denied_jobs_of_other_owners<T>(
         &self,
         ids: &[JobId],
         results: &[Result<T, Refusal>],
-    ) -> Result<BTreeSet<JobId>, Error> {
+    ) -> Result<BTreeMap<JobId, GroupName>, Error> {
         let mut denied = Vec::new();
         for (id, result) in ids.iter().zip(results) {
             if result.as_ref().is_err_and(|refusal| refusal.code == Code::PermissionDenied) {
@@ -58,6 +65,6 @@ impl Client {
             let caller = self.owner_settings().await?.caller;
             owned.retain(|(_, owner)| owner.as_str() != caller);
         }
-        Ok(owned.into_iter().map(|(id, _)| id).collect())
+        Ok(owned.into_iter().collect_map())
     }
 }

@@ -1,10 +1,11 @@
 //! Client methods that read, retry and cancel a workflow.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
+use crate::collections::CollectExt;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
@@ -58,7 +59,7 @@ impl Client {
         let skipped = self.denied_jobs_of_other_owners(&ids, &results).await?;
         let Workflow { retryable, first_failure, .. } = self.workflow(id).await?;
         // Another client may have retried or purged a job, which is not an error.
-        let left = &BTreeSet::from_iter(retryable) - &skipped;
+        let left = retryable.into_iter().filter(|id| !skipped.contains_key(id)).collect_set();
         let mut rejected = ids.iter().zip(results).filter_map(|(id, it)| Some((id, it.err()?)));
         if let Some((id, refusal)) = rejected.find(|(id, _)| left.contains(id)) {
             let (all, why) = (ids.len(), &refusal.message);
@@ -66,12 +67,12 @@ impl Client {
             return Err(rejection_error(Refusal { message, ..refusal }));
         }
         if let Some(first) = first_failure
-            .filter(|it| PURGED_INPUT.occurs_in(&it.error) && !skipped.contains(&it.id))
+            .filter(|it| PURGED_INPUT.occurs_in(&it.error) && !skipped.contains_key(&it.id))
         {
             let message = format!("job {} failed again: {}", first.id, first.error);
             return Err(rejection_error(Refusal::failed_precondition(message)));
         }
-        ChangeCounts { changed: count as u64, skipped: skipped.len() as u64 }.fail_if_all_skipped()
+        ChangeCounts::unless_all_skipped(count as u64, &skipped)
     }
 
     /// Cancels all pending and running jobs of a job's [workflow](Client::workflow) as one
@@ -93,13 +94,12 @@ impl Client {
         id: JobId,
         mut cancelled: impl FnMut(JobId),
     ) -> Result<ChangeCounts, Error> {
-        let (mut total, mut skipped) = (0, BTreeSet::new());
+        let (mut total, mut skipped) = (0, BTreeMap::new());
         for _ in 0..PASSES_MAX {
             let mut ids = self.fetch_untruncated_workflow(id).await?.unfinished;
-            ids.retain(|id| !skipped.contains(id));
+            ids.retain(|id| !skipped.contains_key(id));
             if ids.is_empty() {
-                return ChangeCounts { changed: total, skipped: skipped.len() as u64 }
-                    .fail_if_all_skipped();
+                return ChangeCounts::unless_all_skipped(total, &skipped);
             }
             total += self.cancel_and_count(&ids, &mut skipped, &mut cancelled).await?;
         }

@@ -6,6 +6,7 @@ use crate::client::bulk_changes::DependencyInfo;
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
+use crate::jobs::job::owners::format_owners;
 use crate::net::replica_queries;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -127,7 +128,7 @@ impl Operation {
     ) -> Result<Confirmation, Refusal> {
         let (foreign, targets): (Vec<&Job>, Vec<&Job>) =
             targets.iter().copied().partition(|job| frame.is_viewer_denied_by_ownership(job));
-        let skipped = other_owners_notice_or_denial(foreign.len() as u64, targets.len() as u64)?;
+        let skipped = other_owners_notice_or_denial(&foreign, targets.len() as u64)?;
         let consequence = match self {
             Self::RunNow => {
                 "Each job skips the rest of its delay or backoff, and any hold on its group ends. \
@@ -166,13 +167,16 @@ impl Operation {
 }
 
 /// Says that an action skips other people's jobs. Fails if it would skip all of its jobs.
-pub(super) fn other_owners_notice_or_denial(foreign: u64, own: u64) -> Result<Markup, Refusal> {
-    if foreign > 0 && own == 0 {
-        let text = "Nothing to do. Only its owner or an admin can change a command.";
+pub(super) fn other_owners_notice_or_denial(foreign: &[&Job], own: u64) -> Result<Markup, Refusal> {
+    if !foreign.is_empty() && own == 0 {
+        let text = format!(
+            "Nothing to do. Only its owner or an admin can change a command. Ask {}.",
+            format_owners(foreign.iter().filter_map(|job| job.owner()))
+        );
         return Err(Refusal::new(Code::PermissionDenied, text));
     }
-    Ok(html! { @if foreign > 0 {
-        p .notice { (format_job_count(foreign)) " of other people will be skipped." }
+    Ok(html! { @if !foreign.is_empty() {
+        p .notice { (format_job_count(foreign.len() as u64)) " of other people will be skipped." }
     } })
 }
 

@@ -79,12 +79,15 @@ impl WorkflowAction {
             let own = |stage: &Stage<'_>| {
                 self.target_count(stage, |job| !frame.is_viewer_denied_by_ownership(job))
             };
-            let foreign = |stage: &Stage<'_>| {
-                self.target_count(stage, |job| frame.is_viewer_denied_by_ownership(job))
-            };
             let all = || graph.stages.iter();
-            let skipped =
-                other_owners_notice_or_denial(all().map(foreign).sum(), all().map(own).sum())?;
+            let mut foreign: Vec<&Job> = Vec::new();
+            for job in all().flat_map(|stage| &stage.jobs) {
+                if self.operation().applies_to_job(job) && frame.is_viewer_denied_by_ownership(job)
+                {
+                    foreign.push(job);
+                }
+            }
+            let skipped = other_owners_notice_or_denial(&foreign, all().map(own).sum())?;
             let stages = all().map(|stage| (stage.name, own(stage))).filter(|(_, own)| *own > 0);
             self.build_confirmation(id, &stages.collect::<Vec<_>>(), &skipped)
         })
