@@ -27,6 +27,7 @@ mod job_tokens;
 mod launcher;
 mod memory;
 mod needs;
+mod owner_isolation;
 mod proxies;
 mod python;
 mod resources;
@@ -65,6 +66,7 @@ fn main() -> ExitCode {
         init::tests(),
         job_tokens::tests(),
         launcher::tests(),
+        owner_isolation::tests(),
         resources::tests(),
         run::tests(),
         run_as_owner::tests(),

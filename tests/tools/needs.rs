@@ -25,6 +25,12 @@ pub(crate) const NODE_JS: Need = Need { what: "Node.js", probe: "node --version"
 pub(crate) const CURL: Need = Need { what: "curl", probe: "curl --version" };
 pub(crate) const JQ: Need = Need { what: "jq", probe: "jq --version" };
 pub(crate) const SETPRIV: Need = Need { what: "setpriv", probe: "setpriv --version" };
+pub(crate) const KEYRINGS: Need =
+    Need { what: "keyctl and keyrings", probe: "keyctl session - true" };
+pub(crate) const USER_NAMESPACE: Need = Need {
+    what: "root, and user namespaces for other users",
+    probe: "setpriv --reuid 1000 unshare --user --keep-caps true",
+};
 pub(crate) const ROOT: Need = Need { what: "root", probe: r#"[ "$(id -u)" = 0 ]"# };
 pub(crate) const CGROUP2: Need = Need { what: "cgroup v2", probe: "findmnt -t cgroup2" };
 pub(crate) const MOUNT_NAMESPACE: Need = Need {
