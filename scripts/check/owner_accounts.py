@@ -57,7 +57,9 @@ class Lab:
 
     def start(self, words: list, folder: Path):
         with open(folder / "log", "w") as log:
-            self.processes.append(subprocess.Popen(words, cwd=folder, env=self.env, stdout=log, stderr=log))
+            self.processes.append(
+                subprocess.Popen(words, cwd=folder, env=self.env, stdout=log, stderr=log)
+            )
 
     def start_host(self, name: str, members: str, flags=("--slots", "4"), wrapper=()) -> Path:
         host = self.dir / name
@@ -66,15 +68,19 @@ class Lab:
         (host / "passwd").write_text("".join(lines))
         (host / "group").write_text(f"root:x:0:\nraftq-users:x:62000:{members}\n")
         (host / "nss").write_text("passwd: files\ngroup: files\n")
-        worker = [self.binary, "worker", "--commands", "--name", name, "--tag", name, "--data", "data", *flags]
-        accounts = ["--run-as", "raftq-jobs", "--run-as-owner", "raftq-users"]
-        self.start(["unshare", "--mount", "sh", "-ec", MOUNT, "sh", *wrapper, *worker, *accounts], host)
+        worker = [self.binary, "worker", "--commands", "--name", name, "--tag", name, *flags]
+        accounts = ["--run-as", "raftq-jobs", "--run-as-owner", "raftq-users", "--data", "data"]
+        self.start(
+            ["unshare", "--mount", "sh", "-ec", MOUNT, "sh", *wrapper, *worker, *accounts], host
+        )
         until(lambda: any(it["id"] == name for it in self.json("workers")), 60)
         return host
 
     def raftq(self, *words: str) -> str:
         words = [self.binary, "--timeout", "60s", *words]
-        return subprocess.run(words, env=self.env, text=True, stdout=subprocess.PIPE, check=True).stdout.strip()
+        return subprocess.run(
+            words, env=self.env, text=True, stdout=subprocess.PIPE, check=True
+        ).stdout.strip()
 
     def json(self, *words: str) -> list:
         return [json.loads(line) for line in self.raftq(*words, "--json").splitlines()]
@@ -83,7 +89,11 @@ class Lab:
         return self.raftq("submit", "--owner", owner, "--array", f"1-{count}", *words, "{index}")
 
     def elements(self, array: str, *statuses: str) -> list:
-        return [it for it in self.json("list", "--batch", array, "--limit", "1000") if it["status"] in statuses]
+        return [
+            it
+            for it in self.json("list", "--batch", array, "--limit", "1000")
+            if it["status"] in statuses
+        ]
 
     def await_failures(self, array: str, seconds: float) -> list:
         """Waits until all elements have finished, and returns those that have failed."""
@@ -101,7 +111,10 @@ def until(condition, seconds: float):
 def missing_on_one_host(lab: Lab) -> str:
     lab.start_host("bad", "bob")
     lab.start_host("good", "alice,bob")
-    arrays = [lab.sweep("alice", 100, *flags, "--", "sh", "-c", "sleep 0.2") for flags in ([], ["--at-most-once"])]
+    arrays = [
+        lab.sweep("alice", 100, *flags, "--", "sh", "-c", "sleep 0.2")
+        for flags in ([], ["--at-most-once"])
+    ]
     failed = [len(lab.await_failures(array, 180)) for array in arrays]
     assert failed == [0, 0], f"{failed} of 100 failed"
     return "100 of 100 completed, also at most once"
@@ -126,13 +139,18 @@ def missing_on_both_hosts(lab: Lab) -> str:
     seconds = time.monotonic() - start
     assert len(failed) == 100 and seconds >= 45, f"{len(failed)} failed after {seconds:.0f} s"
     for job in failed:
-        assert "not in the group raftq-users" in job["error"] and f"(worker {job['worker']} on " in job["error"], job
+        assert (
+            "not in the group raftq-users" in job["error"]
+            and f"(worker {job['worker']} on " in job["error"]
+        ), job
     return f"100 failed after {seconds:.0f} s"
 
 
 def lookup_outage(lab: Lab) -> str:
     """One host reports errors, and the other finds no account."""
-    errors, empty = (lab.start_host(name, "alice", wrapper=SQUASHED) / "passwd" for name in ("one", "two"))
+    errors, empty = (
+        lab.start_host(name, "alice", wrapper=SQUASHED) / "passwd" for name in ("one", "two")
+    )
     entries = empty.read_text()
     errors.chmod(0)
     empty.write_text("")
@@ -146,9 +164,11 @@ def lookup_outage(lab: Lab) -> str:
 
 
 def more_commands_than_the_key_quota(lab: Lab) -> str:
-    session = ["keyctl", "session", "-", "sh", "-ec", 'keyctl add user secret one @s; exec "$@"', "sh"]
+    add_key = 'keyctl add user secret one @s; exec "$@"'
+    session = ["keyctl", "session", "-", "sh", "-ec", add_key, "sh"]
     lab.start_host("host", "alice", ("--slots", "300"), session)
-    script = "keyctl search @s keyring _uid.$(id -u) && ! keyctl search @s user secret && exec sleep 600"
+    script = "keyctl search @s keyring _uid.$(id -u) && ! keyctl search @s user secret"
+    script += " && exec sleep 600"
 
     def count_checked() -> int:
         failed = lab.json("list", "--status", "failed")

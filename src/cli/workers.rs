@@ -43,7 +43,8 @@ const LIVE: &str = "live";
         their leases, although it is out of contact. FREE shows the free and the total amount of \
         each resource. On a terminal, DEVICES shows the last digits and the owner of the job that \
         holds each device (\"devices\" in JSON). RUNS-AS shows the account that runs commands \
-        (\"run_as\" and \"run_as_owner\"). These columns appear only if a worker has a value, and not with --stale, --min-index or --at-index.")]
+        (\"run_as\" and \"run_as_owner\"). These columns appear only if a worker has a value, \
+        and not with --stale, --min-index or --at-index.")]
 pub struct WorkersArgs {
     /// Read options.
     #[command(flatten)]

@@ -557,7 +557,8 @@ fn start_worker_and_wait(
     let _janitor = Janitor::start(files, client.clone_with_new_connections(), name.clone());
     let slots = args.slots;
     narrate(&format!(
-        "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully{runs_as}"
+        "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it \
+         gracefully{runs_as}"
     ));
     match lifecycle.run_until_stopped(runner) {
         Ok(report) => report_stop_reason(name.as_str(), &report, args, flags, session),

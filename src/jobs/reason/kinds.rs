@@ -196,7 +196,7 @@ reasons! {
         TooLarge = "no_worker_large_enough", blocks: true { workers: u64 }
         /// The workers that could run the job have `--queue` or `--dedicated`.
         NotSelected = "workers_kept_for_others", blocks: true { workers: u64 }
-        /// These workers, of which `worker` is one, cannot confirm the account of the owner `group`.
+        /// These workers, such as `worker`, cannot confirm the account of the owner `group`.
         OwnerAccount = "owner_account", blocks: true {
             group: GroupName, worker: WorkerId, workers: u64
         }

@@ -76,7 +76,8 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
                 @let detached = detached.get(&worker.id).copied().unwrap_or_default();
                 @let running = seen.machine.occupied_slots(worker).into();
                 @let selection = seen.machine.worker_job_filter(&worker.id);
-                (worker_row(frame, worker, running, detached, free(worker), &selection, account(worker)))
+                @let account = account(worker);
+                (worker_row(frame, worker, running, detached, free(worker), &selection, account))
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
