@@ -15,6 +15,7 @@ mod output_excerpt;
 pub(super) mod piped_variables;
 mod pipes;
 mod privileges;
+mod process_accounts;
 pub(super) mod process_mark;
 mod process_table;
 mod process_tree;
@@ -223,6 +224,7 @@ impl Guard {
                 let order = match order {
                     GuardRequest::Order(order) => order,
                     GuardRequest::Configure(Configure::Settings(settings)) => {
+                        self.launcher.set_worker_name(&settings.worker);
                         self.accounting.configure(settings);
                         continue;
                     }
