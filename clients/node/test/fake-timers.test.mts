@@ -64,9 +64,10 @@ void describe('a worker runs jobs', { concurrency: true }, () => {
       test(`with the timers of ${name}, installed ${order} the import`, async (t) => {
         const relay = await startRelay(t, cluster.addrs[0] ?? '');
         const count = (verb: string) => relay.calls.filter((call) => call.verb === verb).length;
-        // The first save needs a retry.
+        // The first save needs a retry, and succeeds only once the program waits for the result.
+        const isWaiting = () => relay.calls.some(({ url }) => /jobs\/\w+\?wait=/.test(url));
         relay.response = ({ verb }) => (
-          verb === 'save-step' && count(verb) === 1 ? [502, ''] : undefined
+          verb === 'save-step' && (count(verb) === 1 || !isWaiting()) ? [502, ''] : undefined
         );
         const env = { RAFTQ_ADDRS: relay.address, QUEUE: `${name.replace(':', '-')}-${order}` };
         const program = Process.node(['--eval', [...parts, PROGRAM].join('\n')], env);

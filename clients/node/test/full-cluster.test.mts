@@ -1,13 +1,20 @@
 // A full cluster is reported as such, and is retried until the request's deadline.
 
 import assert from 'node:assert/strict';
+import type { ServerResponse } from 'node:http';
+import { createRequire } from 'node:module';
 import { text } from 'node:stream/consumers';
-import { type TestContext, after, describe, test } from 'node:test';
-import { setTimeout as sleep } from 'node:timers/promises';
+import { type TestContext, after, test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { App, type Task } from 'raftq';
 
-import { Cluster, freePorts, quiet, serve, stopAll, until, work } from './support.mjs';
+import {
+  type Callback, Cluster, extendTimeouts, freePorts, latch, quiet, serve, stopAll, until, work,
+} from './support.mjs';
+
+const clock = createRequire(import.meta.url)('../../dist/clock.js') as
+  { sleep: (ms: number) => Promise<void> };
 
 after(stopAll);
 
@@ -19,32 +26,61 @@ const SUBMITS: Record<string, Submit> = {
   'map()': (task) => [task.map(['x', 'y']).submit()],
 };
 
+/** The number of requests with single submits that a client has in flight. */
+const REQUEST_SLOTS = 4;
+
 const FULL = { code: 'RESOURCE_EXHAUSTED', unknown: false, message: /--resident-max/ };
 
 function allReject(calls: Promise<unknown>[], expected: object): Promise<unknown> {
   return Promise.all(calls.map((call) => assert.rejects(call, expected)));
 }
 
-/** Imitates a node. `respond` gets the number of the request. */
+/**
+ * Stops the client's clock, so that the machine's load cannot use up a deadline. Time passes only
+ * in the client's pauses and through `advance`.
+ */
+function stopClock(t: TestContext) {
+  let now = 0;
+  const timers = new Set<{ due: number; run: () => void }>();
+  t.mock.method(performance, 'now', () => now);
+  t.mock.method(globalThis, 'setTimeout', (callback: Callback, ms: number, ...args: unknown[]) => {
+    const timer = { due: now + ms, run: () => callback(...args) };
+    timers.add(timer);
+    return timer;
+  });
+  t.mock.method(globalThis, 'clearTimeout', (timer: never) => timers.delete(timer));
+  const advance = async (ms: number) => {
+    now += ms;
+    for (const timer of timers) if (timer.due <= now && timers.delete(timer)) timer.run();
+    // An expired try fails in the next turn.
+    await nextTurn();
+  };
+  return { advance, pauses: t.mock.method(clock, 'sleep', advance).mock };
+}
+
+type Verdict = 'full' | 'accepted' | 'lost';
+
+/** Imitates a node. `respond` gets the number and the body of the request. */
 async function startServer(
   t: TestContext,
-  respond: (number: number) => 'full' | 'accepted' | 'lost',
-  latencyMs = 0,
+  respond: (number: number, body: string) => Verdict | Promise<Verdict>,
 ) {
   let requests = 0;
-  const { address, close } = await serve((request, response) => void text(request).then((body) => {
-    const verdict = respond(++requests);
+  const handle = async (body: string, response: ServerResponse) => {
+    const verdict = await respond(++requests, body);
     const { jobs, atomic } = JSON.parse(body) as { jobs?: unknown[]; atomic?: true };
     const [code, message] = ['RESOURCE_EXHAUSTED', 'raise --resident-max'];
     const accepted = { id: '1'.repeat(32), created: true };
     const each = verdict === 'full' ? { code, error: message } : accepted;
     const isRefused = verdict === 'full' && (!jobs || atomic);
     const result = jobs ? { jobs: jobs.map(() => each) } : each;
-    const json = JSON.stringify(isRefused ? { code, message } : result);
     response.statusCode = isRefused ? 429 : 200;
     if (verdict === 'lost') response.destroy();
-    else setTimeout(() => response.end(json), latencyMs);
-  }));
+    else response.end(JSON.stringify(isRefused ? { code, message } : result));
+  };
+  const { address, close } = await serve((request, response) => {
+    void text(request).then((body) => handle(body, response), () => undefined);
+  });
   t.after(close);
   return address;
 }
@@ -52,47 +88,64 @@ async function startServer(
 const declare = (addrs: string[], requestTimeout: number) =>
   new App({ addrs, requestTimeout }).declare<string>('any');
 
-void describe('a node that keeps rejecting', { concurrency: true }, () => {
-  for (const [name, submit] of Object.entries(SUBMITS)) {
-    test(`${name}: the deadline does not cut the last try short`, async (t) => {
-      const task = declare([await startServer(t, () => 'full', 700)], 2000);
-      await allReject(submit(task), FULL);
-    });
+for (const [name, submit] of Object.entries(SUBMITS)) {
+  test(`${name}: the deadline does not cut the last try short`, async (t) => {
+    const { advance } = stopClock(t);
+    const address = await startServer(t, () => advance(700).then(() => 'full'));
+    await allReject(submit(declare([address], 2000)), FULL);
+  });
 
-    test(`${name}: room just before the deadline is used`, async (t) => {
-      let opens = Infinity;
-      const address = await startServer(t, () => (performance.now() < opens ? 'full' : 'accepted'));
-      const task = declare([address], 2500);
-      opens = performance.now() + 2400;
-      await Promise.all(submit(task));
-    });
+  test(`${name}: room just before the deadline is used`, async (t) => {
+    stopClock(t);
+    const address = await startServer(t, () => (performance.now() < 2490 ? 'full' : 'accepted'));
+    await Promise.all(submit(declare([address], 2500)));
+  });
 
-    test(`${name}: the outcome stays unknown after a lost response`, async (t) => {
-      const task = declare([await startServer(t, (n) => (n === 1 ? 'lost' : 'full'))], 2000);
-      await allReject(submit(task), { ...FULL, unknown: true });
-    });
+  test(`${name}: the outcome stays unknown after a lost response`, async (t) => {
+    stopClock(t);
+    const task = declare([await startServer(t, (n) => (n === 1 ? 'lost' : 'full'))], 2000);
+    await allReject(submit(task), { ...FULL, unknown: true });
+  });
 
-    test(`${name}: a node that is down does not hide the reason`, async (t) => {
-      const down = (await freePorts(2)).map((port) => `127.0.0.1:${port}`);
-      await allReject(submit(declare([await startServer(t, () => 'full'), ...down], 2000)), FULL);
-    });
-  }
+  test(`${name}: a node that is down does not hide the reason`, async (t) => {
+    const down = (await freePorts(2)).map((port) => `127.0.0.1:${port}`);
+    stopClock(t);
+    await allReject(submit(declare([await startServer(t, () => 'full'), ...down], 2000)), FULL);
+  });
+}
 
-  test('submits that queue behind others get the reason too', async (t) => {
-    const task = declare([await startServer(t, () => 'full', 150)], 2000);
+for (const [name, leftMs] of Object.entries({ 'little time': 40, 'no time': -40 })) {
+  test(`submits that queue behind others, and have ${name} left, get the reason too`, async (t) => {
+    const { advance, pauses } = stopClock(t);
+    const [paused, resumed] = [latch(), latch()];
+    let pausing = 0;
+    pauses.mockImplementation((ms: number) => {
+      if (++pausing === REQUEST_SLOTS) paused.open();
+      return pausing <= REQUEST_SLOTS ? resumed.opened : advance(ms);
+    });
+    const address = await startServer(t, async (_, body) => {
+      if (body.includes('queued')) await advance(150);
+      return 'full' as const;
+    });
+    const task = declare([address], 2000);
     const calls = [];
-    for (let wave = 0; wave < 6; wave++) {
-      calls.push(allReject([task.submit('a'), task.submit('b')], FULL));
+    for (let wave = 0; wave <= REQUEST_SLOTS; wave++) {
       // Submits that are this far apart do not share a request.
-      await sleep(110);
+      await advance(110);
+      const value = wave < REQUEST_SLOTS ? 'sent' : 'queued';
+      calls.push(allReject([task.submit(value), task.submit(value)], FULL));
+      await nextTurn();
     }
+    await paused.opened;
+    await advance(2000 - leftMs);
+    resumed.open();
     await Promise.all(calls);
   });
+}
 
-  test('an overloaded node is left for another', async (t) => {
-    const addrs = [await startServer(t, () => 'full'), await startServer(t, () => 'accepted')];
-    await declare(addrs, 50_000).submit('');
-  });
+test('an overloaded node is left for another', async (t) => {
+  const addrs = [await startServer(t, () => 'full'), await startServer(t, () => 'accepted')];
+  await declare(addrs, 50_000).submit('');
 });
 
 test('a real node reports that it is full, to submits and to saves', async (t) => {
@@ -110,10 +163,13 @@ test('a real node reports that it is full, to submits and to saves', async (t) =
   await filler.map(new Array<number>(1000).keys(), { meta: { text: 'x'.repeat(1800) } }).submit();
   await cluster.cli('cluster', 'limits', '--resident-max', '1MiB');
 
+  // A try still ends before the 10 s in which a node retries by default.
+  extendTimeouts(t);
   work(t, app);
   const calls = Object.values(SUBMITS).flatMap((submit) => submit(declare(cluster.addrs, 2000)));
   await allReject(calls, FULL);
-  assert.match(await until('the warning', () => warnings[0]), /is waiting.*--resident-max/);
+  const warning = await until('the warning', () => warnings.find((it) => /is waiting/.test(it)));
+  assert.match(warning, /--resident-max/);
   await cluster.cli('cluster', 'limits', '--resident-max', '1GiB');
   assert.deepEqual(await job.result(), [1, 2]);
 });

@@ -62,6 +62,16 @@ export function latch(): { opened: Promise<void>; open: () => void } {
   return { opened, open };
 }
 
+export type Callback = (...args: unknown[]) => void;
+
+/** Makes this process's timeouts 7 s longer, so that a loaded machine does not fail a try. */
+export function extendTimeouts(t: TestContext): void {
+  const { setTimeout } = globalThis;
+  t.mock.method(globalThis, 'setTimeout', (callback: Callback, ms = 0, ...args: unknown[]) => (
+    setTimeout(callback, ms + 7000, ...args)
+  ));
+}
+
 /** Starts a worker in this process, and returns a function that stops it. */
 export function work(t: TestContext, app: App, options?: WorkOptions): () => Promise<void> {
   const stopping = new AbortController();
