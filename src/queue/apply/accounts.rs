@@ -13,7 +13,7 @@ use crate::jobs::job::owners::{AccountFault, CommandAccount};
 use crate::jobs::job::{PAST_MAX, Serves};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::phrases::UNSTARTED;
-use crate::queue::index::sharing::accounts::{FailedCheck, FailedChecks, RETURN_MS};
+use crate::queue::index::sharing::accounts::{AVOID_MS, FailedCheck, FailedChecks, RETURN_MS};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -158,12 +158,28 @@ impl Machine {
             worker: run.worker.clone(),
             incarnation: run.incarnation,
             checked_ms: self.now,
+            timer_ms: Millis(self.now.0.saturating_add(AVOID_MS)),
             next_sequence: self.next_sequence,
             missing_ms,
             is_recent: true,
             assigned_ms: None,
         });
         missing_ms < Some(MISSING_MS_MAX) || self.workers_avoided_by(&job).is_some()
+    }
+
+    /// Fires the first timer of the checks if it is due, and returns whether it was.
+    ///
+    /// A live worker's check is kept while jobs wait. Without it, a large job would give up its
+    /// reservation to try that worker, and a busy worker would keep a job from ever failing.
+    pub(super) fn fire_account_timer(&mut self) -> bool {
+        let (now, has_pending) = (self.now, self.indexes.totals().pending() > 0);
+        let mut accounts = std::mem::take(&mut self.accounts);
+        let has_fired = accounts.fire_timer(now, |check| {
+            let worker = self.worker(&check.worker).filter(|it| it.state == WorkerState::Live);
+            has_pending && worker.is_some_and(|it| check.applies_to(it, now))
+        });
+        self.accounts = accounts;
+        has_fired
     }
 
     /// Makes room in a full history, so that repeated returns do not displace real attempts.

@@ -48,7 +48,7 @@ impl Machine {
     pub(in crate::queue) fn fire_timers(&mut self, events: &mut Vec<Event>) {
         self.fire_due_group_timers();
         for _ in 0..FIRED_PER_ENTRY_MAX {
-            if !self.accounts.has_failed_checks() || !self.accounts.fire_timer(self.now) {
+            if !self.accounts.has_failed_checks() || !self.fire_account_timer() {
                 break;
             }
         }

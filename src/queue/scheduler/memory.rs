@@ -30,7 +30,7 @@ pub(crate) struct RoundHints {
     kept_turns: BTreeMap<JobId, KeptTurn>,
     /// Each job's workers, and when they were last compared with all others.
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
-    /// The jobs of owners whose reservations have kept another job from starting.
+    /// The jobs of owners whose reservations have been in the way of another job.
     firm: BTreeSet<JobId>,
     pub(super) returns: DeclineHistory,
 }

@@ -226,6 +226,9 @@ impl<'a> Reservations<'a> {
                     }),
                 };
             let chosen = choose_workers_to_reserve(machine, &waiter, &workers, candidates);
+            if waiter.avoided.is_some() && !chosen.is_empty() {
+                memory.make_reservation_firm(waiter.job);
+            }
             for worker in &chosen {
                 if let Some(candidate) = candidates.get_mut(worker) {
                     candidate.room.subtract(&waiter.size);

@@ -11,9 +11,9 @@ use crate::queue::index::workers::Worker;
 use crate::types::{GroupName, Incarnation, Millis, WorkerId};
 
 /// After a failed check, the worker gets none of the owner's jobs for this long.
-const AVOID_MS: u64 = 5000;
+pub(in crate::queue) const AVOID_MS: u64 = 5000;
 
-/// A failed check is forgotten after this long, unless it is repeated.
+/// At this interval, a failed check is forgotten unless a job may depend on it.
 const KEEP_MS: u64 = 300_000;
 
 /// A job that its worker has not returned within this time is taken to have started.
@@ -32,6 +32,8 @@ pub(in crate::queue) struct FailedCheck {
     pub(in crate::queue) worker: WorkerId,
     pub(in crate::queue) incarnation: Incarnation,
     pub(in crate::queue) checked_ms: Millis,
+    /// When the check stops being recent, or is next considered for removal.
+    pub(in crate::queue) timer_ms: Millis,
     /// The jobs from this sequence number on were submitted after the check.
     pub(in crate::queue) next_sequence: u64,
     /// For how long every check has found it missing. `None` after a lookup error.
@@ -50,8 +52,7 @@ impl FailedCheck {
     }
 
     fn timer(&self) -> (Millis, GroupName, WorkerId) {
-        let ms = if self.is_recent { AVOID_MS } else { KEEP_MS };
-        (Millis(self.checked_ms.0.saturating_add(ms)), self.owner.clone(), self.worker.clone())
+        (self.timer_ms, self.owner.clone(), self.worker.clone())
     }
 
     fn digest_hash(&self) -> u128 {
@@ -61,6 +62,7 @@ impl FailedCheck {
             .bytes(self.worker.as_str().as_bytes())
             .u64(self.incarnation.0)
             .millis(self.checked_ms)
+            .millis(self.timer_ms)
             .u64(self.next_sequence)
             .u64(optional(self.missing_ms))
             .u8(self.is_recent.into())
@@ -158,12 +160,18 @@ impl Accounts {
         if self.has_failed_checks() { self.timers.get_min().map(|(it, ())| it.0) } else { None }
     }
 
-    /// Ages the first check if its timer is due, and returns whether it was.
-    pub(in crate::queue) fn fire_timer(&mut self, now: Millis) -> bool {
+    /// Ages or removes the first check if its timer is due, and returns whether it was.
+    pub(in crate::queue) fn fire_timer(
+        &mut self,
+        now: Millis,
+        is_needed: impl Fn(&FailedCheck) -> bool,
+    ) -> bool {
         let due = self.timers.get_min().filter(|((at, ..), ())| *at <= now).cloned();
         let Some(((_, owner, worker), ())) = due else { return false };
-        if let Some(check) = self.remove_check(&owner, &worker).filter(|it| it.is_recent) {
-            self.put_check(FailedCheck { is_recent: false, ..Arc::unwrap_or_clone(check) });
+        let check = self.remove_check(&owner, &worker);
+        if let Some(check) = check.filter(|it| it.is_recent || is_needed(it)) {
+            let (timer_ms, check) = (Millis(now.0.saturating_add(KEEP_MS)), &*check);
+            self.put_check(FailedCheck { is_recent: false, timer_ms, ..check.clone() });
         }
         true
     }
@@ -191,6 +199,7 @@ mod tests {
                 worker: WorkerId::new(&format!("w{}", number / 256)).unwrap(),
                 incarnation: Incarnation(1),
                 checked_ms: Millis(0),
+                timer_ms: Millis(KEEP_MS),
                 next_sequence: 1,
                 missing_ms: None,
                 is_recent: false,
@@ -198,8 +207,8 @@ mod tests {
             });
         }
         assert_eq!(accounts.failed_checks().count(), FAILED_CHECKS_MAX);
-        assert!(!accounts.fire_timer(Millis(KEEP_MS - 1)));
-        while accounts.fire_timer(Millis(KEEP_MS)) {}
+        assert!(!accounts.fire_timer(Millis(KEEP_MS - 1), |_| false));
+        while accounts.fire_timer(Millis(KEEP_MS), |_| false) {}
         assert_eq!(accounts, Accounts::default());
     }
 }

@@ -184,6 +184,39 @@ fn large_job_reserves_only_a_worker_that_has_the_account() {
 }
 
 #[test]
+fn large_job_keeps_its_reservation_against_another_queue() {
+    let fleet = &mut with_workers(Fleet::unchecked(), 2);
+    fleet.submit_all(std::iter::repeat_n(("other".to_owned(), owned_by("bob", on("b"))), 6));
+    assert_eq!(fleet.start(), [1, 2]);
+    let large = submit(fleet, "ann", 1, sized_options(2, &[]));
+    assert_eq!(start(fleet, &["a"], AccountMissing), NONE);
+    fleet.finish(1);
+    assert_eq!(run_for(fleet, 700, &["a"], AccountMissing), NONE, "the free slot stays reserved");
+    fleet.finish(2);
+    assert_eq!(fleet.start(), [large]);
+}
+
+#[test]
+fn large_job_that_blocks_no_other_tries_a_repaired_worker() {
+    let fleet = &mut lab(2);
+    submit(fleet, "bob", 1, on("b"));
+    fleet.start();
+    let large = submit(fleet, "ann", 1, sized_options(2, &[]));
+    assert_eq!(run_for(fleet, 30, &["a"], AccountLookupFailed), NONE);
+    assert_eq!(run_for(fleet, 5, &[], AccountLookupFailed), [large]);
+}
+
+#[test]
+fn checks_are_forgotten_once_no_job_waits() {
+    let fleet = &mut lab(1);
+    submit(fleet, "ann", 1, Options::default());
+    run_for(fleet, 45, &["a", "b"], AccountMissing);
+    assert!(fleet.rig.machine.accounts.has_failed_checks());
+    run_for(fleet, 310, &[], AccountMissing);
+    assert!(!fleet.rig.machine.accounts.has_failed_checks());
+}
+
+#[test]
 fn job_of_another_owner_passes_a_waiting_job_in_its_group() {
     let fleet = &mut lab(1);
     submit(fleet, "ann", 2, in_group("course", Options::default()));
