@@ -324,11 +324,11 @@ impl Launcher {
 
 /// Describes why a child could not become its owner.
 fn switch_error(step: SpawnStep, error: &io::Error) -> AccountError {
-    if step == SpawnStep::LinkKeyrings {
-        let why = format!("cannot link the account's keyrings: {error}. Check /proc/key-users");
-        return AccountError { fault: None, why };
-    }
-    AccountError::missing(format!("{error}. In a user namespace, map the account and its groups"))
+    AccountError::missing(if step == SpawnStep::LinkKeyrings {
+        format!("cannot link the account's keyrings: {error}. Check /proc/key-users")
+    } else {
+        format!("{error}. In a user namespace, map the account and its groups")
+    })
 }
 
 fn variables_for_exec(found: &Environment) -> io::Result<Vec<CString>> {

@@ -531,7 +531,7 @@ fn keyctl(operation: u32, first: i32, second: i32) -> Result<bool, Errno> {
         return Ok(true);
     }
     let errno = Errno::from_raw_os_error(nix::errno::Errno::last_raw());
-    if [Errno::PERM, Errno::NOSYS].contains(&errno) { Ok(false) } else { Err(errno) }
+    if [Errno::PERM, Errno::ACCESS, Errno::NOSYS].contains(&errno) { Ok(false) } else { Err(errno) }
 }
 
 /// Writes `dir/name` to `buffer`, or only `name` if `dir` is empty. Returns `None` if the path does
