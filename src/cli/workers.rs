@@ -20,13 +20,13 @@ use crate::format::display::{format_account, moment};
 use crate::format::json::WorkerShape;
 use crate::format::lease::count_detached_by_worker;
 use crate::format::resources::format_free_resources;
-use crate::jobs::job::owners::CommandAccount;
+use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::format_count;
 use crate::jobs::resources::{DeviceHolder, Size, WorkerResources};
 use crate::phrases::NO_WORKER_ACCEPTS;
-use crate::types::{Level, QueueName, WorkerId};
+use crate::types::{Level, QueueName};
 use crate::wire::message::WorkerView;
 use crate::wire::message::{Reply, Request};
 use crate::wire::reads::Consistency;
@@ -42,9 +42,9 @@ const LIVE: &str = "live";
 #[command(after_help = "DETACHED counts the attempts that a worker may still be running under \
         their leases, although it is out of contact. FREE shows the free and the total amount of \
         each resource. On a terminal, DEVICES shows the last digits and the owner of the job that \
-        holds each device (\"devices\" in JSON). RUNS-AS shows the account that runs commands \
-        (\"run_as\" and \"run_as_owner\"). These columns appear only if a worker has a value, \
-        and not with --stale, --min-index or --at-index.")]
+        holds each device (\"devices\" in JSON). On a terminal or with owners, RUNS-AS shows \
+        the account that runs commands (\"run_as\" and \"run_as_owner\"). These columns appear \
+        only if a worker has a value, and not with --stale, --min-index or --at-index.")]
 pub struct WorkersArgs {
     /// Read options.
     #[command(flatten)]
@@ -64,11 +64,13 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     let detached_of = |worker: &WorkerView| detached.get(&worker.id).copied().unwrap_or_default();
     let free =
         if is_current { resources::fetch_worker_resources(session)? } else { BTreeMap::new() };
-    let accounts = if is_current { fetch_accounts(session)? } else { BTreeMap::new() };
+    let settings = if is_current { fetch_owner_settings(session)? } else { None };
+    let declared = settings.iter().flat_map(|it| &it.workers);
+    let accounts = declared.map(|it| (&it.worker, it.account.as_ref())).collect_map();
     if session.json() {
         let shape = |it: &WorkerView| {
             WorkerShape::new(it, detached_of(it), free.get(&it.id))
-                .with_account(accounts.get(&it.id).and_then(Option::as_ref))
+                .with_account(accounts.get(&it.id).copied().flatten())
         };
         workers.iter().try_for_each(|it| out.json(&shape(it)))?;
         return out.flush().map(|()| Exit::Ok);
@@ -88,7 +90,10 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     columns.extend(has_resources.then_some(Column::Left("FREE")));
     let shows_devices = stdout().is_terminal() && free.values().any(|it| !it.holders.is_empty());
     columns.extend(shows_devices.then_some(Column::Left("DEVICES")));
-    columns.extend((!accounts.is_empty()).then_some(Column::Left("RUNS-AS")));
+    let is_shared = settings.as_ref().is_some_and(|it| it.enabled)
+        || accounts.values().flatten().any(|it| it.run_as_owner.is_some());
+    let shows_accounts = !accounts.is_empty() && (is_shared || stdout().is_terminal());
+    columns.extend(shows_accounts.then_some(Column::Left("RUNS-AS")));
     let mut table = Table::new(&columns);
     for worker in &workers {
         let serves = match &worker.serves {
@@ -118,8 +123,8 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         row.extend(
             shows_devices.then(|| holders.map(format_device_holder).collect::<Vec<_>>().join(", ")),
         );
-        let account = accounts.get(&worker.id).map(|it| format_account(it.as_ref()));
-        row.extend((!accounts.is_empty()).then(|| account.unwrap_or_default()));
+        let account = accounts.get(&worker.id).map(|it| format_account(*it));
+        row.extend(shows_accounts.then(|| account.unwrap_or_default()));
         table.row(row);
     }
     table.write(out, true)?;
@@ -135,15 +140,13 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-/// Returns the accounts of the live command workers, where the cluster has them.
-fn fetch_accounts(
-    session: &Session,
-) -> Result<BTreeMap<WorkerId, Option<CommandAccount>>, Failure> {
+/// Returns the settings for owners, if the cluster has the accounts of its workers.
+fn fetch_owner_settings(session: &Session) -> Result<Option<OwnerSettings>, Failure> {
     let read =
         session.async_client().has_seen_cluster_level(Level::SHARING).then_some(Request::GetOwners);
     let reply = read.map(|read| session.read_if_supported(read, None)).transpose()?.flatten();
-    let Some(Reply::Owners(settings)) = reply else { return Ok(BTreeMap::new()) };
-    Ok(settings.workers.into_iter().map(|it| (it.worker, it.account)).collect_map())
+    let Some(Reply::Owners(settings)) = reply else { return Ok(None) };
+    Ok(Some(settings))
 }
 
 /// Formats a held device as in `gpu 1: 9c41d7e2 (alice)`. Every subcommand accepts such a short id.
