@@ -5,7 +5,7 @@ import { isObject } from './error-text.js';
 import { Final, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
 import { STEP_FAILED } from './phrases.js';
-import { StepOrder } from './step-order.js';
+import { type Position, StepOrder } from './step-order.js';
 import type { StepScope } from './step-scope.js';
 import type { Signal, WaitRequest } from './waits.js';
 
@@ -50,9 +50,7 @@ export interface History {
 /** Where an attempt's checkpoints and waits are kept. */
 export interface CheckpointStore {
   read(): Promise<History>;
-  /** Returns the names of all checkpoints so far, in the order of their first saves. */
-  names(): Promise<string[]>;
-  save(write: CheckpointWrite): Promise<void>;
+  save(write: CheckpointWrite): Promise<Position>;
   /** Returns the outcome of a wait, or else seals the attempt. */
   wait(request: WaitRequest): Promise<Signal>;
 }
@@ -113,7 +111,7 @@ export class Checkpoints {
     this.#store = store;
     this.#scope = scope;
     this.#owner = owner;
-    this.#order = new StepOrder(scope, () => store.names());
+    this.#order = new StepOrder(scope);
   }
 
   async step(name: string, work: unknown): Promise<unknown> {
@@ -138,7 +136,8 @@ export class Checkpoints {
         const value = encode(what, given);
         // The cluster rejects a save that a later one has overtaken.
         const saving = previous.then(async () => {
-          await this.#save({ name, kind: 'cursor', value, version: ++version }, value !== last);
+          const write = { name, kind: 'cursor', value, version: ++version } as const;
+          this.#order.noteTaken(await this.#save(write, value !== last));
           last = value;
           cursor.value = decode(what, value);
         });
@@ -156,6 +155,7 @@ export class Checkpoints {
   #read() {
     return (this.#earlier ??= this.#store.read().then((history) => {
       this.#owner.loaded(history);
+      for (const position of history.checkpoints.keys()) this.#order.noteTaken(position);
       return {
         saved: new Map(history.checkpoints.map((it, position) => [it.name, { ...it, position }])),
         signals: new Map(history.signals.map((it) => [it.name, it])),
@@ -167,7 +167,7 @@ export class Checkpoints {
   async #stepValue(name: string, run: () => unknown): Promise<string> {
     const earlier = await this.#claim('step', name);
     if (earlier) {
-      await this.#order.replayed(name, earlier.position);
+      await this.#order.replayed(earlier.position);
       return earlier.value;
     }
     const started = performance.now();
@@ -184,11 +184,10 @@ export class Checkpoints {
       // A step counts as running until its turn, so that a stopping worker lets it return.
       return await this.#scope.runStep(work, (value) => {
         const durationMs = Math.round(performance.now() - started);
-        const send = () => this.#save({ name, kind: 'step', value, durationMs }, true);
-        return this.#order.save(name, name.length + value.length, send);
+        return this.#order.save(() => this.#save({ name, kind: 'step', value, durationMs }, true));
       });
     } catch (error) {
-      const turn = this.#order.failed(name);
+      const turn = this.#order.failed();
       if (turn) await turn;
       throw error;
     }
@@ -215,10 +214,11 @@ export class Checkpoints {
     return earlier;
   }
 
-  async #save(write: CheckpointWrite, isProgress: boolean): Promise<void> {
+  async #save(write: CheckpointWrite, isProgress: boolean): Promise<Position> {
     // After an abort, the value may be incomplete.
     this.#scope.checkRunning();
-    await this.#store.save(write);
+    const position = await this.#store.save(write);
     if (isProgress) this.#owner.progressed();
+    return position;
   }
 }

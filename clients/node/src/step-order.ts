@@ -1,91 +1,102 @@
 // Returns an attempt's overlapping steps one per turn, in the order in which they were saved.
 //
 // A race then has the same winner in every attempt, and each branch reaches its next step before
-// the others continue. Concurrent saves can overtake each other, even inside one request, and their
-// responses can too. The order of such saves is therefore read back from the store.
+// the others continue. Concurrent saves can overtake each other, and their responses can too, so a
+// response has the step's position in the job's list. With an older node, the order of the
+// responses has to do.
 
 import { nextTurn } from './clock.js';
-import { SavePacer } from './save-pacer.js';
 import type { StepScope } from './step-scope.js';
 
-/** The position of a step that follows all those whose positions are known. */
-const LAST = Number.MAX_SAFE_INTEGER;
+/** A checkpoint's index in the job's list. Nodes up to 0.6.0 do not report it. */
+export type Position = number | undefined;
 
 /** A step that waits to return. */
 interface Turn {
-  name: string;
+  kind: 'replayed' | 'saved' | 'failed';
   position: number;
-  /** A step is `overlapped` if another was being saved at the same time. */
-  kind: 'replayed' | 'saved' | 'overlapped' | 'failed';
   resolve(): void;
-  reject(error: unknown): void;
 }
 
 export class StepOrder {
   readonly #scope: StepScope;
-  readonly #readNames: () => Promise<string[]>;
-  readonly #pacer = new SavePacer();
-  /** By name, as of the last read. */
-  #positions = new Map<string, number>();
-  /** The saves in flight, by name. */
-  readonly #saving = new Map<string, Promise<void>>();
-  #savesStarted = 0;
+  /** No unacknowledged save of a step can have a position below this one. */
+  #frontier = 0;
+  /** The known positions beyond the frontier. */
+  readonly #ahead = new Set<number>();
+  /** The numbers of the saves in flight, in ascending order. */
+  readonly #saving = new Set<number>();
+  #lastSave = 0;
+  /** Steps beyond the frontier, each with the last save that was sent before its response. */
+  readonly #gaps: { position: number; lastSave: number }[] = [];
   /** By position, and then by arrival. */
   readonly #waiting: Turn[] = [];
-  /** Steps are waiting, or one has returned in this turn. */
+  /** A step is about to return, or has returned in this turn. */
   #isTakingTurns = false;
+  /** Saves that wait for the steps about to return, so that the next steps share a request. */
+  readonly #held: (() => void)[] = [];
 
-  /** `readNames` returns the names of the job's checkpoints, in the order of their first saves. */
-  constructor(scope: StepScope, readNames: () => Promise<string[]>) {
+  constructor(scope: StepScope) {
     this.#scope = scope;
-    this.#readNames = readNames;
+  }
+
+  /** Records the position of a cursor, or of a step of an earlier attempt. */
+  noteTaken(position: Position): void {
+    this.#advance(position);
+    if (this.#waiting.length > 0) this.#startTurns();
   }
 
   /** Resolves when a step of an earlier attempt may return. */
-  replayed(name: string, position: number): Promise<void> {
-    return this.#wait(name, 'replayed', position);
+  replayed(position: number): Promise<void> {
+    return this.#wait('replayed', position);
   }
 
   /** Saves a running step with `send`, and resolves when the step may return. */
-  async save(name: string, bytes: number, send: () => Promise<void>): Promise<void> {
-    const isHeld = this.#pacer.isPacing && this.#scope.runningSteps > 1;
-    if (isHeld) this.#startTurns();
-    let isAlone: boolean;
+  async save(send: () => Promise<Position>): Promise<void> {
+    if (this.#isTakingTurns) await new Promise<void>((resolve) => this.#held.push(resolve));
+    const number = ++this.#lastSave;
+    this.#saving.add(number);
+    let position: Position;
+    let isNext: boolean;
     try {
-      isAlone = await this.#pacer.save(bytes, isHeld, () => this.#track(name, send()));
-      if (isAlone && !this.#isTakingTurns) return;
+      position = await send();
+      isNext = !this.#isTakingTurns && this.#waiting.length === 0;
+      if (position !== undefined && position > this.#frontier) {
+        this.#gaps.push({ position, lastSave: this.#lastSave });
+      }
     } finally {
+      this.#saving.delete(number);
+      this.#advance(position);
       if (this.#scope.runningSteps > 1) this.#startTurns();
     }
-    await this.#wait(name, isAlone ? 'saved' : 'overlapped', this.#position(name));
+    position ??= this.#frontier - 1;
+    if (!isNext || position >= this.#frontier) await this.#wait('saved', position);
+    // An abort has ended the wait for a step that may precede this one.
+    if (position >= this.#frontier) this.#scope.signal.throwIfAborted();
   }
 
   /** Returns a promise if a step's error must wait for steps that were saved before it. */
-  failed(name: string): Promise<void> | undefined {
-    const isBehind = this.#waiting.some(({ kind }) => kind !== 'replayed');
-    return isBehind ? this.#wait(name, 'failed', LAST) : undefined;
+  failed(): Promise<void> | undefined {
+    const last = this.#waiting.findLast(({ kind }) => kind !== 'replayed');
+    return last && this.#wait('failed', last.position);
   }
 
-  /** Returns whether no other save was in flight at the same time. */
-  async #track(name: string, saving: Promise<void>): Promise<boolean> {
-    const [isFirst, number] = [this.#saving.size === 0, ++this.#savesStarted];
-    this.#saving.set(name, saving);
-    try {
-      await saving;
-    } finally {
-      this.#saving.delete(name);
+  /** Moves the frontier past known positions, and past gaps that no save in flight can fill. */
+  #advance(position: Position): void {
+    if (position !== undefined && position >= this.#frontier) this.#ahead.add(position);
+    const [oldest = Infinity] = this.#saving;
+    // An aborted save may still have been stored.
+    while (this.#gaps[0] && this.#gaps[0].lastSave < oldest && !this.#scope.signal.aborted) {
+      this.#frontier = Math.max(this.#frontier, this.#gaps[0].position);
+      this.#gaps.shift();
     }
-    return isFirst && number === this.#savesStarted;
+    while (this.#ahead.delete(this.#frontier)) this.#frontier++;
   }
 
-  #position(name: string): number {
-    return this.#positions.get(name) ?? LAST;
-  }
-
-  #wait(name: string, kind: Turn['kind'], position: number): Promise<void> {
-    return new Promise((resolve, reject) => {
+  #wait(kind: Turn['kind'], position: number): Promise<void> {
+    return new Promise((resolve) => {
       const index = this.#waiting.findLastIndex((each) => each.position <= position) + 1;
-      this.#waiting.splice(index, 0, { name, position, kind, resolve, reject });
+      this.#waiting.splice(index, 0, { kind, position, resolve });
       this.#startTurns();
     });
   }
@@ -94,49 +105,26 @@ export class StepOrder {
     if (!this.#isTakingTurns) void this.#takeTurns();
   }
 
-  /** Returns the waiting steps, and then starts the saves that have gathered meanwhile. */
+  /** Returns the waiting steps up to the frontier. */
   async #takeTurns(): Promise<void> {
     this.#isTakingTurns = true;
     for (;;) {
       await nextTurn();
       const [next] = this.#waiting;
-      if (!next) break;
-      const unacknowledged = this.#saveBefore(next.position);
-      const hasRival = this.#waiting.length > 1 || this.#saving.size > 0;
-      if (unacknowledged) {
-        await unacknowledged.catch(() => undefined);
-      } else if (next.kind === 'overlapped' && next.position === LAST && hasRival) {
-        await this.#readPositions();
-      } else {
-        this.#waiting.shift();
-        next.resolve();
-        // Another running step must not return in this turn.
-        const own = next.kind === 'saved' || next.kind === 'overlapped' ? 1 : 0;
-        if (this.#waiting.length === 0 && this.#scope.runningSteps === own) break;
-      }
+      if (!next || (next.position >= this.#frontier && !this.#scope.signal.aborted)) break;
+      // Only saved steps are worth the wait: a replay is long, and failures can go on for ever.
+      if (next.kind !== 'saved') this.#releaseSaves();
+      this.#waiting.shift();
+      next.resolve();
+      // Another running step must not return in this turn.
+      const own = next.kind === 'saved' ? 1 : 0;
+      if (this.#waiting.length === 0 && this.#scope.runningSteps === own) break;
     }
     this.#isTakingTurns = false;
-    this.#pacer.release();
+    this.#releaseSaves();
   }
 
-  #saveBefore(position: number): Promise<void> | undefined {
-    for (const [name, saving] of this.#saving) if (this.#position(name) < position) return saving;
-    return undefined;
-  }
-
-  /** The read lists every step that is waiting now, and every save that precedes one of them. */
-  async #readPositions(): Promise<void> {
-    const overlapped = this.#waiting.filter(({ kind }) => kind === 'overlapped');
-    for (const turn of overlapped) turn.kind = 'saved';
-    try {
-      const names = await this.#pacer.read(this.#readNames);
-      this.#positions = new Map(names.map((name, position) => [name, position]));
-    } catch (error) {
-      // The steps are saved, so only an abort fails them. Otherwise the responses set the order.
-      if (this.#scope.signal.aborted) for (const turn of overlapped) turn.reject(error);
-      return;
-    }
-    for (const turn of this.#waiting) turn.position = this.#position(turn.name);
-    this.#waiting.sort((a, b) => a.position - b.position);
+  #releaseSaves(): void {
+    for (const resolve of this.#held.splice(0)) resolve();
   }
 }

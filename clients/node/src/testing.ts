@@ -432,7 +432,6 @@ export class MemoryQueue implements Backend, TestQueue {
         steps = scope;
         return {
           read: async () => ({ checkpoints: await this.checkpoints(job.id), signals }),
-          names: () => Promise.resolve([...entry.checkpoints.keys()]),
           wait: (request) => Promise.resolve().then(() => this.#waitForSignal(entry, request)),
           save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
         };
@@ -452,7 +451,8 @@ export class MemoryQueue implements Backend, TestQueue {
     this.#settle(entry, timeout ? { error: timeout.message } : outcome);
   }
 
-  #save(entry: Entry, write: CheckpointWrite): void {
+  /** Returns the checkpoint's position. */
+  #save(entry: Entry, write: CheckpointWrite): number {
     const { checkpoints, info } = entry;
     const saved = { ...write, attempt: info.attempt, savedMs: this.#nowMs };
     const all = [...checkpoints.values()].filter(({ name }) => name !== write.name).concat(saved);
@@ -470,6 +470,7 @@ export class MemoryQueue implements Backend, TestQueue {
       entry.signals.keepLastTimeout();
     }
     checkpoints.set(write.name, saved);
+    return [...checkpoints.keys()].indexOf(write.name);
   }
 
   #waitForSignal(entry: Entry, request: WaitRequest): Signal {

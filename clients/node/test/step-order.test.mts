@@ -2,13 +2,13 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, after, test } from 'node:test';
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { App, Final, type RunningJob } from 'raftq';
 
 import { testBoth } from './behaviour.mjs';
 import { type Call, type Relay, startRelay } from './relay.mjs';
-import { Cluster, latch, quiet, stopAll, until, work } from './support.mjs';
+import { Cluster, extendTimeouts, latch, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
@@ -24,20 +24,24 @@ type Body = (step: Step, job: RunningJob) => Promise<unknown>;
 const NAMES = ['a', 'b', 'c', 'd'];
 const together: Body = (step) => Promise.all(NAMES.map((name) => step(name)));
 
+function recording(job: RunningJob, returned: string[]): Step {
+  let calls = 0;
+  return async (name, work = () => null) => {
+    // Among steps that return in one turn, the earlier calls would be recorded last.
+    const hops = 1000 - 100 * calls++;
+    await job.step<unknown>(name, work);
+    for (let hop = 0; hop < hops; hop++) await Promise.resolve();
+    returned.push(name);
+  };
+}
+
 /** Declares a task that runs `body` twice. The check returns the order of the saves. */
 function declare(app: App, queue: string, body: Body): () => Promise<string[]> {
   const attempts: string[][] = [];
   const task = app.task('order', { queue, retries: 1, backoff: 1 }, async (_: void, job) => {
     const returned: string[] = [];
     attempts.push(returned);
-    let calls = 0;
-    await body(async (name, work = () => null) => {
-      // Among steps that return in one turn, the earlier calls would be recorded last.
-      const hops = 1000 - 100 * calls++;
-      await job.step<unknown>(name, work);
-      for (let hop = 0; hop < hops; hop++) await Promise.resolve();
-      returned.push(name);
-    }, job);
+    await body(recording(job, returned), job);
     if (job.attempt === 1) throw new Error('planned');
   });
   return async () => {
@@ -50,12 +54,12 @@ function declare(app: App, queue: string, body: Body): () => Promise<string[]> {
   };
 }
 
-/** Runs the steps of a list that is too long to be read for every few of them. */
+/** Runs `count` steps, four at a time. */
 function pool(count: number): Body {
   return (step) => {
     let next = 0;
     return Promise.all(NAMES.map(async () => {
-      while (next < count) await step(`s${next++}`, () => 'x'.repeat(16_000));
+      while (next < count) await step(`s${next++}`);
     }));
   };
 }
@@ -82,7 +86,7 @@ const BODIES: Record<string, Body> = {
       .filter((name) => job.attempt > 1 || name.startsWith('old'))
       .map((name) => step(name)),
   ),
-  'a pool of steps with a long list': pool(12),
+  'a pool of steps': pool(12),
   'large values, which need several requests': (step) => Promise.all(
     Array.from({ length: 10 }, (_, n) => step(`s${n}`, () => '"'.repeat(n % 3 ? 30_000 : 1))),
   ),
@@ -96,6 +100,7 @@ testBoth(Object.fromEntries(Object.entries(BODIES).map(([name, body]) => [name, 
 let queues = 0;
 
 async function behindRelay(t: TestContext, behaviour: Partial<Relay>, body = together) {
+  extendTimeouts(t);
   const relay = Object.assign(await startRelay(t, cluster.addrs[0] ?? ''), behaviour);
   const app = new App({ addrs: relay.address, logger: quiet });
   const check = declare(app, `relayed-${queues++}`, body);
@@ -107,19 +112,31 @@ const isMerged = ({ verb }: Call) => verb === 'save-checkpoints';
 const isRead = ({ url }: Call) => url.includes('/checkpoints?');
 const refusal = (code: string, message: string) => JSON.stringify({ code, message });
 
+/** Gives the worker time to receive a response. */
+const roundTrip = () => new App().queue('any').counts();
+
 /** Returns how many checkpoints the job of a save has. */
 async function savedCount({ url, body }: Call): Promise<number> {
   const id = /[\da-f]{32}/.exec(url + body)?.[0] ?? '';
   return (await new App().job(id).checkpoints()).length;
 }
 
+const SHUFFLE = [1, 3, 0, 2];
+
+function shuffle(call: Call): string {
+  if (!isMerged(call)) return call.body;
+  const { checkpoints } = JSON.parse(call.body) as { checkpoints: unknown[] };
+  return JSON.stringify({ checkpoints: SHUFFLE.map((index) => checkpoints[index]) });
+}
+
 test('the cluster saves the items of a merged request in another order', async (t) => {
-  const rewrite = (call: Call) => {
-    if (!isMerged(call)) return call.body;
-    const { checkpoints } = JSON.parse(call.body) as { checkpoints: unknown[] };
-    return JSON.stringify({ checkpoints: [1, 3, 0, 2].map((index) => checkpoints[index]) });
+  const reshape = (body: string) => {
+    if (!body.startsWith('{"results"')) return body;
+    const { results } = JSON.parse(body) as { results: unknown[] };
+    return JSON.stringify({ results: results.map((_, index) => results[SHUFFLE.indexOf(index)]) });
   };
-  assert.deepEqual((await behindRelay(t, { rewrite })).saved, ['b', 'd', 'a', 'c']);
+  const { saved } = await behindRelay(t, { rewrite: shuffle, reshape });
+  assert.deepEqual(saved, ['b', 'd', 'a', 'c']);
 });
 
 test('a retried save is overtaken, on a node without merged saves', async (t) => {
@@ -133,41 +150,92 @@ test('a retried save is overtaken, on a node without merged saves', async (t) =>
   assert.equal((await behindRelay(t, { response })).saved.at(-1), 'a');
 });
 
-test('the response to a save is overtaken', async (t) => {
-  const [stored, answered] = [latch(), latch()];
+/** Withholds the response to the save of `a`, and then `b` is saved and acknowledged. */
+function overtaking() {
+  const [stored, overtaken, released] = [latch(), latch(), latch()];
   const delay = ({ verb, body }: Call) => {
     if (!verb.startsWith('save-')) return undefined;
-    if (!body.includes('"name":"a"')) return void nextTurn().then(answered.open);
+    if (body.includes('"name":"b"')) void roundTrip().then(overtaken.open);
+    if (!body.includes('"name":"a"')) return undefined;
     stored.open();
-    return answered.opened.then(() => new App().queue('any').counts());
+    return released.opened;
   };
-  const body: Body = (step) => Promise.all([step('a'), step('b', () => stored.opened)]);
+  return { delay, stored: stored.opened, overtaken: overtaken.opened, release: released.open };
+}
+
+test('the response to a save is overtaken', async (t) => {
+  const { delay, stored, overtaken, release } = overtaking();
+  void overtaken.then(release);
+  const body: Body = (step) => Promise.all([step('a'), step('b', () => stored)]);
   assert.deepEqual((await behindRelay(t, { delay }, body)).saved, ['a', 'b']);
 });
 
-test('a save that waits for room delays no other step', async (t) => {
+test('the response to a merged request is lost', async (t) => {
+  const reshape = (body: string) => (body.startsWith('{"results"') ? 'garbled' : body);
+  const { relay } = await behindRelay(t, { rewrite: shuffle, reshape });
+  assert.ok(relay.calls.some(({ verb }) => verb === 'save-step'));
+});
+
+/** Rejects the saves of the step `large` until there is room. */
+function fullCluster() {
   let hasRoom = false;
   const response = (call: Call): [number, string] | undefined => (
     !hasRoom && call.body.includes('"name":"large"')
       ? [429, refusal('RESOURCE_EXHAUSTED', 'full')] : undefined
   );
-  const body: Body = (step) => Promise.all([
-    step('large'), Promise.all([step('a'), step('b')]).then(() => (hasRoom = true)),
-  ]);
-  assert.equal((await behindRelay(t, { response }, body)).saved.at(-1), 'large');
+  return { response, makeRoom: () => (hasRoom = true) };
+}
+
+const BEFORE: Record<string, Body> = {
+  'at the start': () => Promise.resolve(),
+  'after a pool': pool(4),
+  'after a cursor': async (_, job) => (await job.cursor('cursor', 0)).save(1),
+};
+
+for (const [name, before] of Object.entries(BEFORE)) {
+  test(`a save that waits for room delays no other step, ${name}`, async (t) => {
+    const { response, makeRoom } = fullCluster();
+    const body: Body = async (step, job) => {
+      await before(step, job);
+      const large = step('large');
+      await Promise.all([step('a'), step('b')]);
+      await step('c');
+      makeRoom();
+      await large;
+    };
+    assert.equal((await behindRelay(t, { response }, body)).saved.at(-1), 'large');
+  });
+}
+
+test('a save that waits for room delays no step of a retry', async (t) => {
+  const { response, makeRoom } = fullCluster();
+  const { saved } = await behindRelay(t, { response }, (step, job) => (
+    job.attempt === 1 ? step('old') : Promise.all([step('large'), step('new').then(makeRoom)])
+  ));
+  assert.deepEqual(saved, ['old', 'new', 'large']);
+});
+
+test('an unknown position delays a step only until the earlier saves have settled', async (t) => {
+  const { response, makeRoom } = fullCluster();
+  const reshape = (body: string) => body.replace(/"position":(\d+)/g, '"position":1$1');
+  const { saved } = await behindRelay(t, { response, reshape }, async (step) => {
+    await Promise.all([step('a'), step('b')]);
+    await Promise.all([step('large'), step('c').then(makeRoom)]);
+  });
+  assert.equal(saved.at(-1), 'large');
 });
 
 test('a failed save does not overtake the steps that were saved before it', async (t) => {
-  const refused = latch();
-  const rewrite = (call: Call) => call.body.replace('"name":"bad"', '"name":""');
-  const delay = (call: Call) => {
-    if (call.verb === 'save-step') refused.open();
-    return isRead(call) ? refused.opened.then(() => new App().queue('any').counts()) : undefined;
-  };
+  const { delay, stored, overtaken, release } = overtaking();
+  const rewrite = ({ verb, body }: Call) => body.replace('"name":"bad"', () => {
+    if (verb === 'save-step') void roundTrip().then(roundTrip).then(release);
+    return '"name":""';
+  });
   const winners: unknown[] = [];
   await behindRelay(t, { rewrite, delay }, async (step, job) => {
-    const steps = [step('a'), step('b')];
-    const bad = job.attempt === 1 ? [assert.rejects(step('bad'), Final).then(() => 'bad')] : [];
+    const steps = [step('a'), step('b', () => stored)];
+    const fail = () => assert.rejects(step('bad', () => overtaken), Final).then(() => 'bad');
+    const bad = job.attempt === 1 ? [fail()] : [];
     winners.push(await Promise.race([...bad, ...steps]));
     await Promise.all([...bad, ...steps]);
   });
@@ -178,53 +246,29 @@ test('many parallel steps need few requests', async (t) => {
   const { relay } = await behindRelay(t, {}, (_, job) => (
     Promise.all(Array.from({ length: 200 }, (_, n) => job.step(`s${n}`, () => n)))
   ));
-  // The second read is that of the retry.
-  assert.deepEqual([isMerged, isRead].map((it) => relay.calls.filter(it).length), [1, 2]);
+  // The read is that of the retry.
+  assert.deepEqual([isMerged, isRead].map((it) => relay.calls.filter(it).length), [1, 1]);
 });
 
-test('a pool does not repeat a read that is slower than its saves', async (t) => {
-  const began = performance.now();
-  let readMs: number | undefined;
-  // Each read takes three times as long as everything before the first.
-  const delay = (call: Call) => (
-    isRead(call) ? sleep((readMs ??= 3 * (performance.now() - began))) : undefined
-  );
-  const { relay } = await behindRelay(t, { delay }, pool(60));
-  const reads = relay.calls.filter(isRead).length;
-  assert.ok(reads < 8, `${reads} reads`);
+test('each round of a pool needs one request', async (t) => {
+  const { relay } = await behindRelay(t, {}, pool(5 * NAMES.length));
+  assert.equal(relay.calls.filter(({ verb }) => verb.startsWith('save-')).length, 5);
 });
 
-test('a save that waits for room does not block the steps of a long list', async (t) => {
-  let hasRoom = false;
-  const response = (call: Call): [number, string] | undefined => (
-    !hasRoom && call.body.includes('"name":"large"')
-      ? [429, refusal('RESOURCE_EXHAUSTED', 'full')] : undefined
-  );
-  const body: Body = async (step, job) => {
-    await pool(4)(step, job);
-    const [large, others] = [step('large'), step('a').then(() => step('b'))];
-    await Promise.all([large, others.then(() => (hasRoom = true))]);
-  };
-  assert.equal((await behindRelay(t, { response }, body)).saved.at(-1), 'large');
-});
-
-test('a rejected read of the order fails no saved step', async (t) => {
+test('without positions, steps return in the order of the response', async (t) => {
+  extendTimeouts(t);
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  relay.response = (call) => (isRead(call) ? [500, refusal('INTERNAL', 'a bug')] : undefined);
+  relay.rewrite = shuffle;
+  relay.reshape = (body) => body.replace(/"position":\d+/g, '');
   const app = new App({ addrs: relay.address, logger: quiet });
-  const task = app.task('unread', { queue: 'unread', retries: 0 }, (_: void, job) => (
-    Promise.all(NAMES.map((name) => job.step(name, () => name)))
-  ));
+  const task = app.task('old', { queue: 'old' }, async (_: void, job) => {
+    const returned: string[] = [];
+    await together(recording(job, returned), job);
+    return returned;
+  });
   work(t, app);
   assert.deepEqual(await (await task.submit()).result(), NAMES);
-  assert.ok(relay.calls.some(isRead));
-});
-
-test('steps that overlap no other need no read', async (t) => {
-  const { relay } = await behindRelay(t, {}, async (step) => {
-    for (const name of NAMES) await step(name);
-  });
-  assert.equal(relay.calls.filter(isRead).length, 1);
+  assert.ok(!relay.calls.some(isRead));
 });
 
 test('steps that overlap no other wait for no turn, even after others have', async () => {
@@ -242,17 +286,18 @@ test('steps that overlap no other wait for no turn, even after others have', asy
 });
 
 test('a cancellation ends the wait for the order', async (t) => {
-  const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  relay.isUnanswered = isRead;
+  const { delay, stored, overtaken } = overtaking();
+  const relay = Object.assign(await startRelay(t, cluster.addrs[0] ?? ''), { delay });
   const app = new App({ addrs: relay.address, logger: quiet });
-  let outcomes: string[] | undefined;
+  let outcomes: unknown[] | undefined;
   const task = app.task('cancelled', { queue: 'cancelled' }, async (_: void, job) => {
-    outcomes = await Promise.all(NAMES.map((name) => job.step(name, () => name).catch(String)));
+    const steps = [job.step('a', () => null), job.step('b', () => stored)];
+    outcomes = await Promise.all(steps.map((step) => step.catch(String)));
   });
   work(t, app);
   const job = await task.submit();
-  await until('the read', () => relay.calls.some(isRead));
+  await overtaken;
   await job.cancel();
-  const expected = NAMES.map(() => 'AbortError: the job was cancelled');
-  assert.deepEqual(await until('the end of the handler', () => outcomes), expected);
+  const error = 'AbortError: the job was cancelled';
+  assert.deepEqual(await until('the end of the handler', () => outcomes), [error, error]);
 });

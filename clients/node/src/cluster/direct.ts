@@ -21,7 +21,8 @@ export interface Call {
   method: string;
   path: string;
   signal: AbortSignal | undefined;
-  isMinimal: boolean;
+  /** The value of the `Prefer` header. */
+  preference: string | undefined;
   /** How long the node may retry if the cluster is full. Older nodes always do so for 10 s. */
   nodeRetryMs: number | undefined;
   /** Until then, only a pause in the transfer of a response is a timeout. */
@@ -91,7 +92,7 @@ export class DirectConnection {
   }
 
   send(call: Call, token: string | undefined, body: Buffer | undefined, timeoutMs: number) {
-    const { method, path, signal, isMinimal, nodeRetryMs, transferEnd } = call;
+    const { method, path, signal, preference, nodeRetryMs, transferEnd } = call;
     return new Promise<Exchange>((resolve) => {
       const isTokenWithheld = token !== undefined && !isPrivate(this.#socket);
       const authorization = token && !isTokenWithheld ? `authorization: Bearer ${token}\r\n` : '';
@@ -122,8 +123,9 @@ export class DirectConnection {
       const content =
         body ? `content-type: application/json\r\ncontent-length: ${body.length}\r\n` : '';
       const retry = nodeRetryMs === undefined ? '' : `raftq-retry-ms: ${nodeRetryMs}\r\n`;
+      const prefer = preference ? `prefer: ${preference}\r\n` : '';
       const head = `${method} /api/v1/${path} HTTP/1.1\r\nhost: ${this.#host}\r\n${authorization}` +
-        `${isMinimal ? 'prefer: raftq-result\r\n' : ''}${retry}${content}\r\n`;
+        `${prefer}${retry}${content}\r\n`;
       // The timer alone would not keep the process alive if an application's tests replace it.
       this.#socket.ref().write(body ? Buffer.concat([Buffer.from(head), body]) : head);
     });

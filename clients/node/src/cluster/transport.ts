@@ -64,6 +64,8 @@ export interface RequestOptions {
   isLarge?: boolean;
   /** The response may omit a job's payload, and its `output` if the job has completed. */
   isMinimal?: boolean;
+  /** The response to a save should have the checkpoint's position. */
+  wantsPosition?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
   /** A request that is repeated all the time, and may use a `DirectConnection`. */
@@ -139,6 +141,11 @@ function bodyEncoder(body: unknown): Message['encodeBody'] {
   if (typeof body === 'function') return () => encode((body as () => unknown)());
   const bytes = body === undefined || Buffer.isBuffer(body) ? body : encode(body);
   return () => bytes;
+}
+
+function preferenceOf({ isMinimal, wantsPosition }: RequestOptions): string | undefined {
+  if (wantsPosition) return 'raftq-position';
+  return isMinimal ? 'raftq-result' : undefined;
 }
 
 function parseObject(text: string): Record<string, unknown> | undefined {
@@ -278,7 +285,8 @@ export class Transport {
     const waitMs = (options.waitMs ?? 0) + slowMs;
     const deadline = performance.now() + timeoutMs + waitMs;
     const { body, isRead = method === 'GET', onUnknown } = options;
-    const { isLarge = false, isMinimal = false, isSingleTry = false } = options;
+    const { isLarge = false, isSingleTry = false } = options;
+    const preference = preferenceOf(options);
     const uploadMs = slowMs >= LONG_UPLOAD_MS ? slowMs : 0;
     const isFrequent = options.isFrequent === true && uploadMs === 0 && !isInstrumented();
     const isProbe = isUrgent === true && waitMs === 0;
@@ -289,7 +297,7 @@ export class Transport {
     const awaitsRoom = !isRead && !isLongPoll && !path.startsWith('workers/');
     const message = {
       method, path, encodeBody, signal, isRead, uploadMs, isProbe, transferEnd, isFrequent,
-      isMinimal, isSingleTry, onUnknown, isLongPoll, awaitsRoom, nodeRetryMs: undefined,
+      preference, isSingleTry, onUnknown, isLongPoll, awaitsRoom, nodeRetryMs: undefined,
     };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
@@ -490,7 +498,7 @@ export class Transport {
         timer = setTimeout(expire, Math.max(1, shortEnd - performance.now()));
       };
       if (uploadMs > 0) this.#uploads.set(shorten, node);
-      if (message.isMinimal) request.setHeader('prefer', 'raftq-result');
+      if (message.preference) request.setHeader('prefer', message.preference);
       const { nodeRetryMs } = message;
       if (nodeRetryMs !== undefined) request.setHeader('raftq-retry-ms', nodeRetryMs);
       // Any other large body gets time for a slow link once the node has shown that this connection

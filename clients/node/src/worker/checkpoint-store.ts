@@ -8,6 +8,7 @@ import {
   type RequestOptions, type Transport, isDenial, isTemporary, isUnknownPath, needsUpgrade,
 } from '../cluster/transport.js';
 import { Final, RaftqError } from '../errors.js';
+import type { Position } from '../step-order.js';
 import type { Signal, WaitRequest } from '../waits.js';
 import type { SaveMerger } from './save-merger.js';
 
@@ -37,22 +38,22 @@ export class ClusterStore implements CheckpointStore {
   }
 
   async read(): Promise<History> {
-    if (!this.#job.has_checkpoints) return { checkpoints: [], signals: [] };
-    const body = await this.#list();
+    const { id, fence, has_checkpoints } = this.#job;
+    if (!has_checkpoints) return { checkpoints: [], signals: [] };
+    const path = `jobs/${id}/checkpoints?fence=${fence}`;
+    const body = await this.#request<CheckpointsBody>('GET', path, { isLarge: true });
     return { checkpoints: checkpointsOf(body), signals: body.signals ?? [] };
   }
 
-  async names(): Promise<string[]> {
-    return (await this.#list()).checkpoints.map(({ name }) => name);
-  }
-
-  save({ kind, name, value, version, durationMs }: CheckpointWrite): Promise<void> {
+  async save({ kind, name, value, version, durationMs }: CheckpointWrite): Promise<Position> {
     const { id, fence } = this.#job;
     const item = { id, kind, fence, name, value, version, duration_ms: durationMs };
-    return this.#merger.save(item, this.#signal, () => {
+    const { position } = await this.#merger.save(item, this.#signal, () => {
       const body = { ...item, id: undefined, kind: undefined };
-      return this.#request('POST', `jobs/${id}:save-${kind}`, { body, isFrequent: true });
+      const options = { body, isFrequent: true, wantsPosition: true };
+      return this.#request('POST', `jobs/${id}:save-${kind}`, options);
     });
+    return typeof position === 'number' ? position : undefined;
   }
 
   /** Omits `call`, because `Waits` itself detects the second use of a name. */
@@ -61,12 +62,6 @@ export class ClusterStore implements CheckpointStore {
     const body = { fence, ...wait, timeout_ms: timeoutMs };
     const tooOld = () => needsUpgrade('sleeps and waits', 11);
     return this.#request('POST', `jobs/${id}:wait-for`, { body }, tooOld);
-  }
-
-  #list(): Promise<CheckpointsBody> {
-    const { id, fence } = this.#job;
-    const path = `jobs/${id}/checkpoints?fence=${fence}`;
-    return this.#request('GET', path, { isLarge: true });
   }
 
   async #request<T>(

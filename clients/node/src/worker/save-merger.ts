@@ -19,9 +19,16 @@ const BATCH_BYTES_MAX = 512 << 10;
 const PAUSE_MS = 250;
 const PAUSE_MS_MAX = 60_000;
 
+/** The response to a save, or an item of a merged response. */
+interface Result {
+  position?: unknown;
+  refusal?: unknown;
+}
+
 interface Entry {
   item: object;
-  settle(isSaved: boolean): void;
+  /** Without a result, the item is not known to be saved. */
+  settle(result?: Result): void;
 }
 
 export class SaveMerger {
@@ -41,27 +48,27 @@ export class SaveMerger {
   }
 
   /** Saves an item of `jobs:save-checkpoints`, or else calls `saveAlone`. */
-  async save(item: object, signal: AbortSignal, saveAlone: () => Promise<unknown>): Promise<void> {
+  async save(item: object, signal: AbortSignal, saveAlone: () => Promise<Result>): Promise<Result> {
     signal.throwIfAborted();
     this.#pending++;
     try {
-      const isSaved = await this.#enqueue(item, signal);
+      const result = await this.#enqueue(item, signal);
       signal.throwIfAborted();
-      if (!isSaved) await saveAlone();
+      return result ?? (await saveAlone());
     } finally {
       this.#pending--;
     }
   }
 
-  #enqueue(item: object, signal: AbortSignal): Promise<boolean> {
+  #enqueue(item: object, signal: AbortSignal): Promise<Result | undefined> {
     return new Promise((resolve) => {
-      const abort = () => entry.settle(false);
+      const abort = () => entry.settle();
       const entry: Entry = {
         item,
-        settle: (isSaved) => {
+        settle: (result) => {
           this.#queue.delete(entry);
           signal.removeEventListener('abort', abort);
-          resolve(isSaved);
+          resolve(result);
         },
       };
       signal.addEventListener('abort', abort);
@@ -72,7 +79,7 @@ export class SaveMerger {
 
   #flush(): void {
     if (this.#pending === 1 || realNow() < this.#pausedUntil) {
-      for (const entry of this.#queue) entry.settle(false);
+      for (const entry of this.#queue) entry.settle();
     }
     while (this.#queue.size > 0 && this.#inFlight < IN_FLIGHT_MAX) void this.#sendBatch();
   }
@@ -91,19 +98,20 @@ export class SaveMerger {
     this.#inFlight++;
     const saved = await this.#request(items);
     this.#inFlight--;
-    batch.forEach((entry, index) => entry.settle(saved[index] === true));
+    batch.forEach((entry, index) => entry.settle(saved[index]));
     this.#flush();
   }
 
-  /** Returns for each item whether it is known to be saved. Never rejects. */
-  async #request(items: string[]): Promise<boolean[]> {
-    type Results = { results: { refusal?: unknown }[] };
+  /** Returns the result of each item that is known to be saved. Never rejects. */
+  async #request(items: string[]): Promise<(Result | undefined)[]> {
+    type Results = { results: Result[] };
     const body = Buffer.from(`{"checkpoints":[${items.join()}]}`);
-    const options = { body, isUrgent: true, isFrequent: true, isSingleTry: true };
+    const options =
+      { body, isUrgent: true, isFrequent: true, isSingleTry: true, wantsPosition: true };
     try {
       const { results } =
         await this.#transport.request<Results>('POST', 'jobs:save-checkpoints', options);
-      const saved = results.map(({ refusal }) => refusal === undefined);
+      const saved = results.map((result) => (result.refusal === undefined ? result : undefined));
       this.#pauseMs = PAUSE_MS;
       return saved;
     } catch {
