@@ -37,7 +37,7 @@ def kill_leader_and_require_writes(cluster: Cluster, seconds: float) -> None:
 
 
 @contextmanager
-def keeping_last_segment(cluster: Cluster, node: int) -> Iterator[None]:
+def keeping_free(cluster: Cluster, node: int, mib: int) -> Iterator[None]:
     is_over, samples = threading.Event(), [cluster.free_mib(node)]
 
     def sample() -> None:
@@ -52,7 +52,7 @@ def keeping_last_segment(cluster: Cluster, node: int) -> Iterator[None]:
         is_over.set()
         sampler.join()
         print(f"  node {node} had at least {min(samples)} MiB free", flush=True)
-    require(min(samples) >= SEGMENT_MIB, "the catch-up leaves the last segment")
+    require(min(samples) >= mib, f"the catch-up leaves {mib} MiB")
 
 
 def pause_follower_with_backlog(cluster: Cluster, free_mib: int) -> tuple[int, list[str]]:
@@ -79,7 +79,7 @@ def outage_beside_paused(binary: str) -> None:
         with Cluster(binary) as cluster:
             follower, jobs = pause_follower_with_backlog(cluster, 80)
             other = next(it for it in cluster.followers() if it != follower)
-            with keeping_last_segment(cluster, follower):
+            with keeping_free(cluster, follower, SEGMENT_MIB):
                 stop_for_six_seconds(cluster, cluster.leader() if stops_leader else other)
             purge(cluster, jobs)
             wait_until_caught_up(cluster)
@@ -92,10 +92,11 @@ def returning_follower(binary: str) -> None:
         with Cluster(binary) as cluster:
             cluster.start_nodes()
             follower = cluster.followers()[0]
-            cluster.fill(follower, 160)
+            cluster.fill(follower, 185)
             cluster.kill(follower)
             jobs = submit_payloads(cluster, "big", 260)
-            with keeping_last_segment(cluster, follower):
+            # The follower must receive little more than the queue of 55 MB.
+            with keeping_free(cluster, follower, 185 - 55 - 2 * SEGMENT_MIB):
                 if returns_before_purge:
                     cluster.start_node(follower)
                     until("the finding", 20, lambda: cluster.finds("disk_full"))

@@ -427,6 +427,21 @@ impl Options {
     pub fn shared(options: Self) -> Option<Arc<Self>> {
         (options != *Self::NONE).then(|| Arc::new(options))
     }
+
+    pub(crate) fn owner(&self) -> Option<&GroupName> {
+        self.setup.as_ref()?.owner.as_ref()
+    }
+
+    /// Returns the owner, unless it is an admin's own name, which need not be a Unix account.
+    pub(crate) fn owner_unix_account(&self) -> Option<&GroupName> {
+        self.setup.as_ref().filter(|setup| !setup.owner_is_admin)?.owner.as_ref()
+    }
+
+    /// Returns the group whose rules and turns apply. An array runs nothing, so it has none.
+    #[cfg(feature = "server")]
+    pub(crate) fn scheduling_group(&self) -> Option<&GroupName> {
+        self.group.as_ref().or_else(|| self.owner().filter(|_| self.array_size().is_none()))
+    }
 }
 
 /// When a job releases its unique key.

@@ -2,8 +2,6 @@
 
 pub(super) mod by_owner;
 
-use std::collections::BTreeMap;
-
 use clap::Args;
 
 use crate::cli::arrays;
@@ -35,7 +33,7 @@ use crate::wire::message::{Filter, LIST_JOBS_MAX};
 /// Maximum number of jobs that `dead` reads in one request.
 pub const ASKED_AT_ONCE_MAX: usize = 128;
 
-/// Maximum number of jobs for which stderr repeats the same denial.
+/// Maximum number of jobs for which stderr shows a denial.
 const DENIALS_SHOWN_MAX: u64 = 5;
 
 /// Options of `get`.
@@ -481,20 +479,15 @@ pub(super) fn print_status_changes(
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
-    let (mut exit, mut total, mut failed, mut unknown) = (Exit::Ok, 0, 0, 0);
-    let mut denials = BTreeMap::<String, u64>::new();
+    let (mut exit, mut total, mut failed, mut unknown, mut denied) = (Exit::Ok, 0, 0, 0, 0);
     for (id, result) in results {
         total += 1;
         match result {
             Ok(status) if session.json() => out.json(&ChangedShape::new(id, status))?,
             Ok(status) => out.line(&format!("{id}  {status}"))?,
             Err(failure) => {
-                let is_repeated = failure.exit == Exit::Denied && {
-                    let reason = failure.message.replace(&id.to_string(), "ID");
-                    let count = denials.entry(reason).or_default();
-                    *count += 1;
-                    *count > DENIALS_SHOWN_MAX
-                };
+                denied += u64::from(failure.exit == Exit::Denied);
+                let is_repeated = failure.exit == Exit::Denied && denied > DENIALS_SHOWN_MAX;
                 let print = if is_repeated { print_failed_row } else { show_failed };
                 print(id, &failure, unchanged, session, out)?;
                 exit = worse(exit, failure.exit);
@@ -503,8 +496,8 @@ pub(super) fn print_status_changes(
         }
     }
     out.flush()?;
-    for (reason, count) in denials.iter().filter(|(_, count)| **count > DENIALS_SHOWN_MAX) {
-        narrate(&format!("raftq: {count} jobs in all: {reason}"));
+    if denied > DENIALS_SHOWN_MAX {
+        narrate(&format!("raftq: access was denied to {denied} jobs in all"));
     }
     if failed + unknown > 1 {
         let rest = if unknown > 0 { format!(", and {unknown} unknown") } else { String::new() };

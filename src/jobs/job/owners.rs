@@ -5,7 +5,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::collections::CollectExt;
-use crate::jobs::options::Options;
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, WorkerId};
 
@@ -83,21 +82,4 @@ pub(crate) fn format_owners<'a>(owners: impl Iterator<Item = &'a GroupName>) -> 
     let named: Vec<_> = all.iter().copied().take(OWNERS_NAMED_MAX).collect();
     let rest = if all.len() > named.len() { " and others" } else { "" };
     format!("{}{rest}", named.join(", "))
-}
-
-impl Options {
-    pub(crate) fn owner(&self) -> Option<&GroupName> {
-        self.setup.as_ref()?.owner.as_ref()
-    }
-
-    /// Returns the owner, unless it is an admin's own name, which need not be a Unix account.
-    pub(crate) fn owner_unix_account(&self) -> Option<&GroupName> {
-        self.setup.as_ref().filter(|setup| !setup.owner_is_admin)?.owner.as_ref()
-    }
-
-    /// Returns the group whose rules and turns apply. An array runs nothing, so it has none.
-    #[cfg(feature = "server")]
-    pub(crate) fn scheduling_group(&self) -> Option<&GroupName> {
-        self.group.as_ref().or_else(|| self.owner().filter(|_| self.array_size().is_none()))
-    }
 }

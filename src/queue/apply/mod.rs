@@ -1,6 +1,5 @@
 //! How the commands of the log change the state machine.
 
-pub(super) mod accounts;
 mod arrays;
 mod atomic_submit;
 mod bulk;

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use crate::collections::CollectExt;
 use crate::jobs::duration::format_ms;
 use crate::jobs::reason::{JobReason, format_count};
-use crate::queue::apply::accounts::MISSING_MS_MAX;
+use crate::queue::apply::resources::accounts::MISSING_MS_MAX;
 use crate::queue::index::sharing::owned_jobs::shared_needs;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;

@@ -104,7 +104,7 @@ enum Choice {
 /// Each job goes to the least loaded suitable worker, counting proposed assignments. Ties go to
 /// the least recently chosen worker, and then are broken by name. A job avoids the workers that
 /// have returned it, unless it fits on no other. It never goes to a worker that has just failed to
-/// confirm its owner's account (see `apply/accounts.rs`).
+/// confirm its owner's account (see `apply/resources/accounts.rs`).
 ///
 /// A round without ready jobs or free slots costs a few index lookups. Otherwise each proposed job
 /// costs about one lookup, as does each class that a worker can accept now. Each new assignment

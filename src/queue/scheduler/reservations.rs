@@ -12,7 +12,7 @@
 
 use crate::collections;
 use crate::jobs::resources::Size;
-use crate::queue::apply::accounts::AvoidedWorkers;
+use crate::queue::apply::resources::accounts::AvoidedWorkers;
 use crate::queue::index::hardware::HardwareProfile;
 use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::skyline::ResourceVector;

@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 use crate::jobs::resources::Size;
-use crate::queue::apply::accounts::AvoidedWorkers;
+use crate::queue::apply::resources::accounts::AvoidedWorkers;
 use crate::queue::index::ready_lines::Work;
 use crate::queue::index::skyline::{ResourceVector, SkylineKind};
 use crate::queue::index::sorted_map::Iter;

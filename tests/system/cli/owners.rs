@@ -199,6 +199,7 @@ fn many_denials_name_the_owner_and_end_with_a_summary() {
     let ids = [alice.ok("submit -- true"), bob.ids("list --group bob").join(" ")].join(" ");
     let (code, stdout, stderr) = alice.run(&format!("cancel {ids}"));
     assert_eq!((code, stdout.lines().count(), stderr.lines().count()), (7, 31, 7), "{stderr}");
-    assert!(stderr.contains("30 jobs in all: job ID belongs to another owner (bob)"), "{stderr}");
+    assert!(stderr.contains("belongs to another owner (bob)"), "{stderr}");
+    assert!(stderr.contains("access was denied to 30 jobs in all"), "{stderr}");
     assert!(stderr.ends_with("raftq: 30 of 31 jobs not cancelled\n"), "{stderr}");
 }

@@ -3,6 +3,8 @@
 //! A job that needs more than one slot, or any resource, is *sized*. Its attempt keeps its grant
 //! for as long as its process may run: while it is running, detached or stopping.
 
+pub(in crate::queue) mod accounts;
+
 use crate::collections::{self, CollectExt};
 use crate::jobs::job::{NewJob, PAST_MAX};
 use crate::jobs::resources::{

@@ -171,7 +171,7 @@ impl Machine {
     ///
     /// A live worker's check is kept while jobs wait. Without it, a large job would give up its
     /// reservation to try that worker, and a busy worker would keep a job from ever failing.
-    pub(super) fn fire_account_timer(&mut self) -> bool {
+    pub(in crate::queue::apply) fn fire_account_timer(&mut self) -> bool {
         let (now, has_pending) = (self.now, self.indexes.totals().pending() > 0);
         let mut accounts = std::mem::take(&mut self.accounts);
         let has_fired = accounts.fire_timer(now, |check| {
@@ -211,7 +211,7 @@ impl Machine {
     }
 
     /// Records that a worker has got a job, and so checks its owner's account again.
-    pub(super) fn record_repeated_check(&mut self, id: JobId, worker: &WorkerId) {
+    pub(in crate::queue::apply) fn record_repeated_check(&mut self, id: JobId, worker: &WorkerId) {
         let checks = self.jobs.get(&id).and_then(|job| self.failed_checks_for(job));
         if let Some(check) =
             checks.and_then(|it| it.get(worker)).filter(|it| it.assigned_ms.is_none())
