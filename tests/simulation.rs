@@ -115,6 +115,8 @@ fn random_link_fault_trials_pass_on_three_and_five_nodes() {
 #[test]
 fn catch_up_leaves_the_last_segment_and_lets_a_purge_commit() {
     sim("--trial catch-up --seed 0 --minutes 20");
+    // The log barely fits, and a snapshot fits only before a replay.
+    sim("--trial catch-up --seed 1559 --minutes 1");
 }
 
 #[test]

@@ -11,6 +11,10 @@ const UP_TO_DATE_DIVISOR: u64 = 2;
 /// installation, and the follower loses its recent changes for watchers.
 const SAVING_DIVISOR: u64 = 4;
 
+/// Entries can take this many times their size on disk, because a batch that does not fit into a
+/// log file wastes the rest of that file.
+const WASTE_FACTOR: u64 = 2;
+
 pub(super) fn is_up_to_date(missing_bytes: u64, segment_bytes: u64) -> bool {
     missing_bytes <= segment_bytes / UP_TO_DATE_DIVISOR
 }
@@ -69,10 +73,14 @@ impl Sizes {
         let Some(missing) = self.missing.filter(|_| self.fits(Way::Log)) else {
             return self.choose_file();
         };
-        let is_shorter =
-            |way: &Way| self.fits(*way) && self.transfer_bytes(*way) < missing.committed_bytes;
-        let file = self.choose_file().filter(|_| self.is_log_long() && !has_snapshot_failed);
-        Some(file.filter(is_shorter).unwrap_or(Way::Log))
+        // A replay that runs out of room may leave too little for a snapshot as well.
+        let worst_bytes = self.required_log_bytes(missing.all_bytes.saturating_mul(WASTE_FACTOR));
+        let may_run_out = self.space.is_some_and(|it| it.free_bytes < worst_bytes)
+            && !is_up_to_date(missing.committed_bytes, self.segment_bytes);
+        let log_bytes = missing.committed_bytes * if may_run_out { WASTE_FACTOR } else { 1 };
+        let is_shorter = |way: &Way| self.fits(*way) && self.transfer_bytes(*way) < log_bytes;
+        let prefers_file = (self.is_log_long() || may_run_out) && !has_snapshot_failed;
+        Some(self.choose_file().filter(|way| prefers_file && is_shorter(way)).unwrap_or(Way::Log))
     }
 
     /// Returns the file to offer, even one that seems too large. Only the follower knows how much
@@ -128,7 +136,14 @@ impl Sizes {
     /// Returns the free space with which a way leaves the last segment.
     fn required_bytes(&self, way: Way) -> u64 {
         let bytes = self.transfer_bytes(way);
-        let bytes = match self.space.filter(|_| way == Way::Log && bytes < u64::MAX) {
+        match way {
+            Way::Log => self.required_log_bytes(bytes),
+            Way::NewestFile | Way::FreshFile => bytes.saturating_add(self.segment_bytes),
+        }
+    }
+
+    fn required_log_bytes(&self, bytes: u64) -> u64 {
+        let bytes = match self.space.filter(|_| bytes < u64::MAX) {
             Some(Space { log, .. }) if bytes <= log.unused_bytes => return 0,
             Some(Space { log, .. }) => (bytes - log.unused_bytes).next_multiple_of(log.file_bytes),
             None => bytes,
@@ -207,10 +222,17 @@ mod tests {
         let long = sizes(5, Some(100), None, 1000);
         assert_eq!(long.choose(true), Some(Log));
         assert_eq!(Sizes { can_write_file: false, ..long }.choose(false), Some(Log));
-        assert_eq!(sizes(40, Some(49), None, 80).choose(false), Some(Log));
+        assert_eq!(sizes(40, Some(49), None, 80).choose(true), Some(Log));
         assert_eq!(sizes(40, Some(49), None, 79).choose(false), Some(FreshFile));
         assert_eq!(sizes(40, Some(49), None, 79).choose(true), Some(FreshFile));
         assert_eq!(sizes(40, None, Some((30, 20)), 65).choose(false), Some(FreshFile));
+    }
+
+    #[test]
+    fn snapshot_is_preferred_to_a_log_that_barely_fits() {
+        assert_eq!(sizes(40, Some(49), None, 128).choose(false), Some(Log));
+        assert_eq!(sizes(40, Some(49), None, 127).choose(false), Some(FreshFile));
+        assert_eq!(sizes(98, Some(49), None, 127).choose(false), Some(Log));
     }
 
     #[test]
