@@ -151,9 +151,9 @@ pub struct Process {
     /// Every other attempt that was received under this secret has stopped.
     pub(crate) kept: Vec<(JobId, Fence)>,
     pub(crate) resources: Resources,
-    pub(crate) selection: Selection,
+    pub(crate) selection: Box<Selection>,
     /// Below level 12, the cluster ignores this.
-    pub(crate) account: Option<CommandAccount>,
+    pub(crate) account: Option<Box<CommandAccount>>,
     /// The registration is repeated only to declare `account`, and so needs level 12.
     pub(crate) needs_account: bool,
 }
@@ -170,7 +170,7 @@ pub struct ProcessClaim {
     #[serde(default)]
     pub(crate) selection: Selection,
     #[serde(default)]
-    pub(crate) account: Option<CommandAccount>,
+    pub(crate) account: Option<Box<CommandAccount>>,
 }
 
 /// A record is an array, which can omit only its last fields.
@@ -183,7 +183,7 @@ struct StoredClaim {
     #[serde(skip_serializing_if = "Option::is_none")]
     selection: Option<Selection>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    account: Option<CommandAccount>,
+    account: Option<Box<CommandAccount>>,
 }
 
 impl From<ProcessClaim> for StoredClaim {
@@ -200,7 +200,7 @@ impl From<Process> for ProcessClaim {
         use sha2::{Digest, Sha256};
         let mut id = [0; 16];
         id.iter_mut().zip(Sha256::digest(secret.0)).for_each(|(byte, hashed)| *byte = hashed);
-        Self { id: ProcessId(id), kept, resources, selection, account }
+        Self { id: ProcessId(id), kept, resources, selection: *selection, account }
     }
 }
 

@@ -150,7 +150,8 @@ impl Raft {
     }
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
+#[cfg(feature = "server")]
 mod tests {
     use bytes::Bytes;
 

@@ -103,7 +103,7 @@ impl Request {
                 let mut body = RegisterBody { process, kept, resources, ..registration.into() };
                 (body.account, body.needs_account) = (account.clone(), *needs_account);
                 if !selection.is_empty() {
-                    body.serves = ServesBody::SelectedCommands(selection.clone());
+                    body.serves = ServesBody::SelectedCommands(Selection::clone(selection));
                 }
                 named::encode_into(&body, out);
             }
@@ -418,13 +418,20 @@ fn read_register(name: &'static str, body: &[u8]) -> Result<Request, WireError> 
     if account.is_some() && (serves != Serves::Commands || process.is_none()) {
         return invalid("`account` is only for a command worker with `process`".into());
     }
-    let account = account.as_ref().map(CommandAccount::truncated);
+    let account = account.map(|it| Box::new(it.truncated()));
     let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
     let kept: Vec<_> = kept.into_iter().map(|Held { job, fence }| (job, fence)).collect();
     match process {
         Some(secret) => Ok(Request::RegisterProcess(
             new,
-            Process { secret, kept, resources, selection, account, needs_account },
+            Process {
+                secret,
+                kept,
+                resources,
+                selection: selection.into(),
+                account,
+                needs_account,
+            },
         )),
         None if !selection.is_empty() => invalid("`selected_commands` needs `process`".into()),
         None if kept.is_empty() && resources.is_empty() => Ok(Request::RegisterWorker(new)),
@@ -486,7 +493,7 @@ struct RegisterBody {
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     resources: Resources,
     #[serde(skip_serializing_if = "Option::is_none")]
-    account: Option<CommandAccount>,
+    account: Option<Box<CommandAccount>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     needs_account: bool,
 }

@@ -92,8 +92,8 @@ impl WorkerProtocol {
 
     fn process_info(&self, secret: ProcessSecret, kept: Vec<(JobId, Fence)>) -> Process {
         let (resources, selection) =
-            (self.profile.resources.clone(), self.profile.selection.clone());
-        let account = self.profile.account.clone();
+            (self.profile.resources.clone(), Box::new(self.profile.selection.clone()));
+        let account = self.profile.account.clone().map(Box::new);
         Process { secret, kept, resources, selection, account, needs_account: false }
     }
 

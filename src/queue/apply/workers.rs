@@ -105,7 +105,7 @@ impl Machine {
                         && self.leases.process_of(&new.worker) == Some(claim.id)
                         && former.serves == Serves::Commands
                     {
-                        self.accounts.declare(&new.worker, claim.account.clone());
+                        self.accounts.declare(&new.worker, claim.account.as_deref().cloned());
                     }
                     RegisterOutcome::Registered
                 }
@@ -274,7 +274,7 @@ impl Machine {
         self.allocations.set_declared_resources(worker, claim.resources.clone());
         self.registry.set_job_selection(worker, claim.selection.clone());
         if self.registry.get(worker).is_some_and(|it| it.serves == Serves::Commands) {
-            self.accounts.declare(worker, claim.account.clone());
+            self.accounts.declare(worker, claim.account.as_deref().cloned());
         }
         self.registry.invalidate_cached_capacity(worker);
     }
@@ -359,7 +359,7 @@ pub(in crate::queue) fn is_valid_registration(new: &Registration) -> bool {
 fn is_valid_claim(new: &Registration, claim: &ProcessClaim) -> bool {
     claim.resources.validation_error().or_else(|| claim.selection.validation_error()).is_none()
         && (claim.selection.is_empty() || new.serves == Serves::Commands)
-        && claim.account.as_ref().is_none_or(|account| *account == account.truncated())
+        && claim.account.as_deref().is_none_or(|account| *account == account.truncated())
 }
 
 /// Returns whether the queue list is non-empty, free of duplicates and within the limit.

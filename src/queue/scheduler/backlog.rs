@@ -212,6 +212,12 @@ impl<'a> Backlog<'a> {
         if !is_plain && self.contenders.is_some() {
             quota.record_held_resources(self.machine.job(job)?);
         }
+        if let Some(turns) = &turns
+            && let Some(avoided) = self.machine.workers_avoided_by(self.machine.job(job)?)
+            && avoided.with_doubtful().contains(worker)
+        {
+            workers.memory.restore_turn_if_returned(job, turns.clone(), self.machine.now());
+        }
         let overtaken = line.advance_past_started_job(is_grouped, number, workers);
         let loses_turn = |(_, it): &mut (JobId, KeptTurn)| lane.size.is_at_least(&it.lane.size);
         for (job, turns) in self.reserving.extract_if(.., loses_turn) {

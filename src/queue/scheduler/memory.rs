@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::queue::index::ready_lines::{Lane, Turn};
+use crate::queue::index::sharing::accounts::RETURN_MS;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::returns::DeclineHistory;
 use crate::types::{JobId, Millis, WorkerId};
@@ -28,6 +29,8 @@ pub(super) struct KeptTurn {
 #[derive(Debug, Default)]
 pub(crate) struct RoundHints {
     kept_turns: BTreeMap<JobId, KeptTurn>,
+    /// The turns of jobs that have just gone to a worker which may return them, and when they went.
+    restorable_turns: BTreeMap<JobId, (Millis, KeptTurn)>,
     /// Each job's workers, and when they were last compared with all others.
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
     /// The jobs of owners whose reservations have been in the way of another job.
@@ -42,6 +45,12 @@ impl RoundHints {
         self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_INTERVAL_MS);
         if !self.firm.is_empty() {
             self.firm.retain(|id| machine.job(*id).is_some_and(|job| job.is_ready()));
+        }
+        self.restorable_turns.retain(|_, (at, _)| machine.now().since(*at) <= RETURN_MS);
+        for (id, (_, turn)) in &self.restorable_turns {
+            if self.kept_turns.len() < KEPT_MAX {
+                self.kept_turns.entry(*id).or_insert_with(|| turn.clone());
+            }
         }
         self.kept_turns.retain(|id, kept| {
             machine.job(*id).is_some_and(|job| job.is_ready() && job.lane() == kept.lane)
@@ -62,6 +71,14 @@ impl RoundHints {
     ) {
         if self.kept_turns.len() < if has_reservation { KEPT_MAX } else { KEPT_MAX / 2 } {
             self.kept_turns.entry(job).or_insert(turn);
+        }
+    }
+
+    /// Lets a job have its turn again if its worker still cannot confirm the owner's account.
+    /// These checks would otherwise use up every turn in which it could reserve another worker.
+    pub(super) fn restore_turn_if_returned(&mut self, job: JobId, turn: KeptTurn, now: Millis) {
+        if self.restorable_turns.len() < KEPT_MAX / 2 {
+            self.restorable_turns.insert(job, (now, turn));
         }
     }
 

@@ -172,7 +172,7 @@ impl<W> Replica<W> {
         };
         let cause = format!(
             "The disk of node {id} is too full for it to catch up: {} MiB are free, and it needs \
-             {} MiB. It votes but gets no entries, so {effect}.",
+             at least {} MiB. It votes but gets no entries, so {effect}.",
             free_bytes >> 20,
             required_bytes.div_ceil(1 << 20)
         );

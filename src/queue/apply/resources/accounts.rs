@@ -43,7 +43,8 @@ impl<'a> AvoidedWorkers<'a> {
     /// Returns why the job avoids a worker, if it does.
     pub(in crate::queue) fn check_of(self, worker: &Worker) -> Option<&'a FailedCheck> {
         let check = self.checks.get(&worker.id).filter(|it| it.applies_to(worker, self.now))?;
-        (check.is_recent || self.includes_doubtful).then_some(&**check)
+        let is_doubtful = self.includes_doubtful && self.now < check.doubtful_until_ms();
+        (check.is_recent || is_doubtful).then_some(&**check)
     }
 
     pub(in crate::queue) fn has_recent_check(self) -> bool {
@@ -153,11 +154,13 @@ impl Machine {
             Some(it.missing_ms?.saturating_add(gap_ms))
         });
         let missing_ms = (fault == AccountFault::Missing).then(|| missing_ms.unwrap_or_default());
+        let first_checked_ms = former.map_or(self.now, |it| it.first_checked_ms);
         self.accounts.put_check(FailedCheck {
             owner: owner.clone(),
             worker: run.worker.clone(),
             incarnation: run.incarnation,
             checked_ms: self.now,
+            first_checked_ms,
             timer_ms: Millis(self.now.0.saturating_add(AVOID_MS)),
             next_sequence: self.next_sequence,
             missing_ms,
@@ -169,8 +172,8 @@ impl Machine {
 
     /// Fires the first timer of the checks if it is due, and returns whether it was.
     ///
-    /// A live worker's check is kept while jobs wait. Without it, a large job would give up its
-    /// reservation to try that worker, and a busy worker would keep a job from ever failing.
+    /// A live worker's check is kept while jobs wait. Otherwise a busy worker would keep a job
+    /// from ever failing, and the doubt about a worker would never grow.
     pub(in crate::queue::apply) fn fire_account_timer(&mut self) -> bool {
         let (now, has_pending) = (self.now, self.indexes.totals().pending() > 0);
         let mut accounts = std::mem::take(&mut self.accounts);

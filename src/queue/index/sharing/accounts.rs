@@ -13,6 +13,9 @@ use crate::types::{GroupName, Incarnation, Millis, WorkerId};
 /// After a failed check, the worker gets none of the owner's jobs for this long.
 pub(in crate::queue) const AVOID_MS: u64 = 5000;
 
+/// The least time for which other workers are preferred after a failed check.
+const DOUBT_MS_MIN: u64 = 60_000;
+
 /// At this interval, a failed check is forgotten unless a job may depend on it.
 const KEEP_MS: u64 = 300_000;
 
@@ -32,7 +35,9 @@ pub(in crate::queue) struct FailedCheck {
     pub(in crate::queue) worker: WorkerId,
     pub(in crate::queue) incarnation: Incarnation,
     pub(in crate::queue) checked_ms: Millis,
-    /// When the check stops being recent, or is next considered for removal.
+    /// The first of the checks that have failed in a row.
+    pub(in crate::queue) first_checked_ms: Millis,
+    /// When the check stops being recent or doubtful, or is next considered for removal.
     pub(in crate::queue) timer_ms: Millis,
     /// The jobs from this sequence number on were submitted after the check.
     pub(in crate::queue) next_sequence: u64,
@@ -51,6 +56,15 @@ impl FailedCheck {
             && self.assigned_ms.is_none_or(|at| now.since(at) <= RETURN_MS)
     }
 
+    /// Returns until when other workers are preferred, and a large job reserves only those.
+    ///
+    /// The time grows with the length of the failure. A reservation therefore outlasts the jobs in
+    /// its way in the end, and a repaired worker is still tried again.
+    pub(in crate::queue) fn doubtful_until_ms(&self) -> Millis {
+        let doubt_ms = self.checked_ms.since(self.first_checked_ms).max(DOUBT_MS_MIN);
+        Millis(self.checked_ms.0.saturating_add(doubt_ms))
+    }
+
     fn timer(&self) -> (Millis, GroupName, WorkerId) {
         (self.timer_ms, self.owner.clone(), self.worker.clone())
     }
@@ -62,6 +76,7 @@ impl FailedCheck {
             .bytes(self.worker.as_str().as_bytes())
             .u64(self.incarnation.0)
             .millis(self.checked_ms)
+            .millis(self.first_checked_ms)
             .millis(self.timer_ms)
             .u64(self.next_sequence)
             .u64(optional(self.missing_ms))
@@ -170,8 +185,10 @@ impl Accounts {
         let Some(((_, owner, worker), ())) = due else { return false };
         let check = self.remove_check(&owner, &worker);
         if let Some(check) = check.filter(|it| it.is_recent || is_needed(it)) {
-            let (timer_ms, check) = (Millis(now.0.saturating_add(KEEP_MS)), &*check);
-            self.put_check(FailedCheck { is_recent: false, timer_ms, ..check.clone() });
+            let kept_until_ms = Millis(now.0.saturating_add(KEEP_MS));
+            let timer_ms = if check.is_recent { check.doubtful_until_ms() } else { kept_until_ms };
+            let check = Arc::unwrap_or_clone(check);
+            self.put_check(FailedCheck { is_recent: false, timer_ms, ..check });
         }
         true
     }
@@ -199,6 +216,7 @@ mod tests {
                 worker: WorkerId::new(&format!("w{}", number / 256)).unwrap(),
                 incarnation: Incarnation(1),
                 checked_ms: Millis(0),
+                first_checked_ms: Millis(0),
                 timer_ms: Millis(KEEP_MS),
                 next_sequence: 1,
                 missing_ms: None,

@@ -191,8 +191,10 @@ fn large_job_keeps_its_reservation_against_another_queue() {
     let large = submit(fleet, "ann", 1, sized_options(2, &[]));
     assert_eq!(start(fleet, &["a"], AccountMissing), NONE);
     fleet.finish(1);
-    assert_eq!(run_for(fleet, 700, &["a"], AccountMissing), NONE, "the free slot stays reserved");
+    assert_eq!(run_for(fleet, 700, &["a"], AccountMissing), [3], "the other queue has its turn");
     fleet.finish(2);
+    assert_eq!(run_for(fleet, 600, &["a"], AccountMissing), NONE, "the free slot stays reserved");
+    fleet.finish(3);
     assert_eq!(fleet.start(), [large]);
 }
 
@@ -204,6 +206,18 @@ fn large_job_that_blocks_no_other_tries_a_repaired_worker() {
     let large = submit(fleet, "ann", 1, sized_options(2, &[]));
     assert_eq!(run_for(fleet, 30, &["a"], AccountLookupFailed), NONE);
     assert_eq!(run_for(fleet, 5, &[], AccountLookupFailed), [large]);
+}
+
+#[test]
+fn large_job_gives_up_its_reservation_for_a_repaired_worker() {
+    let fleet = &mut lab(2);
+    submit(fleet, "bob", 3, on("b"));
+    assert_eq!(fleet.start(), [1, 2]);
+    let large = submit(fleet, "ann", 1, sized_options(2, &[]));
+    assert_eq!(start(fleet, &["a"], AccountMissing), NONE);
+    fleet.finish(1);
+    assert_eq!(run_for(fleet, 55, &[], AccountMissing), NONE);
+    assert!(run_for(fleet, 5, &[], AccountMissing).contains(&large));
 }
 
 #[test]
@@ -249,7 +263,7 @@ fn worker_declares_its_account_after_the_level_has_risen() {
     assert!(fleet.rig.machine.accounts_of_command_workers().is_empty());
     fleet.rig.raise_level(Level::SHARING);
     assert_eq!(fleet.rig.machine.accounts_of_command_workers(), [(worker("w"), None)].into());
-    let declaration = register(Some(account.clone()));
+    let declaration = register(Some(Box::new(account.clone())));
     assert_eq!(declaration.level(), Level::SHARING);
     assert_eq!(fleet.rig.apply(declaration), Outcome::ProcessRegistered(Vec::new()));
     assert_eq!(fleet.rig.machine.account_of_worker(&worker("w")), Some(&account));

@@ -105,7 +105,7 @@ fn parse_worker_process_info(
         None if kept.is_empty() && resources.is_empty() => Ok(None),
         None => Err(Refusal::invalid("`kept` and `resources` need `process`")),
         Some(Ok(JobId(bytes))) => {
-            let (secret, selection) = (ProcessSecret(bytes), Selection::default());
+            let (secret, selection) = (ProcessSecret(bytes), Box::<Selection>::default());
             Ok(Some(Process {
                 secret,
                 kept,
