@@ -15,8 +15,10 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 UIDS = {"raftq-jobs": 900, "alice": 61000, "bob": 61001}
 
@@ -31,37 +33,44 @@ SQUASHED = ["setpriv", "--bounding-set", "-dac_override,-dac_read_search"]
 class Lab:
     """A node with owners on."""
 
-    def __init__(self, binary: str):
+    def __init__(self, binary: str) -> None:
         self.dir = Path(tempfile.mkdtemp(prefix="raftq-owners-"))
         self.dir.chmod(0o755)
-        self.binary, self.processes = binary, []
+        self.binary = binary
+        self.processes: list[subprocess.Popen[bytes]] = []
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             self.addr = f"127.0.0.1:{probe.getsockname()[1]}"
         self.env = {"PATH": os.environ["PATH"], "RAFTQ_ADDRS": self.addr, "HOME": str(self.dir)}
 
-    def __enter__(self):
+    def __enter__(self) -> Lab:
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         for process in reversed(self.processes):
             process.kill()
             process.wait()
         shutil.rmtree(self.dir, ignore_errors=True)
 
-    def start_node(self):
+    def start_node(self) -> None:
         flags = ["--id", "1", "--peers", f"1={self.addr}", "--listen", self.addr, "--slots", "0"]
         self.start([self.binary, "node", *flags, "--data", "node"], self.dir)
         self.raftq("cluster", "status", "--wait")
         self.raftq("auth", "owners", "on")
 
-    def start(self, words: list, folder: Path):
+    def start(self, words: list[str], folder: Path) -> None:
         with open(folder / "log", "w") as log:
             self.processes.append(
                 subprocess.Popen(words, cwd=folder, env=self.env, stdout=log, stderr=log)
             )
 
-    def start_host(self, name: str, members: str, flags=("--slots", "4"), wrapper=()) -> Path:
+    def start_host(
+        self,
+        name: str,
+        members: str,
+        flags: Sequence[str] = ("--slots", "4"),
+        wrapper: Sequence[str] = (),
+    ) -> Path:
         host = self.dir / name
         host.mkdir(mode=0o755)
         lines = [f"{user}:x:{uid}:{uid}::/:/bin/sh\n" for user, uid in {"root": 0, **UIDS}.items()]
@@ -77,31 +86,31 @@ class Lab:
         return host
 
     def raftq(self, *words: str) -> str:
-        words = [self.binary, "--timeout", "60s", *words]
+        command = [self.binary, "--timeout", "60s", *words]
         return subprocess.run(
-            words, env=self.env, text=True, stdout=subprocess.PIPE, check=True
+            command, env=self.env, text=True, stdout=subprocess.PIPE, check=True
         ).stdout.strip()
 
-    def json(self, *words: str) -> list:
+    def json(self, *words: str) -> list[Any]:
         return [json.loads(line) for line in self.raftq(*words, "--json").splitlines()]
 
     def sweep(self, owner: str, count: int, *words: str) -> str:
         return self.raftq("submit", "--owner", owner, "--array", f"1-{count}", *words, "{index}")
 
-    def elements(self, array: str, *statuses: str) -> list:
+    def elements(self, array: str, *statuses: str) -> list[Any]:
         return [
             it
             for it in self.json("list", "--batch", array, "--limit", "1000")
             if it["status"] in statuses
         ]
 
-    def await_failures(self, array: str, seconds: float) -> list:
+    def await_failures(self, array: str, seconds: float) -> list[Any]:
         """Waits until all elements have finished, and returns those that have failed."""
         until(lambda: not self.elements(array, "pending", "running"), seconds)
         return self.elements(array, "failed", "cancelled")
 
 
-def until(condition, seconds: float):
+def until(condition: Callable[[], bool], seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, f"not within {seconds} s"
@@ -176,14 +185,17 @@ def more_commands_than_the_key_quota(lab: Lab) -> str:
         commands = [pid for guard in children(lab.processes[-1].pid) for pid in children(guard)]
         return sum(read_if_present(Path(f"/proc/{pid}/comm")) == "sleep\n" for pid in commands)
 
+    def await_count(total: int) -> None:
+        until(lambda: count_checked() == total, 60)
+
     # On a busy machine, 300 starts at once can delay the worker beyond its lease.
     for total in range(30, 301, 30):
         lab.sweep("alice", 30, "--", "sh", "-c", script)
-        until(lambda total=total: count_checked() == total, 60)
+        await_count(total)
     return "300 ran at once, and none saw the worker's key"
 
 
-def children(pid: int) -> list:
+def children(pid: int) -> list[int]:
     files = Path(f"/proc/{pid}/task").glob("*/children")
     return [int(child) for file in files for child in read_if_present(file).split()]
 
@@ -204,7 +216,7 @@ TRIALS = [
 ]
 
 
-def run(trial, binary: str) -> bool:
+def run(trial: Callable[[Lab], str], binary: str) -> bool:
     with Lab(binary) as lab:
         try:
             lab.start_node()
@@ -215,7 +227,7 @@ def run(trial, binary: str) -> bool:
             return False
 
 
-def main():
+def main() -> None:
     binary, *names = sys.argv[1:]
     trials = [trial for trial in TRIALS if not names or trial.__name__ in names]
     with ThreadPoolExecutor(len(TRIALS)) as pool:
