@@ -125,6 +125,7 @@ impl Level {
     pub(crate) const ELEMENTS: Self = Self(10);
 
     /// The level after that of version 0.5.0. `docs/levels.md` lists what it changes.
+    #[cfg(feature = "server")]
     pub(crate) const ARRAY_RESULTS: Self = Self(11);
 
     /// Commands can have owners, arrays a limit, and groups exceptions from their queue's rules.

@@ -14,6 +14,7 @@ use crate::wire::message::{Code, Refusal, Reply, Request};
 pub(crate) struct ChangeCounts {
     pub(crate) changed: u64,
     /// The jobs that have other owners.
+    #[cfg(feature = "server")]
     pub(crate) skipped: u64,
 }
 
@@ -24,7 +25,11 @@ impl ChangeCounts {
         skipped: &BTreeMap<JobId, GroupName>,
     ) -> Result<Self, Error> {
         if changed > 0 || skipped.is_empty() {
-            return Ok(Self { changed, skipped: skipped.len() as u64 });
+            return Ok(Self {
+                changed,
+                #[cfg(feature = "server")]
+                skipped: skipped.len() as u64,
+            });
         }
         let why = format!(
             "nothing was changed, because other people own these jobs ({}): ask them or an admin",

@@ -1,6 +1,8 @@
 //! Client methods that read, retry and cancel a workflow.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+#[cfg(feature = "server")]
+use std::collections::BTreeSet;
 
 use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::{Client, unexpected_reply};
