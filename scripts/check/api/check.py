@@ -65,7 +65,8 @@ def check() -> bool:
             with gzip.open(baseline_path(folder, feature)) as file:
                 released = [Item(**json.loads(line)) for line in file]
             current = read_items(crate, released)
-            found = violations(released, current, exceptions("extensible"), exceptions("restored"))
+            new_paths = exceptions("restored") | exceptions("added")
+            found = violations(released, current, exceptions("extensible"), new_paths)
             print(f"feature {feature}: {len(released)} items of {release}, {len(found)} violations")
             for message in found:
                 if message not in reported:

@@ -42,7 +42,7 @@ def violations(
                 found.add(f"{path}: {NEW_PATH}")
             elif not any((each, key[1]) in old_paths for each in new.paths):
                 found.update(f"{path}{name}: {NEW_PATH}" for name in new.hidden_members)
-    return sorted(found)
+    return sorted(found - {f"{path}: {NEW_PATH}" for path in restored})
 
 
 def _is_nameable(path: str) -> bool:
