@@ -12,36 +12,39 @@ for fd in 0 1 2; do [ -e "/proc/self/fd/$fd" ] || eval "exec $fd<>/dev/null"; do
 
 usage() {
     cat <<'HELP'
-usage: scripts/cluster.sh N                start N nodes (1 to 7) and return when the cluster is ready
-       scripts/cluster.sh VERB [ARG]...
+usage: scripts/cluster.sh N    start N nodes (1 to 7) on this host, and wait until they are ready
+       scripts/cluster.sh COMMAND [ARG]...
 
-  status            what runs, and the cluster as its leader sees it
-  stop              end every node: SIGTERM, and SIGKILL for those that take too long
-  kill ID           SIGKILL node ID, as a power cut would
-  pause ID          SIGSTOP node ID; resume ID wakes it up
-  restart ID        start node ID again (ends it first if it runs) and return when it is ready
-  add               start one more node and return when it votes; prints its ID
-  remove ID         take node ID out of the cluster for good, running or not
-  replace ID        give node ID an empty directory, filled by the others; the old one may be gone
-  upgrade           build the program, then restart one node after the other with it, the leader last
-  logs ID [-f]      the last lines of node ID's log; -f follows it
-  leader            the number of the leader, alone; exit code 4 if there is none
-  addrs             HOST:PORT,... alone
-  raftq ARG...      the program itself, asking this cluster: raftq submit --wait -- echo hello
-  clean             delete the state of a stopped cluster: its jobs are lost
+commands:
+  status            show each node's process, and the cluster's status
+  stop              stop all nodes and keep the jobs: SIGTERM, then SIGKILL after STOP_SECONDS
+  kill ID           crash a node with SIGKILL
+  pause ID          freeze a node with SIGSTOP
+  resume ID         continue a paused node
+  restart ID        stop a node if it is running, start it, and wait until it is ready
+  add               add a node, wait until it is a voter, and print its ID
+  remove ID         remove a running or stopped node permanently
+  replace ID        restart a node with an empty directory; it fetches the data from the others
+  upgrade           rebuild raftq, and restart the nodes one at a time, the leader last
+  logs ID [-f]      print the end of a node's log; -f follows it
+  leader            print the leader's ID; exit with 4 if there is no leader
+  addrs             print the nodes' addresses as HOST:PORT,...
+  raftq ARG...      run raftq against this cluster, as in: raftq submit --wait -- echo hello
+  clean             delete a stopped cluster, including its jobs
 
-Commands start in the directory in which the cluster was first started, with the PATH of that shell.
+The first start builds raftq, which takes about 20 minutes of CPU time and 4 GB of memory.
+Jobs run in the directory where the cluster was first started, with that shell's PATH.
 
 environment:
-  BASE_PORT         port of node 1 (default 7101), the others follow
-  CLUSTER_DIR       where the state is kept (default .cluster in the repository)
-  NODE_FLAGS        more flags for each node, such as NODE_FLAGS='--slots 8 --log-keep 1MiB'.
-                    Those given to N or upgrade are kept; to restart, add or replace, they hold for that start
-  TLS=1             encrypt the connections of a new cluster, by certificates made for it
-  CARGO_TARGET_DIR  where cargo builds
-  RAFTQ             a program to run instead of building one
-  STOP_SECONDS      how long nodes may take to end before SIGKILL (default 20)
-  LOCK_SECONDS      how long to wait for another cluster.sh at work there (default 60)
+  BASE_PORT         port of node 1 (default 7101); the other nodes use the next ports
+  CLUSTER_DIR       directory for data and logs (default .cluster in the repository)
+  NODE_FLAGS        extra flags for each node, such as NODE_FLAGS='--slots 8 --log-keep 1MiB'.
+                    N and upgrade save them; restart, add and replace use them for one start
+  TLS=1             create certificates for a new cluster, and encrypt its connections
+  CARGO_TARGET_DIR  Cargo's build directory
+  RAFTQ             path of a raftq binary to use instead of building one
+  STOP_SECONDS      time between SIGTERM and SIGKILL (default 20)
+  LOCK_SECONDS      how long to wait while another cluster.sh changes this cluster (default 60)
 HELP
 }
 
@@ -110,12 +113,13 @@ case $BIN in /*) ;; *) BIN=$PWD/$BIN ;; esac
 # Builds the program; cargo does nothing when it is up to date.
 build() {
     if ! has_bin; then
-        [ -z "${RAFTQ:-}" ] || die 2 "RAFTQ=$RAFTQ is no program that can be run"
+        [ -z "${RAFTQ:-}" ] || die 2 "RAFTQ=$RAFTQ is not an executable file"
         command -v cargo >/dev/null || die 1 "cargo is not installed: see https://rustup.rs"
     fi
     # What was given, or cannot be built again, is taken as it is.
     if [ -n "${RAFTQ:-}" ] || ! command -v cargo >/dev/null; then return 0; fi
-    say "cluster.sh: building the program; the first time, and after the source has changed, that takes a few minutes"
+    say "cluster.sh: building the program if its source has changed." \
+        "A full build takes about 20 minutes of CPU time and 4 GB of memory"
     CARGO_TARGET_DIR=$TARGET_DIR cargo build --release --locked --bin raftq \
         --manifest-path "$ROOT/Cargo.toml" || die 1 "the build failed"
 }
@@ -203,7 +207,7 @@ need_cluster() {
     is_number "$(size)" && [ "$(size)" -le "$NODES_MAX" ] && is_number "$(saved base_port)" &&
         [ -n "$(addrs)" ] && [[ $(ids) =~ ^[1-9][0-9]*( [1-9][0-9]*)*$ ]] && is_number "$(id_max)" ||
         die 1 "the state in $CLUSTER_DIR is damaged (files size, base_port, addrs, ids, id_max)." \
-            "Throw it away: $ME stop && $ME clean"
+            "To delete the cluster and its jobs: $ME stop && $ME clean"
 }
 
 # Keeps other calls from changing this cluster until this one ends or calls unlock. Returns 1 if the
@@ -217,8 +221,8 @@ lock() {
     until flock -n 9; do
         [ "$SECONDS" -lt "$deadline" ] ||
             die 1 "another cluster.sh is still at work on $CLUSTER_DIR, after $LOCK_SECONDS s." \
-                "Nothing was done; try again when it has ended"
-        [ -n "$told" ] || say "cluster.sh: another cluster.sh is at work on $CLUSTER_DIR: waiting for it"
+                "Try again when it has finished"
+        [ -n "$told" ] || say "cluster.sh: another cluster.sh has locked $CLUSTER_DIR; waiting for it"
         told=yes
         nap
     done
@@ -231,7 +235,7 @@ lock_cluster() { lock || die 1 "there is no cluster in $CLUSTER_DIR any more; st
 
 need_node() {
     need_cluster
-    is_member "${1:-}" || die 2 "which node? Give one of these numbers: $(ids)"
+    is_member "${1:-}" || die 2 "missing or unknown node ID; use one of these numbers: $(ids)"
 }
 
 # --- processes -----------------------------------------------------------------------------------
@@ -319,7 +323,7 @@ signal() {
     pid=$(pid_of "$1") || return 0
     signalled[$1]=$pid
     kill "-$2" "$pid" 2>/dev/null || ! pid_of "$1" >/dev/null ||
-        die 1 "node $1 (pid $pid) may not be signalled: it belongs to another user"
+        die 1 "node $1 (pid $pid) cannot be signalled: it belongs to another user"
 }
 
 # Waits up to $2 seconds until node $1 is gone.
@@ -346,14 +350,14 @@ end_nodes() {
     for id in "$@"; do
         left=$((deadline - SECONDS))
         wait_gone "$id" $((left > 0 ? left : 0)) && continue
-        say "node $id does not end by itself: SIGKILL"
+        say "node $id did not stop within $STOP_SECONDS s; sending SIGKILL"
         kill_node "$id"
     done
 }
 
 kill_node() {
     signal "$1" KILL
-    wait_gone "$1" "$GONE_SECONDS" || die 1 "node $1 (pid $(pid_of "$1")) cannot be ended"
+    wait_gone "$1" "$GONE_SECONDS" || die 1 "node $1 (pid $(pid_of "$1")) is still running after SIGKILL"
 }
 
 # Refuses if a process holds the data directory of a node all the same: one that was started by
@@ -366,8 +370,8 @@ need_unheld() {
         code=0
         flock -n "$file" true 2>/dev/null || code=$?
         [ "$code" -eq 1 ] || continue
-        die 1 "a process holds ${file%/lock}, started under another name or by another user." \
-            "lslocks shows its number; end it first"
+        die 1 "${file%/lock} is locked by a process that was started with another path or by another user." \
+            "Find its pid with lslocks, and stop it first"
     done
 }
 
@@ -391,11 +395,11 @@ need_port() {
     port_is_taken "$2" || return 0
     ! runs "$1" || return 0
     if has_cluster; then
-        die 1 "port $2 (node $1) is taken by another program, and a cluster keeps its ports. End that" \
-            "program, or throw this cluster away for one on other ports:" \
+        die 1 "port $2 (node $1) is taken by another program, and a cluster's ports are fixed. Stop that" \
+            "program, or delete this cluster and its jobs, and start one on other ports:" \
             "$ME stop && $ME clean && BASE_PORT=$(free_base "$3") $ME $3"
     fi
-    die 1 "port $2 (node $1) is taken by another program. End it, or choose other ports:" \
+    die 1 "port $2 (node $1) is taken by another program. Stop it, or choose other ports:" \
         "BASE_PORT=$(free_base "$3") $ME $3"
 }
 
@@ -416,21 +420,21 @@ look() {
         need_cluster
         port=$(saved base_port) members=$(ids)
         [ "$count" = "$(size)" ] ||
-            die 2 "the cluster in $CLUSTER_DIR has $(size) nodes. To have $count, with its jobs: $(way_to "$count")" \
-                $'\n'"Or throw it away: $ME stop && $ME clean && $ME $count"
+            die 2 "the cluster in $CLUSTER_DIR has $(size) nodes. To resize it to $count and keep its jobs: $(way_to "$count")" \
+                $'\n'"To delete it and start a new one: $ME stop && $ME clean && $ME $count"
         [ -z "${BASE_PORT:-}" ] || [ "$BASE_PORT" = "$port" ] ||
             die 2 "the cluster in $CLUSTER_DIR has BASE_PORT=$port, and addresses are fixed. For a" \
-                "second cluster set CLUSTER_DIR as well; or throw this one away first: $ME stop && $ME clean"
+                "second cluster, also set CLUSTER_DIR. To delete this one and its jobs: $ME stop && $ME clean"
     else
         if [ -e "$CLUSTER_DIR" ]; then
-            [ -d "$CLUSTER_DIR" ] || die 2 "$CLUSTER_DIR is no directory: choose another CLUSTER_DIR"
+            [ -d "$CLUSTER_DIR" ] || die 2 "$CLUSTER_DIR is not a directory: choose another CLUSTER_DIR"
             found=$(ls -A "$CLUSTER_DIR") || die 1 "$CLUSTER_DIR cannot be read"
             [ -z "$found" ] || [ -f "$CLUSTER_DIR/$MARK" ] ||
                 die 2 "$CLUSTER_DIR is not empty and was not made by this script: choose another CLUSTER_DIR"
         fi
         port=${BASE_PORT:-7101} members=$(seq 1 "$count")
         is_number "$port" && [ $((port + count - 1)) -le 65535 ] ||
-            die 2 "BASE_PORT=$port: ports are numbers from 1 to 65535, one for each node"
+            die 2 "invalid BASE_PORT=$port: every node's port must be from 1 to 65535"
     fi
     for id in $members; do
         case $(state_of "$id") in
@@ -440,8 +444,8 @@ look() {
         esac
     done
     has_cluster || [ -z "$running$paused" ] ||
-        die 1 "nodes of a cluster whose state is lost run:$running$paused. End them first: $ME stop"
-    [ -z "$paused" ] || die 1 "paused:$paused. Wake them up first: $ME resume ID"
+        die 1 "the cluster's state is missing, but these nodes are still running:$running$paused. Stop them first: $ME stop"
+    [ -z "$paused" ] || die 1 "paused:$paused. Resume these nodes first: $ME resume ID"
     for id in $dead; do need_port "$id" $((port + id - 1)) "$count"; done
 }
 
@@ -452,7 +456,7 @@ lock_new() {
             die 1 "$CLUSTER_DIR cannot be written: choose another CLUSTER_DIR"
         ! lock || return 0
     done
-    die 1 "$CLUSTER_DIR is deleted again and again by somebody else"
+    die 1 "cannot lock $CLUSTER_DIR: another process keeps deleting it"
 }
 
 # Writes what holds for the life of a cluster of $1 nodes.
@@ -484,7 +488,7 @@ launch() {
     set -- node --id "$id" --listen "127.0.0.1:$(port_of "$id")" "$@" --data "$dir/data"
     if { [ -n "${TLS:-}" ] || [ -d "$CLUSTER_DIR/tls" ]; } && [ ! -d "$CLUSTER_DIR/tls/node-$id" ]; then
         XDG_CONFIG_HOME=$CLUSTER_DIR/tls/own "$BIN" cert init --all --peers "$peers" "$CLUSTER_DIR/tls" 2>/dev/null ||
-            die 1 "no certificates could be made in $CLUSTER_DIR/tls"
+            die 1 "cannot create certificates in $CLUSTER_DIR/tls"
     fi
     [ ! -d "$CLUSTER_DIR/tls" ] || set -- "$@" --tls "$CLUSTER_DIR/tls/node-$id"
     set -f
@@ -495,7 +499,7 @@ launch() {
     # Another user has a home of their own, and may not be allowed in here.
     case $flags in *--run-as*) command_dir='' command_path='' ;; esac
     if [ -n "$command_dir" ] && [ ! -d "$command_dir" ]; then
-        say "cluster.sh: $command_dir is gone; name another directory for commands in $CLUSTER_DIR/command_dir"
+        say "cluster.sh: $command_dir no longer exists; write another working directory for jobs to $CLUSTER_DIR/command_dir"
         command_dir=''
     fi
     # A session of its own, so that neither ctrl-c at the script nor the end of its terminal reaches it.
@@ -543,7 +547,7 @@ wait_ready() {
         need_alive "$ids"
         if "$@" >/dev/null 2>&1; then break; fi
         if [ $((SECONDS - begun)) -ge "$READY_SECONDS" ]; then
-            say "cluster.sh: $what, even after $READY_SECONDS s:"
+            say "cluster.sh: $what after $READY_SECONDS s:"
             "$@" >&2 || true
             exit 1
         fi
@@ -568,13 +572,13 @@ need_alive() {
     local id
     for id in $1; do
         ! is_there "$id" || continue
-        say "cluster.sh: node $id has ended. The last lines of $(node_dir "$id")/log:"
+        say "cluster.sh: node $id has exited. The last lines of $(node_dir "$id")/log:"
         tail -n 12 "$(node_dir "$id")/log" 2>/dev/null | sed 's/^/    /' >&2 || true
         case $(tail -n 1 "$(node_dir "$id")/log" 2>/dev/null) in
-            *'was removed'*) say "cluster.sh: if it was removed without this script, have the script forget it: $ME remove $id" ;;
-            *'an older raftq'*) say "cluster.sh: bring the others to this program first: $ME upgrade" ;;
+            *'was removed'*) say "cluster.sh: if it was removed without this script, update the script's list of nodes: $ME remove $id" ;;
+            *'an older raftq'*) say "cluster.sh: upgrade the other nodes first: $ME upgrade" ;;
         esac
-        die 1 "the other nodes are left as they are; end them: $ME stop"
+        die 1 "the other nodes were not stopped; to stop them: $ME stop"
     done
 }
 
@@ -597,7 +601,7 @@ tell_lost() {
     set -- "$1" "$CLUSTER_DIR"/node*/data/identity
     [ -f "$2" ] || return 0
     for id in $1; do
-        [ -f "$(node_dir "$id")/data/identity" ] || say "cluster.sh: node $id has no data. If that is lost: $ME replace $id"
+        [ -f "$(node_dir "$id")/data/identity" ] || say "cluster.sh: node $id has no data. If its data was lost: $ME replace $id"
     done
 }
 
@@ -610,20 +614,20 @@ keep_flags() {
         [ "$(saved "node$id/flags")" = "$NODE_FLAGS" ] || others="$others $id"
     done
     save flags "$NODE_FLAGS"
-    [ -z "$others" ] || say "cluster.sh: NODE_FLAGS hold from a node's next start on, and these run without them:$others." \
+    [ -z "$others" ] || say "cluster.sh: NODE_FLAGS apply at a node's next start. These nodes still run without them:$others." \
         "To restart them one by one: $ME upgrade"
 }
 
 tell_flags_once() {
     [ "${NODE_FLAGS-$(saved flags)}" = "$(saved flags)" ] ||
-        say "cluster.sh: NODE_FLAGS hold for this start of node $1 only. For all nodes, and for good:" \
+        say "cluster.sh: NODE_FLAGS apply only to this start of node $1. To save them for all nodes:" \
             "NODE_FLAGS=${NODE_FLAGS@Q} $ME upgrade"
 }
 
 # Waits up to $2 seconds until the cluster can do without node $1.
 need_spared() {
     ask --timeout "$2s" cluster may-stop "$1" --wait >/dev/null ||
-        die $? "the cluster cannot do without node $1 now, so that is left as it is. See: $ME status"
+        die $? "node $1 was not changed, because the cluster cannot safely lose it now. See: $ME status"
 }
 
 # Ends node $1 if it runs, launches it, gives up the lock, and waits until the node is ready.
@@ -640,7 +644,7 @@ relaunch() {
 
 start() {
     local count=$1 id first dead=''
-    is_number "$count" && [ "$count" -le "$NODES_MAX" ] || die 2 "$count nodes: a number from 1 to $NODES_MAX"
+    is_number "$count" && [ "$count" -le "$NODES_MAX" ] || die 2 "invalid number of nodes $count: expected 1 to $NODES_MAX"
     # Looked at twice: before the build, which can take minutes, and when nobody else can change it.
     look "$count"
     if [ -n "$dead" ]; then build; else need_bin; fi
@@ -657,7 +661,7 @@ start() {
     if [ -n "$dead" ]; then
         say "started:$dead"
     else
-        say "all $count nodes were running already; to build the program anew and run that: $ME upgrade"
+        say "all $count nodes were running already; to rebuild raftq and restart them: $ME upgrade"
     fi
     read -r first _ <<<"$(ids)"
     say "node $(ask cluster leader 2>/dev/null || printf '?') leads; state and logs in $CLUSTER_DIR"
@@ -682,7 +686,7 @@ status() {
         ask cluster status
         return
     done
-    die 4 "no node runs; start them: $ME $(size)"
+    die 4 "no node is running; start them: $ME $(size)"
 }
 
 stop() {
@@ -696,7 +700,7 @@ stop() {
     end_nodes $running
     need_unheld
     for id in $(ids_all); do rm -f "$(node_dir "$id")/pid"; done
-    if [ -n "$running" ]; then say "stopped:$running"; else say "nothing runs in $CLUSTER_DIR"; fi
+    if [ -n "$running" ]; then say "stopped:$running"; else say "no node is running in $CLUSTER_DIR"; fi
 }
 
 # Locks the cluster for a verb about node $1, which has to run.
@@ -721,8 +725,8 @@ add() {
     need_cluster
     need_bin
     lock_cluster
-    [ "$(size)" -lt "$NODES_MAX" ] || die 2 "a cluster has $NODES_MAX nodes at most; make room: $ME remove ID"
-    ask cluster leader >/dev/null || die 4 "only a leader can add a node; start those that are down: $ME $(size)"
+    [ "$(size)" -lt "$NODES_MAX" ] || die 2 "a cluster has at most $NODES_MAX nodes; remove one first: $ME remove ID"
+    ask cluster leader >/dev/null || die 4 "cannot add a node without a leader; start the stopped nodes: $ME $(size)"
     # An id whose port is taken is left out. A node that runs there is of an add that was cut short, and that goes on.
     id=$(($(id_max) + 1))
     while port_is_taken "$(port_of "$id")" && ! runs "$id"; do id=$((id + 1)); done
@@ -732,7 +736,7 @@ add() {
     save_members "$(ids) $id"
     unlock
     say "node $id has joined; it votes once it has kept up with the others for 10 s"
-    wait_ready "$id" "node $id does not vote yet" node_votes "$id"
+    wait_ready "$id" "node $id is not a voter" node_votes "$id"
     tell_flags_once "$id"
     say "node $id votes; the nodes are: $(ids)"
     printf '%s\n' "$id"
@@ -749,7 +753,7 @@ remove() {
     save_members "$(without "$1" "$(ids)")"
     signal "$1" CONT
     wait_gone "$1" "$STOP_SECONDS" || end_nodes "$1"
-    say "the nodes are: $(ids). What node $1 has left is in $(node_dir "$1")"
+    say "the nodes are: $(ids). The files of node $1 remain in $(node_dir "$1")"
 }
 
 replace() {
@@ -758,15 +762,15 @@ replace() {
     need_bin
     lock_cluster
     [ "$(size)" -ge "$SPARING_MIN" ] ||
-        die 1 "in a cluster of $(size) the others are no majority without node $1, and cannot fill a new directory." \
+        die 1 "cannot replace node $1: a cluster of $(size) has no majority without it." \
             "If its data is lost, see: $ME raftq recover --help"
     need_spared "$1" "$ELECTION_SECONDS"
     ! runs "$1" || end_nodes "$1"
     need_port "$1" "$(port_of "$1")" "$(size)"
     data=$(node_dir "$1")/data
     if [ -e "$data" ]; then
-        aside=$(mktemp -d "$data.old.XXXX") && mv -T "$data" "$aside" || die 1 "$data cannot be set aside"
-        say "the old directory is $aside now. Delete it once node $1 is replaced; if that is refused, move it back"
+        aside=$(mktemp -d "$data.old.XXXX") && mv -T "$data" "$aside" || die 1 "cannot rename $data"
+        say "moved the old directory to $aside. Delete it once node $1 is replaced; if the replacement is rejected, move it back"
     fi
     relaunch "$1" --join "$(addrs)" --replace
     tell_flags_once "$1"
@@ -778,7 +782,7 @@ upgrade() {
     need_cluster
     look "$(size)"
     build
-    "$BIN" --version >/dev/null || die 1 "$BIN does not run; no node was stopped"
+    "$BIN" --version >/dev/null || die 1 "cannot run $BIN; no node was stopped"
     lock_cluster
     look "$(size)"
     tell_lost "$dead"
@@ -792,7 +796,7 @@ upgrade() {
     unlock
     wait_ready "$(ids)" "the cluster is not ready" cluster_is_ready
     [ -z "$dead" ] || say "started:$dead"
-    [ "$(size)" -ge "$SPARING_MIN" ] || say "a cluster of $(size) takes no jobs while a node restarts, and loses none"
+    [ "$(size)" -ge "$SPARING_MIN" ] || say "a cluster of $(size) is unavailable while a node restarts, but loses no jobs"
     while [ -n "$left" ]; do
         lock_cluster
         leader=$(ask cluster leader) || die 4 "not restarted yet: $left. Once there is a leader: $ME upgrade"
@@ -814,7 +818,7 @@ logs() {
     case ${2:-} in
         '') tail -n 200 "$log" ;;
         -f) exec tail -n 200 -f "$log" ;;
-        *) die 2 "logs ID [-f]" ;;
+        *) die 2 "usage: $ME logs ID [-f]" ;;
     esac
 }
 
@@ -822,13 +826,13 @@ clean() {
     local id
     [ ! -f "$CLUSTER_DIR/$MARK" ] || lock_cluster
     for id in $(ids_all); do
-        ! runs "$id" || die 1 "node $id runs; first: $ME stop"
+        ! runs "$id" || die 1 "node $id runs, so nothing was deleted; stop the cluster first: $ME stop"
     done
     if [ ! -e "$CLUSTER_DIR" ]; then
         say "nothing to clean in $CLUSTER_DIR"
         return 0
     fi
-    [ -f "$CLUSTER_DIR/$MARK" ] || die 2 "$CLUSTER_DIR was not made by this script: it stays"
+    [ -f "$CLUSTER_DIR/$MARK" ] || die 2 "$CLUSTER_DIR was not made by this script, so it was not deleted"
     need_unheld
     # The mark goes last, so that a deletion cut short can be done again.
     { rm -rf "$CLUSTER_DIR"/node* && rm -rf "$CLUSTER_DIR"; } || die 1 "$CLUSTER_DIR could not be deleted"
@@ -838,10 +842,10 @@ clean() {
 }
 
 # Refuses words that a verb would not heed: stop 3 must not stop all.
-at_most() { [ $(($# - 2)) -le "$1" ] || die 2 "too many words after $2; see: $ME help"; }
+at_most() { [ $(($# - 2)) -le "$1" ] || die 2 "too many arguments for $2; see: $ME help"; }
 
-is_number "$STOP_SECONDS" || die 2 "STOP_SECONDS=$STOP_SECONDS is no number of seconds"
-is_number "$LOCK_SECONDS" || die 2 "LOCK_SECONDS=$LOCK_SECONDS is no number of seconds"
+is_number "$STOP_SECONDS" || die 2 "invalid STOP_SECONDS=$STOP_SECONDS: expected a whole number from 1 to 99999"
+is_number "$LOCK_SECONDS" || die 2 "invalid LOCK_SECONDS=$LOCK_SECONDS: expected a whole number from 1 to 99999"
 verb=${1-help}
 case $verb in
     status | stop | leader | addrs | clean | add | upgrade | [0-9]*) at_most 0 "$@" ;;
@@ -855,7 +859,7 @@ case $verb in
     status) status ;;
     stop) stop ;;
     kill) lock_node "$@"; kill_node "$1"; say "killed node $1" ;;
-    pause) lock_node "$@"; signal "$1" STOP; say "paused node $1; wake it up: $ME resume $1" ;;
+    pause) lock_node "$@"; signal "$1" STOP; say "paused node $1; to continue it: $ME resume $1" ;;
     resume) lock_node "$@"; signal "$1" CONT; say "resumed node $1" ;;
     restart) restart "$@" ;;
     add) add ;;
@@ -871,5 +875,5 @@ case $verb in
     raftq) need_cluster; need_bin; ask "$@" ;;
     clean) clean ;;
     help | -h | --help) usage ;;
-    *) usage >&2; die 2 "no such verb: $verb" ;;
+    *) usage >&2; die 2 "unknown command: $verb" ;;
 esac
