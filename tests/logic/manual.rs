@@ -49,17 +49,18 @@ fn blocks(page: &str) -> Vec<Block<'_>> {
     blocks
 }
 
-/// The limit for all of `docs/`, as `wc -w` counts, without code blocks and generated pages.
+/// The limit for all of `docs/`, as `wc -w` counts, without code blocks and exempt pages.
 const WORDS_MAX: usize = 42_000;
 
-const GENERATED_PAGES: [&str; 2] = ["cli.md", "metrics.md"];
+/// The first two pages are generated, and the third must grow with every release.
+const EXEMPT_PAGES: [&str; 3] = ["cli.md", "metrics.md", "levels.md"];
 
 #[test]
 fn manual_stays_within_its_word_limit() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let is_generated = |page: &Path| GENERATED_PAGES.iter().any(|name| page.ends_with(name));
+    let is_exempt = |page: &Path| EXEMPT_PAGES.iter().any(|name| page.ends_with(name));
     let mut words = 0;
-    for page in pages().iter().filter(|page| page.starts_with(&docs) && !is_generated(page)) {
+    for page in pages().iter().filter(|page| page.starts_with(&docs) && !is_exempt(page)) {
         let text = fs::read_to_string(page).unwrap();
         let prose = blocks(&text).into_iter().filter(|block| block.language.is_none());
         words += prose.map(|block| block.text.split_whitespace().count()).sum::<usize>();
