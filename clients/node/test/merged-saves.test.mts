@@ -59,9 +59,8 @@ async function saveTogether(
 test('concurrent saves share a request', async (t) => {
   const { responses, assertSaved } = await saveTogether(t, {});
   await assertSaved(INDEXES);
-  const { results } = JSON.parse(await until('the response', () => responses[0])) as
-    { results: object[] };
-  assert.deepEqual(results.map(Object.keys), INDEXES.flatMap(() => [['position'], ['position']]));
+  const results = INDEXES.flatMap(() => [{}, {}]);
+  assert.deepEqual(JSON.parse(await until('the response', () => responses[0])), { results });
 });
 
 test('a save that the merged request refuses as stale is repeated alone', async (t) => {

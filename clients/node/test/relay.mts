@@ -31,6 +31,8 @@ export interface Relay {
   rewrite?: (call: Call) => string;
   /** Returns the response's body to deliver instead. */
   reshape?: (body: string) => string;
+  /** Returns the items of the `Raftq-Positions` header to deliver instead. */
+  reposition?: (positions: string[]) => (string | undefined)[];
   /** Returns whether to forward the request, but drop its response. */
   isUnanswered?: (call: Call) => boolean;
   /** Called when the node has responded. The response waits for the returned promise. */
@@ -70,6 +72,9 @@ export async function startRelay(t: TestContext, node: string): Promise<Relay> {
     forward(`http://${node}${url}`, { method, headers }, (answer) => {
       answer.on('data', (chunk: Buffer) => (relay.hasSeenLease ||= chunk.includes('"leases":[{')));
       if (isUnanswered) return;
+      const listed = answer.headers['raftq-positions']?.toString().split(',') ?? [];
+      const positions = listed.length > 0 ? (relay.reposition?.(listed) ?? listed) : [];
+      if (positions.length > 0) response.setHeader('raftq-positions', positions.join());
       response.writeHead(answer.statusCode ?? 502);
       const delay = relay.delay?.(call);
       if (delay) void Promise.all([text(answer), delay]).then(([it]) => response.end(it));

@@ -130,12 +130,8 @@ function shuffle(call: Call): string {
 }
 
 test('the cluster saves the items of a merged request in another order', async (t) => {
-  const reshape = (body: string) => {
-    if (!body.startsWith('{"results"')) return body;
-    const { results } = JSON.parse(body) as { results: unknown[] };
-    return JSON.stringify({ results: results.map((_, index) => results[SHUFFLE.indexOf(index)]) });
-  };
-  const { saved } = await behindRelay(t, { rewrite: shuffle, reshape });
+  const reposition = (all: string[]) => all.map((_, index) => all[SHUFFLE.indexOf(index)]);
+  const { saved } = await behindRelay(t, { rewrite: shuffle, reposition });
   assert.deepEqual(saved, ['b', 'd', 'a', 'c']);
 });
 
@@ -217,8 +213,8 @@ test('a save that waits for room delays no step of a retry', async (t) => {
 
 test('an unknown position delays a step only until the earlier saves have settled', async (t) => {
   const { response, makeRoom } = fullCluster();
-  const reshape = (body: string) => body.replace(/"position":(\d+)/g, '"position":1$1');
-  const { saved } = await behindRelay(t, { response, reshape }, async (step) => {
+  const reposition = (all: string[]) => all.map((position) => `1${position}`);
+  const { saved } = await behindRelay(t, { response, reposition }, async (step) => {
     await Promise.all([step('a'), step('b')]);
     await Promise.all([step('large'), step('c').then(makeRoom)]);
   });
@@ -242,12 +238,18 @@ test('a failed save does not overtake the steps that were saved before it', asyn
   assert.deepEqual(winners, [undefined, undefined]);
 });
 
-test('many parallel steps need few requests', async (t) => {
-  const { relay } = await behindRelay(t, {}, (_, job) => (
-    Promise.all(Array.from({ length: 200 }, (_, n) => job.step(`s${n}`, () => n)))
+test('many parallel steps need few requests, which all get their positions', async (t) => {
+  const lengths = new Set<number>();
+  const reposition = (all: string[]) => {
+    lengths.add(all.length);
+    return all;
+  };
+  const { relay } = await behindRelay(t, { reposition }, (_, job) => (
+    Promise.all(Array.from({ length: 502 }, (_, n) => job.step(`s${n}`, () => n)))
   ));
   // The read is that of the retry.
-  assert.deepEqual([isMerged, isRead].map((it) => relay.calls.filter(it).length), [1, 1]);
+  assert.deepEqual([isMerged, isRead].map((it) => relay.calls.filter(it).length), [2, 1]);
+  assert.deepEqual(lengths, new Set([500, 2]));
 });
 
 test('each round of a pool needs one request', async (t) => {
@@ -259,7 +261,7 @@ test('without positions, steps return in the order of the response', async (t) =
   extendTimeouts(t);
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
   relay.rewrite = shuffle;
-  relay.reshape = (body) => body.replace(/"position":\d+/g, '');
+  relay.reposition = () => [];
   const app = new App({ addrs: relay.address, logger: quiet });
   const task = app.task('old', { queue: 'old' }, async (_: void, job) => {
     const returned: string[] = [];

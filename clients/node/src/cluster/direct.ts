@@ -13,8 +13,15 @@ const HEAD_BYTES_MAX = 16 << 10;
 
 export const RESPONSE_BYTES_MAX = 128 << 20;
 
+interface Response {
+  status: number;
+  text: string;
+  /** The value of the `Raftq-Positions` header. */
+  positions: string | undefined;
+}
+
 export type Exchange =
-  | { status: number; text: string; isTokenWithheld: boolean }
+  | (Response & { isTokenWithheld: boolean })
   | { error: Error; isSent: boolean; isTimeout: boolean };
 
 export interface Call {
@@ -29,8 +36,7 @@ export interface Call {
   transferEnd: number;
 }
 
-interface Head {
-  status: number;
+interface Head extends Omit<Response, 'text'> {
   /** The offsets of the body in the response. */
   start: number;
   end: number;
@@ -51,7 +57,8 @@ function parseHead(bytes: Buffer): Head | Error | undefined {
   const size = Number(/\r\ncontent-length: *(\d+)\r/i.exec(head)?.[1]);
   if (!status || !(size <= RESPONSE_BYTES_MAX)) return new UnsupportedResponse();
   const isLast = /\r\nconnection: *close/i.test(head);
-  return { status: Number(status), start: length + 4, end: length + 4 + size, isLast };
+  const positions = /\r\nraftq-positions: *([^\r]*)/i.exec(head)?.[1];
+  return { status: Number(status), positions, start: length + 4, end: length + 4 + size, isLast };
 }
 
 /** Sends one request at a time. Any failure closes it. */
@@ -61,7 +68,7 @@ export class DirectConnection {
   #chunks: Buffer[] = [];
   #bytes = 0;
   #head: Head | undefined;
-  #settle: ((result: { status: number; text: string } | Error) => void) | undefined;
+  #settle: ((result: Response | Error) => void) | undefined;
   #extendTimeout: (() => void) | undefined;
 
   private constructor(socket: Socket, { host, port }: Address) {
@@ -118,7 +125,7 @@ export class DirectConnection {
         clearTimeout(timer);
         signal?.removeEventListener('abort', abort);
         if (result instanceof Error) resolve({ error: result, isSent: true, isTimeout });
-        else resolve({ status: result.status, text: result.text, isTokenWithheld });
+        else resolve(Object.assign(result, { isTokenWithheld }));
       });
       const content =
         body ? `content-type: application/json\r\ncontent-length: ${body.length}\r\n` : '';
@@ -141,7 +148,8 @@ export class DirectConnection {
     this.#head = head;
     if (!head) return;
     if (this.#bytes < head.end) return this.#extendTimeout?.();
-    this.#settle({ status: head.status, text: received().toString('utf8', head.start, head.end) });
+    const { status, positions, start, end } = head;
+    this.#settle({ status, positions, text: received().toString('utf8', start, end) });
     if (head.isLast || this.#bytes > head.end) this.close();
     [this.#chunks, this.#bytes, this.#head] = [[], 0, undefined];
   }

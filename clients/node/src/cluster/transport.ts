@@ -64,7 +64,7 @@ export interface RequestOptions {
   isLarge?: boolean;
   /** The response may omit a job's payload, and its `output` if the job has completed. */
   isMinimal?: boolean;
-  /** The response to a save should have the checkpoint's position. */
+  /** Asks for the positions of saved checkpoints, which the result then has as `Positions`. */
   wantsPosition?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
@@ -75,6 +75,11 @@ export interface RequestOptions {
   /** Called after each try that may have taken effect. */
   onUnknown?: () => void;
   signal?: AbortSignal | undefined;
+}
+
+/** One item for each save of a request. An older node or a proxy may omit the list. */
+export interface Positions {
+  positions?: (number | undefined)[];
 }
 
 /** A rejection with `RESOURCE_EXHAUSTED`. */
@@ -165,8 +170,11 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
     const message = error.message || String((error as NodeJS.ErrnoException).code);
     return new RaftqError('UNAVAILABLE', message, { unknown: isSent });
   }
-  const { status, text, isTokenWithheld } = exchange;
+  const { status, text, positions, isTokenWithheld } = exchange;
   const body = parseObject(text);
+  if (body && positions) {
+    body.positions = positions.split(',').map((it) => (/^ *\d+$/.test(it) ? +it : undefined));
+  }
   if (body && status < 300) return body;
   if (typeof body?.code === 'string' && typeof body.message === 'string') {
     const current = String(body.incarnation);
@@ -544,7 +552,8 @@ export class Transport {
         response.on('end', () => {
           const text = Buffer.concat(chunks).toString();
           const { isTokenWithheld } = state;
-          settle({ status: response.statusCode ?? 0, text, isTokenWithheld });
+          const positions = response.headers['raftq-positions']?.toString();
+          settle({ status: response.statusCode ?? 0, text, positions, isTokenWithheld });
         });
       });
     });

@@ -5,7 +5,8 @@ import type { CheckpointStore, CheckpointWrite, History } from '../checkpoints.j
 import { sleep } from '../clock.js';
 import { type CheckpointsBody, checkpointsOf } from '../cluster/job-format.js';
 import {
-  type RequestOptions, type Transport, isDenial, isTemporary, isUnknownPath, needsUpgrade,
+  type Positions, type RequestOptions, type Transport, isDenial, isTemporary, isUnknownPath,
+  needsUpgrade,
 } from '../cluster/transport.js';
 import { Final, RaftqError } from '../errors.js';
 import type { Position } from '../step-order.js';
@@ -48,12 +49,13 @@ export class ClusterStore implements CheckpointStore {
   async save({ kind, name, value, version, durationMs }: CheckpointWrite): Promise<Position> {
     const { id, fence } = this.#job;
     const item = { id, kind, fence, name, value, version, duration_ms: durationMs };
-    const { position } = await this.#merger.save(item, this.#signal, () => {
+    const { position } = await this.#merger.save(item, this.#signal, async () => {
       const body = { ...item, id: undefined, kind: undefined };
       const options = { body, isFrequent: true, wantsPosition: true };
-      return this.#request('POST', `jobs/${id}:save-${kind}`, options);
+      const saved = await this.#request<Positions>('POST', `jobs/${id}:save-${kind}`, options);
+      return { position: saved.positions?.[0] };
     });
-    return typeof position === 'number' ? position : undefined;
+    return position;
   }
 
   /** Omits `call`, because `Waits` itself detects the second use of a name. */

@@ -6,12 +6,15 @@
 import { AsyncResource } from 'node:async_hooks';
 
 import { nextTick, realNow } from '../clock.js';
-import type { Transport } from '../cluster/transport.js';
+import type { Positions, Transport } from '../cluster/transport.js';
+import type { Position } from '../step-order.js';
 
 const IN_FLIGHT_MAX = 2;
 
-// A merged request stays below the default body limit of nginx.
-const BATCH_SAVES_MAX = 1000;
+/** A node reports no positions for more saves, because a proxy limits the size of headers. */
+const BATCH_SAVES_MAX = 500;
+
+/** A merged request stays below the default body limit of nginx. */
 const BATCH_BYTES_MAX = 512 << 10;
 
 // After a failed request, merging pauses. The pause doubles from the first to the second value, so
@@ -19,10 +22,9 @@ const BATCH_BYTES_MAX = 512 << 10;
 const PAUSE_MS = 250;
 const PAUSE_MS_MAX = 60_000;
 
-/** The response to a save, or an item of a merged response. */
+/** Confirms a save. */
 interface Result {
-  position?: unknown;
-  refusal?: unknown;
+  position: Position;
 }
 
 interface Entry {
@@ -104,14 +106,16 @@ export class SaveMerger {
 
   /** Returns the result of each item that is known to be saved. Never rejects. */
   async #request(items: string[]): Promise<(Result | undefined)[]> {
-    type Results = { results: Result[] };
+    type Results = Positions & { results: { refusal?: unknown }[] };
     const body = Buffer.from(`{"checkpoints":[${items.join()}]}`);
     const options =
       { body, isUrgent: true, isFrequent: true, isSingleTry: true, wantsPosition: true };
     try {
-      const { results } =
+      const { results, positions } =
         await this.#transport.request<Results>('POST', 'jobs:save-checkpoints', options);
-      const saved = results.map((result) => (result.refusal === undefined ? result : undefined));
+      const saved = results.map(({ refusal }, index) => (
+        refusal === undefined ? { position: positions?.[index] } : undefined
+      ));
       this.#pauseMs = PAUSE_MS;
       return saved;
     } catch {
