@@ -3,6 +3,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { inspect } from 'node:util';
 
+import { CaughtSteps } from './caught-steps.js';
 import { wrong } from './check.js';
 import {
   type CheckpointStore, Checkpoints, type Cursor, type Saved, failedStepLine,
@@ -19,8 +20,9 @@ import { NEEDS_VERSION, NOT_UNDERSTOOD, TIMED_OUT } from './phrases.js';
 import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
+import { StepOrder } from './step-order.js';
 import { type Ending, type StepHost, StepScope } from './step-scope.js';
-import { type WaitOptions, Waits } from './waits.js';
+import { type WaitOptions, Waits, signalOf } from './waits.js';
 
 /** The mean wait before another worker is asked, if this worker does not understand a job. */
 export const DECLINED_MS = 2000;
@@ -58,7 +60,7 @@ export interface JobContext {
   readonly meta: Readonly<Record<string, string>>;
   /** The time for which a cron scheduled the job. */
   readonly slot: Date | null;
-  /** The name of the sleep or wait in which this attempt ends, once that is known. */
+  /** The name of the sleep or signal that the job will wait for, once that is known. */
   readonly waitingFor?: string;
   /** Aborts with an `Aborted` when the attempt must stop, such as on a timeout or lost lease. */
   readonly signal: AbortSignal;
@@ -125,6 +127,9 @@ export interface DurableJob extends RunningJob {
    * running step's final error fails the job. A running step that awaits this call, or a later
    * step of another branch, hangs until the job's `timeout`.
    *
+   * A handler that keeps catching `Suspended` loses its slot at its third step or wait after
+   * `killAfter`. From level 12, a race with steps has the same winner in every attempt.
+   *
    * @throws {Final} inside a step, beside another open wait, in an `atMostOnce` job, or if the name
    * was already used in this attempt. If a wait cannot be made, no further step starts, and the
    * attempt fails even if the handler catches the error.
@@ -133,6 +138,9 @@ export interface DurableJob extends RunningJob {
   /**
    * Returns the value that a handle's `send()` has sent under this name. Until there is one, the
    * job waits as in `sleep()`. `T` alone checks nothing at run time, so pass `schema` or `parse`.
+   *
+   * From level 12, if the handler ends with the error of a parallel step, and a retry is left, the
+   * job runs again after its backoff. The wait keeps its deadline.
    *
    * @throws {WaitTimeout} if no signal has arrived in time.
    * @throws {Final} if `schema` or `parse` rejects the value.
@@ -161,6 +169,8 @@ export interface Assignment extends RetryBudget {
   retries: number;
   /** The cluster accepts `counts` in the report. That needs level 9. */
   counts_delays?: boolean;
+  /** The cluster accepts `step_failed` and `progress` in the report. That needs level 12. */
+  extended_reports?: boolean;
   has_checkpoints?: boolean;
   timeout_ms?: number | null | undefined;
   kill_after_ms?: number;
@@ -177,7 +187,10 @@ export interface Assignment extends RetryBudget {
 /** The fields of a report that describe how an attempt ended. */
 export type Outcome =
   | { output: string }
-  | { error: string; final?: true; retry_after_ms?: number; hold_group?: true; counts?: true };
+  | {
+    error: string; final?: true; retry_after_ms?: number; hold_group?: true; counts?: true;
+    step_failed?: true;
+  };
 
 /** An item of `GET jobs/ID/inputs`. */
 export interface Input {
@@ -200,6 +213,8 @@ export interface Uncaught {
 /** Connects an attempt to the worker or the test queue that runs it. */
 export interface Host extends StepHost {
   log(text: string): void;
+  /** Logs a flaw of the task's code. The `onError` hooks do not receive it. */
+  advise(topic: 'caught step' | 'abandoned', message: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
   /** Called at the first use of a step, cursor or wait. */
@@ -212,7 +227,10 @@ export interface Host extends StepHost {
   uncaught?(error: Uncaught): boolean;
 }
 
-type Current = AsyncLocalStorage<{ context: RunningJob; host: Host }>;
+type Abandon = (reason: Error) => void;
+
+/** Inside hooks, `abandon` stops the wait for the handler only. */
+type Current = AsyncLocalStorage<{ context: RunningJob; host: Host; abandon?: Abandon }>;
 
 // All copies of the package in a process share the storage.
 const globals = globalThis as Record<symbol, Current | undefined>;
@@ -290,7 +308,7 @@ type Served = Declaration & Required<Pick<Declaration, 'handler'>>;
 const RELAY: Served = {
   name: RELAY_TASK, queue: '', defaults: {}, rules: {}, version: 1, discardResult: false,
   group: undefined, unique: undefined, finalOn: undefined, parse: undefined, schema: undefined,
-  app: undefined, handler: (result: unknown) => result,
+  app: undefined, warnCaughtSteps: true, handler: (result: unknown) => result,
 };
 
 /** Returns the job's task, or throws unless this worker understands the job's metadata. */
@@ -335,18 +353,33 @@ export async function whyDeclined(
 interface Lifetime {
   isOver: boolean;
   scope?: StepScope;
+  caught?: CaughtSteps;
+  /** Set beside an open wait for a signal. Returns whether the cluster would retry a step. */
+  canRetryStep?: () => boolean;
+  /** The step's error with which the handler has ended beside that wait. */
+  stepError?: string;
   /** The attempt has aborted a step that outlasted the handler. The handler's outcome stands. */
   hasAbandonedStep?: boolean;
   /** Stops waiting for the handler or, outside the handler, for the hooks. */
-  abandon?: ((reason: Error) => void) | undefined;
+  abandon?: Abandon | undefined;
+}
+
+function isRetriedBesideWait({ scope, caught, canRetryStep }: Lifetime, error: unknown): boolean {
+  if (!canRetryStep?.() || error instanceof RetryAfter) return false;
+  return Boolean(scope?.errorsBesideWait.includes(error) && caught?.isFailureBesideWait(error));
 }
 
 /** In a sealed attempt, throws what replaces the result or error of the handler or a hook. */
-function throwIfSealed({ scope }: Lifetime, task: Served, host: Host, thrown: unknown): void {
+function throwIfSealed(life: Lifetime, task: Served, host: Host, thrown: unknown): void {
+  const { scope } = life;
   if (scope?.rejection) throw scope.rejection;
   if (!scope?.suspension) return;
   for (const error of scope.errorsBesideWait) if (isFinalError(error, task)) throw error;
-  if (thrown !== undefined && !(thrown instanceof Suspended)) {
+  if (thrown === undefined || thrown instanceof Suspended) throw scope.suspension;
+  if (isRetriedBesideWait(life, thrown)) {
+    life.stepError = summarize(thrown);
+    host.log(`${failedStepLine(thrown)}${stackTrace(thrown)}\n`);
+  } else {
     host.log(`[raftq: ${scope.suspension.message}, and ignores this: ${summarize(thrown)}]\n`);
   }
   throw scope.suspension;
@@ -357,7 +390,7 @@ async function withSteps<T>(
   task: Served,
   life: Lifetime,
   host: Host,
-  action: () => Promise<T>,
+  action: (abandon: Abandon) => Promise<T>,
   isInHooks = false,
 ): Promise<T> {
   let ending: Ending = 'threw';
@@ -366,7 +399,7 @@ async function withSteps<T>(
   try {
     const result = await new Promise<T>((resolve, reject) => {
       life.abandon = reject;
-      action().then(resolve, reject);
+      action(reject).then(resolve, reject);
     });
     ending = 'returned';
     return result;
@@ -388,9 +421,22 @@ async function withSteps<T>(
   }
 }
 
-function newDurableState(job: Assignment, host: Host, life: Lifetime, context: JobContext) {
+function newDurableState(
+  job: Assignment, task: Served, host: Host, life: Lifetime, context: JobContext,
+) {
   const killAfterMs = job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT;
-  const scope = (life.scope = new StepScope(host, killAfterMs, (reason) => life.abandon?.(reason)));
+  const scope = (life.scope = new StepScope(host, killAfterMs, (reason) => {
+    host.advise('abandoned', reason.message);
+    // An abandoned handler may go on calling, which must not cut its hooks' cleanup short.
+    const caller = current.getStore();
+    ((caller?.host === host ? caller.abandon : undefined) ?? life.abandon)?.(reason);
+  }));
+  const order = new StepOrder(scope);
+  const caught = (life.caught = new CaughtSteps((message) => {
+    if (!task.warnCaughtSteps || host.signal.aborted) return;
+    host.log(`[raftq: ${message}]\n`);
+    host.advise('caught step', message);
+  }));
   if (life.isOver) scope.end();
   const revise = (retries_left: number, forgiven: number) => {
     const known = job.has_checkpoints ? job.forgiven : (job.forgiven ?? 0);
@@ -404,6 +450,8 @@ function newDurableState(job: Assignment, host: Host, life: Lifetime, context: J
   };
   const store = host.checkpoints(scope);
   const checkpoints = new Checkpoints(store, scope, {
+    order,
+    caught,
     loaded: ({ checkpoints: saved, signals }) => {
       // A wait does not record its attempts, so any earlier attempt may have been free.
       if (signals.length > 0) return;
@@ -413,11 +461,17 @@ function newDurableState(job: Assignment, host: Host, life: Lifetime, context: J
   });
   let waits: Waits | undefined;
   const openWaits = () => (waits ??= new Waits(scope, {
+    jobId: job.id,
+    order,
+    caught,
     earlier: (name) => checkpoints.earlierSignal(name),
     ask: (request) => store.wait(request),
     progressed,
-    sealed: (waitingFor) => {
-      Object.assign(context, { waitingFor });
+    sealed: (request) => {
+      Object.assign(context, { waitingFor: signalOf(request) });
+      if (job.extended_reports && !request.sleep) {
+        life.canRetryStep = () => job.retries_left > 0 && !host.signal.aborted;
+      }
       job.isSealed = true;
       if (scope.runningSteps > 0) host.log(STEPS_DELAY_WAIT);
       host.revised?.({ retries_left: job.retries_left, isSealed: true });
@@ -426,12 +480,12 @@ function newDurableState(job: Assignment, host: Host, life: Lifetime, context: J
   return { checkpoints, waits: openWaits };
 }
 
-function newContext(job: Assignment, task: string, host: Host, life: Lifetime): DurableJob {
+function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): DurableJob {
   let opened: ReturnType<typeof newDurableState> | undefined;
-  const durable = () => (opened ??= newDurableState(job, host, life, context));
+  const durable = () => (opened ??= newDurableState(job, task, host, life, context));
   const context: DurableJob = {
     id: job.id,
-    task,
+    task: task.name,
     queue: job.queue,
     group: job.group,
     attempt: job.attempt,
@@ -525,6 +579,15 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   return isFinalError(error, task) ? { ...outcome, final: true } : outcome;
 }
 
+/** The cluster turns the plain failure of a sealed attempt into the wait. */
+function suspended({ message }: Suspended, life: Lifetime): Outcome {
+  if (life.stepError !== undefined && life.canRetryStep?.()) {
+    return { error: life.stepError, step_failed: true };
+  }
+  life.caught?.wentOn();
+  return { error: message };
+}
+
 async function callHandler(task: Served, job: Assignment, context: DurableJob, host: Host) {
   const value = conformed(task, await readArgument(job, () => host.inputs()));
   const { parse } = task;
@@ -550,17 +613,19 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
   const life: Lifetime = { isOver: false };
   try {
     const served = (task = taskOf(app, job));
-    const context = newContext(job, served.name, host, life);
+    const context = newContext(job, served, host, life);
     const handle = () => callHandler(served, job, context, host);
     // The hooks enclose the handler's steps, and can also start their own.
-    const inHooks = () => withSteps(served, life, host, handle, true);
+    const handleInHooks = (abandon: Abandon) => current.run({ context, host, abandon }, handle);
+    const inHooks = () => withSteps(served, life, host, handleInHooks, true);
     const hooked = () => around(app.runHooks, context, inHooks);
     const run = () => withSteps(served, life, host, app.runHooks.length > 0 ? hooked : handle);
-    return { output: await current.run({ context, host }, run) };
+    const output = await current.run({ context, host }, run);
+    life.caught?.wentOn();
+    return { output };
   } catch (thrown) {
-    // The cluster turns the plain failure of a sealed attempt into the wait.
     const suspension = life.scope?.suspension;
-    if (suspension && thrown === suspension) return { error: suspension.message };
+    if (suspension && thrown === suspension) return suspended(suspension, life);
     let error = thrown;
     let outcome: Outcome;
     try {

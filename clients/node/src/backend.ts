@@ -27,6 +27,8 @@ export interface JobInfo {
   cause?: string;
   /** The name of the token that submitted a command, if the cluster records owners. */
   owner?: string;
+  /** The name of the sleep or signal that the job waits for. */
+  waitingFor?: string;
   progress: { percent: number; note: string } | null;
   meta: Record<string, string>;
   /** What the last finished attempt logged, and its stack trace if it failed. */
@@ -53,7 +55,7 @@ export interface CheckpointInfo {
 export interface SignalReceipt {
   /** The job's status. A failed job receives the signal only if it is retried. */
   status: JobStatus;
-  /** The job already had this signal with this value, possibly from a retry of this request. */
+  /** The job already had this signal, key and value, possibly from a retry of this request. */
   duplicate: boolean;
 }
 
@@ -159,7 +161,7 @@ export interface Backend {
   list(filter: JobFilter, signal?: AbortSignal): AsyncIterable<StoredJob>;
   /** Returns for each job the reason why the action did not apply, or `null`. */
   act(action: JobAction, ids: string[]): Promise<(string | null)[]>;
-  sendSignal(id: string, name: string, json: string): Promise<SignalReceipt>;
+  sendSignal(id: string, name: string, json: string, key?: string): Promise<SignalReceipt>;
   why(id: string): Promise<string[]>;
   /** Returns a job's steps and cursors, in the order of their first saves. */
   checkpoints(id: string): Promise<Checkpoint[]>;

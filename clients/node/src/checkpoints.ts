@@ -1,11 +1,12 @@
 // Steps and cursors, with which a handler resumes where an earlier attempt stopped (docs/steps.md).
 
+import type { CaughtSteps } from './caught-steps.js';
 import { handlerFunction, text } from './check.js';
 import { isObject } from './error-text.js';
 import { Final, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
 import { STEP_FAILED } from './phrases.js';
-import { type Position, StepOrder } from './step-order.js';
+import type { Position, StepOrder } from './step-order.js';
 import type { StepScope } from './step-scope.js';
 import type { Signal, WaitRequest } from './waits.js';
 
@@ -57,6 +58,8 @@ export interface CheckpointStore {
 
 /** What the checkpoints need from their attempt. */
 export interface Owner {
+  order: StepOrder;
+  caught: CaughtSteps;
   loaded(history: History): void;
   /** A new step or a changed cursor has restored the job's retries. */
   progressed(): void;
@@ -111,12 +114,12 @@ export class Checkpoints {
     this.#store = store;
     this.#scope = scope;
     this.#owner = owner;
-    this.#order = new StepOrder(scope);
+    this.#order = owner.order;
   }
 
   async step(name: string, work: unknown): Promise<unknown> {
     const run = orFinal(() => handlerFunction(work, 'job.step: `work`'));
-    if (this.#scope.isSealedForCaller()) return this.#scope.suspend();
+    if (this.#scope.isSealedForCaller()) return this.#scope.suspend('step');
     this.#scope.checkOpen();
     const value = await this.#scope.track(() => this.#stepValue(name, run));
     return decode(label('step', name), value);
@@ -124,7 +127,7 @@ export class Checkpoints {
 
   async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
-    if (scope.isSealedForCaller()) return scope.suspend();
+    if (scope.isSealedForCaller()) return scope.suspend('cursor');
     const earlier = await this.#claim('cursor', name);
     const what = label('cursor', name);
     let [last, version] = [earlier?.value, earlier?.version ?? 0];
@@ -132,7 +135,7 @@ export class Checkpoints {
     const cursor = {
       value: decode(what, last ?? encode(what, initial)),
       save: async (given: unknown) => {
-        if (scope.isSealedForCaller()) await scope.suspend();
+        if (scope.isSealedForCaller()) await scope.suspend('cursor');
         const value = encode(what, given);
         // The cluster rejects a save that a later one has overtaken.
         const saving = previous.then(async () => {
@@ -148,6 +151,7 @@ export class Checkpoints {
     return cursor;
   }
 
+  /** Returns a wait that has had its outcome in an earlier attempt. */
   async earlierSignal(name: string): Promise<Signal | undefined> {
     return (await this.#read()).signals.get(name);
   }
@@ -156,15 +160,19 @@ export class Checkpoints {
     return (this.#earlier ??= this.#store.read().then((history) => {
       this.#owner.loaded(history);
       for (const position of history.checkpoints.keys()) this.#order.noteTaken(position);
+      // An unread value can have the name of a resolved wait.
+      const resolved = history.signals.filter((it) => ['received', 'timed_out'].includes(it.state));
       return {
         saved: new Map(history.checkpoints.map((it, position) => [it.name, { ...it, position }])),
-        signals: new Map(history.signals.map((it) => [it.name, it])),
+        signals: new Map(resolved.map((it) => [it.name, it])),
       };
     }));
   }
 
   /** Returns a step's value as JSON. */
   async #stepValue(name: string, run: () => unknown): Promise<string> {
+    const { caught } = this.#owner;
+    const noteFailure = this.#scope.isInStep() ? undefined : caught.stepCalled(name);
     const earlier = await this.#claim('step', name);
     if (earlier) {
       await this.#order.replayed(earlier.position);
@@ -182,13 +190,16 @@ export class Checkpoints {
     };
     try {
       // A step counts as running until its turn, so that a stopping worker lets it return.
-      return await this.#scope.runStep(work, (value) => {
+      const saved = await this.#scope.runStep(work, (value) => {
         const durationMs = Math.round(performance.now() - started);
         return this.#order.save(() => this.#save({ name, kind: 'step', value, durationMs }, true));
       });
+      caught.stepSucceeded(name);
+      return saved;
     } catch (error) {
       const turn = this.#order.failed();
       if (turn) await turn;
+      if (!this.#scope.signal.aborted) noteFailure?.(error);
       throw error;
     }
   }

@@ -162,14 +162,21 @@ export class Job<R = unknown> {
    * early signal is kept, and sending the same value again is harmless. A flow's handle sends to
    * the flow's last job. Needs cluster level 11.
    *
-   * @throws {RaftqError} `ALREADY_EXISTS` if the signal has another value, or `FAILED_PRECONDITION`
-   * if the wait has timed out, or the job has completed or was cancelled.
+   * A signal has one value per `key`, such as an event's id, and no key counts as one key. Waits
+   * with the option `signal` receive the values in order. A key needs cluster level 12.
+   *
+   * @throws {RaftqError} `ALREADY_EXISTS` if the key has another value, or a wait without `signal`
+   * has its value. `FAILED_PRECONDITION` if such a wait has timed out, or if the job has completed,
+   * was cancelled or has 1,000 unread values.
    */
-  async send(name: string, value?: unknown): Promise<SignalReceipt> {
+  async send(
+    name: string, value?: unknown, options?: { key?: string | undefined },
+  ): Promise<SignalReceipt> {
     checkName(name, 'job.send: `name`');
+    const { key } = checked('job.send', options, { key: checkName });
     const json = toJson(value, 'job.send', 'value', { bytesMax: SIGNAL_BYTES_MAX });
     await this.#checkTask();
-    return this.#backend.sendSignal(this.id, name, json);
+    return this.#backend.sendSignal(this.id, name, json, key);
   }
 
   /** Skips the job's remaining delay or backoff. Only `send()` ends a sleep or wait early. */

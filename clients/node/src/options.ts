@@ -144,6 +144,8 @@ export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   version: number;
   /** Stores `null` instead of the handler's result. */
   discardResult: boolean;
+  /** Warns if a job sleeps or waits after a failed step, which then runs again. Default true. */
+  warnCaughtSteps: boolean;
 }>;
 
 export type CronOptions = Omit<TaskOptions<void>, 'parse' | 'schema'> & Timing;
@@ -387,6 +389,7 @@ const DECLARATION = {
   finalOn: list(callable, 64),
   version: integer(1, Number.MAX_SAFE_INTEGER),
   discardResult: boolean,
+  warnCaughtSteps: boolean,
   ...RULES,
 };
 

@@ -20,6 +20,7 @@ export interface Declaration {
   /** The app's name, if the task has not chosen a queue. */
   app: string | undefined;
   discardResult: boolean;
+  warnCaughtSteps: boolean;
   defaults: CheckedJob;
   /** The queue rules that the task has declared itself. */
   rules: CheckedRules;

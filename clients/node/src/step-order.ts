@@ -4,6 +4,9 @@
 // the others continue. Concurrent saves can overtake each other, and their responses can too, so a
 // response has the step's position in the job's list. With an older node, the order of the
 // responses has to do.
+//
+// A wait's position is the number of checkpoints at its first outcome. It returns just before the
+// step with that position.
 
 import { nextTurn } from './clock.js';
 import type { StepScope } from './step-scope.js';
@@ -11,9 +14,12 @@ import type { StepScope } from './step-scope.js';
 /** A checkpoint's index in the job's list. Nodes up to 0.6.0 do not report it. */
 export type Position = number | undefined;
 
-/** A step that waits to return. */
+/** Places a turn between two positions. */
+const justBefore = (position: number) => position - 0.5;
+
+/** A step or wait that is ready to return. */
 interface Turn {
-  kind: 'replayed' | 'saved' | 'failed';
+  kind: 'replayed' | 'saved' | 'failed' | 'wait';
   position: number;
   resolve(): void;
 }
@@ -35,6 +41,8 @@ export class StepOrder {
   #isTakingTurns = false;
   /** Saves that wait for the steps about to return, so that the next steps share a request. */
   readonly #held: (() => void)[] = [];
+  /** Set during the request of a wait, which may precede the steps that are saved meanwhile. */
+  #asking: Promise<unknown> | undefined;
 
   constructor(scope: StepScope) {
     this.#scope = scope;
@@ -51,6 +59,21 @@ export class StepOrder {
     return this.#wait('replayed', position);
   }
 
+  /** Resolves when a wait with an outcome may return. Only saves in flight can delay it. */
+  async waited(position: number): Promise<void> {
+    if (position > this.#frontier) this.#gaps.push({ position, lastSave: this.#lastSave });
+    this.#advance(undefined);
+    await this.#wait('wait', justBefore(position));
+    if (position > this.#frontier) this.#scope.signal.throwIfAborted();
+  }
+
+  /** Holds newly saved steps back until `request` has settled, and has called `waited`. */
+  async holdDuring<T>(request: Promise<T>): Promise<T> {
+    await (this.#asking = request.catch(() => undefined));
+    this.#asking = undefined;
+    return request;
+  }
+
   /** Saves a running step with `send`, and resolves when the step may return. */
   async save(send: () => Promise<Position>): Promise<void> {
     if (this.#isTakingTurns) await new Promise<void>((resolve) => this.#held.push(resolve));
@@ -60,6 +83,7 @@ export class StepOrder {
     let isNext: boolean;
     try {
       position = await send();
+      if (this.#asking && position !== undefined) await this.#asking;
       isNext = !this.#isTakingTurns && this.#waiting.length === 0;
       if (position !== undefined && position > this.#frontier) {
         this.#gaps.push({ position, lastSave: this.#lastSave });
@@ -69,13 +93,13 @@ export class StepOrder {
       this.#advance(position);
       if (this.#scope.runningSteps > 1) this.#startTurns();
     }
-    position ??= this.#frontier - 1;
+    position ??= justBefore(this.#frontier);
     if (!isNext || position >= this.#frontier) await this.#wait('saved', position);
     // An abort has ended the wait for a step that may precede this one.
     if (position >= this.#frontier) this.#scope.signal.throwIfAborted();
   }
 
-  /** Returns a promise if a step's error must wait for steps that were saved before it. */
+  /** Returns a promise if a step's error must wait for the saved steps and waits before it. */
   failed(): Promise<void> | undefined {
     const last = this.#waiting.findLast(({ kind }) => kind !== 'replayed');
     return last && this.#wait('failed', last.position);

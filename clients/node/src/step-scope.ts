@@ -31,6 +31,9 @@ interface Frame {
 /** A job has at most this many steps and waits, so a handler that calls more is in a loop. */
 const SUSPENSIONS_MAX = 2000;
 
+/** After `killAfter`, a slow cleanup may still call a step or two, but a retry loop calls more. */
+const LATE_CALLS_MAX = 2;
+
 const frames = new AsyncLocalStorage<Frame>();
 
 const ended = () => new Error('the attempt has ended: await every step and save');
@@ -65,6 +68,9 @@ export class StepScope {
   #suspension: Suspended | undefined;
   #rejection: Error | undefined;
   #suspensionsThrown = 0;
+  /** When the first suspension was thrown, on the clock of `performance.now()`. */
+  #unwindingSince = Infinity;
+  #lateCalls = 0;
   readonly #abandon: (reason: Error) => void;
 
   /** `abandon` ends a sealed attempt without its handler. */
@@ -126,14 +132,18 @@ export class StepScope {
   }
 
   /** Unwinds a sealed attempt once its running steps have ended, so no cleanup overlaps them. */
-  async suspend(): Promise<never> {
+  async suspend(call: 'step' | 'wait' | 'cursor'): Promise<never> {
+    const isLate = performance.now() - this.#unwindingSince > this.#killAfterMs;
     while (this.#active > 0 && !this.signal.aborted) await this.#changed();
     // A loop that catches everything must not starve the event loop.
     await nextTurn();
-    if (++this.#suspensionsThrown > SUSPENSIONS_MAX) {
+    if (!this.#rejection) this.#unwindingSince = Math.min(this.#unwindingSince, performance.now());
+    const isEndless = ++this.#suspensionsThrown > SUSPENSIONS_MAX;
+    if (isEndless || (isLate && call !== 'cursor' && this.#lateCalls++ === LATE_CALLS_MAX)) {
       this.#abandon(new Error('a loop keeps catching `Suspended`, and is abandoned: rethrow it'));
-      await new Promise(() => undefined);
     }
+    // Until then, an abandoned handler can still reach its `finally` blocks.
+    if (isEndless) await new Promise(() => undefined);
     this.#host.signal.throwIfAborted();
     throw (this.#rejection ?? this.#suspension) as Error;
   }

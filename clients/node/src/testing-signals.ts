@@ -2,18 +2,27 @@
 
 import type { JobStatus, SignalReceipt } from './backend.js';
 import { Final, RaftqError } from './errors.js';
-import { type Signal, type WaitRequest, nameReused } from './waits.js';
+import { type Signal, type WaitRequest, checkSameWait, signalOf } from './waits.js';
 
 // The cluster's limits for one job.
 const WAITS_MAX = 1000;
-const EARLY_SIGNALS_MAX = 100;
+const QUEUED_VALUES_MAX = 1000;
 const JOB_SIGNAL_BYTES_MAX = 1 << 20;
 
 type Wait = Signal & { deadlineMs: number };
 
+interface Sent {
+  signal: string;
+  key: string | undefined;
+  value: string;
+  /** An `awaited` value has arrived during its wait, and does not count against the limit. */
+  state: 'queued' | 'awaited' | 'received';
+}
+
 export class MemorySignals {
+  /** In the order of their last requests. */
   readonly #waits = new Map<string, Wait>();
-  readonly #values = new Map<string, string>();
+  readonly #sent: Sent[] = [];
   #open: Wait | undefined;
   /** The wait that has timed out, if nothing was saved or awaited after it. */
   #lastTimeout: string | undefined;
@@ -25,7 +34,7 @@ export class MemorySignals {
 
   /** When a suspended job is due. */
   get wakeMs(): number {
-    return this.#open && !this.#values.has(this.#open.name) ? this.#open.deadlineMs : 0;
+    return this.#open && !this.#unread(signalOf(this.#open)) ? this.#open.deadlineMs : 0;
   }
 
   waits(): Signal[] {
@@ -48,9 +57,10 @@ export class MemorySignals {
   }
 
   /** Starts or continues a wait that has no outcome yet. */
-  wait({ name, timeoutMs, sleep }: WaitRequest, nowMs: number): Signal {
-    const [started, value] = [this.#waits.get(name), this.#values.get(name)];
-    if (started && started.sleep !== sleep) throw nameReused(name);
+  wait(request: WaitRequest, nowMs: number, position: number): Signal {
+    const { name, signal, timeoutMs, sleep } = request;
+    const [started, sent] = [this.#waits.get(name), this.#unread(signalOf(request))];
+    if (started) checkSameWait(started, request);
     if (!started && this.#waits.size >= WAITS_MAX) {
       throw new Final(
         `cannot wait for ${JSON.stringify(name)}, because a job may have at most ${WAITS_MAX} ` +
@@ -58,38 +68,49 @@ export class MemorySignals {
       );
     }
     const deadlineMs = started?.deadlineMs ?? nowMs + timeoutMs;
-    const wait: Wait = { name, state: 'open', sleep, value, deadlineMs };
-    if (value !== undefined) wait.state = 'received';
+    const { value, key } = sent ?? {};
+    const wait: Wait = { name, signal, state: 'open', sleep, value, key, position, deadlineMs };
+    if (sent) wait.state = sent.state = 'received';
     else if (deadlineMs <= nowMs) wait.state = 'timed_out';
     else this.#open = wait;
     this.#lastTimeout = wait.state === 'timed_out' && !sleep ? name : undefined;
+    this.#waits.delete(name);
     this.#waits.set(name, wait);
     return wait;
   }
 
-  send(name: string, value: string, status: JobStatus, nowMs: number): SignalReceipt {
-    const [first, what] = [this.#values.get(name), `signal ${JSON.stringify(name)}`];
-    if (first === value) return { status, duplicate: true };
-    if (first !== undefined) {
+  send(given: Omit<Sent, 'state'>, status: JobStatus, nowMs: number): SignalReceipt {
+    const { signal, key, value } = given;
+    const what = `signal ${JSON.stringify(signal)}`;
+    const first = this.#sent.find((it) => it.signal === signal && it.key === key);
+    if (first?.value === value) return { status, duplicate: true };
+    const latest = [...this.#waits.values()].findLast((it) => signalOf(it) === signal);
+    const isAwaited = latest?.state === 'open' && !this.#unread(signal);
+    // The value or deadline of a wait without `signal` closes the signal.
+    const plain = latest?.signal === undefined ? latest : undefined;
+    if (first || (plain && plain.state !== 'timed_out' && !isAwaited)) {
       const message = `${what} was already sent with another value, and the first one counts`;
       throw new RaftqError('ALREADY_EXISTS', message);
     }
-    const reason = this.#rejection(name, value, status, nowMs);
+    const sent: Sent = { ...given, state: isAwaited ? 'awaited' : 'queued' };
+    const reason = this.#rejection(sent, status, (plain?.deadlineMs ?? Infinity) <= nowMs);
     if (reason) throw new RaftqError('FAILED_PRECONDITION', `${what} was not accepted: ${reason}`);
-    this.#values.set(name, value);
+    this.#sent.push(sent);
     return { status, duplicate: false };
   }
 
-  #rejection(name: string, value: string, status: JobStatus, nowMs: number): string | undefined {
-    const wait = this.#waits.get(name);
+  #unread(signal: string): Sent | undefined {
+    return this.#sent.find((it) => it.signal === signal && it.state !== 'received');
+  }
+
+  #rejection(sent: Sent, status: JobStatus, isLate: boolean): string | undefined {
     if (status === 'completed' || status === 'cancelled') return `the job is ${status}`;
-    if (wait && wait.deadlineMs <= nowMs) return 'its wait has timed out';
-    const early = [...this.#values.keys()].filter((each) => !this.#waits.has(each));
-    if (!wait && early.length >= EARLY_SIGNALS_MAX) {
-      return `the job has ${EARLY_SIGNALS_MAX} unread signals; send it once the job waits`;
+    if (isLate) return 'its wait has timed out';
+    const all = [...this.#sent, sent];
+    if (all.filter(({ state }) => state === 'queued').length > QUEUED_VALUES_MAX) {
+      return `the job has ${QUEUED_VALUES_MAX} unread signals; send it once the job has read some`;
     }
-    const values = [...this.#values.values(), value];
-    if (values.reduce((sum, each) => sum + Buffer.byteLength(each), 0) > JOB_SIGNAL_BYTES_MAX) {
+    if (all.reduce((sum, it) => sum + Buffer.byteLength(it.value), 0) > JOB_SIGNAL_BYTES_MAX) {
       return `a job may have ${JOB_SIGNAL_BYTES_MAX} bytes of signals; send less data`;
     }
     return undefined;

@@ -5,7 +5,7 @@ import { isDeepStrictEqual } from 'node:util';
 
 import {
   type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, RETRY_AFTERS_MAX, failedAttempt, isInTime,
-  runAttempt, timeoutMessage,
+  label, runAttempt, timeoutMessage,
 } from './attempt.js';
 import {
   type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type FailureWatch, type JobAction,
@@ -24,7 +24,7 @@ import type { Registry } from './registry.js';
 import type { Grant } from './resources.js';
 import type { StepScope } from './step-scope.js';
 import { MemorySignals } from './testing-signals.js';
-import { type Signal, type WaitRequest, waitLabel } from './waits.js';
+import { type Signal, type WaitRequest, signalOf, waitLabel } from './waits.js';
 import { type Vertex, type Workflow, connected, summarize } from './workflow.js';
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
@@ -67,9 +67,15 @@ function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
   return isOpenBatch || !inputs.every(({ info }) => isFinished(info.status));
 }
 
-function stored({ job, info, result, isBatch }: Entry): StoredJob {
+function infoOf({ info, signals: { open, wakeMs } }: Entry): JobInfo {
+  const isWaiting = open && wakeMs > 0 && info.status === 'pending';
+  return { ...info, ...(isWaiting ? { waitingFor: signalOf(open) } : {}) };
+}
+
+function stored(entry: Entry): StoredJob {
+  const { job, result, isBatch } = entry;
   const { unique, after = [], batch, meta } = job;
-  return { info: { ...info }, result, unique, after, batch, isBatch, meta };
+  return { info: infoOf(entry), result, unique, after, batch, isBatch, meta };
 }
 
 /** Like a worker, stops waiting for a handler that still runs `killAfterMs` after its abort. */
@@ -204,11 +210,12 @@ export class MemoryQueue implements Backend, TestQueue {
     });
   }
 
-  async sendSignal(id: string, name: string, json: string): Promise<SignalReceipt> {
+  async sendSignal(id: string, name: string, value: string, key?: string): Promise<SignalReceipt> {
     await Promise.resolve();
     const entry = this.#find(id);
-    const receipt = entry.signals.send(name, json, entry.info.status, this.#nowMs);
-    if (entry.signals.open?.name === name) entry.dueMs = this.#nowMs;
+    const { signals, info } = entry;
+    const receipt = signals.send({ signal: name, key, value }, info.status, this.#nowMs);
+    if (signals.open) entry.dueMs = Math.min(entry.dueMs, signals.wakeMs);
     return receipt;
   }
 
@@ -216,7 +223,7 @@ export class MemoryQueue implements Backend, TestQueue {
     const { status } = (await this.get(id)).info;
     const { dueMs, signals: { open } } = this.#find(id);
     if (open && status === 'pending' && dueMs > this.#nowMs) {
-      return [`The job is ${waitLabel(open)} until ${new Date(dueMs).toISOString()}.`];
+      return [`The job is ${waitLabel(open)} until ${new Date(open.deadlineMs).toISOString()}.`];
     }
     return [`The job is ${status} in the test queue.`];
   }
@@ -404,7 +411,7 @@ export class MemoryQueue implements Backend, TestQueue {
       payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
       retries: job.retries ?? 0, counts_delays: true, at_most_once: job.atMostOnce ?? false,
-      slots: job.slots ?? 1, resources: this.#grant(job),
+      slots: job.slots ?? 1, resources: this.#grant(job), extended_reports: true,
       has_checkpoints: entry.checkpoints.size > 0 || signals.length > 0, kill_after_ms: killAfterMs,
     };
     const abort = (entry.abort = new AbortController());
@@ -424,6 +431,7 @@ export class MemoryQueue implements Backend, TestQueue {
       poll,
       abort: (reason) => abort.abort(reason),
       log: (text) => log.append(text),
+      advise: (_, message) => this.#app.monitor.logger.warn(`${label(assignment)}: ${message}`),
       progress: (percent, note) => (info.progress = { percent, note }),
       inputs: () => Promise.resolve(entry.inputs.map(({ info: { id, status }, result }) => (
         { id, status, stdout: result }
@@ -478,19 +486,24 @@ export class MemoryQueue implements Backend, TestQueue {
       const reason = 'because a woken job runs again: omit `atMostOnce`';
       throw new Final(`cannot wait for ${JSON.stringify(request.name)}, ${reason}`);
     }
-    const signal = entry.signals.wait(request, this.#nowMs);
+    const signal = entry.signals.wait(request, this.#nowMs, entry.checkpoints.size);
     if (signal.state !== 'open') entry.failures = entry.retryAfters = 0;
     return signal;
   }
 
   #settle(entry: Entry, outcome: Outcome): void {
+    const { retries = 0, backoff = 1000, backoffMax = 600_000 } = entry.job;
+    const backoffMs = () => Math.min(backoff * 2 ** (entry.failures - 1), backoffMax);
     if (entry.signals.open && !('final' in outcome)) {
       entry.info.status = 'pending';
       delete entry.info.cause;
       entry.dueMs = entry.signals.wakeMs;
+      if ('step_failed' in outcome) {
+        entry.failures++;
+        entry.dueMs = Math.min(entry.dueMs, this.#nowMs + backoffMs());
+      }
       return;
     }
-    const { retries = 0, backoff = 1000, backoffMax = 600_000 } = entry.job;
     if ('error' in outcome) entry.info.cause = causeOf(outcome.error);
     const retryIn = (ms: number) => {
       entry.info.status = 'pending';
@@ -509,7 +522,7 @@ export class MemoryQueue implements Backend, TestQueue {
     } else if (++entry.failures > retries || outcome.final) {
       this.#finish(entry, 'failed', outcome.error);
     } else {
-      retryIn(Math.min(backoff * 2 ** (entry.failures - 1), backoffMax));
+      retryIn(backoffMs());
     }
   }
 

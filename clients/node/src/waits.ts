@@ -1,20 +1,27 @@
 // Sleeps and waits for signals, which end their attempt unless they already have an outcome.
 
+import type { CaughtSteps } from './caught-steps.js';
 import { callable, checked } from './check.js';
 import { checkName, orFinal } from './checkpoints.js';
 import { type Duration, remainingMs } from './duration.js';
 import { Final, Suspended, WaitTimeout, messageOf } from './errors.js';
 import { fromJson } from './json.js';
 import { type Schema, conform, schema } from './schema.js';
+import type { Position, StepOrder } from './step-order.js';
 import type { StepScope } from './step-scope.js';
 
 export const SIGNAL_BYTES_MAX = 16 << 10;
 
-const WAIT_OPTIONS = { timeout: remainingMs, schema, parse: callable };
+const WAIT_OPTIONS = { timeout: remainingMs, signal: checkName, schema, parse: callable };
 
 export interface WaitOptions<T> {
   /** Counts from the job's first call, for up to 10 years. With 0, the job does not wait. */
   timeout: Duration;
+  /**
+   * The name that `send()` uses. Waits with distinct names can share a signal, and each takes its
+   * oldest unread value. A value that arrives between two of them is kept. Needs cluster level 12.
+   */
+  signal?: string | undefined;
   /** Checks the value. The schema may add defaults, but must not drop or change anything. */
   schema?: Schema<T> | undefined;
   /** Validates or converts the value, like a schema's `parse`. */
@@ -23,6 +30,7 @@ export interface WaitOptions<T> {
 
 export interface WaitRequest {
   name: string;
+  signal?: string | undefined;
   timeoutMs: number;
   sleep: boolean;
 }
@@ -33,23 +41,63 @@ export interface Signal {
   state: 'unread' | 'open' | 'received' | 'timed_out';
   sleep: boolean;
   value?: string | undefined;
+  /** Set if the wait has named its signal. */
+  signal?: string | undefined;
+  key?: string | undefined;
+  /** The number of checkpoints at the wait's first outcome, from cluster level 12. */
+  position?: Position;
+}
+
+/** The state of a wait, and when it may return. */
+interface Answer {
+  signal: Signal;
+  turn?: Promise<void>;
 }
 
 /** What the waits need from their attempt. */
 interface Owner {
-  /** Returns the state of a name at the start of the attempt. */
+  jobId: string;
+  order: StepOrder;
+  caught: CaughtSteps;
+  /** Returns a wait that has had its outcome in an earlier attempt. */
   earlier(name: string): Promise<Signal | undefined>;
   ask(request: WaitRequest): Promise<Signal>;
   /** A wait's first outcome has restored the job's retries. */
   progressed(): void;
-  sealed(name: string): void;
+  sealed(request: WaitRequest): void;
 }
 
-export function waitLabel({ name, sleep }: Pick<Signal, 'name' | 'sleep'>): string {
-  return `${sleep ? 'sleeping in' : 'waiting for'} ${JSON.stringify(name)}`;
+type Identity = Pick<Signal, 'name' | 'signal' | 'sleep'>;
+
+/** Returns the name that `send()` needs. */
+export function signalOf({ name, signal = name }: Identity): string {
+  return signal;
 }
 
-export function nameReused(name: string): Final {
+export function waitLabel(wait: Identity): string {
+  return `${wait.sleep ? 'sleeping in' : 'waiting for'} ${JSON.stringify(signalOf(wait))}`;
+}
+
+/** Throws unless a call continues the wait that has its name. */
+export function checkSameWait(first: Identity, call: Identity): void {
+  if (first.sleep !== call.sleep || signalOf(first) !== signalOf(call)) throw nameReused(call.name);
+}
+
+function shellWord(text: string): string {
+  return /^[\w.:/@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+/** A value without a position was received below level 12, and cannot be replaced. */
+function correctionAdvice(id: string, received: Signal): string {
+  if (received.position === undefined) {
+    return "to discard the job's signals and steps, run `raftq dead retry --restart`";
+  }
+  const key = received.key === undefined ? '' : ` --key ${shellWord(received.key)}`;
+  const send = `raftq send ${id} ${shellWord(signalOf(received))} VALUE --replace${key}`;
+  return `to correct it, run \`${send}\` and \`raftq dead retry ${id}\``;
+}
+
+function nameReused(name: string): Final {
   return new Final(
     `the name ${JSON.stringify(name)} is used twice: give each wait and sleep its own name, for ` +
       "example with the loop's item in it",
@@ -98,10 +146,10 @@ export class Waits {
     const signal = await this.#outcome(() => {
       checkName(name, 'job.waitFor: `name`');
       const timeoutMs = remainingMs(options().timeout, 'job.waitFor: `timeout`');
-      return { name, timeoutMs, sleep: false };
+      return { name, signal: options().signal, timeoutMs, sleep: false };
     });
     const { schema, parse } = options();
-    const what = `signal ${JSON.stringify(name)}`;
+    const what = `signal ${JSON.stringify(signalOf(signal))}`;
     if (signal.state === 'timed_out') throw new WaitTimeout(`the ${what} did not arrive in time`);
     try {
       const value = fromJson(signal.value ?? '');
@@ -109,7 +157,7 @@ export class Waits {
       if (typeof conformed === 'string') throw new TypeError(conformed);
       return parse ? await parse(conformed.value) : conformed.value;
     } catch (cause) {
-      const advice = "to discard the job's signals and steps, run `raftq dead retry --restart`";
+      const advice = correctionAdvice(this.#owner.jobId, signal);
       throw new Final(`invalid ${what}: ${messageOf(cause)}; ${advice}`, { cause });
     }
   }
@@ -117,38 +165,45 @@ export class Waits {
   async #outcome(validate: () => WaitRequest): Promise<Signal> {
     const scope = this.#scope;
     // Before the unwinding, this wait runs beside the open one, however early that has opened.
-    if ((scope.rejection || scope.isUnwinding) && !scope.isInStep()) return scope.suspend();
+    if ((scope.rejection || scope.isUnwinding) && !scope.isInStep()) return scope.suspend('wait');
     scope.checkOpen();
     const signal = await scope.trackWait(async () => {
+      this.#owner.caught.waitCalled();
       try {
         const request = orFinal(validate);
-        if (!scope.isInStep()) return await this.#replayOrAsk(request);
-        const name = JSON.stringify(request.name);
-        throw new Final(`cannot wait for ${name} inside a step: wait before or after the step`);
+        if (scope.isInStep()) {
+          const name = JSON.stringify(request.name);
+          throw new Final(`cannot wait for ${name} inside a step: wait before or after the step`);
+        }
+        const answer = await this.#replayOrAsk(request);
+        if (answer.turn) await answer.turn;
+        return answer.signal;
       } catch (error) {
         scope.rejectWait(error as Error);
         throw error;
+      } finally {
+        this.#owner.caught.waitSettled();
       }
     });
-    return signal.state === 'open' ? scope.suspend() : signal;
+    return signal.state === 'open' ? scope.suspend('wait') : signal;
   }
 
-  async #replayOrAsk(request: WaitRequest): Promise<Signal> {
-    const { name, sleep } = request;
+  async #replayOrAsk(request: WaitRequest): Promise<Answer> {
+    const { name } = request;
     const earlier = await this.#owner.earlier(name);
     this.#scope.checkRunning();
     if (this.#used.has(name)) throw nameReused(name);
     this.#used.add(name);
-    if (earlier?.state === 'received' || earlier?.state === 'timed_out') {
-      if (earlier.sleep !== sleep) throw nameReused(name);
-      return earlier;
+    if (earlier) {
+      checkSameWait(earlier, request);
+      return this.#inTurn(earlier);
     }
-    const asking = this.#previous.then(() => this.#ask(request));
+    const asking = this.#previous.then(() => this.#owner.order.holdDuring(this.#ask(request)));
     this.#previous = asking.catch((error: unknown) => this.#scope.rejectWait(error as Error));
     return asking;
   }
 
-  async #ask(request: WaitRequest): Promise<Signal> {
+  async #ask(request: WaitRequest): Promise<Answer> {
     const { rejection, suspension } = this.#scope;
     if (rejection) throw rejection;
     if (suspension) {
@@ -161,10 +216,15 @@ export class Waits {
     const signal = await this.#owner.ask(request);
     if (signal.state === 'open') {
       this.#scope.seal(new Suspended(`the job is ${waitLabel(request)}`));
-      this.#owner.sealed(request.name);
-    } else {
-      this.#owner.progressed();
+      this.#owner.sealed(request);
+      return { signal };
     }
-    return signal;
+    this.#owner.progressed();
+    return this.#inTurn(signal);
+  }
+
+  #inTurn(signal: Signal): Answer {
+    if (signal.position === undefined) return { signal };
+    return { signal, turn: this.#owner.order.waited(signal.position) };
   }
 }

@@ -134,9 +134,15 @@ export class HttpBackend implements Backend {
     return reasons;
   }
 
-  async sendSignal(id: string, name: string, json: string): Promise<SignalReceipt> {
-    const body = Buffer.from(`{"name":${JSON.stringify(name)},"value":${json}}`);
-    const receipt = await this.#ifSupported<SignalReceipt>('POST', `jobs/${id}:send`, body);
+  async sendSignal(id: string, name: string, json: string, key?: string): Promise<SignalReceipt> {
+    const keyed = key === undefined ? '' : `"key":${JSON.stringify(key)},`;
+    const body = Buffer.from(`{"name":${JSON.stringify(name)},${keyed}"value":${json}}`);
+    const sending = this.#ifSupported<SignalReceipt>('POST', `jobs/${id}:send`, body);
+    const receipt = await sending.catch((error: unknown) => {
+      if (!(keyed && error instanceof RaftqError && error.code === 'INVALID_ARGUMENT')) throw error;
+      const advice = '`key` needs cluster level 12, so upgrade any older node';
+      throw new RaftqError(error.code, `${error.message}; ${advice}`, error);
+    });
     if (!receipt) throw needsUpgrade('signals', 11);
     return { status: receipt.status, duplicate: receipt.duplicate };
   }

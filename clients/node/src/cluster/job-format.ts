@@ -17,6 +17,7 @@ export interface JobBody {
   error: string | null;
   cause?: string;
   owner?: string | null;
+  waiting_for?: { name: string };
   output: string;
   stdout: string;
   stdout_cut?: boolean;
@@ -90,6 +91,7 @@ export function stored(job: JobBody): StoredJob {
       id, task: meta.task ?? null, queue, group: job.group ?? null, status, attempt, error,
       ...(job.cause === undefined ? {} : { cause: job.cause }),
       ...(job.owner ? { owner: job.owner } : {}),
+      ...(job.waiting_for ? { waitingFor: job.waiting_for.name } : {}),
       progress: progress ? { percent: progress.percent, note: progress.note } : null,
       meta: visibleMeta(meta), logs,
       createdAt: new Date(job.created_ms),

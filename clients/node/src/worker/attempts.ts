@@ -368,7 +368,8 @@ export class Attempts {
     // `raftq logs` shows the log directly after the result.
     const ending = stderr && 'output' in outcome ? { output: `${outcome.output}\n` } : {};
     this.#reporter.report(job, { ...outcome, ...ending }, stderr, isLeased(attempt));
-    if ('error' in outcome && isFailure(job, outcome) && aborted?.why !== 'cancelled') {
+    const hasFailed = isFailure(job, outcome) || 'step_failed' in outcome;
+    if ('error' in outcome && hasFailed && aborted?.why !== 'cancelled') {
       const message = `${label(job)} failed in attempt ${job.attempt}: ${outcome.error}`;
       const timeout = aborted?.why === 'timeout' ? aborted.message : undefined;
       this.#owner.send({ type: 'failed', message, attempt: failedAttempt(job, outcome), timeout });

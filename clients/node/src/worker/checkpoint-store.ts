@@ -59,11 +59,17 @@ export class ClusterStore implements CheckpointStore {
   }
 
   /** Omits `call`, because `Waits` itself detects the second use of a name. */
-  wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
-    const { id, fence } = this.#job;
+  async wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
+    const { id, fence, extended_reports, at_most_once } = this.#job;
     const body = { fence, ...wait, timeout_ms: timeoutMs };
     const tooOld = () => needsUpgrade('sleeps and waits', 11);
-    return this.#request('POST', `jobs/${id}:wait-for`, { body }, tooOld);
+    try {
+      return await this.#request('POST', `jobs/${id}:wait-for`, { body }, tooOld);
+    } catch (error) {
+      // An older node rejects the key as invalid, but a retry after its upgrade can succeed.
+      const isTooNew = wait.signal !== undefined && !extended_reports && !at_most_once;
+      throw isTooNew && error instanceof Final ? needsUpgrade('waits with `signal`', 12) : error;
+    }
   }
 
   async #request<T>(

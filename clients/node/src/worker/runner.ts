@@ -44,6 +44,9 @@ const REPEATED_SIGNAL_MS = 1000;
 /** Time for all `onStop` hooks together. */
 const STOP_HOOKS_MS = 10_000;
 
+/** The tasks and topics on which this process has logged advice. */
+const advised = new Set<string>();
+
 /** Defined in the build for bundlers, whose output has no files of this package beside it. */
 declare const THREAD_SOURCE: string | undefined;
 
@@ -226,6 +229,7 @@ class Runner {
       },
       noteSteps: (isRunning) => this.#noteSteps(key, isRunning),
       log: (text) => outbox.log(text),
+      advise: (topic, message) => this.#advise(job, topic, message),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
       checkpoints: (scope) => {
@@ -286,6 +290,13 @@ class Runner {
       `this worker runs ${task.name} for the app ${owner}: give each app its own \`queue\`, or ` +
         'set the same `queue` in both if they share the task',
     );
+  }
+
+  #advise(job: Assignment, topic: string, message: string): void {
+    const key = [job.queue, job.meta?.task, topic].join();
+    if (advised.has(key)) return;
+    advised.add(key);
+    this.#app.monitor.logger.warn(`${label(job)}: ${message}`);
   }
 
   #warnOnce(message: string): void {
