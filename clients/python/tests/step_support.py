@@ -18,6 +18,8 @@ def words(path: Path) -> list[str]:
 
 class Case(unittest.TestCase):
     def new_path(self) -> Path:
+        if cluster := getattr(self, "cluster", None):  # Its workers can write after the test ends.
+            return Path(tempfile.mkdtemp(dir=cluster.folder), "effects")
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         return Path(folder.name, "effects")

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import os
+import signal
 import sys
 import unittest
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
 
@@ -16,6 +19,9 @@ from cluster import free_ports as free_ports
 
 TESTS = Path(__file__).resolve().parent
 DEADLINE_S = 60
+
+# The variable by which a cluster recognizes the descendants of its processes.
+MARKER = "STARTED_BY_TEST_CLUSTER"
 
 cluster.isolate()
 _open_clusters: list[Cluster] = []
@@ -48,10 +54,27 @@ class Cluster(cluster.Cluster):
     def __init__(self, binary: str, nodes: int = 1, flags: Sequence[object] = ()) -> None:
         super().__init__(binary, nodes, flags=flags)
         self.cwd = TESTS
+        self.callback(until, lambda: not self._kill_descendants(), "all descendants exit")
         _open_clusters.append(self)
         self.callback(_open_clusters.remove, self)
         if nodes:
             self.start_nodes()
+
+    def spawn(
+        self, name: str, command: Sequence[object], env: Mapping[str, str], **options: Any
+    ) -> cluster.Process:
+        return super().spawn(name, command, {**env, MARKER: str(self.folder)}, **options)
+
+    def _kill_descendants(self) -> bool:
+        """Returns whether any was left. Task processes, Celery's pool and a node's commands outlive
+        their parent for a moment, and could create files while the folder is being removed."""
+        marker, has_found = f"{MARKER}={self.folder}\0".encode(), False
+        for pid in filter(str.isdigit, os.listdir("/proc")):
+            with contextlib.suppress(OSError):  # It has exited, or belongs to another user.
+                if marker in Path("/proc", pid, "environ").read_bytes():
+                    has_found = True
+                    os.kill(int(pid), signal.SIGKILL)
+        return has_found
 
     def start_worker(
         self, name: str, target: str, *flags: str, cwd: Path = TESTS, **env: str
