@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import queue
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +10,7 @@ from unittest import mock
 
 import raftq
 from raftq._cluster._checkpoints import CHECKPOINT_BYTES_MAX, VALUE_BYTES_MAX, ClusterStore, Write
-from raftq._cluster._save_pipeline import SavePipeline
+from raftq._cluster._save_pipeline import ROUNDS_MAX, SavePipeline
 from support import DEADLINE_S, Cluster, until
 
 JOBS = 6
@@ -45,16 +46,16 @@ class MergedSaves(unittest.TestCase):
         self.addCleanup(client.close)
         self.pool, self.attempts, ended = ThreadPoolExecutor(JOBS + 1), [], threading.Event()
         self.addCleanup(self.pool.shutdown)
-        worker, queue = raftq.Worker(self.cluster.addrs, JOBS), os.urandom(8).hex()
-        worker.task(queue)(lambda job: str(self.attempts.append(job) or ended.wait()))
+        worker, name = raftq.Worker(self.cluster.addrs, JOBS), os.urandom(8).hex()
+        worker.task(name)(lambda job: str(self.attempts.append(job) or ended.wait()))
         self.addCleanup(worker.stop)
         self.addCleanup(ended.set)
         self.pool.submit(worker.run)
-        client.submit_batch([{"payload": b"", "queue": queue, "lease": "5m"}] * JOBS)
+        client.submit_batch([{"payload": b"", "queue": name, "lease": "5m"}] * JOBS)
         until(lambda: len(self.attempts) == JOBS, "the jobs start")
         self.pipeline = SavePipeline(client, DEADLINE_S)
         self.jobs = [
-            raftq.Context("id", "task", queue, _store=ClusterStore(client, it, self.pipeline))
+            raftq.Context("id", "task", name, _store=ClusterStore(client, it, self.pipeline))
             for it in self.attempts
         ]
 
@@ -135,3 +136,43 @@ class MergedSaves(unittest.TestCase):
             self.gate.set()
             self.assertEqual([it.result(DEADLINE_S) for it in futures], [[1] * 3, 1, 1])
         self.assertEqual(list(map(self.saved, range(3))), [list("abc"), ["a"], ["a"]])
+
+
+class OverlappingRounds(unittest.TestCase):
+    """No round ends until the test opens its gate."""
+
+    def setUp(self):
+        self.rounds = queue.Queue()
+        self.pipeline = SavePipeline(mock.Mock(_try_together=self.send), DEADLINE_S, ROUNDS_MAX)
+
+    def send(self, _kind, bodies, timeout):
+        self.rounds.put(([it["value"] for it in bodies], gate := threading.Event()))
+        return [gate.wait(timeout)] * len(bodies)
+
+    def offer(self, fence, value):
+        self.assertTrue(self.pipeline.offer({"fence": fence, "value": value}, bool))
+
+    def expect_round(self, *values):
+        sent, gate = self.rounds.get(timeout=DEADLINE_S)
+        self.addCleanup(gate.set)
+        self.assertEqual(sent, list(values))
+        return gate
+
+    def test_eight_rounds_overlap_and_further_saves_share_the_next(self):
+        for fence in range(8):
+            self.offer(fence, b"a")
+            gate = self.expect_round(b"a")
+        self.offer(8, b"b")
+        self.offer(9, b"c")
+        self.assertEqual(self.pipeline._threads, 8)
+        gate.set()
+        self.expect_round(b"b", b"c")
+
+    def test_only_other_attempts_overtake_a_save(self):
+        self.offer(1, b"a")
+        gate = self.expect_round(b"a")
+        for fence, value in (1, b"b"), (1, b"c"), (2, b"other"):
+            self.offer(fence, value)
+        self.expect_round(b"other")
+        gate.set()
+        self.expect_round(b"b", b"c")
