@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Celery's task rate on three raftq nodes, and on one Redis with `appendfsync always`.
+"""Measures Celery's task rate on one raftq node and on one Redis, which both sync every write.
 
 Each round publishes empty tasks from one thread, and then lets one prefork worker run them. The
 brokers take turns. It needs redis-server and .ci/celery-requirements.txt. TMPDIR chooses the disk.
@@ -64,23 +64,29 @@ def measure(servers: Servers, url: str, args: argparse.Namespace) -> tuple[float
     return published, (len(starts) - 1) / (max(starts) - min(starts))
 
 
+def summary(values: list[float], spec: str = ".0f") -> str:
+    """Formats the median and the range."""
+    return f"{statistics.median(values):{spec}} ({min(values):{spec}} to {max(values):{spec}})"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="the raftq binary")
     parser.add_argument("--tasks", type=int, default=5000, help="in each round (default: 5000)")
-    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--rounds", type=int, default=5, help="default: 5")
     parser.add_argument("--concurrency", type=int, default=4, help="default: 4")
     parser.add_argument("--acks-late", action="store_true")
     args = parser.parse_args()
     end_on_signals()
-    with Servers(args.program, 3) as servers:
+    with Servers(args.program, 1) as servers:
         (servers.folder / "rate_app.py").write_text(APP)
         port = servers.start_redis("--appendonly", "yes", "--appendfsync", "always")
         urls = (servers.url, f"redis://127.0.0.1:{port}")
         rounds = [[measure(servers, url, args) for url in urls] for _ in range(args.rounds)]
     for column, title in enumerate(("published", "run")):
-        raftq, redis = (statistics.median(it[side][column] for it in rounds) for side in (0, 1))
-        print(f"{title}/s: raftq {raftq:.0f}, Redis {redis:.0f}, ratio {raftq / redis:.2f}")
+        raftq, redis = ([it[side][column] for it in rounds] for side in (0, 1))
+        ratio = summary([ours / theirs for ours, theirs in zip(raftq, redis)], ".2f")
+        print(f"{title}/s: raftq {summary(raftq)}, Redis {summary(redis)}, ratio {ratio}")
 
 
 if __name__ == "__main__":
