@@ -217,6 +217,9 @@ class App(Registry):
         the task, which otherwise starts with none, unless it has `process=True`. The hook runs in
         the task's process, and dies with it. For an async task, it runs in the job's thread, not in
         the event loop.
+
+        If the attempt ends in a sleep or wait, the hook sees a normal return, and `job.waiting_for`
+        is set. A hook that opens a transaction must check that to roll it back.
         """
         self._run_hooks.add(hook)
         return hook

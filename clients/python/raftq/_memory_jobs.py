@@ -12,6 +12,7 @@ from ._core import FINAL, Final, Map
 from ._core._phrases import _is_consequence
 from ._errors import AttemptEnded
 from ._memory_signals import MemorySignals
+from ._options import BACKOFF_MAX_MS, BACKOFF_MS
 
 # The cluster describes no more stages of a workflow.
 STAGES_MAX = 500
@@ -45,6 +46,12 @@ class MemoryJob:
     @property
     def group(self) -> tuple[str, str | None]:
         return self.request["queue"], self.request.get("group")
+
+    def use_retry(self) -> int:
+        """Counts a failure, and returns its backoff in milliseconds."""
+        delay_ms = self.request.get("backoff_ms", BACKOFF_MS) << min(self.failures, 64)
+        self.failures += 1
+        return int(min(delay_ms, self.request.get("backoff_max_ms", BACKOFF_MAX_MS)))
 
 
 class MemoryStore:
@@ -80,7 +87,7 @@ class MemoryStore:
                 raise AttemptEnded
             if job.request.get("at_most_once"):
                 raise Final(f"cannot wait for {wait.name!r}, because the job has at_most_once")
-            if has_outcome(signal := job.signals.wait(wait, self._now_ms())):
+            if has_outcome(signal := job.signals.wait(wait, self._now_ms(), len(job.checkpoints))):
                 job.failures = job.postponements = 0
             return signal
 

@@ -2,60 +2,80 @@
 
 from __future__ import annotations
 
-from ._cluster._signals import KIND, SIGNAL_BYTES_MAX, UNREAD_MAX, WAITS_MAX, Wait, has_outcome
+from ._cluster._signals import (
+    KIND,
+    SIGNAL_BYTES_MAX,
+    UNREAD_MAX,
+    WAITS_MAX,
+    Wait,
+    has_outcome,
+    signal_name_of,
+)
 from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, Final, Map, Refused
 
 
 class MemorySignals:
     def __init__(self) -> None:
-        self._by_name: dict[str, Map] = {}
+        self._waits: dict[str, Map] = {}  # by name; a signal's latest wait follows its others
+        self._values: dict[tuple[str, str | None], bytes] = {}  # by signal and key
+        self._unread: dict[str, list[str | None]] = {}  # each signal's keys, oldest first
         self._reopenable: str | None = None  # the wait whose timeout was the job's last progress
 
     def listed(self) -> list[Map]:
-        return [{**signal, "kind": KIND} for signal in self._by_name.values()]
+        unread = [{"name": name, "state": "unread"} for name, keys in self._unread.items() if keys]
+        return [{**each, "kind": KIND} for each in (*self._waits.values(), *unread)]
 
     def unanswered(self, name: str, now_ms: int) -> Map | None:
-        """Returns a wait, unless its signal or its deadline has come."""
-        signal = self._by_name[name]
-        return dict(signal) if signal["state"] == "open" and now_ms < signal["until_ms"] else None
+        """Returns an unresolved wait, unless its signal or its deadline has come."""
+        wait = self._waits[name]
+        is_due = self._unread.get(signal_name_of(wait)) or now_ms >= wait["until_ms"]
+        return None if is_due else dict(wait)
 
-    def wait(self, wait: Wait, now_ms: int) -> Map:
-        name = wait.name
-        signal = self._by_name.get(name, {"name": name, "state": "open"})
-        if "until_ms" not in signal:
-            if sum("until_ms" in each for each in self._by_name.values()) >= WAITS_MAX:
-                raise Final(f"cannot wait for {name!r}: a job may wait at most {WAITS_MAX} times")
-            signal.update(until_ms=now_ms + wait.timeout_ms, sleep=wait.sleep)
-            self._by_name[name] = signal
-        if signal["sleep"] != wait.sleep:
+    def wait(self, request: Wait, now_ms: int, position: int) -> Map:
+        name, signal = request.name, request.signal_name
+        if name not in self._waits and len(self._waits) >= WAITS_MAX:
+            raise Final(f"cannot wait for {name!r}: a job may wait at most {WAITS_MAX} times")
+        new = {**request._asdict(), "state": "open", "until_ms": now_ms + request.timeout_ms}
+        wait = self._waits.setdefault(name, new)
+        if wait["sleep"] != request.sleep:
             raise Final(f"{name!r} names both a sleep and a wait: use another name")
-        if not has_outcome(signal):
-            self._reopenable = None
-            if "value" in signal:
-                signal["state"] = "received"
-            elif now_ms >= signal["until_ms"]:
-                signal["state"], self._reopenable = "timed_out", None if wait.sleep else name
-        return dict(signal)
+        if (former := signal_name_of(wait)) != signal:
+            raise Final(f"the name {name!r} is used twice, first for the signal {former!r}")
+        if not has_outcome(wait):
+            self._waits[name] = self._waits.pop(name)
+            wait["signal"], self._reopenable = request.signal, None
+            if self._unread.get(signal):
+                key = wait["key"] = self._unread[signal].pop(0)
+                wait.update(state="received", position=position, value=self._values[signal, key])
+            elif now_ms >= wait["until_ms"]:
+                wait.update(state="timed_out", position=position)
+                self._reopenable = None if request.sleep else name
+        return dict(wait)
 
-    def send(self, name: str, value: bytes, status: str, now_ms: int) -> bool:
+    def send(self, name: str, key: str | None, value: bytes, status: str, now_ms: int) -> bool:
         """Returns whether the job already had this value."""
-        signal, others = self._by_name.get(name, {"name": name}), self._by_name.values()
-        if "value" in signal:
-            if signal["value"] == value:
-                return True
+        if self._values.get((name, key)) == value:
+            return True
+        latest = {signal_name_of(wait): wait for wait in self._waits.values()}
+        # An unresolved wait holds its signal's oldest value, which is exempt from the limit.
+        awaited = {signal for signal, wait in latest.items() if not has_outcome(wait)}
+        queued = sum(len(keys) - (it in awaited) for it, keys in self._unread.items() if keys)
+        is_held = name in awaited and bool(self._unread.get(name))
+        plain = latest[name] if name in latest and not latest[name]["signal"] else None
+        if (name, key) in self._values or plain and (is_held or "value" in plain):
             message = f"signal {name!r} already has another value"
             raise Refused(message, ALREADY_EXISTS, "ALREADY_EXISTS")
-        is_awaited = "until_ms" in signal
         if status in ("completed", "cancelled"):
             reason = f"the job is {status}"
-        elif is_awaited and now_ms >= signal["until_ms"]:
+        elif plain and now_ms >= plain["until_ms"]:
             reason = "its wait has timed out"
-        elif not is_awaited and sum("until_ms" not in each for each in others) >= UNREAD_MAX:
+        elif queued >= UNREAD_MAX and (is_held or name not in awaited):
             reason = f"the job has {UNREAD_MAX} unread signals"
-        elif sum(len(each.get("value", b"")) for each in others) + len(value) > SIGNAL_BYTES_MAX:
+        elif sum(map(len, self._values.values())) + len(value) > SIGNAL_BYTES_MAX:
             reason = f"a job may have at most {SIGNAL_BYTES_MAX} bytes of signals"
         else:
-            self._by_name[name] = {**signal, "state": "unread", "value": value}
+            self._values[name, key] = value
+            self._unread.setdefault(name, []).append(key)
             return False
         raise Refused(f"cannot send {name!r}: {reason}", FAILED_PRECONDITION, "FAILED_PRECONDITION")
 
@@ -64,7 +84,7 @@ class MemorySignals:
 
     def prepare_retry(self, is_restart: bool) -> None:
         if is_restart:
-            self._by_name.clear()
+            self._waits, self._values, self._unread = {}, {}, {}
         elif self._reopenable:
-            del self._by_name[self._reopenable]
+            del self._waits[self._reopenable]
         self._reopenable = None

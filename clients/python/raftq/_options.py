@@ -101,6 +101,9 @@ class TaskOptions(SharedOptions, total=False):
     The timeout starts after the process has imported the application, but the import may add only
     `kill_after` plus 3 s. If the import or an `around_process` hook fails, the job shows that error
     and is offered again, up to 1,000 times without using a retry."""
+    warn_caught_steps: bool
+    """False turns off the warning about an attempt that continues after a failed step, and reaches
+    a sleep or wait. Set it if the step is meant to run again after the wake-up."""
     ignore_result: bool
     """Stores None instead of the result."""
     hints: bool
@@ -279,6 +282,7 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "final_on": ("final_on", _exceptions),
     "retry_on": ("retry_on", _exceptions),
     "process": ("process", _flag),
+    "warn_caught_steps": ("warn_caught_steps", _flag),
     "ignore_result": ("ignore_result", _flag),
     "hints": ("hints", _flag),
     "injected": ("injected", _names),

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._cluster._backend import check_same_task
+from ._cluster._signals import signal_name_of
 from ._core import (
     ALREADY_EXISTS,
     FAILED_PRECONDITION,
@@ -32,7 +33,7 @@ from ._job._context import Context
 from ._job._event_loop import EventLoop
 from ._memory_jobs import MemoryJob, MemoryStore, workflow_of
 from ._meta import RELAY_TASK, visible
-from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY, Duration, milliseconds
+from ._options import PRIORITY, Duration, milliseconds
 from ._running._attempt import (
     Outcome,
     conclude,
@@ -215,7 +216,7 @@ class MemoryQueue:
             if not store.is_withdrawn():
                 job.state.update(stdout=outcome.result, stderr=log.contents())
                 if context._waiting_for and is_waiting(context, outcome):
-                    self._suspend(job, context._waiting_for)
+                    self._suspend(job, context._waiting_for, outcome.step_error)
                 else:
                     self._record(job, outcome)
         if isinstance(job.exception, KeyboardInterrupt):
@@ -266,18 +267,23 @@ class MemoryQueue:
         elif outcome.final or job.failures >= request.get("retries", 0):
             return self._finish(job, "failed", outcome.error)
         else:
-            delay_ms = request.get("backoff_ms", BACKOFF_MS) << min(job.failures, 64)
-            delay_ms = min(delay_ms, request.get("backoff_max_ms", BACKOFF_MAX_MS))
-            job.failures += 1
-        ended = {"error": outcome.error, "started_ms": job.state["started_ms"]}
-        job.state.update(status="pending", past=[*job.state.get("past", ()), ended][-PAST_MAX:])
-        job.state["attempt"] += 1
-        self._schedule(job, self._now_ms + delay_ms)
+            delay_ms = job.use_retry()
+        self._requeue(job, outcome.error, self._now_ms + delay_ms)
 
-    def _suspend(self, job: MemoryJob, name: str) -> None:
-        wait = job.signals.unanswered(name, self._now_ms)
-        job.state.update(status="pending", attempt=job.state["attempt"] + 1, wait=wait)
-        self._schedule(job, wait["until_ms"] if wait else self._now_ms)
+    def _suspend(self, job: MemoryJob, name: str, step_error: str | None) -> None:
+        wait = job.state["wait"] = job.signals.unanswered(name, self._now_ms)
+        due_ms = wait["until_ms"] if wait else self._now_ms
+        if step_error and job.failures < job.request.get("retries", 0):
+            self._requeue(job, step_error, min(due_ms, self._now_ms + job.use_retry()))
+        else:
+            self._requeue(job, None, due_ms)
+
+    def _requeue(self, job: MemoryJob, error: str | None, due_ms: int) -> None:
+        if error is not None:
+            ended = {"error": error, "started_ms": job.state["started_ms"]}
+            job.state["past"] = [*job.state.get("past", ()), ended][-PAST_MAX:]
+        job.state.update(status="pending", attempt=job.state["attempt"] + 1)
+        self._schedule(job, due_ms)
 
     def _schedule(self, job: MemoryJob, due_ms: int) -> None:
         heapq.heappush(self._delayed, (due_ms, job.number, job))
@@ -421,14 +427,16 @@ class MemoryQueue:
         job.signals.prepare_retry(restart)
         return {}
 
-    def send(self, job_id: bytes, name: str, value: bytes) -> Map:
+    def send(self, job_id: bytes, name: str, value: bytes, key: str | None) -> Map:
         with self._lock:
             job = self._find(job_id)
-            is_duplicate = job.signals.send(name, value, job.status, self._now_ms)
-            if (wait := job.state.get("wait")) and wait["name"] == name:
+            is_duplicate = job.signals.send(name, key, value, job.status, self._now_ms)
+            wait = job.state.get("wait")
+            if wait and signal_name_of(wait) == name and not is_duplicate:
                 job.state["wait"] = None
-                self._delayed.remove((wait["until_ms"], job.number, job))
-                heapq.heapify(self._delayed)
+                for heap in (self._delayed, self._ready):
+                    heap[:] = [entry for entry in heap if entry[2] is not job]
+                    heapq.heapify(heap)
                 self._schedule(job, self._now_ms)
             return {"status": job.status, "duplicate": is_duplicate}
 

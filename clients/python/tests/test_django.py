@@ -460,6 +460,13 @@ class Results(unittest.TestCase):
                     self.assertEqual(seen, [expected])
                     self.assertEqual((result.attempts, result.errors[-1].exception_class), expected)
 
+    def test_a_backend_can_silence_the_warning_about_caught_steps(self):
+        for backend, count in ("quiet", 0), ("default", 1):
+            with shop.app.testing() as jobs, mock.patch("warnings.showwarning") as show:
+                shop.fall_back.using(backend=backend).enqueue()
+                jobs.run()
+            self.assertEqual(str(show.mock_calls).count("the job went on"), count)
+
     def test_a_sleep_does_not_finish_the_task(self):
         seen = []
 

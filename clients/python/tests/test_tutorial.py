@@ -9,7 +9,9 @@ import unittest
 from support import DEADLINE_S, TESTS, Cluster, free_ports, until
 
 PAGE = (TESTS.parents[2] / "docs/tutorial-python.md").read_text()
-FILES = re.findall(r"Save this as\s`(.+?)`:\n\n```python\n(.*?)```", PAGE, re.DOTALL)
+FILES = re.findall(
+    r"(?:Save this as|Add this to)\s`(.+?)`:\n\n```python\n(.*?)```", PAGE, re.DOTALL
+)
 SESSION = "".join(re.findall(r"```console\n(.*?)```", PAGE, re.DOTALL))
 DEV, *COMMANDS = (part.split("\n", 1) for part in re.split(r"(?m)^\$ ", SESSION)[1:])
 
@@ -19,6 +21,9 @@ VARYING = re.compile(
     r"|127\.0\.0\.1:\d+)\b"
 )
 SEPARATOR = "<end of the output>"
+# A reader types slowly enough for the job to reach its wait, but a script does not.
+LIST_WAITING = "raftq list --status waiting"
+AWAIT_SUSPENSION = "until raftq why $ID | grep -q 'raftq send'; do sleep 0.05; done"
 
 
 def is_shown(output, shown):
@@ -57,10 +62,12 @@ class Tutorial(unittest.TestCase):
         self.assertEqual(len(FILES), PAGE.count("```python"))
         self.assertTrue(COMMANDS)
         for name, source in FILES:
-            (self.folder / name).write_text(source)
+            with (self.folder / name).open("a") as file:
+                file.write(source)
         self.start_first_terminal(*DEV)
 
         script = "".join(f"{command}\necho '{SEPARATOR}'\n" for command, _ in COMMANDS)
+        script = script.replace(LIST_WAITING, f"{AWAIT_SUSPENSION}\n{LIST_WAITING}")
         # `timeout` also ends the shell's children, such as a `raftq wait`.
         line = ["timeout", str(2 * DEADLINE_S), "sh", "-c", script]
         status = self.host.start("commands", *line, cwd=self.folder).wait()

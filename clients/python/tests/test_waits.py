@@ -2,7 +2,10 @@
 
 import asyncio
 import enum
+import gc
 import os
+import re
+import shlex
 import unittest
 from datetime import date, timedelta
 from typing import Literal, Optional
@@ -78,11 +81,46 @@ class Everywhere:
         failure = ["raised:ConnectionError", "retrying:error"]
         self.assertEqual(words(path), [*failure, "retrying:nap", *failure, "completed"])
 
+    def test_rounds_receive_each_keyed_value_once_and_in_order(self):
+        for job, path in self.start(tasks.CONVERSING):
+            self.wake(job, "message", 0)
+            for number in (1, 1, 2, 1):
+                asyncio.run(job.asend("message", number, key=str(number)))
+            self.assertEqual(job.result(DEADLINE_S), [0, 1, 2])
+            self.assertEqual(words(path)[0], "retrying:message")
+            for key, name in ("1", "ALREADY_EXISTS"), ("3", "FAILED_PRECONDITION"):
+                with self.assertRaises(raftq.Refused) as caught:
+                    job.send("message", 3, key=key)
+                self.assertEqual(caught.exception.name, name)
+
+    def test_race_with_a_sleep_keeps_its_winner(self):
+        for task in tasks.RACING:
+            for winner in ("step", "sleep"):
+                job = task.submit(path := self.new_path(), winner == "sleep")
+                if winner == "step":
+                    self.wake(job, "limit")
+                self.wake(job, "later")
+                job.result(DEADLINE_S)
+                self.assertEqual(words(path)[-4:], [winner, "retrying:later", winner, "completed"])
+
+    def test_step_that_fails_beside_a_wait_uses_the_retries_and_then_waits(self):
+        for task in tasks.ASKING:
+            for failures, attempts, rest in (1, 2, []), (3, 3, ["asked"]):
+                job = task.submit(path := self.new_path(), failures)
+                until(lambda j=job, n=attempts: self.run_due() or j.info().attempt > n, "retries")
+                self.wake(job, "a")
+                job.result(DEADLINE_S)
+                expected = ["asked", "retrying:a"] * attempts + [*rest, "completed"]
+                self.assertEqual(words(path), expected)
+
     def test_sender_is_told_of_its_mistakes(self):
         job = tasks.REFUNDING[0].options(delay="1h").submit(self.new_path())
         for name, value in [("", 1), ("a\n", 1), (None, 1), ("a", {1}.pop), ("a", "x" * 16_383)]:
             self.assertRaises((TypeError, ValueError), job.send, name, value)
         self.assertEqual(job.send("a", "x" * 16_382), "pending")
+        for key in ("", "a\n", 1, "é" * 64 + "x"):
+            self.assertRaisesRegex(ValueError, "invalid key", job.send, "a", key=key)
+        self.assertEqual(job.send("a", key="é" * 64), "pending")
         self.assertRaisesRegex(raftq.Refused, "not a job of", tasks.crashes.job(job.id).send, "b")
 
 
@@ -111,6 +149,21 @@ class InMemory(Everywhere, Case):
         job.result()
         self.assertEqual((self.jobs.elapsed, job.info().attempt), (25 * 3600, 3))
 
+    def test_step_retry_has_its_backoff_and_keeps_the_deadline(self):
+        job = tasks.ASKING[0].options(backoff="1m").submit(self.new_path(), 2)
+        for duration, attempt in ("59s", 2), ("1s", 3), ("119s", 3), ("1s", 4):
+            self.jobs.run(duration)
+            self.assertEqual((job.info().attempt, job.info().waiting_for), (attempt, "a"))
+        self.assertRaisesRegex(raftq.JobFailed, "did not arrive", job.result)
+        self.assertEqual(self.jobs.elapsed, 72 * 3600)
+
+    def test_duplicate_wakes_no_later_round(self):
+        job = tasks.CONVERSING[2].submit(self.new_path())
+        for _ in range(2):
+            job.send("message", 1, key="1")
+            self.run_due()
+        self.assertEqual(job.info().attempt, 2)
+
 
 class InCluster(Everywhere, Case):
     @classmethod
@@ -134,6 +187,21 @@ class InCluster(Everywhere, Case):
         self.assertEqual(words(path), ["retrying:nap", "completed"])
         self.assertNotIn(f", job {job.id}", self.cluster.log("worker"))
 
+    def test_commands_in_a_type_error_correct_the_value(self):
+        job = tasks.CONVERSING[2].submit(self.new_path())
+        for key, value in {"a": 0, "it's b": "one", "c": 2}.items():
+            job.send("message", value, key=key)
+        self.assertRaises(raftq.JobFailed, job.result, DEADLINE_S)
+        for command in re.findall("`raftq (.*?)`", job.info().error):
+            self.cluster.cli(*shlex.split(command.replace("VALUE", "1")))
+        self.assertEqual(job.result(DEADLINE_S), [0, 1, 2])
+
+    def test_caught_step_is_logged_once_per_attempt_and_once_per_worker(self):
+        for job, _ in self.start(tasks.FALLING_BACK * 2):
+            job.result(DEADLINE_S)
+            self.assertEqual(job.info().logs.count('step "card" failed, and'), 1)
+        self.assertEqual(self.cluster.log("worker").count("falls_back, job"), 1)
+
     def test_older_node_gives_an_error_that_names_the_level(self):
         request = raftq.Connection.request
 
@@ -148,6 +216,8 @@ class InCluster(Everywhere, Case):
             with mock.patch.object(raftq.Connection, "request", as_older):
                 self.assertRaisesRegex(raftq.Refused, "level 11", client.send, bytes(16), "a")
                 self.assertRaisesRegex(raftq.Refused, "level 11", job.sleep, "a", 1)
+                with self.assertRaisesRegex(raftq.Refused, "level 12"):
+                    client.send(bytes(16), "a", key="1")
             self.assertRaises(raftq.Suspended, job.step, "b", self.fail)
 
 
@@ -200,6 +270,11 @@ class Calls(unittest.TestCase):
             "ten years": lambda job: job.sleep("b", timedelta(days=3660, milliseconds=1)),
             "invalid duration": lambda job: job.wait_for("b", timeout=None),
             "invalid name": lambda job: job.sleep(5, 1),
+            "of a signal": lambda job: job.wait_for("b", signal="", timeout=1),
+            "first for the signal 'a'": lambda job: [
+                job.wait_for("b", signal="a" * job.attempt, timeout=1),
+                job.sleep("c", 1),
+            ],
             "invalid type": lambda job: job.wait_for("b", Exception, timeout=1),
             "both a sleep and a wait": lambda job: (
                 job.sleep("b", 1) if job.attempt == 1 else job.wait_for("b", timeout=1)
@@ -220,6 +295,32 @@ class Calls(unittest.TestCase):
         task = raftq.App().task(lambda: raftq.current().sleep("nap", 1), name="naps")
         self.assertRaisesRegex(raftq.Final, "app.testing", task)
         self.assertRaisesRegex(raftq.Final, "app.testing", tasks.IGNORING[0], None, "nap", "1d")
+
+    def test_around_hook_can_tell_a_wait_from_success(self):
+        app, seen = raftq.App(), []
+
+        @app.around_run
+        def hook(job):
+            yield
+            seen.append(job.waiting_for)
+
+        task = app.task(lambda: raftq.current().sleep("nap", 1), name="naps")
+        with app.testing():
+            task.submit().result()
+        self.assertEqual(seen, ["nap", None])
+
+    def test_unawaited_sleep_logs_no_error(self):
+        app, errors = raftq.App(), []
+
+        @app.task
+        async def forgets():
+            asyncio.get_running_loop().set_exception_handler(lambda _, it: errors.append(it))
+            await asyncio.wait([asyncio.ensure_future(raftq.current().asleep("nap", 1))])
+
+        with app.testing():
+            forgets.submit().result()
+        gc.collect()
+        self.assertEqual(errors, [])
 
     def test_wrong_type_can_be_handled(self):
         def handles(job):

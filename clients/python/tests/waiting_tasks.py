@@ -147,8 +147,61 @@ def fails_around_a_sleep(path: Path) -> None:
         raise ConnectionError
 
 
+def converses(path: Path) -> list[int]:
+    job = raftq.current()
+    with contextlib.suppress(raftq.WaitTimeout):  # Unread values are listed under this name too.
+        job.wait_for("message", signal="message", timeout=0)
+    return [job.wait_for(f"turn-{n}", int, signal="message", timeout="1d") for n in range(3)]
+
+
+async def aconverses(path: Path) -> list[int]:
+    job = raftq.current()
+    return [await job.await_for(f"turn-{n}", int, signal="message", timeout="1d") for n in range(3)]
+
+
+async def races(path: Path, is_step_slow: bool) -> None:
+    """Notes the winner in each attempt that gets past the race."""
+    job, is_decided = raftq.current(), asyncio.Event()
+
+    async def work() -> None:
+        if is_step_slow:
+            await is_decided.wait()
+
+    job.cursor("counted", 0).save(1)
+    step = asyncio.ensure_future(job.astep("work", work))
+    sleep = asyncio.ensure_future(job.asleep("limit", 0 if is_step_slow else "1d"))
+    done, _ = await asyncio.wait([step, sleep], return_when=asyncio.FIRST_COMPLETED)
+    is_decided.set()
+    await asyncio.gather(step, sleep)
+    note("both" if len(done) > 1 else "step" if step in done else "sleep")
+    await job.asleep("later", "1d")
+
+
+async def asks(path: Path, failures: int) -> None:
+    job = raftq.current()
+
+    def ask() -> None:
+        note("asked")
+        if job.attempt <= failures:
+            raise ConnectionError("no route")
+
+    await asyncio.gather(job.astep("ask", asyncio.to_thread, ask), job.await_for("a", timeout="3d"))
+
+
+def falls_back(path: Path) -> None:
+    job = raftq.current()
+    with contextlib.suppress(ValueError):
+        job.step("card", int, "declined")
+    job.sleep("first", 0)
+    job.sleep("second", 0)
+
+
 REFUNDING = everywhere(refunds, arefunds)
 MAILING = everywhere(mails)
 EVADING = everywhere(converts, cancels)
 IGNORING = everywhere(ignores, aignores)
-NESTING = everywhere(nests)
+NESTING = everywhere(nests, warn_caught_steps=False)
+CONVERSING = everywhere(converses, aconverses)
+RACING = everywhere(races)
+ASKING = everywhere(asks, retries=2, warn_caught_steps=False)
+FALLING_BACK = everywhere(falls_back)

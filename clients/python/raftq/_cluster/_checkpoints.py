@@ -29,7 +29,7 @@ from .._core import (
     _warn,
     clock,
 )
-from .._core._base import _WAIT_FOR_SIGNAL
+from .._core._base import _WAIT_FOR_NEXT_SIGNAL, _WAIT_FOR_SIGNAL
 from .._errors import AttemptEnded
 from ._save_pipeline import Callback, SavePipeline
 from ._signals import KIND, Wait
@@ -88,14 +88,16 @@ def checkpoint_of(saved: Map) -> Checkpoint:
     )
 
 
-def check_name(name: object, of: str = "a step or cursor", error: type[Exception] = Final) -> None:
+def check_name(
+    name: object, of: str = "a step or cursor", error: type[Exception] = Final, noun: str = "name"
+) -> None:
     if (
         not isinstance(name, str)
         or _INVALID_IN_NAME.search(name)
         or not 1 <= len(name.encode()) <= NAME_BYTES_MAX
     ):
         raise error(
-            f"invalid name {name!r} of {of}: expected a string of 1 to "
+            f"invalid {noun} {name!r} of {of}: expected a string of 1 to "
             f"{NAME_BYTES_MAX} bytes without control characters"
         )
 
@@ -177,7 +179,9 @@ class ClusterStore:
         job = self._job
         # `call` is constant, because the attempt detects a repeated name itself.
         body = {"job": job.id, "fence": job.fence, "call": 1, **wait._asdict()}
-        signal = self._call(_WAIT_FOR_SIGNAL, body)
+        if not wait.signal:
+            del body["signal"]
+        signal = self._call(_WAIT_FOR_NEXT_SIGNAL if wait.signal else _WAIT_FOR_SIGNAL, body)
         job.retries_left = job.retries  # With an open wait, no failure is the last one either.
         return signal
 

@@ -24,7 +24,7 @@ from ._base import (
     Refused, Rejected, Result, SETTLE_SECONDS, SOON_SECONDS, STAGE_JOBS, SUBMIT_BATCH, SUBMIT_JOB, TRY_SECONDS,
     UNAUTHENTICATED, UNAVAILABLE, WAIT_JOBS, WAIT_JOBS_MAX, WAIT_ROUND_MS, WAIT_SLICE_MS, WHY_JOB, WORKER_PAUSE_MAX,
     CHECK_NEEDS, NEEDS_CHECKS_MAX, NEEDS_SECONDS, NEEDS_WAIT_SECONDS, WARNING_SECONDS,
-    GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS, _SEND_SIGNAL,
+    GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS, _SEND_KEYED_SIGNAL, _SEND_SIGNAL,
     POLL_SECONDS, _BULK_ACTIONS, _BadCredentials, _DIAL_SECONDS, _READ_FULL_OUTPUT, _TlsFailed, _UNREPEATABLE,
     _WORKER_KINDS, clock, log)
 from ._phrases import _HAS_OPEN_ELEMENTS, _NEEDS_ELEMENTS, _Phrase
@@ -502,16 +502,19 @@ class Client:
         """A job's saved steps and cursors, in the order of their first saves. Needs level 8."""
         return self.call(READ_CHECKPOINTS, {"id": job_id})["checkpoints"]
 
-    def send(self, job_id: bytes, name: str, value: Union[bytes, str] = b"", json: bool = False) -> Map:
+    def send(self, job_id: bytes, name: str, value: Union[bytes, str] = b"", json: bool = False, *,
+             key: Optional[str] = None) -> Map:
         """Sends a signal, which the job keeps until it waits for that name. Needs level 11. A task needs JSON. A command
-        gets the value as it is or, with `json`, the text of a JSON string.
+        gets the value as it is or, with `json`, the text of a JSON string. From level 12, a signal can have a further value
+        for each `key`.
 
         Returns the job's `status`, and `duplicate` if it already had this value. Refused with ALREADY_EXISTS if it has
         another, and with FAILED_PRECONDITION if it is too late."""
         if not isinstance(value, (bytes, str)):
             raise TypeError(f"invalid value of signal {name!r}: expected bytes or str, got {type(value).__name__}")
         data = value.encode() if isinstance(value, str) else value
-        return self.call(_SEND_SIGNAL, {"id": job_id, "name": name, "value": data, "json": json})
+        body = {"id": job_id, "name": name, "value": data, "json": json}
+        return self.call(_SEND_SIGNAL, body) if key is None else self.call(_SEND_KEYED_SIGNAL, {**body, "key": key})
 
     def workflow(self, job_id: bytes) -> Map:
         """A summary of the jobs that prerequisites and batches connect to this one. Needs level 8."""

@@ -697,6 +697,7 @@ class Report:
     """
 
     _counts = False  # whether the delay uses a retry; only for a job with `_counts_delays`
+    _step_failed = False  # whether a step failed beside an open wait; only for a job with `_extended_reports`
 
     def __init__(self, stdout: bytes = b"", stderr: bytes = b"", error: Optional[str] = None, final: bool = False,
                  retry_after_ms: Optional[int] = None, hold_group: bool = False) -> None:
@@ -735,4 +736,6 @@ def report_body(job: bytes, fence: int, report: Report, keep_output: int) -> Map
         body.update(retry_after_ms=report.retry_after_ms, hold_group=report.hold_group)
         if report._counts:
             body["counts"] = True
+    elif report._step_failed:
+        body["step_failed"] = True
     return body

@@ -30,7 +30,7 @@ from ._base import (
     IDLE_THREAD_SECONDS, KEPT_MAX, KILL_AFTER_MS, LEASE_MS_MIN, LEASE_SECONDS, LEAVE_SECONDS, LONG_ATTEMPT_SECONDS,
     Map, OK, OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER,
     RELEASE_JOBS, REPORTS_FIRST_SECONDS, REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RETRY_AFTERS_MAX,
-    RaftqError, Refused, RetryAfter, _STEP_WAIT_SECONDS_MAX,
+    RaftqError, Refused, RetryAfter, _EXTENDED_KEYS, _STEP_WAIT_SECONDS_MAX,
     STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED,
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
@@ -185,6 +185,8 @@ class Job:
         self.retries: int = sent.get("retries", 0)
         self.retries_left: int = sent.get("retries_left", 0)
         self._counts_delays: bool = sent.get("counts_delays", False)
+        self._extended_reports: bool = sent.get("extended_reports", False)
+        self._last_progress: Optional[Map] = None  # for the report to carry
         self.meta: Dict[str, str] = sent.get("meta") or {}
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
         self.keep_output: int = sent.get("keep_output") or OUTPUT_BYTES_MAX
@@ -445,37 +447,38 @@ class _Wakeup:
 
 
 class Worker:
-    """Runs handlers for the payloads of some queues, each in a thread, at most `slots` at once.
+    """Runs the payload jobs of one or more queues in threads, at most `slots` at a time.
 
-    `@worker.task("mail")` makes a function of one `Job` the handler of that queue. What it returns (bytes, str or None)
-    is the job's output, 16 KiB at most; an exception is a failed attempt, told by its type, message and notes.
-    The exceptions `Final` and `RetryAfter` also say what happens next. A job's `keep_output` raises the size limit,
-    and a returned `Report` can add a log.
-    `worker.run()` works until SIGTERM or SIGINT, or `worker.stop()`: then nothing more is begun, what runs may end
-    within `grace` seconds, and the rest is cancelled. Those handlers have their job's `kill_after` to return, and their
-    jobs are given back without using up an attempt. A second signal cancels them at once, and waits 1 s at most.
+    `@worker.task("mail")` registers the handler of a queue: a function that takes a `Job`. Its return value (bytes, str
+    or None) is the job's output, which is limited to 16 KiB unless the job sets `keep_output`. Return a `Report` to add
+    a log. An exception fails the attempt, and its type, message and notes become the error. Raise `Final` to fail the
+    job without a retry, or `RetryAfter` to choose the delay.
 
-    The name must be no other running worker's; without one, it is drawn at random. A worker survives changes of leader
-    and restarts of nodes. When no leader has answered its heartbeats for 2.5 s, it cancels the attempts that have the
-    ordinary lease of 3 s, and registers again. An attempt with a longer lease continues until shortly before that
-    expires, and the registration keeps it. Every job runs at least once and counts exactly once: see `Job`. A worker
+    `worker.run()` blocks until SIGTERM, SIGINT or `worker.stop()`. The worker then starts no more jobs, gives running
+    handlers `grace` seconds to finish, and cancels the rest. A cancelled handler has its job's `kill_after` to return,
+    and the job is requeued without using a retry. A second signal cancels all handlers at once, and waits at most 1 s.
+
+    `name` must be unique among the running workers, and is random by default. A worker survives leader changes and node
+    restarts. After 2.5 s without a response to its heartbeats, it cancels the attempts that have the default lease of
+    3 s, and registers again. An attempt with a longer lease survives the new registration, and is cancelled only if its
+    lease is about to expire. A job can run more than once, but the cluster accepts only one result: see `Job`. A worker
     never starts a job while its handler for an earlier attempt of that job is running.
 
     `resources={"gpu": ["0", "1"], "mem": "64GiB"}` declares what jobs can request with `need`. Two jobs can share a
     device that is listed twice. A job does not start while a cancelled handler still has its device. Amounts, including
-    `mem`, are only accounted: nothing limits what a handler uses.
+    `mem`, are used only for scheduling: nothing limits what a handler uses.
 
-    Threads: two for the duties, one that looks for jobs, one for each running job. A thread whose job has completed
-    may run another. Each job starts with empty context variables. Handlers that do not return though their
-    result does not count any more stand in the way: once there are as many as slots, no further job is begun. If
-    that lasts `stuck_timeout` seconds (None: no limit), the worker logs their stacks and stops, and `run` raises
-    HandlersStuck, so that the process exits with an error and can be restarted.
+    The worker has three background threads, and one thread for each running job. A thread is reused if its job has
+    completed, but each job starts with empty context variables. A handler is stuck if it keeps running after its
+    attempt has ended. While there are as many stuck handlers as slots, the worker starts no job. After `stuck_timeout`
+    seconds (None: no limit), it logs their stacks and stops, and `run` raises HandlersStuck, so that the process exits
+    with an error and can be restarted.
 
-    Heartbeats come from a process of their own, so that a handler may hold the interpreter (a sort, `json.loads`, `re`,
-    most of C) for as long as it likes; the other slots stand still meanwhile. The process ends with the worker, and a
-    worker that is stopped or killed loses its jobs. Where no such process can be (a program with its Python built in),
-    a thread sends them, and the log says what that costs. A handler that waits for whatever child ends (`os.wait`) has it
-    among them, so name the one that is meant.
+    A child process sends the heartbeats, so a handler keeps its job while it holds the interpreter lock, as sorting,
+    `json.loads`, `re` and many C extensions do. The other handlers are blocked during that time. The child exits with
+    the worker, and a worker that is suspended or killed loses its jobs. If the child cannot start, for example in a
+    program that embeds Python, the worker logs a warning and sends heartbeats from a thread. `os.wait` also waits for
+    this child, so a handler should use `os.waitpid` with a process id.
 
     After a loss of contact, the worker needs the interpreter lock to register again, so a handler must release it
     within its job's lease. A handler that never does also blocks `stuck_timeout`. If `run` is not in the main thread,
@@ -545,7 +548,7 @@ class Worker:
         self._denied_at: Optional[float] = None  # since when its registrations have been denied
 
     def task(self, queue: str) -> Callable[[Handler], Handler]:
-        """Makes a function the handler of a queue."""
+        """Returns a decorator that registers the handler of a queue."""
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", queue):
             raise ValueError(f"invalid name (expected 1 to 64 of A-Z a-z 0-9 . _ -): {queue!r}")
         if queue in self._handlers:
@@ -560,7 +563,7 @@ class Worker:
         return register
 
     def stop(self) -> None:
-        """Has it stop, as a signal does; twice as two do. Returns at once."""
+        """Starts a graceful shutdown, like SIGTERM, and returns at once. A second call cancels the running handlers."""
         self._stops += 1  # no lock: a signal may come while its thread holds it
         self._turn_is_due.set()
 
@@ -569,8 +572,8 @@ class Worker:
             self._changed.notify_all()
 
     def run(self) -> None:
-        """Works until it is told to stop. RaftqError if the cluster does not take it as it is, and HandlersStuck if
-        its handlers hang."""
+        """Runs jobs until the worker is stopped. Raises RaftqError if the cluster rejects the worker, and HandlersStuck
+        if stuck handlers block all of its slots."""
         if not 1 <= len(self._handlers) <= WORKER_QUEUES_MAX:
             raise ValueError(f"a worker needs a task for 1 to {WORKER_QUEUES_MAX} queues")
         if self._pid != os.getpid():
@@ -1004,6 +1007,8 @@ class Worker:
         job._kill()
         del self._stopping[job.fence]
         update = report_body(job.id, job.fence, Report(b"", job_log, job._reason), job.keep_output)
+        if job._last_progress:
+            update["progress"] = job._last_progress
         if self._has_leases:
             self._confirm({**update, "interrupted": True})
         elif job._is_withdrawn:  # below level 8, the report would fail an attempt that is still current
@@ -1212,7 +1217,7 @@ class Worker:
     def _end(self, job: Job, update: Map) -> None:
         """Has the end of an attempt reported; nothing if it was dropped before."""
         if self._running.pop(job.fence, None):
-            self._reports.append(update)
+            self._reports.append({**update, "progress": job._last_progress} if job._last_progress else update)
             if job._timeout < math.inf:
                 self._show_timeouts()
             self._has_reports.set()
@@ -1231,6 +1236,11 @@ class Worker:
         try:
             results = client.call(BATCH_UPDATE_JOB_STATUS, {"updates": part})["results"]
         except RaftqError as error:
+            if error.code == FAILED_PRECONDITION and not all(map(_EXTENDED_KEYS.isdisjoint, part)):
+                with self._changed:
+                    self._reports[:len(part)] = [{key: value for key, value in update.items()
+                                                  if key not in _EXTENDED_KEYS} for update in part]
+                return
             if error.code == FAILED_PRECONDITION and level_of({"updates": part}) > 7:
                 with self._changed:  # the cluster was replaced by an older one: a registration requeues those jobs
                     self._reports[:len(part)] = [update for update in part if _REQUEUE_KEYS.isdisjoint(update)]

@@ -10,9 +10,11 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from .._cluster._checkpoints import NoStore, Store
+from .._cluster._signals import Wait
 from .._core import KILL_AFTER_MS
 from .._options import Duration
 from .._values._signature import arguments_of
+from ._caught_steps import CaughtSteps
 from ._steps import Cursor, Ledger
 from ._waits import WaitCall
 
@@ -92,6 +94,16 @@ class Context:
     """The open wait. It seals the attempt: no step starts, and the task's result is discarded."""
     _wait_error: Exception | None = field(default=None, repr=False, compare=False)
     """Why a wait could not be made. It also seals the attempt, which fails with this error."""
+    _open_wait: Wait | None = field(default=None, repr=False, compare=False)
+    """The request of the wait that `_waiting_for` names."""
+    _caught_steps: CaughtSteps | None = field(default=None, repr=False, compare=False)
+    """None if the task gets no warning."""
+
+    @property
+    def waiting_for(self) -> str | None:
+        """The name of the sleep or signal at which this attempt ends, or None. It lets a `finally`
+        block or an `around_run` hook tell a wait from success."""
+        return self._open_wait.signal_name if self._open_wait else None
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -124,6 +136,9 @@ class Context:
         A step runs at least once, and an exception is not saved. Raises Final for a repeated name
         or a value that cannot be saved, and AttemptEnded, which a task should not catch. Waits
         while the cluster is unavailable.
+
+        A retry or wake-up runs a failed step again, even if the task caught its error. To decide
+        something once, catch the error inside the step and return a value.
 
         Without a return hint, as for a `lambda`, the result must be plain JSON. Steps work in
         threads, coroutines and `process=True` tasks, but not in a process that the task has forked.
@@ -174,13 +189,23 @@ class Context:
         await ledger.scope.abort_once(WaitCall(ledger, name, duration, is_sleep=True).arun())
 
     @overload
-    def wait_for(self, name: str, hint: type[T], *, timeout: Duration) -> T: ...
+    def wait_for(
+        self, name: str, hint: type[T], *, timeout: Duration, signal: str | None = None
+    ) -> T: ...
     @overload
-    def wait_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any: ...
-    def wait_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any:
+    def wait_for(
+        self, name: str, hint: Any = Any, *, timeout: Duration, signal: str | None = None
+    ) -> Any: ...
+    def wait_for(
+        self, name: str, hint: Any = Any, *, timeout: Duration, signal: str | None = None
+    ) -> Any:
         """Returns the value of a signal, which `JobHandle.send` may have sent at any earlier time.
         Raises WaitTimeout if none comes within `timeout` of the job's first call, and Final if the
         value does not match `hint`. Needs level 11.
+
+        `name` is also the signal's name, unless you pass `signal`, which needs level 12. Several
+        waits with different names can then share one signal. Each receives its oldest unread
+        value, and a value that is sent after a timeout is kept for the next wait.
 
         Until then, the job holds no slot, and afterwards it starts again from the top. To end the
         attempt, this waits for the running steps and raises Suspended, a BaseException. `finally`
@@ -192,17 +217,28 @@ class Context:
         or the attempt hangs until its timeout. If a wait cannot be made, no further step starts,
         and the attempt fails even if the task catches the error.
         """
-        return WaitCall(self._ledger, name, timeout, hint).run()
+        return WaitCall(self._ledger, name, timeout, hint, signal).run()
 
     @overload
-    async def await_for(self, name: str, hint: type[T], *, timeout: Duration) -> T: ...
+    async def await_for(
+        self, name: str, hint: type[T], *, timeout: Duration, signal: str | None = None
+    ) -> T: ...
     @overload
-    async def await_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any: ...
-    async def await_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any:
+    async def await_for(
+        self, name: str, hint: Any = Any, *, timeout: Duration, signal: str | None = None
+    ) -> Any: ...
+    async def await_for(
+        self, name: str, hint: Any = Any, *, timeout: Duration, signal: str | None = None
+    ) -> Any:
         """Like `wait_for`, without blocking the event loop. Cancelling the call, as
-        `asyncio.wait_for` does, does not end the wait."""
+        `asyncio.wait_for` does, does not end the wait.
+
+        From level 12, a race with steps has the same winner in every attempt. If the task raises a
+        parallel step's error while the wait is open, the job is retried with the same deadline, or
+        keeps waiting if it has no retry left.
+        """
         ledger = self._ledger
-        return await ledger.scope.abort_once(WaitCall(ledger, name, timeout, hint).arun())
+        return await ledger.scope.abort_once(WaitCall(ledger, name, timeout, hint, signal).arun())
 
     @property
     def _ledger(self) -> Ledger:

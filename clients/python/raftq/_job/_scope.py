@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from .._errors import AttemptEnded, Suspended
 from ._event_loop import CANCEL_CHECK_S
+from ._turns import TICKS
 
 if TYPE_CHECKING:
     from ._context import Context
@@ -33,6 +34,7 @@ class Run:
 
     def __init__(self, parent: Run | None, has_context: bool, is_step: bool = True) -> None:
         self.parent, self.has_context, self.is_step = parent, has_context, is_step
+        self.name = ""  # of a step
         self.started = time.monotonic()
         self.task: asyncio.Task[Any] | None = None
         self.is_saving = False
@@ -57,6 +59,9 @@ class Scope:
         self._changed = threading.Condition(self._lock)
         self._is_closed = False
         self._has_held_step = False
+        self.has_failed_step = False
+        # The steps whose coroutine has not yet received the outcome of its thread.
+        self.awaited_threads: dict[Run, asyncio.AbstractEventLoop] = {}
 
     @property
     def open_wait(self) -> str | None:
@@ -86,17 +91,22 @@ class Scope:
         raise Suspended
 
     async def await_steps(self) -> None:
-        while self._delays_suspension():
+        """Also lets a step's error reach the task first. Suspended would hide it from `gather`."""
+        loop = asyncio.get_running_loop()
+        while self._delays_suspension(loop in list(self.awaited_threads.values())):
             await asyncio.sleep(CANCEL_CHECK_S)
+        for _ in range(TICKS if self.has_failed_step else 0):
+            await asyncio.sleep(0)
 
     def _wait_for_steps(self) -> None:
         with self._lock:
             while self._delays_suspension():
                 self._changed.wait(CANCEL_CHECK_S)
 
-    def _delays_suspension(self) -> bool:
+    def _delays_suspension(self, awaits_thread: bool = False) -> bool:
         with self._lock:
-            return self._has_steps() and not self._is_closed and not self._context._is_cancelled()
+            is_busy = awaits_thread or self._has_steps()
+            return is_busy and not self._is_closed and not self._context._is_cancelled()
 
     def start_step(self) -> Run:
         """Admits a step. After the grace period, one that is not nested waits for the abort,
@@ -120,6 +130,8 @@ class Scope:
             return await call
         except (AttemptEnded, Suspended) as error:
             if isinstance(error, Suspended):
+                if task := asyncio.current_task():
+                    task.add_done_callback(_retrieve_suspension)
                 await self.await_steps()
                 if not self._context._is_cancelled():
                     raise
@@ -217,3 +229,10 @@ class Scope:
             return None
         # A new thread has no context variables. It probably works for the step that the task is in.
         return next((run for run in self._runs if run.has_context and not run.is_saving), None)
+
+
+def _retrieve_suspension(task: asyncio.Task[Any]) -> None:
+    """Keeps asyncio from logging Suspended as an error of a task that nothing awaits. Checking with
+    `exception()` would also silence real errors."""
+    if isinstance(getattr(task, "_exception", None), Suspended):
+        task.exception()

@@ -43,11 +43,12 @@ class Ledger:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        self.job_id, self.caught_steps = context.id, context._caught_steps
         self.scope = Scope(context)
         # One thread, so that coroutines get their results in the order of the saves.
         self.sender = Threads(1)
         self._saved: dict[str, Map] | None = {} if context._store.is_new else None
-        self.signals: dict[str, Map] = {}  # as `read` has found them
+        self.signals: dict[str, Map] = {}  # the outcomes that `read` has found, by the wait's name
         self.wait_calls: dict[str, object] = {}  # the running and returned sleeps and waits
         self._used: set[str] = set()  # the cursors, and the running and returned steps
         # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
@@ -63,6 +64,7 @@ class Ledger:
         run = None
         try:  # A signal handler can raise anywhere, even in a `finally` or a context manager.
             run = self.scope.start_step()
+            run.name = name
             result = self._finished(run, codec, self._call(run, name, function, args, kwargs))
             self.write(result.write)
             self.scope.end(run)
@@ -79,9 +81,10 @@ class Ledger:
         saved = self._claim("step", name)
         try:
             if saved:
-                await self._wait_for_turn(saved["position"])
+                await self.wait_for_turn(saved["position"])
                 return codec.decode(saved["value"])
             run = await self.scope.astart_step()
+            run.name = name
             if function is asyncio.to_thread and args:
                 value = await self._call_in_thread(run, name, args[0], args[1:], kwargs)
             else:
@@ -89,9 +92,7 @@ class Ledger:
             with self._ended_on_error(run):
                 result = self._finished(run, codec, value)
             await completion(self._write_later(run, result.write))
-            # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
-            if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
-                await self._wait_for_turn(math.inf)
+            await self.wait_for_last_turn()
             return result.value
         except BaseException:
             self._used.discard(name)
@@ -114,7 +115,8 @@ class Ledger:
             if self._saved is None:
                 context = self._context
                 stored = context._store.read()
-                self.signals = {it["name"]: it for it in stored if it["kind"] == KIND}
+                signals = (it for it in stored if it["kind"] == KIND)
+                self.signals = {it["name"]: it for it in signals if has_outcome(it)}
                 saved = [it for it in stored if it["kind"] != KIND]
                 # Only the delays since the last progress count, and the assignment lacks that.
                 if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
@@ -141,7 +143,7 @@ class Ledger:
         if has_outcome(signal := self._context._store.wait(wait)):
             self._note_progress()
         else:
-            self._context._waiting_for = wait.name
+            self._context._open_wait, self._context._waiting_for = wait, wait.name
         return signal
 
     @contextlib.contextmanager
@@ -233,11 +235,14 @@ class Ledger:
                 thread.set_result(None)
 
         try:
+            self.scope.awaited_threads[run] = asyncio.get_running_loop()
             return await asyncio.to_thread(call)
         except BaseException:
             thread.cancel()
             thread.add_done_callback(lambda _: self.scope.end(run))
             raise
+        finally:
+            self.scope.awaited_threads.pop(run, None)
 
     def _finished(self, run: Run, codec: ValueCodec, value: object) -> _Result:
         """Returns the step's first result, and admits its save."""
@@ -249,9 +254,17 @@ class Ledger:
             write = Write("step", codec.name, data, duration_ms=duration_ms)
             self._results.setdefault(codec.name, _Result(write, codec.decode(data)))
         self.scope.start_save(run)
+        if self.caught_steps:
+            self.caught_steps.note_success(run.name)
         return self._results[codec.name]
 
-    async def _wait_for_turn(self, position: float) -> None:
+    async def wait_for_last_turn(self) -> None:
+        """New outcomes follow the replayed ones, in the order in which `sender` has stored them."""
+        # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
+        if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
+            await self.wait_for_turn(math.inf)
+
+    async def wait_for_turn(self, position: float) -> None:
         loop = asyncio.get_running_loop()
         if loop not in self._turns:
             self._turns[loop] = Turns(loop)
@@ -260,7 +273,9 @@ class Ledger:
     def _claim(self, kind: Kind, name: str) -> Map | None:
         """Marks a name as used, and returns what an earlier attempt has saved under it."""
         check_name(name)
-        self.scope.check()
+        parent = self.scope.check()
+        if self.caught_steps and kind == "step" and not parent:
+            self.caught_steps.note_call(name)
         if self._saved is None:
             self.read()
             self.scope.check()
@@ -294,6 +309,11 @@ class Ledger:
         is_late = context._has_returned or context._waiting_for
         if is_late and not run.parent and not run.is_abandoned:
             self._keep_error(error)
+        is_abort = not isinstance(error, Exception) or isinstance(error, AttemptEnded)
+        if run.is_step and not (run.parent or is_abort or context._is_cancelled()):
+            self.scope.has_failed_step = True
+            if self.caught_steps:
+                self.caught_steps.note_failure(run.name)
         self.scope.end(run)
 
 

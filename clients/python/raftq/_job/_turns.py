@@ -1,4 +1,4 @@
-"""Returns the steps of concurrent coroutines one by one, in the order of their saves."""
+"""Returns the steps and waits of concurrent coroutines one by one, in their stored order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TICKS = 10
 
 
 class Turns:
-    """Makes a race between steps end in every attempt as it did in the first."""
+    """Makes a race end in every attempt as it did in the first."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -20,7 +20,7 @@ class Turns:
         self._arrivals = itertools.count()
 
     async def wait(self, position: float) -> None:
-        """Returns after the waiting steps that have a lower position, or that came first."""
+        """Returns after the waiting calls that have a lower position, or that came first."""
         turn = self._loop.create_future()
         if not self._waiting:
             self._loop.call_soon(self._tick, TICKS)

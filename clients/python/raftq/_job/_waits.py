@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import functools
 import json
+import shlex
 from collections.abc import Iterator
 from concurrent.futures import Future
 from typing import Any
 
 from .._cluster._checkpoints import check_name
-from .._cluster._signals import TIMEOUT_MS_MAX, VALUE_BYTES_MAX, Wait, has_outcome
+from .._cluster._signals import TIMEOUT_MS_MAX, VALUE_BYTES_MAX, Wait, has_outcome, signal_name_of
 from .._core import Final, Map
 from .._errors import WaitTimeout
 from .._options import Duration, delay_ms
 from .._values._codec import Codec, dumps
 from ._step_values import CODECS_MAX, hint_of_initial
 from ._steps import Ledger
+from ._wakeups import completion
 
 
 @functools.lru_cache(CODECS_MAX)
@@ -25,9 +26,11 @@ def _codec(hint: Any) -> Codec:
     return Codec("a signal", "value", hint)
 
 
-def encode_signal(name: str, value: object, hint: Any) -> bytes:
+def encode_signal(name: str, value: object, hint: Any, key: str | None) -> bytes:
     """Checks a signal for its sender. Raises TypeError or ValueError."""
     check_name(name, "a signal", ValueError)
+    if key is not None:
+        check_name(key, "a signal", ValueError, "key")
     data = dumps(_codec(hint_of_initial(value) if hint is None else hint).encode(value))
     if len(data) > VALUE_BYTES_MAX:
         raise ValueError(
@@ -41,14 +44,24 @@ class WaitCall:
     """One call of `sleep` or `wait_for`. A misuse is final, because a retry cannot help."""
 
     def __init__(
-        self, ledger: Ledger, name: str, timeout: Duration, hint: Any = Any, is_sleep: bool = False
+        self,
+        ledger: Ledger,
+        name: str,
+        timeout: Duration,
+        hint: Any = Any,
+        signal: str | None = None,
+        is_sleep: bool = False,
     ) -> None:
         self._ledger, self._scope = ledger, ledger.scope
         with ledger.making_wait():
-            self._parse(name, timeout, hint, is_sleep)
+            self._parse(name, timeout, hint, signal, is_sleep)
 
-    def _parse(self, name: str, timeout: Duration, hint: Any, is_sleep: bool) -> None:
+    def _parse(
+        self, name: str, timeout: Duration, hint: Any, signal: str | None, is_sleep: bool
+    ) -> None:
         check_name(name, "a sleep or wait")
+        if signal is not None:
+            check_name(signal, "a signal")
         try:
             timeout_ms = delay_ms(f"duration of {name!r}", timeout)
             self._codec = _codec(hint)
@@ -56,11 +69,11 @@ class WaitCall:
             raise Final(str(error)) from None
         if timeout_ms > TIMEOUT_MS_MAX:
             raise Final(f"invalid duration of {name!r}: expected at most ten years")
-        self._wait = Wait(name, timeout_ms, is_sleep)
+        self._wait = Wait(name, timeout_ms, is_sleep, signal)
         for unsupported in self._codec.unsupported:
             raise Final(
-                f"invalid type of signal {name!r}: JSON cannot represent {unsupported!r}. Use an "
-                "id or a dataclass, or raftq.register_type"
+                f"invalid type of signal {signal or name!r}: JSON cannot represent "
+                f"{unsupported!r}. Use an id or a dataclass, or raftq.register_type"
             )
 
     def run(self) -> Any:
@@ -77,8 +90,11 @@ class WaitCall:
             await self._ledger.aread()
         with self._ledger.making_wait(), self._claimed():
             if (signal := self._replayed()) is None:
-                response = asyncio.wrap_future(self._ask())
-                signal = await response
+                signal = await completion(self._ask())
+                if signal.get("position") is not None:
+                    await self._ledger.wait_for_last_turn()
+            elif signal.get("position") is not None:  # It preceded the save with that position.
+                await self._ledger.wait_for_turn(signal["position"] - 0.5)
             if not has_outcome(signal):
                 await self._scope.await_steps()
                 self._scope.suspend()
@@ -99,17 +115,19 @@ class WaitCall:
                 f"the name {name!r} is used twice in this attempt: give each sleep and wait its "
                 "own name, for example with the loop's item in it"
             )
+        caught = self._ledger.caught_steps
         try:
-            yield
+            with caught.waiting() if caught else contextlib.nullcontext():
+                yield
         except BaseException:
             del calls[name]
             raise
 
     def _replayed(self) -> Map | None:
-        """Returns an earlier attempt's outcome. The store rejects a name of the other kind."""
+        """Returns an earlier attempt's outcome. The store rejects a changed kind or signal."""
         signal = self._ledger.signals.get(self._wait.name)
-        is_same = signal and has_outcome(signal) and signal.get("sleep", False) == self._wait.sleep
-        return signal if is_same else None
+        stored = signal and (signal.get("sleep", False), signal_name_of(signal))
+        return signal if stored == (self._wait.sleep, self._wait.signal_name) else None
 
     def _ask(self) -> Future[Map]:
         """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
@@ -129,7 +147,7 @@ class WaitCall:
         )
 
     def _value(self, signal: Map) -> Any:
-        name = self._wait.name
+        name = self._wait.signal_name
         if self._wait.sleep:
             return None
         if signal["state"] == "timed_out":
@@ -138,6 +156,13 @@ class WaitCall:
             return self._codec.decode_exact(json.loads(signal.get("value") or b"null"))
         except (TypeError, ValueError, RecursionError) as error:
             raise Final(
-                f"the value of signal {name!r} does not match its type: {error}. To discard the "
-                "job's signals and steps, run `raftq dead retry --restart`"
+                f"the value of signal {name!r} does not match its type: {error}. "
+                + self._correction(signal)
             ) from error.__cause__
+
+    def _correction(self, signal: Map) -> str:
+        if signal.get("position") is None:  # A value received below level 12 cannot be replaced.
+            return "To discard the job's signals and steps, run `raftq dead retry --restart`"
+        job, key = self._ledger.job_id, ["--key", signal["key"]] if signal.get("key") else []
+        words = shlex.join([job, self._wait.signal_name, "VALUE", "--replace", *key])
+        return f"To correct it, run `raftq send {words}`, and then `raftq dead retry {job}`"

@@ -8,6 +8,9 @@ import contextvars
 import threading
 import weakref
 from concurrent.futures import Future
+from typing import TypeVar
+
+T = TypeVar("T")
 
 
 class _Batch:
@@ -21,7 +24,7 @@ _batches: weakref.WeakValueDictionary[object, _Batch] = weakref.WeakValueDiction
 _lock = threading.Lock()
 
 
-async def completion(future: Future[None]) -> None:
+async def completion(future: Future[T]) -> T:
     """Like `asyncio.wrap_future`, whose system call for each result would switch threads."""
     loop = asyncio.get_running_loop()
     waiter = loop.create_future()
@@ -36,7 +39,7 @@ async def completion(future: Future[None]) -> None:
 
     future.add_done_callback(wake)
     await waiter
-    future.result()
+    return future.result()
 
 
 def _resume(loop: asyncio.AbstractEventLoop, batch: _Batch) -> None:

@@ -7,11 +7,13 @@ import builtins
 import contextlib
 import contextvars
 import decimal
+import functools
 import json
 import logging
 import os
 import random
 import traceback
+import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple
@@ -35,6 +37,7 @@ from .._core._phrases import (
     _without_awaited_version,
 )
 from .._errors import AttemptEnded, Suspended
+from .._job._caught_steps import CaughtSteps
 from .._job._context import Context, activated, active
 from .._job._event_loop import EventLoop
 from .._job._steps import failed_step_line
@@ -58,6 +61,9 @@ _ABORTS = (asyncio.CancelledError, AttemptEnded)
 # These say that a step was stopped or postponed, whatever `retry_on` lists.
 _NEVER_FINAL = (*_ABORTS, RetryAfter, Suspended)
 
+# The tasks whose caught step this process has logged.
+_warned_tasks: set[str] = set()
+
 
 class Outcome(NamedTuple):
     """How an attempt ended. It has completed if `error` is None."""
@@ -76,6 +82,8 @@ class Outcome(NamedTuple):
     """Whether the task was never called, because it had no process or its worker is stopping."""
     counts: bool = False
     """Whether the delay uses a retry."""
+    step_error: str | None = None
+    """The error of a step that ended the task beside an open wait for a signal."""
 
 
 class TaskError(Exception):
@@ -162,6 +170,8 @@ def run_attempt(
 ) -> tuple[Outcome, BaseException | None]:
     """Calls the task inside the hooks. Returns the outcome, and the exception behind a failure."""
     hooks, pid = task.app._run_hooks, os.getpid()
+    if task._warns_of_caught_steps:
+        context._caught_steps = CaughtSteps(functools.partial(_warn, task, context.id, write_log))
     tokens = active.set(context), sink.set(write_log)
     try:
         with hooks.around(context) if hooks else _NO_HOOKS:
@@ -178,6 +188,8 @@ def run_attempt(
             if reason := context._timeout_error():  # The hooks must not see a success.
                 raise TimeoutError(reason)
             result = _encode_result(task, value)
+            if context._caught_steps:
+                context._caught_steps.note_end()
         return Outcome(result), None
     except BaseException as error:
         if os.getpid() != pid:  # The task forked, and this is its child.
@@ -199,6 +211,19 @@ def run_attempt(
         if count := context._steps_left_running:
             message = "%s, job %s: giving up on %d steps that did not finish within kill_after"
             log.warning(message, context.task, context.id, count)
+
+
+def _warn(task: BaseTask[..., Any], job: str, write_log: Callable[[str], None], text: str) -> None:
+    write_log(f"raftq: {text}\n")
+    token = sink.set(None)  # The job's log must not get a second copy.
+    try:
+        if task.app._memory:  # Unlike `warn`, this does not raise under `-W error`.
+            warnings.showwarning(RuntimeWarning(text), RuntimeWarning, f"<task {task.name}>", 0)
+        elif task.name not in _warned_tasks:
+            _warned_tasks.add(task.name)
+            log.warning("%s, job %s: %s", task.name, job, text)
+    finally:
+        sink.reset(token)
 
 
 def _call(
@@ -224,15 +249,32 @@ def _call(
 
 def _suspend(task: BaseTask[..., Any], context: Context, raised: BaseException | None) -> Outcome:
     """Returns the outcome of a sealed attempt: a plain failure, which the cluster turns into the
-    wait. Any exception of the task's own is only kept in the job's log."""
+    wait. The job's log keeps the task's exception, and only a step's error asks for a retry."""
     if (error := error_despite_wait(task, context, raised)) is not None:
         raise error
     outcome = Outcome(error=f"waiting for {context._waiting_for!r}")
     if raised is not None:
         if not all(isinstance(leaf, _NEVER_FINAL) for leaf in _leaves(raised)):
             outcome = outcome._replace(traceback=_traceback(raised))
+        may_retry = context._open_wait and not context._open_wait.sleep
+        if may_retry and not context._is_cancelled():
+            if (error := _ordinary_step_error(task, raised)) is not None:
+                trace = failed_step_line(error) + outcome.traceback
+                outcome = outcome._replace(step_error=failure(error).error, traceback=trace)
         release(raised)
+    if context._caught_steps and not (outcome.step_error and context.retries_left):
+        context._caught_steps.note_end()
     return outcome
+
+
+def _ordinary_step_error(task: BaseTask[..., Any], raised: Any) -> BaseException | None:
+    """Finds a step's retryable exception. It can be in a group, and can itself be a group."""
+    if failed_step_line(raised):
+        is_failure = not all(isinstance(leaf, _NEVER_FINAL) for leaf in _leaves(raised))
+        return raised if is_failure and _first_final(task, [raised]) is None else None
+    members = raised.exceptions if isinstance(raised, _GROUP) else ()
+    errors = (_ordinary_step_error(task, each) for each in members)
+    return next((error for error in errors if error is not None), None)
 
 
 def error_despite_wait(
@@ -380,7 +422,9 @@ def conclude(
     """Logs a failure, and calls the `after_run` hooks. A test gets exceptions instead of logs."""
     reason = context._timeout_error()
     if is_waiting(context, outcome):
-        ended = AttemptOutcome("retrying", waiting_for=context._waiting_for)
+        ended = AttemptOutcome("retrying", waiting_for=context.waiting_for)
+        if outcome.step_error and not in_test:
+            _log_failure(context, outcome._replace(error=outcome.step_error), None, is_last=False)
     elif reason:  # `Worker` logs it, even if the task never returns.
         ended = AttemptOutcome("retrying" if context.retries_left else "failed", error=reason)
     elif context._is_cancelled():

@@ -11,7 +11,7 @@ from sys import modules
 from typing import Any
 
 from .._cluster._checkpoints import FIRST_TIMEOUT_S, ClusterStore
-from .._cluster._save_pipeline import SavePipeline
+from .._cluster._save_pipeline import ROUNDS_MAX, SavePipeline
 from .._core import (
     FAILED_PRECONDITION,
     Final,
@@ -111,7 +111,7 @@ class TaskWorker:
             if queue not in known:
                 log.warning("no task declares the queue %s; they use %s", queue, ", ".join(known))
         self._client = self._worker._client()
-        self._saves = SavePipeline(self._client, FIRST_TIMEOUT_S)
+        self._saves = SavePipeline(self._client, FIRST_TIMEOUT_S, ROUNDS_MAX)
         self._neighbours = Neighbours(app, tags)
         self._own_origin = f"python {app._identity.label} "
         self._loop = EventLoop()
@@ -179,7 +179,7 @@ class TaskWorker:
         try:
             outcome, error = self._attempt(job, context, job_log)
         finally:
-            progress.close()
+            progress.close(self._may_read_progress)
         if outcome.is_unstarted and (job.at_most_once or outcome.error is None):
             self._worker.return_unstarted(job, outcome.retry_after_ms or 0)
         elif outcome.retry_after_ms is not None:
@@ -208,7 +208,13 @@ class TaskWorker:
             hold_group=outcome.hold_group and job.group is not None,
         )
         report._counts = outcome.counts and job._counts_delays
+        if outcome.step_error and job._extended_reports:
+            report.error, report._step_failed = outcome.step_error, True
         return report
+
+    def _may_read_progress(self) -> bool:
+        """Whether a hook of the application runs between a task and its report."""
+        return any(getattr(it, "__module__", "") != "raftq.django" for it in self._app._after_hooks)
 
     def _attempt(
         self, job: Job, context: Context, job_log: JobLog

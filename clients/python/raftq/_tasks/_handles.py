@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, ov
 from .._cluster._backend import WAIT_GRACE_S, Backend, request_limit, unanswered
 from .._cluster._causes import cause_of
 from .._cluster._checkpoints import Checkpoint, checkpoint_of
+from .._cluster._signals import signal_name_of
 from .._cluster._workflow_info import (
     WorkflowInfo,
     cancel_workflow,
@@ -103,7 +104,7 @@ def _info(job: Map) -> JobInfo:
         finished_at=_time(job.get("finished_ms")),
         cause=None if wait else cause_of(job),
         owner=(options.get("setup") or {}).get("owner"),
-        waiting_for=wait["name"] if wait else None,
+        waiting_for=signal_name_of(wait) if wait else None,
     )
 
 
@@ -250,21 +251,32 @@ class JobHandle(Generic[R]):
     async def aretry(self, *, restart: bool = False) -> bool:
         return await self._app._backend().offload(lambda: self.retry(restart=restart))
 
-    def send(self, name: str, value: object = None, *, hint: Any = None) -> Status:
+    def send(
+        self, name: str, value: object = None, *, hint: Any = None, key: str | None = None
+    ) -> Status:
         """Sends a signal, which the job keeps until it calls `wait_for`. Returns the job's status:
-        a failed job gets the signal only when it is retried.
+        a failed job gets the signal only when it is retried. A workflow's handle sends only to its
+        last job. A container of other than plain JSON needs a `hint`, such as `list[UUID]`.
 
-        Sending the same value again is harmless. Raises Refused with ALREADY_EXISTS for another
-        value, and with FAILED_PRECONDITION after the wait's timeout or if the job has completed or
-        was cancelled. A container of other than plain JSON needs a `hint`, such as `list[UUID]`.
+        A signal has one value for each `key`, such as an event's id, and one without a key. Keys
+        need level 12. Sending the same JSON text again with the same key, or again without one,
+        has no effect. Another value raises Refused with ALREADY_EXISTS, as does any new key once a
+        wait without `signal` has its value.
+
+        The code is FAILED_PRECONDITION after the timeout of such a wait, if the job has completed
+        or was cancelled, and beyond 1,000 unread values or 1 MiB of values.
         """
-        data = encode_signal(name, value, hint)
+        data = encode_signal(name, value, hint, key)
         self._check_task()
-        status: Status = self._app._backend().send(self._id, name, data)["status"]
+        status: Status = self._app._backend().send(self._id, name, data, key)["status"]
         return status
 
-    async def asend(self, name: str, value: object = None, *, hint: Any = None) -> Status:
-        return await self._app._backend().offload(lambda: self.send(name, value, hint=hint))
+    async def asend(
+        self, name: str, value: object = None, *, hint: Any = None, key: str | None = None
+    ) -> Status:
+        keyed = {} if key is None else {"key": key}  # A test double may lack the parameter.
+        backend = self._app._backend()
+        return await backend.offload(lambda: self.send(name, value, hint=hint, **keyed))
 
     def checkpoints(self) -> list[Checkpoint]:
         """Reads the job's saved steps and cursors, in the order of their first saves."""

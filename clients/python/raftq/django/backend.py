@@ -34,14 +34,19 @@ _BaseBackend: Any = DEFAULT.backend
 _STATUSES = {"pending": "READY", "running": "RUNNING", "completed": "SUCCESSFUL"}
 
 # The options that the worker applies, with the attributes of a task that they set.
-_WORKER_OPTIONS = {"process": "_in_process", "retry_on": "_retry_on", "final_on": "_final_on"}
+_WORKER_OPTIONS = {
+    "process": "_in_process",
+    "retry_on": "_retry_on",
+    "final_on": "_final_on",
+    "warn_caught_steps": "_warns_of_caught_steps",
+}
 
 
 class RaftqBackend(_BaseBackend):  # type: ignore[misc]
     """`OPTIONS` has options for every job, such as `retries`, and `on_commit`.
 
-    It also accepts `process`, `retry_on` and `final_on`. Priorities from -100 to 100 become 0 to 9,
-    and 0 becomes 5. Values pass through JSON, so the key `7` arrives as `"7"`.
+    It also accepts `process`, `retry_on`, `final_on` and `warn_caught_steps`. Priorities from -100
+    to 100 become 0 to 9, and 0 becomes 5. Values pass through JSON, so the key `7` becomes `"7"`.
 
     With `"QUEUES": []`, workers serve `default`, the queues of other backends, and those of the
     tasks that they import at the start. Name any other with `--queue`. `enqueue` warns once if

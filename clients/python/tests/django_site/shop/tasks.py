@@ -220,6 +220,14 @@ def nap() -> str:
 
 
 @tasks.task
+def fall_back() -> None:
+    try:
+        current().step("card", int, "declined")
+    except ValueError:
+        current().sleep("nap", 0)
+
+
+@tasks.task
 async def nap_async() -> str:
     await current().asleep("nap", "1d")
     return "rested"

@@ -1,0 +1,89 @@
+"""An attempt's report carries its last progress, if the cluster accepts that."""
+
+import os
+import threading
+import unittest
+from unittest import mock
+
+import raftq
+from raftq._running._worker import TaskWorker
+from support import DEADLINE_S, Cluster
+
+
+class LastProgress(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = Cluster(os.environ["RAFTQ"])
+        cls.addClassCleanup(cls.cluster.close)
+
+    def setUp(self):
+        self.app = raftq.App(self.cluster.addrs, queue=os.urandom(8).hex(), timeout=DEADLINE_S)
+        self.addCleanup(self.app.client.close)
+        self.sent, self.has_sent, self.gate = [], threading.Event(), threading.Event()
+        self.addCleanup(self.gate.set)
+        self.is_offered = self.is_accepted = True
+
+    def call(self, client, kind, body, *args, send=raftq.Client.call, **kwargs):
+        """Holds every request for progress until the gate opens."""
+        if kind == raftq.REPORT_PROGRESS:
+            self.sent.append(body["percent"])
+            self.has_sent.set()
+            self.gate.wait()
+            return send(client, kind, body, DEADLINE_S)
+        if not self.is_accepted and any("progress" in it for it in body.get("updates", ())):
+            raise raftq.Refused("needs level 12", raftq.FAILED_PRECONDITION, "FAILED_PRECONDITION")
+        response = send(client, kind, body, *args, **kwargs)
+        if kind == raftq.RESERVE and not self.is_offered:
+            for job in response["jobs"]:
+                del job["extended_reports"]
+        return response
+
+    def finish(self, last=None, error=None):
+        @self.app.task(name="reports", lease="5m", retries=1)
+        def reports():
+            raftq.current().progress(1)
+            self.has_sent.wait(DEADLINE_S)
+            if last:
+                raftq.current().progress(*last)
+            if error:
+                raise error
+
+        worker, job = TaskWorker(self.app, None), reports.submit()
+        self.addCleanup(worker._client.close)
+        thread = threading.Thread(target=worker._worker.run)
+        with mock.patch.object(raftq.Client, "call", autospec=True, side_effect=self.call):
+            thread.start()
+            try:
+                self.app.client.wait([bytes.fromhex(job.id)], DEADLINE_S)
+                return job.info()
+            finally:
+                self.gate.set()
+                worker._worker.stop()
+                thread.join()
+
+    def test_last_value_needs_no_request_and_its_note_is_truncated(self):
+        info = self.finish((100, "x" + "é" * 200))
+        self.assertEqual((info.progress, self.sent), ((100, "x" + "é" * 127), [1]))
+
+    def test_failure_carries_a_value_that_is_still_in_flight(self):
+        with self.assertLogs("raftq"):
+            info = self.finish(error=raftq.Final("no"))
+        self.assertEqual((info.status, info.progress), ("failed", (1, None)))
+
+    def test_rejected_field_leaves_the_outcome_unchanged(self):
+        self.is_accepted = False
+        with self.assertLogs("raftq"):
+            info = self.finish((100,), raftq.Final("no"))
+        self.assertEqual((info.status, info.attempt, info.error), ("failed", 1, "no"))
+
+    def test_older_cluster_gets_a_request(self):
+        self.is_offered = False
+        self.gate.set()
+        self.assertEqual((self.finish((100,)).progress, self.sent), ((100, None), [1, 100]))
+
+    def test_after_run_hook_can_read_the_last_value(self):
+        seen = []
+        self.app.after_run(lambda job, _: seen.append(self.app.job(job.id).progress))
+        self.gate.set()
+        self.finish((100,))
+        self.assertEqual(seen, [(100, None)])
