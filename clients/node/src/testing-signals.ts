@@ -6,7 +6,7 @@ import { type Signal, type WaitRequest, checkSameWait, signalOf } from './waits.
 
 // The cluster's limits for one job.
 const WAITS_MAX = 1000;
-const QUEUED_VALUES_MAX = 1000;
+const UNREAD_VALUES_MAX = 1000;
 const JOB_SIGNAL_BYTES_MAX = 1 << 20;
 
 type Wait = Signal & { deadlineMs: number };
@@ -15,8 +15,7 @@ interface Sent {
   signal: string;
   key: string | undefined;
   value: string;
-  /** An `awaited` value has arrived during its wait, and does not count against the limit. */
-  state: 'queued' | 'awaited' | 'received';
+  isRead?: true;
 }
 
 export class MemorySignals {
@@ -70,7 +69,7 @@ export class MemorySignals {
     const deadlineMs = started?.deadlineMs ?? nowMs + timeoutMs;
     const { value, key } = sent ?? {};
     const wait: Wait = { name, signal, state: 'open', sleep, value, key, position, deadlineMs };
-    if (sent) wait.state = sent.state = 'received';
+    if (sent) [wait.state, sent.isRead] = ['received', true];
     else if (deadlineMs <= nowMs) wait.state = 'timed_out';
     else this.#open = wait;
     this.#lastTimeout = wait.state === 'timed_out' && !sleep ? name : undefined;
@@ -79,8 +78,8 @@ export class MemorySignals {
     return wait;
   }
 
-  send(given: Omit<Sent, 'state'>, status: JobStatus, nowMs: number): SignalReceipt {
-    const { signal, key, value } = given;
+  send(sent: Sent, status: JobStatus, nowMs: number): SignalReceipt {
+    const { signal, key, value } = sent;
     const what = `signal ${JSON.stringify(signal)}`;
     const first = this.#sent.find((it) => it.signal === signal && it.key === key);
     if (first?.value === value) return { status, duplicate: true };
@@ -92,23 +91,23 @@ export class MemorySignals {
       const message = `${what} was already sent with another value, and the first one counts`;
       throw new RaftqError('ALREADY_EXISTS', message);
     }
-    const sent: Sent = { ...given, state: isAwaited ? 'awaited' : 'queued' };
-    const reason = this.#rejection(sent, status, (plain?.deadlineMs ?? Infinity) <= nowMs);
+    const isLate = plain !== undefined && plain.deadlineMs <= nowMs;
+    const reason = this.#rejection(sent, status, isLate, isAwaited);
     if (reason) throw new RaftqError('FAILED_PRECONDITION', `${what} was not accepted: ${reason}`);
     this.#sent.push(sent);
     return { status, duplicate: false };
   }
 
   #unread(signal: string): Sent | undefined {
-    return this.#sent.find((it) => it.signal === signal && it.state !== 'received');
+    return this.#sent.find((it) => it.signal === signal && !it.isRead);
   }
 
-  #rejection(sent: Sent, status: JobStatus, isLate: boolean): string | undefined {
+  #rejection(sent: Sent, status: JobStatus, isLate: boolean, isAwaited: boolean) {
     if (status === 'completed' || status === 'cancelled') return `the job is ${status}`;
     if (isLate) return 'its wait has timed out';
     const all = [...this.#sent, sent];
-    if (all.filter(({ state }) => state === 'queued').length > QUEUED_VALUES_MAX) {
-      return `the job has ${QUEUED_VALUES_MAX} unread signals; send it once the job has read some`;
+    if (!isAwaited && all.filter((it) => !it.isRead).length > UNREAD_VALUES_MAX) {
+      return `the job has ${UNREAD_VALUES_MAX} unread signals; send it once the job has read some`;
     }
     if (all.reduce((sum, it) => sum + Buffer.byteLength(it.value), 0) > JOB_SIGNAL_BYTES_MAX) {
       return `a job may have ${JOB_SIGNAL_BYTES_MAX} bytes of signals; send less data`;

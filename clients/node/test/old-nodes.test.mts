@@ -71,6 +71,21 @@ test('an old node fails a wait and a signal with advice', async (t) => {
   await assert.rejects(job.send('a'), { code: 'FAILED_PRECONDITION', message: /level 11/ });
 });
 
+test('an old node rejects `signal` and `key` with advice', async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  relay.reshape = (body) => body.replaceAll('"extended_reports"', '"unknown"');
+  relay.rejection = ({ body }) => (/"(signal|key)"/.test(body) ? 'unknown field' : undefined);
+  const app = new App({ addrs: relay.address, logger: quiet });
+  const task = app.task('round', { queue: 'round', lease: '5m' }, (_: void, job) => (
+    job.waitFor('a', { signal: 's', timeout: 0 })
+  ));
+  work(t, app);
+  const job = await task.submit();
+  assert.match((await failure(job)).error ?? '', /^RaftqError.*need cluster level 12/);
+  await assert.rejects(job.send('s', 1, { key: 'k' }), /needs cluster level 12/);
+  await job.send('s', 1);
+});
+
 test("a job's info has an owner only if the node reports one", async (t) => {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
   const job = await new App({ addrs: relay.address }).declare('any', { queue: 'owned' }).submit();

@@ -6,37 +6,21 @@ import { once } from 'node:events';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import {
-  App, type DurableJob, Final, type Job, type JobOptions, Suspended, WaitTimeout,
-} from 'raftq';
+import { App, type DurableJob, Final, type JobOptions, Suspended, WaitTimeout } from 'raftq';
 
 import { failure, numbers } from './behaviour.mjs';
 import { startRelay } from './relay.mjs';
-import { Cluster, latch, quiet, stopAll, until, work } from './support.mjs';
+import { Cluster, latch, quiet, stopAll, work } from './support.mjs';
+import {
+  type Fixture, type Handler, LONG, REJECTED, errorOf, ignore, inMemory, newFixture, sealed,
+  testCases,
+} from './wait-fixture.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
 Object.assign(process.env, cluster.env);
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');
-
-const LONG = { timeout: '45d' };
-const REJECTED = { code: 'FAILED_PRECONDITION' };
-
-type Handler = (job: DurableJob) => unknown;
-
-interface Fixture {
-  app: App;
-  /** What `onError` has received about attempts. */
-  errors: unknown[];
-  submit: (handler: Handler, options?: JobOptions & { delay?: string }) => Promise<Job>;
-  /** Resolves once the job has started so often, and is pending again. */
-  suspended: (job: Job, starts?: number) => Promise<void>;
-}
-
-const ignore = () => undefined;
-const sealed = (job: DurableJob) => until('the seal', () => job.waitingFor);
-const errorOf = async (job: Job) => (await failure(job)).error ?? '';
 
 const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
   'a signal wakes the job, which replays its steps': async ({ submit, suspended, errors }) => {
@@ -327,9 +311,12 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
 
   'a signal beyond a limit is rejected': async ({ submit }) => {
     const largest = 'x'.repeat((16 << 10) - 2);
-    for (const [length, value] of [[100, ''], [64, largest]] as const) {
+    for (const [length, value] of [[1000, ''], [64, largest]] as const) {
       const job = await submit(ignore, { delay: '1h' });
-      await Promise.all(Array.from({ length }, (_, index) => job.send(String(index), value)));
+      let sent = 0;
+      await Promise.all(Array.from({ length: 32 }, async () => {
+        while (sent < length) await job.send(String(sent++), value);
+      }));
       await assert.rejects(job.send('more', 1), REJECTED);
       await assert.rejects(job.send('a', `${largest}x`), RangeError);
       await assert.rejects(job.send('a', new Date()), TypeError);
@@ -338,39 +325,7 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
   },
 };
 
-function newFixture(app: App, queue: string, runDueJobs: () => unknown = ignore): Fixture {
-  const [handlers, errors, started]: [Handler[], unknown[], string[]] = [[], [], []];
-  app.onError((error, attempt) => attempt && errors.push(error));
-  const task = app.task('any', { queue }, (index: number, job) => {
-    started.push(job.id);
-    return handlers[index]?.(job);
-  });
-  return {
-    app,
-    errors,
-    submit: (handler, options) => task.submit(handlers.push(handler) - 1, options),
-    suspended: async (job, starts = 1) => {
-      await runDueJobs();
-      await until('the start', () => started.filter((id) => id === job.id).length === starts);
-      await until('the wait', async () => (await job.info()).status === 'pending');
-    },
-  };
-}
-
-function inMemory() {
-  const app = new App({ logger: quiet });
-  const queue = app.testing();
-  return { queue, ...newFixture(app, 'tasks', () => queue.advance(0)) };
-}
-
-Object.entries(CASES).forEach(([name, check], index) => {
-  test(`test queue: ${name}`, () => check(inMemory()));
-  test(`node: ${name}`, (t) => {
-    const fixture = newFixture(new App({ logger: quiet }), `case-${index}`);
-    work(t, fixture.app, { slots: 1 });
-    return check(fixture);
-  });
-});
+testCases(CASES);
 
 test('a sleep ends on the clock of the test queue, whatever calls runNow()', async () => {
   const { queue, submit, errors } = inMemory();
