@@ -22,6 +22,9 @@ const BATCH_BYTES_MAX = 512 << 10;
  */
 const DEADLINE_SPREAD_MS = 100;
 
+/** A process that ends after a few bursts must not wait for a direct connection to open. */
+const MERGED_BEFORE_DIRECT = 16;
+
 const QUEUED_BYTES_MAX = 1 << 30;
 
 /** The memory of a waiting submit, apart from its job. */
@@ -70,6 +73,7 @@ export class SubmitQueue {
   #inFlight = 0;
   /** A process that submits only once has no use for a direct connection. */
   #hasSubmitted = false;
+  #mergedRequests = 0;
 
   constructor(transport: Transport) {
     this.#transport = transport;
@@ -222,7 +226,8 @@ export class SubmitQueue {
     const onUnknown = () => {
       for (const entry of batch) record(entry, 'UNAVAILABLE', 'a response was lost', true);
     };
-    const request = { body, onUnknown, ...options };
+    const isFrequent = ++this.#mergedRequests > MERGED_BEFORE_DIRECT;
+    const request = { body, onUnknown, isFrequent, ...options };
     return (await this.#transport.request<{ jobs: Result[] }>('POST', 'jobs:batch', request)).jobs;
   }
 }

@@ -13,6 +13,7 @@ import { type CredentialOptions, Credentials } from './credentials.js';
 import {
   type Call, DirectConnection, type Exchange, RESPONSE_BYTES_MAX, UnsupportedResponse,
 } from './direct.js';
+import { DirectPool, POLL_CONNECTIONS_MAX, WRITE_CONNECTIONS_MAX } from './direct-pool.js';
 import { isUnresolved, prefetch } from './resolver.js';
 import { Route } from './route.js';
 import { Semaphore } from './semaphore.js';
@@ -50,7 +51,7 @@ export interface Connection {
 }
 
 export interface RequestOptions {
-  /** A function is called for each try, and returns the body. A `Buffer` is sent as it is. */
+  /** A function returns the body of each try, or throws to give up. A `Buffer` is sent as it is. */
   body?: unknown;
   /** How long the node may hold a long poll. */
   waitMs?: number;
@@ -208,8 +209,8 @@ export class Transport {
   readonly #uploadAgents: Agents;
   readonly #permits = new Semaphore(REQUESTS_MAX);
   readonly #routes: Route[];
-  /** At most two for each node, because a long poll must not occupy the one for writes. */
-  readonly #direct = new Map<string, DirectConnection | 'opening'>();
+  /** Two pools for each node, because long polls must not occupy the connections for writes. */
+  readonly #direct = new Map<string, DirectPool>();
   #allowsDirect = true;
   /** For each long upload in flight: what takes its extra time away, and its node. */
   readonly #uploads = new Map<() => void, string>();
@@ -253,9 +254,7 @@ export class Transport {
   /** Makes further requests open new connections, because the idle ones may have gone silent. */
   closeIdle(): void {
     for (const agent of this.#allAgents()) agent.closeIdle();
-    for (const direct of this.#direct.values()) {
-      if (direct !== 'opening' && direct.isIdle) direct.close();
-    }
+    for (const pool of this.#direct.values()) pool.closeIdle();
   }
 
   /** Records that a full cluster has rejected a try that started at `began`. */
@@ -282,7 +281,7 @@ export class Transport {
   /** Closes all connections, and fails the requests that use them. */
   close(): void {
     for (const agent of this.#allAgents()) agent.destroy();
-    for (const direct of this.#direct.values()) if (direct !== 'opening') direct.close();
+    for (const pool of this.#direct.values()) pool.close();
   }
 
   /** Returns the JSON response. `path` is relative to `/api/v1/`. */
@@ -433,17 +432,13 @@ export class Transport {
     for (const agent of Object.values(this.#uploadAgents)) agent.closeIdle();
   }
 
-  /** Opens a direct connection in the background. Until it is there, requests use `node:http`. */
-  #openDirect(route: Route, key: string): void {
-    for (const [other, direct] of this.#direct) {
-      if (direct !== 'opening' && direct.isClosed) this.#direct.delete(other);
-    }
+  /** Starts a pool, once a response has shown that a direct connection can read it. */
+  #openDirect(route: Route, key: string, isLongPoll: boolean): void {
+    for (const [other, pool] of this.#direct) if (pool.isEmpty) this.#direct.delete(other);
     if (this.#direct.has(key) || !this.#allowsDirect) return;
-    this.#direct.set(key, 'opening');
-    DirectConnection.open(route, this.#credentials).then(
-      (opened) => this.#direct.set(key, opened),
-      () => this.#direct.delete(key),
-    );
+    const open = () => DirectConnection.open(route, this.#credentials);
+    const sizeMax = isLongPoll ? POLL_CONNECTIONS_MAX : WRITE_CONNECTIONS_MAX;
+    this.#direct.set(key, new DirectPool(sizeMax, open));
   }
 
   #exchange(
@@ -459,8 +454,10 @@ export class Transport {
     return new Promise((resolve) => {
       const body = encodeBody();
       const slowMs = (body?.length ?? 0) / SLOW_BYTES_PER_MS;
-      const direct = isFrequent && slowMs < LONG_UPLOAD_MS ? this.#direct.get(key) : undefined;
-      if (direct instanceof DirectConnection && direct.isIdle) {
+      const mayBeDirect = isFrequent && this.#allowsDirect && slowMs < LONG_UPLOAD_MS;
+      const pool = mayBeDirect ? this.#direct.get(key) : undefined;
+      const direct = pool?.findIdle();
+      if (direct) {
         return resolve(direct.send(message, token, body, timeoutMs).then((exchange) => {
           if (!('error' in exchange && exchange.error instanceof UnsupportedResponse)) {
             return exchange;
@@ -471,6 +468,8 @@ export class Transport {
           return isPoll ? this.#exchange(route, token, message, timeoutMs) : exchange;
         }));
       }
+      // The connection opens during this request, so that it does not delay the process's exit.
+      if (pool && !pool.isEmpty) pool.grow();
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const agents = uploadMs > 0 ? this.#uploadAgents : this.#agents;
       // This precedes the timer for a new connection, whose failure would clear it.
@@ -535,7 +534,9 @@ export class Transport {
         // A proxy may respond in chunks.
         const { 'content-length': length, connection } = response.headers;
         const isPlain = length !== undefined && connection !== 'close' && prefix === undefined;
-        if (isFrequent && isPlain && route.node === node) this.#openDirect(route, key);
+        if (mayBeDirect && isPlain && route.node === node) {
+          this.#openDirect(route, key, message.isLongPoll);
+        }
         const chunks: Buffer[] = [];
         let bytes = 0;
         response.on('error', fail);
