@@ -15,6 +15,7 @@ export class ProgressSender {
   /** Never rejects. Returns false if the value should be sent again. */
   readonly #request: (value: Progress) => Promise<boolean>;
   #unsent: Progress | undefined;
+  #last: Progress | undefined;
   #inFlight: Promise<void> | undefined;
   #pause: NodeJS.Timeout | undefined;
   #isStopped = false;
@@ -23,8 +24,13 @@ export class ProgressSender {
     this.#request = request;
   }
 
+  /** The last value, unless it is known to have arrived. */
+  get unconfirmed(): Progress | undefined {
+    return this.#inFlight ? this.#last : this.#unsent;
+  }
+
   set(value: Progress): void {
-    this.#unsent = value;
+    this.#unsent = this.#last = value;
     if (!this.#inFlight && !this.#pause) this.#sendNext();
   }
 

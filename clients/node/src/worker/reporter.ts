@@ -26,7 +26,7 @@ export type AttemptId = Pick<Assignment, 'id' | 'fence'>;
 /** Ends an attempt without using it up. Only a cluster with leases accepts these keys. */
 export type Requeue = { error: string } & ({ interrupted: true } | { unstarted: true });
 
-type Report = (Outcome | Requeue) & AttemptId & { stderr?: string };
+type Report = (Outcome | Requeue) & AttemptId & { stderr?: string; progress?: Progress };
 
 interface Pending {
   report: Report;
@@ -60,6 +60,14 @@ function isRetryable(code: string): boolean {
   return isTemporary(code) || isDenial(code);
 }
 
+function isObsolete(code: string): boolean {
+  return code === 'STALE_FENCE' || code === 'NOT_FOUND';
+}
+
+function isRejection({ code }: Verdict): boolean {
+  return code !== undefined && !isObsolete(code) && !isRetryable(code);
+}
+
 function requeueKey(report: Report): { interrupted: true } | { unstarted: true } | undefined {
   if ('interrupted' in report) return { interrupted: true };
   return 'unstarted' in report ? { unstarted: true } : undefined;
@@ -78,7 +86,7 @@ export class Reporter {
   #inFlight = 0;
   #oldNodeUntil = 0;
   #warningDue = 0;
-  /** By fence: the running attempts that have reported progress. */
+  /** By fence: the attempts that have reported progress, until their reports are acknowledged. */
   readonly #progress = new Map<Assignment['fence'], ProgressSender>();
 
   constructor(transport: Transport, worker: string, owner: Owner) {
@@ -110,16 +118,16 @@ export class Reporter {
   }
 
   /** Without leases, a `Requeue` is dropped. Registering again or leaving then requeues the job. */
-  report(job: AttemptId, outcome: Outcome | Requeue, stderr = '', isLeased = false): void {
+  report(job: Assignment, outcome: Outcome | Requeue, stderr = '', isLeased = false): void {
     const { id, fence } = job;
     const report = { id, fence, ...outcome, ...(stderr ? { stderr } : {}) };
     if (!this.#isSupported(report) || this.#unacknowledged.has(fence)) return this.forget(job);
     this.#unacknowledged.set(fence, { id, fence, isLeased });
-    // The cluster rejects progress that arrives after the outcome.
-    const sending = this.#progress.get(fence)?.finish();
-    this.#progress.delete(fence);
-    if (sending) void sending.then(() => this.#enqueue(report));
-    else this.#enqueue(report);
+    const sender = this.#progress.get(fence);
+    sender?.stop();
+    const progress = job.extended_reports && sender?.unconfirmed;
+    if (progress) this.#enqueue({ ...report, progress });
+    else this.#enqueueAfterProgress(report);
   }
 
   progress(job: Assignment, percent: number, note: string): void {
@@ -129,7 +137,7 @@ export class Reporter {
     sender.set({ percent, note });
   }
 
-  /** Stops sending the progress of an attempt that ends without a report. */
+  /** Stops sending the progress of an attempt that has ended. */
   forget({ fence }: AttemptId): void {
     this.#progress.get(fence)?.stop();
     this.#progress.delete(fence);
@@ -137,6 +145,21 @@ export class Reporter {
 
   #isSupported(report: Report): boolean {
     return this.hasLeases || !requeueKey(report);
+  }
+
+  /** The cluster rejects progress that arrives after the outcome. */
+  #enqueueAfterProgress(report: Report): void {
+    const sending = this.#progress.get(report.fence)?.finish();
+    if (sending) void sending.then(() => this.#enqueue(report));
+    else this.#enqueue(report);
+  }
+
+  /** Sends a rejected report again without the keys of level 12. Returns false if it has none. */
+  #resendUnextended(report: Report): boolean {
+    const { progress, step_failed, ...rest }: Report & { step_failed?: true } = report;
+    if (!progress && !step_failed) return false;
+    this.#enqueueAfterProgress(rest);
+    return true;
   }
 
   #enqueue(report: Report): void {
@@ -148,8 +171,13 @@ export class Reporter {
 
   /** Returns false if the request should be repeated. */
   async #sendProgress({ id, fence }: AttemptId, value: Progress): Promise<boolean> {
+    // A report does not wait for these requests, so they must not pile up behind it.
+    const body = () => {
+      if (!this.#progress.has(fence)) throw new Error('the attempt has ended');
+      return { fence, ...value };
+    };
     try {
-      await this.#transport.request('POST', `jobs/${id}:progress`, { body: { fence, ...value } });
+      await this.#transport.request('POST', `jobs/${id}:progress`, { body, isFrequent: true });
       return true;
     } catch (error) {
       // Progress is advisory, and heartbeats detect whatever made this request fail.
@@ -186,9 +214,13 @@ export class Reporter {
       verdicts = batch.map(() => ({ code: error.code, error: error.message }));
     }
     const again = batch.flatMap((each, index) => {
-      const next = this.#next(each, verdicts[index] ?? {});
-      if (!next) this.#unacknowledged.delete(each.report.fence);
-      return next ?? [];
+      const verdict = verdicts[index] ?? {};
+      if (isRejection(verdict) && this.#resendUnextended(each.report)) return [];
+      const next = this.#next(each, verdict);
+      if (next) return next;
+      this.#unacknowledged.delete(each.report.fence);
+      this.forget(each.report);
+      return [];
     });
     this.#owner.acknowledged();
     if (again.length > 0) await sleep(RETRY_MS);
@@ -222,7 +254,7 @@ export class Reporter {
   /** Returns what to send again. A job whose report is never accepted would run forever. */
   #next(pending: Pending, { code, error = '' }: Verdict): Pending | undefined {
     const { id, fence } = pending.report;
-    if (code === undefined || code === 'STALE_FENCE' || code === 'NOT_FOUND') return undefined;
+    if (code === undefined || isObsolete(code)) return undefined;
     if (!this.#isSupported(pending.report)) return undefined;
     if (isRetryable(code)) {
       this.#warnUndelivered(id, error);

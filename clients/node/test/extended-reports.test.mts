@@ -1,0 +1,73 @@
+// The keys that a report has from level 12, and nodes that lack or reject them.
+
+import assert from 'node:assert/strict';
+import { type TestContext, after, test } from 'node:test';
+
+import { App } from 'raftq';
+
+import { type Relay, startRelay } from './relay.mjs';
+import { Cluster, extendTimeouts, quiet, stopAll, until, work } from './support.mjs';
+import { LONG, newFixture } from './wait-fixture.mjs';
+
+after(stopAll);
+const cluster = await Cluster.start(1);
+Object.assign(process.env, cluster.env);
+// A stall of the machine must not restart a job.
+await cluster.cli('cluster', 'limits', '--lease', '5m');
+
+const NEW_KEY = /"(progress|step_failed)":/;
+
+let queues = 0;
+
+async function start(t: TestContext, behaviour: Partial<Relay>) {
+  extendTimeouts(t);
+  const relay = Object.assign(await startRelay(t, cluster.addrs[0] ?? ''), behaviour);
+  const fixture = newFixture(new App({ addrs: relay.address, logger: quiet }), `q${queues++}`);
+  work(t, fixture.app);
+  const bodies = (verb: string) =>
+    relay.calls.filter((it) => it.verb === verb).map((it) => it.body);
+  return { ...fixture, bodies };
+}
+
+for (const [state, last] of [['in flight', 1], ['unsent', 100]] as const) {
+  test(`a report carries the last progress, which is ${state}`, async (t) => {
+    // Only the report can deliver a value.
+    const { submit, bodies } = await start(t, {
+      rewrite: ({ verb, body }) => (verb === 'progress' ? '{}' : body),
+      isUnanswered: ({ verb }) => verb === 'progress',
+    });
+    const job = await submit(async ({ progress }) => {
+      progress(1, 'note');
+      await until('the first value', () => bodies('progress').length);
+      if (last > 1) progress(last, 'note');
+    });
+    await job.result();
+    assert.deepEqual((await job.info()).progress, { percent: last, note: 'note' });
+    assert.ok(bodies('progress').every((body) => body.includes('"percent":1,')));
+  });
+}
+
+const TOO_NEW = JSON.stringify({ jobs: [{ code: 'FAILED_PRECONDITION', error: 'level 12' }] });
+
+const NODES: Record<string, Partial<Relay>> = {
+  'does not offer': { reshape: (body) => body.replaceAll('"extended_reports"', '"unknown"') },
+  'does not know': { rejection: ({ body }) => (NEW_KEY.test(body) ? 'unknown field' : undefined) },
+  'cannot apply': { response: ({ body }) => (NEW_KEY.test(body) ? [200, TOO_NEW] : undefined) },
+};
+
+for (const [name, behaviour] of Object.entries(NODES)) {
+  test(`a node that ${name} the keys gets the same outcomes`, async (t) => {
+    const { submit, suspended, bodies, errors } = await start(t, behaviour);
+    const job = await submit(({ progress }) => {
+      for (const percent of [0, 100]) progress(percent);
+      return 'done';
+    });
+    assert.equal(await job.result(), 'done');
+    assert.equal((await job.info()).progress?.percent, 100);
+    const waiting = await submit((it) => (
+      Promise.all([it.step('ask', () => assert.fail()), it.waitFor('a', LONG)])
+    ), { retries: 1, backoff: 0 });
+    await suspended(waiting);
+    assert.deepEqual([NEW_KEY.test(bodies('report').join()), errors], [!behaviour.reshape, []]);
+  });
+}
