@@ -7,6 +7,7 @@ import threading
 import time
 from http.client import HTTPConnection, HTTPException
 from itertools import cycle
+from pathlib import Path
 
 SLOTS = 8
 HEADERS = {"Content-Type": "application/json"}
@@ -54,17 +55,25 @@ def hold(task):
 
 
 def run_actions(task, path, fence, saved):
-    values = []
-    for verb, name in (action.split(":") for action in task["actions"]):
+    values, deployed = [], Path(f"{task['name']}.actions")
+    actions = deployed.read_text().split() if deployed.exists() else task["actions"]
+    for verb, name in (action.split(":") for action in actions):
         if verb == "step" and name not in saved:
             record(task, f"run:{name}")
             call(f"{path}:save-step", {"fence": fence, "name": name, "value": "null"})
+        elif verb == "try":
+            is_repeated = f"run:{name}" in Path(f"{task['name']}.events").read_text().split()
+            record(task, f"run:{name}")
+            if is_repeated and not name.startswith("down"):
+                return {"output": json.dumps([name])}
         elif verb == "hold":
             hold(task)
         elif verb == "fail" and not os.path.exists(f"{task['name']}.release"):
             return {"error": "not released"}
-        elif verb in ("sleep", "wait", "need", "catch"):
+        elif verb in ("sleep", "wait", "need", "catch", "round", "peek"):
             wait = {"name": name, "timeout_ms": task["ms"], "sleep": verb == "sleep"}
+            if verb in ("round", "peek"):
+                wait |= {"signal": "message", "timeout_ms": task["ms"] if verb == "round" else 0}
             signal = call(f"{path}:wait-for", {"fence": fence, **wait})
             if signal["state"] == "open" and verb == "catch":
                 hold(task)

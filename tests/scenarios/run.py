@@ -2,19 +2,23 @@
 """Runs the worker scenarios against the Python, Node.js and Rust task libraries.
 
 The rows about the end of a grace period also run with async tasks, process tasks and commands.
-Those about waits add an HTTP worker and Python's test queue.
+Those about waits add an HTTP worker and the test queues of Python and Node.js.
 
 Run it with a Python that has msgpack, after `cargo build --bins --example scenario_worker` and
 `npm ci && npm run build` in clients/node.
 """
 
 import argparse
+import itertools
 import sys
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import replays
+import rounds
+import wait_examples
 import waits
 from deploys import COMMAND_TABLE, TASK_TABLE
 from scenarios import TABLE
@@ -33,6 +37,11 @@ TABLES = {
     "http": waits.WORKER_TABLE,
     "python-testing": waits.TEST_QUEUE_TABLE,
     "python-testing-async": waits.TEST_QUEUE_TABLE,
+    "node-testing": {},
+}
+TABLES = {
+    name: table | replays.table(name) | rounds.table(name) | wait_examples.table(name)
+    for name, table in TABLES.items()
 }
 
 
@@ -57,6 +66,8 @@ def library(name: str, options: argparse.Namespace) -> Library:
         return Library(name, command, {"PYTHONPATH": path, "SCENARIO_LIBRARY": name})
     cli = existing(options.node_package / "dist/cli.js")
     command = ["node", cli, "worker", str(HERE / "tasks.mjs"), "--grace", "{grace}s"]
+    if name == "node-testing":
+        command = ["node", str(HERE / "node_queue.mjs")]
     return Library(name, command, {"SCENARIO_NODE_PACKAGE": existing(options.node_package)})
 
 
@@ -90,7 +101,7 @@ def main() -> int:
     sys.path.insert(0, existing(options.python_package))  # The test queue runs in this process.
     runs = [
         (scenario, library(name, options))
-        for scenario in TABLE | COMMAND_TABLE | waits.TASK_TABLE
+        for scenario in dict.fromkeys(itertools.chain(TABLE, COMMAND_TABLE, *TABLES.values()))
         for name, table in TABLES.items()
         if scenario in table
         and any(part in f"{name}/{scenario}" for part in options.filters or [""])

@@ -1,6 +1,6 @@
 // The tasks of the scenarios, in Node.js. `scenarios.py` specifies them.
 
-import { appendFileSync, existsSync } from 'node:fs';
+import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -107,17 +107,31 @@ function parseString(value) {
   return value;
 }
 
-app.task('waits', async ({ name, actions, ms }, job) => {
+const words = (path) => readFileSync(path, 'utf8').trim().split(/\s+/);
+
+export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
   const values = [];
   const step = (label) => job.step(label, () => record(name, `run:${label}`));
   const hold = async () => {
     record(name, 'hold');
     while (!existsSync(`${name}.release`)) await sleep(20, undefined, { signal: job.signal });
   };
-  const need = async (label) => {
-    values.push(await job.waitFor(label, { timeout: ms, parse: parseString }));
+  const need = async (label, options) => {
+    values.push(await job.waitFor(label, { timeout: ms, parse: parseString, ...options }));
   };
-  let isCaught = false;
+  const wait = (label, options) => need(label, options).catch((error) => {
+    if (!(error instanceof WaitTimeout)) throw error;
+    values.push('timeout');
+  });
+  const charge = async (label) => {
+    const isRepeated = words(`${name}.events`).includes(`run:${label}`);
+    record(name, `run:${label}`);
+    if (!isRepeated || label.startsWith('down')) throw new Error('declined');
+  };
+  const ignoreDeclined = (error) => {
+    if (error.message !== 'declined') throw error;
+  };
+  let earlyResult;
   const verbs = {
     step,
     hold,
@@ -126,14 +140,30 @@ app.task('waits', async ({ name, actions, ms }, job) => {
       if (!existsSync(`${name}.release`)) throw new Error('not released');
     },
     sleep: (label) => job.sleep(label, ms),
-    wait: (label) => need(label).catch((error) => {
-      if (!(error instanceof WaitTimeout)) throw error;
-      values.push('timeout');
-    }),
+    wait,
+    round: (label) => wait(label, { signal: 'message' }),
+    peek: (label) => wait(label, { signal: 'message', timeout: 0 }),
+    try: (label) =>
+      job.step(label, () => charge(label)).then(() => (earlyResult = [label]), ignoreDeclined),
+    decide: (label) => job.step(label, () => charge(label).catch(ignoreDeclined)),
+    ask: (label) => Promise.all([
+      job.step('slow', () => hold().then(() => charge('slow'))),
+      label === 'nap' ? job.sleep(label, ms) : need(label),
+    ]),
+    race: async (label) => {
+      const slow = job.step('slow', () => hold().then(() => 'done'));
+      const first = await Promise.race([slow, job.sleep(label, ms)]);
+      await step(first === 'done' ? 'confirm' : 'refund');
+    },
+    insist: async (label) => {
+      while (!existsSync(`${name}.release`)) {
+        if (await need(label).then(() => true, () => sleep(50))) return;
+      }
+    },
     catch: (label) => need(label).catch(async () => {
       await hold();
       await step('undo').catch(() => undefined);
-      isCaught = true;
+      earlyResult = ['caught'];
     }),
     inside: (label) => job.step('outer', () => need(label)),
     both: (label) => Promise.all([need(label), need('other')]),
@@ -148,9 +178,10 @@ app.task('waits', async ({ name, actions, ms }, job) => {
   record(name, 'start');
   job.log('started');
   try {
-    for (const [verb, label] of actions.map((action) => action.split(':'))) {
+    const deployed = existsSync(`${name}.actions`) ? words(`${name}.actions`) : actions;
+    for (const [verb, label] of deployed.map((action) => action.split(':'))) {
       await verbs[verb](label);
-      if (isCaught) return ['caught'];
+      if (earlyResult) return earlyResult;
     }
     return values;
   } finally {

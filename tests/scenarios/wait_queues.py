@@ -1,25 +1,33 @@
-"""A cluster and Python's test queue behind one interface, so that both run the cases of waits."""
+"""A cluster and the test queues behind one interface, so that all run the cases of waits."""
+
+from __future__ import annotations
 
 import contextlib
 import json
 import logging
 import os
+import subprocess
 import threading
 import time
+import warnings
+from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 
 from world import DEADLINE_S, Job, World, expect, until
 
 # Longer than a delay may be.
 LONG_MS = 45 * 86_400_000
 SCRIPT = Path(__file__).with_name("waits.sh")
+WARNING = "failed, and the job went on"
 
 
 class ClusterQueue:
     def __init__(self, world: World) -> None:
         self.world, self.is_shell = world, world.library.name == "shell"
-        world.cluster()
+        if not world.nodes:
+            world.cluster()
         self.worker = world.worker(slots=1)  # A waiting job that kept its slot would block all.
 
     def submit(self, *actions: str, ms: int = LONG_MS, lease: str = "5m", **options: object):
@@ -50,11 +58,11 @@ class ClusterQueue:
 
 
 class ClusterJob(Job):
-    def send(self, name: str, value: object) -> str:
+    def send(self, name: str, value: object, **options: object) -> str:
         """Returns the job's status, or the name of the error."""
         connection = HTTPConnection(self._world.addr(1), timeout=DEADLINE_S)
         with contextlib.closing(connection):
-            body = json.dumps({"name": name, "value": value})
+            body = json.dumps({"name": name, "value": value, **options})
             connection.request("POST", f"/api/v1/jobs/{self.id}:send", body)
             response = connection.getresponse()
             return json.load(response)["status" if response.status == 200 else "code"]
@@ -70,6 +78,18 @@ class ClusterJob(Job):
             return {it["name"]: it.get("until_ms") for it in self.signals()}.get(name)
 
         return until(f"the job begins to wait for {name}", find)
+
+    def holds_beside(self, name: str) -> None:
+        """Waits until a step holds, and this wait has begun."""
+        self.deadline(name)
+        self.wait_for_event("hold")
+
+    def steps(self) -> list[str]:
+        """Returns the label of each call of a step's function."""
+        return [it.removeprefix("run:") for it in self.events() if it.startswith("run:")]
+
+    def deploy(self, *actions: str) -> None:
+        self._name.with_suffix(".actions").write_text(" ".join(actions) + "\n")
 
     def suspended(self, attempts: int = 1) -> None:
         """Waits until this many attempts have ended, the last one in a wait."""
@@ -87,6 +107,14 @@ class ClusterJob(Job):
         return self._world.raftq("logs", self.id)
 
 
+def _show_unless_expected(message: object, *details: Any, **options: Any) -> None:
+    if WARNING not in str(message):
+        _show_warning(message, *details, **options)
+
+
+_show_warning = warnings.showwarning
+
+
 class MemoryQueue:
     """Runs the due jobs in a thread, so that a case can act during an attempt."""
 
@@ -98,6 +126,7 @@ class MemoryQueue:
         is_async = world.library.name.endswith("async")
         self._task = self.app.task(async_waits if is_async else blocking_waits)
         logging.getLogger("tasks").addHandler(logging.NullHandler())
+        warnings.showwarning = _show_unless_expected
         self.jobs = world.enter_context(self.app.testing())
         self._running, closed = threading.RLock(), threading.Event()
         world.callback(closed.set)
@@ -138,9 +167,9 @@ class MemoryJob(ClusterJob):
         expect(info["attempt"], attempt or info["attempt"])
         return self.handle.result()
 
-    def send(self, name: str, value: object) -> str:
+    def send(self, name: str, value: object, **options: object) -> str:
         try:
-            return self.handle.send(name, value)
+            return self.handle.send(name, value, **options)
         except self._queue.refused as error:
             return error.name
         except ValueError:
@@ -158,3 +187,70 @@ class MemoryJob(ClusterJob):
 
     def logs(self) -> str:
         return self.handle.info().logs
+
+
+class NodeQueue:
+    """Node.js's test queue, in the process of `node_queue.mjs`. It does not show deadlines."""
+
+    def __init__(self, world: World) -> None:
+        self.world, env = world, world.library.env | {"SCENARIO_VERSION": "old"}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self._process = world.spawn("queue", world.library.command, env, **pipes)
+
+    def call(self, *request: object) -> Any:
+        self._process.stdin.write(json.dumps(request).encode() + b"\n")
+        self._process.stdin.flush()
+        return json.loads(self._process.stdout.readline())
+
+    def submit(self, *actions: str, ms: int = LONG_MS, **options: object) -> NodeJob:
+        job = NodeJob(self, os.urandom(16).hex())
+        self.call("submit", {"name": job.id, "actions": actions, "ms": ms}, options)
+        return job
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        self.call("pause")
+        yield
+        self.call("resume")
+
+    def let_pass(self, ms: int) -> None:
+        self.call("advance", ms)
+
+
+class NodeJob(ClusterJob):
+    def __init__(self, queue: NodeQueue, id: str) -> None:
+        super().__init__(queue.world, id)
+        self._call = queue.call
+
+    def info(self) -> dict[str, Any]:
+        info = self._call("info", self.id)
+        # A cluster shows the number of a pending job's next attempt.
+        info["attempt"] += info["status"] == "pending" and info["startedAt"] is not None
+        return info
+
+    def result(self, attempt: int | None = 1) -> object:
+        info = self.finished()
+        expect((info["error"], info["attempt"]), (None, attempt or info["attempt"]))
+        return info["result"]
+
+    def send(self, name: str, value: object, **options: object) -> str:
+        return self._call("send", self.id, name, value, options)
+
+    def holds_beside(self, name: str) -> None:
+        self.wait_for_event("hold")
+        until(f"the job begins to wait for {name}", lambda: self._call("waitingFor", self.id))
+
+    def cancel(self) -> None:
+        assert self._call("cancel", self.id)
+
+    def retry(self, restart: bool = False) -> None:
+        self._call("retry", self.id, restart)
+
+    def logs(self) -> str:
+        return self.info()["logs"]
+
+
+def queue_of(world: World) -> ClusterQueue | MemoryQueue | NodeQueue:
+    if world.library.name == "node-testing":
+        return NodeQueue(world)
+    return MemoryQueue(world) if "testing" in world.library.name else ClusterQueue(world)

@@ -5,11 +5,20 @@ import contextlib
 import logging
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from pathlib import Path
 
 import raftq
+
+
+class Declined(Exception):
+    pass
+
+
+class Succeeded(Exception):
+    """Ends the task after the step of a `try`."""
 
 
 class Actions:
@@ -26,6 +35,25 @@ class Actions:
     def has(self, suffix):
         return Path(f"{self.name}.{suffix}").exists()
 
+    def parse(self, actions: list[str]) -> list[list[str]]:
+        if self.has("actions"):
+            actions = Path(f"{self.name}.actions").read_text().split()
+        return [action.split(":") for action in actions]
+
+    def charge(self, label: str) -> None:
+        self.record(event := f"run:{label}")
+        calls = Path(f"{self.name}.events").read_text().split().count(event)
+        if calls == 1 or label.startswith("down"):
+            raise Declined("declined")
+
+    def decide(self, label: str) -> None:
+        with contextlib.suppress(Declined):
+            self.charge(label)
+
+    def ask(self) -> None:
+        self.slow()
+        self.charge("slow")
+
     def hold(self):
         self.record("hold")
         while not self.has("release"):
@@ -36,6 +64,14 @@ class Actions:
         self.hold()
         if self.has("fail"):
             raise raftq.Final("slow failed")
+
+    @contextlib.contextmanager
+    def beside(self, work: Callable[[], None]) -> Iterator[Future[None]]:
+        with ThreadPoolExecutor() as pool:
+            slow = pool.submit(copy_context().run, self.job.step, "slow", work)
+            slow.add_done_callback(lambda _: self.is_slow_running.set())
+            self.is_slow_running.wait()
+            yield slow
 
     def run(self, verb, label):
         job = self.job
@@ -49,15 +85,27 @@ class Actions:
             job.sleep(label, self.timeout)
         elif verb in ("need", "wait", "catch"):
             self.values.append(job.wait_for(label, str, timeout=self.timeout))
+        elif verb in ("round", "peek"):
+            timeout = self.timeout if verb == "round" else 0
+            self.values.append(job.wait_for(label, str, signal="message", timeout=timeout))
+        elif verb == "try":
+            with contextlib.suppress(Declined):
+                job.step(label, self.charge, label)
+                raise Succeeded
+        elif verb == "decide":
+            job.step(label, self.decide, label)
+        elif verb == "ask":
+            with self.beside(self.ask) as slow:
+                try:
+                    self.run("sleep" if label == "nap" else "need", label)
+                finally:
+                    slow.result()
         elif verb == "inside":
             job.step("outer", self.run, "need", label)
         elif verb == "both":  # Two threads might not overlap.
             asyncio.run(self.arun(verb, label))
         elif verb == "beside":
-            with ThreadPoolExecutor() as pool:
-                slow = pool.submit(copy_context().run, job.step, "slow", self.slow)
-                slow.add_done_callback(lambda _: self.is_slow_running.set())
-                self.is_slow_running.wait()
+            with self.beside(self.slow) as slow:
                 self.run("need", label)
                 slow.result()
 
@@ -69,6 +117,21 @@ class Actions:
             await job.asleep(label, self.timeout)
         elif verb in ("need", "wait", "catch"):
             self.values.append(await job.await_for(label, str, timeout=self.timeout))
+        elif verb in ("round", "peek"):
+            timeout = self.timeout if verb == "round" else 0
+            self.values.append(await job.await_for(label, str, signal="message", timeout=timeout))
+        elif verb == "try":
+            with contextlib.suppress(Declined):
+                await job.astep(label, asyncio.to_thread, self.charge, label)
+                raise Succeeded
+        elif verb == "ask":
+            wait = self.arun("sleep" if label == "nap" else "need", label)
+            await asyncio.gather(job.astep("slow", asyncio.to_thread, self.ask), wait)
+        elif verb == "race":
+            slow = asyncio.create_task(job.astep("slow", asyncio.to_thread, self.slow))
+            limit = asyncio.create_task(job.asleep(label, self.timeout))
+            done, _ = await asyncio.wait([slow, limit], return_when=asyncio.FIRST_COMPLETED)
+            await self.arun("step", "refund" if limit in done else "confirm")
         elif verb == "inside":
             await job.astep("outer", self.arun, "need", label)
         elif verb == "both":
@@ -85,7 +148,7 @@ class Actions:
         try:
             yield
         except raftq.WaitTimeout:
-            if verb != "wait":
+            if verb not in ("wait", "round", "peek"):
                 raise
             self.values.append("timeout")
 
@@ -93,10 +156,12 @@ class Actions:
 def blocking_waits(name: str, actions: list[str], ms: int) -> list[str]:
     task = Actions(name, ms)
     try:
-        for verb, label in (action.split(":") for action in actions):
+        for verb, label in task.parse(actions):
             with task.handling_timeout(verb):
                 task.run(verb, label)
         return task.values
+    except Succeeded:
+        return [label]
     except BaseException:
         if verb != "catch":
             raise
@@ -111,10 +176,12 @@ def blocking_waits(name: str, actions: list[str], ms: int) -> list[str]:
 async def async_waits(name: str, actions: list[str], ms: int) -> list[str]:
     task = Actions(name, ms)
     try:
-        for verb, label in (action.split(":") for action in actions):
+        for verb, label in task.parse(actions):
             with task.handling_timeout(verb):
                 await task.arun(verb, label)
         return task.values
+    except Succeeded:
+        return [label]
     except BaseException:
         if verb != "catch":
             raise

@@ -4,6 +4,9 @@
 `signals` sends each job a signal at a random moment around its wait, through leader kills and
 deploys. Every job must return its own value.
 
+`conversations` sends each job 20 keyed messages, each twice, through the same faults. Every job
+must receive its own messages once, in order.
+
 `sleepers` measures what sleeping jobs cost. Their deadlines must survive a restart of all nodes, a
 backup and restore, and a jump of the clocks, which needs libfaketime.
 """
@@ -17,6 +20,7 @@ import sys
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -32,6 +36,7 @@ DAY_MS = 86_400_000
 PATIENCE_S = 120
 SENDERS = 32
 FAULT_S = 2.0
+MESSAGES, PEEKS = 20, 3
 
 IDLE_S = 5
 SUBMITS = 300
@@ -70,6 +75,44 @@ def signal_one(world, client, seed):
     return "while the attempt was ending" if receipt["status"] == "running" else "during the wait"
 
 
+def converse(world: World, client: raftq.Client, seed: str) -> Counter[str]:
+    """Runs one conversation, and counts the job's statuses at the first sends of its messages."""
+    rng, id, counts = random.Random(seed), raftq.new_job_id(), Counter()
+    # A peek times out unless its message is early, so values also arrive between rounds.
+    turns = [action for n in range(MESSAGES) for action in (f"round:{n}", f"step:{n}")]
+    for n in rng.sample(range(MESSAGES), PEEKS):
+        turns.insert(2 * n, f"peek:peek-{n}")
+    client.submit(job_id=id, **job_of(id.hex(), *turns, "wait:end"))
+    # Texts repeat, so that only the keys tell some messages apart.
+    texts = [f"{id.hex()}/{rng.randrange(MESSAGES)}" for _ in range(MESSAGES)]
+    events, unrepeated = world.folder / f"{id.hex()}.events", []
+    events.touch()
+
+    def send(n: int) -> dict[str, object]:
+        return client.send(id, "message", json.dumps(texts[n]), key=f"event-{MESSAGES - n}")
+
+    def is_idle() -> bool:
+        return events.read_text().endswith("finally\n")
+
+    for n in range(MESSAGES):
+        time.sleep(rng.choice([0, 0.02, 0.2]) * rng.random())
+        if rng.random() < 0.3:
+            until("an attempt ends", is_idle, PATIENCE_S)
+        counts[f"sent to a {send(n)['status']} job"] += 1
+        unrepeated.append(n)
+        while unrepeated and rng.random() < 0.5:
+            assert send(unrepeated.pop(rng.randrange(len(unrepeated))))["duplicate"]
+    for n in range(PEEKS):  # for the rounds whose messages the peeks have taken
+        client.send(id, "message", '"spare"', key=f"spare-{n}")
+    client.send(id, "end", '"end"')
+    values, counts["attempts"] = result_of(client, id)
+    counts["timeouts"] = values.count("timeout")
+    spares = ["spare"] * (PEEKS - counts["timeouts"])
+    expect([it for it in values if it != "timeout"], [*texts, *spares, "end"])
+    assert all(send(n)["duplicate"] for n in unrepeated)
+    return counts
+
+
 def inject_faults(world, is_done):
     workers, counts = [world.worker(grace=grace, slots=8) for grace in (0, 1)], Counter()
     while not is_done.wait(FAULT_S):
@@ -85,18 +128,32 @@ def inject_faults(world, is_done):
     return counts
 
 
-def signals(world, options):
+def through_faults(world: World, options: argparse.Namespace, run_job: Callable) -> list:
+    """Returns the result of `run_job` for each job."""
     world.cluster(3)
     client = world.enter_context(raftq.Client(world.addrs, PATIENCE_S, 2 * SENDERS))
     seeds, is_done = [f"{options.seed}/{it}" for it in range(options.jobs)], threading.Event()
     with ThreadPoolExecutor(SENDERS + 1) as pool:
         faults = pool.submit(inject_faults, world, is_done)
         try:
-            moments = Counter(pool.map(lambda seed: signal_one(world, client, seed), seeds))
+            results = list(pool.map(lambda seed: run_job(world, client, seed), seeds))
         finally:
             is_done.set()
-    print(f"{options.jobs} jobs got their own values: {dict(moments)}, {dict(faults.result())}")
-    assert len(moments) == 3 and len(faults.result()) == 2, "a case did not occur: use more jobs"
+    print(f"faults: {dict(faults.result())}")
+    assert len(faults.result()) == 2, "a fault did not occur: use more jobs"
+    return results
+
+
+def signals(world, options):
+    moments = Counter(through_faults(world, options, signal_one))
+    print(f"{options.jobs} jobs got their own values: {dict(moments)}")
+    assert len(moments) == 3, "a case did not occur: use more jobs"
+
+
+def conversations(world: World, options: argparse.Namespace) -> None:
+    counts = sum(through_faults(world, options, converse), Counter())
+    print(f"{options.jobs} jobs got their {MESSAGES} messages once, in order: {dict(counts)}")
+    assert len(counts) == 4, "a case did not occur: use more jobs"
 
 
 def usage(node):
@@ -203,11 +260,15 @@ def sleepers(world, options):
 
 
 def main():
-    trials = {"signals": (signals, 10_000), "sleepers": (sleepers, 100_000)}
+    trials = {
+        "signals": (signals, 10_000),
+        "conversations": (conversations, 1000),
+        "sleepers": (sleepers, 100_000),
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("raftq", type=Path, help="the server's binary")
     parser.add_argument("trial", choices=trials)
-    parser.add_argument("--jobs", type=int, help="default: 10,000 signals or 100,000 sleepers")
+    parser.add_argument("--jobs", type=int, help="default: 10,000, 1,000 or 100,000, by trial")
     parser.add_argument("--library", choices=LIBRARIES, default="python")
     parser.add_argument("--seed", type=int, default=1)
     add_library_options(parser)

@@ -1,12 +1,13 @@
 """The scenarios of sleeps, waits and signals. The cases of a row share a node and a worker.
 
 `wait_tasks.py`, `tasks.mjs` and `worker.rs` implement their task. `waits.sh` and `http_worker.py`
-lack its last three actions, and check no type.
+lack its actions from `inside` on, and check no type.
 
     waits {name, actions, ms}
                 records `start` in NAME.events, logs "started", runs the actions in order, and
                 returns the list of the values that its waits have produced. It records `finally`
-                on every way out. An action is "VERB:LABEL", and every wait lasts `ms`:
+                on every way out. An action is "VERB:LABEL", and every wait lasts `ms`. The words
+                of the file NAME.actions replace the actions, as a deploy would.
         step    runs the step LABEL, which records `run:LABEL`
         hold    records `hold`, and pauses until NAME.release exists
         fail    fails with the ordinary error "not released", unless NAME.release exists
@@ -15,19 +16,29 @@ lack its last three actions, and check no type.
         need    is like `wait`, but a timeout is not handled, and is a final error
         catch   is like `need`, but catches everything. It then does `hold`, tries `step:undo`,
                 ignores that error too, and the task returns ["caught"].
+        round   is like `wait`, but LABEL names only the wait. The signal is "message".
+        peek    is like `round`, with a timeout of 0
+        try     is like `step`, but the step fails with "declined" at its first call, or always if
+                LABEL starts with "down". The task ignores that. After a success it returns [LABEL].
         inside  does `need` inside the step "outer"
         both    does `need` for LABEL and for "other" at the same time, and awaits both
         beside  starts the step "slow", which does `hold`, and then fails with the final error
                 "slow failed" if NAME.fail exists. Once that step runs, it does `need` beside it.
+        ask     is like `beside`, but the step fails with the ordinary error "declined" at its first
+                call, and so does the task. The LABEL "nap" is a sleep.
+        decide  is like `try`, but catches the error inside the step, and always goes on
+        race    races the step "slow" with the sleep LABEL, and then does `step:confirm` if the step
+                has won, or else `step:refund`. Only Node.js and async Python have it.
+        insist  repeats `need` after any error, until NAME.release exists. Only Node.js has it.
 """
 
 import time
 from collections.abc import Callable
 
-from wait_queues import ClusterQueue, MemoryQueue
+from wait_queues import ClusterQueue, MemoryQueue, NodeQueue, queue_of
 from world import World, expect, until
 
-Queue = ClusterQueue | MemoryQueue
+Queue = ClusterQueue | MemoryQueue | NodeQueue
 TOO_LATE = "FAILED_PRECONDITION"
 SHORT_MS = 200
 
@@ -104,7 +115,7 @@ def excess_rejects_the_signal_and_spares_the_job(queue: Queue) -> None:
     job = queue.submit("wait:a")
     job.suspended()
     expect(job.send("a", "x" * 16_385), "INVALID_ARGUMENT")
-    expect([job.send(str(it), "") for it in range(101)], ["pending"] * 100 + [TOO_LATE])
+    expect([job.send(str(it), "") for it in range(1001)], ["pending"] * 1000 + [TOO_LATE])
     expect(job.send("a", "yes"), "pending")
     expect(job.result(attempt=2), ["yes"])
 
@@ -239,7 +250,7 @@ def wait_outlasts_its_worker_and_its_node(queue: ClusterQueue) -> None:
 
 def row(*cases: Callable) -> Callable[[World], None]:
     def run(world: World) -> None:
-        queue = MemoryQueue(world) if "testing" in world.library.name else ClusterQueue(world)
+        queue = queue_of(world)
         for case in cases:
             case(queue)
 

@@ -3,6 +3,10 @@
 # It has no `set -e`, because a wait must stop a script without that.
 name=$1 duration=$2ms values=''
 shift 2
+if [ -e "$name.actions" ]; then
+    read -ra actions <"$name.actions"
+    set -- "${actions[@]}"
+fi
 
 record() { echo "$1" >>"$name.events"; }
 step() { "$RAFTQ" step "$1" -- sh -c "echo run:$1 >>'$name.events'"; }
@@ -24,6 +28,16 @@ for action; do
     sleep) "$RAFTQ" sleep "$label" "$duration" ;;
     wait) value=$(wait_for --default timeout | cat) ;;
     need) value=$(wait_for) || exit ;;
+    round) value=$(wait_for --signal message --default timeout) ;;
+    peek) value=$(duration=0s wait_for --signal message --default timeout) ;;
+    try)
+        charge="grep -qx run:$label '$name.events' && [[ $label != down* ]]; code=\$?"
+        charge="$charge; echo run:$label >>'$name.events'; exit \$code"
+        if "$RAFTQ" step "$label" -- bash -c "$charge"; then
+            echo "[\"$label\"]"
+            exit
+        fi
+        ;;
     catch)
         trap : TERM
         if ! value=$(wait_for); then

@@ -1,7 +1,7 @@
 //! The tasks of the scenarios, in Rust, and their worker. `scenarios.py` specifies them.
 
 use std::error::Error;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -272,6 +272,32 @@ impl Waits {
         value.ok_or_else(|| Failure::final_(format!("the wait for {label:?} timed out")))
     }
 
+    async fn charge(&self, label: &str) -> Result<(), Failure> {
+        let event = format!("run:{label}");
+        let events = fs::read_to_string(format!("{}.events", self.name))?;
+        record(&self.name, &event)?;
+        let succeeds = events.lines().any(|line| line == event) && !label.starts_with("down");
+        if succeeds { Ok(()) } else { Err(Failure::new("declined")) }
+    }
+
+    async fn ask(&self, job: &Context, label: &str) -> Result<Option<String>, Failure> {
+        let (not_started, started) = futures::channel::oneshot::channel::<()>();
+        let slow = job.step("slow", || async move {
+            drop(not_started);
+            self.hold().await?;
+            self.charge("slow").await
+        });
+        let wait = async {
+            let (Ok(()) | Err(_)) = started.await;
+            match label {
+                "nap" => job.sleep(label, Duration::from_millis(self.ms)).await.map(|()| None),
+                _ => self.need(job, label).await.map(Some),
+            }
+        };
+        let (slow, value) = tokio::join!(slow, wait);
+        slow.and(value)
+    }
+
     async fn need_beside_step(&self, job: &Context, label: &str) -> Result<String, Failure> {
         let (not_started, started) = futures::channel::oneshot::channel::<()>();
         let slow = job.step("slow", || async move {
@@ -289,8 +315,9 @@ impl Waits {
 
     async fn run(&self, job: &Context) -> Result<Vec<String>, Failure> {
         let (mut values, limit) = (Vec::new(), Duration::from_millis(self.ms));
-        for action in &self.actions {
-            let (verb, label) = action.split_once(':').unwrap_or((action.as_str(), ""));
+        let deployed = fs::read_to_string(format!("{}.actions", self.name));
+        for action in deployed.unwrap_or_else(|_| self.actions.join(" ")).split_whitespace() {
+            let (verb, label) = action.split_once(':').unwrap_or((action, ""));
             match verb {
                 "step" => self.step(job, label).await?,
                 "hold" => self.hold().await?,
@@ -309,6 +336,21 @@ impl Waits {
                     };
                     values.push(value);
                 }
+                "round" | "peek" => {
+                    let limit = if verb == "round" { limit } else { Duration::ZERO };
+                    let value = job.wait_for_next(label, "message", limit).await?;
+                    values.push(value.unwrap_or("timeout".to_owned()));
+                }
+                "try" => {
+                    if job.step(label, || self.charge(label)).await.is_ok() {
+                        return Ok(vec![label.into()]);
+                    }
+                }
+                "decide" => {
+                    let decide = || async { Ok::<_, Failure>(self.charge(label).await.is_ok()) };
+                    job.step(label, decide).await?;
+                }
+                "ask" => values.extend(self.ask(job, label).await?),
                 "inside" => values.push(job.step("outer", || self.need(job, label)).await?),
                 "both" => {
                     let (first, second) =
@@ -333,6 +375,18 @@ async fn waits(job: Context, task: Waits) -> Result<Vec<String>, Failure> {
     record(&task.name, "start")?;
     job.log("started");
     task.run(&job).await
+}
+
+/// The example of `docs/waits.md`. `wait_examples.py` checks that the lines are the same.
+async fn example(job: Context, (): ()) -> Result<(Option<bool>, Option<String>), Failure> {
+    let (client, id, event_id) = (Client::from_env()?, job.id(), "event-1");
+    let day = Duration::from_secs(86_400);
+    client.send(id, "approval", &true).await?;
+    client.send_with_key(id, "message", "hello", event_id).await?;
+    job.sleep("cool-off", day).await?;
+    let ok: Option<bool> = job.wait_for("approval", 3 * day).await?;
+    let text: Option<String> = job.wait_for_next("turn-0", "message", day).await?;
+    Ok((ok, text))
 }
 
 async fn misuse(job: Context, Misuse { bytes }: Misuse) -> Result<(), Failure> {
@@ -360,6 +414,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .register_blocking(Task::new("phases"), phases)
         .register(Task::new("steps"), steps)
         .register(Task::new("waits"), waits)
+        .register(Task::new("example"), example)
         .register(Task::new("misuse"), misuse);
     let worker = match env::var("SCENARIO_VERSION")? == "new" {
         true => worker
