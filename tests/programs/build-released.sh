@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
-# Builds interpreter.rs with the client library of 0.3.0, from Git, and prints the program's path.
+# Builds interpreter.rs with the client library of a release, by default 0.3.0, and prints its path.
 set -euo pipefail
-folder=$(realpath -m "${1:?usage: $0 DIRECTORY}")
+folder=$(realpath -m "${1:?usage: $0 DIRECTORY [COMMIT]}") commit=${2:-4c6ec0e}
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 mkdir -p "$folder/raftq" "$folder/src"
-git archive 4c6ec0e | tar -x -C "$folder/raftq"
+git archive "$commit" | tar -x -C "$folder/raftq"
 cp tests/programs/interpreter.rs "$folder/src/main.rs"
+cp tests/programs/wait_interpreter.rs "$folder/src"
+if [ "$commit" = 4c6ec0e ]; then # It has no waits.
+    echo 'pub fn register<W>(worker: W, _: bool) -> W { worker }' >"$folder/src/wait_interpreter.rs"
+fi
 cp "$folder/raftq/Cargo.lock" "$folder"
 cat >"$folder/Cargo.toml" <<'EOF'
 [package]

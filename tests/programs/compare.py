@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Runs generated handlers with the libraries of 0.3.0 and today's, and compares what they do.
+"""Runs generated handlers with the libraries of a release and today's, and compares what they do.
+
+With 0.6.0, it also compares the sequential programs of `waits.py`, and allows no correction.
 
 It needs what `run.py` needs. Rust is compared only with --released-rust, whose argument
 `build-released.sh` builds.
@@ -18,12 +20,14 @@ import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import handlers
+import wait_generator
+import waits
 from generator import LEASE_MS
 from handlers import GATE, LATE_GATE, Program
 from run import HERE, SILENCE_S, SLOTS, Recorder, Runtime, existing, runtime
@@ -32,7 +36,7 @@ sys.path.append(str(HERE.parent / "support"))
 
 from cluster import Failure, Process, end_on_signals, isolate, until  # noqa: E402
 
-RELEASED = HERE.parent / "released/4c6ec0e/packages.tar.gz"
+RELEASES = {"0.3.0": "4c6ec0e", "0.6.0": "26f3862"}
 
 # Each runtime's percentage of its language's programs, and how many of them share two deploys.
 SHARES = {
@@ -58,9 +62,9 @@ Traces = dict[str, list[str]]
 class Side(Recorder):
     """Runs programs with one version of one library."""
 
-    def __init__(self, binary: str, library: Runtime, is_released: bool) -> None:
+    def __init__(self, binary: str, library: Runtime, is_oldest: bool) -> None:
         super().__init__(binary, 1, library)
-        self.is_released, self.round_size = is_released, SHARES[library.name][1]
+        self.is_oldest, self.round_size = is_oldest, SHARES[library.name][1]
         self.serial = itertools.count(1)
         # The id of each program's latest job, which is also that job's name in the events.
         self.job_ids: dict[str, str] = {}
@@ -120,7 +124,7 @@ class Side(Recorder):
         self.run_to_gates([*programs, witness])
         os.kill(worker.pid, signal.SIGTERM)
         # In 0.3.0, the end of these steps would race with their abort.
-        if not self.is_released:
+        if not self.is_oldest:
             self.wait("the abort", lambda: self.has(witness, "exit") or worker.has_exited())
             self.open(programs, LATE_GATE)
         worker.exit_code(SILENCE_S)
@@ -188,14 +192,14 @@ class Side(Recorder):
         return [*lines, f"{info['status']} in attempt {info['attempt']}: {info['stdout']}"]
 
 
-def run_side(binary: str, library: Runtime, programs: list[Program], is_released: bool) -> Traces:
+def run_side(binary: str, library: Runtime, programs: list[Program], is_oldest: bool) -> Traces:
     traces = {}
-    with Side(binary, library, is_released) as side:
+    with Side(binary, library, is_oldest) as side:
         (side.folder / "held").mkdir()
         side.start_nodes()
         for first in range(0, len(programs), side.round_size):
             batch = programs[first : first + side.round_size]
-            if is_released:
+            if is_oldest:
                 twins = [handlers.corrected(each, library.name) for each in batch]
                 batch += [twin for twin, corrections in twins if corrections]
             side.run_round(batch)
@@ -207,28 +211,50 @@ def outputs(trace: list[str]) -> list[str]:
     return [line for line in trace if line.startswith("commit")] + trace[-1:]
 
 
+def differences_with_waits(
+    name: str, count: int, options: argparse.Namespace, released: argparse.Namespace
+) -> Iterator[str]:
+    programs = [wait_generator.program(f"{options.seed}/{name}", n, False) for n in range(count)]
+
+    def traces(version: argparse.Namespace) -> list[list[str]]:
+        with waits.Site(existing(options.raftq), runtime(name, version)) as site:
+            runs = site.run_timings(programs)
+            return [[it for job in each for it in [*job.events(), job.result]] for each in runs]
+
+    for each, old, new in zip(programs, traces(released), traces(options)):
+        if old != new:
+            title = f"{name} FAILED program {each.number} with waits, seed {options.seed}"
+            lines = difflib.unified_diff(old, new, options.release, "today", lineterm="")
+            yield "\n    ".join([f"{title}: {json.dumps(each.ops):.2000}", *lines])
+
+
 def compare(name: str, options: argparse.Namespace, released: argparse.Namespace) -> bool:
     """Prints the differences of one runtime, and returns whether all are corrections."""
     started, binary = time.monotonic(), existing(options.raftq)
     count = -(-options.programs * SHARES[name][0] // 100)
     programs = [handlers.program(f"{options.seed}/{name}", number) for number in range(count)]
+    is_oldest = options.release == "0.3.0"
     with ThreadPoolExecutor(1) as pool:
-        reference = pool.submit(run_side, binary, runtime(name, released), programs, True)
+        reference = pool.submit(run_side, binary, runtime(name, released), programs, is_oldest)
         new, old = run_side(binary, runtime(name, options), programs, False), reference.result()
     faults, corrected = [], Counter()
     for each in programs:
-        twin, corrections = handlers.corrected(each, name)
+        twin, corrections = handlers.corrected(each, name) if is_oldest else (each, [])
         if new[each.name] != old[twin.name]:
             title = f"{name} FAILED program {each.name}, seed {options.seed}"
             title += f" ({each.cause} in a {each.place}): {json.dumps(each.ops):.2000}"
-            sides = old[twin.name], new[each.name], "0.3.0", "today"
+            sides = old[twin.name], new[each.name], options.release, "today"
             faults.append("\n    ".join([title, *difflib.unified_diff(*sides, lineterm="")]))
         elif new[each.name] != old[each.name]:
             is_same = outputs(new[each.name]) == outputs(old[each.name])
             note = "" if is_same else " (another result or commit)"
             corrected[", and ".join(corrections) + note] += 1
+    if not is_oldest:
+        faults += differences_with_waits(name, count, options, released)
+        count *= 2
     same = count - len(faults) - sum(corrected.values())
-    summary = f"{name}: {count} programs compared, {same} as in 0.3.0, {len(faults)} violations"
+    summary = f"{name}: {count} programs compared, {same} as in {options.release}, "
+    summary += f"{len(faults)} violations"
     lines = faults[: None if options.verbose else SHOWN_MAX]
     lines.append(f"{summary}; {time.monotonic() - started:.0f} s")
     lines += [f"  {number} corrected: {why}" for why, number in sorted(corrected.items())]
@@ -242,12 +268,13 @@ def main() -> int:
     add("raftq", type=Path, help="the server's binary")
     add("--only", action="append", choices=["python", "rust", *SLOTS], help="default: all")
     add("--programs", type=int, default=50, help="per language, at least (default 50)")
+    add("--release", choices=RELEASES, default="0.3.0")
     add("--seed", type=int, default=1)
     add("--jobs", type=int, default=4, help="concurrent runtimes (default 4)")
     add("--packages", type=Path, help="has python/ and node_modules/raftq/; default: clients/")
     add("--node-package", type=Path, help="overrides --packages")
     add("--rust-interpreter", type=Path, help="default: in ../debug/examples, from the server")
-    add("--released-rust", type=Path, help="the interpreter with the library of 0.3.0")
+    add("--released-rust", type=Path, help="the interpreter with the library of that release")
     add("--verbose", action="store_true", help="print every difference")
     options = parser.parse_args()
     isolate()
@@ -259,7 +286,8 @@ def main() -> int:
         print("rust: skipped without --released-rust")
         names = [name for name in names if not name.startswith("rust")]
     with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
-        subprocess.run(["tar", "-xzf", RELEASED, "-C", folder], check=True)
+        archive = HERE.parent / f"released/{RELEASES[options.release]}/packages.tar.gz"
+        subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
         os.environ.setdefault("PYTHONPYCACHEPREFIX", f"{folder}/bytecode")
         paths = {"packages": Path(folder), "rust_interpreter": options.released_rust}
         released = argparse.Namespace(raftq=options.raftq, node_package=None, **paths)

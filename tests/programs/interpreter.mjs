@@ -9,6 +9,8 @@ import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 
+import { interpretWaits } from './wait_interpreter.mjs';
+
 const { App } = createRequire(import.meta.url)(process.env.PROGRAM_NODE_PACKAGE);
 
 const POLL_MS = 10;
@@ -185,6 +187,8 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
     note('exit', { outcome });
   }
 });
+
+app.task('interpret_waits', interpretWaits);
 
 const grouped = app.task('grouped', { queue: 'groups' }, ({ name }) => record('ran', name));
 const keyed = app.task('keyed', { queue: 'keys' }, ({ name }) => record('ran', name));

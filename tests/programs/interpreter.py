@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import raftq
+from wait_interpreter import interpret_async, interpret_blocking
 
 KIND = os.environ["PROGRAM_TASK_KIND"]
 POLL_S, GATE_POLL_S, CLEANUP_S = 0.01, 0.05, 0.05
@@ -371,6 +372,11 @@ else:
     @app.task(process=KIND == "process")
     def interpret(name: str, ops: list[Any]) -> list[str]:
         return interpret_in_thread(name, ops)
+
+
+app.task(name="interpret_waits", process=KIND == "process")(
+    interpret_async if KIND == "async" else interpret_blocking
+)
 
 
 @app.task

@@ -3,6 +3,8 @@
 //!
 //! It must also compile with the library of 0.3.0: see `build-released.sh`.
 
+mod wait_interpreter;
+
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -401,6 +403,7 @@ async fn work(client: &Client, slots: u32, grace: Duration) -> Fallible<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let worker = Worker::new(client).slots(slots).grace(grace);
     let worker = worker.register(GROUPED, called).register(KEYED, called).register(NODE, node);
+    let worker = wait_interpreter::register(worker, is_async());
     let runtime = Handle::current();
     let worker = match is_async() {
         true => worker.register(INTERPRET, interpret),
