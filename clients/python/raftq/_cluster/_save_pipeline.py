@@ -40,6 +40,7 @@ class SavePipeline:
         self._changed = threading.Condition()
         self._waiting: list[tuple[Map, Callback]] = []
         self._threads = 0
+        self._timers = 0  # the threads that are waiting for the end of ROUND_WAIT_S
         self._round_starts: dict[int, float] = {}  # of the rounds in flight, by thread
         self._fences: set[int | None] = set()  # of the attempts in those rounds
         self._pid = os.getpid()  # A forked child lacks the thread.
@@ -80,6 +81,8 @@ class SavePipeline:
         return any(self._is_ready(body) for body, _ in self._waiting)
 
     def _wake_thread(self) -> None:
+        if self._round_starts and self._timers:  # Avoids a thread switch for every quick round.
+            return
         self._changed.notify()
         if len(self._round_starts) == self._threads < self._rounds_max:
             with contextlib.suppress(RuntimeError):  # No thread can be started.
@@ -96,7 +99,9 @@ class SavePipeline:
             newest = max(self._round_starts.values(), default=-math.inf)
             if (left := newest + ROUND_WAIT_S - time.monotonic()) <= 0:
                 return True
+            self._timers += 1
             self._changed.wait(left)
+            self._timers -= 1
         return False
 
     def _start_round(self) -> list[tuple[Map, Callback]]:
