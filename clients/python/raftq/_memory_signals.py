@@ -56,20 +56,18 @@ class MemorySignals:
         """Returns whether the job already had this value."""
         if self._values.get((name, key)) == value:
             return True
-        latest = {signal_name_of(wait): wait for wait in self._waits.values()}
-        # An unresolved wait holds its signal's oldest value, which is exempt from the limit.
-        awaited = {signal for signal, wait in latest.items() if not has_outcome(wait)}
-        queued = sum(len(keys) - (it in awaited) for it, keys in self._unread.items() if keys)
-        is_held = name in awaited and bool(self._unread.get(name))
-        plain = latest[name] if name in latest and not latest[name]["signal"] else None
-        if (name, key) in self._values or plain and (is_held or "value" in plain):
+        waits = (wait for wait in reversed(self._waits.values()) if signal_name_of(wait) == name)
+        latest = next(waits, None)
+        plain = latest if latest and not latest["signal"] else None
+        is_open, has_unread = latest and not has_outcome(latest), self._unread.get(name)
+        if (name, key) in self._values or plain and ("value" in plain or is_open and has_unread):
             message = f"signal {name!r} already has another value"
             raise Refused(message, ALREADY_EXISTS, "ALREADY_EXISTS")
         if status in ("completed", "cancelled"):
             reason = f"the job is {status}"
         elif plain and now_ms >= plain["until_ms"]:
             reason = "its wait has timed out"
-        elif queued >= UNREAD_MAX and (is_held or name not in awaited):
+        elif (has_unread or not is_open) and sum(map(len, self._unread.values())) >= UNREAD_MAX:
             reason = f"the job has {UNREAD_MAX} unread signals"
         elif sum(map(len, self._values.values())) + len(value) > SIGNAL_BYTES_MAX:
             reason = f"a job may have at most {SIGNAL_BYTES_MAX} bytes of signals"

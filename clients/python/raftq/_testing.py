@@ -427,7 +427,7 @@ class MemoryQueue:
         job.signals.prepare_retry(restart)
         return {}
 
-    def send(self, job_id: bytes, name: str, value: bytes, key: str | None) -> Map:
+    def send(self, job_id: bytes, name: str, value: bytes, *, key: str | None = None) -> Map:
         with self._lock:
             job = self._find(job_id)
             is_duplicate = job.signals.send(name, key, value, job.status, self._now_ms)

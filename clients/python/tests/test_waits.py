@@ -157,6 +157,15 @@ class InMemory(Everywhere, Case):
         self.assertRaisesRegex(raftq.JobFailed, "did not arrive", job.result)
         self.assertEqual(self.jobs.elapsed, 72 * 3600)
 
+    def test_only_an_awaited_value_may_exceed_1000_unread(self):
+        job = tasks.CONVERSING[2].submit(self.new_path())
+        self.run_due()
+        for number in range(1000):
+            job.send("other", key=str(number))
+        self.assertRaisesRegex(raftq.Refused, "1000 unread", job.send, "other")
+        job.send("message", 1)
+        self.assertRaisesRegex(raftq.Refused, "1000 unread", job.send, "message", 2, key="2")
+
     def test_duplicate_wakes_no_later_round(self):
         job = tasks.CONVERSING[2].submit(self.new_path())
         for _ in range(2):

@@ -114,7 +114,7 @@ class Backend(Protocol):
 
     def checkpoints(self, job_id: bytes) -> list[Map]: ...
 
-    def send(self, job_id: bytes, name: str, value: bytes, key: str | None) -> Map: ...
+    def send(self, job_id: bytes, name: str, value: bytes, *, key: str | None = None) -> Map: ...
 
     def workflow(self, job_id: bytes) -> Map: ...
 
@@ -348,7 +348,7 @@ class Cluster:
     def checkpoints(self, job_id: bytes) -> list[Map]:
         return self.client.checkpoints(job_id)
 
-    def send(self, job_id: bytes, name: str, value: bytes, key: str | None) -> Map:
+    def send(self, job_id: bytes, name: str, value: bytes, *, key: str | None = None) -> Map:
         keyed = {} if key is None else {"key": key}  # A test double may lack the parameter.
         return self.client.send(job_id, name, value, json=True, **keyed)
 

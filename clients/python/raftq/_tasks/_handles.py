@@ -268,7 +268,7 @@ class JobHandle(Generic[R]):
         """
         data = encode_signal(name, value, hint, key)
         self._check_task()
-        status: Status = self._app._backend().send(self._id, name, data, key)["status"]
+        status: Status = self._app._backend().send(self._id, name, data, key=key)["status"]
         return status
 
     async def asend(
