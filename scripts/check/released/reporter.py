@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import sys
+import tempfile
 import unittest
 from collections.abc import Iterator
 from pathlib import Path
@@ -38,9 +39,18 @@ def _name(test: unittest.TestCase) -> str:
     return getattr(test, "test_case", test).id()
 
 
+def _keep_test_folders(root: Path) -> None:
+    """A released test removes its folder while its class's worker may still create a file there.
+    Moves those folders to `root`, which run.py removes after the workers have exited."""
+    if support := sys.modules.get("step_support"):
+        support.Case.new_path = lambda _: Path(tempfile.mkdtemp(dir=root), "effects")
+
+
 if __name__ == "__main__":
     # The tests must not import the modules next to this file.
     del sys.path[0]
     result = _Result()
-    unittest.defaultTestLoader.discover(sys.argv[1]).run(result)
+    tests = unittest.defaultTestLoader.discover(sys.argv[1])
+    _keep_test_folders(Path(sys.argv[2]).resolve().parent)
+    tests.run(result)
     Path(sys.argv[2]).write_text("".join(json.dumps(row) + "\n" for row in result.rows()))
