@@ -181,10 +181,14 @@ pub enum Bug {
     CatchUpIgnoresSpace,
     /// The leader writes no fresh snapshot for a follower, which then stays behind after a purge.
     CatchUpKeepsOldFile,
+    /// A wait copies a signal's value instead of taking it, so the next round receives it too.
+    ValueReceivedTwice,
+    /// A value that arrives between two rounds goes to the finished one.
+    ValueLostBetweenRounds,
 }
 
 impl Bug {
-    pub const ALL: [Self; 82] = [
+    pub const ALL: [Self; 84] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -267,6 +271,8 @@ impl Bug {
         Self::SignalAfterTimeout,
         Self::CatchUpIgnoresSpace,
         Self::CatchUpKeepsOldFile,
+        Self::ValueReceivedTwice,
+        Self::ValueLostBetweenRounds,
     ];
 
     #[must_use]
@@ -354,6 +360,8 @@ impl Bug {
             Self::SignalAfterTimeout => "signal-after-timeout",
             Self::CatchUpIgnoresSpace => "catch-up-ignores-space",
             Self::CatchUpKeepsOldFile => "catch-up-keeps-old-file",
+            Self::ValueReceivedTwice => "value-received-twice",
+            Self::ValueLostBetweenRounds => "value-lost-between-rounds",
         }
     }
 }

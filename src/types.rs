@@ -140,6 +140,9 @@ impl Level {
     /// The level after that of version 0.6.0. `docs/levels.md` lists what it changes.
     pub(crate) const SHARING: Self = Self(12);
 
+    /// A signal carries many values, a wait has a position, and a report can say more.
+    pub(crate) const SIGNAL_QUEUES: Self = Self(12);
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::SHARING;
 

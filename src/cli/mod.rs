@@ -69,7 +69,8 @@ use crate::cli::batches::BatchArgs;
 use crate::cli::bench::args::BenchArgs;
 #[cfg(feature = "tls")]
 use crate::cli::cert::CertArgs;
-use crate::cli::checkpoints::waits::{self, SendArgs, SleepArgs, WaitForArgs};
+use crate::cli::checkpoints::send::{self, SendArgs};
+use crate::cli::checkpoints::waits::{self, SleepArgs, WaitForArgs};
 use crate::cli::checkpoints::{CursorArgs, StepArgs};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::cron::CronOptions;
@@ -297,14 +298,15 @@ enum MainCommand {
     Guard(GuardArgs),
 }
 
+/// Opens a session with the job's token if the subcommand can use it, and otherwise as usual.
+fn open_session_for_verb(cli: &CommandLine) -> Result<Session, Failure> {
+    open_job_token_session(cli).map_or_else(|| open_session(cli), Ok)
+}
+
 /// Runs a subcommand, and returns its exit code.
 fn run_subcommand(cli: &CommandLine) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
-    let session = || {
-        open_job_token_session(cli)
-            .map_or_else(|| open_session(cli), Ok)
-            .inspect(Session::await_leader_if_inside_job)
-    };
+    let session = || open_session_for_verb(cli).inspect(Session::await_leader_if_inside_job);
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
     let outcome = match &cli.verb {
         MainCommand::Node(args) => return node::run(args.clone()).map(process_code),
@@ -347,7 +349,7 @@ fn run_subcommand(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Result(args) => progress_and_result::run_result(args, &session()?, out),
         MainCommand::RetryAfter(args) => delays::run_retry_after(args, &session()?),
         MainCommand::RunNow(args) => delays::run_jobs_now(args, &session()?, out),
-        MainCommand::Send(args) => waits::run_send_signal(args, &session()?, out),
+        MainCommand::Send(args) => send::run(args, &session()?, out),
         MainCommand::Service(verb) => service::run(
             verb,
             CommandLine::command(),

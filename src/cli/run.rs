@@ -22,7 +22,9 @@ use crate::cli::submit::placement::{SubmitOptions, warn_about_millicpu_units};
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::own_attempt::attempt_from_env;
-use crate::cli::{CommandLine, GlobalArgs, MainCommand, backup, help, run_subcommand};
+use crate::cli::{
+    CommandLine, GlobalArgs, MainCommand, backup, help, open_session_for_verb, run_subcommand,
+};
 use crate::jobs::terminal::replace_control_chars;
 use crate::node::journal;
 use crate::worker::guard::reset_inherited_signals;
@@ -50,7 +52,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => {
             let exit = report_parse_error(&error);
             if exit == Exit::Usage && is_sleep_or_wait_for_subcommand(&args) {
-                waits::kill_enclosing_script();
+                kill_script_after_usage_error(&error);
             }
             return ExitCode::from(exit.code());
         }
@@ -69,12 +71,24 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             if matches!(cli.verb, MainCommand::Sleep(_) | MainCommand::WaitFor(_))
                 && !failure.is_unread
             {
-                waits::kill_enclosing_script();
+                waits::kill_enclosing_script(&failure.message, || open_session_for_verb(&cli).ok());
             }
             failure.exit.code()
         }
     };
     ExitCode::from(code)
+}
+
+fn kill_script_after_usage_error(error: &clap::Error) {
+    let text = error.to_string();
+    let first_paragraph = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
+    let why = first_paragraph.collect::<Vec<_>>().join(" ");
+    let reason = format!("invalid sleep or wait-for: {}", why.trim_start_matches("error: "));
+    // The session needs only the job's environment, so any valid wait serves.
+    let valid = ["raftq", "sleep", "name", "1s"].map(OsString::from);
+    waits::kill_enclosing_script(&reason, || {
+        open_session_for_verb(&parse_command_line(&valid).ok()?).ok()
+    });
 }
 
 /// Returns whether a command line that was rejected is a `sleep` or a `wait-for`.
@@ -214,6 +228,9 @@ fn report_parse_error(error: &clap::Error) -> Exit {
     let verb = about(ContextKind::InvalidSubcommand);
     if ["leader", "ready", "may-stop"].contains(&verb.as_str()) {
         narrate(&format!("Did you mean: raftq cluster {verb}"));
+    }
+    if ["signal", "approve", "wake"].contains(&verb.as_str()) {
+        narrate("Did you mean: raftq send ID SIGNAL [VALUE]");
     }
     let is_status = about(ContextKind::Usage).contains("raftq status");
     if error.kind() == ErrorKind::MissingRequiredArgument && is_status {

@@ -23,12 +23,13 @@ use crate::format::display::{moment, or_nothing, plain};
 use crate::format::resources::format_free_resources;
 use crate::format::values;
 use crate::jobs::change::{Event, What};
+use crate::jobs::job::waiting::{WaitCounts, WaitFilter};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::roughly;
 use crate::jobs::resources::WorkerResources;
 use crate::types::WorkerId;
 use crate::types::{JobId, Millis, QueueName};
-use crate::wire::message::{ClusterStatus, Filter, QueueView, WorkerView};
+use crate::wire::message::{ClusterStatus, Filter, QueueView, Reply, Request, WorkerView};
 
 /// Refresh interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -231,6 +232,8 @@ fn render_screen(
         previews: true,
         ..Filter::default()
     })?;
+    let waits =
+        queues.iter().any(|queue| queue.held > 0).then(|| describe_waits(session)).flatten();
     let now = clock::wall();
     let (failures, has_caught_up) = {
         let seen = lock(seen);
@@ -245,7 +248,10 @@ fn render_screen(
         })
         .collect();
     let seen = lock(seen);
-    let room = rows.saturating_sub(RESERVED_ROWS + status.nodes.len()).clamp(4, 2 * LINES_MAX) / 2;
+    let room = rows
+        .saturating_sub(RESERVED_ROWS + status.nodes.len() + waits.iter().len())
+        .clamp(4, 2 * LINES_MAX)
+        / 2;
     let mut lines = vec![format_header(&status, now), String::new()];
     lines.extend(node_table(&status).lines());
     lines.push(String::new());
@@ -273,6 +279,7 @@ fn render_screen(
             format_preview_suffix(job.preview.as_deref())
         ),
     });
+    lines.extend(waits);
     lines.push(String::new());
     let heading = match (failures.is_empty(), has_caught_up) {
         (false, _) => "last failures",
@@ -351,6 +358,19 @@ fn node_table(status: &ClusterStatus) -> Table {
         ]);
     }
     table
+}
+
+/// Says how many pending jobs are in a wait, unless there are none, or the node is too old to say.
+fn describe_waits(session: &Session) -> Option<String> {
+    let filter = Box::new(Filter { limit: 1, ..Filter::default() });
+    let request = Request::ListWaitingJobs { wait: WaitFilter::default(), owner: None, filter };
+    let Reply::WaitingJobs(page) = session.read_if_supported(request, None).ok()?? else {
+        return None;
+    };
+    let WaitCounts { waiting, sleeping, .. } = page.counts;
+    (waiting + sleeping > 0).then(|| {
+        format!("of the pending jobs: {waiting} waiting for a signal, {sleeping} sleeping")
+    })
 }
 
 /// Shows the busiest queues.

@@ -274,6 +274,21 @@ impl Client {
         block_on(self.inner.send(id, name, value))
     }
 
+    /// See [`client::Client::send_with_key`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    #[cfg(feature = "json")]
+    pub fn send_with_key<T: serde::Serialize + ?Sized>(
+        &self,
+        id: JobId,
+        name: &str,
+        value: &T,
+        key: &str,
+    ) -> Result<SignalReceipt, Error> {
+        block_on(self.inner.send_with_key(id, name, value, key))
+    }
+
     /// See [`client::Client::checkpoints`].
     ///
     /// # Errors

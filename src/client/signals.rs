@@ -1,5 +1,6 @@
-//! The client method that sends a signal to a job.
+//! The client methods that send a signal to a job.
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use crate::client::client::{Client, unexpected_reply};
@@ -25,13 +26,37 @@ impl Client {
         name: &str,
         value: &T,
     ) -> Result<SignalReceipt, Error> {
-        let value = encode(value).map_err(|why| {
-            Error::Invalid(format!("cannot serialize the signal {name:?}: {why}"))
-        })?;
-        let request = Request::SendSignal { id, name: name.into(), value, json: true };
+        let value = encode_value(name, value)?;
+        self.send_signal(Request::SendSignal { id, name: name.into(), value, json: true }).await
+    }
+
+    /// Sends one of many values to a job's [`wait_for_next`](crate::Context::wait_for_next). The
+    /// key has 1 to 128 bytes. Derive it from the event, so that a repeated event counts once.
+    /// Requires cluster level 12.
+    ///
+    /// # Errors
+    /// As for [`Client::send`]. `ALREADY_EXISTS` if the key has another value, or
+    /// `FAILED_PRECONDITION` if the job has 1,000 unread values.
+    pub async fn send_with_key<T: Serialize + ?Sized>(
+        &self,
+        id: JobId,
+        name: &str,
+        value: &T,
+        key: &str,
+    ) -> Result<SignalReceipt, Error> {
+        let (value, name, key) = (encode_value(name, value)?, name.into(), key.into());
+        self.send_signal(Request::SendKeyedSignal { id, name, value, json: true, key }).await
+    }
+
+    async fn send_signal(&self, request: Request) -> Result<SignalReceipt, Error> {
         let Reply::SignalSent(receipt) = self.request(request).await? else {
             return Err(unexpected_reply());
         };
         Ok(receipt)
     }
+}
+
+fn encode_value<T: Serialize + ?Sized>(name: &str, value: &T) -> Result<Bytes, Error> {
+    encode(value)
+        .map_err(|why| Error::Invalid(format!("cannot serialize the signal {name:?}: {why}")))
 }

@@ -26,6 +26,7 @@ use crate::jobs::intake::{Intake, Progress};
 use crate::jobs::job::cause::Cause;
 use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::job::record::JobRecord;
+use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
 use crate::jobs::queue_rules::{Rate, Retain};
@@ -99,7 +100,7 @@ pub struct JobShape {
     /// The saved steps and cursors. Present only if a single job was requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checkpoints: Vec<CheckpointShape>,
-    /// The sleep or signal that the job waits for. Present only if a single job was requested.
+    /// The sleep or signal that the job waits for. Its `name` is the one that a sender needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting_for: Option<SignalShape>,
     /// The job's waits and signals. Present only if a single job was requested.
@@ -172,6 +173,17 @@ impl JobShape {
             cause: whole.cause.filter(|_| wait.is_none()),
             ..whole
         }
+    }
+
+    /// Like [`JobShape::from_record`], with the values of the signals.
+    pub(crate) fn with_signal_values(record: &JobRecord) -> Self {
+        let signals = record.signals.iter().map(SignalShape::with_value).collect();
+        Self { signals, ..Self::from_record(record) }
+    }
+
+    /// Creates a row of a list.
+    pub(crate) fn listed(job: &JobView, wait: Option<&Signal>) -> Self {
+        Self { waiting_for: wait.map(SignalShape::without_value), ..Self::from(job) }
     }
 
     /// Drops the bulk that a reader of the result does not need: the command or payload, and a

@@ -280,7 +280,7 @@ impl Command {
                 updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
             }
             Self::RegisterProcess(_, claim) if claim.account.is_some() => Level::SHARING,
-            Self::ReportAttempts(all) if all.iter().any(|it| it.next.account_fault().is_some()) => {
+            Self::ReportAttempts(all) if all.iter().any(|it| it.next.is_usual_below_level_12()) => {
                 Level::SHARING
             }
             Self::RegisterProcess(_, claim) if !claim.selection.is_empty() => Level::PLACEMENT,
@@ -305,7 +305,8 @@ impl Command {
             | Self::ForgetWorker(_) => Level::RESILIENCE,
             Self::UpdateJobs(_, correction, _) if correction.array_limit.is_some() => Level::OWNERS,
             Self::UpdateJobs(..) => Level::PLACEMENT,
-            Self::WaitForSignal(_) | Self::SendSignal(_) => Level::WAITS,
+            Self::WaitForSignal(request) => request.level(),
+            Self::SendSignal(signal) => signal.options.level(),
             Self::SetOwners(_) | Self::ChangeGroupException(..) => Level::OWNERS,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)

@@ -1,8 +1,11 @@
 //! What happens after a failed attempt, and the reports and notes that request it.
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Serialize, Serializer};
 
+use crate::jobs::change::Said;
 use crate::jobs::duration::format_ms;
+use crate::jobs::intake::PERCENT_MAX;
 use crate::jobs::job::StatusUpdate;
 use crate::jobs::job::owners::AccountFault;
 use crate::jobs::resources::Usage;
@@ -39,6 +42,9 @@ pub enum NextStep {
     AccountMissing,
     /// Like `AccountMissing`, but the host could not look the account up. The job only waits.
     AccountLookupFailed,
+    /// A step failed beside an open wait for a signal. If a retry is left, the job runs again after
+    /// its backoff, and the wait stays open.
+    StepFailed,
 }
 
 impl From<AccountFault> for NextStep {
@@ -124,6 +130,20 @@ impl NextStep {
         }
     }
 
+    /// Adds the key `step_failed` of a report to the result of [`NextStep::from_keys`].
+    pub(crate) fn with_failed_step(self, step_failed: bool) -> Result<Self, String> {
+        match (self, step_failed) {
+            (_, false) => Ok(self),
+            (Self::Usual, true) => Ok(Self::StepFailed),
+            _ => Err("`step_failed` conflicts with other keys that say what happens next".into()),
+        }
+    }
+
+    /// Returns whether lower levels treat this as an ordinary failure.
+    pub(crate) fn is_usual_below_level_12(self) -> bool {
+        matches!(self, Self::AccountMissing | Self::AccountLookupFailed | Self::StepFailed)
+    }
+
     pub(crate) fn account_fault(self) -> Option<AccountFault> {
         let faults = [AccountFault::Missing, AccountFault::LookupFailed];
         faults.into_iter().find(|fault| self == Self::from(*fault))
@@ -152,36 +172,65 @@ impl NextStep {
             | Self::Interrupted
             | Self::Unstarted
             | Self::AccountMissing
-            | Self::AccountLookupFailed => None,
+            | Self::AccountLookupFailed
+            | Self::StepFailed => None,
         }
     }
 }
 
 /// The result of an attempt, and what happens next if the attempt failed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct AttemptReport {
     pub update: StatusUpdate,
     pub next: NextStep,
-    /// From level 8 on. Must stay last, because an empty value is not serialized.
-    #[serde(default, skip_serializing_if = "Usage::is_empty")]
+    /// From level 8 on.
+    #[serde(default)]
     pub(crate) usage: Usage,
+    /// The attempt's last progress, from level 12 on.
+    #[serde(default)]
+    pub(crate) progress: Option<Box<Said>>,
+}
+
+impl Serialize for AttemptReport {
+    /// The log stores a report as an array, which can omit only its last fields.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let has_usage = self.progress.is_some() || !self.usage.is_empty();
+        let count = 2 + usize::from(has_usage) + usize::from(self.progress.is_some());
+        let mut fields = serializer.serialize_struct("AttemptReport", count)?;
+        fields.serialize_field("update", &self.update)?;
+        fields.serialize_field("next", &self.next)?;
+        if has_usage {
+            fields.serialize_field("usage", &self.usage)?;
+        }
+        if self.progress.is_some() {
+            fields.serialize_field("progress", &self.progress)?;
+        }
+        fields.end()
+    }
 }
 
 impl AttemptReport {
     #[must_use]
     pub fn new(update: StatusUpdate, next: NextStep) -> Self {
-        Self { update, next, usage: Usage::default() }
+        Self { update, next, usage: Usage::default(), progress: None }
     }
 
     /// Returns whether the report says no more than its [`StatusUpdate`].
     pub(crate) fn is_status_only(&self) -> bool {
-        self.next == NextStep::Usual && self.usage.is_empty()
+        self.next == NextStep::Usual && self.usage.is_empty() && self.progress.is_none()
     }
 
-    /// Returns the level that a request with these reports requires. An account fault needs none of
-    /// its own, because lower levels take it for an ordinary failure.
+    pub(crate) fn progress_note_bytes(&self) -> usize {
+        self.progress.as_ref().map_or(0, |progress| progress.note.len())
+    }
+
+    /// Returns the level that a request with these reports requires. See also
+    /// [`NextStep::is_usual_below_level_12`].
     pub(crate) fn required_level(reports: &[Self]) -> Level {
+        if reports.iter().any(|report| report.progress.is_some()) {
+            return Level::SIGNAL_QUEUES;
+        }
         if reports.iter().any(|report| report.next.is_delay_counted_as_retry()) {
             return Level::PLACEMENT;
         }
@@ -197,10 +246,13 @@ impl AttemptReport {
     /// Returns an error message if the report contradicts itself.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
+        if let Some(it) = self.progress.as_ref().filter(|it| it.percent > PERCENT_MAX) {
+            return Some(format!("percent must be 0 to {PERCENT_MAX}, not {}", it.percent));
+        }
         (self.update.verdict.completed && self.next != NextStep::Usual).then(|| {
             format!(
-                "job {} is reported as completed, but `final`, `retry_after_ms`, `interrupted` and \
-                 `unstarted` apply only to a failed attempt",
+                "job {} is reported as completed, but `final`, `retry_after_ms`, `interrupted`, \
+                 `unstarted` and `step_failed` apply only to a failed attempt",
                 self.update.job
             )
         })

@@ -150,6 +150,7 @@ impl Constraints {
             NextStep::CountedHoldGroup(ms) => fold.u8(7).u64(ms),
             NextStep::AccountMissing => fold.u8(8),
             NextStep::AccountLookupFailed => fold.u8(9),
+            NextStep::StepFailed => fold.u8(10),
         };
         if is_suspect {
             fold.u8(b's').u8(u8::from(had_unclear_death));

@@ -324,6 +324,7 @@ impl Machine {
             }
             Command::ReportAttempts(reports) => {
                 let each = reports.iter().map(|it| {
+                    self.apply_last_progress(it);
                     let outcome = self.apply_attempt_report(it, events);
                     self.record_usage(it.update.job, it.update.fence, it.usage);
                     outcome

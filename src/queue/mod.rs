@@ -84,5 +84,6 @@ pub(crate) mod task_counts;
 #[cfg(test)]
 mod tests;
 pub mod tokens;
+mod wait_counts;
 
 pub use crate::compat::queue::*;

@@ -1,6 +1,10 @@
 //! The waits and signals of one job, with their size and hash.
 //!
 //! They are separate from the checkpoints, so that a sender cannot forge the result of a step.
+//!
+//! A signal is a queue of values. A value is stored in the signal's open wait if there is one, and
+//! otherwise in a record of its own, until a wait takes it. Either way it is *unread* until an
+//! attempt resolves that wait. Each value is in exactly one record, so it is received at most once.
 
 use std::sync::Arc;
 
@@ -9,16 +13,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{Signal, SignalState};
+use crate::jobs::job::waiting::WaitKind;
 use crate::msgpack::unpack::list;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::types::{Fence, JobId, Millis, WorkerId};
+use crate::types::{Fence, JobId, Level, Millis, WorkerId};
 
 /// Maximum number of waits and sleeps per job.
 pub(crate) const WAITS_MAX: usize = 1000;
 
-/// Maximum number of signals per job that precede their waits.
+/// Maximum number of unread values per job. An open wait accepts its value even at this limit.
+pub(crate) const UNREAD_VALUES_MAX: usize = 1000;
+
+/// Below level 12, the maximum number of signals per job that precede their waits.
 pub(crate) const EARLY_SIGNALS_MAX: usize = 100;
 
 /// Maximum size of all signal values of one job.
@@ -27,7 +35,8 @@ pub(crate) const JOB_SIGNAL_BYTES_MAX: usize = 1 << 20;
 /// The accounting overhead of one record, excluding its name and value.
 const RECORD_BYTES: u64 = 384;
 
-/// A job's waits and signals, in the order in which their names first appeared.
+/// A job's waits and signals, oldest first. The unread values of a signal are in the order of
+/// their sends, and its last wait is the one that an attempt has most recently found unresolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Signals {
     records: Vec<Arc<SignalRecord>>,
@@ -45,25 +54,36 @@ pub(in crate::queue) struct LatestWaits {
     /// The number and worker of the last `PAST_MAX` sealed attempts, for reading their output.
     #[serde(deserialize_with = "list")]
     pub(in crate::queue) attempts: Vec<(Fence, u32, WorkerId)>,
+    /// The wait that received a value, if the job has saved and awaited nothing since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) received: Option<Arc<str>>,
 }
 
-/// All that is known about one name. At least one of `wait` and `sent` is set.
+/// A wait, a value, or both. In this type and its parts, the field of level 12 must stay last,
+/// because it is not serialized if it is empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::queue) struct SignalRecord {
+    /// The name of the wait, or else of the signal.
     pub(in crate::queue) name: Arc<str>,
     pub(in crate::queue) wait: Option<StartedWait>,
     pub(in crate::queue) sent: Option<SentValue>,
+    /// The signal of a round.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) signal: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::queue) struct StartedWait {
-    /// In log time. No signal is accepted from then on, so a wait has one outcome.
+    /// In log time. A plain wait accepts no value from then on.
     pub(in crate::queue) deadline_ms: Millis,
     pub(in crate::queue) is_sleep: bool,
     /// Whether an attempt has received the outcome.
     pub(in crate::queue) is_resolved: bool,
     /// The attempt and the call that last asked for the outcome.
     pub(in crate::queue) last_call: (Fence, u64),
+    /// See [`Signal::position`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) position: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,48 +92,110 @@ pub(in crate::queue) struct SentValue {
     pub(in crate::queue) sender: Option<Arc<str>>,
     /// In wall time.
     pub(in crate::queue) sent_ms: Millis,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) key: Option<Arc<str>>,
 }
 
 impl SignalRecord {
+    /// Returns the name that a sender needs.
+    pub(in crate::queue) fn signal_name(&self) -> &str {
+        self.signal.as_ref().unwrap_or(&self.name)
+    }
+
+    pub(in crate::queue) fn key(&self) -> Option<&str> {
+        self.sent.as_ref()?.key.as_deref()
+    }
+
+    pub(in crate::queue) fn is_resolved(&self) -> bool {
+        self.wait.is_some_and(|wait| wait.is_resolved)
+    }
+
+    pub(in crate::queue) fn is_unread(&self) -> bool {
+        self.sent.is_some() && !self.is_resolved()
+    }
+
     pub(in crate::queue) fn value_bytes(&self) -> usize {
         self.sent.as_ref().map_or(0, |sent| sent.value.len())
     }
 
     pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
-        RECORD_BYTES + (self.name.len() + self.value_bytes()) as u64
+        let names = [Some(&*self.name), self.signal.as_deref(), self.key()];
+        let name_bytes: usize = names.into_iter().flatten().map(str::len).sum();
+        RECORD_BYTES + (name_bytes + self.value_bytes()) as u64
     }
 
     fn hash(&self) -> u128 {
         let mut fold = Fold::new(b'W');
         fold.bytes(self.name.as_bytes());
-        if let Some(StartedWait { deadline_ms, is_sleep, is_resolved, last_call }) = self.wait {
+        if let Some(StartedWait { deadline_ms, is_sleep, is_resolved, last_call, position }) =
+            self.wait
+        {
             fold.u8(b'w').millis(deadline_ms).u8(is_sleep.into()).u8(is_resolved.into());
             fold.fence(last_call.0).u64(last_call.1);
+            if let Some(position) = position {
+                fold.u8(b'p').u64(position);
+            }
         }
-        if let Some(SentValue { value, sender, sent_ms }) = &self.sent {
+        if let Some(SentValue { value, sender, sent_ms, key }) = &self.sent {
             let sender = sender.as_deref().unwrap_or_default();
             fold.u8(b's').bytes(value).bytes(sender.as_bytes()).millis(*sent_ms);
+            if let Some(key) = key {
+                fold.u8(b'k').bytes(key.as_bytes());
+            }
+        }
+        if let Some(signal) = &self.signal {
+            fold.u8(b'r').bytes(signal.as_bytes());
         }
         fold.finish()
     }
 }
 
 impl Signals {
-    /// Adds a record, or replaces the one with its name.
-    pub(in crate::queue) fn put(&mut self, record: SignalRecord) {
-        let position = self.remove(&record.name).unwrap_or(self.records.len());
-        self.accounted_bytes += record.accounted_bytes();
-        self.sum.add(record.hash());
-        self.records.insert(position, Arc::new(record));
+    /// Replaces the record at `index`, or appends one.
+    pub(in crate::queue) fn put(&mut self, index: Option<usize>, record: SignalRecord) {
+        if let Some(index) = index {
+            self.remove(index);
+        }
+        self.insert(index.unwrap_or(self.records.len()), record);
     }
 
-    /// Removes a record, and returns the position that it had.
-    pub(in crate::queue) fn remove(&mut self, name: &str) -> Option<usize> {
-        let position = self.records.iter().rposition(|record| *record.name == *name)?;
-        let former = self.records.remove(position);
+    /// Stores a wait that was unresolved, and makes it the last wait of its signal. `own` is its
+    /// former record, and `source` the record whose value it has taken.
+    pub(in crate::queue) fn put_wait(
+        &mut self,
+        own: Option<usize>,
+        source: Option<usize>,
+        record: SignalRecord,
+    ) {
+        let mut index = own;
+        if let Some(source) = source.filter(|_| source != own) {
+            let former = Arc::unwrap_or_clone(self.remove(source));
+            if former.wait.is_some() {
+                self.insert(source, SignalRecord { sent: None, ..former });
+            } else {
+                index = Some(own.map_or(source, |own| own - usize::from(source < own)));
+            }
+        }
+        if let Some(own) = own.and(index) {
+            self.remove(own);
+        }
+        let is_rival =
+            |it: &Arc<SignalRecord>| it.wait.is_some() && it.signal_name() == record.signal_name();
+        let index = index.filter(|index| !self.records.iter().skip(*index).any(is_rival));
+        self.insert(index.unwrap_or(self.records.len()), record);
+    }
+
+    fn insert(&mut self, index: usize, record: SignalRecord) {
+        self.accounted_bytes += record.accounted_bytes();
+        self.sum.add(record.hash());
+        self.records.insert(index, Arc::new(record));
+    }
+
+    pub(in crate::queue) fn remove(&mut self, index: usize) -> Arc<SignalRecord> {
+        let former = self.records.remove(index);
         self.accounted_bytes -= former.accounted_bytes();
         self.sum.take(former.hash());
-        Some(position)
+        former
     }
 
     pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
@@ -121,7 +203,7 @@ impl Signals {
     }
 
     pub(in crate::queue) fn add_to_digest(&self, fold: &mut Fold) {
-        let LatestWaits { sealed, timed_out, attempts } = &self.latest;
+        let LatestWaits { sealed, timed_out, attempts, received } = &self.latest;
         fold.u8(b'W').id(&self.sum.value().to_le_bytes());
         fold.bytes(timed_out.as_deref().unwrap_or_default().as_bytes());
         for (fence, number, worker) in attempts {
@@ -129,6 +211,9 @@ impl Signals {
         }
         if let Some((fence, name)) = sealed {
             fold.fence(*fence).bytes(name.as_bytes());
+        }
+        if let Some(name) = received {
+            fold.u8(b'r').bytes(name.as_bytes());
         }
     }
 }
@@ -147,8 +232,40 @@ impl Job {
         self.signals().map_or(&[], |signals| &signals.records)
     }
 
-    pub(in crate::queue) fn signal_record(&self, name: &str) -> Option<&SignalRecord> {
-        self.signal_records().iter().rfind(|record| *record.name == *name).map(Arc::as_ref)
+    /// Returns the wait with this name, and its index.
+    pub(in crate::queue) fn find_wait(&self, name: &str) -> Option<(usize, &SignalRecord)> {
+        let mut all = self.signal_records().iter().map(Arc::as_ref).enumerate();
+        all.rfind(|(_, record)| record.wait.is_some() && *record.name == *name)
+    }
+
+    /// Iterates over the waits and values of one signal, with their indexes.
+    pub(in crate::queue) fn records_of_signal(
+        &self,
+        signal: &str,
+    ) -> impl DoubleEndedIterator<Item = (usize, &SignalRecord)> {
+        let all = self.signal_records().iter().map(Arc::as_ref).enumerate();
+        all.filter(move |(_, record)| record.signal_name() == signal)
+    }
+
+    /// Returns whether the signal has any value, read or not.
+    pub(crate) fn has_value_for(&self, signal: &str) -> bool {
+        self.records_of_signal(signal).any(|(_, record)| record.sent.is_some())
+    }
+
+    /// Returns the wait whose value may have failed the job, and can therefore be replaced.
+    pub(in crate::queue) fn replaceable_wait(&self) -> Option<(usize, &SignalRecord)> {
+        let name = self.signals()?.latest.received.as_ref()?;
+        self.find_wait(name).filter(|_| self.status == Status::Failed)
+    }
+
+    /// Returns the limit on unread values, if the job has reached it.
+    pub(in crate::queue) fn reached_unread_limit(&self, level: Level) -> Option<usize> {
+        let records = self.signal_records().iter();
+        let (count, limit) = match level >= Level::SIGNAL_QUEUES {
+            true => (records.filter(|it| it.is_unread()).count(), UNREAD_VALUES_MAX),
+            false => (records.filter(|it| it.wait.is_none()).count(), EARLY_SIGNALS_MAX),
+        };
+        (count >= limit).then_some(limit)
     }
 
     /// Like [`Job::worker_under`], but also knows the latest attempts that ended in a wait.
@@ -166,7 +283,7 @@ impl Job {
     /// Returns the wait that sealed the attempt with this fence.
     pub(in crate::queue) fn wait_that_ended_attempt(&self, fence: Fence) -> Option<&SignalRecord> {
         let (_, name) = self.signals()?.latest.sealed.as_ref().filter(|it| it.0 == fence)?;
-        self.signal_record(name)
+        Some(self.find_wait(name)?.1)
     }
 
     /// Returns the wait in which a pending job's last attempt ended.
@@ -184,10 +301,29 @@ impl Job {
         self.suspending_wait().is_some()
     }
 
-    /// Returns the name of the wait that holds the job, and whether it is a sleep.
-    pub(crate) fn awaited_signal_or_sleep(&self) -> Option<(&str, bool)> {
-        let record = self.held_ms().and(self.suspending_wait())?;
-        Some((&record.name, record.wait?.is_sleep))
+    /// Returns whether the job is suspended, and a step failed in its last attempt.
+    pub(crate) fn is_retrying_beside_wait(&self) -> bool {
+        let past = self.extra.as_ref().and_then(|extra| extra.past.back());
+        self.is_suspended() && past.map(|past| past.fence) == self.fence()
+    }
+
+    /// Returns the wait that holds the job. It stays open while a failed step is due for its retry.
+    fn open_wait(&self) -> Option<&SignalRecord> {
+        self.suspending_wait().filter(|record| {
+            self.held_ms().is_some() || record.sent.is_none() && self.is_retrying_beside_wait()
+        })
+    }
+
+    /// Returns the signal and the kind of the wait that holds the job.
+    pub(crate) fn awaited_signal_or_sleep(&self) -> Option<(&str, WaitKind)> {
+        let record = self.open_wait()?;
+        let kind = if record.wait?.is_sleep { WaitKind::Sleep } else { WaitKind::Signal };
+        Some((record.signal_name(), kind))
+    }
+
+    /// Returns the deadline of the wait that holds the job, in log time.
+    pub(crate) fn wait_deadline_ms(&self) -> Option<Millis> {
+        Some(self.open_wait()?.wait?.deadline_ms)
     }
 
     /// Changes the waits and signals, and drops their container if it becomes empty.
@@ -204,9 +340,16 @@ impl Machine {
         job.signal_records().iter().map(|record| self.signal_view(record)).collect()
     }
 
-    /// Returns the wait or sleep that holds a pending job.
+    /// Returns the wait or sleep that holds a pending job, under the name that a sender needs.
     pub(crate) fn current_wait(&self, job: &Job) -> Option<Signal> {
-        job.held_ms().and(job.suspending_wait()).map(|record| self.signal_view(record))
+        let mut view = self.signal_view(job.open_wait()?);
+        view.wait = view.signal.clone().map(|signal| std::mem::replace(&mut view.name, signal));
+        Some(view)
+    }
+
+    /// Returns the value that a sender can replace.
+    pub(crate) fn replaceable_value(&self, job: &Job) -> Option<Signal> {
+        Some(self.signal_view(job.replaceable_wait()?.1))
     }
 
     /// Returns the status with which a worker learns of a withdrawal. A worker kills an attempt at
@@ -219,7 +362,7 @@ impl Machine {
 
     /// Returns the wall time at which a suspended job's wait ended.
     pub(crate) fn wait_ended_at(&self, job: &Job) -> Option<Millis> {
-        let record = job.suspending_wait().filter(|_| job.held_ms().is_none())?;
+        let record = job.suspending_wait().filter(|_| job.open_wait().is_none())?;
         // After `run-now`, the deadline is still ahead.
         let deadline_ms = self.calendar.to_wall_time(record.wait?.deadline_ms.min(self.now));
         Some(record.sent.as_ref().map_or(deadline_ms, |sent| sent.sent_ms))
@@ -229,7 +372,7 @@ impl Machine {
         let (wait, sent) = (record.wait, record.sent.as_ref());
         Signal {
             name: record.name.to_string(),
-            state: match (wait.is_some_and(|wait| wait.is_resolved), sent.is_some()) {
+            state: match (record.is_resolved(), sent.is_some()) {
                 (false, true) => SignalState::Unread,
                 (false, false) => SignalState::Open,
                 (true, true) => SignalState::Received,
@@ -240,6 +383,10 @@ impl Machine {
             sender: sent.and_then(|sent| sent.sender.as_deref()).map(String::from),
             sent_ms: sent.map(|sent| sent.sent_ms),
             until_ms: wait.map(|wait| self.calendar.to_wall_time(wait.deadline_ms)),
+            signal: record.signal.as_deref().map(String::from),
+            wait: None,
+            key: record.key().map(String::from),
+            position: wait.and_then(|wait| wait.position),
         }
     }
 }

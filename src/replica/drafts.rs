@@ -111,7 +111,11 @@ impl<W> Replica<W> {
             if level < Level::RESILIENCE {
                 report.usage = Usage::default();
             }
+            let note_bytes = report.progress_note_bytes();
             let update = &mut report.update;
+            if let Some(leader) = self.leader.as_mut().filter(|_| !update.verdict.completed) {
+                leader.wait_errors.append_to_error(update);
+            }
             // A report is never rejected because the cluster's level is too low. The report's
             // output is stored as a single stream instead.
             if update.verdict.level() > level {
@@ -120,6 +124,7 @@ impl<W> Replica<W> {
             let bytes = update.verdict.output.len()
                 + update.verdict.layout.memory()
                 + update.verdict.error.as_ref().map_or(0, String::len)
+                + note_bytes
                 + ITEM_OVERHEAD_BYTES;
             self.drafts.updates.add(report, bytes, arrived);
         }

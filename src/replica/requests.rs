@@ -4,7 +4,7 @@ use crate::jobs::access::KeyChange;
 use crate::jobs::bulk::{RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
-use crate::jobs::job::signals::NewSignal;
+use crate::jobs::job::signals::{NewSignal, SendOptions};
 use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::raft::core::Role;
@@ -66,12 +66,34 @@ impl<W> Replica<W> {
                 self.propose_for_request(Command::WaitForSignal(wait), waiter, arrived);
             }
             Request::SendSignal { id, name, value, json } => {
-                match NewSignal::new(id, &name, value, json) {
-                    Ok(it) => {
-                        self.propose_for_request(Command::SendSignal(it.into()), waiter, arrived)
-                    }
-                    Err(fault) => self.reject(waiter, Refusal::invalid(fault)),
-                }
+                let options = SendOptions::default();
+                self.propose_signal(
+                    NewSignal::new(id, &name, value, json),
+                    options,
+                    waiter,
+                    arrived,
+                );
+            }
+            Request::SendKeyedSignal { id, name, value, json, key } => {
+                let options = SendOptions { key: Some(key), replace: false };
+                self.propose_signal(
+                    NewSignal::new(id, &name, value, json),
+                    options,
+                    waiter,
+                    arrived,
+                );
+            }
+            Request::ReplaceSignal { id, name, value, json, key } => {
+                let options = SendOptions { key, replace: true };
+                self.propose_signal(
+                    NewSignal::new(id, &name, value, json),
+                    options,
+                    waiter,
+                    arrived,
+                );
+            }
+            Request::NoteWaitError { job, fence, error } => {
+                self.note_wait_error((job, fence), error, waiter, arrived);
             }
             Request::SetOwners { enabled } => {
                 self.propose_for_request(Command::SetOwners(enabled), waiter, arrived);
@@ -160,6 +182,7 @@ impl<W> Replica<W> {
             | Request::ListTokens
             | Request::GetOwners
             | Request::ListOwnedJobs { .. }
+            | Request::ListWaitingJobs { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }
@@ -212,6 +235,19 @@ impl<W> Replica<W> {
         }
     }
 
+    fn propose_signal(
+        &mut self,
+        signal: Result<NewSignal, String>,
+        options: SendOptions,
+        waiter: W,
+        arrived: Ticks,
+    ) {
+        match signal.map(|signal| Box::new(NewSignal { options, ..signal })) {
+            Ok(signal) => self.propose_for_request(Command::SendSignal(signal), waiter, arrived),
+            Err(fault) => self.reject(waiter, Refusal::invalid(fault)),
+        }
+    }
+
     /// A progress report may overtake this turn's submits and reports, so there is no need to
     /// propose the drafts first.
     fn propose_progress_report(&mut self, report: ProgressReport, waiter: W, arrived: Ticks) {
@@ -228,11 +264,13 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        if self.raft.configuration().level < Level::SHARING {
-            let faults = reports.iter_mut().filter(|it| it.next.account_fault().is_some());
-            faults.for_each(|report| report.next = NextStep::Usual);
+        let is_below_12 = self.raft.configuration().level < Level::SHARING;
+        if is_below_12 {
+            let newer = reports.iter_mut().filter(|it| it.next.is_usual_below_level_12());
+            newer.for_each(|report| report.next = NextStep::Usual);
         }
-        if reports.iter().all(|report| report.next == NextStep::Usual) {
+        let is_too_new = is_below_12 && reports.iter().any(|report| report.progress.is_some());
+        if !is_too_new && reports.iter().all(|report| report.next == NextStep::Usual) {
             return self.buffer_reports(reports, waiter, arrived);
         }
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
@@ -243,6 +281,9 @@ impl<W> Replica<W> {
         if let Some(refusal) = reports.iter().find_map(|it| self.oversized_output_error(&it.update))
         {
             return self.reject(waiter, refusal);
+        }
+        if let Some(leader) = &mut self.leader {
+            reports.iter_mut().for_each(|it| leader.wait_errors.append_to_error(&mut it.update));
         }
         let waits = Waits::Reports(vec![Report { waiter, count: reports.len() }]);
         self.flush_buffered_then_propose(Command::ReportAttempts(reports), arrived, waits);

@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::KeyChange;
+use crate::jobs::change::Said;
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::NewCron;
@@ -209,7 +210,7 @@ impl Request {
             kind::CHANGE_LIMITS => read_change_limits(name, body),
             kind::LIST_QUEUES => read_list_queues(name, body),
             kind::WRITE_CHECKPOINT => read_checkpoint_write(name, body),
-            kind::WAIT_FOR_SIGNAL => read_wait_for_signal(name, body),
+            kind::WAIT_FOR_SIGNAL | kind::WAIT_FOR_NEXT_SIGNAL => read_wait_for_signal(name, frame),
             kind::GET_OWNERS => named::decode(name, body).map(|Nothing {}| Self::GetOwners),
             kind::NOTE_ATTEMPT => read_attempt_note(name, body),
             kind::ADD_CRON => read_add_cron(name, body),
@@ -345,8 +346,12 @@ fn read_checkpoint_write(name: &'static str, body: &[u8]) -> Result<Request, Wir
     Ok(Request::WriteCheckpoint(Box::new(write)))
 }
 
-fn read_wait_for_signal(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let wait: WaitRequest = named::decode(name, body)?;
+fn read_wait_for_signal(name: &'static str, frame: &Frame) -> Result<Request, WireError> {
+    let wait: WaitRequest = named::decode(name, &frame.body)?;
+    if wait.signal.is_some() != (frame.kind == kind::WAIT_FOR_NEXT_SIGNAL) {
+        let reason = "WAIT_FOR_NEXT_SIGNAL and the key `signal` need each other".into();
+        return Err(WireError::Invalid { name, reason });
+    }
     reject_if_invalid(name, wait.validation_error())?;
     Ok(Request::WaitForSignal(Box::new(wait)))
 }
@@ -569,6 +574,10 @@ struct UpdateBody {
     peak_memory_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     output_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    step_failed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    progress: Option<Box<Said>>,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
@@ -596,6 +605,8 @@ impl From<&StatusUpdate> for UpdateBody {
             cpu_ms: None,
             peak_memory_bytes: None,
             output_bytes: None,
+            step_failed: false,
+            progress: None,
         }
     }
 }
@@ -613,6 +624,8 @@ impl From<&AttemptReport> for UpdateBody {
             cpu_ms,
             peak_memory_bytes,
             output_bytes,
+            step_failed: report.next == NextStep::StepFailed,
+            progress: report.progress.clone(),
             ..Self::from(&report.update)
         };
         Self { is_final, retry_after_ms, hold_group, counts, interrupted, unstarted, ..plain }
@@ -628,6 +641,7 @@ impl UpdateBody {
             .and_then(|next| next.with_delay_counted_as_retry(self.counts))
             .and_then(|next| next.with_interrupted_or_unstarted(self.interrupted, self.unstarted))
             .and_then(|next| next.with_account_fault(self.account_fault))
+            .and_then(|next| next.with_failed_step(self.step_failed))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;
@@ -636,7 +650,12 @@ impl UpdateBody {
         let verdict = Verdict { completed, exit_code, output, output_cut, error, layout }
             .truncated_to(KEEP_OUTPUT_BYTES_MAX);
         let usage = Usage { cpu_ms, peak_memory_bytes, output_bytes };
-        let report = AttemptReport { update: StatusUpdate { job, fence, verdict }, next, usage };
+        let mut progress = self.progress;
+        if let Some(it) = &mut progress {
+            it.note = truncate(&it.note, NOTE_BYTES_MAX).into();
+        }
+        let report =
+            AttemptReport { update: StatusUpdate { job, fence, verdict }, next, usage, progress };
         reject_if_invalid(name, report.fault()).map(|()| report)
     }
 }

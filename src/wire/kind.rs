@@ -204,6 +204,16 @@ kinds! {
     LIST_OWNED_JOBS = 0x6f in crate,
     /// Gives one group its own limit or rate.
     CHANGE_GROUP_EXCEPTION = 0x70 in crate,
+    /// Asks for the outcome of one round of a signal.
+    WAIT_FOR_NEXT_SIGNAL = 0x71 in crate,
+    /// Sends one of a signal's many values.
+    SEND_KEYED_SIGNAL = 0x72 in crate,
+    /// Corrects the value that failed a job.
+    REPLACE_SIGNAL = 0x73 in crate,
+    /// Reads a page of the jobs that are in a wait.
+    LIST_WAITING_JOBS = 0x74 in crate,
+    /// Says why a script is about to be killed at a wait.
+    NOTE_WAIT_ERROR = 0x75 in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -309,6 +319,8 @@ kinds! {
     SIGNAL_SENT = 0xec in crate,
     /// The response to `GET_OWNERS`.
     OWNERS = 0xee in crate,
+    /// The response to `LIST_WAITING_JOBS`.
+    WAITING_JOBS = 0xf4 in crate,
 }
 
 /// Set in the kind of every response.

@@ -17,6 +17,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
+use crate::jobs::job::waiting::WaitingPage;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
@@ -170,6 +171,8 @@ pub enum Reply {
     WaitState(Box<Signal>),
     SignalSent(SignalReceipt),
     Owners(OwnerSettings),
+    /// A page of jobs, each with the wait that holds it.
+    WaitingJobs(Box<WaitingPage>),
     Workflow(Box<Workflow>),
     /// The live workers that have declared resources.
     Resources(Vec<WorkerResources>),

@@ -21,6 +21,7 @@ pub fn is_read(kind: u8) -> bool {
         kind::GET_JOB
             | kind::LIST_JOBS
             | kind::LIST_OWNED_JOBS
+            | kind::LIST_WAITING_JOBS
             | kind::LIST_WORKERS
             | kind::LIST_QUEUES
             | kind::LIST_GROUPS
@@ -31,7 +32,10 @@ pub fn is_read(kind: u8) -> bool {
 /// Returns whether this kind of response can have `index`.
 #[must_use]
 pub fn tells_index(kind: u8) -> bool {
-    matches!(kind, kind::JOB | kind::JOBS | kind::WORKERS | kind::QUEUES | kind::GROUPS)
+    matches!(
+        kind,
+        kind::JOB | kind::JOBS | kind::WAITING_JOBS | kind::WORKERS | kind::QUEUES | kind::GROUPS
+    )
 }
 
 #[derive(Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::signals::Signal;
+use crate::jobs::job::waiting::WaitingJob;
 use crate::jobs::job::{Assignment, JobView, Status};
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
@@ -98,6 +99,7 @@ impl Reply {
             Self::WaitState(_) => kind::WAIT_STATE,
             Self::SignalSent(_) => kind::SIGNAL_SENT,
             Self::Owners(_) => kind::OWNERS,
+            Self::WaitingJobs(_) => kind::WAITING_JOBS,
             Self::Workflow(_) => kind::WORKFLOW,
             Self::Resources(_) => kind::RESOURCES,
             Self::NeedsChecked(_) => kind::NEEDS_CHECKED,
@@ -137,6 +139,14 @@ impl Reply {
                 let after = jobs.last().map(|job| job.id);
                 Self::Jobs { jobs, more: true, after }
             }
+            Self::WaitingJobs(mut page) => {
+                let fit = count_fitting_in_response(page.jobs.iter().map(waiting_job_bytes_max));
+                if fit < page.jobs.len() {
+                    page.jobs.truncate(fit);
+                    page.after = page.jobs.last().map(|it| it.job.id);
+                }
+                Self::WaitingJobs(page)
+            }
             Self::ReadAt { index, reply } => {
                 Self::ReadAt { index, reply: Box::new(reply.fitting()) }
             }
@@ -172,6 +182,7 @@ impl Reply {
             Self::Job(job) => job_bytes_max(job),
             Self::JobRecord(record) => record_bytes_max(record),
             Self::Jobs { jobs, .. } => jobs.iter().map(job_bytes_max).sum(),
+            Self::WaitingJobs(page) => page.jobs.iter().map(waiting_job_bytes_max).sum(),
             Self::Reserved(jobs) => jobs.iter().map(assignment_bytes_max).sum(),
             Self::Log(lines) => lines.iter().map(log_line_bytes_max).sum(),
             Self::Waited(results) => results.iter().flatten().map(job_bytes_max).sum(),
@@ -393,6 +404,7 @@ impl Reply {
             kind::WAIT_STATE => named::decode(name, body).map(Self::WaitState),
             kind::SIGNAL_SENT => named::decode(name, body).map(Self::SignalSent),
             kind::OWNERS => named::decode(name, body).map(Self::Owners),
+            kind::WAITING_JOBS => named::decode(name, body).map(Self::WaitingJobs),
             kind::WORKFLOW => named::decode(name, body).map(Self::Workflow),
             kind::USAGE => named::decode(name, body).map(Self::Usage),
             kind::RESOURCES => {
@@ -423,6 +435,10 @@ impl Reply {
             reason = "other responses are small and need no truncation"
         )]
         match self {
+            Self::WaitingJobs(page) => {
+                count_fitting_in_response(page.jobs.iter().map(waiting_job_bytes_max))
+                    == page.jobs.len()
+            }
             Self::Jobs { jobs, .. } => {
                 count_fitting_in_response(jobs.iter().map(job_bytes_max)) == jobs.len()
             }
@@ -517,6 +533,7 @@ impl Reply {
             Self::WaitState(signal) => named::encode(signal),
             Self::SignalSent(receipt) => named::encode(receipt),
             Self::Owners(settings) => named::encode(settings),
+            Self::WaitingJobs(page) => named::encode(page),
             Self::Workflow(workflow) => named::encode(workflow),
             Self::Usage(usage) => named::encode(usage),
             Self::Resources(workers) => named::encode(&ResourcesBody { workers: workers.clone() }),
@@ -542,6 +559,7 @@ impl Reply {
                 | Self::Job(_)
                 | Self::JobRecord(_)
                 | Self::Jobs { .. }
+                | Self::WaitingJobs(_)
                 | Self::Waited(_)
                 | Self::Workers(_)
                 | Self::Leases { .. }
@@ -684,7 +702,12 @@ fn record_bytes_max(record: &JobRecord) -> usize {
 }
 
 fn signal_bytes_max(signal: &Signal) -> usize {
-    ITEM_OVERHEAD_BYTES + signal.value.as_ref().map_or(0, Bytes::len)
+    let names = [&signal.signal, &signal.wait, &signal.key].into_iter().flatten().map(String::len);
+    ITEM_OVERHEAD_BYTES + names.sum::<usize>() + signal.value.as_ref().map_or(0, Bytes::len)
+}
+
+fn waiting_job_bytes_max(it: &WaitingJob) -> usize {
+    job_bytes_max(&it.job) + signal_bytes_max(&it.wait)
 }
 
 fn usage_bytes_max(usage: &JobUsage) -> usize {

@@ -14,8 +14,11 @@ use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::correction::Correction;
+#[cfg(feature = "server")]
+use crate::jobs::job::signals::SendOptions;
 use crate::jobs::job::signals::{WaitRequest, invalid_signal_error};
-use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
+use crate::jobs::job::waiting::WaitFilter;
+use crate::jobs::job::{Body, ERROR_BYTES_MAX, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::lease::Process;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::metadata::Metadata;
@@ -39,6 +42,7 @@ use crate::wire::members::MemberChange;
 use crate::wire::output::ReadOutput;
 use crate::wire::output::full::CHECKED_MAX;
 use crate::wire::output::relay::{OutputAnswer, RESPONSE_BYTES_MAX};
+use crate::wire::refusal::truncate;
 use crate::wire::{kind, named};
 
 /// Maximum jobs in a `SubmitBatch`. The batch becomes one log entry, and applying an entry blocks
@@ -523,6 +527,39 @@ requests! {
             group: GroupName,
             change: ExceptionChange,
         } = CHANGE_GROUP_EXCEPTION,
+        /// Like [`Request::SendSignal`], for one of many values. This request and the next two have
+        /// their own frame kinds, because an older node would ignore a new key.
+        SendKeyedSignal {
+            id: JobId,
+            name: String,
+            #[serde(default)]
+            value: Bytes,
+            #[serde(default)]
+            json: bool,
+            key: String,
+        } = SEND_KEYED_SIGNAL,
+        /// Like [`Request::SendSignal`], but corrects the value that failed the job.
+        ReplaceSignal {
+            id: JobId,
+            name: String,
+            #[serde(default)]
+            value: Bytes,
+            #[serde(default)]
+            json: bool,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            key: Option<String>,
+        } = REPLACE_SIGNAL,
+        /// Reads a page of jobs that are in a wait: `Reply::WaitingJobs`. Linearizable on any node.
+        ListWaitingJobs {
+            #[serde(default)]
+            wait: WaitFilter,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            owner: Option<GroupName>,
+            #[serde(default)]
+            filter: Box<Filter>,
+        } = LIST_WAITING_JOBS,
+        /// Says why a script is about to be killed at a wait: `Reply::ProgressNoted`. Leader only.
+        NoteWaitError { job: JobId, fence: Fence, error: String } = NOTE_WAIT_ERROR,
     }
 }
 
@@ -531,6 +568,26 @@ fn default_list_log_limit() -> u32 {
 }
 
 impl Request {
+    /// Builds the oldest request that can send a value with these options. `json` says that the
+    /// value is JSON, and not text.
+    #[cfg(feature = "server")]
+    pub(crate) fn sending_signal(
+        id: JobId,
+        name: String,
+        value: Bytes,
+        json: bool,
+        SendOptions { key, replace }: SendOptions,
+    ) -> Result<Self, String> {
+        if let Some(fault) = invalid_signal_error(&name, key.as_deref(), value.len()) {
+            return Err(fault);
+        }
+        Ok(match key {
+            _ if replace => Self::ReplaceSignal { id, name, value, json, key },
+            Some(key) => Self::SendKeyedSignal { id, name, value, json, key },
+            None => Self::SendSignal { id, name, value, json },
+        })
+    }
+
     /// Builds the request for these reports. The request needs [`Level::GROUPS`] only if a report
     /// says what happens next, and a higher level if one has usage.
     #[must_use]
@@ -595,6 +652,8 @@ impl Request {
             Self::RunNow { .. } => const { &define_call((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").with_min_feature_level(Level::GROUPS) },
             // A repeat would be rejected if the update has let the job start.
             Self::UpdateJobs { .. } => const { &define_call((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").with_min_feature_level(Level::PLACEMENT) },
+            Self::SendKeyedSignal { .. } => const { &define_call((k::SEND_KEYED_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal with a key to").with_min_feature_level(Level::SIGNAL_QUEUES) },
+            Self::ReplaceSignal { .. } => const { &define_call((k::REPLACE_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "replace a signal of").with_min_feature_level(Level::SIGNAL_QUEUES) },
             Self::SendSignal { .. } => const { &define_call((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to").with_min_feature_level(Level::WAITS) },
             Self::PurgeJobs { .. } => const { &define_call((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
             Self::StageJobs { action: Action::Purge, .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").with_min_feature_level(Level::RESILIENCE) },
@@ -614,6 +673,7 @@ impl Request {
             Self::PreviewPurge { .. } => const { &define_call((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").with_min_feature_level(Level::RESILIENCE) },
             Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &define_call((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &define_call((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
+            Self::ListWaitingJobs { .. } => const { &define_call((k::LIST_WAITING_JOBS, k::WAITING_JOBS), Follower, Reads, Read, 0, "list waiting jobs").with_min_feature_level(Level::SIGNAL_QUEUES) },
             Self::ListOwnedJobs { .. } => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs").with_min_feature_level(Level::OWNERS) },
             Self::WaitJobs { .. } => const { &define_call((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
             Self::WhyJob { .. } => const { &define_call((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
@@ -645,6 +705,8 @@ impl Request {
             Self::ReportAttempts(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").with_min_feature_level(Level::GROUPS) },
             Self::NoteAttempt(_) => const { &define_call((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").with_min_feature_level(Level::GROUPS) },
             Self::WriteCheckpoint(_) => const { &define_call((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").with_min_feature_level(Level::RESILIENCE) },
+            Self::NoteWaitError { .. } => const { &define_call((k::NOTE_WAIT_ERROR, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "explain a failed wait of").with_min_feature_level(Level::SIGNAL_QUEUES) },
+            Self::WaitForSignal(wait) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::SIGNAL_QUEUES) },
             Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::WAITS) },
             Self::ReportProgress(_) => const { &define_call((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
             Self::ExtendAttempt(_) => const { &define_call((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").with_min_feature_level(Level::ORDERING) },
@@ -718,8 +780,19 @@ impl Request {
                 reject_if_invalid(name, wanted.as_deref().and_then(invalid_name_error))?;
             }
             Self::SendSignal { name: signal, value, .. } => {
-                reject_if_invalid(name, invalid_signal_error(signal, value.len()))?;
+                reject_if_invalid(name, invalid_signal_error(signal, None, value.len()))?;
             }
+            Self::SendKeyedSignal { name: signal, value, key, .. } => {
+                reject_if_invalid(name, invalid_signal_error(signal, Some(key), value.len()))?;
+            }
+            Self::ReplaceSignal { name: signal, value, key, .. } => {
+                reject_if_invalid(name, invalid_signal_error(signal, key.as_deref(), value.len()))?;
+            }
+            Self::ListWaitingJobs { wait, filter, .. } => {
+                reject_if_invalid(name, filter.fault().or_else(|| wait.validation_error()))?;
+                filter.limit = cap(filter.limit, LIST_JOBS_MAX);
+            }
+            Self::NoteWaitError { error, .. } => *error = truncate(error, ERROR_BYTES_MAX).into(),
             Self::ListOwnedJobs { filter, .. } => {
                 reject_if_invalid(name, filter.fault())?;
                 filter.limit = cap(filter.limit, LIST_JOBS_MAX);
@@ -869,6 +942,7 @@ impl Request {
     pub(crate) fn job_token_write_target(&self) -> Option<(JobId, Fence)> {
         match self {
             Self::ReportProgress(ProgressReport { job, fence, .. })
+            | Self::NoteWaitError { job, fence, .. }
             | Self::NoteAttempt(AttemptNote { job, fence, .. }) => Some((*job, *fence)),
             Self::WriteCheckpoint(write) => Some((write.job, write.fence)),
             Self::WaitForSignal(wait) => Some((wait.job, wait.fence)),
@@ -948,6 +1022,9 @@ impl Request {
             | Self::ReadFullOutput { id, .. }
             | Self::CloseBatch { id }
             | Self::SendSignal { id, .. }
+            | Self::SendKeyedSignal { id, .. }
+            | Self::ReplaceSignal { id, .. }
+            | Self::NoteWaitError { job: id, .. }
             | Self::ReadOutput(ReadOutput { id, .. })
             | Self::ReadOutputAtLeader(ReadOutput { id, .. })
             | Self::ReadAsAttempt { job: id, .. }
@@ -1010,6 +1087,7 @@ impl Request {
             | Self::SetOwners { .. }
             | Self::GetOwners
             | Self::ListOwnedJobs { .. }
+            | Self::ListWaitingJobs { .. }
             | Self::ChangeGroupException { .. }
             | Self::ListTokens => Vec::new(),
         }

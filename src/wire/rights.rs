@@ -105,7 +105,7 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
                 batch.is_some() && **filter == members,
             )
         }
-        Request::ListOwnedJobs { filter, .. } => {
+        Request::ListOwnedJobs { filter, .. } | Request::ListWaitingJobs { filter, .. } => {
             authorize_job_listing(pass, filter.queue.as_ref(), false)
         }
         Request::ListGroups { queues, .. } => {

@@ -36,6 +36,13 @@ impl Script {
         self.0.iter().any(|pid| proc::name_of(*pid).as_bytes() == RUNNING_NAME.to_bytes())
     }
 
+    /// Keeps the script from continuing before it is killed, for example after a `timeout`.
+    pub(crate) fn freeze(&self) {
+        for &pid in self.0.iter().rev() {
+            kill_process(pid, Signal::STOP).ok();
+        }
+    }
+
     /// Kills the script, usually together with this process. A script could trap SIGTERM, and then
     /// continue or exit with 0.
     pub(crate) fn kill(&self) {

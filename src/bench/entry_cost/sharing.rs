@@ -48,8 +48,16 @@ fn node_with_array(jobs: u64) -> Node {
 fn suspend_first_element(node: &mut Node) {
     let (job, name) = (element_id(job_id(0), 0), "go".into());
     let fence = node.machine().job(job).unwrap().fence().unwrap();
-    let wait =
-        WaitRequest { job, fence, name, timeout_ms: 60_000, sleep: false, stop: true, call: 1 };
+    let wait = WaitRequest {
+        job,
+        fence,
+        name,
+        timeout_ms: 60_000,
+        sleep: false,
+        stop: true,
+        call: 1,
+        signal: None,
+    };
     node.request(Request::WaitForSignal(Box::new(wait)));
     assert!(node.machine().job(job).unwrap().is_suspended());
 }

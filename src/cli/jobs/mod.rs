@@ -1,11 +1,14 @@
 //! The `get`, `list`, `wait` and `cancel` subcommands.
 
 pub(super) mod by_owner;
+pub(super) mod waiting;
 
 use clap::Args;
 
 use crate::cli::arrays;
+use crate::cli::jobs::waiting::SignalNotices;
 use crate::cli::show;
+use crate::cli::support::added_args::WaitFlags;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -24,6 +27,7 @@ use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::timeline;
 use crate::format::{times, values};
 use crate::jobs::job::record::JobRecord;
+use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
@@ -52,11 +56,17 @@ pub struct GetArgs {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  \
         raftq list --status running --worker node-2    jobs running on node 2\n  \
+        raftq list --signal approval                   open approvals\n  \
         raftq list --since 10m --text thumbnail        recent jobs that mention thumbnail\n\n\
         Each page is a consistent snapshot. With --at-index, all pages show the same snapshot.")]
 pub struct ListArgs {
-    /// Only jobs with this status: pending, running, completed, failed or cancelled.
-    #[arg(long, value_name = "STATUS", value_parser = values::status)]
+    // This must precede `status`, whose parser removes the word from the matches.
+    #[command(flatten)]
+    pub wait: WaitFlags,
+
+    /// Only jobs with this status: pending, running, completed, failed or cancelled. Of the pending
+    /// jobs, waiting selects those that wait for a signal, and sleeping those in a sleep.
+    #[arg(long, value_name = "STATUS", value_parser = waiting::parse_status)]
     pub status: Option<Status>,
 
     /// Only jobs of this queue.
@@ -168,7 +178,7 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
     let record = args.reads.fetch_record(id, session.json(), session)?;
     if session.json() {
-        out.json(&JobShape::from_record(&record))?;
+        out.json(&JobShape::with_signal_values(&record))?;
     } else {
         print_job_details(
             &record,
@@ -184,10 +194,10 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
 
 #[must_use]
 pub fn table() -> Table {
-    Table::new(&job_table_columns(false))
+    Table::new(&job_table_columns(false, false))
 }
 
-fn job_table_columns(with_owner: bool) -> Vec<Column> {
+fn job_table_columns(with_owner: bool, with_wait: bool) -> Vec<Column> {
     let mut columns = vec![
         Column::Left("ID"),
         Column::Left("QUEUE"),
@@ -199,6 +209,9 @@ fn job_table_columns(with_owner: bool) -> Vec<Column> {
         Column::Left("CREATED"),
     ];
     columns.extend(with_owner.then_some(Column::Left("OWNER")));
+    if with_wait {
+        columns.extend(["UNTIL", "WAITING-FOR"].map(Column::Left));
+    }
     // Scripts select columns by position, so the column that contains spaces comes last.
     columns.push(Column::Left("JOB"));
     columns
@@ -209,21 +222,25 @@ pub(super) fn needs_owner_column(jobs: &[JobView]) -> bool {
     ListStyle::for_stdout() != ListStyle::Program && jobs.iter().any(|job| owner_of(job).is_some())
 }
 
-pub(super) fn job_table(jobs: &[JobView], with_owner: bool) -> Table {
-    let (mut table, reader) = (Table::new(&job_table_columns(with_owner)), ListStyle::for_stdout());
-    jobs.iter().for_each(|job| table.row(job_row(job, reader, with_owner)));
+/// `waits` has the wait of each job, if the jobs were selected by their waits.
+pub(super) fn job_table(jobs: &[JobView], waits: Option<&[Signal]>, with_owner: bool) -> Table {
+    let mut table = Table::new(&job_table_columns(with_owner, waits.is_some()));
+    let (reader, mut waits) = (ListStyle::for_stdout(), waits.into_iter().flatten());
+    jobs.iter().for_each(|job| table.row(job_row(job, waits.next(), reader, with_owner)));
     table
 }
 
 pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut header_has_owner = None;
-    let next = pages(args, args.limit, session, |jobs| {
+    let next = pages_with_waits(args, args.limit, session, |jobs, waits| {
         if session.json() {
-            jobs.iter().try_for_each(|job| out.json(&JobShape::from(job)))?;
+            let mut waits = waits.iter();
+            jobs.iter().try_for_each(|job| out.json(&JobShape::listed(job, waits.next())))?;
         } else {
             let with_owner = header_has_owner == Some(true) || needs_owner_column(jobs);
             let needs_header = header_has_owner.replace(with_owner) != Some(with_owner);
-            job_table(jobs, with_owner).write(out, needs_header)?;
+            job_table(jobs, args.wait.is_set().then_some(waits), with_owner)
+                .write(out, needs_header)?;
         }
         out.flush()
     })?;
@@ -242,6 +259,17 @@ pub fn pages(
     session: &Session,
     mut each: impl FnMut(&[JobView]) -> Result<(), Failure>,
 ) -> Result<Option<JobId>, Failure> {
+    pages_with_waits(args, limit, session, |jobs, _| each(jobs))
+}
+
+/// Like [`pages`], with the wait of each job if the jobs are selected by their waits.
+pub(super) fn pages_with_waits(
+    args: &ListArgs,
+    limit: u64,
+    session: &Session,
+    mut each: impl FnMut(&[JobView], &[Signal]) -> Result<(), Failure>,
+) -> Result<Option<JobId>, Failure> {
+    let wait = args.wait.to_filter(args.status)?;
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
     let (mut after, mut left) = (args.after, limit);
     let mut is_first = true;
@@ -272,15 +300,20 @@ pub fn pages(
             newest: args.newest,
             previews: true,
         };
-        let page = owner_filter::fetch_page(owner.as_ref(), filter, args.reads, session)?;
+        let (page, waits) = match wait.clone() {
+            Some(wait) => waiting::fetch_page(wait, owner.clone(), filter, args.reads, session)?,
+            None => {
+                (owner_filter::fetch_page(owner.as_ref(), filter, args.reads, session)?, Vec::new())
+            }
+        };
         seen.note(page.index);
         if is_first || !page.jobs.is_empty() {
-            each(&page.jobs)?;
+            each(&page.jobs, &waits)?;
         }
         is_first = false;
         left = left.saturating_sub(u64::try_from(page.jobs.len()).unwrap_or(u64::MAX));
         // Stop if the cursor does not advance. Cursors in the order of submission are opaque.
-        let is_by_id = batch.is_none() && !args.newest;
+        let is_by_id = batch.is_none() && wait.is_none() && !args.newest;
         let leads_on = page.next.filter(|next| {
             after.is_none_or(|after| if is_by_id { *next > after } else { *next != after })
         });
@@ -297,7 +330,12 @@ fn parse_search_text(text: &str) -> Result<String, String> {
     text_search::fault(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-fn job_row(job: &JobView, reader: ListStyle, with_owner: bool) -> Vec<String> {
+fn job_row(
+    job: &JobView,
+    wait: Option<&Signal>,
+    reader: ListStyle,
+    with_owner: bool,
+) -> Vec<String> {
     let mut cells = vec![
         job.id.to_string(),
         job.queue.to_string(),
@@ -309,6 +347,9 @@ fn job_row(job: &JobView, reader: ListStyle, with_owner: bool) -> Vec<String> {
         reader.format_time(job.created_ms),
     ];
     cells.extend(with_owner.then(|| or_nothing(owner_of(job))));
+    if let Some(wait) = wait {
+        cells.extend([or_nothing(wait.until_ms.map(moment)), wait.name.clone()]);
+    }
     cells.push(reader.format_job(job));
     cells
 }
@@ -329,7 +370,9 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
         session,
         deadline,
     );
+    let notices = SignalNotices::start(None, session);
     let follow = |at: usize| {
+        notices.follow(ids.get(at).copied().filter(|id| !followed.contains(id)));
         if let Some(id) = ids.get(at).filter(|id| followed.contains(*id)) {
             arrays::show_progress_until_done(*id, session, deadline);
         }
@@ -436,6 +479,7 @@ pub(super) fn show_collected_results(
 }
 
 pub fn wait_for_one(session: &Session, id: JobId, deadline: Deadline) -> Result<JobView, Failure> {
+    let _notices = SignalNotices::start(Some(id), session);
     let collected = Collector::start(session, &[id], true, deadline).next_result()?;
     let nothing = || Failure::other(format!("the node's response omits job {id}"));
     let job = collected.ok_or_else(nothing)?.1?;

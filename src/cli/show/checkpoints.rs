@@ -46,19 +46,25 @@ pub(super) fn print_signals(signals: &[Signal], out: &mut Out) -> Result<(), Fai
     if signals.is_empty() {
         return Ok(());
     }
-    let headings = ["KIND", "NAME", "STATE", "UNTIL", "SENT", "SENDER", "VALUE"];
-    let mut table = Table::new(&headings.map(Column::Left));
+    let has_queue = signals.iter().any(|it| it.signal.is_some() || it.key.is_some());
+    let mut headings = vec!["KIND", "NAME", "STATE", "UNTIL", "SENT", "SENDER"];
+    headings.extend(if has_queue { &["SIGNAL", "KEY", "VALUE"][..] } else { &["VALUE"] });
+    let mut table = Table::new(&headings.into_iter().map(Column::Left).collect::<Vec<_>>());
     for signal in signals {
         let has_slept = signal.sleep && signal.state == SignalState::TimedOut;
-        table.row(vec![
+        let mut cells = vec![
             if signal.sleep { "sleep" } else { "signal" }.into(),
             signal.name.clone(),
             if has_slept { "over" } else { signal.state.as_str() }.into(),
             signal.until_ms.map(moment).unwrap_or_default(),
             signal.sent_ms.map(moment).unwrap_or_default(),
             signal.sender.clone().unwrap_or_default(),
-            format_signal_value(signal),
-        ]);
+        ];
+        if has_queue {
+            cells.extend([signal.signal_name().into(), signal.key.clone().unwrap_or_default()]);
+        }
+        cells.push(format_signal_value(signal));
+        table.row(cells);
     }
     out.line("")?;
     table.write(out, true)

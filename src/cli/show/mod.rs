@@ -58,8 +58,8 @@ const PAYLOAD_CHARS_MAX: usize = 200;
         \"resources\". A finished command has \"cpu_ms\" and \"peak_memory_bytes\". \
         \"earlier_usage\" has the same for earlier attempts. \"checkpoints\" lists any saved steps \
         and cursors (name kind attempt fence saved_ms duration_ms version value_bytes). \
-        \"signals\" lists any waits and signals (name state sleep sender sent_ms until_ms), and \
-        \"waiting_for\" is the one that the job waits for."
+        \"signals\" lists any waits and signals with their whole values (name signal key state \
+        sleep value sender sent_ms until_ms), and \"waiting_for\" is the one that the job waits for."
 )]
 pub struct ShowArgs {
     /// The job's id, or its first or last digits.
@@ -84,7 +84,7 @@ pub(crate) fn print_record(
     out: &mut Out,
 ) -> Outcome {
     if session.json() {
-        out.json(&JobShape::from_record(record))?;
+        out.json(&JobShape::with_signal_values(record))?;
         return out.flush().map(|()| Exit::Ok);
     }
     let job = &record.job;

@@ -7,6 +7,10 @@ use std::ops::Deref;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
+use crate::cli::support::exit::Failure;
+use crate::jobs::job::Status;
+use crate::jobs::job::waiting::{WaitFilter, WaitKind};
+
 /// The values of the arguments in `T`. Flattening this type declares no argument.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExtraArgs<T>(pub(crate) T);
@@ -51,5 +55,52 @@ impl<T: FromArgMatches> FromArgMatches for ExtraArgs<T> {
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         self.0.update_from_arg_matches(matches)
+    }
+}
+
+/// The flag `--signal` of `list`, and the part of `--status` that a [`Status`] cannot hold.
+#[derive(Clone, Debug, Default)]
+pub struct WaitFlags {
+    kind: Option<WaitKind>,
+    signal: Option<String>,
+}
+
+impl WaitFlags {
+    pub(in crate::cli) fn to_filter(
+        &self,
+        status: Option<Status>,
+    ) -> Result<Option<WaitFilter>, Failure> {
+        WaitFilter::new(status.map(|it| (it, self.kind)), self.signal.clone())
+            .map_err(Failure::usage)
+    }
+
+    pub(in crate::cli) fn is_set(&self) -> bool {
+        self.kind.is_some() || self.signal.is_some()
+    }
+}
+
+impl Args for WaitFlags {
+    fn augment_args(command: Command) -> Command {
+        let signal = Arg::new("signal").long("signal").value_name("SIGNAL");
+        command.arg(signal.help("Only jobs that this signal would wake"))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for WaitFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let status = matches.get_raw("status").and_then(|mut all| all.next_back()?.to_str());
+        let signal = matches.get_one::<String>("signal").cloned();
+        Ok(Self { kind: status.and_then(WaitKind::from_status), signal })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        let Self { kind, signal } = Self::from_arg_matches(matches)?;
+        self.kind = if matches.contains_id("status") { kind } else { self.kind };
+        self.signal = signal.or(self.signal.take());
+        Ok(())
     }
 }

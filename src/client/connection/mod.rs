@@ -261,7 +261,7 @@ impl Connection {
             let text = format!(
                 "the node at {} runs an older raftq: this request {NEEDS_LEVEL} {needed}, but the \
                  node supports up to level {known}; upgrade it, or choose another leader (raftq \
-                 cluster transfer --to N)",
+                 cluster transfer --to N). Inside a job, that address may be its worker's",
                 shared.addr
             );
             let refusal = Refusal::new(Code::FailedPrecondition, text);

@@ -87,6 +87,9 @@ impl Context {
         F: Future<Output = Result<T, E>>,
     {
         let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Step, name).await?;
+        if !self.step_tracker().is_inside_step() {
+            self.record_step_call(name);
+        }
         if let Some(saved) = saved {
             claim.keep_name_claimed();
             return decode_value(name, &saved.value);
@@ -106,7 +109,7 @@ impl Context {
         let value = self.run_and_save_step(name, work).await.inspect_err(|error| {
             // An outer step may still handle the error.
             if !self.step_tracker().is_inside_step() {
-                self.step_tracker().suspension_state().record_step_error_if_final(error);
+                self.step_tracker().suspension_state().record_step_error(error);
             }
         })?;
         claim.keep_name_claimed();
@@ -157,6 +160,9 @@ impl Context {
         if has_failed && !self.is_abandoned() {
             // The web UI looks for this line.
             self.log(STEP_FAILED.format_with([&format!("{name:?}")]));
+            if !self.step_tracker().is_inside_step() {
+                self.record_step_failure(name);
+            }
         }
         let value = value?;
         let duration_ms = Some(clock::now().0.saturating_sub(started.0));

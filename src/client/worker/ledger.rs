@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::Shared;
 
+use crate::client::worker::test_signals::TestSignals;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
+use crate::jobs::job::signals::Signal;
 
 /// What an attempt knows about its job's checkpoints.
 #[derive(Debug, Default)]
@@ -24,8 +25,21 @@ pub(super) struct State {
     pub(super) has_progress: bool,
     /// The names of this attempt's sleeps and waits.
     pub(super) awaited: BTreeSet<String>,
-    /// The value of each finished wait, by its name and whether it is a sleep. A timeout has none.
-    pub(super) wait_outcomes: BTreeMap<(String, bool), Option<Bytes>>,
+    /// The waits that earlier attempts have resolved, by name.
+    pub(super) resolved_waits: BTreeMap<String, Signal>,
+    pub(super) test_signals: TestSignals,
+    pub(super) caught: CaughtSteps,
+}
+
+/// The failed steps of one attempt, apart from nested ones.
+#[derive(Debug, Default)]
+pub(super) struct CaughtSteps {
+    /// The steps that have failed since the handler's last call.
+    pub(super) failed: BTreeSet<String>,
+    /// The steps after whose failure the handler has called something else.
+    pub(super) passed: BTreeSet<String>,
+    pub(super) warned: BTreeSet<String>,
+    pub(super) is_silenced: bool,
 }
 
 impl CheckpointCache {
@@ -48,14 +62,6 @@ impl CheckpointCache {
 
     pub(super) fn saved_checkpoints(&self) -> BTreeMap<String, Checkpoint> {
         self.lock_state().saved.clone()
-    }
-
-    pub(super) fn wait_outcome(&self, name: &str, is_sleep: bool) -> Option<Option<Bytes>> {
-        self.lock_state().wait_outcomes.get(&(name.into(), is_sleep)).cloned()
-    }
-
-    pub(super) fn set_wait_outcome(&self, name: &str, is_sleep: bool, value: Option<Bytes>) {
-        self.lock_state().wait_outcomes.insert((name.into(), is_sleep), value);
     }
 
     /// Adds checkpoints of earlier attempts, unless they are known.

@@ -1,6 +1,8 @@
 //! The library worker, which runs Rust handlers for payload jobs.
 
 #[cfg(feature = "json")]
+mod caught_steps;
+#[cfg(feature = "json")]
 pub(crate) mod checkpoints;
 pub mod context;
 mod executor;
@@ -23,6 +25,8 @@ mod scope;
 mod seal;
 mod secret;
 pub(crate) mod test_attempt;
+#[cfg(feature = "json")]
+mod test_signals;
 #[cfg(feature = "json")]
 mod waits;
 

@@ -8,7 +8,6 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use crate::client::clock;
-use crate::client::worker::failure::Failure;
 use crate::client::worker::seal::Seal;
 use crate::client::worker_protocol::StepActivity;
 use crate::jobs::job::Verdict;
@@ -123,7 +122,7 @@ impl StepTracker {
     /// Takes the outcome of a handler that has returned. The caller must end the attempt.
     pub(super) fn take_outcome(&self) -> Option<(Verdict, NextStep)> {
         let returned = self.lock_state().outcome.take()?;
-        Some(self.seal.failure_to_report().map_or(returned, Failure::into_report))
+        Some(self.seal.report(returned))
     }
 
     /// Attributes the steps that `code` calls to `caller`.

@@ -1,9 +1,13 @@
 //! Decides how an attempt ends once one of its waits is open.
 
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::client::worker::failure::Failure;
+use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
+
+const STEP_ERRORS_MAX: usize = 1000;
 
 /// An open wait seals its attempt: no further step starts, and the handler's result is discarded.
 #[derive(Debug, Default)]
@@ -13,12 +17,14 @@ pub(super) struct Seal(Mutex<State>);
 struct State {
     /// A call has begun that may seal the attempt.
     has_call: bool,
-    /// The name of the open wait.
+    /// The signal of the open wait.
     open_wait: Option<String>,
     /// The first final error beside that call or wait. It outranks the wait.
     final_error: Option<Failure>,
     /// The error of a wait that could not be made.
     rejection: Option<Failure>,
+    /// The ordinary errors of the latest steps that failed beside that call or wait.
+    step_errors: VecDeque<Failure>,
 }
 
 impl State {
@@ -43,6 +49,7 @@ impl Seal {
             return Err(error);
         }
         (state.has_call, state.final_error) = (true, None);
+        state.step_errors.clear();
         Ok(())
     }
 
@@ -73,16 +80,30 @@ impl Seal {
         self.lock_state().error_to_stop_handler()
     }
 
-    pub(super) fn record_step_error_if_final(&self, error: &Failure) {
+    pub(super) fn record_step_error(&self, error: &Failure) {
+        let mut state = self.lock_state();
         if error.next_step() == NextStep::Final {
-            self.lock_state().final_error.get_or_insert_with(|| error.clone());
+            state.final_error.get_or_insert_with(|| error.clone());
+        } else if error.next_step() == NextStep::Usual
+            && state.error_to_stop_handler().as_ref() != Some(error)
+        {
+            state.step_errors.push_front(error.clone());
+            state.step_errors.truncate(STEP_ERRORS_MAX);
         }
     }
 
-    /// Returns what a sealed attempt reports. The cluster turns an ordinary failure into the wait.
-    pub(super) fn failure_to_report(&self) -> Option<Failure> {
-        let suspension = self.error_to_stop_handler()?;
-        Some(self.lock_state().final_error.clone().unwrap_or(suspension))
+    /// Returns what the attempt reports. If it is sealed, the cluster turns an ordinary failure
+    /// into the wait.
+    pub(super) fn report(&self, returned: (Verdict, NextStep)) -> (Verdict, NextStep) {
+        let state = self.lock_state();
+        let Some(suspension) = state.error_to_stop_handler() else { return returned };
+        if let Some(error) = state.final_error.as_ref().or(state.rejection.as_ref()) {
+            error.clone().into_report()
+        } else if state.step_errors.iter().any(|error| error.clone().into_report() == returned) {
+            (returned.0, NextStep::StepFailed)
+        } else {
+            suspension.into_report()
+        }
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {

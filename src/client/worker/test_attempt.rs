@@ -93,14 +93,32 @@ impl TestAttempt {
     #[cfg(feature = "json")]
     #[must_use]
     pub fn signal<T: serde::Serialize + ?Sized>(self, name: &str, value: &T) -> Self {
-        let value = Bytes::from(serde_json::to_vec(value).expect("the value can be serialized"));
-        for is_sleep in [false, true] {
-            self.context.checkpoint_cache().set_wait_outcome(name, is_sleep, Some(value.clone()));
-        }
+        self.with_signal(name, value, None)
+    }
+
+    /// Adds a value for [`Context::wait_for_next`], or replaces the one with this key.
+    ///
+    /// # Panics
+    /// Panics if the value cannot be serialized.
+    #[cfg(feature = "json")]
+    #[must_use]
+    pub fn signal_with_key<T: serde::Serialize + ?Sized>(
+        self,
+        name: &str,
+        value: &T,
+        key: &str,
+    ) -> Self {
+        self.with_signal(name, value, Some(key))
+    }
+
+    #[cfg(feature = "json")]
+    fn with_signal(self, name: &str, value: impl serde::Serialize, key: Option<&str>) -> Self {
+        let value = Bytes::from(serde_json::to_vec(&value).expect("the value can be serialized"));
+        self.context.checkpoint_cache().lock_state().test_signals.send(name, key, value);
         self
     }
 
-    /// Returns the name of the sleep or wait that has suspended this attempt.
+    /// Returns the name of the sleep or signal that has suspended this attempt.
     #[cfg(feature = "json")]
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
@@ -118,8 +136,8 @@ impl TestAttempt {
         self.context
             .checkpoint_cache()
             .lock_state()
-            .wait_outcomes
-            .clone_from(&earlier.checkpoint_cache().lock_state().wait_outcomes);
+            .test_signals
+            .clone_from(&earlier.checkpoint_cache().lock_state().test_signals);
         self
     }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use crate::client::client::{Client, unexpected_reply};
@@ -12,7 +11,7 @@ use crate::client::json::decode;
 use crate::client::worker::checkpoints::attempt_ended_error;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
-use crate::jobs::job::signals::{SignalState, WaitRequest};
+use crate::jobs::job::signals::{Received, Signal, SignalState, WaitRequest};
 use crate::tasks;
 use crate::wire::message::{Reply, Request};
 
@@ -46,8 +45,9 @@ impl Context {
     /// every effect in a [step](Context::step).
     ///
     /// A suspended attempt starts no further step, and its result is discarded. Steps that are
-    /// already running finish, and only their final errors fail the job. Run them beside a wait
-    /// with `join!`, because `try_join!` drops them. A blocking handler can use any `block_on`.
+    /// already running finish, and only their final errors fail the job. If the handler returns
+    /// a step's ordinary failure, the job is retried while it waits. Run steps beside a wait with
+    /// `join!`, because `try_join!` drops them. A blocking handler can use any `block_on`.
     ///
     /// ```
     /// use std::time::Duration;
@@ -70,29 +70,67 @@ impl Context {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
-        let value = self.wait_or_suspend(self.build_wait_request(name, timeout)).await?;
-        value.map(|value| decode(&value)).transpose().map_err(|why| {
+        self.wait_for_value(self.build_wait_request(name, timeout)).await
+    }
+
+    /// Like [`Context::wait_for`], for one round of a signal that the job may await again under
+    /// another `name`. Returns the oldest value that no other wait has received. See
+    /// [`Client::send_with_key`]. Requires cluster level 12.
+    ///
+    /// ```
+    /// # async fn ask(job: raftq::Context) -> Result<bool, raftq::Failure> {
+    /// let day = std::time::Duration::from_secs(86_400);
+    /// for round in 0..3 {
+    ///     // Send a reminder in a step here.
+    ///     let answer = job.wait_for_next(&format!("round-{round}"), "approval", day).await?;
+    ///     if let Some(is_approved) = answer {
+    ///         return Ok(is_approved);
+    ///     }
+    /// }
+    /// Ok(false)
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Context::wait_for`]. A final failure if `name` was used for another signal.
+    pub async fn wait_for_next<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        signal: &str,
+        timeout: Duration,
+    ) -> Result<Option<T>, Failure> {
+        let signal = Some(signal.into());
+        self.wait_for_value(WaitRequest { signal, ..self.build_wait_request(name, timeout) }).await
+    }
+
+    async fn wait_for_value<T: DeserializeOwned>(
+        &self,
+        wait: WaitRequest,
+    ) -> Result<Option<T>, Failure> {
+        let signal = wait.signal_name().to_owned();
+        let Some(Received { value, key }) = self.wait_or_suspend(wait).await? else {
+            return Ok(None);
+        };
+        decode(&value).map(Some).map_err(|why| {
+            let key = key.map(|key| format!(", with the key {key:?}")).unwrap_or_default();
             Failure::final_(format!(
-                "the signal {name:?} does not match its type: {why}. To send another value, first \
-                 run `raftq dead retry --restart`"
+                "the signal {signal:?} does not match its type: {why}. Correct it with `raftq send \
+                 ID SIGNAL VALUE --replace`{key}, and then run `raftq dead retry ID`"
             ))
         })
     }
 
     fn build_wait_request(&self, name: &str, timeout: Duration) -> WaitRequest {
-        WaitRequest {
-            job: self.id(),
-            fence: self.fence(),
-            name: name.into(),
-            timeout_ms: clock::ceil_ms(timeout),
-            sleep: false,
-            stop: false,
-            call: fastrand::u64(1..),
-        }
+        WaitRequest::new(
+            (self.id(), self.fence()),
+            name,
+            clock::ceil_ms(timeout),
+            fastrand::u64(1..),
+        )
     }
 
     /// Returns the signal's value, or `None` after the deadline.
-    async fn wait_or_suspend(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
+    async fn wait_or_suspend(&self, wait: WaitRequest) -> Result<Option<Received>, Failure> {
         self.replay_or_request_wait(wait).await.inspect_err(|error| {
             if !self.is_abandoned() && !self.step_tracker().has_handler_returned() {
                 self.step_tracker().suspension_state().record_wait_error(error);
@@ -100,7 +138,7 @@ impl Context {
         })
     }
 
-    async fn replay_or_request_wait(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
+    async fn replay_or_request_wait(&self, wait: WaitRequest) -> Result<Option<Received>, Failure> {
         if let Some(why) = self.invalid_wait_error(&wait) {
             return Err(Failure::final_(why));
         }
@@ -117,18 +155,19 @@ impl Context {
                 wait.name
             )));
         }
-        self.load_wait_outcomes().await;
-        if let Some(outcome) = self.checkpoint_cache().wait_outcome(&wait.name, wait.sleep) {
-            return Ok(outcome);
-        }
+        self.warn_of_caught_steps();
         let InputSource::Cluster(client) = self.input_source().clone() else {
-            // A test's next attempt begins after the deadline.
-            self.checkpoint_cache().set_wait_outcome(&wait.name, wait.sleep, None);
-            return match wait.timeout_ms {
-                0 => Ok(None),
-                _ => Err(self.step_tracker().suspension_state().suspend(&wait.name)),
-            };
+            let outcome = self.checkpoint_cache().lock_state().test_signals.resolve(&wait);
+            return outcome.ok_or_else(|| self.suspend_for(wait.signal_name()));
         };
+        self.load_wait_outcomes(&client).await;
+        let resolved = self.checkpoint_cache().lock_state().resolved_waits.remove(&*wait.name);
+        // The cluster rejects a wait that has changed.
+        let is_same =
+            |it: &Signal| (it.sleep, it.signal_name()) == (wait.sleep, wait.signal_name());
+        if let Some(outcome) = resolved.filter(is_same) {
+            return Ok(Received::from_outcome(outcome));
+        }
         // The attempt must learn that it is sealed, even if this future is dropped.
         let unfinished = self.step_tracker().track_running_save();
         let request = async move {
@@ -137,6 +176,12 @@ impl Context {
             result
         };
         tasks::spawn(request).await
+    }
+
+    fn suspend_for(&self, signal: &str) -> Failure {
+        let suspension = self.step_tracker().suspension_state().suspend(signal);
+        self.warn_of_caught_steps();
+        suspension
     }
 
     fn invalid_wait_error(&self, wait: &WaitRequest) -> Option<String> {
@@ -152,8 +197,7 @@ impl Context {
 
     /// Reads the outcomes of earlier waits once, so that replaying them writes nothing to the log.
     /// If the read fails, each wait asks for its own outcome.
-    async fn load_wait_outcomes(&self) {
-        let InputSource::Cluster(client) = self.input_source() else { return };
+    async fn load_wait_outcomes(&self, client: &Client) {
         if !self.had_checkpoints_at_start()
             || self.checkpoint_cache().lock_state().awaited.len() > 1
         {
@@ -164,7 +208,10 @@ impl Context {
         let Ok(Reply::Checkpoints(listing)) = client.request(read).await else { return };
         for signal in listing.signals {
             if matches!(signal.state, SignalState::Received | SignalState::TimedOut) {
-                self.checkpoint_cache().set_wait_outcome(&signal.name, signal.sleep, signal.value);
+                self.checkpoint_cache()
+                    .lock_state()
+                    .resolved_waits
+                    .insert(signal.name.clone(), signal);
             }
         }
     }
@@ -173,16 +220,16 @@ impl Context {
         &self,
         client: &Client,
         wait: WaitRequest,
-    ) -> Result<Option<Bytes>, Failure> {
+    ) -> Result<Option<Received>, Failure> {
         let reply =
             self.request_with_retries(client, Request::WaitForSignal(Box::new(wait))).await?;
         let Reply::WaitState(signal) = reply else { return Err(unexpected_reply().into()) };
         match signal.state {
             SignalState::Received | SignalState::TimedOut => {
                 self.checkpoint_cache().lock_state().has_progress = true;
-                Ok(signal.value)
+                Ok(Received::from_outcome(*signal))
             }
-            SignalState::Open => Err(self.step_tracker().suspension_state().suspend(&signal.name)),
+            SignalState::Open => Err(self.suspend_for(signal.signal_name())),
             SignalState::Unread => Err(unexpected_reply().into()),
         }
     }
@@ -190,6 +237,7 @@ impl Context {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use futures::channel::oneshot;
     use futures::future::{join, ready};
 
@@ -285,6 +333,45 @@ mod tests {
             });
             assert_eq!((next, attempt.saved::<()>("slow")), (expected, result.ok()));
         }
+    }
+
+    #[test]
+    fn only_a_returned_step_failure_asks_for_a_retry_beside_the_wait() {
+        for (error, returned, expected) in [
+            (Failure::new("no"), None, NextStep::StepFailed),
+            (Failure::new("no"), Some(Failure::new("another")), NextStep::Usual),
+            (Failure::retry_after(DAY, "no"), None, NextStep::Usual),
+            (Failure::final_("no"), None, NextStep::Final),
+        ] {
+            let (_, next) = report(&first_attempt(), async |job| {
+                let ask = job.step("ask", || ready(Err::<(), _>(error)));
+                let (_, asked) = join(job.wait_for::<bool>("approval", DAY), ask).await;
+                returned.map_or(asked, Err)
+            });
+            assert_eq!(next, expected);
+        }
+        let (_, next) = report(&first_attempt(), async |job| {
+            let earlier = job.step("deploy", || ready(Err::<(), _>(Failure::new("no")))).await;
+            earlier.and(job.wait_for::<()>("fix", DAY).await.map(drop))
+        });
+        assert_eq!(next, NextStep::Usual);
+    }
+
+    #[test]
+    fn mock_rounds_keep_their_timeouts_and_receive_values_in_order() {
+        let run = |attempt: &TestAttempt| {
+            let job = attempt.context();
+            let round =
+                |n: u8| tasks::block_on(job.wait_for_next::<u8>(&n.to_string(), "say", DAY));
+            (0..).map_while(|n| round(n).ok()).collect::<Vec<_>>()
+        };
+        let attempt = first_attempt().signal("say", &1);
+        assert_eq!((run(&attempt), attempt.waiting_for()), (vec![Some(1)], Some("say".into())));
+        let attempt = attempt.attempt(2);
+        assert_eq!(run(&attempt), [Some(1), None]);
+        let attempt = attempt.signal_with_key("say", &2, "b").signal_with_key("say", &3, "a");
+        let attempt = attempt.signal_with_key("say", &2, "b").attempt(3);
+        assert_eq!(run(&attempt), [Some(1), None, Some(2), Some(3)]);
     }
 
     #[test]

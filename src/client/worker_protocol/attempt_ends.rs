@@ -82,11 +82,14 @@ impl WorkerProtocol {
         if self.stopping.get(&fence).is_some_and(is_void) {
             return self.report_and_remove_stopped(fence, Some(verdict));
         }
-        if let Some(report) = self.progress.take_final_update(fence, now) {
+        let mut progress = None;
+        if self.running.get(&fence).is_some_and(|it| it.attempt.accepts_progress_in_report) {
+            progress = self.progress.take_unconfirmed_update(fence).map(Box::new);
+        } else if let Some(report) = self.progress.take_final_update(fence, now) {
             self.send_progress_request(report);
         }
         if let Some(attempt) = self.remove_attempt(fence) {
-            self.queue_report(fence, &attempt, verdict, next);
+            self.queue_report(fence, &attempt, verdict, next).progress = progress;
         }
     }
 
@@ -170,7 +173,7 @@ impl WorkerProtocol {
         attempt: &AttemptState,
         verdict: Verdict,
         next: NextStep,
-    ) {
+    ) -> &mut AttemptReport {
         self.leased_reports
             .extend(attempt.long_lease_deadlines().map(|overtime| (fence, overtime)));
         let mut report =
@@ -179,7 +182,7 @@ impl WorkerProtocol {
             report.usage = attempt.usage;
         }
         let queue = if is_requeue(&report) { &mut self.returns } else { &mut self.outbox };
-        queue.push_back(report);
+        queue.push_back_mut(report)
     }
 
     /// Forgets a running or ending attempt.

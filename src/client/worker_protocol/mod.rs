@@ -180,6 +180,7 @@ struct AttemptState {
     steps: StepActivity,
     /// What the attempt has used, once it has stopped.
     usage: Usage,
+    accepts_progress_in_report: bool,
 }
 
 impl AttemptState {
@@ -192,6 +193,7 @@ impl AttemptState {
             is_at_most_once: assignment.details.at_most_once,
             steps: StepActivity::Unused,
             usage: Usage::default(),
+            accepts_progress_in_report: assignment.details.extended_reports,
         }
     }
 

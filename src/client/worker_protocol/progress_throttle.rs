@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::client::moment::Moment;
+use crate::jobs::change::Said;
 use crate::jobs::intake::ProgressReport;
 use crate::types::{Fence, JobId};
 
@@ -61,6 +62,12 @@ impl ProgressThrottle {
         now: Moment,
     ) -> Option<ProgressReport> {
         self.jobs.remove(&fence)?.take_report(fence, now)
+    }
+
+    /// Removes a finished job. Returns its last update, unless the cluster has confirmed it.
+    pub(crate) fn take_unconfirmed_update(&mut self, fence: Fence) -> Option<Said> {
+        let updates = self.jobs.remove(&fence)?;
+        updates.newest.or(updates.in_flight).map(|(percent, note)| Said { percent, note })
     }
 
     /// Handles a response. `again` requests a resend of the update, but a newer update takes

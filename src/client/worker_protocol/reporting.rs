@@ -48,7 +48,7 @@ impl WorkerProtocol {
         }
         let mut bytes = 0;
         while let Some(report) = self.outbox.front() {
-            bytes += update_bytes_max(&report.update);
+            bytes += update_bytes_max(&report.update) + report.progress_note_bytes();
             let is_full =
                 self.reports_in_flight.len() == BATCH_UPDATES_MAX || bytes > BATCH_BYTES_MAX / 2;
             if is_full && !self.reports_in_flight.is_empty() {
@@ -71,6 +71,12 @@ impl WorkerProtocol {
                 answered
                     .filter_map(|(update, result)| self.on_report_result(update, result))
                     .collect()
+            }
+            Err(error)
+                if is_next_step_unsupported(&error, &reported)
+                    && reported.iter().any(|it| it.progress.is_some()) =>
+            {
+                reported.into_iter().map(|it| AttemptReport { progress: None, ..it }).collect()
             }
             Err(error) if is_next_step_unsupported(&error, &reported) => {
                 log::warn!("worker {}: {error}; reporting ordinary failures", self.profile.worker);

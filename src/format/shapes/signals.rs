@@ -34,6 +34,18 @@ pub(crate) struct SignalShape {
     /// The wait's deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     until_ms: Option<Number>,
+    /// The signal of a wait that names one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signal: Option<String>,
+    /// In `waiting_for`, the name of such a wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wait: Option<String>,
+    /// The sender's key for the value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    /// The number of steps and cursors that the job had when the wait got its outcome.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<u64>,
 }
 
 impl SignalShape {
@@ -47,6 +59,10 @@ impl SignalShape {
             sender: signal.sender.clone(),
             sent_ms: signal.sent_ms.map(|at| Number(at.0)),
             until_ms: signal.until_ms.map(|at| Number(at.0)),
+            signal: signal.signal.clone(),
+            wait: signal.wait.clone(),
+            key: signal.key.clone(),
+            position: signal.position,
         }
     }
 

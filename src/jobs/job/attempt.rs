@@ -130,6 +130,8 @@ details! {
     has_checkpoints: bool = false, "std::ops::Not::not";
     /// The job has retries, and the cluster accepts a delay that uses one of them.
     counts_delays: bool = false, "std::ops::Not::not";
+    /// The job is a task, and the cluster accepts `progress` and `step_failed` in its report.
+    extended_reports: bool = false, "std::ops::Not::not";
     /// The account in which a worker with `--run-as-owner` runs the command.
     run_as_owner: Option<GroupName> = None, "Option::is_none";
 }
@@ -156,6 +158,7 @@ impl JobDetails {
             resources: Resources::NONE,
             has_checkpoints: false,
             counts_delays: false,
+            extended_reports: false,
             run_as_owner: options.owner_unix_account().cloned(),
         }
     }

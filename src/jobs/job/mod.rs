@@ -7,6 +7,7 @@ pub(crate) mod correction;
 pub(crate) mod owners;
 pub(crate) mod record;
 pub(crate) mod signals;
+pub(crate) mod waiting;
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::checkpoints::limits::{NAME_BYTES_MAX, invalid_name_error};
 use crate::jobs::job::Status;
 use crate::jobs::options::DURATION_MS_MAX;
-use crate::types::{Fence, JobId, Millis};
+use crate::types::{Fence, JobId, Level, Millis};
 
 pub(crate) const SIGNAL_BYTES_MAX: usize = 16 << 10;
 
@@ -28,12 +28,42 @@ pub struct WaitRequest {
     /// Distinguishes a repeated request from a second use of the name in the same attempt.
     #[serde(default)]
     pub(crate) call: u64,
+    /// Makes the wait one *round* of this signal. A *plain* wait has none, and awaits its own name.
+    /// Must stay last, because an empty value is not serialized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) signal: Option<Arc<str>>,
 }
 
 impl WaitRequest {
+    /// Creates a plain wait.
+    #[cfg(any(feature = "json", feature = "server"))]
+    pub(crate) fn new(
+        (job, fence): (JobId, Fence),
+        name: &str,
+        timeout_ms: u64,
+        call: u64,
+    ) -> Self {
+        let name = name.into();
+        Self { job, fence, name, timeout_ms, sleep: false, stop: false, call, signal: None }
+    }
+
+    /// Returns the name that a sender needs.
+    pub(crate) fn signal_name(&self) -> &str {
+        self.signal.as_ref().unwrap_or(&self.name)
+    }
+
+    pub(crate) fn level(&self) -> Level {
+        if self.signal.is_some() { Level::SIGNAL_QUEUES } else { Level::WAITS }
+    }
+
     /// Returns an error message if the request is invalid in any state.
     pub(crate) fn validation_error(&self) -> Option<String> {
-        signal_name_error(&self.name).or_else(|| {
+        if self.sleep && self.signal.is_some() {
+            return Some(
+                "a sleep would discard the value of its `signal`: omit one of them".into(),
+            );
+        }
+        [&self.name, self.signal_name()].into_iter().find_map(signal_name_error).or_else(|| {
             (self.timeout_ms > DURATION_MS_MAX)
                 .then(|| format!("the wait {:?} exceeds ten years: shorten it", self.name))
         })
@@ -67,6 +97,7 @@ impl SignalState {
 /// A wait, its signal, or both. The times are wall times.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signal {
+    /// The name of the wait, or else of the signal.
     pub(crate) name: String,
     pub(crate) state: SignalState,
     #[serde(default)]
@@ -80,6 +111,41 @@ pub struct Signal {
     /// The deadline, once the wait has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) until_ms: Option<Millis>,
+    /// The signal of a round.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) signal: Option<String>,
+    /// The name of a round that holds its job. `name` is then the signal's, which a sender needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wait: Option<String>,
+    /// The sender's key for the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    /// The number of checkpoints that the job had when the wait was resolved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) position: Option<u64>,
+}
+
+#[cfg(any(feature = "json", feature = "server"))]
+impl Signal {
+    /// Returns the name that a sender needs.
+    pub(crate) fn signal_name(&self) -> &str {
+        self.signal.as_ref().unwrap_or(&self.name)
+    }
+}
+
+/// A signal's value, and its sender's key.
+#[cfg(feature = "json")]
+#[derive(Clone, Debug)]
+pub(crate) struct Received {
+    pub(crate) value: Bytes,
+    pub(crate) key: Option<String>,
+}
+
+#[cfg(feature = "json")]
+impl Received {
+    pub(crate) fn from_outcome(Signal { value, key, .. }: Signal) -> Option<Self> {
+        Some(Self { value: value?, key })
+    }
 }
 
 /// The cluster's confirmation that it has stored a signal.
@@ -101,6 +167,28 @@ pub struct NewSignal {
     pub(crate) text: Bytes,
     /// The value for a payload job, unless the sender's text is not JSON.
     pub(crate) json: Option<Bytes>,
+    /// Must stay last, because the default is not serialized.
+    #[serde(default, skip_serializing_if = "SendOptions::is_plain")]
+    pub(crate) options: SendOptions,
+}
+
+/// Which of a signal's values a send concerns.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SendOptions {
+    /// A signal has one value per key. No key counts as one key.
+    pub(crate) key: Option<String>,
+    /// Overwrite the value that failed the job.
+    pub(crate) replace: bool,
+}
+
+impl SendOptions {
+    fn is_plain(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn level(&self) -> Level {
+        if self.is_plain() { Level::WAITS } else { Level::SIGNAL_QUEUES }
+    }
 }
 
 #[cfg(feature = "server")]
@@ -115,7 +203,8 @@ impl NewSignal {
             Some(Ok(string)) if is_json => string.unwrap_or_default().into(),
             Some(_) | None => value.clone(),
         };
-        Ok(Self { job, name: name.into(), text, json: json.map(|it| it.to_owned().into()) })
+        let json = json.map(|it| it.to_owned().into());
+        Ok(Self { job, name: name.into(), text, json, options: SendOptions::default() })
     }
 }
 
@@ -135,17 +224,26 @@ pub enum SignalError {
 }
 
 pub(crate) fn signal_name_error(name: &str) -> Option<String> {
-    invalid_name_error(name).map(|_| {
-        format!(
-            "invalid name of a wait or signal: expected 1 to {NAME_BYTES_MAX} bytes without \
-             control characters"
-        )
+    identifier_error("name of a wait or signal", name)
+}
+
+pub(crate) fn signal_key_error(key: &str) -> Option<String> {
+    identifier_error("key of a signal", key)
+}
+
+fn identifier_error(what: &str, text: &str) -> Option<String> {
+    invalid_name_error(text).map(|_| {
+        format!("invalid {what}: expected 1 to {NAME_BYTES_MAX} bytes without control characters")
     })
 }
 
-/// Returns an error message if no job could accept a signal with this name and size.
-pub(crate) fn invalid_signal_error(name: &str, value_bytes: usize) -> Option<String> {
-    signal_name_error(name).or_else(|| {
+/// Returns an error message if no job could accept a signal with this name, key and size.
+pub(crate) fn invalid_signal_error(
+    name: &str,
+    key: Option<&str>,
+    value_bytes: usize,
+) -> Option<String> {
+    signal_name_error(name).or_else(|| signal_key_error(key?)).or_else(|| {
         (value_bytes > SIGNAL_BYTES_MAX).then(|| {
             format!(
                 "signal {name:?} has a value of {value_bytes} bytes, and the limit is \

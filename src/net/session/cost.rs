@@ -68,7 +68,8 @@ pub(super) fn response_bytes_estimate(request: &Request) -> usize {
     let items = match request.plain() {
         Request::ListJobs(filter)
         | Request::ListJobsBySubmission(filter)
-        | Request::ListOwnedJobs { filter, .. } => {
+        | Request::ListOwnedJobs { filter, .. }
+        | Request::ListWaitingJobs { filter, .. } => {
             usize::try_from(filter.limit).unwrap_or(usize::MAX)
         }
         Request::WaitJobs { ids, .. } => ids.len(),

@@ -2,6 +2,7 @@
 
 use crate::jobs::access::{Right, Secret};
 use crate::jobs::job::Status;
+use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
 use crate::types::{Index, JobId, QueueName};
 
 /// Maximum rows in a table. A larger limit is clamped.
@@ -65,7 +66,12 @@ pub const VERBS: [(&str, &str, &str, &str); 23] = [
     ("leader", "", "show the leader's id, address and term", "leader"),
     ("nodes", "", "list the nodes as this node sees them", "nodes"),
     ("raft", "", "show this node's Raft state", "raft"),
-    ("jobs", "[queue=Q] [status=S] [limit=N]", "list jobs", "jobs status=running limit=50"),
+    (
+        "jobs",
+        "[queue=Q] [status=S] [signal=NAME] [limit=N]",
+        "list jobs",
+        "jobs status=running limit=50",
+    ),
     ("job", "ID", "show one job with its output", "job 0192f3a07c6e4b1d8f00a1b2c3d4e5f6"),
     ("dead", "[N]", "list failed jobs, newest first", "dead 5"),
     ("workers", "[limit=N]", "list workers", "workers"),
@@ -123,36 +129,46 @@ pub type Fault = String;
 
 /// Parses a non-blank line. Command names ignore case, and a unique prefix is enough.
 pub fn parse(line: &str) -> Result<Command, Fault> {
+    match parse_with_wait_filter(line)? {
+        (command, None) => Ok(command),
+        (_, Some(_)) => Err("a `Command` cannot select jobs by their wait".into()),
+    }
+}
+
+/// Like [`parse`], with the part of a `jobs` command that the released [`Command`] cannot hold.
+pub(super) fn parse_with_wait_filter(line: &str) -> Result<(Command, Option<WaitFilter>), Fault> {
     let mut words = line.split_whitespace();
     let verb = find_command(&words.next().unwrap_or_default().to_lowercase())?;
     let rest: Vec<&str> = words.collect();
-    let limit = || Arguments::parse(verb, &rest, &["limit"])?.take_row_limit();
+    if verb != "jobs" {
+        return Ok((parse_arguments(verb, &rest)?, None));
+    }
+    let mut found =
+        Arguments::parse(verb, &rest, &["queue", "status", "state", "signal", "limit"])?;
+    let queue = found.take("queue").map(QueueName::new).transpose();
+    let queue = queue.map_err(|error| format!("queue: {error}"))?;
+    let status = found.take("status").or_else(|| found.take("state"));
+    let status = status.map(|word| parse_list_status(&word.to_lowercase())).transpose()?;
+    let wait = WaitFilter::new(status, found.take("signal").map(String::from))?;
+    let (status, limit) = (status.map(|(status, _)| status), found.take_row_limit()?);
+    Ok((Command::Jobs { queue, status, limit }, wait))
+}
+
+fn parse_arguments(verb: &str, rest: &[&str]) -> Result<Command, Fault> {
+    let limit = || Arguments::parse(verb, rest, &["limit"])?.take_row_limit();
     match verb {
         "help" => Ok(Command::Help(match rest.first() {
             Some(word) => Some(find_command(&word.to_lowercase())?.to_owned()),
             None => None,
         })),
-        "job" => parse_job_id(verb, &rest).map(Command::Job),
-        "why" => parse_job_id(verb, &rest).map(Command::Why),
-        "output" => parse_job_id(verb, &rest).map(Command::Output),
-        "auth" => match rest.as_slice() {
+        "job" => parse_job_id(verb, rest).map(Command::Job),
+        "why" => parse_job_id(verb, rest).map(Command::Why),
+        "output" => parse_job_id(verb, rest).map(Command::Output),
+        "auth" => match rest {
             [token] => Ok(Command::Auth(Secret::new(token))),
             _ => Err("auth takes one token".into()),
         },
-        "jobs" => {
-            let mut found = Arguments::parse(verb, &rest, &["queue", "status", "state", "limit"])?;
-            let queue = found.take("queue").map(QueueName::new).transpose();
-            Ok(Command::Jobs {
-                queue: queue.map_err(|error| format!("queue: {error}"))?,
-                status: found
-                    .take("status")
-                    .or_else(|| found.take("state"))
-                    .map(parse_status)
-                    .transpose()?,
-                limit: found.take_row_limit()?,
-            })
-        }
-        "dead" => match rest.as_slice() {
+        "dead" => match rest {
             [count] if !count.contains('=') => Ok(Command::Dead { limit: parse_row_count(count)? }),
             _ => Ok(Command::Dead { limit: limit()? }),
         },
@@ -160,14 +176,14 @@ pub fn parse(line: &str) -> Result<Command, Fault> {
         "queues" => Ok(Command::Queues { limit: limit()? }),
         "cron" => Ok(Command::Cron { limit: limit()? }),
         "log" => {
-            let mut found = Arguments::parse(verb, &rest, &["from", "limit"])?;
+            let mut found = Arguments::parse(verb, rest, &["from", "limit"])?;
             Ok(Command::Log {
                 from: found.take_number("from")?.map(Index),
                 limit: found.take_row_limit()?,
             })
         }
         _ => {
-            Arguments::parse(verb, &rest, &[])?;
+            Arguments::parse(verb, rest, &[])?;
             parse_without_arguments(verb)
         }
     }
@@ -190,12 +206,6 @@ fn parse_without_arguments(verb: &str) -> Result<Command, Fault> {
         "quit" => Command::Quit,
         other => return Err(format!("unknown command {other}; try: help")),
     })
-}
-
-fn parse_status(word: &str) -> Result<Status, Fault> {
-    let wanted = word.to_lowercase();
-    let found = Status::ALL.into_iter().find(|status| status.as_str() == wanted);
-    found.ok_or_else(|| "status must be pending, running, completed, failed or cancelled".into())
 }
 
 /// Parses the arguments of a command that takes exactly one job id.

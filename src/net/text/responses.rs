@@ -7,6 +7,7 @@ use async_std::channel;
 use async_std::future::timeout;
 
 use crate::jobs::intake::Progress;
+use crate::jobs::job::waiting::{WaitFilter, WaitKind};
 use crate::jobs::job::{JobView, Serves, Status};
 use crate::jobs::options::Options;
 use crate::jobs::terminal::{Colours, readable};
@@ -35,13 +36,21 @@ const COMMAND_CHARS_MAX: usize = 1024;
 
 /// Responds to a command. The last line is `OK` or `ERR CODE message`.
 pub async fn answer(ctx: &Arc<Ctx>, command: Command) -> String {
-    match execute(ctx, command).await {
+    answer_with_wait_filter(ctx, command, None).await
+}
+
+pub(super) async fn answer_with_wait_filter(
+    ctx: &Arc<Ctx>,
+    command: Command,
+    wait: Option<WaitFilter>,
+) -> String {
+    match execute(ctx, command, wait).await {
         Ok(text) => format!("{text}OK\n"),
         Err(error) => format!("ERR {error}\n"),
     }
 }
 
-async fn execute(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
+async fn execute(ctx: &Arc<Ctx>, command: Command, wait: Option<WaitFilter>) -> TextResponse {
     match command {
         Command::Help(verb) => Ok(render_help(ctx, verb.as_deref())),
         Command::Ping => Ok("pong\n".into()),
@@ -67,8 +76,8 @@ async fn execute(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
         }
         Command::Nodes => render_from_local_view(ctx, move |look| Ok(render_nodes(look))).await,
         Command::Jobs { queue, status, limit } => {
-            render_from_local_view(ctx, move |look| Ok(render_jobs(look, queue, status, limit)))
-                .await
+            let filter = Filter { status, queue, wait, limit, ..Filter::default() };
+            render_from_local_view(ctx, move |look| Ok(render_jobs(look, &filter))).await
         }
         Command::Job(id) => render_from_local_view(ctx, move |look| render_job(look, id)).await,
         Command::Why(id) => {
@@ -200,7 +209,7 @@ fn format_or_dash<T: ToString>(value: Option<T>) -> String {
 fn render_status(ctx: &Ctx, look: &Look) -> String {
     let (raft, cluster) = (&look.raft, &look.cluster);
     let view = ctx.shared.view.load();
-    let counts = look.machine.counts();
+    let (counts, waits) = (look.machine.counts(), look.machine.wait_counts(None));
     // A follower is in contact only with its leader, so it cannot tell which nodes are down.
     let alive =
         cluster.from_leader.then(|| cluster.nodes.iter().filter(|node| node.is_alive).count());
@@ -233,6 +242,8 @@ fn render_status(ctx: &Ctx, look: &Look) -> String {
             ("workers_live", counts.workers_live.to_string()),
             ("connections", ctx.metrics().connections_open.value().to_string()),
             ("uptime_s", uptime_s.to_string()),
+            ("jobs_waiting", waits.waiting.to_string()),
+            ("jobs_sleeping", waits.sleeping.to_string()),
         ])
 }
 
@@ -345,17 +356,13 @@ fn format_age(look: &Look, at: Millis) -> String {
     }
 }
 
-fn render_jobs(
-    look: &Look,
-    queue: Option<QueueName>,
-    status: Option<Status>,
-    limit: usize,
-) -> String {
-    let filter = Filter { status, queue, limit, ..Filter::default() };
-    let (page, more) = look.machine.list(&filter);
-    let mut table = Table::new(&["ID", "QUEUE", "STATUS", "ATT", "WORKER", "EXIT", "AGE"]);
+fn render_jobs(look: &Look, filter: &Filter) -> String {
+    let (page, more) = look.machine.list(filter);
+    let mut headings = vec!["ID", "QUEUE", "STATUS", "ATT", "WORKER", "EXIT", "AGE"];
+    headings.extend(filter.wait.is_some().then_some("WAITING_FOR"));
+    let mut table = Table::new(&headings);
     for job in &page {
-        table.row(vec![
+        let mut cells = vec![
             job.id.to_string(),
             job.queue.to_string(),
             job.status.as_str().into(),
@@ -363,7 +370,10 @@ fn render_jobs(
             format_or_dash(job.worker.as_ref()),
             format_or_dash(job.exit_code),
             format_age(look, job.created_ms),
-        ]);
+        ];
+        let stored = look.machine.job(job.id).filter(|_| filter.wait.is_some());
+        cells.extend(stored.and_then(|it| Some(it.awaited_signal_or_sleep()?.0.into())));
+        table.row(cells);
     }
     let rest = if more {
         "# there are more jobs; use limit=N, or run: raftq list --after ID\n"
@@ -421,8 +431,8 @@ fn render_job(look: &Look, id: JobId) -> TextResponse {
         .filter(|(name, differs, _)| *differs && !OPTIONS_ALWAYS_SHOWN.contains(name));
     lines.extend(others.map(|(name, _, value)| (name, value.to_string())));
     lines.extend(kept.owner().map(|owner| ("owner", owner.to_string())));
-    if let Some((name, is_sleep)) = kept.awaited_signal_or_sleep() {
-        lines.push((if is_sleep { "sleeping" } else { "waiting_for" }, name.into()));
+    if let Some((name, kind)) = kept.awaited_signal_or_sleep() {
+        lines.push((if kind == WaitKind::Sleep { "sleeping" } else { "waiting_for" }, name.into()));
     }
     let mut text = local_view_header(look) + &pairs(&lines);
     text.push_str(&format_attempts(&job));

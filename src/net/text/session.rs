@@ -192,7 +192,10 @@ impl<'a> TextSession<'a> {
                 .await?;
             return Ok(Flow::Close);
         }
-        let command = command::parse(&text);
+        let (command, wait) = match command::parse_with_wait_filter(&text) {
+            Ok((command, wait)) => (Ok(command), wait),
+            Err(fault) => (Err(fault), None),
+        };
         if let Ok(command) = &command
             && let Err(refusal) = self.authorize_or_store_token(command).await
         {
@@ -208,7 +211,7 @@ impl<'a> TextSession<'a> {
                 self.is_shell = true;
                 "raftq, read-only; type help for the commands, quit to exit\nOK\n".into()
             }
-            Ok(command) => responses::answer(self.ctx, command).await,
+            Ok(command) => responses::answer_with_wait_filter(self.ctx, command, wait).await,
             Err(fault) => format!("ERR INVALID_ARGUMENT {fault}\n"),
         };
         self.write_text(&answer).await?;

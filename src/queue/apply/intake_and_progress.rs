@@ -4,6 +4,7 @@ use crate::jobs::change::{Change, Said, What};
 use crate::jobs::command::{UpdateOutcome, WorkerOutcome};
 use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX, Progress, ProgressReport};
 use crate::jobs::job::Status;
+use crate::jobs::next_step::AttemptReport;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::truncate;
 use crate::queue::machine::Machine;
@@ -47,6 +48,21 @@ impl Machine {
         });
         self.record_progress(report.job, reported);
         UpdateOutcome::Applied
+    }
+
+    /// Records the progress in a report, unless it has already arrived in a request of its own.
+    pub(in crate::queue) fn apply_last_progress(&mut self, report: &AttemptReport) {
+        let Some(Said { percent, note }) = report.progress.as_deref() else { return };
+        let (job, fence) = (report.update.job, report.update.fence);
+        let stored = self.jobs.get(&job).and_then(|job| job.extra.as_ref()?.progress.as_ref());
+        if stored.is_none_or(|it| (it.percent, &it.note) != (*percent, note)) {
+            self.apply_progress(&ProgressReport {
+                job,
+                fence,
+                percent: *percent,
+                note: note.clone(),
+            });
+        }
     }
 
     /// Returns the error for a request whose attempt is not running.

@@ -48,7 +48,7 @@ impl PriorState {
             change.exit_code = ending.exit_code;
             change.error = ending.error.as_deref().and_then(error);
         } else if what == What::Retrying
-            && !job.is_suspended()
+            && (!job.is_suspended() || job.is_retrying_beside_wait())
             && let Some(past) = job.extra.as_ref().and_then(|extra| extra.past.back())
         {
             change.exit_code = past.exit_code;

@@ -309,7 +309,7 @@ impl Machine {
         self.finish_stopping_attempt(update.job, update.fence);
         let Some(job) = self.jobs.get(&update.job) else { return UpdateOutcome::NotFound };
         if job.is_suspension_report(update, next) {
-            self.apply_suspension_report(update);
+            self.apply_suspension_report(update, next);
             return UpdateOutcome::Applied;
         }
         let current = job.fence() == Some(update.fence) || is_planted(Bug::FenceUnchecked);

@@ -52,9 +52,7 @@ impl Machine {
         let is_over = next == NextStep::Final
             || job.options().is_at_most_once()
             || !is_free && job.attempts_used() > job.options().retries;
-        let failed = job.attempts_used().saturating_add(put_off);
-        let failed = failed.saturating_sub(job.constraints().timed_retries);
-        let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));
+        let pause = delay_ms.unwrap_or_else(|| next_backoff_ms(job));
         let held = Millis(self.now.0.saturating_add(pause));
         if next.delays_whole_group() && pause > 0 {
             let (queue, group) = (job.queue.clone(), job.group().cloned());
@@ -429,7 +427,7 @@ pub(in crate::queue) fn unknown_outcome_failure(why: &str) -> End {
 /// Decides what follows a failed attempt. The report takes precedence over the job's final exit
 /// codes, which take precedence over the attempt's note.
 fn next_step_after_failure(job: &Job, end: &End, reported: NextStep) -> NextStep {
-    if reported != NextStep::Usual || !end.reported {
+    if !matches!(reported, NextStep::Usual | NextStep::StepFailed) || !end.reported {
         return reported;
     }
     let setup = job.options().setup.as_ref();
@@ -437,6 +435,14 @@ fn next_step_after_failure(job: &Job, end: &End, reported: NextStep) -> NextStep
         true => NextStep::Final,
         false => job.constraints().next_step,
     }
+}
+
+/// Returns the backoff that follows a failure of the running attempt.
+pub(super) fn next_backoff_ms(job: &Job) -> u64 {
+    let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
+    let failed = job.attempts_used().saturating_add(put_off);
+    let failed = failed.saturating_sub(job.constraints().timed_retries);
+    backoff_ms(job.options(), failed, job.id, job.fence())
 }
 
 /// Returns the delay before a retry: exponential backoff plus jitter.

@@ -24,6 +24,7 @@ use crate::queue::job::Job;
 use crate::queue::memo::Memo;
 use crate::queue::queues::{Queue, QueueCounts, RULES_BYTES, Rules};
 use crate::queue::task_counts::TaskCounts;
+use crate::queue::wait_counts::WaitingJobs;
 use crate::types::{GroupName, JobId, Millis, QueueName};
 
 /// The owner of a timer.
@@ -58,6 +59,7 @@ pub struct Ended {
 /// - `suspects`: the running jobs that are suspects.
 /// - `sizes`: the sizes of the unfinished jobs.
 /// - `tasks`: the number of jobs of each task.
+/// - `waiting`: the number of jobs that a wait holds.
 /// - `finished`: the completed and cancelled jobs, in finish order.
 /// - `dead` and `dead_ids`: the failed jobs, in finish order and by id.
 /// - `dead_by_sequence`: the jobs of `dead_ids`, in the order of submission.
@@ -84,6 +86,7 @@ pub struct Indexes {
     suspects: RunningSuspects,
     sizes: JobSizeCounts,
     tasks: TaskCounts,
+    waiting: WaitingJobs,
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
@@ -112,6 +115,10 @@ impl Indexes {
 
     pub(in crate::queue) fn task_counts(&self) -> &TaskCounts {
         &self.tasks
+    }
+
+    pub(in crate::queue) fn waiting_jobs(&self) -> &WaitingJobs {
+        &self.waiting
     }
 
     pub(in crate::queue) fn arrays(&self) -> &ArrayPlaces {
@@ -156,6 +163,7 @@ impl Indexes {
             self.suspects.add(job);
             self.sizes.add_or_remove_job(job, true);
             self.tasks.add(job);
+            self.waiting.add_or_remove_job(job, true);
             self.update_array_and_owner_counts(job, true);
         }
         let queue = match self.queues.get_mut(&job.queue) {
@@ -289,6 +297,7 @@ impl Indexes {
             self.suspects.remove(job);
             self.sizes.add_or_remove_job(job, false);
             self.tasks.remove(job);
+            self.waiting.add_or_remove_job(job, false);
             self.update_array_and_owner_counts(job, false);
         }
         match (job.status, &job.ending) {

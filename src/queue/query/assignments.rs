@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use crate::jobs::job::Assignment;
-use crate::queue::job::Job;
+use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::Whole;
 use crate::types::{Fence, Incarnation, Level, WorkerId};
@@ -106,6 +106,9 @@ impl Machine {
                 job.build_attempt_for_worker(fence, whole, clean, lease_ms, resources);
             attempt.details.counts_delays =
                 attempt.details.retries > 0 && self.level >= Level::PLACEMENT;
+            attempt.details.extended_reports = job.kind == Kind::Payload
+                && job.task_name().is_some()
+                && self.level >= Level::SIGNAL_QUEUES;
             assignments.push(attempt.into());
         }
         (assignments, true)

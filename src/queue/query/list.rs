@@ -2,6 +2,7 @@
 
 use std::collections::BinaryHeap;
 
+use crate::jobs::job::waiting::WaitFilter;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::text_search::{IdPart, Text};
@@ -64,6 +65,8 @@ pub struct Filter {
     pub tag: Option<Tag>,
     pub group: Option<GroupName>,
     pub owner: Option<GroupName>,
+    /// The wait or sleep that holds the job.
+    pub wait: Option<WaitFilter>,
     /// The callback of the job's batch.
     pub batch: Option<JobId>,
     /// The cron that submitted the job.
@@ -97,6 +100,10 @@ impl Filter {
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
             && self.group.as_ref().is_none_or(|group| job.group() == Some(group))
             && self.owner.as_ref().is_none_or(|owner| job.owner() == Some(owner))
+            && self
+                .wait
+                .as_ref()
+                .is_none_or(|wait| job.awaited_signal_or_sleep().is_some_and(|it| wait.matches(it)))
             && self
                 .cron
                 .as_ref()

@@ -153,11 +153,22 @@ impl Machine {
             let text = format!("It is sleeping in '{name}' until {until}.");
             return Some(JobReason::Sleeping { text, name, until_ms });
         }
-        let text = format!(
-            "It is waiting for the signal '{name}' until {until}. To send it: raftq send {} NAME \
-             [VALUE]",
-            job.id
-        );
+        let mut text = String::new();
+        if job.is_retrying_beside_wait() {
+            let at = self.calendar.hold_end_wall_time(job).map(format_utc);
+            let when = at.map_or("now".into(), |at| format!("at {at}"));
+            text += &format!("A step has failed, and its retry is due {when}. ");
+        }
+        if let Some(other) = job.signal_records().iter().rfind(|it| it.is_unread()) {
+            text += &format!("It has an unread value of the signal '{}'. ", other.signal_name());
+        }
+        // Any other name could mean something to a shell.
+        let is_word = name.starts_with(char::is_alphanumeric)
+            && name.chars().all(|it| it.is_alphanumeric() || "-_.:/".contains(it));
+        let word = if is_word { &name } else { "NAME" };
+        let key = if job.has_value_for(&name) { " --key KEY" } else { "" };
+        text += &format!("It is waiting for the signal '{name}' until {until}. ");
+        text += &format!("To send it: raftq send {} {word} [VALUE]{key}", job.id);
         Some(JobReason::Waiting { text, name, until_ms })
     }
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::job::signals::invalid_signal_error;
+use crate::jobs::job::signals::{invalid_signal_error, signal_name_error};
 use crate::msgpack::unpack::list;
 use crate::queue::machine::Machine;
 use crate::queue::signals::{
-    EARLY_SIGNALS_MAX, JOB_SIGNAL_BYTES_MAX, LatestWaits, SignalRecord, WAITS_MAX,
+    JOB_SIGNAL_BYTES_MAX, LatestWaits, SignalRecord, UNREAD_VALUES_MAX, WAITS_MAX,
 };
 use crate::queue::snapshot::image::{GROUP_BYTES, ImageError, Part, SIGNALS, encode_part};
 use crate::queue::snapshot::restore_job::inconsistency_error;
@@ -42,8 +42,11 @@ impl Machine {
     pub(super) fn restore_signals(&mut self, saved: JobSignalsRecord) -> Result<(), ImageError> {
         let JobSignalsRecord { job: id, latest, records } = saved;
         let is_valid = self.level >= Level::WAITS
-            && (1..=WAITS_MAX + EARLY_SIGNALS_MAX).contains(&records.len())
-            && records.iter().all(|it| invalid_signal_error(&it.name, it.value_bytes()).is_none())
+            && (1..=WAITS_MAX + UNREAD_VALUES_MAX).contains(&records.len())
+            && records.iter().all(|it| signal_name_error(&it.name).is_none())
+            && records.iter().all(|it| {
+                invalid_signal_error(it.signal_name(), it.key(), it.value_bytes()).is_none()
+            })
             && records.iter().map(|it| it.value_bytes()).sum::<usize>() <= JOB_SIGNAL_BYTES_MAX
             && self.jobs.get(&id).is_some_and(|job| !job.has_waits_or_signals());
         if !is_valid {
@@ -52,7 +55,9 @@ impl Machine {
         self.change_job(id, |job| {
             job.change_signals(|signals| {
                 signals.latest = latest;
-                records.into_iter().for_each(|record| signals.put(Arc::unwrap_or_clone(record)));
+                records
+                    .into_iter()
+                    .for_each(|record| signals.put(None, Arc::unwrap_or_clone(record)));
             });
         });
         self.indexes.take_touched();

@@ -392,6 +392,10 @@ impl<W> Replica<W> {
                 wait.fence = self.zero_fence_if_not_owned(owner, wait.job, wait.fence)?;
                 Ok(Request::WaitForSignal(wait))
             }
+            Request::NoteWaitError { job, fence, error } => {
+                let fence = self.zero_fence_if_not_owned(owner, job, fence)?;
+                Ok(Request::NoteWaitError { job, fence, error })
+            }
             Request::ReadCheckpoints { id, fence: Some(fence), name } => {
                 let fence = Some(self.zero_fence_if_not_owned(owner, id, fence)?);
                 Ok(Request::ReadCheckpoints { id, fence, name })

@@ -9,6 +9,7 @@ mod name_claims;
 pub(super) mod refill;
 mod tasks;
 mod throttle;
+mod wait_errors;
 pub mod worker_liveness;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use crate::replica::leader::leases::PendingLeases;
 use crate::replica::leader::name_claims::NameClaims;
 use crate::replica::leader::refill::UnappliedEntries;
 use crate::replica::leader::throttle::Throttle;
+use crate::replica::leader::wait_errors::WaitErrors;
 use crate::replica::leader::worker_liveness::Liveness;
 use crate::replica::membership::changes::MemberChecks;
 use crate::replica::membership::level::LevelUpgrade;
@@ -65,6 +67,7 @@ pub(super) struct LeaderState {
     pub(super) member_checks: MemberChecks,
     pub(super) throttle: Throttle,
     pub(super) catch_ups: CatchUps,
+    pub(super) wait_errors: WaitErrors,
     /// The term of the previous leader, until its [`Liveness::silent_workers`] have arrived.
     awaited_handover: Option<Term>,
 }

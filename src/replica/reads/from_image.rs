@@ -5,6 +5,7 @@ use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::Status;
 use crate::jobs::job::owners::{CommandWorker, OwnerSettings};
 use crate::jobs::job::record::JobRecord;
+use crate::jobs::job::waiting::{WaitingJob, WaitingPage};
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
@@ -59,6 +60,13 @@ pub(crate) fn build_reply_for_caller(
         Request::ListOwnedJobs { owner, filter } => {
             let owner = Some(owner.clone());
             list_jobs(machine, &JobFilter { owner, by_submission: true, ..job_filter(filter) })
+        }
+        Request::ListWaitingJobs { wait, owner, filter } => {
+            let (wait, owner) = (Some(wait.clone()), owner.clone());
+            list_waiting_jobs(
+                machine,
+                &JobFilter { wait, owner, by_submission: true, ..job_filter(filter) },
+            )
         }
         Request::GetOwners => Reply::Owners(OwnerSettings {
             enabled: machine.keys().is_recording_owners(),
@@ -181,6 +189,16 @@ fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
             Reply::Jobs { jobs: page.jobs, more: page.next.is_some(), after: page.next }
         }
     }
+}
+
+fn list_waiting_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
+    let reply = list_jobs(machine, filter);
+    let Reply::Jobs { jobs, after, .. } = reply else { return reply };
+    let jobs = jobs.into_iter().filter_map(|job| {
+        Some(WaitingJob { wait: machine.current_wait(machine.job(job.id)?)?, job })
+    });
+    let counts = machine.wait_counts(filter.queue.as_ref());
+    Reply::WaitingJobs(Box::new(WaitingPage { jobs: jobs.collect(), after, counts }))
 }
 
 /// Looks up a job. If `fence` is set, it must be that of the running attempt.
@@ -333,6 +351,7 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         meta: filter.meta.clone(),
         group: filter.group.clone(),
         owner: None,
+        wait: None,
         text: filter.text.as_deref().map(Text::new),
         since: filter.since_ms,
         until: filter.until_ms,

@@ -189,6 +189,7 @@ impl<W> Replica<W> {
             | Request::ListTokens
             | Request::GetOwners
             | Request::ListOwnedJobs { .. }
+            | Request::ListWaitingJobs { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

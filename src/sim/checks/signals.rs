@@ -1,8 +1,11 @@
 //! Checks waits and signals against a model that follows the log:
 //!
-//! 1. A wait has one outcome: the first signal before its deadline, or else the timeout.
+//! 1. A wait has one outcome: the oldest unread value of its signal, or else the timeout. Each
+//!    value is therefore received at most once, and in order.
 //! 2. An attempt that finds a wait open ends in that wait, and uses no retry.
 //! 3. The job is then held until the signal or the deadline, and no longer.
+//! 4. A signal accepts one value per key, until a plain wait closes it. Only the last value that a
+//!    failed job received can be replaced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,17 +27,32 @@ pub(super) struct SignalWatch(BTreeMap<JobId, JobWaits>);
 #[derive(Debug, Default)]
 struct JobWaits {
     waits: BTreeMap<Arc<str>, Wait>,
+    /// All accepted values, oldest first.
+    values: Vec<Value>,
+    /// The waits in the order in which they were last found unresolved.
+    order: Vec<Arc<str>>,
     sealed: Option<SealedAttempt>,
     /// The wait that a manual retry reopens.
     last_timeout: Option<Arc<str>>,
+    /// The wait whose value can be replaced.
+    last_reader: Option<Arc<str>>,
     has_finished: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Wait {
-    deadline: Option<Millis>,
-    value: Option<Bytes>,
+    signal: Arc<str>,
+    is_plain: bool,
+    deadline: Millis,
     has_outcome: bool,
+}
+
+#[derive(Debug)]
+struct Value {
+    signal: Arc<str>,
+    key: Option<String>,
+    text: Bytes,
+    reader: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -89,9 +107,12 @@ impl SignalWatch {
 impl JobWaits {
     fn apply_retry_or_run_now(&mut self, job: &Job, command: &Command) {
         if self.has_finished && !job.status.is_final() {
-            let reopened = self.last_timeout.take();
-            let is_restart = matches!(command, Command::RestartJob(..));
-            self.waits.retain(|name, _| !is_restart && reopened.as_ref() != Some(name));
+            if matches!(command, Command::RestartJob(..)) {
+                *self = Self::default();
+            }
+            if let Some(reopened) = self.last_timeout.take() {
+                self.waits.remove(&reopened);
+            }
             self.sealed = None;
         }
         self.has_finished = job.status.is_final();
@@ -109,14 +130,21 @@ impl JobWaits {
     ) -> Result<(), Violation> {
         let (fence, name) = (request.fence, Arc::clone(&request.name));
         let is_sealed = self.sealed.as_ref().is_some_and(|it| it.fence == fence);
-        let wait = self.waits.entry(Arc::clone(&name)).or_default();
-        let deadline = *wait.deadline.get_or_insert(Millis(now.0 + request.timeout_ms));
-        let expected = match &wait.value {
-            Some(value) if !is_sealed => (SignalState::Received, Some(value)),
-            None if !is_sealed && deadline <= now => (SignalState::TimedOut, None),
+        let (signal, is_plain) = (request.signal_name().into(), request.signal.is_none());
+        let deadline = Millis(now.0 + request.timeout_ms);
+        let new = Wait { signal, is_plain, deadline, has_outcome: false };
+        let wait = self.waits.entry(Arc::clone(&name)).or_insert(new);
+        let reader = wait.has_outcome.then_some(&name);
+        let value = self
+            .values
+            .iter_mut()
+            .find(|it| it.signal == wait.signal && it.reader.as_ref() == reader);
+        let expected = match &value {
+            Some(it) if !is_sealed => (SignalState::Received, Some((&it.text, &it.key))),
+            None if !is_sealed && wait.deadline <= now => (SignalState::TimedOut, None),
             Some(_) | None => (SignalState::Open, None),
         };
-        if (found.state, found.value.as_ref()) != expected {
+        if (found.state, found.value.as_ref().map(|text| (text, &found.key))) != expected {
             return Err(format!(
                 "a wait of job {} returned {found:?}; expected {expected:?}",
                 job.id
@@ -125,7 +153,12 @@ impl JobWaits {
         if is_sealed || wait.has_outcome {
             return Ok(());
         }
-        wait.has_outcome = found.state != SignalState::Open;
+        (wait.has_outcome, wait.is_plain) = (found.state != SignalState::Open, is_plain);
+        self.order.push(Arc::clone(&name));
+        self.last_reader = (value.is_some() && !request.sleep).then(|| Arc::clone(&name));
+        if let Some(value) = value {
+            value.reader = Some(Arc::clone(&name));
+        }
         self.last_timeout =
             (found.state == SignalState::TimedOut && !request.sleep).then(|| Arc::clone(&name));
         if !wait.has_outcome {
@@ -143,21 +176,45 @@ impl JobWaits {
         is_accepted: bool,
         now: Millis,
     ) -> Result<(), Violation> {
-        let wait = self.waits.entry(Arc::clone(&signal.name)).or_default();
-        let is_in_time = wait.deadline.is_none_or(|deadline| now < deadline)
+        let (name, key) = (&signal.name, &signal.options.key);
+        let is_open = !self.is_closed(name, now)
             && !matches!(job.status, Status::Completed | Status::Cancelled);
-        if is_accepted != wait.value.as_ref().map_or(is_in_time, |first| *first == signal.text) {
+        let known = self.values.iter_mut().find(|it| it.signal == *name && it.key == *key);
+        let may_replace =
+            signal.options.replace && job.status == Status::Failed && self.last_reader.is_some();
+        let expected = match &known {
+            Some(it) => it.text == signal.text || may_replace && it.reader == self.last_reader,
+            None => is_open && !signal.options.replace,
+        };
+        if is_accepted != expected {
+            let verdict = if is_accepted { "accepted" } else { "rejected" };
             return Err(format!(
-                "a signal for job {} was {} at {now:?} for {wait:?}; expected one outcome: the \
-                 first signal before the deadline",
-                job.id,
-                if is_accepted { "accepted" } else { "rejected" }
+                "{signal:?} was {verdict} at {now:?}; expected the opposite in {self:?}"
             ));
         }
-        if is_accepted {
-            wait.value = Some(signal.text.clone());
+        let text = signal.text.clone();
+        match known {
+            _ if !is_accepted => {}
+            Some(known) => known.text = text,
+            None => self.values.push(Value {
+                signal: Arc::clone(name),
+                key: key.clone(),
+                text,
+                reader: None,
+            }),
         }
         Ok(())
+    }
+
+    fn has_unread_value(&self, signal: &str) -> bool {
+        self.values.iter().any(|it| *it.signal == *signal && it.reader.is_none())
+    }
+
+    fn is_closed(&self, signal: &str, now: Millis) -> bool {
+        let mut waits = self.order.iter().filter_map(|name| self.waits.get(name));
+        waits.rfind(|it| *it.signal == *signal).is_some_and(|it| {
+            it.is_plain && (it.has_outcome || it.deadline <= now || self.has_unread_value(signal))
+        })
     }
 
     fn check_suspension(&self, job: &Job, now: Millis) -> Result<(), Violation> {
@@ -167,7 +224,7 @@ impl JobWaits {
         else {
             return Ok(());
         };
-        let until = wait.deadline.filter(|_| wait.value.is_none());
+        let until = (!self.has_unread_value(&wait.signal)).then_some(wait.deadline);
         let fault = match job.held_ms() {
             _ if job.status != Status::Pending => "finished",
             _ if job.attempts_used() != sealed.attempts_used => "used a retry",

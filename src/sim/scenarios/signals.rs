@@ -1,10 +1,10 @@
 //! Makes running jobs wait, and sends signals before, during and after their waits.
 //!
 //! An attempt runs on after its wait opens, and then succeeds, fails or loses its worker.
-//! `checks/signals.rs` checks that each wait has one outcome, and that no wake-up is lost.
+//! `checks/signals.rs` checks that each wait has one outcome, and that no value or wake-up is lost.
 
 use crate::jobs::job::Status;
-use crate::jobs::job::signals::WaitRequest;
+use crate::jobs::job::signals::{SendOptions, WaitRequest};
 use crate::jobs::options::Options;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
@@ -17,13 +17,23 @@ const REQUESTS: usize = 300;
 const RECENT_JOBS: usize = 3;
 
 const SLEEP: &str = "nap";
+const SIGNAL: &str = "approval";
+
+/// The last round has the name of its signal, so it can also be a plain wait.
+const ROUNDS: [&str; 4] = ["first", "second", "third", SIGNAL];
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
+    [false, true].into_iter().try_for_each(|is_conversation| run_jobs(scenario, is_conversation))
+}
+
+/// In a conversation, all waits are short rounds of one signal, so that a job gets through several.
+fn run_jobs(scenario: &mut Scenario, is_conversation: bool) -> Result<(), Violation> {
     let mut jobs = Vec::new();
     scenario.send_random_requests(REQUESTS, &mut |scenario| {
-        if scenario.rng.u32(0..8) > 0 {
-            return random_request(scenario, jobs.rchunks(RECENT_JOBS).next()?);
+        if scenario.rng.u32(0..if is_conversation { 20 } else { 8 }) > 0 {
+            let recent = if is_conversation { 1 } else { RECENT_JOBS };
+            return random_request(scenario, jobs.rchunks(recent).next()?, is_conversation);
         }
         let retries = scenario.rng.u32(0..2);
         let job = scenario.new_short_job(Options { retries, backoff_ms: 50, ..Options::default() });
@@ -32,26 +42,46 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     })
 }
 
-fn random_request(scenario: &mut Scenario, jobs: &[JobId]) -> Option<Request> {
+fn random_request(
+    scenario: &mut Scenario,
+    jobs: &[JobId],
+    is_conversation: bool,
+) -> Option<Request> {
     let (rng, machine) = (&mut scenario.rng, scenario.world.leader_machine()?);
-    let (id, name) = (*rng.choice(jobs)?, rng.choice(["approval", SLEEP])?);
-    Some(match rng.u32(0..24) {
+    let (id, name) =
+        (*rng.choice(jobs)?, if is_conversation || rng.bool() { SIGNAL } else { SLEEP });
+    Some(match rng.u32(0..26) {
         0 => Request::CancelJobs { ids: vec![id] },
         1 => Request::RetryJobs { ids: jobs.to_vec() },
         2 => Request::RestartJobs { ids: vec![id], ignore_after: false },
         3 => Request::RunNow { ids: vec![id] },
         4..14 => {
             let value = if rng.bool() { "yes" } else { "no" };
-            Request::SendSignal { id, name: name.into(), value: value.into(), json: false }
+            let key = rng.choice([None, None, Some("a"), Some("b"), Some("c")])?.map(String::from);
+            let options = SendOptions { key, replace: rng.u32(0..8) == 0 };
+            Request::sending_signal(id, name.into(), value.into(), false, options).ok()?
+        }
+        14..16 => {
+            let last = |id: &JobId| Some((*id, machine.replaceable_value(machine.job(*id)?)?));
+            let (id, last) = jobs.iter().find_map(last)?;
+            let (name, value) = (last.signal_name().into(), rng.choice(["no", "maybe"])?.into());
+            Request::ReplaceSignal { id, name, value, json: false, key: last.key }
         }
         _ => {
             let mut known = jobs.iter().rev().filter_map(|id| machine.job(*id));
             let job = known.find(|job| job.status == Status::Running)?;
+            let round =
+                rng.choice(ROUNDS).filter(|_| is_conversation || name == SIGNAL && rng.bool());
             Request::WaitForSignal(Box::new(WaitRequest {
                 job: job.id,
                 fence: job.fence()?,
-                name: name.into(),
-                timeout_ms: rng.choice([0, 30, 150, 600, 1500])?,
+                name: round.unwrap_or(name).into(),
+                signal: round.map(|_| name.into()),
+                timeout_ms: rng.choice(if is_conversation {
+                    [0, 0, 0, 30, 150]
+                } else {
+                    [0, 30, 150, 600, 1500]
+                })?,
                 sleep: name == SLEEP,
                 stop: rng.u32(0..4) == 0,
                 call: rng.u64(1..3),

@@ -17,6 +17,7 @@ use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::NewJob;
+use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
 use crate::jobs::text_search;
 use crate::jobs::text_search::Text;
 use crate::queue::query::list::Filter;
@@ -54,8 +55,10 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
     let meta: Result<Vec<MetaEntry>, _> =
         query.all("meta").iter().map(|text| text.parse()).collect();
     let meta = meta.map_err(|why| format!("meta: {why}")).and_then(|entries| meta_filter(&entries));
+    let status = query.by("status", parse_list_status)?;
     Ok(Filter {
-        status: query.by("status", values::status)?,
+        status: status.map(|(status, _)| status),
+        wait: WaitFilter::new(status, query.text("signal")?).map_err(Refusal::invalid)?,
         queue: query.get("queue")?,
         worker: query.get("worker")?,
         tag: query.get("tag")?,
@@ -99,7 +102,7 @@ pub(super) struct PageShape {
 pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     // An unset variable in `?group=$CUSTOMER` must not list the jobs of every customer. The other
     // filters ignore an empty value, for compatibility.
-    call.query.reject_empty(&["group", "batch", "cron", "meta", "owner", "mine"])?;
+    call.query.reject_empty(&["group", "batch", "cron", "meta", "owner", "mine", "signal"])?;
     let mut filter = parse_filter(&mut call.query)?;
     if call.query.get("mine")? == Some(true) {
         let invalid = |why| Refusal::invalid(format!("mine: your name cannot own jobs: {why}"));
@@ -124,8 +127,13 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
         }
         let mut page = machine.page(&filter);
         page.jobs.retain(|job| call.pass.is_for(&job.queue));
+        let wait_of = |id| machine.current_wait(machine.job(id)?);
         Ok(PageShape {
-            jobs: page.jobs.iter().map(JobShape::from).collect(),
+            jobs: page
+                .jobs
+                .iter()
+                .map(|job| JobShape::listed(job, wait_of(job.id).as_ref()))
+                .collect(),
             next: page.next.map(|id| id.to_string()),
             index: Number(machine.applied_index().0),
         })

@@ -6,6 +6,7 @@ use crate::format::number::Number;
 use crate::format::schema::Duration;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
+use crate::jobs::job::waiting::WaitKind;
 use crate::replica::rates::Step;
 use crate::types::{CronName, Fence, GroupName, JobId, QueueName, Tag, WorkerId};
 use crate::web::api::operation::Parameter;
@@ -50,8 +51,18 @@ pub(super) const LIMIT: Parameter = Parameter {
 };
 pub(super) const QUEUE: Parameter = typed_parameter::<QueueName>("queue", "Only this queue.");
 
-pub(super) const STATUS: Parameter =
-    typed_parameter::<Status>("status", "Only jobs with this status.");
+pub(super) const STATUS: Parameter = Parameter {
+    name: "status",
+    about: "Only jobs with this status. `waiting` and `sleeping` select the pending jobs that are in \
+        a wait for a signal, or in a sleep.",
+    schema: |generator| {
+        let waits =
+            json_schema!({ "type": "string", "enum": WaitKind::ALL.map(WaitKind::as_status) });
+        json_schema!({ "anyOf": [generator.subschema_for::<Status>(), waits] })
+    },
+};
+pub(super) const SIGNAL: Parameter =
+    typed_parameter::<String>("signal", "Only jobs that this signal would wake.");
 pub(super) const WORKER: Parameter =
     typed_parameter::<WorkerId>("worker", "Only jobs that this worker is running or ran last.");
 pub(super) const TAG: Parameter = typed_parameter::<Tag>("tag", "Only jobs that require this tag.");

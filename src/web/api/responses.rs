@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 
 use hyper::StatusCode;
+use hyper::header::HeaderValue;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 use serde_json::json;
@@ -33,6 +34,13 @@ pub(super) struct Json<T>(Response, Serialized<T>);
 impl<T: Serialize> Json<T> {
     pub(super) fn new(object: &T) -> Self {
         Self(response::json(StatusCode::OK, object), PhantomData)
+    }
+
+    pub(super) fn with_header(mut self, name: &'static str, value: Option<HeaderValue>) -> Self {
+        if let Some(value) = value {
+            self.0.headers_mut().insert(name, value);
+        }
+        self
     }
 }
 

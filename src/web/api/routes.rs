@@ -38,7 +38,7 @@ macro_rules! routes {
 
 pub(super) const ROUTES: &[Route] = routes! {
     GET "jobs" [STATUS, QUEUE, GROUP, WORKER, TAG, BATCH, CRON, META, TEXT, SINCE, UNTIL, LIMIT,
-        OWNER, MINE, BEFORE_JOB, AFTER_JOB, BY_SUBMISSION] => jobs::list, Queue,
+        OWNER, MINE, SIGNAL, BEFORE_JOB, AFTER_JOB, BY_SUBMISSION] => jobs::list, Queue,
         "listJobs", "List jobs, newest first. If `after` is set, the oldest come first.";
     POST "jobs" [WAIT] => jobs::post, Submit,
         "submitJob", "Submit a job. An id is generated unless the body has one.";

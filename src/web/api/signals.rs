@@ -7,7 +7,7 @@ use serde::de::{Error, IgnoredAny};
 
 use crate::format::number::Number;
 use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
-use crate::jobs::job::signals::{WaitRequest, invalid_signal_error};
+use crate::jobs::job::signals::{SendOptions, WaitRequest};
 use crate::types::{Fence, JobId};
 use crate::web::api::handler::Input;
 use crate::web::api::json_payloads::raw_member_value;
@@ -26,6 +26,10 @@ pub(super) struct SendBody {
     /// string without its quotes.
     #[schemars(with = "Option<serde_json::Value>")]
     value: Bytes,
+    /// Identifies one of the signal's many values, in 1 to 128 bytes. Requires level 12.
+    key: Option<String>,
+    /// Correct the last value that a failed job received, which must have the same `key`.
+    replace: Option<bool>,
 }
 
 impl Input for SendBody {
@@ -41,12 +45,14 @@ fn parse_signal(body: &[u8]) -> serde_json::Result<SendBody> {
     struct Outline {
         name: String,
         value: Option<IgnoredAny>,
+        key: Option<String>,
+        replace: Option<bool>,
     }
 
-    let Outline { name, value } = parse_json_ignoring_nulls(body)?;
+    let Outline { name, value, key, replace } = parse_json_ignoring_nulls(body)?;
     let text = str::from_utf8(body).map_err(serde_json::Error::custom)?;
     let value = value.and_then(|_| raw_member_value(text, "value")).unwrap_or("null");
-    Ok(SendBody { name, value: compact_json(value) })
+    Ok(SendBody { name, value: compact_json(value), key, replace })
 }
 
 /// Compacts valid JSON, so that a repeated signal matches however it was indented.
@@ -63,10 +69,9 @@ fn compact_json(json: &str) -> Bytes {
 pub(super) async fn send(call: Call, body: SendBody) -> Result<Json<SignalReceiptShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    if let Some(fault) = invalid_signal_error(&body.name, body.value.len()) {
-        return Err(Refusal::invalid(fault));
-    }
-    let request = Request::SendSignal { id, name: body.name, value: body.value, json: true };
+    let options = SendOptions { key: body.key, replace: body.replace.unwrap_or_default() };
+    let request = Request::sending_signal(id, body.name, body.value, true, options)
+        .map_err(Refusal::invalid)?;
     let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };
     Ok(Json::new(&SignalReceiptShape::from(receipt)))
 }
@@ -91,6 +96,9 @@ pub(super) struct WaitBody {
     /// A random number that stays the same when this request is resent. With it, a second use of
     /// the name in one attempt is rejected.
     call: Option<Number>,
+    /// Take the oldest unread value of this signal, which the job may await again under another
+    /// `name`. Requires level 12.
+    signal: Option<String>,
 }
 
 pub(super) async fn wait_for_signal(
@@ -105,6 +113,7 @@ pub(super) async fn wait_for_signal(
         sleep: body.sleep,
         stop: body.stop,
         call: body.call.map_or(0, |number| number.0),
+        signal: body.signal.map(Into::into),
     };
     call.query.end()?;
     if let Some(fault) = wait.validation_error() {
@@ -123,7 +132,7 @@ mod tests {
 
     #[test]
     fn mutated_signal_is_rejected_or_keeps_its_json_value() {
-        let valid = br#"{ "name": "value", "value": { "value": [1.50, " a \" b \\", null] } }"#;
+        let valid = br#"{ "name": "value", "key": "value", "value": { "value": [1.50, " a \" b \\", null] } }"#;
         assert!(parse_signal(valid).is_ok());
         let parse = |json: &[u8]| serde_json::from_slice::<serde_json::Value>(json);
         for_each_mutation(valid, |body| {

@@ -1,6 +1,6 @@
 //! Sample messages about owners, exceptions for groups, waits and signals.
 
-use raftq::types::JobId;
+use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
     let list = Request::ListOwnedJobs { owner: private("alice"), filter: Box::default() };
     let (queue, group, change) = (private("mail"), private("acme"), private(json!({"limit": 5})));
     let exception = Request::ChangeGroupException { queue, group, change };
-    vec![
+    let mut all = vec![
         ("WAIT_FOR_SIGNAL", 100, Any::Request(wait)),
         ("WAIT_STATE", 100, Any::Reply(Reply::WaitState(private(state)))),
         ("SEND_SIGNAL", 101, Any::Request(send)),
@@ -40,5 +40,37 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         ("OWNERS", 103, Any::Reply(Reply::Owners(private(owners)))),
         ("LIST_OWNED_JOBS", 104, Any::Request(list)),
         ("CHANGE_GROUP_EXCEPTION", 105, Any::Request(exception)),
+    ];
+    all.extend(signal_queues());
+    all
+}
+
+fn signal_queues() -> Vec<(&'static str, u32, Any)> {
+    let rest = json!({"fence": 53_248, "name": "turn-2", "timeout_ms": 60_000, "signal": "say"});
+    let wait = Request::WaitForSignal(private(Wait { job: job(), rest }));
+    let (id, name, key) = (job(), String::from("say"), String::from("event-7"));
+    let keyed = Request::SendKeyedSignal {
+        id,
+        name: name.clone(),
+        value: "1".into(),
+        json: true,
+        key: key.clone(),
+    };
+    let replace =
+        Request::ReplaceSignal { id, name, value: "2".into(), json: true, key: Some(key) };
+    let list = Request::ListWaitingJobs {
+        wait: private(json!({"kind": "signal", "signal": "say"})),
+        owner: None,
+        filter: Box::default(),
+    };
+    let page = json!({"jobs": [], "counts": {"waiting": 3, "sleeping": 1}});
+    let note = Request::NoteWaitError { job: id, fence: Fence(53_248), error: "used twice".into() };
+    vec![
+        ("WAIT_FOR_NEXT_SIGNAL", 106, Any::Request(wait)),
+        ("SEND_KEYED_SIGNAL", 107, Any::Request(keyed)),
+        ("REPLACE_SIGNAL", 108, Any::Request(replace)),
+        ("LIST_WAITING_JOBS", 109, Any::Request(list)),
+        ("WAITING_JOBS", 109, Any::Reply(Reply::WaitingJobs(private(page)))),
+        ("NOTE_WAIT_ERROR", 110, Any::Request(note)),
     ]
 }

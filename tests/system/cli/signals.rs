@@ -141,3 +141,49 @@ fn run_loses_no_output_across_short_sleeps() {
     let (code, _, stderr) = shell(&cluster, &format!("raftq run -- sh -c '{script}'"));
     assert!(code == 0 && stderr.matches("did-").count() == 3, "{code}: {stderr}");
 }
+
+#[test]
+fn send_and_wait_say_which_signal_the_job_needs() {
+    let cluster = Cluster::start("send notices", 1, &[]);
+    let script = "for n in 1 2; do raftq wait-for round-$n --signal approval --within 1d; done";
+    let id = submit(&cluster, &[], script);
+    let notice = |args: &str| {
+        let (code, _, stderr) = shell(&cluster, &format!("raftq send {id} {args}"));
+        assert_eq!(code, 0, "{stderr}");
+        stderr
+    };
+    await_wait(&cluster, &id, "approval");
+    assert!(notice("aproval yes").contains("is waiting for \"approval\""));
+    assert!(cluster.ok(&["why", &id]).contains("'aproval'"));
+    assert_eq!(notice("approval yes"), "");
+    await_wait(&cluster, &id, "approval");
+    assert!(notice("approval yes").contains("new --key"));
+    let on_terminal = format!(
+        "script -qefc 'raftq wait {id}' terminal </dev/null >/dev/null &
+         until grep -qs 'raftq send {id} approval' terminal; do sleep 0.02; done
+         raftq send {id} approval @a --key 2; wait $!"
+    );
+    let (code, _, stderr) = shell(&cluster, &on_terminal);
+    assert!(code == 0 && stderr.contains("use --file"), "{stderr}");
+    assert_eq!(cluster.json(&["wait", &id])["stdout"], "yes\n@a\n");
+}
+
+#[test]
+fn value_from_a_file_is_the_same_in_any_encoding_and_shown_whole() {
+    let cluster = Cluster::start("send file", 1, &["--slots", "0"]);
+    let id = submit(&cluster, &[], "true");
+    let largest = format!("\u{e9}\n{}", "x".repeat((16 << 10) - 3));
+    let send = |bytes: &[u8], source: &str| {
+        fs::write(cluster.dir().join("value"), bytes).unwrap();
+        shell(&cluster, &format!("raftq send {id} text --file {source}")).0
+    };
+    assert_eq!(send(format!("{largest}x").as_bytes(), "value"), 2);
+    assert_eq!([send(b"", "/dev/zero"), send(b"", "missing")], [2, 2]);
+    assert_eq!(shell(&cluster, &format!("echo {id} | raftq send - text --file -")).0, 2);
+    let windows = format!("\u{feff}{largest}\n").replace('\n', "\r\n");
+    let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [&utf16, windows.as_bytes(), largest.as_bytes()] {
+        assert_eq!([send(bytes, "value"), send(bytes, "- <value")], [0, 0]);
+    }
+    assert_eq!(cluster.json(&["show", &id])["signals"][0]["value"], largest);
+}

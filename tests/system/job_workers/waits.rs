@@ -181,3 +181,24 @@ fn repeated_sleeps_cause_no_retry_backoff() {
     assert_eq!(result(&site.cluster, &script.id), "13\n");
     site.assert_no_failure();
 }
+
+#[test]
+fn misused_wait_adds_its_reason_to_the_error_even_without_stderr() {
+    for site in [Site::built_in(), Site::external(false), Site::external(true)] {
+        for (text, reason) in [
+            ("raftq sleep nap 0s; raftq sleep nap 0s", "is used twice"),
+            ("raftq step s -- WAIT", "inside a step"),
+            ("raftq wait-for go --timeout 3d", "--within"),
+        ] {
+            let script = site.submit(&[], &format!("exec 2>/dev/null; {text}; note next"));
+            assert_eq!(site.cluster.raftq(&["wait", &script.id]).status.code(), Some(8));
+            let job = site.cluster.json(&["get", &script.id]);
+            let error = job["error"].as_str().unwrap();
+            assert!(
+                error.starts_with("killed by signal 9 (SIGKILL)") && error.contains(reason),
+                "{job}"
+            );
+            assert!(job["cause"] == "signal" && job["exit_code"].is_null(), "{job}");
+        }
+    }
+}

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use serde_json::{Value, json};
 
 use super::heartbeats::Heartbeats;
-use super::pages::post;
+use super::pages::{post, rows};
 use crate::support::harness::{Cluster, until};
 use crate::support::http::{call, get, leader_metrics, request};
 
@@ -194,7 +194,7 @@ fn save_returns_its_position_only_on_request() {
     let fence = rig.reserve(&id);
     let save = |path: &str, body: &Value| {
         let headers = ["Content-Type: application/json", "Prefer: raftq-position"];
-        request(addr, "POST", &format!("/api/v1/{path}"), &headers, &body.to_string()).json()
+        request(addr, "POST", &format!("/api/v1/{path}"), &headers, &body.to_string())
     };
     let (alone, first) = (format!("jobs/{id}:save-step"), json!({"fence": fence, "name": "first"}));
     assert_eq!(rig.post(&alone, &first), json!({}));
@@ -202,9 +202,127 @@ fn save_returns_its_position_only_on_request() {
     let names = ["a", "b", "first", "c"];
     let merged = save("jobs:save-checkpoints", &json!({"checkpoints": names.map(step)}));
     let listed = get(addr, &format!("/api/v1/jobs/{id}/checkpoints")).json();
-    for (at, name) in names.into_iter().enumerate() {
-        let position = merged["results"][at]["position"].as_u64().unwrap();
-        assert_eq!(listed["checkpoints"][usize::try_from(position).unwrap()]["name"], name);
+    assert_eq!(merged.json(), json!({"results": [{}, {}, {}, {}]}));
+    let positions = merged.header("raftq-positions").unwrap().split(',');
+    let found = positions
+        .map(|at| listed["checkpoints"][at.parse::<usize>().unwrap()]["name"].as_str().unwrap());
+    assert_eq!(found.collect::<Vec<_>>(), names);
+    let again = save(&alone, &first);
+    assert_eq!((again.json(), again.header("raftq-positions")), (json!({}), Some("0")));
+    assert_eq!(call(addr, "POST", &alone, &first).header("raftq-positions"), None);
+    for (count, expected) in [(500, Some(",".repeat(499))), (501, None)] {
+        let invalid = save("jobs:save-checkpoints", &json!({"checkpoints": vec![step(""); count]}));
+        assert_eq!(invalid.header("raftq-positions"), expected.as_deref());
     }
-    assert_eq!(save(&alone, &first), json!({"position": 0}));
+}
+
+#[test]
+fn every_interface_lists_and_counts_only_the_jobs_in_a_wait() {
+    let rig = Rig::start("waiting lists");
+    let (cluster, addr) = (&rig.cluster, rig.cluster.addr(1));
+    let waits = [
+        json!({"name": "round-1", "signal": "approval"}),
+        json!({"name": "payment"}),
+        json!({"name": "nap", "sleep": true}),
+    ];
+    let [approval, payment, nap] = waits.map(|mut wait| {
+        let id = rig.submit();
+        (wait["fence"], wait["timeout_ms"]) = (rig.reserve(&id), json!(DAY_MS));
+        rig.post(&format!("jobs/{id}:wait-for"), &wait);
+        rig.fail(&id, &wait["fence"]);
+        id
+    });
+    let later = cluster.ok(&["submit", "--in", "1h", "--", "true"]);
+    for (filter, page, expected) in [
+        ("status=waiting", "wait=signal", vec![(&*payment, "payment"), (&*approval, "approval")]),
+        ("status=sleeping", "wait=sleep", vec![(&*nap, "nap")]),
+        ("signal=approval", "signal=approval", vec![(&*approval, "approval")]),
+        ("signal=round-1", "wait=sleep&signal=approval", vec![]),
+    ] {
+        let flag = format!("--{filter}");
+        let lines = cluster.ok(&["list", "--newest", "--json", &flag]);
+        let by_cli: Value =
+            lines.lines().map(|it| serde_json::from_str::<Value>(it).unwrap()).collect();
+        assert_eq!(get(addr, &format!("/api/v1/jobs?{filter}")).json()["jobs"], by_cli);
+        let found =
+            by_cli.as_array().unwrap().iter().map(|it| {
+                (it["id"].as_str().unwrap(), it["waiting_for"]["name"].as_str().unwrap())
+            });
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+        assert_eq!(
+            rows(addr, &format!("/jobs?{page}")),
+            expected.iter().map(|it| it.0).collect::<Vec<_>>()
+        );
+        for table in [cluster.ok(&["list", &flag]), cluster.text(1, &format!("jobs {filter}\n"))] {
+            assert_eq!(table.matches("pending").count(), expected.len(), "{table}");
+            assert!(expected.iter().all(|(id, name)| table.contains(id) && table.contains(name)));
+        }
+    }
+    assert_eq!(cluster.json(&["list", "--status", "waiting", "--after", &approval])["id"], payment);
+    assert_eq!(rows(addr, "/jobs?status=scheduled"), [later.trim()]);
+    assert_eq!(rows(addr, "/jobs?status=pending").len(), 4);
+    assert!(leader_metrics(addr).contains("raftq_jobs_waiting{kind=\"signal\"} 2\n"));
+    assert_eq!(cluster.text_value(1, "status", "jobs_sleeping").unwrap(), "1");
+    assert!(cluster.ok(&["top", "--count", "1"]).contains("2 waiting for a signal, 1 sleeping"));
+    for invalid in ["signal=", "status=failed&signal=approval"] {
+        assert_eq!(get(addr, &format!("/api/v1/jobs?{invalid}")).status, 400);
+    }
+
+    let moved = get(addr, "/jobs?status=waiting&queue=q");
+    assert_eq!(moved.header("location"), Some("jobs?queue=q&wait=signal"));
+    let entry = cluster.text_value(1, "status", "applied_index").unwrap();
+    let cancel = |filter| post(addr, &format!("all=cancel&entry={entry}&filter={filter}"));
+    assert_eq!(cancel("status%3Dwaiting").status, 400);
+    assert!(cancel("wait%3Dsignal").text().contains("2 jobs"));
+}
+
+#[test]
+fn forms_give_later_values_a_key_and_replace_a_wrong_one() {
+    let rig = Rig::start("signal forms");
+    let job = json!({"queue": "q", "payload": "{}", "meta": {"task": "chat"}});
+    let (addr, id) =
+        (rig.cluster.addr(1), rig.post("jobs", &job)["id"].as_str().unwrap().to_owned());
+    let round = |name: &str| {
+        let wait =
+            json!({"fence": rig.reserve(&id), "name": name, "signal": "say", "timeout_ms": DAY_MS});
+        rig.post(&format!("jobs/{id}:wait-for"), &wait)
+    };
+    let submit_form = |action: &str, value: &str| {
+        let page = rig.page(&format!("/jobs/{id}"));
+        assert!(page.contains(&format!("value=\"{action}\"")) && page.contains(" required>"));
+        let field =
+            |name| page.split_once(&format!("name=\"{name}\" value=\""))?.1.split('"').next();
+        let (signal, key) = (field("signal").unwrap(), field("signal-key").unwrap_or_default());
+        let form =
+            format!("do={action}&id={id}&signal={signal}&signal-key={key}&signal-value={value}");
+        assert_eq!(post(addr, &form).status, 303);
+    };
+    for (name, key) in [("first", Value::Null), ("second", json!("second"))] {
+        assert_eq!(round(name)["state"], "open");
+        rig.fail(&id, &rig.reserve(&id));
+        submit_form("send", "1");
+        assert_eq!((&round(name)["value"], &round(name)["key"]), (&json!("1"), &key));
+    }
+    rig.fail(&id, &rig.reserve(&id));
+    submit_form("replace-signal", "2");
+    assert_eq!([&round("first")["value"], &round("second")["value"]], ["1", "2"]);
+}
+
+#[test]
+fn progress_in_a_report_precedes_the_outcome_and_appears_once() {
+    let rig = Rig::start("progress in report");
+    for (last, expected) in [(50, 1), (100, 2)] {
+        let id = rig.submit();
+        let fence = rig.reserve(&id);
+        rig.post(&format!("jobs/{id}:progress"), &json!({"fence": fence, "percent": 50}));
+        let report = |percent| json!({"jobs": [{"id": id, "fence": fence, "progress": {"percent": percent}}]});
+        assert_eq!(call(rig.cluster.addr(1), "POST", "workers/w:report", &report(101)).status, 400);
+        rig.post("workers/w:report", &report(last));
+        let limit = (3 + expected).to_string();
+        let events =
+            rig.cluster.ok(&["watch", "--from", "oldest", "--job", &id, "--limit", &limit]);
+        assert_eq!(events.matches(" progress ").count(), expected, "{events}");
+        assert!(events.lines().last().unwrap().contains("completed"), "{events}");
+        assert_eq!(rig.cluster.json(&["get", &id])["progress"]["percent"], last);
+    }
 }

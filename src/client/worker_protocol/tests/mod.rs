@@ -667,6 +667,34 @@ fn progress_precedes_the_report_and_stale_progress_triggers_a_heartbeat() {
 }
 
 #[test]
+fn report_carries_the_last_progress_unless_the_cluster_has_confirmed_it() {
+    for (is_confirmed, later, expected) in [
+        (true, None, None),
+        (false, None, Some(40)),
+        (true, Some(90), Some(90)),
+        (false, Some(90), Some(90)),
+    ] {
+        let mut attempt = Attempt::from(assignment(7));
+        attempt.details.extended_reports = true;
+        let mut protocol = worker_with_assignments(vec![attempt.into()], at(1));
+        protocol.poll_actions(at(1));
+        protocol.queue_progress(Fence(7), (40, String::new()), at(10));
+        let orders = protocol.poll_actions(at(10));
+        let (tag, _) = find_call(&orders, "REPORT_PROGRESS").unwrap();
+        if is_confirmed {
+            protocol.on_response(tag, Ok(Reply::ProgressNoted), at(20));
+        }
+        if let Some(percent) = later {
+            protocol.queue_progress(Fence(7), (percent, String::new()), at(30));
+        }
+        protocol.on_finished(Fence(7), success(), at(31));
+        assert!(!request_names(&protocol.poll_actions(at(31))).contains(&"REPORT_PROGRESS"));
+        let report = protocol.pending_reports().next().unwrap();
+        assert_eq!(report.progress.as_ref().map(|it| it.percent), expected);
+    }
+}
+
+#[test]
 fn extension_postpones_the_timeout() {
     let limited = Assignment { timeout_ms: Some(500), ..assignment(7) };
     let mut protocol = worker_with_assignments(vec![limited], at(100));

@@ -2,6 +2,7 @@
 
 mod signals;
 pub(super) mod stale_inputs;
+mod waits;
 
 use crate::jobs::checkpoints::limits::{checkpoint_quota_error, duplicate_name_error};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
@@ -64,7 +65,7 @@ impl Machine {
                 self.change_job(write.job, |job| {
                     job.put_checkpoint(record);
                     if is_progress {
-                        job.keep_signal_timeout_for_replay();
+                        job.make_wait_outcome_final();
                         job.reset_attempt_count();
                     }
                 });

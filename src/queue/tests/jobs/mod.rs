@@ -15,6 +15,7 @@ mod replace_started;
 mod results;
 mod retention;
 mod shared_env;
+mod signal_queues;
 mod signals;
 mod spares;
 mod stale_inputs;

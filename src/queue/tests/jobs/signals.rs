@@ -22,61 +22,70 @@ use crate::queue::tests::rig::Rig;
 use crate::types::Level;
 
 const DAY_MS: u64 = 86_400_000;
-const TIMEOUT_MS: u64 = 45 * DAY_MS;
+pub(super) const TIMEOUT_MS: u64 = 45 * DAY_MS;
 
-fn running(options: Options) -> Rig {
+pub(super) fn running(options: Options) -> Rig {
     let mut rig = Rig::with_round_trips(Level::WAITS).with_worker(4);
     rig.submit(command_with(1, options));
     assert!(rig.try_assign(1));
     rig
 }
 
-fn request(rig: &Rig, name: &str) -> WaitRequest {
+pub(super) fn request(rig: &Rig, name: &str) -> WaitRequest {
     let ((job, fence), name) = (rig.attempt(1), name.into());
-    WaitRequest { job, fence, name, timeout_ms: TIMEOUT_MS, sleep: false, stop: false, call: 1 }
+    WaitRequest {
+        job,
+        fence,
+        name,
+        timeout_ms: TIMEOUT_MS,
+        sleep: false,
+        stop: false,
+        call: 1,
+        signal: None,
+    }
 }
 
-fn try_wait(rig: &mut Rig, request: WaitRequest) -> Result<SignalState, SignalError> {
+pub(super) fn try_wait(rig: &mut Rig, request: WaitRequest) -> Result<SignalState, SignalError> {
     let Outcome::WaitState(result) = rig.apply(Command::WaitForSignal(request.into())) else {
         panic!("not the outcome of a wait")
     };
     result.map(|signal| signal.state)
 }
 
-fn wait(rig: &mut Rig, name: &str) -> SignalState {
+pub(super) fn wait(rig: &mut Rig, name: &str) -> SignalState {
     try_wait(rig, request(rig, name)).unwrap()
 }
 
-fn suspend(rig: &mut Rig, name: &str) {
+pub(super) fn suspend(rig: &mut Rig, name: &str) {
     assert_eq!(wait(rig, name), Open);
     rig.fail(1, NextStep::Usual);
 }
 
-fn resume(rig: &mut Rig, name: &str) -> SignalState {
+pub(super) fn resume(rig: &mut Rig, name: &str) -> SignalState {
     assert!(rig.try_assign(1));
     wait(rig, name)
 }
 
 /// Returns whether the signal was a duplicate.
-fn send(rig: &mut Rig, name: &str, text: impl Into<Bytes>) -> Result<bool, SignalError> {
+pub(super) fn send(rig: &mut Rig, name: &str, text: impl Into<Bytes>) -> Result<bool, SignalError> {
     send_new(rig, NewSignal::new(id(1), name, text.into(), false).unwrap())
 }
 
-fn send_new(rig: &mut Rig, signal: NewSignal) -> Result<bool, SignalError> {
+pub(super) fn send_new(rig: &mut Rig, signal: NewSignal) -> Result<bool, SignalError> {
     let Outcome::SignalSent(result) = rig.apply(Command::SendSignal(signal.into())) else {
         panic!("not the outcome of a signal")
     };
     result.map(|receipt| receipt.duplicate)
 }
 
-fn is_written(rig: &mut Rig, operation: Operation) -> bool {
+pub(super) fn is_written(rig: &mut Rig, operation: Operation) -> bool {
     let write = CheckpointWrite::new(rig.attempt(1), operation, "step");
     let outcome = rig.apply(Command::WriteCheckpoints(vec![write]));
     matches!(outcome, Outcome::Checkpoints(it) if matches!(it[..], [CheckpointOutcome::Applied(_)]))
 }
 
 #[track_caller]
-fn assert_fails<T>(result: Result<T, SignalError>, kind: fn(String) -> SignalError) {
+pub(super) fn assert_fails<T>(result: Result<T, SignalError>, kind: fn(String) -> SignalError) {
     let error = result.err().expect("an error");
     assert_eq!(discriminant(&error), discriminant(&kind(String::new())), "{error:?}");
 }

@@ -122,8 +122,16 @@ fn received_signal_is_not_reused_after_an_input_reruns() {
     for is_batch in [false, true] {
         let mut rig = rig_with_running_reader(Level::WAITS, is_batch, 0);
         let ((job, fence), name) = (rig.attempt(READER), "ok".into());
-        let wait =
-            WaitRequest { job, fence, name, timeout_ms: 9000, sleep: false, stop: false, call: 0 };
+        let wait = WaitRequest {
+            job,
+            fence,
+            name,
+            timeout_ms: 9000,
+            sleep: false,
+            stop: false,
+            call: 0,
+            signal: None,
+        };
         rig.apply(Command::WaitForSignal(wait.into()));
         rig.finish(READER, false);
         let approval = NewSignal::new(job, "ok", "yes".into(), false).unwrap();

@@ -132,7 +132,16 @@ fn suspended_element_does_not_count_towards_the_array_limit() {
         assert_eq!(start(rig), [0]);
         let (job, name) = (element(0), "go".into());
         let fence = rig.machine.job(job).unwrap().fence().unwrap();
-        let wait = WaitRequest { job, fence, name, timeout_ms: 500, sleep, stop: true, call: 1 };
+        let wait = WaitRequest {
+            job,
+            fence,
+            name,
+            timeout_ms: 500,
+            sleep,
+            stop: true,
+            call: 1,
+            signal: None,
+        };
         rig.apply(Command::WaitForSignal(Box::new(wait)));
         let until_ms = rig.now + 500;
         assert_eq!(start(rig), NONE);

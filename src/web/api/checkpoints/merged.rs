@@ -10,7 +10,7 @@ use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::types::{Fence, IdError, JobId};
-use crate::web::api::checkpoints::{decode_checkpoint_value, send_write};
+use crate::web::api::checkpoints::{decode_checkpoint_value, send_write, with_positions};
 use crate::web::api::handler::Input;
 use crate::web::api::json_payloads::raw_list_items;
 use crate::web::api::responses::Json;
@@ -109,9 +109,6 @@ fn parse_checkpoint_write(item: &str) -> Result<CheckpointWrite, Refusal> {
 struct SaveResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     refusal: Option<RefusalShape>,
-    /// With `Prefer: raftq-position`, the checkpoint's index in the job's list of checkpoints.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    position: Option<u64>,
 }
 
 /// One result per checkpoint, in request order.
@@ -128,19 +125,17 @@ pub(in crate::web::api) async fn save_checkpoints(
     call.reserve_memory(body.checkpoints.len() * SAVE_BYTES)?;
     // The requests are written to the leader together, which collects them into shared entries.
     let saves: Vec<_> = body.checkpoints.into_iter().map(|write| save_one(&call, write)).collect();
-    let results = join_all(saves).await;
-    Ok(Json::new(&SaveResults { results }))
+    let (results, positions): (_, Vec<_>) = join_all(saves).await.into_iter().unzip();
+    Ok(with_positions(&call, &SaveResults { results }, &positions))
 }
 
-async fn save_one(call: &Call, write: Result<CheckpointWrite, Refusal>) -> SaveResult {
-    let saved = match write {
-        Ok(write) => send_write(call, write).await,
-        Err(refusal) => Err(refusal),
-    };
-    SaveResult {
-        position: saved.as_ref().ok().and_then(|it| it.position),
-        refusal: saved.err().map(|it| RefusalShape::new(response::status(&it), &it)),
-    }
+async fn save_one(
+    call: &Call,
+    write: Result<CheckpointWrite, Refusal>,
+) -> (SaveResult, Option<u64>) {
+    let saved = async { send_write(call, write?).await }.await;
+    let refusal = saved.as_ref().err().map(|it| RefusalShape::new(response::status(it), it));
+    (SaveResult { refusal }, saved.ok().flatten())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 pub(super) mod merged;
 
 use bytes::Bytes;
-use hyper::StatusCode;
+use hyper::header::HeaderValue;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,14 +13,15 @@ use crate::format::shapes::checkpoints::CheckpointShape;
 use crate::format::shapes::signals::SignalShape;
 use crate::format::{schema, values};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
-use crate::net::http::messages::Response;
 use crate::types::{Fence, JobId};
 use crate::web::api::jobs::{Empty, prefers};
-use crate::web::api::operation;
-use crate::web::api::responses::{Json, Output};
+use crate::web::api::responses::Json;
 use crate::web::request::Call;
-use crate::web::response::{self, misplaced};
+use crate::web::response::misplaced;
 use crate::wire::message::{Refusal, Reply, Request};
+
+/// Maximum positions in a header. They take up to 2,000 bytes, and nginx accepts 4 KiB of headers.
+const POSITIONS_MAX: usize = 500;
 
 /// A job's steps and cursors, in the order of their first saves.
 #[derive(Serialize, JsonSchema)]
@@ -63,7 +64,7 @@ pub(super) struct StepBody {
     duration_ms: Option<Number>,
 }
 
-pub(super) async fn save_step(call: Call, body: StepBody) -> Result<Saved, Refusal> {
+pub(super) async fn save_step(call: Call, body: StepBody) -> Result<Json<Empty>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
     let write = CheckpointWrite {
@@ -96,7 +97,7 @@ pub(super) struct CursorBody {
     version: Option<Number>,
 }
 
-pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Saved, Refusal> {
+pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Empty>, Refusal> {
     let attempt = (call.name()?, Fence(body.fence.0));
     call.query.end()?;
     let write = CheckpointWrite {
@@ -108,37 +109,30 @@ pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Saved, R
         return write_checkpoint(&call, write).await;
     }
     call.client().save_cursor(attempt, &write.name, write.value).await?;
-    Ok(Saved { position: None })
+    Ok(Json::new(&Empty {}))
 }
 
-/// The response to a save. It is empty, unless the caller prefers `raftq-position`.
-#[derive(Serialize)]
-pub(super) struct Saved {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    position: Option<u64>,
-}
-
-impl Output for Saved {
-    fn into_response(self) -> Response {
-        response::json(StatusCode::OK, &self)
-    }
-
-    fn describe(operation: &mut operation::Operation<'_>) {
-        Json::<Empty>::describe(operation);
-    }
-}
-
-async fn write_checkpoint(call: &Call, write: CheckpointWrite) -> Result<Saved, Refusal> {
+async fn write_checkpoint(call: &Call, write: CheckpointWrite) -> Result<Json<Empty>, Refusal> {
     if let Some(fault) = write.validation_error() {
         return Err(Refusal::invalid(fault));
     }
-    send_write(call, write).await
+    Ok(with_positions(call, &Empty {}, &[send_write(call, write).await?]))
 }
 
-async fn send_write(call: &Call, write: CheckpointWrite) -> Result<Saved, Refusal> {
+/// Saves a checkpoint, and returns its index in the job's list, unless the leader is too old.
+async fn send_write(call: &Call, write: CheckpointWrite) -> Result<Option<u64>, Refusal> {
     let reply = call.ask(Request::WriteCheckpoint(Box::new(write))).await?;
     let Reply::Checkpoints(saved) = reply else { return Err(misplaced()) };
-    Ok(Saved { position: saved.position.filter(|_| prefers(call, "raftq-position")) })
+    Ok(saved.position)
+}
+
+/// Responds to saves. The positions go into a header, because programs compare the whole body.
+fn with_positions<T: Serialize>(call: &Call, body: &T, positions: &[Option<u64>]) -> Json<T> {
+    let is_wanted = positions.len() <= POSITIONS_MAX && prefers(call, "raftq-position");
+    let items = positions.iter().map(|it| it.map(|it| it.to_string()).unwrap_or_default());
+    let text = is_wanted.then(|| items.collect::<Vec<_>>().join(","));
+    Json::new(body)
+        .with_header("raftq-positions", text.and_then(|it| HeaderValue::try_from(it).ok()))
 }
 
 fn decode_checkpoint_value(text: Option<String>, base64: Option<String>) -> Result<Bytes, Refusal> {

@@ -17,10 +17,11 @@ use crate::format::json::{BodyShape, SetupShape};
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
 use crate::format::schema;
+use crate::jobs::change::Said;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::duration::format_ms;
-use crate::jobs::intake::Intake;
+use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX};
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{
     ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
@@ -261,6 +262,9 @@ struct AssignedShape {
     /// The job has retries, and the cluster accepts `counts` in its report.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     counts_delays: bool,
+    /// The job is a task, and the cluster accepts `progress` and `step_failed` in its report.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    extended_reports: bool,
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     meta: Metadata,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -307,6 +311,7 @@ impl From<&Attempt> for AssignedShape {
             retries: details.retries,
             retries_left: details.retries_left,
             counts_delays: details.counts_delays,
+            extended_reports: details.extended_reports,
             meta: details.meta.clone(),
             keep_output: details.keep_output,
             cron: details.cron.as_ref().map(|cron| cron.name.clone()),
@@ -514,6 +519,24 @@ struct EndBody {
     /// The attempt never started. The job is released, even if it runs at most once.
     #[serde(default)]
     unstarted: bool,
+    /// `error` comes from a step beside an open wait for a signal. From cluster level 12, the job
+    /// is then retried after its backoff, and keeps waiting meanwhile.
+    #[serde(default)]
+    step_failed: bool,
+    /// Recorded just before the result. Requires cluster level 12.
+    #[serde(default)]
+    progress: Option<LastProgressBody>,
+}
+
+/// An attempt's last progress.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "LastProgress")]
+struct LastProgressBody {
+    #[schemars(range(max = PERCENT_MAX))]
+    percent: u8,
+    #[serde(default)]
+    note: LossyText,
 }
 
 impl EndBody {
@@ -523,6 +546,7 @@ impl EndBody {
         let next = next.and_then(|next| next.with_delay_counted_as_retry(self.counts));
         let next = next
             .and_then(|next| next.with_interrupted_or_unstarted(self.interrupted, self.unstarted));
+        let next = next.and_then(|next| next.with_failed_step(self.step_failed));
         let next = next.map_err(Refusal::invalid)?;
         let implied = match retry_after_ms {
             _ if next.is_interrupted_or_unstarted() => Some("its worker stopped it".into()),
@@ -548,7 +572,13 @@ impl EndBody {
             layout: Layout::NONE,
         };
         let verdict = verdict.with_stdout_and_stderr_tails(&output, &stderr, KEEP_OUTPUT_BYTES_MAX);
-        Ok(AttemptReport::new(StatusUpdate { job, fence, verdict }, next))
+        let progress = self.progress.map(|LastProgressBody { percent, note }| {
+            Box::new(Said { percent, note: truncate(&note.0, NOTE_BYTES_MAX).into() })
+        });
+        Ok(AttemptReport {
+            progress,
+            ..AttemptReport::new(StatusUpdate { job, fence, verdict }, next)
+        })
     }
 }
 
@@ -692,7 +722,7 @@ async fn send_reports(
     while !updates.is_empty() {
         let mut bytes = 0;
         let fitting = updates.iter().take_while(|report| {
-            bytes += update_bytes_max(&report.update);
+            bytes += update_bytes_max(&report.update) + report.progress_note_bytes();
             bytes < BATCH_BYTES_MAX
         });
         let (part, rest) = updates.split_at(fitting.count().max(1));

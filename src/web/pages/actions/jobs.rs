@@ -84,10 +84,8 @@ impl Operation {
         }
     }
 
-    /// A job in a durable wait would only wait again if it ran now.
     pub(crate) fn applies_to_job(self, job: &Job) -> bool {
         self.applies_to(State::from_job(job))
-            && (self != Self::RunNow || job.awaited_signal_or_sleep().is_none())
     }
 
     pub(crate) fn is_destructive(self) -> bool {

@@ -17,7 +17,7 @@ use maud::html;
 
 use self::confirmation::Confirmation;
 pub(crate) use self::jobs::{DEPENDENTS, Operation, retry_dependents_checkbox};
-pub(crate) use self::signal::SEND_SIGNAL;
+pub(crate) use self::signal::{REPLACE_SIGNAL, SEND_SIGNAL};
 pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
@@ -59,7 +59,9 @@ enum Outcome {
 pub(crate) fn required_right(action: &str) -> Right {
     match action {
         "submit" | "run-now" | "retry" | "restart" | "cancel" | "close" | RETRY_WORKFLOW
-        | CANCEL_WORKFLOW | UPDATE | RETRY_CORRECTED | SEND_SIGNAL => Right::Submit,
+        | CANCEL_WORKFLOW | UPDATE | RETRY_CORRECTED | SEND_SIGNAL | REPLACE_SIGNAL => {
+            Right::Submit
+        }
         _ => Right::Admin,
     }
 }
@@ -210,6 +212,7 @@ async fn dispatch_action(
             update::update_or_retry_job(call, form, action == RETRY_CORRECTED).await
         }
         SEND_SIGNAL => signal::send(call, form).await,
+        REPLACE_SIGNAL => signal::replace_and_retry(call, form).await,
         "add-cron" => submit::save_cron(call, form, false).await,
         "edit-cron" => submit::save_cron(call, form, true).await,
         _ => settings::perform_settings_action(call, form, &action).await,

@@ -1,26 +1,52 @@
-//! Sends a signal to a job.
+//! Sends a signal to a job, or corrects its value.
 
-use crate::jobs::job::signals::invalid_signal_error;
+use crate::jobs::bulk::RetryMode;
+use crate::jobs::job::correction::Correction;
+use crate::jobs::job::signals::{SendOptions, SignalReceipt};
 use crate::types::JobId;
-use crate::web::pages::actions::{Outcome, require_field};
+use crate::web::pages::actions::update::retry_job;
+use crate::web::pages::actions::{DEPENDENTS, Outcome, require_field};
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::web::response::misplaced;
 use crate::wire::message::{Refusal, Reply, Request};
 
 pub(crate) const SEND_SIGNAL: &str = "send";
+pub(crate) const REPLACE_SIGNAL: &str = "replace-signal";
 
 pub(super) async fn send(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
-    let id: JobId = require_field(form.get("id")?, "id")?;
-    let name = require_field(form.text("signal")?, "signal")?;
-    let value = form.text("signal-value")?.unwrap_or_default();
-    form.end()?;
-    if let Some(fault) = invalid_signal_error(&name, value.len()) {
-        return Err(Refusal::invalid(fault));
-    }
-    let request = Request::SendSignal { id, name, value: value.into(), json: false };
-    let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };
+    let (_, receipt) = send_value(call, form, false).await?;
     let message =
         if receipt.duplicate { "The job already has this signal." } else { "Signal sent." };
     Ok(Outcome::Done(message.into()))
+}
+
+pub(super) async fn replace_and_retry(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
+    let with_dependents = form.text(DEPENDENTS)?.is_some();
+    let (id, receipt) = send_value(call, form, true).await?;
+    let done = if receipt.duplicate { "The value is unchanged" } else { "Value replaced" };
+    let mode = RetryMode { ignores_after: false, restarts: false };
+    Ok(match retry_job(call, id, &Correction::default(), mode, with_dependents).await {
+        Ok(message) => Outcome::Done(format!("{done}. {message}")),
+        Err(refusal) if refusal.unknown => return Err(refusal),
+        Err(refusal) => {
+            Outcome::Partial(format!("{done}, but the retry failed: {}", refusal.message))
+        }
+    })
+}
+
+async fn send_value(
+    call: &Call,
+    form: &mut Query,
+    replace: bool,
+) -> Result<(JobId, SignalReceipt), Refusal> {
+    let id: JobId = require_field(form.get("id")?, "id")?;
+    let name = require_field(form.text("signal")?, "signal")?;
+    let value = form.text("signal-value")?.unwrap_or_default();
+    let options = SendOptions { key: form.text("signal-key")?, replace };
+    form.end()?;
+    let request = Request::sending_signal(id, name, value.into(), false, options)
+        .map_err(Refusal::invalid)?;
+    let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };
+    Ok((id, receipt))
 }

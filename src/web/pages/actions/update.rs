@@ -32,15 +32,7 @@ pub(super) async fn update_or_retry_job(
     let with_dependents = form.text(DEPENDENTS)?.is_some();
     form.end()?;
     let message = if is_retry {
-        let dependents =
-            if with_dependents { failed_dependents(call, vec![id]).await? } else { Vec::new() };
-        fail_if_any_rejected(
-            call.client().find_elements_and_retry(&[id], &correction, mode).await?,
-        )?;
-        if !dependents.is_empty() {
-            fail_if_any_rejected(retry_skipping_group_blockers(call, &dependents).await?)?;
-        }
-        append_stale_result_count(call, &[id], "Job requeued.".into()).await
+        retry_job(call, id, &correction, mode, with_dependents).await?
     } else if correction.is_empty() {
         "Job unchanged.".into()
     } else {
@@ -49,6 +41,23 @@ pub(super) async fn update_or_retry_job(
         arrays.first().map_or_else(|| "Job updated.".into(), ToString::to_string)
     };
     Ok(redirect_after_catch_up(call, message, format!("jobs/{id}")).await)
+}
+
+/// Retries one job, and returns the message for the user.
+pub(super) async fn retry_job(
+    call: &Call,
+    id: JobId,
+    correction: &Correction,
+    mode: RetryMode,
+    with_dependents: bool,
+) -> Result<String, Refusal> {
+    let dependents =
+        if with_dependents { failed_dependents(call, vec![id]).await? } else { Vec::new() };
+    fail_if_any_rejected(call.client().find_elements_and_retry(&[id], correction, mode).await?)?;
+    if !dependents.is_empty() {
+        fail_if_any_rejected(retry_skipping_group_blockers(call, &dependents).await?)?;
+    }
+    Ok(append_stale_result_count(call, &[id], "Job requeued.".into()).await)
 }
 
 fn fail_if_any_rejected(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {

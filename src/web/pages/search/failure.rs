@@ -76,7 +76,7 @@ fn last_failure_error_and_output(job: &Job) -> Option<(&str, &[u8])> {
             let ending = job.ending.as_ref()?;
             Some((ending.error.as_deref().unwrap_or_default(), ending.output()))
         }
-        Status::Pending if job.is_suspended() => None,
+        Status::Pending if job.is_suspended() && !job.is_retrying_beside_wait() => None,
         Status::Pending => {
             let past = job.extra.as_ref()?.past.back().filter(|it| it.attempt < job.attempt)?;
             match job.kept_output().map(|kept| &kept.bytes) {

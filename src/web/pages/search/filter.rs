@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use crate::format::times;
 use crate::jobs::job::Status;
+use crate::jobs::job::waiting::WaitKind;
 use crate::jobs::text_search;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -17,9 +18,9 @@ use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
 /// The names of the filters, in URLs and in the search box.
-pub(crate) const FILTER_NAMES: [&str; 13] = [
+pub(crate) const FILTER_NAMES: [&str; 15] = [
     "status", "queue", "group", "cron", "batch", "meta", "worker", "tag", "text", "since", "until",
-    "cause", "owner",
+    "cause", "owner", "wait", "signal",
 ];
 
 /// Query parameters as the user typed them.
@@ -57,6 +58,19 @@ impl QueryParams {
         self
     }
 
+    /// Selects a state or `pending`. A node before 0.7.0 reads `status=waiting` as all pending
+    /// jobs, and could cancel them all, so waits have a parameter that such a node rejects.
+    pub(crate) fn with_state(&self, name: &str) -> Self {
+        match WaitKind::from_status(name) {
+            Some(kind) => self.without_state().with("wait", kind.as_str()),
+            None => self.without_state().with("status", name),
+        }
+    }
+
+    pub(crate) fn without_state(&self) -> Self {
+        self.without("status").without("wait")
+    }
+
     pub(crate) fn without_pair(&self, name: &str, value: &str) -> Self {
         Self(self.0.iter().filter(|it| it.0 != name || it.1 != value).cloned().collect())
     }
@@ -90,7 +104,13 @@ impl From<Filter> for JobFilter {
 impl JobFilter {
     pub(crate) fn parse(query: &mut Query, zone: &Zone) -> Result<Self, Refusal> {
         let terms = QueryParams::copy_from_query(query, &FILTER_NAMES);
-        let state = query.by("status", parse_state)?;
+        let state = match (query.by("status", parse_state)?, query.by("wait", parse_wait_kind)?) {
+            (state, None) => state,
+            (None | Some(None), kind) => Some(kind.map(State::Suspended)),
+            (Some(Some(_)), Some(_)) => {
+                return Err(Refusal::invalid("specify status or wait, not both"));
+            }
+        };
         let status = state.map(|state| state.map_or(Status::Pending, State::status));
         let text = query
             .by("text", |text| text_search::fault(text).map_or(Ok(SearchText::new(text)), Err))?;
@@ -103,7 +123,7 @@ impl JobFilter {
 
     /// Returns whether the filter has no terms except a status and a queue.
     pub(crate) fn has_only_status_and_queue(&self) -> bool {
-        self.terms.without("status").without("queue").is_empty()
+        self.terms.without_state().without("queue").is_empty()
     }
 
     /// Returns whether a job in `state` can match.
@@ -177,12 +197,23 @@ impl JobFilter {
     }
 }
 
-/// Parses a state. Returns `None` for `pending`, which covers four states.
+/// Parses a state. Returns `None` for `pending`, which covers several states.
 fn parse_state(name: &str) -> Result<Option<State>, String> {
-    if matches!(name, "pending" | "waiting") {
+    if name == "pending" {
         return Ok(None);
+    }
+    // The page of an older node has shown all pending jobs for this word.
+    if let Some(kind) = WaitKind::from_status(name) {
+        return Err(format!("reload the page, or use wait={}", kind.as_str()));
     }
     State::ALL.into_iter().find(|state| state.name() == name).map(Some).ok_or_else(|| {
         format!("expected one of pending, {}", State::ALL.map(State::name).join(", "))
     })
+}
+
+fn parse_wait_kind(word: &str) -> Result<WaitKind, String> {
+    WaitKind::ALL
+        .into_iter()
+        .find(|kind| kind.as_str() == word)
+        .ok_or("expected signal or sleep".into())
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::ControlFlow;
 
 use crate::jobs::job::Status;
+use crate::jobs::job::waiting::{WaitCounts, WaitKind};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
@@ -16,6 +17,8 @@ use crate::web::pages::widgets::display::number;
 pub(crate) enum State {
     Ready,
     Scheduled,
+    /// Held by a wait for a signal, or by a sleep.
+    Suspended(WaitKind),
     Retrying,
     Blocked,
     Running,
@@ -25,9 +28,11 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Ready,
         Self::Scheduled,
+        Self::Suspended(WaitKind::Signal),
+        Self::Suspended(WaitKind::Sleep),
         Self::Retrying,
         Self::Blocked,
         Self::Running,
@@ -37,6 +42,9 @@ impl State {
     ];
 
     pub(crate) fn from_job(job: &Job) -> Self {
+        if let Some((_, kind)) = job.awaited_signal_or_sleep() {
+            return Self::Suspended(kind);
+        }
         match job.status {
             Status::Pending => match job.extra.as_deref().filter(|_| job.is_held()) {
                 None => Self::Ready,
@@ -53,7 +61,9 @@ impl State {
 
     pub(crate) fn status(self) -> Status {
         match self {
-            Self::Ready | Self::Scheduled | Self::Retrying | Self::Blocked => Status::Pending,
+            Self::Ready | Self::Scheduled | Self::Suspended(_) | Self::Retrying | Self::Blocked => {
+                Status::Pending
+            }
             Self::Running => Status::Running,
             Self::Completed => Status::Completed,
             Self::Failed => Status::Failed,
@@ -77,7 +87,11 @@ impl State {
     fn name_label_and_description(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Ready => ("ready", "Ready", "Waiting for a worker, or for a pause or limit"),
-            Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time or a signal"),
+            Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time"),
+            Self::Suspended(WaitKind::Signal) => ("waiting", "Waiting", "Waiting for a signal"),
+            Self::Suspended(WaitKind::Sleep) => {
+                ("sleeping", "Sleeping", "Waiting for a sleep to end")
+            }
             Self::Retrying => ("retrying", "Retrying", "Waiting for a retry's backoff to end"),
             Self::Blocked => ("blocked", "Blocked", "Waiting for other jobs"),
             Self::Running => ("running", "Running", "Assigned to a worker"),
@@ -106,8 +120,9 @@ impl fmt::Display for Count {
 pub(crate) struct StateCounts<'a> {
     machine: &'a Machine,
     queue: Option<&'a QueueName>,
-    /// The state machine counts scheduled, retrying and blocked jobs only together.
+    /// The pending jobs that are not ready. The state machine counts only those in a wait apart.
     held: u64,
+    waits: WaitCounts,
     scheduled: u64,
     retrying: u64,
     blocked: u64,
@@ -119,8 +134,10 @@ impl<'a> StateCounts<'a> {
             None => machine.counts().held,
             Some(name) => find_queue(machine, name).map_or(0, |queue| queue.counts.held),
         };
-        let mut counts = Self { machine, queue, held, scheduled: 0, retrying: 0, blocked: 0 };
-        if held > 0 {
+        let waits = machine.wait_counts(queue);
+        let mut counts =
+            Self { machine, queue, held, waits, scheduled: 0, retrying: 0, blocked: 0 };
+        if counts.unscanned_unready_count() > 0 {
             let (status, queue) = (Some(Status::Pending), queue.cloned());
             let filter = Filter { status, queue, newest: true, ..Filter::default() };
             scan_jobs(machine, &filter, Budget::PAGE, |job| {
@@ -137,7 +154,8 @@ impl<'a> StateCounts<'a> {
 
     /// Returns how many scheduled, retrying or blocked jobs the scan did not reach.
     pub(crate) fn unscanned_unready_count(&self) -> u64 {
-        self.held.saturating_sub(self.scheduled + self.retrying + self.blocked)
+        let suspended = self.waits.waiting + self.waits.sleeping - self.waits.ready;
+        self.held.saturating_sub(suspended + self.scheduled + self.retrying + self.blocked)
     }
 
     pub(crate) fn count(&self, state: State) -> Count {
@@ -145,8 +163,10 @@ impl<'a> StateCounts<'a> {
         let exact = |value| Count { value, is_partial: false };
         let with_status = self.machine.count(state.status(), self.queue);
         match state {
-            State::Ready => exact(with_status.saturating_sub(self.held)),
+            State::Ready => exact(with_status.saturating_sub(self.held + self.waits.ready)),
             State::Scheduled => scanned(self.scheduled),
+            State::Suspended(WaitKind::Signal) => exact(self.waits.waiting),
+            State::Suspended(WaitKind::Sleep) => exact(self.waits.sleeping),
             State::Retrying => scanned(self.retrying),
             State::Blocked => scanned(self.blocked),
             State::Running | State::Completed | State::Failed | State::Cancelled => {

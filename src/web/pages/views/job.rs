@@ -116,6 +116,7 @@ fn page_content(
                     (failure_box::render_for_other_job(frame, cause, "An earlier job did not complete"))
                 }
                 (failure_box::render_for_job(frame, job))
+                (job_signals::render_replace_form(seen, frame, job))
                 @if seen.machine.has_stale_result_or_steps(job) { (stale_result_notice(job)) }
                 (edit_cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {

@@ -1,10 +1,12 @@
-//! Shows what a job waits for, with a form that sends the signal, and lists the job's signals.
+//! Shows what a job waits for, with forms that send or correct a value, and lists its signals.
 
 use maud::{Markup, html};
 
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
-use crate::web::pages::actions::SEND_SIGNAL;
+use crate::web::pages::actions::{
+    Operation, REPLACE_SIGNAL, SEND_SIGNAL, retry_dependents_checkbox,
+};
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
 
@@ -14,8 +16,9 @@ pub(super) fn render_awaited_signal_or_sleep(
     job: &Job,
 ) -> Markup {
     let Some(wait) = seen.machine.current_wait(job) else { return html! {} };
-    let is_task = job.kind == Kind::Payload && task_name(job.options()).is_some();
-    let hint = if is_task { r#"JSON, such as true or "yes""# } else { "Value" };
+    let round = wait.wait.as_ref().unwrap_or(&wait.name);
+    // A first value has no key, so that it counts once with the same answer from another sender.
+    let key = job.has_value_for(&wait.name).then_some(round.as_str());
     html! {
         section #wait .card {
             h2 { (if wait.sleep { "Sleeping: " } else { "Waiting for " }) bdi { (wait.name) } }
@@ -24,21 +27,66 @@ pub(super) fn render_awaited_signal_or_sleep(
                 (frame.render_time_with_age(until)) "."
             } }
             @if frame.may_change(job) {
-                // The key keeps a half-typed value from being sent to the job's next wait.
-                form .inline method="post" action={ (frame.root_path) "do" } data-key=(wait.name) {
-                    input type="hidden" name="id" value=(job.id);
-                    input type="hidden" name="signal" value=(wait.name);
-                    @if !wait.sleep {
-                        input name="signal-value" placeholder=(hint) aria-label="Value"
-                            autocomplete="off";
-                    }
+                // `data-key` keeps a half-typed value from being sent to the job's next wait.
+                form .inline method="post" action={ (frame.root_path) "do" } data-key=(round) {
+                    (value_fields(job, &wait, key))
                     button .primary name="do" value=(SEND_SIGNAL) {
                         (if wait.sleep { "Wake now" } else { "Send" })
                     }
                 }
+                @if !wait.sleep { (value_hint(job)) }
             }
         }
     }
+}
+
+/// Offers to correct the last value that a failed job received.
+pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+    let last = seen.machine.replaceable_value(job).filter(|_| frame.may_change(job));
+    let Some(last) = last else { return html! {} };
+    html! {
+        section #replace .card {
+            h2 { "Wrong value for " bdi { (last.signal_name()) } "?" }
+            p {
+                "The job failed after it received "
+                @match last.value.as_ref().filter(|it| !it.is_empty()) {
+                    Some(value) => code { bdi { (payload_preview(value)) } },
+                    None => "an empty value",
+                }
+                ". If you replace that, it keeps its steps."
+            }
+            form method="post" action={ (frame.root_path) "do" } data-key=(last.name) {
+                div .inline {
+                    (value_fields(job, &last, last.key.as_deref()))
+                    button .primary name="do" value=(REPLACE_SIGNAL) { "Replace and retry" }
+                }
+                (value_hint(job))
+                (retry_dependents_checkbox(seen.machine, Operation::Retry, &[job]))
+            }
+        }
+    }
+}
+
+fn is_task(job: &Job) -> bool {
+    job.kind == Kind::Payload && task_name(job.options()).is_some()
+}
+
+fn value_fields(job: &Job, wait: &Signal, key: Option<&str>) -> Markup {
+    html! {
+        input type="hidden" name="id" value=(job.id);
+        input type="hidden" name="signal" value=(wait.signal_name());
+        @if let Some(key) = key { input type="hidden" name="signal-key" value=(key); }
+        @if !wait.sleep {
+            input name="signal-value" placeholder=(if is_task(job) { "JSON" } else { "Value" })
+                aria-label="Value" autocomplete="off" required[is_task(job)];
+        }
+    }
+}
+
+fn value_hint(job: &Job) -> Markup {
+    html! { @if is_task(job) { p .dim {
+        "Enter JSON of the type that the task expects. Type " code { "null" } " for no value."
+    } } }
 }
 
 pub(super) fn render_section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
@@ -68,9 +116,11 @@ fn signal_row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
         (SignalState::TimedOut, false) => "Timed out",
     };
     html! {
-        tr data-key=(signal.name) {
+        tr {
             td .main {
                 bdi .task { (signal.name) }
+                @if let Some(name) = &signal.signal { " " span .dim { "signal " bdi { (name) } } }
+                @if let Some(key) = &signal.key { " " span .dim { "key " bdi { (key) } } }
                 @if let Some(value) = signal.value.as_ref().filter(|it| !it.is_empty()) {
                     div .detail .mono { (payload_preview(value)) }
                 }

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use crate::jobs::access::Right;
+use crate::jobs::job::waiting::WaitKind;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::types::JobId;
@@ -22,12 +23,13 @@ use crate::web::response::see_other;
 use crate::wire::message::Refusal;
 
 /// The filters under "More filters": the name, the label and the placeholder.
-const MORE_FILTERS: [(&str, &str, &str); 8] = [
+const MORE_FILTERS: [(&str, &str, &str); 9] = [
     ("owner", "Owner", "alice"),
     ("group", "Group", "customer-42"),
     ("cron", "Cron", "nightly-report"),
     ("worker", "Worker", "node-1"),
     ("tag", "Tag", "gpu"),
+    ("signal", "Waiting for signal", "approval"),
     ("since", "Submitted since", "10m, 14:00"),
     ("until", "Submitted until", "yesterday 9:00"),
     ("meta", "Metadata", "task=charge"),
@@ -39,6 +41,14 @@ pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     }
     let (frame, terms) =
         (PageContext::new(&call), QueryParams::copy_from_query(&call.query, &FILTER_NAMES));
+    let status = terms.value("status");
+    if let Some(kind) = WaitKind::from_status(status.trim()) {
+        let terms = terms.without_pair("status", status).with_added("wait", kind.as_str());
+        let paging = QueryParams::copy_from_query(&call.query, &["at", "limit", "before", "after"]);
+        let terms =
+            paging.pairs().fold(terms, |terms, (name, value)| terms.with_added(name, value));
+        return Ok(see_other(&format!("jobs?{}", terms.to_query_string())));
+    }
     match JobFilter::parse(&mut call.query, &frame.zone) {
         Ok(filter) => {
             render_page(call, Tab::Jobs, move |seen, frame| {
@@ -78,9 +88,10 @@ fn parse_search_terms(typed: &str) -> QueryParams {
             let (word, after) = split_first_word(rest);
             ("text", word, after)
         });
-        match name {
-            "text" => text.push(value),
-            "task" => terms = terms.with_added("meta", format!("{TASK}={value}")),
+        match (name, WaitKind::from_status(value)) {
+            ("text", _) => text.push(value),
+            ("status", Some(kind)) => terms = terms.with_added("wait", kind.as_str()),
+            ("task", _) => terms = terms.with_added("meta", format!("{TASK}={value}")),
             _ => terms = terms.with_added(name, value),
         }
         rest = after.trim_start();
@@ -152,12 +163,12 @@ fn page_content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -
 fn state_tabs(frame: &PageContext, filter: &JobFilter, all: Count, by_state: &[Count]) -> Markup {
     html! {
         nav #states .tabs aria-label="Job status" {
-            a href=(job_list_url(frame, &filter.terms.without("status")))
+            a href=(job_list_url(frame, &filter.terms.without_state()))
                 aria-current=[filter.base.status.is_none().then_some("page")] {
                 "All " span .count { (all) }
             }
             @for (state, count) in State::ALL.into_iter().zip(by_state) {
-                a href=(job_list_url(frame, &filter.terms.with("status", state.name())))
+                a href=(job_list_url(frame, &filter.terms.with_state(state.name())))
                     aria-current=[(filter.state == Some(state)).then_some("page")]
                     title=(state.description()) {
                     (state.label())
@@ -204,8 +215,10 @@ fn filter_form(frame: &PageContext, terms: &QueryParams, has_error: bool) -> Mar
 
 /// Renders the active filters that no tab shows, each as a link that removes it.
 fn filter_chips(frame: &PageContext, filter: &JobFilter) -> Markup {
-    let shown =
-        filter.terms.pairs().filter(|(name, _)| *name != "status" || filter.state.is_none());
+    let shown = filter
+        .terms
+        .pairs()
+        .filter(|(name, _)| !matches!(*name, "status" | "wait") || filter.state.is_none());
     let time = |name: &str| match name {
         "since" => filter.base.since,
         "until" => filter.base.until,
@@ -317,11 +330,15 @@ fn paging_links(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>)
 
 fn render_cli_and_curl(frame: &PageContext, filter: &JobFilter) -> Markup {
     let mut terms = filter.terms_with_absolute_times().without("cause");
-    if let Some(status) = filter.base.status {
-        terms = terms.with("status", status.as_str());
+    let status = match filter.state {
+        Some(State::Suspended(kind)) => Some(kind.as_status()),
+        Some(_) | None => filter.base.status.map(|status| status.as_str()),
+    };
+    if let Some(status) = status {
+        terms = terms.without_state().with("status", status);
     }
     let has = |name: &str| !filter.terms.value(name).is_empty();
-    let is_split = filter.state.is_some_and(|state| state.name() != state.status().as_str());
+    let is_split = filter.state.is_some_and(|state| Some(state.name()) != status);
     let differences = [
         (is_split, "list all pending jobs"),
         (has("text"), "search only commands and payloads"),
@@ -350,6 +367,7 @@ mod tests {
             ("text:a b", "text=a+b"),
             (r#"group:"a b" c cron:d"#, "group=a+b&cron=d&text=c"),
             ("task:charge meta:a=b:c", "meta=task%3Dcharge&meta=a%3Db%3Ac"),
+            ("status:waiting signal:approval", "wait=signal&signal=approval"),
             ("", ""),
         ] {
             assert_eq!(parse_search_terms(typed).to_query_string(), query, "{typed}");

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use crate::jobs::job::Status;
+use crate::jobs::job::waiting::WaitKind;
 use crate::jobs::reason::roughly;
 use crate::queue::job::Job;
 use crate::web::pages::layout::PageContext;
@@ -62,9 +63,9 @@ fn job_row(frame: &PageContext, job: &Job, is_selectable: bool) -> Markup {
                     @if job.options().cron.as_ref().is_some_and(|it| it.failed_job.is_some()) {
                         " " span .group { "on-failure command" }
                     }
-                    @if let Some((name, is_sleep)) = job.awaited_signal_or_sleep() {
+                    @if let Some((name, kind)) = job.awaited_signal_or_sleep() {
                         " " span .group {
-                            (if is_sleep { "sleep " } else { "waits for " }) bdi { (name) }
+                            (if kind == WaitKind::Sleep { "sleep " } else { "waits for " }) bdi { (name) }
                         }
                     }
                     @if let Some(error) = failure::error_summary(job) {
@@ -101,10 +102,11 @@ fn render_state_detail(frame: &PageContext, job: &Job) -> Markup {
             }
         } @else if let Some((members, size)) = job.members().zip(job.options().array_size()) {
             (number(members.submitted() - members.open)) " of " (number(size.into())) " finished"
+        } @else if let Some(((_, kind), until)) = job.awaited_signal_or_sleep().zip(job.wait_deadline_ms()) {
+            (if kind == WaitKind::Sleep { "wakes " } else { "times out " })
+            (frame.render_relative_time(frame.calendar.to_wall_time(until)))
         } @else if let Some(until) = frame.calendar.hold_end_wall_time(job).filter(|_| job.status == Status::Pending) {
-            @if let Some((_, is_sleep)) = job.awaited_signal_or_sleep() {
-                (if is_sleep { "wakes" } else { "times out" })
-            } @else if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
+            @if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
             " " (frame.render_relative_time(until))
         } @else if job.status == Status::Pending && job.is_held_by_array_limit()
             && !job.has_unmet_start_condition() {

@@ -35,7 +35,7 @@ pub(crate) fn jobs_by_status_url(
     status: &str,
     queue: Option<&QueueName>,
 ) -> String {
-    let terms = QueryParams::default().with("status", status);
+    let terms = QueryParams::default().with_state(status);
     job_list_url(frame, &queue.map(|queue| terms.with("queue", queue)).unwrap_or(terms))
 }
 

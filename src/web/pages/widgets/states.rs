@@ -13,13 +13,8 @@ pub(crate) fn state_badge(state: State) -> Markup {
     badge(state.name(), state.label())
 }
 
-/// Like [`state_badge`], but tells a durable wait or sleep from the other scheduled jobs.
 pub(crate) fn job_badge(job: &Job) -> Markup {
-    match job.awaited_signal_or_sleep() {
-        Some((_, true)) => badge(State::Scheduled.name(), "Sleeping"),
-        Some((_, false)) => badge(State::Scheduled.name(), "Waiting"),
-        None => state_badge(State::from_job(job)),
-    }
+    state_badge(State::from_job(job))
 }
 
 /// Renders a bar with one segment for each tone and count. A small segment is widened to 2%, so

@@ -1,0 +1,87 @@
+//! Selects the jobs that are in a wait, and tells the user which signal a job needs.
+
+use std::io::{IsTerminal, stderr};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::cli::support::exit::{Failure, narrate};
+use crate::cli::support::read_options::{ReadArgs, unexpected_reply_error};
+use crate::cli::support::session::Session;
+use crate::client::client::CallOptions;
+use crate::client::reads::Page;
+use crate::jobs::job::Status;
+use crate::jobs::job::signals::Signal;
+use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
+use crate::jobs::reason::JobReason;
+use crate::types::{GroupName, JobId};
+use crate::wire::message::{Filter, Reply, Request};
+
+/// The time limit of a request that only adds a notice.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(in crate::cli) fn parse_status(word: &str) -> Result<Status, String> {
+    parse_list_status(word).map(|(status, _)| status)
+}
+
+/// Returns a page of jobs, and the wait of each.
+pub(in crate::cli) fn fetch_page(
+    wait: WaitFilter,
+    owner: Option<GroupName>,
+    filter: Filter,
+    reads: ReadArgs,
+    session: &Session,
+) -> Result<(Page, Vec<Signal>), Failure> {
+    let request = Request::ListWaitingJobs { wait, owner, filter: Box::new(filter) };
+    let (reply, index) = session.read(request, reads.consistency())?;
+    let Reply::WaitingJobs(page) = reply else { return Err(unexpected_reply_error(&reply)) };
+    let (jobs, waits) = page.jobs.into_iter().map(|it| (it.job, it.wait)).unzip();
+    Ok((Page { jobs, next: page.after, index }, waits))
+}
+
+/// Returns the signal that a job waits for, and a sentence about it. Any failure gives `None`.
+pub(in crate::cli) fn awaited_signal(id: JobId, session: &Session) -> Option<(String, String)> {
+    let mut options = CallOptions::timeout(NOTICE_TIMEOUT);
+    options.keeps_details = true;
+    let reply = session.client().call(Request::WhyJob { id }, options);
+    let Ok(Reply::ExplainedInDetail(why)) = reply else { return None };
+    why.reasons.into_iter().find_map(|reason| {
+        let JobReason::Waiting { name, text, .. } = reason else { return None };
+        Some((name, text))
+    })
+}
+
+/// Says on a terminal which signal a job needs, until this value is dropped.
+pub(in crate::cli) struct SignalNotices {
+    job: Arc<Mutex<Option<JobId>>>,
+    _stop: SyncSender<()>,
+}
+
+impl SignalNotices {
+    pub(in crate::cli) fn start(first: Option<JobId>, session: &Session) -> Self {
+        let (job, (_stop, stopped)) = (Arc::new(Mutex::new(first)), sync_channel(0));
+        if stderr().is_terminal() {
+            let (job, session, mut shown) = (Arc::clone(&job), session.clone_for_thread(), None);
+            let poll = move || {
+                while stopped.recv_timeout(NOTICE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    let id = *job.lock().unwrap_or_else(PoisonError::into_inner);
+                    if let Some(id) = id
+                        && let Some((_, text)) = awaited_signal(id, &session)
+                        && shown.replace(text.clone()).as_ref() != Some(&text)
+                    {
+                        narrate(&format!("raftq: job {id}: {text}"));
+                    }
+                }
+            };
+            // Without the thread, only the notices are missing.
+            std::thread::Builder::new().name("notices".into()).spawn(poll).ok();
+        }
+        Self { job, _stop }
+    }
+
+    pub(in crate::cli) fn follow(&self, id: Option<JobId>) {
+        *self.job.lock().unwrap_or_else(PoisonError::into_inner) = id;
+    }
+}

@@ -1,0 +1,232 @@
+//! Applies waits, from [`Level::WAITS`] on.
+//!
+//! An attempt that finds its wait open is *sealed*: however it ends, its job is *suspended* until
+//! the signal or the deadline. The suspension looks for the signal again, so a signal that arrives
+//! while the attempt is ending is not lost.
+
+use std::sync::Arc;
+
+use crate::jobs::command::Event;
+use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
+use crate::jobs::job::{PAST_MAX, Status, StatusUpdate, Verdict};
+use crate::jobs::next_step::NextStep;
+use crate::queue::apply::jobs::withdrawal_event;
+use crate::queue::apply::retries::next_backoff_ms;
+use crate::queue::job::{End, Job};
+use crate::queue::machine::Machine;
+use crate::queue::signals::{LatestWaits, SignalRecord, StartedWait, WAITS_MAX};
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{JobId, Level, Millis};
+
+impl Machine {
+    /// Returns the outcome of a wait. If there is none yet, seals the attempt.
+    pub(in crate::queue) fn start_or_resolve_wait(
+        &mut self,
+        request: &WaitRequest,
+        events: &mut Vec<Event>,
+    ) -> Result<Signal, SignalError> {
+        let WaitRequest { job: id, fence, ref name, timeout_ms, sleep, stop, call, .. } = *request;
+        let job = self.jobs.get(&id).ok_or(SignalError::StaleFence)?;
+        let is_resent = |it: &&SignalRecord| {
+            it.name == *name && it.wait.is_some_and(|wait| wait.last_call == (fence, call))
+        };
+        if let Some(record) = job.wait_that_ended_attempt(fence).filter(is_resent) {
+            // A sealed attempt must end, even if the signal has arrived since.
+            let open = self.signal_view(record);
+            return Ok(Signal { state: SignalState::Open, value: None, ..open });
+        }
+        if self.rejection_unless_running(id, fence).is_some() {
+            return Err(SignalError::StaleFence);
+        }
+        validate_wait_request(job, request)?;
+        let own = job.find_wait(name);
+        if let Some((index, former)) = own.filter(|(_, it)| it.is_resolved()) {
+            let wait = former.wait.map(|it| StartedWait { last_call: (fence, call), ..it });
+            let (view, record) =
+                (self.signal_view(former), SignalRecord { wait, ..former.clone() });
+            self.change_job(id, |job| job.change_signals(|it| it.put(Some(index), record)));
+            return Ok(view);
+        }
+        let source = job.records_of_signal(request.signal_name()).find(|(_, it)| it.is_unread());
+        let (started, sent) =
+            (own.and_then(|(_, it)| it.wait), source.and_then(|(_, it)| it.sent.clone()));
+        let deadline_ms =
+            started.map_or(Millis(self.now.0.saturating_add(timeout_ms)), |it| it.deadline_ms);
+        let has_timed_out = sent.is_none() && deadline_ms <= self.now;
+        let is_resolved = sent.is_some() || has_timed_out;
+        let saves = job.checkpoint_records().map_or(0, |it| it.count_and_value_bytes().0 as u64);
+        let position = (is_resolved && self.level >= Level::SIGNAL_QUEUES).then_some(saves);
+        let is_replaceable = sent.is_some() && !sleep && self.level >= Level::SIGNAL_QUEUES;
+        let last_call = (fence, call);
+        let wait =
+            Some(StartedWait { deadline_ms, is_sleep: sleep, is_resolved, last_call, position });
+        let record =
+            SignalRecord { name: Arc::clone(name), wait, sent, signal: request.signal.clone() };
+        let (own, source) = (own.map(|it| it.0), source.map(|it| it.0));
+        if own.or(source).is_none() && self.exceeds_memory_headroom(record.accounted_bytes()) {
+            return Err(SignalError::Exhausted);
+        }
+        let attempt = job.worker().map(|worker| (fence, job.attempt, worker.clone()));
+        let must_stop = stop && !is_resolved;
+        events.extend(withdrawal_event(job).filter(|_| must_stop));
+        let view = self.signal_view(&record);
+        self.change_job(id, |job| {
+            job.change_signals(|signals| {
+                signals.put_wait(
+                    own,
+                    source.filter(|_| !is_planted(Bug::ValueReceivedTwice)),
+                    record,
+                );
+                signals.latest.timed_out = (has_timed_out && !sleep).then(|| Arc::clone(name));
+                signals.latest.received = is_replaceable.then(|| Arc::clone(name));
+                if !is_resolved {
+                    signals.latest.sealed = Some((fence, Arc::clone(name)));
+                    let attempts = &mut signals.latest.attempts;
+                    attempts.extend(attempt);
+                    attempts.drain(..attempts.len().saturating_sub(PAST_MAX));
+                }
+            });
+            if is_resolved {
+                job.reset_attempt_count();
+            }
+        });
+        if must_stop {
+            self.mark_attempt_stopping(id);
+            self.suspend_if_attempt_began_wait(id);
+            self.refresh_job_blocked_state(id);
+        }
+        Ok(view)
+    }
+
+    /// Ends a running attempt in its wait, if it is sealed. Returns whether it was.
+    pub(in crate::queue) fn suspend_if_attempt_began_wait(&mut self, id: JobId) -> bool {
+        let job = self.jobs.get(&id).filter(|job| job.status == Status::Running);
+        let Some(record) = job.and_then(|job| job.wait_that_ended_attempt(job.fence()?)) else {
+            return false;
+        };
+        let is_signalled = record.sent.is_some() && !is_planted(Bug::SignalLosesWakeUp);
+        let held_ms =
+            record.wait.map(|it| it.deadline_ms).filter(|at| !is_signalled && *at > self.now);
+        self.postponed.0.insert(id);
+        self.change_job(id, |job| {
+            job.status = Status::Pending;
+            job.attempt = job.attempt.saturating_add(1);
+            job.with_extra(|extra| {
+                (extra.forgiven, extra.held_ms) = (extra.forgiven.saturating_add(1), held_ms);
+            });
+        });
+        true
+    }
+
+    /// Applies the report of a sealed attempt, which may have been suspended already.
+    pub(in crate::queue) fn apply_suspension_report(
+        &mut self,
+        update: &StatusUpdate,
+        next: NextStep,
+    ) {
+        if self.jobs.get(&update.job).is_some_and(|job| job.fence() == Some(update.fence)) {
+            if next == NextStep::StepFailed {
+                self.retry_beside_wait(update);
+            }
+            self.suspend_if_attempt_began_wait(update.job);
+            self.store_attempt_output(
+                update.job,
+                &Verdict { completed: false, ..update.verdict.clone() },
+            );
+        }
+    }
+
+    /// Schedules a retry of a sealed attempt, if one is left. The signal may depend on the failed
+    /// step, so the step must not wait for it. The signal and the deadline still wake the job.
+    fn retry_beside_wait(&mut self, update: &StatusUpdate) {
+        let job = self.jobs.get(&update.job).filter(|job| job.status == Status::Running);
+        if let Some(job) = job.filter(|job| job.attempts_used() <= job.options().retries)
+            && let Some(record) = job.wait_that_ended_attempt(update.fence)
+            && let Some(wait) = record.wait.filter(|wait| !wait.is_sleep)
+        {
+            let retry_ms = Millis(self.now.0.saturating_add(next_backoff_ms(job)));
+            let held_ms = record.sent.is_none().then_some(retry_ms.min(wait.deadline_ms));
+            self.requeue_for_retry(update.job, &End::reported(&update.verdict), held_ms);
+        }
+    }
+}
+
+impl Job {
+    /// Returns whether a report stands for a wait. A final error outranks the wait.
+    pub(in crate::queue) fn is_suspension_report(
+        &self,
+        update: &StatusUpdate,
+        next: NextStep,
+    ) -> bool {
+        self.wait_that_ended_attempt(update.fence).is_some()
+            && !self.status.is_final()
+            && next != NextStep::Final
+    }
+
+    /// Records that the job has made progress, so that its last wait keeps its outcome.
+    pub(in crate::queue) fn make_wait_outcome_final(&mut self) {
+        let latest = self.signals().map(|signals| &signals.latest);
+        if latest.is_some_and(|it| it.timed_out.is_some() || it.received.is_some()) {
+            self.change_signals(|it| (it.latest.timed_out, it.latest.received) = (None, None));
+        }
+    }
+
+    /// Prepares the waits for a manual retry, which would otherwise fail on the same timeout. The
+    /// last value stays replaceable, because people retry before they suspect it.
+    pub(in crate::queue) fn reopen_timed_out_wait(&mut self) {
+        let Some(signals) = self.signals() else { return };
+        let timed_out = signals.latest.timed_out.as_ref().and_then(|name| self.find_wait(name));
+        let index = timed_out.map(|(index, _)| index);
+        self.change_signals(|signals| {
+            let received = signals.latest.received.take();
+            signals.latest = LatestWaits { received, ..LatestWaits::default() };
+            if let Some(index) = index {
+                signals.remove(index);
+            }
+        });
+    }
+}
+
+/// Rejects a wait that every retry would get wrong in the same way.
+fn validate_wait_request(job: &Job, request: &WaitRequest) -> Result<(), SignalError> {
+    let name = &request.name;
+    if let Some(fault) = request.validation_error() {
+        return Err(SignalError::Invalid(fault));
+    }
+    if job.options().is_at_most_once() {
+        return Err(SignalError::Invalid(format!(
+            "cannot wait for {name:?}, because a woken job runs again: omit `at-most-once`"
+        )));
+    }
+    if let Some(open) = job.wait_that_ended_attempt(request.fence) {
+        return Err(SignalError::Conflict(format!(
+            "cannot wait for {name:?} while the wait {:?} is open: wait for one at a time",
+            open.name
+        )));
+    }
+    let is_reused = |wait: StartedWait| {
+        let (fence, call) = wait.last_call;
+        wait.is_sleep != request.sleep || fence == request.fence && call != request.call
+    };
+    match job.find_wait(name).map(|(_, record)| record) {
+        Some(record) if record.wait.is_some_and(is_reused) => Err(SignalError::Conflict(format!(
+            "the name {name:?} is used twice: give each wait and sleep its own name, for example \
+             with the loop's item in it"
+        ))),
+        Some(record) if record.signal_name() != request.signal_name() => {
+            Err(SignalError::Conflict(format!(
+                "the wait {name:?} began for signal {:?}, and cannot change to {:?}: give it a new \
+                 name",
+                record.signal_name(),
+                request.signal_name()
+            )))
+        }
+        None if job.signal_records().iter().filter(|it| it.wait.is_some()).count() >= WAITS_MAX => {
+            Err(SignalError::Invalid(format!(
+                "cannot wait for {name:?}, because a job may have at most {WAITS_MAX} waits and \
+                 sleeps: continue in a new job"
+            )))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
