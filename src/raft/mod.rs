@@ -54,11 +54,12 @@
 //! or an acknowledged entry. Started with `--heal`, C receives entries, but does not vote, campaign
 //! or count towards any quorum.
 //!
-//! C asks B to commit a new entry without it. C votes again once it has stored and applied that
-//! entry, and then only in later terms. The entry follows everything that C helped to commit. It
-//! also defeats any candidate that still holds C's forgotten vote, because a majority now has a
-//! later log (`vote_lost_to_disk_damage_cannot_elect_two_leaders_in_a_term`). `healing.rs` has the
-//! proof. Healing needs an intact majority, so a cluster of one or two nodes cannot heal.
+//! C asks B to commit a new entry with a majority that excludes C. Once C has stored and applied
+//! that entry, it may vote again, but only in terms after B's, as it may already have voted in B's.
+//! The entry follows everything that C helped to commit. It also defeats any candidate that still
+//! holds C's forgotten vote, because a majority now has a later log
+//! (`vote_lost_to_disk_damage_cannot_elect_two_leaders_in_a_term`). `healing.rs` has the proof.
+//! Healing needs an intact majority, so a cluster of one or two nodes cannot heal.
 //!
 //! # Other departures from the paper
 //!
@@ -68,7 +69,7 @@
 //!   Declining to campaign is always safe (R10).
 //! - **A leader steps down** after 600 ms without a majority
 //!   (`leader_steps_down_only_without_a_majority`), or once a write has hung for 3 s (R62). It
-//!   keeps its vote.
+//!   remembers voting for itself, so it cannot vote again in that term (R01).
 //! - **A heartbeat may overtake entries.** It then refers to index 0, so it commits none of them
 //!   (R64).
 //! - **The caller may pause a follower, or prefer a snapshot to the log.** To Raft, that looks like

@@ -12,14 +12,14 @@
 //! 1. The leader checks the caller, the job, and the free memory and disk space (`submits.rs`).
 //!    Under overload, the request first waits outside the log (`backlog.rs`). A request that is
 //!    rejected here has no effect.
-//! 2. Submits of one turn share an entry (`drafts.rs`). The leader proposes it, and records the
-//!    waiting requests under its index and term (`waiters.rs`).
+//! 2. Submits of one turn normally share an entry (`drafts.rs`). The leader proposes it, and
+//!    records the waiting requests under its index and term (`waiters.rs`).
 //! 3. Raft commits the entry, and each node applies it. The state machine can still reject a job,
 //!    for example because the queue is full.
 //! 4. The leader responds with the state machine's outcome (`responses.rs`).
 //!
-//! **A submit is therefore acknowledged only after a majority of the voters and the leader itself
-//! have synced its entry, and the leader has applied it** (R19, R31).
+//! **A submit is therefore acknowledged only after a majority of the voters, including the leader,
+//! has synced its entry, and the leader has applied it** (R19, R31).
 //!
 //! If an entry of another term commits at that index, the request had no effect, and the client is
 //! told to retry. If nothing is decided within 5 s, the response is `DEADLINE_EXCEEDED`: the entry
@@ -33,12 +33,13 @@
 //!
 //! Assignments are log entries, so a new leader knows which worker runs each job. Workers'
 //! heartbeats are only in the leader's memory, so the new leader starts every live worker's lease
-//! again (`leader/worker_liveness.rs`). That can delay a reassignment, but cannot hasten one. Each
+//! again (`leader/worker_liveness.rs`). If the old leader reports that a worker was already silent,
+//! that time is deducted. An election can thus delay a reassignment, but cannot hasten one. Each
 //! attempt has a fencing token, by which the state machine rejects the report of a superseded
 //! attempt.
 //!
 //! The state machine reads no clock. The leader stamps each command with a time that never
-//! decreases, and that follows a majority of the clocks
+//! decreases, and that follows a majority of the clocks, except when they jump
 //! (`one_fast_clock_does_not_advance_log_time`).
 //!
 //! A deposed leader may not know of the election. A read therefore waits until a majority has
@@ -54,8 +55,8 @@
 //!
 //! The paper sends a snapshot only if the entries are gone. Here the leader also sends one if it is
 //! much smaller than the missing log, or if the log may not fit on the follower's disk. If neither
-//! fits, the follower gets only heartbeats, and so keeps the space that it needs to vote
-//! (`catch_up/`, checked by `sim/checks/last_segments.rs`). The rule for commits does not change.
+//! fits, the follower gets no entries, and so keeps the space that it needs to vote (`catch_up/`,
+//! checked by `sim/checks/last_segments.rs`). The rule for commits does not change.
 //!
 //! An installed snapshot replaces the whole state machine. It does not show which proposals
 //! committed, so requests that waited for the entries it covers get `DEADLINE_EXCEEDED`.
