@@ -212,7 +212,8 @@ export interface Uncaught {
 
 /** Connects an attempt to the worker or the test queue that runs it. */
 export interface Host extends StepHost {
-  log(text: string): void;
+  /** Advice alone adds no newline to the stored result. */
+  log(text: string, isAdvice?: true): void;
   /** Logs a flaw of the task's code. The `onError` hooks do not receive it. */
   advise(topic: 'caught step' | 'abandoned', message: string): void;
   progress(percent: number, note: string): void;
@@ -434,7 +435,7 @@ function newDurableState(
   const order = new StepOrder(scope);
   const caught = (life.caught = new CaughtSteps((message) => {
     if (!task.warnCaughtSteps || host.signal.aborted) return;
-    host.log(`[raftq: ${message}]\n`);
+    host.log(`[raftq: ${message}]\n`, true);
     host.advise('caught step', message);
   }));
   if (life.isOver) scope.end();

@@ -8,7 +8,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { App, type DurableJob, RetryAfter, Suspended } from 'raftq';
 
 import { Cluster, latch, quiet, stopAll, until, work } from './support.mjs';
-import { type Handler, LONG, ignore, inMemory, sealed, testCases } from './wait-fixture.mjs';
+import {
+  type Handler, LONG, ignore, inMemory, newFixture, sealed, testCases,
+} from './wait-fixture.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
@@ -172,4 +174,18 @@ test("a worker warns once for each task, and in every job's log", async (t) => {
     assert.equal(warnedIn((await job.info()).logs).length, 1);
   }
   assert.deepEqual(warned(), ['one', 'two']);
+});
+
+test('the warning does not change the bytes of a result', async (t) => {
+  const { app, submit } = newFixture(new App({ logger: quiet }), 'bytes');
+  work(t, app);
+  for (const expected of ['null', 'null\n']) {
+    const job = await submit((it) => {
+      if (expected.endsWith('\n')) it.log('own');
+      return caught(it).then(() => wait(it));
+    });
+    await job.result();
+    const { stdout } = JSON.parse(await cluster.get(`jobs/${job.id}`)) as { stdout: string };
+    assert.equal(stdout, expected);
+  }
 });

@@ -30,6 +30,8 @@ interface Attempt {
   key: string;
   job: Assignment;
   log: JobLog;
+  /** The log has only the package's advice, which must not change the result's bytes. */
+  isOnlyAdvice?: boolean;
   leaseMs: number;
   /** When the handler was called. */
   startedAt?: number;
@@ -185,8 +187,11 @@ export class Attempts {
     return this.#running.get(key) ?? this.#returned.get(key);
   }
 
-  log(key: string, text: string, omitted: number): void {
-    this.find(key)?.log.append(text, omitted);
+  log(key: string, text: string, omitted: number, isOnlyAdvice: boolean): void {
+    const attempt = this.#running.get(key) ?? this.#returned.get(key);
+    if (!attempt) return;
+    attempt.log.append(text, omitted);
+    attempt.isOnlyAdvice = isOnlyAdvice;
   }
 
   progress(key: string, percent: number, note: string): void {
@@ -366,7 +371,8 @@ export class Attempts {
       return this.#reporter.report(job, { error, interrupted: true }, stderr, isLeased(attempt));
     }
     // `raftq logs` shows the log directly after the result.
-    const ending = stderr && 'output' in outcome ? { output: `${outcome.output}\n` } : {};
+    const hasLog = stderr && !attempt.isOnlyAdvice;
+    const ending = hasLog && 'output' in outcome ? { output: `${outcome.output}\n` } : {};
     this.#reporter.report(job, { ...outcome, ...ending }, stderr, isLeased(attempt));
     const hasFailed = isFailure(job, outcome) || 'step_failed' in outcome;
     if ('error' in outcome && hasFailed && aborted?.why !== 'cancelled') {

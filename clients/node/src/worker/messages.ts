@@ -40,7 +40,7 @@ export interface ThreadData {
 export type ToProtocol =
   | { type: 'pulse' }
   | { type: 'started'; key: string }
-  | { type: 'log'; key: string; text: string; omitted: number }
+  | { type: 'log'; key: string; text: string; omitted: number; isOnlyAdvice: boolean }
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'revised'; key: string; budget: RetryBudget }
   /** Sent only while the worker stops, starting just before `stop`. */

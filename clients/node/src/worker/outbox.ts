@@ -15,6 +15,7 @@ export class Outbox {
   readonly #send: (message: ToProtocol) => void;
   readonly #log = new JobLog();
   #progress: { percent: number; note: string } | undefined;
+  #isOnlyAdvice = true;
   #intervalEnd = 0;
   #messages = 0;
   #timer: NodeJS.Timeout | undefined;
@@ -24,7 +25,8 @@ export class Outbox {
     this.#send = send;
   }
 
-  log(text: string): void {
+  log(text: string, isAdvice = false): void {
+    this.#isOnlyAdvice &&= isAdvice;
     this.#log.append(text);
     this.#schedule();
   }
@@ -38,7 +40,8 @@ export class Outbox {
     clearTimeout(this.#timer);
     this.#timer = undefined;
     const part = this.#log.take();
-    if (part.text) this.#send({ type: 'log', key: this.#key, ...part });
+    const isOnlyAdvice = this.#isOnlyAdvice;
+    if (part.text) this.#send({ type: 'log', key: this.#key, ...part, isOnlyAdvice });
     if (this.#progress) this.#send({ type: 'progress', key: this.#key, ...this.#progress });
     this.#progress = undefined;
   }

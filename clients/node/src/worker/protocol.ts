@@ -148,7 +148,7 @@ export class Protocol {
       case 'started':
         return this.#attempts.started(message.key);
       case 'log':
-        return this.#attempts.log(message.key, message.text, message.omitted);
+        return this.#attempts.log(message.key, message.text, message.omitted, message.isOnlyAdvice);
       case 'progress':
         return this.#attempts.progress(message.key, message.percent, message.note);
       case 'revised':

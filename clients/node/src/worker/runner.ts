@@ -228,7 +228,7 @@ class Runner {
         abort.abort(reason);
       },
       noteSteps: (isRunning) => this.#noteSteps(key, isRunning),
-      log: (text) => outbox.log(text),
+      log: (text, isAdvice) => outbox.log(text, isAdvice),
       advise: (topic, message) => this.#advise(job, topic, message),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
