@@ -234,6 +234,11 @@ impl Raft {
         self.snapshot_index = meta.index;
     }
 
+    #[cfg(feature = "server")]
+    pub(crate) fn set_persist_bytes_max(&mut self, bytes: usize) {
+        self.config.persist_bytes_max = bytes;
+    }
+
     /// Emits one bounded batch of pending writes, unless a batch is outstanding.
     pub(super) fn emit_write_batch(&mut self) {
         let healed = self.has_reached_healing_target();

@@ -562,8 +562,9 @@ impl<W> Replica<W> {
                     self.purge_log.count_purges(&self.machine, &applied, dropped, self.now);
                 }
                 self.out.payloads.append(&mut payloads::brought(entry, &stamped, &self.machine));
-                let freed_bytes = bytes_before.saturating_sub(self.machine.bytes());
-                if !applied.events.is_empty() || freed_bytes > self.log_size_step_bytes() {
+                let (bytes, step_bytes) = (self.machine.bytes(), self.log_size_step_bytes());
+                self.log_sizes.record_state(entry.index, bytes, step_bytes);
+                if !applied.events.is_empty() || bytes_before > bytes + step_bytes {
                     // Announce the commit now, because a worker or a waiting client may be
                     // connected to a follower. A successor must also know of a large purge, to send
                     // a small snapshot. Other entries matter only to the scheduler.

@@ -20,7 +20,7 @@ use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, Hears};
 use crate::storage::error::{OpenError, is_out_of_space};
 use crate::storage::file_watch::{CheckContext, FileChecker, FileWatch};
 use crate::storage::identity::{self, Identity, Keeper, Mark};
-use crate::storage::log::next_segment::SegmentPreallocator;
+use crate::storage::log::next_segment::{NextSegment, SegmentPreallocator};
 use crate::storage::log::scrub::LogScrubber;
 use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_tracking_segment};
 use crate::storage::recover::{Recovery, open_log, resume};
@@ -187,6 +187,7 @@ pub struct Storage<D: Disk = Directory> {
     events: Events,
     snapshots: Snapshots<D>,
     catalogue: Shared<D::File>,
+    next_segment: Arc<NextSegment>,
     stats: Arc<Stats>,
     log_first: Index,
     keeper: Keeper<D>,
@@ -204,6 +205,7 @@ impl<D: Disk> Clone for Storage<D> {
             events: self.events.clone(),
             snapshots: self.snapshots.clone(),
             catalogue: Arc::clone(&self.catalogue),
+            next_segment: Arc::clone(&self.next_segment),
             stats: Arc::clone(&self.stats),
             log_first: self.log_first,
             keeper: self.keeper.clone(),
@@ -336,6 +338,7 @@ fn start_storage_threads<D: Disk>(
     let (shared, salt) = (parts.log.shared(), parts.salt);
     let bytes = parts.options.segment_bytes;
     let background = SegmentPreallocator::start(parts.disk, bytes, parts.spare, life.clone())?;
+    let next_segment = background.next_segment();
     let writer = LogThread {
         log: parts.log,
         keeper: parts.keeper.clone(),
@@ -367,6 +370,7 @@ fn start_storage_threads<D: Disk>(
         events: life.events.clone(),
         snapshots: parts.snapshots,
         catalogue,
+        next_segment,
         stats: parts.stats,
         log_first: parts.log_first,
         keeper: parts.keeper,
@@ -491,10 +495,15 @@ impl<D: Disk> Storage<D> {
         Arc::clone(lock(&self.catalogue).alarm.damage())
     }
 
-    /// Returns the room in the current segment. The value is exact only while the log is idle.
+    /// Returns the room in the current and the next segment. It is exact only for an idle log.
     pub(crate) fn unused_log_bytes(&self) -> u64 {
         let allocated: u64 = lock(&self.catalogue).segments.values().map(|(_, bytes)| bytes).sum();
-        allocated.saturating_sub(self.log_bytes())
+        allocated.saturating_sub(self.log_bytes()) + self.next_segment.prepared_bytes()
+    }
+
+    /// Returns whether the disk was too full for a next segment of the usual size.
+    pub(crate) fn is_next_segment_small(&self) -> bool {
+        self.next_segment.is_small()
     }
 
     /// Returns the ranges of entries on disk, each with its size in bytes.
@@ -542,8 +551,9 @@ impl<D: Disk> Storage<D> {
 }
 
 impl Storage {
-    /// Starts watching for lost files. Call this method once, before the first batch.
+    /// Starts watching for lost files and a full disk. Call this once, before the first batch.
     pub(crate) fn watch_files(&self) {
+        self.next_segment.watch_free_space(self.keeper.disk());
         let alarm = lock(&self.catalogue).alarm.clone();
         let watch = FileWatch::new(self.keeper(), self.snapshots(), alarm);
         if self.log.try_send(LogTask::Watch(Box::new(watch))).is_err() {

@@ -162,6 +162,7 @@ impl RaftThread {
         }
         if let Some(disk) = disk {
             self.replica.set_lack_of_inodes(disk.lacks_inodes);
+            self.replica.set_next_segment_small(self.storage.is_next_segment_small());
         }
         if let Some(space) = disk.and_then(|disk| disk.space) {
             metrics.disk_free_bytes.set(space.free_bytes);

@@ -10,7 +10,7 @@
 //! | reserve | the leader rejects submits |
 //! | 1 segment | the leader stops assigning jobs, after a small allowance |
 //!
-//! The last segment, and the one that the log has prepared, remain for elections and purges.
+//! The last segment, and the space of the log's next segment, remain for elections and purges.
 //! `quorum_disk.rs` combines the nodes' reports into the leader's decisions.
 
 use crate::replica::core::Replica;
@@ -35,10 +35,14 @@ const RESERVE_BYTES_MAX: u64 = 1 << 30;
 const RESERVE_PER_BYTE: u64 = 4;
 
 /// A node starts deleting its spare files this many segments before it rejects submits.
-const TIGHT_SEGMENTS: u64 = 5;
+pub(in crate::replica) const TIGHT_SEGMENTS: u64 = 5;
 
 /// A received snapshot may take this fraction of the last segment: 1 MiB.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
+
+/// With fewer than [`TIGHT_SEGMENTS`] free, a batch has at most this fraction of a segment: 1 MiB.
+/// A batch that does not fit into a segment wastes the rest of that segment.
+const SMALL_BATCH_DIVISOR: u64 = 16;
 
 /// A node expects more space for this long after it last gained some or began to delete files.
 const RECLAIM_TICKS: u64 = 2_000 / TICK_MS;
@@ -140,6 +144,8 @@ pub(in crate::replica) struct OwnDisk {
     /// The last sample, and the usage at that time.
     sample: Option<(DiskSpace, Usage)>,
     lacks_inodes: bool,
+    /// The log has left the space of its next segment free.
+    is_next_segment_small: bool,
     /// The leader has reported that this node cannot catch up, so its space counts as tight.
     pub(in crate::replica) lacks_room_to_catch_up: bool,
     /// The usage when less than one segment was left beyond the snapshot, and in all.
@@ -157,6 +163,7 @@ impl Default for OwnDisk {
             log_bytes: 0,
             sample: None,
             lacks_inodes: false,
+            is_next_segment_small: false,
             lacks_room_to_catch_up: false,
             snapshot_floor: None,
             log_floor: None,
@@ -180,7 +187,7 @@ impl OwnDisk {
         // Below a floor, jobs may use half a segment. They may continue as long as they shrink the
         // queue by what they add to the log, so that a backlog drains on a disk that others filled.
         let allowance = self.segment_bytes / 2;
-        let above_floor = free_bytes.saturating_sub(self.segment_bytes);
+        let above_floor = free_bytes.saturating_sub(self.floor_bytes());
         let written = |floor: Option<Usage>| usage.log_bytes_since(floor.unwrap_or(usage));
         let for_log = (above_floor + allowance).saturating_sub(written(self.log_floor));
         let (spent, gained) = self.snapshot_floor.map_or((0, 0), |floor| {
@@ -201,10 +208,15 @@ impl OwnDisk {
         })
     }
 
+    /// Returns the free space that remains for elections and purges.
+    fn floor_bytes(&self) -> u64 {
+        self.segment_bytes * (1 + u64::from(self.is_next_segment_small))
+    }
+
     fn update_low_space_baselines(&mut self, usage: Usage) {
         let Some(room) = self.estimate_headroom(usage) else { return };
         let floor = |former: Option<Usage>, needed: u64| {
-            (room.free_bytes < needed + self.segment_bytes).then(|| former.unwrap_or(usage))
+            (room.free_bytes < needed + self.floor_bytes()).then(|| former.unwrap_or(usage))
         };
         (self.snapshot_floor, self.log_floor) =
             (floor(self.snapshot_floor, room.snapshot_bytes), floor(self.log_floor, 0));
@@ -240,7 +252,17 @@ impl<W> Replica<W> {
         if space.free_bytes > former.saturating_add(disk.segment_bytes / 4) {
             disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
         }
+        let mut batch_bytes = self.config.raft.persist_bytes_max;
+        if space.free_bytes < TIGHT_SEGMENTS * disk.segment_bytes {
+            let small_bytes = usize::try_from(disk.segment_bytes / SMALL_BATCH_DIVISOR);
+            batch_bytes = batch_bytes.min(small_bytes.unwrap_or(usize::MAX));
+        }
+        self.raft.set_persist_bytes_max(batch_bytes);
         self.track_disk_thresholds();
+    }
+
+    pub(crate) fn set_next_segment_small(&mut self, is_small: bool) {
+        self.capacity.disk.is_next_segment_small = is_small;
     }
 
     pub(crate) fn set_lack_of_inodes(&mut self, lacks_inodes: bool) {
@@ -426,6 +448,18 @@ mod tests {
         }
         let room = disk.estimate_headroom(usage(stored, stored)).unwrap();
         assert!((4 * MIB..16 * MIB).contains(&(room.free_bytes - room.snapshot_bytes)), "{room:?}");
+    }
+
+    #[test]
+    fn output_cannot_use_the_space_of_the_next_segment() {
+        let output = |free: u64, is_next_segment_small| {
+            let mut disk = OwnDisk { is_next_segment_small, ..disk(free * MIB, 0, 0) };
+            disk.update_low_space_baselines(usage(0, 0));
+            disk.estimate_headroom(usage(2 * MIB, 0)).unwrap().output_bytes
+        };
+        for free in 0..40 {
+            assert_eq!(output(free + 16, true), output(free, false), "{free} MiB");
+        }
     }
 
     #[test]

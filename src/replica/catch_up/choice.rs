@@ -1,23 +1,11 @@
 //! Chooses between the log and a snapshot for one follower, from sizes alone.
 
 use crate::replica::capacity::disk::received_snapshot_fits;
-use crate::wire::peer::condition::LogRoom;
-
-/// A follower is up to date while it lacks at most this fraction of a segment: 8 MiB. Such entries
-/// always fit into the segment that its log has prepared.
-const UP_TO_DATE_DIVISOR: u64 = 2;
+use crate::replica::catch_up::room::{Space, WASTE_FACTOR, is_up_to_date};
 
 /// A snapshot must save at least this fraction of a segment, 4 MiB. It costs a write and an
 /// installation, and the follower loses its recent changes for watchers.
 const SAVING_DIVISOR: u64 = 4;
-
-/// Entries can take this many times their size on disk, because a batch that does not fit into a
-/// log file wastes the rest of that file.
-const WASTE_FACTOR: u64 = 2;
-
-pub(super) fn is_up_to_date(missing_bytes: u64, segment_bytes: u64) -> bool {
-    missing_bytes <= segment_bytes / UP_TO_DATE_DIVISOR
-}
 
 /// How a follower catches up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +21,8 @@ pub(super) struct Missing {
     pub(super) committed_bytes: u64,
     /// Includes the uncommitted entries, without which the follower cannot restore a quorum.
     pub(super) all_bytes: u64,
+    /// The space that the follower gains early in a replay, because the entries remove jobs.
+    pub(super) freed_bytes: u64,
 }
 
 /// A snapshot file that is ahead of the follower.
@@ -41,15 +31,6 @@ pub(super) struct File {
     pub(super) bytes: u64,
     /// Includes the committed entries after the file.
     pub(super) bytes_with_log: u64,
-}
-
-/// What a follower has reported about its disk.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Space {
-    pub(super) free_bytes: u64,
-    /// The size of its own state, whose files it deletes after installing a snapshot.
-    pub(super) state_bytes: u64,
-    pub(super) log: LogRoom,
 }
 
 /// Everything on which the choice depends.
@@ -74,8 +55,11 @@ impl Sizes {
             return self.choose_file();
         };
         // A replay that runs out of room may leave too little for a snapshot as well.
-        let worst_bytes = self.required_log_bytes(missing.all_bytes.saturating_mul(WASTE_FACTOR));
-        let may_run_out = self.space.is_some_and(|it| it.free_bytes < worst_bytes)
+        let is_tight = |space: Space| {
+            space.entry_room_bytes(self.segment_bytes)
+                < space.bytes_with_waste(missing.all_bytes, self.segment_bytes)
+        };
+        let may_run_out = self.space.is_some_and(is_tight)
             && !is_up_to_date(missing.committed_bytes, self.segment_bytes);
         let log_bytes = missing.committed_bytes * if may_run_out { WASTE_FACTOR } else { 1 };
         let is_shorter = |way: &Way| self.fits(*way) && self.transfer_bytes(*way) < log_bytes;
@@ -96,8 +80,10 @@ impl Sizes {
         // The follower would accept this file, and then have room for neither way.
         let is_dead_end = self.space.is_some_and(|space| {
             let freed_bytes = space.free_bytes.saturating_add(space.state_bytes);
+            let log_bytes = newest.bytes_with_log - newest.bytes;
             self.file_fits(newest.bytes, space.free_bytes)
-                && !self.file_fits(newest.bytes_with_log, freed_bytes)
+                && !is_up_to_date(log_bytes, self.segment_bytes)
+                && freed_bytes < newest.bytes + self.required_log_bytes(log_bytes)
         });
         fresh.or((!is_dead_end).then_some(Way::NewestFile))
     }
@@ -137,18 +123,15 @@ impl Sizes {
     fn required_bytes(&self, way: Way) -> u64 {
         let bytes = self.transfer_bytes(way);
         match way {
-            Way::Log => self.required_log_bytes(bytes),
+            Way::Log => self.missing.map_or(u64::MAX, |missing| {
+                self.required_log_bytes(bytes).saturating_sub(missing.freed_bytes)
+            }),
             Way::NewestFile | Way::FreshFile => bytes.saturating_add(self.segment_bytes),
         }
     }
 
     fn required_log_bytes(&self, bytes: u64) -> u64 {
-        let bytes = match self.space.filter(|_| bytes < u64::MAX) {
-            Some(Space { log, .. }) if bytes <= log.unused_bytes => return 0,
-            Some(Space { log, .. }) => (bytes - log.unused_bytes).next_multiple_of(log.file_bytes),
-            None => bytes,
-        };
-        bytes.saturating_add(self.segment_bytes)
+        self.space.map_or(0, |it| it.required_bytes(bytes, self.segment_bytes))
     }
 
     /// Returns the least free space with which the follower could catch up, if it has less.
@@ -174,22 +157,28 @@ impl Sizes {
 mod tests {
     use super::Way::{FreshFile, Log, NewestFile};
     use super::*;
+    use crate::wire::peer::condition::LogRoom;
 
     const MIB: u64 = 1 << 20;
 
     /// All sizes are in MiB. `newest` has the file, and the log after it.
     fn sizes(state: u64, lacks: Option<u64>, newest: Option<(u64, u64)>, free: u64) -> Sizes {
-        let log = LogRoom { file_bytes: 16 * MIB, unused_bytes: 0 };
-        let space = Space { free_bytes: free * MIB, state_bytes: 0, log };
+        let space = Space { free_bytes: free * MIB, state_bytes: 0, log: None };
+        let missing = |bytes| Missing { committed_bytes: bytes, all_bytes: bytes, freed_bytes: 0 };
         let file = |(file, log)| File { bytes: file * MIB, bytes_with_log: (file + log) * MIB };
         Sizes {
             segment_bytes: 16 * MIB,
             state_bytes: state * MIB,
-            missing: lacks.map(|it| Missing { committed_bytes: it * MIB, all_bytes: it * MIB }),
+            missing: lacks.map(|it| missing(it * MIB)),
             newest: newest.map(file),
             can_write_file: true,
             space: Some(space),
         }
+    }
+
+    fn with_unused_log(sizes: Sizes, unused: u64) -> Sizes {
+        let log = Some(LogRoom { file_bytes: 16 * MIB, unused_bytes: unused * MIB });
+        Sizes { space: sizes.space.map(|space| Space { log, ..space }), ..sizes }
     }
 
     #[test]
@@ -211,7 +200,7 @@ mod tests {
 
     #[test]
     fn uncommitted_entries_cause_no_snapshot() {
-        let missing = Some(Missing { committed_bytes: 0, all_bytes: 60 * MIB });
+        let missing = Some(Missing { committed_bytes: 0, all_bytes: 60 * MIB, freed_bytes: 0 });
         assert_eq!(Sizes { missing, ..sizes(0, None, None, 1000) }.choose(false), Some(Log));
         let full = Sizes { missing, can_write_file: false, ..sizes(0, None, None, 20) };
         assert_eq!((full.choose(false), full.least_required_bytes()), (None, Some(80 * MIB)));
@@ -233,6 +222,8 @@ mod tests {
         assert_eq!(sizes(40, Some(49), None, 128).choose(false), Some(Log));
         assert_eq!(sizes(40, Some(49), None, 127).choose(false), Some(FreshFile));
         assert_eq!(sizes(98, Some(49), None, 127).choose(false), Some(Log));
+        let choose = |lacks| with_unused_log(sizes(60, Some(lacks), None, 84), 16).choose(false);
+        assert_eq!((choose(64), choose(65)), (Some(Log), Some(FreshFile)));
     }
 
     #[test]
@@ -243,20 +234,21 @@ mod tests {
     }
 
     #[test]
-    fn log_takes_space_in_whole_files_after_the_current_one() {
-        for (lacks, free, file, unused, fits) in [
-            (22, 44, 16, 6, true),
-            (23, 44, 16, 6, false),
-            (12, 0, 16, 12, true),
-            (28, 44, 1, 0, true),
-            (29, 44, 1, 0, false),
-            (9, 79, 64, 0, false),
-        ] {
-            let log = LogRoom { file_bytes: file * MIB, unused_bytes: unused * MIB };
-            let space = Some(Space { free_bytes: free * MIB, state_bytes: 0, log });
-            let sizes = Sizes { space, ..sizes(100, Some(lacks), None, free) };
-            assert_eq!(sizes.fits(Log), fits, "{sizes:?}");
+    fn log_may_use_prepared_and_freed_space_but_not_the_last_segment() {
+        for (free, unused, freed, most) in [(28, 20, 0, 30), (0, 30, 0, 12), (28, 20, 50, 80)] {
+            for lacks in [most, most + 1] {
+                let sizes = with_unused_log(sizes(100, Some(lacks), None, free), unused);
+                let missing = sizes.missing.map(|it| Missing { freed_bytes: freed * MIB, ..it });
+                assert_eq!(Sizes { missing, ..sizes }.fits(Log), lacks == most, "{sizes:?}");
+            }
         }
+    }
+
+    #[test]
+    fn entries_after_a_file_may_use_the_prepared_segment() {
+        let choose =
+            |log| with_unused_log(sizes(170, None, Some((135, log)), 160), 30).choose(false);
+        assert_eq!((choose(37), choose(38)), (Some(NewestFile), None));
     }
 
     #[test]

@@ -15,13 +15,15 @@ pub(in crate::replica) struct LogSizes {
     marks: VecDeque<(Index, u64)>,
     /// The last entry, and the total at that entry.
     end: (Index, u64),
+    /// The state's size after an entry, whenever that size has changed by a step.
+    states: VecDeque<(Index, u64)>,
 }
 
 impl LogSizes {
     /// Records a batch for the disk, and returns the size of its entries.
     pub(in crate::replica) fn record_batch(&mut self, batch: &Persist, step_bytes: u64) -> u64 {
         if let Some(meta) = &batch.reset {
-            *self = Self { marks: VecDeque::new(), end: (meta.index, 0) };
+            *self = Self { end: (meta.index, 0), ..Self::default() };
         }
         if let Some(first) = batch.entries.first().filter(|it| it.index <= self.end.0) {
             while self.marks.pop_back_if(|(index, _)| *index >= first.index).is_some() {}
@@ -59,6 +61,20 @@ impl LogSizes {
         while self.marks.get(1).is_some_and(|(index, _)| *index < first_index) {
             self.marks.pop_front();
         }
+        while self.states.pop_front_if(|(index, _)| *index < first_index).is_some() {}
+    }
+
+    /// Records the size of the state after an entry was applied.
+    pub(in crate::replica) fn record_state(&mut self, index: Index, bytes: u64, step_bytes: u64) {
+        if self.states.back().is_none_or(|(_, former)| former.abs_diff(bytes) >= step_bytes) {
+            self.states.push_back((index, bytes));
+        }
+    }
+
+    /// Returns the smallest state that the entries after `after`, up to `last`, produce.
+    pub(super) fn smallest_state_between(&self, after: Index, last: Index) -> Option<u64> {
+        let later = self.states.range(self.states.partition_point(|(index, _)| *index <= after)..);
+        later.take_while(|(index, _)| *index <= last).map(|(_, bytes)| *bytes).min()
     }
 
     fn total_at(&self, index: Index) -> u64 {
@@ -132,6 +148,18 @@ mod tests {
             prop_assert!(exact(limit) < 20_000 + STEP);
             prop_assert!(limit == weights.len() || exact(limit) > 20_000 - 9100 - 2 * STEP);
         }
+    }
+
+    #[test]
+    fn smallest_state_is_found_only_within_the_range() {
+        let mut sizes = LogSizes::default();
+        for (index, steps) in (1..).zip([0, 9, 9, 2, 5, 1]) {
+            sizes.record_state(Index(index), steps * STEP, STEP);
+        }
+        assert_eq!(sizes.smallest_state_between(Index(1), Index(5)), Some(2 * STEP));
+        assert_eq!(sizes.smallest_state_between(Index(1), Index(6)), Some(STEP));
+        sizes.forget_before(Index(3));
+        assert_eq!(sizes.states.len(), 3);
     }
 
     #[test]

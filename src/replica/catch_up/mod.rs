@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 pub(super) use log_sizes::LogSizes;
 
 use crate::raft::{Follower, PAUSED, Stage, UNLIMITED};
-use crate::replica::catch_up::choice::{File, Missing, Sizes, Way, is_up_to_date};
-use crate::replica::catch_up::room::Room;
+use crate::replica::catch_up::choice::{File, Missing, Sizes, Way};
+use crate::replica::catch_up::room::{Room, Space, entry_budget, is_up_to_date};
 use crate::replica::core::Replica;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, Level, NodeId, TICK_MS, Ticks};
@@ -193,12 +193,29 @@ impl<W> Replica<W> {
         // Before the catch-up, the follower's log may have ended in entries of an earlier leader.
         let began = catch_up.began.filter(|(at, _)| room.received_at <= *at);
         let after = room.last_index.min(began.map_or(follower.sent_index, |(_, index)| index));
-        let budgets = room.entry_budgets(self.segment_bytes()).into_iter().filter(|it| *it > 0);
-        let mut limits =
-            budgets.map(|it| self.log_sizes.last_index_within(after, it).unwrap_or(UNLIMITED));
+        let limit = self.replay_limit(after, room.certain_bytes(self.segment_bytes()));
         // A follower without further room is paused, which leads to a new choice.
-        let is_exhausted = room.is_current(follower.sent_index);
-        limits.find(|it| *it > after).unwrap_or(if is_exhausted { PAUSED } else { after })
+        if limit == after && room.is_current(follower.sent_index) { PAUSED } else { limit }
+    }
+
+    /// Returns the last entry that may follow `after` until the follower's next report.
+    fn replay_limit(&self, after: Index, room_bytes: u64) -> Index {
+        let missing_bytes = self.log_sizes.bytes_between(after, self.raft.last_index());
+        match entry_budget(room_bytes, missing_bytes, self.segment_bytes()) {
+            0 => after,
+            budget => self.log_sizes.last_index_within(after, budget).unwrap_or(UNLIMITED),
+        }
+    }
+
+    /// Returns the space that a follower gains if the first part of a replay removes jobs. It gains
+    /// nothing without room for its own snapshot of the remaining jobs.
+    fn bytes_freed_by_replay(&self, after: Index, space: Space) -> u64 {
+        let room_bytes = space.entry_room_bytes(self.segment_bytes());
+        let last = self.replay_limit(after, room_bytes);
+        let smallest = self.log_sizes.smallest_state_between(after, last);
+        let smallest = smallest.filter(|it| *it <= room_bytes.min(space.free_bytes) / 2);
+        // The follower cannot delete the segment that it is writing.
+        smallest.map_or(0, |it| space.state_bytes.saturating_sub(it + self.segment_bytes()))
     }
 
     /// Returns whether only a few entries follow `index`, up to `goal`.
@@ -209,7 +226,7 @@ impl<W> Replica<W> {
 
     fn reported_room(&self, id: NodeId) -> Option<Room> {
         let report = self.health.recent_report_of(id, self.now)?;
-        Room::new(report, self.segment_bytes()).filter(|_| !is_planted(Bug::CatchUpIgnoresSpace))
+        Room::new(report).filter(|_| !is_planted(Bug::CatchUpIgnoresSpace))
     }
 
     fn catch_up_sizes(&self, follower: &Follower, room: Option<Room>) -> Sizes {
@@ -222,6 +239,7 @@ impl<W> Replica<W> {
             missing: follower.can_use_log.then(|| Missing {
                 committed_bytes: self.log_sizes.bytes_between(stored, commit_index),
                 all_bytes: self.log_sizes.bytes_between(stored, self.raft.last_index()),
+                freed_bytes: room.map_or(0, |it| self.bytes_freed_by_replay(stored, it.space)),
             }),
             newest: (file_index > follower.sent_index).then_some(File { bytes, bytes_with_log }),
             can_write_file: self.can_write_snapshot_file()

@@ -1,16 +1,83 @@
 //! How many entries a follower can store, judging by its last report.
 
-use crate::replica::catch_up::choice::Space;
+use crate::replica::capacity::disk::TIGHT_SEGMENTS;
 use crate::replica::health::Report;
 use crate::types::{Index, Ticks};
 use crate::wire::peer::condition::LogRoom;
 
-/// A follower that is writing may need this many log files that its report shows as free: one for
-/// the batch in progress, and one that its log has yet to prepare.
-const UNREPORTED_FILES: u64 = 2;
+/// A follower is up to date while it lacks at most this fraction of a segment: 8 MiB.
+const UP_TO_DATE_DIVISOR: u64 = 2;
 
-/// This fraction of a log file is left for the headers of its records.
-const HEADERS_DIVISOR: u64 = 256;
+/// Entries can take this many times their size on disk, because a batch that does not fit into a
+/// log file wastes the rest of that file.
+pub(super) const WASTE_FACTOR: u64 = 2;
+
+/// The small batches of a nearly full disk waste at most this fraction of their size.
+const SMALL_WASTE_DIVISOR: u64 = 8;
+
+/// The report of a follower that is writing may show this many segments too much: one for the
+/// entries that wait for its disk, and one that its log has prepared since the disk was measured.
+const UNREPORTED_SEGMENTS: u64 = 2;
+
+/// This fraction of a segment, 2 MiB, covers the waste of a replay's last, small batches, the next
+/// small segment, and the error of the log's sizes.
+const MARGIN_DIVISOR: u64 = 8;
+
+pub(super) fn is_up_to_date(missing_bytes: u64, segment_bytes: u64) -> bool {
+    missing_bytes <= segment_bytes / UP_TO_DATE_DIVISOR
+}
+
+/// What a follower has reported about its disk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    pub(super) free_bytes: u64,
+    /// The size of its own state, whose files it deletes after installing a snapshot.
+    pub(super) state_bytes: u64,
+    /// `None` for nodes up to 0.6.0, whose log always takes whole segments.
+    pub(super) log: Option<LogRoom>,
+}
+
+impl Space {
+    /// Returns how many bytes of entries leave the last segment.
+    pub(super) fn entry_room_bytes(&self, segment_bytes: u64) -> u64 {
+        let Some(log) = self.log else {
+            return (self.free_bytes / segment_bytes).saturating_sub(1) * segment_bytes;
+        };
+        let kept_bytes = segment_bytes + segment_bytes / MARGIN_DIVISOR;
+        self.free_bytes.saturating_add(log.unused_bytes).saturating_sub(kept_bytes)
+    }
+
+    /// Returns the most room that these entries can take.
+    pub(super) fn bytes_with_waste(&self, entry_bytes: u64, segment_bytes: u64) -> u64 {
+        let bytes_max = entry_bytes * WASTE_FACTOR;
+        if self.log.is_none_or(|it| it.file_bytes < segment_bytes) {
+            return bytes_max;
+        }
+        let for_large_batches =
+            self.free_bytes.saturating_sub((TIGHT_SEGMENTS - 1) * segment_bytes);
+        let wasted = for_large_batches / WASTE_FACTOR + entry_bytes / SMALL_WASTE_DIVISOR;
+        bytes_max.min(entry_bytes + wasted)
+    }
+
+    /// Returns the least free space with which these entries leave the last segment.
+    pub(super) fn required_bytes(&self, entry_bytes: u64, segment_bytes: u64) -> u64 {
+        let Some(log) = self.log else {
+            return entry_bytes.next_multiple_of(segment_bytes) + segment_bytes;
+        };
+        let kept_bytes = segment_bytes + segment_bytes / MARGIN_DIVISOR;
+        (entry_bytes + kept_bytes).saturating_sub(log.unused_bytes)
+    }
+}
+
+/// Returns how many of the missing bytes may be sent before the follower's next report.
+pub(super) fn entry_budget(room_bytes: u64, missing_bytes: u64, segment_bytes: u64) -> u64 {
+    let budget = room_bytes / WASTE_FACTOR;
+    if missing_bytes <= room_bytes {
+        return budget;
+    }
+    // The follower must not become up to date, because it would then get the rest without a limit.
+    budget.min(missing_bytes.saturating_sub(segment_bytes / UP_TO_DATE_DIVISOR + 1))
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
@@ -25,13 +92,9 @@ pub(super) struct Room {
 
 impl Room {
     /// Returns `None` without a free space, and for nodes up to 0.3.0, which report no last index.
-    pub(super) fn new(report: &Report, segment_bytes: u64) -> Option<Self> {
+    pub(super) fn new(report: &Report) -> Option<Self> {
         let disk = report.condition.disk?;
-        let log = disk.log.filter(|it| it.file_bytes > 0);
-        let log = log.unwrap_or(LogRoom { file_bytes: segment_bytes, unused_bytes: 0 });
-        let unused_bytes = log.unused_bytes.saturating_sub(log.file_bytes / HEADERS_DIVISOR);
-        let log = LogRoom { unused_bytes, ..log };
-        let (free_bytes, state_bytes) = (disk.free_bytes, disk.snapshot_bytes);
+        let (free_bytes, state_bytes, log) = (disk.free_bytes, disk.snapshot_bytes, disk.log);
         Some(Self {
             space: Space { free_bytes, state_bytes, log },
             last_index: report.condition.links.as_ref()?.last_index,
@@ -41,22 +104,11 @@ impl Room {
         })
     }
 
-    /// Returns how many bytes of entries may follow `last_index`, in order of preference.
-    ///
-    /// A batch that does not fit into the current log file wastes the rest of that file, which can
-    /// be half of it. If at most one new file fits, the current one is therefore filled first. One
-    /// file's worth of entries never takes more than one new file.
-    pub(super) fn entry_budgets(&self, segment_bytes: u64) -> [u64; 2] {
-        let (free_bytes, LogRoom { file_bytes, unused_bytes }) =
-            (self.space.free_bytes, self.space.log);
-        let is_settled = self.is_idle && !self.is_writing;
-        let owed_files = if is_settled { 0 } else { UNREPORTED_FILES };
-        let files =
-            (free_bytes.saturating_sub(segment_bytes) / file_bytes).saturating_sub(owed_files);
-        [
-            if is_settled && files <= 1 { unused_bytes } else { 0 },
-            if files > 0 { (files * file_bytes).midpoint(file_bytes) } else { 0 },
-        ]
+    /// Returns the room that the follower is sure to have for the entries after `last_index`.
+    pub(super) fn certain_bytes(&self, segment_bytes: u64) -> u64 {
+        let file_bytes = self.space.log.map_or(0, |it| it.file_bytes).max(segment_bytes);
+        let files = if self.is_idle && !self.is_writing { 0 } else { UNREPORTED_SEGMENTS };
+        self.space.entry_room_bytes(segment_bytes).saturating_sub(file_bytes.saturating_mul(files))
     }
 
     /// Returns whether this report accounts for everything that the follower was sent.
@@ -69,22 +121,49 @@ impl Room {
 mod tests {
     use super::*;
 
+    fn space(free_bytes: u64, log: Option<(u64, u64)>) -> Space {
+        let log = log.map(|(file_bytes, unused_bytes)| LogRoom { file_bytes, unused_bytes });
+        Space { free_bytes, state_bytes: 0, log }
+    }
+
     #[test]
-    fn entries_leave_the_last_segment_even_if_batches_waste_half_of_each_file() {
-        for (free_bytes, file_bytes, is_idle, expected) in [
-            (31, 16, true, [1, 0]),
-            (32, 16, true, [1, 16]),
-            (80, 16, true, [0, 40]),
-            (63, 16, false, [0, 0]),
-            (64, 16, false, [0, 16]),
-            (31, 1, true, [0, 8]),
-            (79, 64, true, [1, 0]),
+    fn room_excludes_the_last_segment_and_unreported_writes() {
+        for (free_bytes, log, is_idle, expected) in [
+            (28, Some((16, 20)), true, 30),
+            (0, Some((16, 30)), true, 12),
+            (28, Some((16, 23)), false, 1),
+            (50, Some((1, 1)), false, 1),
+            (83, Some((64, 64)), false, 1),
+            (31, None, true, 0),
+            (47, None, true, 16),
+            (64, None, false, 16),
         ] {
-            let log = LogRoom { file_bytes, unused_bytes: 1 };
-            let space = Space { free_bytes, state_bytes: 0, log };
-            let (last_index, received_at) = (Index(0), Ticks(0));
+            let (space, last_index, received_at) = (space(free_bytes, log), Index(0), Ticks(0));
             let room = Room { space, last_index, received_at, is_idle, is_writing: false };
-            assert_eq!(room.entry_budgets(16), expected, "{room:?}");
+            assert_eq!(room.certain_bytes(16), expected, "{room:?}");
+        }
+    }
+
+    #[test]
+    fn required_space_agrees_with_the_room() {
+        for log in [None, Some((16, 0)), Some((16, 29))] {
+            for (free, bytes) in (0..80).flat_map(|free| (1..80).map(move |it| (free, it))) {
+                let space = space(free, log);
+                let fits = bytes <= space.entry_room_bytes(16);
+                assert_eq!(space.required_bytes(bytes, 16) <= free, fits, "{bytes}, {space:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn replay_becomes_up_to_date_exactly_if_all_of_it_fits() {
+        for start in (0..100).flat_map(|room| (9..100).map(move |missing| (room, missing))) {
+            let (mut room, mut missing) = start;
+            while let sent @ 1.. = entry_budget(room, missing, 16).min(missing) {
+                assert!(2 * sent <= room, "batches may waste half of each file");
+                (room, missing) = (room - sent, missing - sent);
+            }
+            assert_eq!(is_up_to_date(missing, 16), start.1 <= start.0, "{start:?}");
         }
     }
 }

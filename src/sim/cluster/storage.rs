@@ -14,9 +14,12 @@ use crate::raft::effects::{Persist, ReadLog};
 use crate::raft::message::{Entry, HardState, SnapshotMeta};
 use crate::replica::capacity::disk::Cleanup;
 use crate::sim::cluster::disk::{SimDisk, SimFile};
+use crate::sim::settings::SCALED_SEGMENT_BYTES;
+use crate::storage::disk::DiskFile;
 use crate::storage::error::{OpenError, is_out_of_space};
 use crate::storage::healing;
 use crate::storage::identity::{self, Identity, Keeper, Mark};
+use crate::storage::log::next_segment::new_segment_bytes;
 use crate::storage::log::{Log, Options, Pace, Parked, Segments, lock, make_segment, read_entries};
 use crate::storage::recover::open_log;
 use crate::storage::snapshot::Snapshots;
@@ -70,13 +73,32 @@ struct SpareSegment {
     disk: SimDisk,
     bytes: u64,
     file: Option<SimFile>,
+    is_small: bool,
+}
+
+impl SpareSegment {
+    fn new(disk: &SimDisk, bytes: u64, file: Option<SimFile>) -> Self {
+        let is_small = file.as_ref().is_some_and(|it| it.size().is_ok_and(|size| size < bytes));
+        Self { disk: disk.clone(), bytes, file, is_small }
+    }
+
+    fn new_file_bytes(&self) -> u64 {
+        let free_bytes = self.disk.total_and_free_bytes().map(|(_, free)| free);
+        new_segment_bytes(self.bytes, free_bytes, SCALED_SEGMENT_BYTES)
+    }
+
+    fn make(&mut self, number: u64, parked: Option<Parked<SimFile>>) -> io::Result<SimFile> {
+        let bytes = if parked.is_some() { self.bytes } else { self.new_file_bytes() };
+        self.is_small = bytes < self.bytes;
+        make_segment(&self.disk, number, bytes, Pace::Full, parked)
+    }
 }
 
 impl Segments<SimFile> for SpareSegment {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<SimFile>>) -> io::Result<SimFile> {
         match self.file.take() {
             Some(file) => Ok(file),
-            None => make_segment(&self.disk, number, self.bytes, Pace::Full, parked.pop()),
+            None => self.make(number, parked.pop()),
         }
     }
 }
@@ -147,7 +169,7 @@ impl Store {
             salt: identity.salt,
             snapshots: snapshots.with_keeper(keeper.clone()),
             keeper,
-            spare: SpareSegment { disk: disk.clone(), bytes: options.segment_bytes, file: spare },
+            spare: SpareSegment::new(disk, options.segment_bytes, spare),
             batch: None,
             image: None,
             worked_at: 0,
@@ -200,8 +222,7 @@ impl Store {
             let number = self.log.segment() + 1;
             // Ignore a failure here. The same failure is reported later, when the log needs the
             // segment.
-            let (bytes, parked) = (self.spare.bytes, self.log.parked().pop());
-            self.spare.file = make_segment(&self.disk, number, bytes, Pace::Full, parked).ok();
+            self.spare.file = self.spare.make(number, self.log.parked().pop()).ok();
         }
     }
 
@@ -279,14 +300,20 @@ impl Store {
         lock(&self.log.shared()).blocks.sizes()
     }
 
-    pub(super) fn log_room(&self) -> LogRoom {
-        let file_bytes = self.spare.bytes;
-        LogRoom { file_bytes, unused_bytes: file_bytes.saturating_sub(self.log.filled()) }
+    pub(in crate::sim) fn log_room(&self) -> LogRoom {
+        let allocated: u64 = lock(&self.log.shared()).segments.values().map(|it| it.1).sum();
+        let prepared = self.spare.file.as_ref().and_then(|it| it.size().ok()).unwrap_or(0);
+        let unused_bytes = allocated - self.log.used_bytes() + prepared;
+        LogRoom { file_bytes: self.spare.bytes, unused_bytes }
+    }
+
+    pub(in crate::sim) fn is_next_segment_small(&self) -> bool {
+        self.spare.is_small
     }
 
     /// Returns the free space once the next segment is prepared, if the disk's size is limited.
     pub(super) fn settled_free_bytes(&self) -> Option<u64> {
-        let owed_bytes = if self.needs_next_segment() { self.spare.bytes } else { 0 };
+        let owed_bytes = if self.needs_next_segment() { self.spare.new_file_bytes() } else { 0 };
         self.disk.total_and_free_bytes().map(|(_, free)| free.saturating_sub(owed_bytes))
     }
 

@@ -2,6 +2,9 @@
 //!
 //! No catch-up may take that follower's last segment. If the follower has room for a snapshot and
 //! one segment, a purge must commit. Otherwise a finding must name it, and more space must help.
+//! Some trials instead choose a backlog that only the log can deliver, or that is slightly larger.
+
+use std::ops::Range;
 
 use fastrand::Rng;
 
@@ -23,6 +26,9 @@ use crate::wire::message::{Reply, Request};
 
 /// One in this many worlds runs the trial.
 const ONE_IN: u64 = 3;
+
+/// One in this many trials has a replay that barely fits, or barely does not.
+const TIGHT_ONE_IN: u64 = 4;
 
 /// Corresponds to 1 MiB.
 const JOB_BYTES: u64 = SCALED_SEGMENT_BYTES / 16;
@@ -73,25 +79,61 @@ impl CatchUpTrial {
         world.last_segments = Some(LastSegments::default());
         HostFault::grant_ample_disk_capacity(&mut world);
         let mut trial = Self { world, rng, small: NodeId(1) };
-        trial.run_phases().map_err(|why| {
+        let is_tight = mix(0x74_6967_6874, seed).is_multiple_of(TIGHT_ONE_IN);
+        let outcome = if is_tight { trial.run_tight_replay() } else { trial.run_phases() };
+        outcome.map_err(|why| {
             format!("{why} (node {} has the small disk)\n{}", trial.small, trial.describe())
         })?;
         Ok(trial.world.report())
     }
 
-    fn run_phases(&mut self) -> Result<(), Violation> {
+    fn choose_small_node(&mut self) -> Result<(), Violation> {
         self.wait_for_healthy_cluster()?;
         let leader = self.world.leader().ok_or("there is no leader; expected one")?;
         self.small = NodeId(leader.0 % self.world.plan.nodes + 1);
-        let free_bytes = self.rng.u64(2 * SCALED_SEGMENT_BYTES..14 * SCALED_SEGMENT_BYTES);
+        Ok(())
+    }
+
+    /// Leaves a random amount of the small disk free, and returns that amount.
+    fn fill_small_disk(&mut self, free_bytes: Range<u64>) -> Result<u64, Violation> {
+        let free_bytes = self.rng.u64(free_bytes);
         if let Some(node) = self.world.node_mut(self.small) {
             node.disk.set_capacity(node.disk.used_bytes() + free_bytes);
         }
-        self.run_for(1_000)?;
+        self.run_for(1_000).map(|()| free_bytes)
+    }
+
+    /// The backlog is about as large as all room but the last segment. That room may include the
+    /// space of jobs that were purged after the follower stopped.
+    fn run_tight_replay(&mut self) -> Result<(), Violation> {
+        self.choose_small_node()?;
+        let old = self.submit_backlog(1..48)?;
+        self.run_for(200)?;
+        let free_bytes = self.fill_small_disk(17 * JOB_BYTES..4 * SCALED_SEGMENT_BYTES)?;
+        let store = self.world.nodes.get(node_index(self.small)).and_then(|it| it.store.as_ref());
+        let unused_bytes = store.map_or(0, |it| it.log_room().unused_bytes);
+        let mut room_bytes = free_bytes + unused_bytes - SCALED_SEGMENT_BYTES;
+        self.stop(self.small, FOREVER_MS);
+        if self.rng.bool() {
+            room_bytes += (old.len() as u64 * JOB_BYTES).saturating_sub(SCALED_SEGMENT_BYTES);
+            self.purge(old)?;
+        }
+        // A segment holds 15 jobs, and the leader keeps a margin.
+        let fitting = u32::try_from(room_bytes * 15 / SCALED_SEGMENT_BYTES - 4).unwrap_or_default();
+        let ids = self.submit_backlog(fitting - 4..fitting + 10)?;
+        self.run_for(200)?;
+        self.stop_all_but_a_majority(FOREVER_MS);
+        self.start_small_node();
+        if ids.len() <= fitting as usize { self.purge(ids) } else { self.purge_or_add_space(ids) }
+    }
+
+    fn run_phases(&mut self) -> Result<(), Violation> {
+        self.choose_small_node()?;
+        self.fill_small_disk(2 * SCALED_SEGMENT_BYTES..14 * SCALED_SEGMENT_BYTES)?;
         if self.rng.bool() {
             self.stop(self.small, FOREVER_MS);
         }
-        let mut ids = self.submit_backlog()?;
+        let mut ids = self.submit_backlog(10..260)?;
         if self.rng.bool() {
             self.start_small_node();
             self.stop_all_but_a_majority(6_000);
@@ -109,6 +151,10 @@ impl CatchUpTrial {
         if had_room || self.has_room_for_snapshot() {
             return self.purge(ids);
         }
+        self.purge_or_add_space(ids)
+    }
+
+    fn purge_or_add_space(&mut self, ids: Vec<JobId>) -> Result<(), Violation> {
         if self.try_call(&Request::CancelJobs { ids: ids.clone() })? {
             return self.purge(ids);
         }
@@ -171,10 +217,10 @@ impl CatchUpTrial {
         space.zip(state_bytes).is_some_and(|((_, free), it)| it + SCALED_SEGMENT_BYTES <= free)
     }
 
-    fn submit_backlog(&mut self) -> Result<Vec<JobId>, Violation> {
+    fn submit_backlog(&mut self, count: Range<u32>) -> Result<Vec<JobId>, Violation> {
         let queue = QueueName::new("backlog").expect("the name is valid");
         let body = Body::Payload(vec![0; usize::try_from(JOB_BYTES).unwrap_or_default()].into());
-        let count = self.rng.u32(10..260);
+        let count = self.rng.u32(count);
         let submit = |_| {
             let id = JobId::new(Millis(self.world.now), self.rng.u128(..));
             let options = Options::shared(Options::default());
@@ -193,7 +239,7 @@ impl CatchUpTrial {
         self.try_call(request)?.then_some(()).ok_or_else(|| {
             format!(
                 "{} did not commit in {DEADLINE_MS} ms; expected it to, because a majority has \
-                 room for a snapshot and a segment",
+                 room for a catch-up and a segment",
                 request.name()
             )
         })

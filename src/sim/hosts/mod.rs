@@ -200,6 +200,11 @@ impl HostFaultTrial {
 }
 
 fn deliver_disk_space_samples(world: &mut World) -> Result<(), Violation> {
+    for node in &mut world.nodes {
+        if let Some((replica, store)) = node.replica.as_mut().zip(node.store.as_ref()) {
+            replica.set_next_segment_small(store.is_next_segment_small());
+        }
+    }
     let spaces = world.nodes.iter().filter_map(|node| {
         let (total_bytes, free_bytes) = node.disk.total_and_free_bytes()?;
         Some((node.id, DiskSpace { total_bytes, free_bytes, half_written_bytes: 0 }))

@@ -170,6 +170,12 @@ impl Directory {
         &self.0.path
     }
 
+    /// Returns the space that is available to this process, if the file system reports a size.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        let found = rustix::fs::statvfs(self.path()).ok().filter(|it| it.f_blocks > 0)?;
+        Some(found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
     /// Returns the open directory, which may have been moved or deleted since it was opened.
     pub(super) fn dir_handle(&self) -> io::Result<Arc<File>> {
         let mut slot = self.0.handle.lock().unwrap_or_else(PoisonError::into_inner);

@@ -2,7 +2,7 @@
 //! segments are reused.
 
 pub mod blocks;
-pub(super) mod next_segment;
+pub(crate) mod next_segment;
 pub mod payloads;
 pub(crate) mod scrub;
 
@@ -168,7 +168,7 @@ pub fn write_zeroes<F: DiskFile>(file: &F, from: u64, to: u64, pace: Pace<'_>) -
 }
 
 pub trait Segments<F> {
-    /// Returns an empty segment of at least the usual size. It may reuse a parked file.
+    /// Returns an empty segment, which the log extends if necessary. It may reuse a parked file.
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F>;
 
     /// Never called. Programs written for 0.2.0 may use it.
@@ -410,7 +410,9 @@ impl<D: Disk> Log<D> {
         let file = segments.next(number, &mut self.parked)?;
         let mut bytes = file.size()?;
         if bytes < bytes_min {
-            write_zeroes(&file, bytes, bytes_min, Pace::Full)?;
+            write_zeroes(&file, bytes, bytes_min, Pace::Full).map_err(|error| {
+                remove_file_if_disk_full(&self.disk, &segment_name(number), error)
+            })?;
             bytes = bytes_min;
         }
         self.file = Arc::new(file);

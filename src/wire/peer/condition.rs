@@ -94,9 +94,9 @@ pub(crate) struct DiskRoom {
 /// How a node's log takes disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogRoom {
-    /// The size of each new segment.
+    /// The usual size of a new segment.
     pub(crate) file_bytes: u64,
-    /// The room in the current segment, which is no longer part of the free space.
+    /// The room in the current and the prepared segment, which is no longer part of the free space.
     pub(crate) unused_bytes: u64,
 }
 
