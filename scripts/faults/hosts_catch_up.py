@@ -92,16 +92,18 @@ def returning_follower(binary: str) -> None:
         with Cluster(binary) as cluster:
             cluster.start_nodes()
             follower = cluster.followers()[0]
-            cluster.fill(follower, 185)
+            cluster.fill(follower, 170)
             cluster.kill(follower)
             jobs = submit_payloads(cluster, "big", 260)
             # The follower must receive little more than the queue of 55 MB.
-            with keeping_free(cluster, follower, 185 - 55 - 2 * SEGMENT_MIB):
+            with keeping_free(cluster, follower, 170 - 55 - 2 * SEGMENT_MIB):
                 if returns_before_purge:
                     cluster.start_node(follower)
                     until("the finding", 20, lambda: cluster.finds("disk_full"))
                     cluster.show_status()
-                purge(cluster, jobs[55:])
+                # One request purges up to 128 jobs. The queue must not fit before the last request.
+                purge(cluster, jobs[55 + 128 :])
+                purge(cluster, jobs[55 : 55 + 128])
                 if not returns_before_purge:
                     cluster.start_node(follower)
                 wait_until_caught_up(cluster)
@@ -138,7 +140,51 @@ def spare_files_before_catch_up(binary: str) -> None:
         submit_payloads(cluster, "big", 190)
         cluster.start_node(follower)
         cluster.kill(next(it for it in cluster.followers() if it != follower))
-        until("a cancel commits", 45, lambda: cluster.call("queue", "pause", "big").returncode == 0)
+        until("a write commits", 45, lambda: commits(cluster))
+
+
+def miss_backlog(cluster: Cluster, free_mib: int, count: int, purged: Sequence[str] = ()) -> int:
+    """Returns a stopped follower that the quorum needs, and that lacks `count` payloads of 1 MB."""
+    wait_until_caught_up(cluster)
+    follower = cluster.followers()[0]
+    until("a segment is prepared", 30, lambda: not any(cluster.data(follower).glob("log.tmp*")))
+    cluster.fill(follower, free_mib)
+    # The follower reports its free space every second.
+    time.sleep(2)
+    cluster.kill(follower)
+    if purged:
+        purge(cluster, purged)
+    submit_payloads(cluster, "big", count)
+    cluster.kill(next(it for it in cluster.followers() if it != follower))
+    return follower
+
+
+def commits(cluster: Cluster) -> bool:
+    return cluster.call("--timeout", "2s", "queue", "pause", "big").returncode == 0
+
+
+def tight_replay(binary: str) -> None:
+    """No snapshot fits, and the log fits only with the segment that the follower has prepared."""
+    for free_mib, stored, missing in ((28, 10, 12), (28, 10, 30), (76, 0, 82)):
+        with Cluster(binary) as cluster:
+            cluster.start_nodes()
+            submit_payloads(cluster, "big", stored)
+            follower = miss_backlog(cluster, free_mib, missing)
+            # A slow disk gets large batches, which waste the ends of segments.
+            cluster.delay_syncs([follower], 20)
+            with keeping_free(cluster, follower, SEGMENT_MIB):
+                cluster.start_node(follower)
+                until("a write commits", 45, lambda: commits(cluster))
+
+
+def replay_that_frees_space(binary: str) -> None:
+    """The log fits only because its first entries purge the follower's jobs."""
+    with Cluster(binary) as cluster:
+        cluster.start_nodes()
+        follower = miss_backlog(cluster, 30, 55, purged=submit_payloads(cluster, "big", 60))
+        with keeping_free(cluster, follower, SEGMENT_MIB):
+            cluster.start_node(follower)
+            until("a write commits", 45, lambda: commits(cluster))
 
 
 def filled_by_older_release(binary: str, released: str) -> None:
@@ -173,5 +219,7 @@ TRIALS: list[Callable[[str], None]] = [
     returning_follower,
     purged_backlog,
     spare_files_before_catch_up,
+    tight_replay,
+    replay_that_frees_space,
     frozen_leader,
 ]
