@@ -9,6 +9,7 @@ import warnings
 from unittest import mock
 
 import raftq
+from raftq._job._caught_steps import CaughtSteps
 from raftq._job._steps import Ledger
 from support import until
 
@@ -92,6 +93,22 @@ class Warnings(unittest.TestCase):
         self.assertEqual(run(body), ("a", 1))
         self.assertEqual(run(beside(OSError(), combine=catching), retries=1), ("a", 1))
 
+    def test_replaced_showwarning_gets_all_arguments_and_cannot_fail_the_job(self):
+        show = mock.Mock(side_effect=AssertionError)
+
+        def body():
+            with mock.patch("warnings.showwarning", show):
+                sequence("A.")()
+
+        self.assertEqual((run(body, retries=1)[1], len(show.call_args.args)), (1, 6))
+
+    def test_call_does_not_revisit_earlier_failures(self):
+        caught = CaughtSteps(self.fail)
+        for name in "abc":
+            caught.note_call(name)
+            caught.note_failure(name)
+        self.assertEqual(caught._recent, {"c"})
+
 
 class Retries(unittest.TestCase):
     def attempts(self, body):
@@ -107,6 +124,36 @@ class Retries(unittest.TestCase):
         self.assertEqual(self.attempts(beside(OSError(), combine=raising_its_own)), 1)
         self.assertEqual(self.attempts(beside(raftq.RetryAfter(1))), 1)
         self.assertEqual(self.attempts(beside(raftq.AttemptEnded())), 1)
+
+    def test_error_that_was_caught_before_the_wait_is_not_retried(self):
+        def body():
+            try:
+                raftq.current().step("a", raftq.current().step, "nested", int, "x")
+            except ValueError:
+                with contextlib.suppress(raftq.Suspended):
+                    raftq.current().wait_for("w", timeout="1d")
+                raise
+
+        async def abody(step=lambda it: it, wait=lambda it: it):
+            try:
+                await step(raftq.current().astep("a", int, "x"))
+            except ValueError:
+                with contextlib.suppress(raftq.Suspended):
+                    await wait(raftq.current().await_for("w", timeout="1d"))
+                raise
+
+        async def branches(*calls):
+            await asyncio.gather(*calls)
+
+        def parallel():
+            job = raftq.current()
+            return branches(job.astep("a", int, "x"), job.await_for("w", timeout="1d"))
+
+        self.assertEqual(self.attempts(body), 1)
+        self.assertEqual(self.attempts(lambda: abody(step=branches)), 1)
+        self.assertEqual(self.attempts(lambda: abody(wait=branches)), 1)
+        self.assertEqual(self.attempts(lambda: branches(abody())), 1)
+        self.assertEqual(self.attempts(parallel), 2)
 
     def test_error_of_a_delayed_thread_precedes_the_suspension(self):
         fail = Ledger._fail

@@ -166,6 +166,11 @@ class InMemory(Everywhere, Case):
         job.send("message", 1)
         self.assertRaisesRegex(raftq.Refused, "1000 unread", job.send, "message", 2, key="2")
 
+    def test_double_of_send_needs_no_key(self):
+        job = tasks.CONVERSING[2].submit(self.new_path())
+        with mock.patch.object(self.jobs, "send", lambda _id, _name, _value: {"status": "failed"}):
+            self.assertEqual(job.send("message"), "failed")
+
     def test_duplicate_wakes_no_later_round(self):
         job = tasks.CONVERSING[2].submit(self.new_path())
         for _ in range(2):
@@ -317,6 +322,11 @@ class Calls(unittest.TestCase):
         with app.testing():
             task.submit().result()
         self.assertEqual(seen, ["nap", None])
+
+    def test_application_may_have_its_own_waiting_for(self):
+        job = raftq.Context("id", "task", "queue")
+        job.waiting_for = "manager"
+        self.assertEqual(job.waiting_for, "manager")
 
     def test_unawaited_sleep_logs_no_error(self):
         app, errors = raftq.App(), []

@@ -17,21 +17,25 @@ class CaughtSteps:
         self._called: set[str] = set()
         self._before_wait: set[str] = set()  # called before the end of the latest wait
         self._failed: set[str] = set()  # until they succeed
+        self._recent: set[str] = set()  # failed, and not yet passed
         self._passed: set[str] = set()  # another step was called after their failure
         self._reported: set[str] = set()
 
     def note_call(self, name: str) -> None:
         with self._lock:
             self._called.add(name)
-            self._passed |= self._failed - {name}
+            self._passed |= self._recent - {name}
+            self._recent &= {name}
 
     def note_failure(self, name: str) -> None:
         with self._lock:
             self._failed.add(name)
+            self._recent.add(name)
 
     def note_success(self, name: str) -> None:
         with self._lock:
             self._failed.discard(name)
+            self._recent.discard(name)
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:

@@ -96,6 +96,8 @@ class Context:
     """Why a wait could not be made. It also seals the attempt, which fails with this error."""
     _open_wait: Wait | None = field(default=None, repr=False, compare=False)
     """The request of the wait that `_waiting_for` names."""
+    _failed_before_wait: frozenset[str] = field(default=frozenset(), repr=False, compare=False)
+    """The steps whose errors the task had caught before it called that wait."""
     _caught_steps: CaughtSteps | None = field(default=None, repr=False, compare=False)
     """None if the task gets no warning."""
 
@@ -103,6 +105,14 @@ class Context:
     def waiting_for(self) -> str | None:
         """The name of the sleep or signal at which this attempt ends, or None. It lets a `finally`
         block or an `around_run` hook tell a wait from success."""
+        name: str | None = vars(self).get("waiting_for", self._awaited_signal())
+        return name
+
+    @waiting_for.setter
+    def waiting_for(self, value: Any) -> None:
+        vars(self)["waiting_for"] = value  # An application may have its own attribute of this name.
+
+    def _awaited_signal(self) -> str | None:
         return self._open_wait.signal_name if self._open_wait else None
 
     @property

@@ -9,6 +9,7 @@ import json
 import math
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
@@ -56,10 +57,14 @@ class Ledger:
         self._lock, self._loading = threading.Lock(), threading.Lock()
         self._reads: dict[asyncio.AbstractEventLoop, asyncio.Future[Any]] = {}
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
+        self._unreplayed: list[int] = []  # the positions of the steps ahead, in descending order
+        # The steps whose latest call has failed, each with the asyncio task that got the error.
+        self._failures: dict[str, weakref.ref[Any] | None] = {}
 
     def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
         if saved := self._claim("step", name):
+            self._note_replayed(saved["position"])
             return codec.decode(saved["value"])
         run = None
         try:  # A signal handler can raise anywhere, even in a `finally` or a context manager.
@@ -72,6 +77,7 @@ class Ledger:
         except BaseException as error:
             self._used.discard(name)
             if run:
+                self._note_failure(name)
                 self._fail(run, error)
             raise
 
@@ -81,7 +87,8 @@ class Ledger:
         saved = self._claim("step", name)
         try:
             if saved:
-                await self.wait_for_turn(saved["position"])
+                await self._own_turns().wait(saved["position"])
+                self._note_replayed(saved["position"])
                 return codec.decode(saved["value"])
             run = await self.scope.astart_step()
             run.name = name
@@ -94,8 +101,12 @@ class Ledger:
             await completion(self._write_later(run, result.write))
             await self.wait_for_last_turn()
             return result.value
-        except BaseException:
+        except BaseException as error:
             self._used.discard(name)
+            if isinstance(error, Exception):
+                self._note_failure(name)
+                if self._turns:
+                    await self._own_turns().follow_waits()
             raise
 
     def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
@@ -122,6 +133,7 @@ class Ledger:
                 if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
                     context._can_postpone = not context._at_most_once
                 context._forgiven = max((each["attempt"] for each in saved), default=1) - 1
+                self._unreplayed = [at for at, it in enumerate(saved) if it["kind"] == "step"][::-1]
                 self._saved = {it["name"]: {**it, "position": at} for at, it in enumerate(saved)}
             return self._saved
 
@@ -262,13 +274,41 @@ class Ledger:
         """New outcomes follow the replayed ones, in the order in which `sender` has stored them."""
         # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
         if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
-            await self.wait_for_turn(math.inf)
+            await self._own_turns().wait(math.inf)
 
-    async def wait_for_turn(self, position: float) -> None:
+    async def replay_wait(self, position: int) -> None:
+        """A wait's outcome has preceded the save with the same position."""
+        is_next = all(step >= position for step in self._unreplayed[-1:])
+        is_main = asyncio.current_task() is self._context._main_task
+        await self._own_turns().replay_wait(position - 0.5, is_next, is_main)
+        self._note_replayed(position - 1)
+
+    def _note_replayed(self, position: int) -> None:
+        """Also passes the earlier steps that were not called, such as nested ones."""
+        with self._lock:
+            while self._unreplayed and self._unreplayed[-1] <= position:
+                self._unreplayed.pop()
+
+    def _note_failure(self, name: str) -> None:
+        task = _current_task()
+        self._failures[name] = weakref.ref(task) if task else None
+
+    def note_wait_call(self) -> None:
+        """Records the steps that have failed before the wait, rather than beside it. Only `gather`
+        and the like start a wait's coroutine after that of a parallel step has failed."""
+        task = _current_task()
+        is_branch = task not in (None, self._context._main_task)
+        self._context._failed_before_wait = frozenset(
+            name
+            for name, caller in self._failures.copy().items()
+            if not is_branch or caller and caller() in (task, self._context._main_task)
+        )
+
+    def _own_turns(self) -> Turns:
         loop = asyncio.get_running_loop()
         if loop not in self._turns:
             self._turns[loop] = Turns(loop)
-        await self._turns[loop].wait(position)
+        return self._turns[loop]
 
     def _claim(self, kind: Kind, name: str) -> Map | None:
         """Marks a name as used, and returns what an earlier attempt has saved under it."""
@@ -292,6 +332,7 @@ class Ledger:
                     "its own name, for example with the loop's item or the call's argument in it"
                 )
             self._used.add(name)
+        self._failures.pop(name, None)
         return saved
 
     @contextlib.contextmanager
@@ -331,9 +372,17 @@ class _NamingErrors:
             vars(error).setdefault(_FAILED_STEP, self._step)
 
 
+def _current_task() -> asyncio.Task[Any] | None:
+    return asyncio.current_task() if asyncio._get_running_loop() else None
+
+
+def failed_step(error: BaseException) -> str | None:
+    return vars(error).get(_FAILED_STEP)
+
+
 def failed_step_line(error: BaseException) -> str:
     """Returns the log line that names the step of an exception. The web UI looks for it."""
-    step = vars(error).get(_FAILED_STEP)
+    step = failed_step(error)
     return _STEP_FAILED.with_value(json.dumps(step, ensure_ascii=False)) + "\n" if step else ""
 
 

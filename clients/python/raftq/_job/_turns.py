@@ -18,14 +18,39 @@ class Turns:
         self._loop = loop
         self._waiting: list[tuple[float, int, asyncio.Future[None]]] = []
         self._arrivals = itertools.count()
+        self._outcomes: list[float] = []  # the positions of the waits among them
+        self._holder: int | None = None  # the id of the task whose wait has skipped its turn
 
     async def wait(self, position: float) -> None:
         """Returns after the waiting calls that have a lower position, or that came first."""
+        await self._add(position)
+
+    async def replay_wait(self, position: float, is_next: bool, is_main: bool) -> None:
+        """Returns at once if nothing precedes the wait, because other branches run during a turn.
+        An unused turn then keeps the later outcomes at their distance."""
+        task = id(asyncio.current_task())
+        is_first = not self._waiting or self._waiting[0][0] > position
+        if not is_next or self._outcomes or not (is_first or is_main or self._holder == task):
+            self._outcomes.append(position)
+            try:
+                await self._add(position)
+            finally:
+                self._outcomes.remove(position)
+        elif is_first and not is_main:
+            self._holder = task
+            self._add(position)
+
+    async def follow_waits(self) -> None:
+        """Keeps a step that has lost a race from winning its replay by failing."""
+        if self._outcomes:
+            await self._add(max(self._outcomes))
+
+    def _add(self, position: float) -> asyncio.Future[None]:
         turn = self._loop.create_future()
         if not self._waiting:
             self._loop.call_soon(self._tick, TICKS)
         heapq.heappush(self._waiting, (position, next(self._arrivals), turn))
-        await turn
+        return turn
 
     def _tick(self, left: int) -> None:
         if not left:

@@ -93,8 +93,8 @@ class WaitCall:
                 signal = await completion(self._ask())
                 if signal.get("position") is not None:
                     await self._ledger.wait_for_last_turn()
-            elif signal.get("position") is not None:  # It preceded the save with that position.
-                await self._ledger.wait_for_turn(signal["position"] - 0.5)
+            elif signal.get("position") is not None:
+                await self._ledger.replay_wait(signal["position"])
             if not has_outcome(signal):
                 await self._scope.await_steps()
                 self._scope.suspend()
@@ -131,6 +131,7 @@ class WaitCall:
 
     def _ask(self) -> Future[Map]:
         """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
+        self._ledger.note_wait_call()
 
         @self._ledger.making_wait()
         def ask() -> Map:

@@ -40,7 +40,7 @@ from .._errors import AttemptEnded, Suspended
 from .._job._caught_steps import CaughtSteps
 from .._job._context import Context, activated, active
 from .._job._event_loop import EventLoop
-from .._job._steps import failed_step_line
+from .._job._steps import failed_step, failed_step_line
 from .._meta import POSITIONAL, UNSET, is_checked
 from .._tasks._hooks import AttemptOutcome
 from .._tasks._registry import Registry
@@ -218,7 +218,9 @@ def _warn(task: BaseTask[..., Any], job: str, write_log: Callable[[str], None], 
     token = sink.set(None)  # The job's log must not get a second copy.
     try:
         if task.app._memory:  # Unlike `warn`, this does not raise under `-W error`.
-            warnings.showwarning(RuntimeWarning(text), RuntimeWarning, f"<task {task.name}>", 0)
+            source = f"<task {task.name}>"
+            with contextlib.suppress(Exception):  # A test may have replaced the function.
+                warnings.showwarning(RuntimeWarning(text), RuntimeWarning, source, 0, None, None)
         elif task.name not in _warned_tasks:
             _warned_tasks.add(task.name)
             log.warning("%s, job %s: %s", task.name, job, text)
@@ -258,7 +260,7 @@ def _suspend(task: BaseTask[..., Any], context: Context, raised: BaseException |
             outcome = outcome._replace(traceback=_traceback(raised))
         may_retry = context._open_wait and not context._open_wait.sleep
         if may_retry and not context._is_cancelled():
-            if (error := _ordinary_step_error(task, raised)) is not None:
+            if (error := _step_error_beside_wait(task, context, raised)) is not None:
                 trace = failed_step_line(error) + outcome.traceback
                 outcome = outcome._replace(step_error=failure(error).error, traceback=trace)
         release(raised)
@@ -267,13 +269,17 @@ def _suspend(task: BaseTask[..., Any], context: Context, raised: BaseException |
     return outcome
 
 
-def _ordinary_step_error(task: BaseTask[..., Any], raised: Any) -> BaseException | None:
+def _step_error_beside_wait(
+    task: BaseTask[..., Any], context: Context, raised: Any
+) -> BaseException | None:
     """Finds a step's retryable exception. It can be in a group, and can itself be a group."""
-    if failed_step_line(raised):
+    if step := failed_step(raised):
+        if step in context._failed_before_wait:
+            return None
         is_failure = not all(isinstance(leaf, _NEVER_FINAL) for leaf in _leaves(raised))
         return raised if is_failure and _first_final(task, [raised]) is None else None
     members = raised.exceptions if isinstance(raised, _GROUP) else ()
-    errors = (_ordinary_step_error(task, each) for each in members)
+    errors = (_step_error_beside_wait(task, context, each) for each in members)
     return next((error for error in errors if error is not None), None)
 
 
@@ -422,7 +428,7 @@ def conclude(
     """Logs a failure, and calls the `after_run` hooks. A test gets exceptions instead of logs."""
     reason = context._timeout_error()
     if is_waiting(context, outcome):
-        ended = AttemptOutcome("retrying", waiting_for=context.waiting_for)
+        ended = AttemptOutcome("retrying", waiting_for=context._awaited_signal())
         if outcome.step_error and not in_test:
             _log_failure(context, outcome._replace(error=outcome.step_error), None, is_last=False)
     elif reason:  # `Worker` logs it, even if the task never returns.

@@ -268,7 +268,8 @@ class JobHandle(Generic[R]):
         """
         data = encode_signal(name, value, hint, key)
         self._check_task()
-        status: Status = self._app._backend().send(self._id, name, data, key=key)["status"]
+        keyed = {} if key is None else {"key": key}  # A test double may lack the parameter.
+        status: Status = self._app._backend().send(self._id, name, data, **keyed)["status"]
         return status
 
     async def asend(
