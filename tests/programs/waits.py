@@ -80,9 +80,7 @@ class Job:
             elif info["status"] == "failed" and "planned" in info["error"]:
                 self.site.api("POST", "jobs:retry", {"ids": [self.id]})
             else:
-                # Node.js ends the JSON with a newline if the attempt has logged anything.
-                outcome = info.get("error") or json.loads(info.get("stdout") or "null")
-                self.result = f"{info['status']}: {outcome}"
+                self.result = f"{info['status']}: {info.get('error') or info.get('stdout')}"
                 return
         raise Failure(f"program {self.program.number} does not end: {self.events()}")
 
