@@ -5,8 +5,9 @@ import { type TestContext, after, test } from 'node:test';
 
 import { App } from 'raftq';
 
+import type * as reporters from '../dist/worker/reporter.js';
 import { type Relay, startRelay } from './relay.mjs';
-import { Cluster, extendTimeouts, quiet, stopAll, until, work } from './support.mjs';
+import { Cluster, extendTimeouts, latch, path, quiet, stopAll, until, work } from './support.mjs';
 import { LONG, newFixture } from './wait-fixture.mjs';
 
 after(stopAll);
@@ -46,6 +47,26 @@ for (const [state, last] of [['in flight', 1], ['unsent', 100]] as const) {
     assert.ok(bodies('progress').every((body) => body.includes('"percent":1,')));
   });
 }
+
+test('a report does not overtake the first of two values', async (t) => {
+  const { Reporter } = (await import(path('../../dist/worker/reporter.js'))) as typeof reporters;
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const [paths, response, reported] = [[] as string[], latch(), latch()];
+  const request = (_: string, to: string) => {
+    paths.push(to);
+    return response.opened.then(() => ({ jobs: [{}] }));
+  };
+  const owner = { acknowledged: reported.open, refill: () => undefined };
+  const reporter = new Reporter({ request } as never, 'w', owner as never);
+  const job = { id: 'a', fence: 1, extended_reports: true } as never;
+  for (const percent of [1, 100]) reporter.progress(job, percent, '');
+  reporter.report(job, { output: '' });
+  await new Promise(setImmediate);
+  assert.equal(paths.length, 1);
+  response.open();
+  await reported.opened;
+  assert.deepEqual(paths, ['jobs/a:progress', 'workers/w:report']);
+});
 
 const TOO_NEW = JSON.stringify({ jobs: [{ code: 'FAILED_PRECONDITION', error: 'level 12' }] });
 

@@ -6,8 +6,9 @@ import unittest
 from unittest import mock
 
 import raftq
+from raftq._running._progress import ProgressReporter
 from raftq._running._worker import TaskWorker
-from support import DEADLINE_S, Cluster
+from support import DEADLINE_S, Cluster, until
 
 
 class LastProgress(unittest.TestCase):
@@ -64,6 +65,21 @@ class LastProgress(unittest.TestCase):
     def test_last_value_needs_no_request_and_its_note_is_truncated(self):
         info = self.finish((100, "x" + "é" * 200))
         self.assertEqual((info.progress, self.sent), ((100, "x" + "é" * 127), [1]))
+
+    def test_report_does_not_overtake_an_earlier_value(self):
+        def send(_id, _fence, percent, _note, timeout):
+            self.has_sent.set()
+            until(lambda: job._last_progress, "the end of the task")
+            self.sent.append(percent)
+
+        job = mock.Mock(cancelled=bool, _last_progress=None, _is_withdrawn=False)
+        reporter = ProgressReporter(mock.Mock(progress=send), job)
+        with mock.patch("raftq._running._progress.TIMEOUT_S", DEADLINE_S):
+            reporter.report(1, None)
+            self.has_sent.wait(DEADLINE_S)
+            reporter.report(100, None)
+            reporter.close(bool)
+        self.assertEqual((self.sent, job._last_progress["percent"]), ([1], 100))
 
     def test_failure_carries_a_value_that_is_still_in_flight(self):
         with self.assertLogs("raftq"):

@@ -11,6 +11,16 @@ export interface Progress {
   note: string;
 }
 
+function waitBriefly(sending: Promise<void>): Promise<void> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(resolve, FINISH_MS);
+    void sending.then(() => {
+      clearTimeout(timer);
+      resolve();
+    });
+  });
+}
+
 export class ProgressSender {
   /** Never rejects. Returns false if the value should be sent again. */
   readonly #request: (value: Progress) => Promise<boolean>;
@@ -47,13 +57,12 @@ export class ProgressSender {
       await this.#inFlight;
       if (this.#unsent) await this.#request(this.#unsent);
     };
-    return new Promise((resolve) => {
-      const timer = setTimeout(resolve, FINISH_MS);
-      void sendLast().then(() => {
-        clearTimeout(timer);
-        resolve();
-      });
-    });
+    return waitBriefly(sendLast());
+  }
+
+  /** Returns a promise if a value before the last is in flight, which a report could overtake. */
+  finishEarlier(): Promise<void> | undefined {
+    return this.#unsent && this.#inFlight && waitBriefly(this.#inFlight);
   }
 
   #sendNext(): void {

@@ -83,6 +83,8 @@ export class Reporter {
   readonly #queue: Pending[] = [];
   /** By fence: the attempts whose reports are queued or in flight. */
   readonly #unacknowledged = new Map<Assignment['fence'], AttemptId & { isLeased: boolean }>();
+  /** The progress in flight that the reports of this turn wait for. */
+  #awaited: Promise<unknown>[] = [];
   #inFlight = 0;
   #oldNodeUntil = 0;
   #warningDue = 0;
@@ -126,8 +128,9 @@ export class Reporter {
     const sender = this.#progress.get(fence);
     sender?.stop();
     const progress = job.extended_reports && sender?.unconfirmed;
-    if (progress) this.#enqueue({ ...report, progress });
-    else this.#enqueueAfterProgress(report);
+    if (!progress) return this.#enqueueAfter(sender?.finish(), report);
+    const earlier = sender.finishEarlier();
+    this.#enqueueAfter(earlier && this.#together(earlier), { ...report, progress });
   }
 
   progress(job: Assignment, percent: number, note: string): void {
@@ -147,9 +150,16 @@ export class Reporter {
     return this.hasLeases || !requeueKey(report);
   }
 
+  /** Attempts that finish together wait together, or each report would need its own log entry. */
+  async #together(sending: Promise<void>): Promise<void> {
+    const awaited = this.#awaited;
+    if (awaited.push(sending) === 1) setImmediate(() => (this.#awaited = []));
+    await sending;
+    await Promise.all(awaited);
+  }
+
   /** The cluster rejects progress that arrives after the outcome. */
-  #enqueueAfterProgress(report: Report): void {
-    const sending = this.#progress.get(report.fence)?.finish();
+  #enqueueAfter(sending: Promise<void> | undefined, report: Report): void {
     if (sending) void sending.then(() => this.#enqueue(report));
     else this.#enqueue(report);
   }
@@ -158,7 +168,7 @@ export class Reporter {
   #resendUnextended(report: Report): boolean {
     const { progress, step_failed, ...rest }: Report & { step_failed?: true } = report;
     if (!progress && !step_failed) return false;
-    this.#enqueueAfterProgress(rest);
+    this.#enqueueAfter(this.#progress.get(report.fence)?.finish(), rest);
     return true;
   }
 
@@ -171,7 +181,7 @@ export class Reporter {
 
   /** Returns false if the request should be repeated. */
   async #sendProgress({ id, fence }: AttemptId, value: Progress): Promise<boolean> {
-    // A report does not wait for these requests, so they must not pile up behind it.
+    // A report may not wait for these requests, so they must not pile up behind it.
     const body = () => {
       if (!this.#progress.has(fence)) throw new Error('the attempt has ended');
       return { fence, ...value };

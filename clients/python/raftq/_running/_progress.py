@@ -29,6 +29,7 @@ class ProgressReporter:
         self._client, self._job = client, job
         self._latest: tuple[int, str | None] | None = None
         self._acknowledged: tuple[int, str | None] | None = None
+        self._sent: tuple[int, str | None] | None = None
         self._lock = threading.Lock()
         self._sender: tuple[threading.Thread, threading.Event] | None = None
         self._is_closed = False
@@ -61,6 +62,8 @@ class ProgressReporter:
         sender[1].set()
         if not job._last_progress or len(_in_flight) > IN_FLIGHT_MAX:
             sender[0].join()
+        elif self._sent != latest:  # The report must not overtake an earlier value.
+            sender[0].join(TIMEOUT_S)
 
     def _send(self, closed: threading.Event) -> None:
         job = self._job
@@ -69,6 +72,7 @@ class ProgressReporter:
             if latest and latest != self._acknowledged and not job._is_withdrawn:
                 try:
                     _in_flight.add(self)
+                    self._sent = latest
                     self._acknowledged = None  # A request that fails may still be applied.
                     self._client.progress(job.id, job.fence, *latest, timeout=TIMEOUT_S)
                     self._acknowledged = latest
