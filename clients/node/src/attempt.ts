@@ -422,12 +422,20 @@ async function withSteps<T>(
   }
 }
 
+function advise(host: Host, ...advice: Parameters<Host['advise']>): void {
+  try {
+    host.advise(...advice);
+  } catch {
+    // A logger that treats warnings as errors must not change the attempt's outcome.
+  }
+}
+
 function newDurableState(
   job: Assignment, task: Served, host: Host, life: Lifetime, context: JobContext,
 ) {
   const killAfterMs = job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT;
   const scope = (life.scope = new StepScope(host, killAfterMs, (reason) => {
-    host.advise('abandoned', reason.message);
+    advise(host, 'abandoned', reason.message);
     // An abandoned handler may go on calling, which must not cut its hooks' cleanup short.
     const caller = current.getStore();
     ((caller?.host === host ? caller.abandon : undefined) ?? life.abandon)?.(reason);
@@ -436,7 +444,7 @@ function newDurableState(
   const caught = (life.caught = new CaughtSteps((message) => {
     if (!task.warnCaughtSteps || host.signal.aborted) return;
     host.log(`[raftq: ${message}]\n`, true);
-    host.advise('caught step', message);
+    advise(host, 'caught step', message);
   }));
   if (life.isOver) scope.end();
   const revise = (retries_left: number, forgiven: number) => {

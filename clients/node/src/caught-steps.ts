@@ -4,7 +4,9 @@
 export class CaughtSteps {
   readonly #warn: (message: string) => void;
   /** The steps that have failed, and have not succeeded since. */
-  readonly #failed = new Map<string, { error: unknown; isBesideWait: boolean }>();
+  readonly #failed = new Map<string, { error?: unknown; isBesideWait: boolean }>();
+  /** Those that are not yet passed. */
+  readonly #recent = new Set<string>();
   /** The steps after whose failure the handler has called another step. */
   readonly #passed = new Set<string>();
   readonly #warned = new Set<string>();
@@ -17,13 +19,23 @@ export class CaughtSteps {
 
   /** Returns the function that records the failure of this call. */
   stepCalled(name: string): (error: unknown) => void {
-    for (const other of this.#failed.keys()) if (other !== name) this.#passed.add(other);
+    for (const other of this.#recent) {
+      if (other === name) continue;
+      this.#recent.delete(other);
+      this.#passed.add(other);
+    }
     const settled = this.#waitsSettled;
-    return (error) => this.#failed.set(name, { error, isBesideWait: this.#waitsCalled > settled });
+    return (error) => {
+      const isBesideWait = this.#waitsCalled > settled;
+      // An error can hold much memory, such as the body of a request.
+      this.#failed.set(name, isBesideWait ? { error, isBesideWait } : { isBesideWait });
+      this.#recent.add(name);
+    };
   }
 
   stepSucceeded(name: string): void {
     this.#failed.delete(name);
+    this.#recent.delete(name);
   }
 
   waitCalled(): void {

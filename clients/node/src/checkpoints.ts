@@ -197,7 +197,7 @@ export class Checkpoints {
       caught.stepSucceeded(name);
       return saved;
     } catch (error) {
-      const turn = this.#order.failed();
+      const turn = this.#order.afterReady();
       if (turn) await turn;
       if (!this.#scope.signal.aborted) noteFailure?.(error);
       throw error;

@@ -10,7 +10,7 @@ import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
 import type { SubmittedGraph } from './flow-cancel.js';
 import { firstFailure, incompleteSteps } from './flow-inputs.js';
-import { fromJson, toJson } from './json.js';
+import { fromJson, isPlainObject, toJson } from './json.js';
 import { RESULT, RETRY, TIMER_MS_MAX } from './options.js';
 import { SIGNAL_BYTES_MAX } from './waits.js';
 import type { Workflow } from './workflow.js';
@@ -173,7 +173,9 @@ export class Job<R = unknown> {
     name: string, value?: unknown, options?: { key?: string | undefined },
   ): Promise<SignalReceipt> {
     checkName(name, 'job.send: `name`');
-    const { key } = checked('job.send', options, { key: checkName });
+    // As a callback, this method may get an index or the like. A string is a misplaced key.
+    const hasOptions = typeof options === 'string' || isPlainObject(options);
+    const { key } = checked('job.send', hasOptions ? options : undefined, { key: checkName });
     const json = toJson(value, 'job.send', 'value', { bytesMax: SIGNAL_BYTES_MAX });
     await this.#checkTask();
     return this.#backend.sendSignal(this.id, name, json, key);

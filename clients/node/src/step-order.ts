@@ -19,7 +19,7 @@ const justBefore = (position: number) => position - 0.5;
 
 /** A step or wait that is ready to return. */
 interface Turn {
-  kind: 'replayed' | 'saved' | 'failed' | 'wait';
+  kind: 'replayed' | 'saved' | 'unsaved' | 'wait';
   position: number;
   resolve(): void;
 }
@@ -42,7 +42,7 @@ export class StepOrder {
   /** Saves that wait for the steps about to return, so that the next steps share a request. */
   readonly #held: (() => void)[] = [];
   /** Set during the request of a wait, which may precede the steps that are saved meanwhile. */
-  #asking: Promise<unknown> | undefined;
+  #heldByWait: (() => void)[] | undefined;
 
   constructor(scope: StepScope) {
     this.#scope = scope;
@@ -69,9 +69,18 @@ export class StepOrder {
 
   /** Holds newly saved steps back until `request` has settled, and has called `waited`. */
   async holdDuring<T>(request: Promise<T>): Promise<T> {
-    await (this.#asking = request.catch(() => undefined));
-    this.#asking = undefined;
+    this.#heldByWait = [];
+    await request.catch(() => undefined);
+    this.#endHold();
     return request;
+  }
+
+  /**
+   * Returns a promise if outcomes that arrived before an open wait's response have yet to return.
+   * Their branches must reach their next steps, which may be the ones that ask for the signal.
+   */
+  beforeSeal(): Promise<void> | undefined {
+    return this.#endHold() > 0 ? nextTurn().then(() => this.afterReady()) : this.afterReady();
   }
 
   /** Saves a running step with `send`, and resolves when the step may return. */
@@ -83,7 +92,8 @@ export class StepOrder {
     let isNext: boolean;
     try {
       position = await send();
-      if (this.#asking && position !== undefined) await this.#asking;
+      const held = this.#heldByWait;
+      if (held && position !== undefined) await new Promise<void>((resolve) => held.push(resolve));
       isNext = !this.#isTakingTurns && this.#waiting.length === 0;
       if (position !== undefined && position > this.#frontier) {
         this.#gaps.push({ position, lastSave: this.#lastSave });
@@ -99,10 +109,18 @@ export class StepOrder {
     if (position >= this.#frontier) this.#scope.signal.throwIfAborted();
   }
 
-  /** Returns a promise if a step's error must wait for the saved steps and waits before it. */
-  failed(): Promise<void> | undefined {
+  /** Returns a promise if an error or a seal must wait for the saved steps and waits before it. */
+  afterReady(): Promise<void> | undefined {
     const last = this.#waiting.findLast(({ kind }) => kind !== 'replayed');
-    return last && this.#wait('failed', last.position);
+    return last && this.#wait('unsaved', last.position);
+  }
+
+  /** Returns the number of steps that the request of a wait has held back. */
+  #endHold(): number {
+    const held = this.#heldByWait ?? [];
+    this.#heldByWait = undefined;
+    for (const resolve of held) resolve();
+    return held.length;
   }
 
   /** Moves the frontier past known positions, and past gaps that no save in flight can fill. */

@@ -215,6 +215,8 @@ export class Waits {
     this.#scope.checkRunning();
     const signal = await this.#owner.ask(request);
     if (signal.state === 'open') {
+      const turn = this.#owner.order.beforeSeal();
+      if (turn) await turn;
       this.#scope.seal(new Suspended(`the job is ${waitLabel(request)}`));
       this.#owner.sealed(request);
       return { signal };

@@ -130,3 +130,9 @@ test('the commands in a type error correct the value, and keep the steps', async
   }
   assert.deepEqual(await job.result(), [1, true]);
 });
+
+test('send() ignores the further arguments of a callback, but not a misplaced key', async () => {
+  const job = await inMemory().submit(() => null, { delay: '1d' });
+  for (const extra of [null, 0, []]) await job.send('a', 1, extra as never);
+  await assert.rejects(job.send('a', 1, 'key' as never), TypeError);
+});

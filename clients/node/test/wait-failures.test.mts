@@ -4,6 +4,8 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 
 import { App, type DurableJob, RetryAfter, Suspended } from 'raftq';
 
@@ -188,4 +190,26 @@ test('the warning does not change the bytes of a result', async (t) => {
     const { stdout } = JSON.parse(await cluster.get(`jobs/${job.id}`)) as { stdout: string };
     assert.equal(stdout, expected);
   }
+});
+
+test('a logger that throws at the warning does not fail the job', async () => {
+  const app = new App({ logger: { ...quiet, warn: (line) => assert.fail(line) } });
+  app.testing();
+  const job = await app.task('any', (_: void, it) => caught(it).then(() => wait(it))).submit();
+  await job.result();
+});
+
+test("an attempt does not keep a caught step's error", async () => {
+  setFlagsFromString('--expose-gc');
+  const collect = runInNewContext('gc') as () => void;
+  const job = await inMemory().submit(async (it) => {
+    const weak = await it.step('a', fail).then(ignore, (error: unknown) => (
+      new WeakRef(error as Error)
+    ));
+    await until('the collection', async () => {
+      await sleep(0).then(collect);
+      return !weak?.deref();
+    });
+  });
+  await job.result();
 });

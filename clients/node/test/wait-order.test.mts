@@ -5,9 +5,10 @@ import { type TestContext, after, test } from 'node:test';
 
 import { App, type DurableJob } from 'raftq';
 
+import type * as orders from '../dist/step-order.js';
 import { type Relay, startRelay } from './relay.mjs';
-import { Cluster, extendTimeouts, latch, quiet, stopAll, work } from './support.mjs';
-import { type Fixture, ignore, newFixture, testCases } from './wait-fixture.mjs';
+import { Cluster, extendTimeouts, latch, path, quiet, stopAll, work } from './support.mjs';
+import { type Fixture, LONG, ignore, inMemory, newFixture, testCases } from './wait-fixture.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
@@ -90,4 +91,25 @@ test('a wait without a position is replayed at once', async (t) => {
   const reshape = (body: string) => body.replaceAll('"position"', '"unknown"');
   const race: Race = (job) => [job.step('step', ignore), nap(job, 1)];
   assert.equal((await behindRelay(t, { reshape }, race))[1], 'wait');
+});
+
+test('a step that awaits its turn when a wait opens still continues its branch', async () => {
+  const { submit, suspended } = inMemory();
+  let mails = 0;
+  await suspended(await submit((job) => Promise.all([
+    job.step('first', ignore).then(() => job.waitFor('a', LONG)),
+    job.step('draft', ignore).then(() => job.step('mail', () => ++mails)),
+  ])));
+  assert.equal(mails, 1);
+});
+
+test("a step that is saved during a wait's request returns before the seal", async () => {
+  const { StepOrder } = (await import(path('../../dist/step-order.js'))) as typeof orders;
+  const order = new StepOrder({ signal: new AbortController().signal, runningSteps: 2 } as never);
+  const [response, returned] = [latch(), [] as number[]];
+  const asking = order.holdDuring(response.opened.then(() => order.beforeSeal()));
+  for (const at of [1, 0]) void order.save(() => Promise.resolve(at)).then(() => returned.push(at));
+  setImmediate(response.open);
+  await asking;
+  assert.deepEqual(returned, [0, 1]);
 });
