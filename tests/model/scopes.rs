@@ -344,6 +344,8 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::SignalAfterTimeout
         | Bug::CatchUpIgnoresSpace
         | Bug::CatchUpKeepsOldFile
+        | Bug::ValueReceivedTwice
+        | Bug::ValueLostBetweenRounds
         | Bug::StaleAttemptSaves
         | Bug::CursorRewinds
         | Bug::AssignmentHidesSteps

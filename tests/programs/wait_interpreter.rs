@@ -22,10 +22,10 @@ struct Program {
 #[serde(tag = "op", rename_all = "lowercase")]
 enum Op {
     Step { name: String, fails: usize },
-    Try { name: String, fails: usize, inside: bool, rethrows: bool, ops: Vec<Op> },
+    Try { name: String, fails: usize, inside: bool, rethrows: bool, ops: Vec<Self> },
     Wait { name: String },
     Sleep { name: String },
-    Loop { name: String, rounds: Vec<Vec<Op>> },
+    Loop { name: String, rounds: Vec<Vec<Self>> },
 }
 
 struct Attempt {

@@ -100,7 +100,7 @@ function correctionAdvice(id: string, received: Signal): string {
 function nameReused(name: string): Final {
   return new Final(
     `the name ${JSON.stringify(name)} is used twice: give each wait and sleep its own name, for ` +
-      "example with the loop's item in it",
+      "example with the loop's item in it, and pass `signal` to await one signal again",
   );
 }
 

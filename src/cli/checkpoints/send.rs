@@ -108,6 +108,9 @@ fn read_value(path: &Path) -> Result<Bytes, Failure> {
              reference to it"
         )));
     }
+    if bytes.is_empty() {
+        narrate(&format!("raftq: {} is empty, so the signal has no value", path.display()));
+    }
     Ok(match text_encoding::decode(&bytes) {
         Ok(text) => text.strip_suffix('\n').unwrap_or(&text).to_owned().into(),
         Err(why) => {

@@ -68,16 +68,7 @@ pub(crate) fn build_reply_for_caller(
                 &JobFilter { wait, owner, by_submission: true, ..job_filter(filter) },
             )
         }
-        Request::GetOwners => Reply::Owners(OwnerSettings {
-            enabled: machine.keys().is_recording_owners(),
-            caller: pass.map(|pass| pass.name.to_string()).unwrap_or_default(),
-            is_admin: pass.is_some_and(|pass| pass.role == Role::Admin),
-            workers: machine
-                .accounts_of_command_workers()
-                .into_iter()
-                .map(|(worker, account)| CommandWorker { worker, account })
-                .collect(),
-        }),
+        Request::GetOwners => Reply::Owners(owner_settings(machine, pass)),
         Request::ReadInputs(read) => inputs_reply(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
         Request::ListLeases { job, worker } => list_leases(machine, *job, worker.as_ref()),
@@ -164,6 +155,19 @@ pub(crate) fn build_reply_for_caller(
 pub(crate) fn job_record(machine: &Machine, id: JobId) -> Result<JobRecord, Refusal> {
     let record = machine.job_record(id).ok_or_else(|| no_such_job(machine, id))?;
     if record.job.body.is_some() { Ok(record) } else { Err(no_payload(machine, id)) }
+}
+
+fn owner_settings(machine: &Machine, pass: Option<&Pass>) -> OwnerSettings {
+    OwnerSettings {
+        enabled: machine.keys().is_recording_owners(),
+        caller: pass.map(|pass| pass.name.to_string()).unwrap_or_default(),
+        is_admin: pass.is_some_and(|pass| pass.role == Role::Admin),
+        workers: machine
+            .accounts_of_command_workers()
+            .into_iter()
+            .map(|(worker, account)| CommandWorker { worker, account })
+            .collect(),
+    }
 }
 
 fn list_leases(machine: &Machine, job: Option<JobId>, worker: Option<&WorkerId>) -> Reply {

@@ -113,7 +113,8 @@ class WaitCall:
         if calls.setdefault(name, token := object()) is not token:
             raise Final(
                 f"the name {name!r} is used twice in this attempt: give each sleep and wait its "
-                "own name, for example with the loop's item in it"
+                "own name, for example with the loop's item in it, and pass `signal` to await one "
+                "signal again"
             )
         caught = self._ledger.caught_steps
         try:

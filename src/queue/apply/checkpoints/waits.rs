@@ -211,7 +211,7 @@ fn validate_wait_request(job: &Job, request: &WaitRequest) -> Result<(), SignalE
     match job.find_wait(name).map(|(_, record)| record) {
         Some(record) if record.wait.is_some_and(is_reused) => Err(SignalError::Conflict(format!(
             "the name {name:?} is used twice: give each wait and sleep its own name, for example \
-             with the loop's item in it"
+             with the loop's item in it, and pass `signal` to await one signal again"
         ))),
         Some(record) if record.signal_name() != request.signal_name() => {
             Err(SignalError::Conflict(format!(
