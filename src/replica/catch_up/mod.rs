@@ -26,6 +26,10 @@ use crate::types::{Index, Level, NodeId, TICK_MS, Ticks};
 /// How long a long catch-up waits for the follower's report of its free space.
 const REPORT_WAIT_TICKS: u64 = 2_000 / TICK_MS;
 
+/// How long a follower may take to find room for the log, by deleting spare files or by loading its
+/// state after a restart. A fresh file would let the leader release that log.
+const ROOM_WAIT_TICKS: u64 = 5_000 / TICK_MS;
+
 /// After this many failed transfers, a follower gets the log if that fits.
 const FAILED_TRANSFERS_MAX: u32 = 2;
 
@@ -46,6 +50,8 @@ pub(super) struct CatchUp {
     is_paused_as_full: bool,
     /// The free space that the follower needs, if it has room for neither way.
     required_bytes: Option<u64>,
+    /// Until this time, the leader writes no file that seems too large for the follower.
+    awaits_room_until: u64,
 }
 
 pub(super) type CatchUps = BTreeMap<NodeId, CatchUp>;
@@ -125,8 +131,14 @@ impl<W> Replica<W> {
         }
         let way = sizes.choose(follower.failed_transfers >= FAILED_TRANSFERS_MAX);
         let lacks_room = way.is_none_or(|way| !sizes.fits(way));
+        if catch_up.required_bytes.is_none() {
+            catch_up.awaits_room_until = self.now.0 + ROOM_WAIT_TICKS;
+        }
         catch_up.required_bytes = sizes.least_required_bytes().filter(|_| lacks_room);
-        way
+        let awaits_room = catch_up.required_bytes.is_some()
+            && follower.can_use_log
+            && self.now.0 < catch_up.awaits_room_until;
+        way.filter(|way| *way != Way::FreshFile || !awaits_room)
     }
 
     /// A paused follower's own copy of the queue keeps its disk short, and cannot shrink without

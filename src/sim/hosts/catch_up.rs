@@ -33,6 +33,12 @@ const TIGHT_ONE_IN: u64 = 4;
 /// Corresponds to 1 MiB.
 const JOB_BYTES: u64 = SCALED_SEGMENT_BYTES / 16;
 
+/// After more jobs, the leader may write a snapshot and release its log.
+const LOGGED_JOBS_MAX: usize = 120;
+
+/// With this much free space, a node writes large batches, whose waste is unpredictable.
+const LARGE_BATCHES_FREE_BYTES: u64 = 5 * SCALED_SEGMENT_BYTES;
+
 /// The interval between the samples of the disks, and between the client's steps.
 const STEP_MS: u64 = 20;
 
@@ -108,23 +114,31 @@ impl CatchUpTrial {
     fn run_tight_replay(&mut self) -> Result<(), Violation> {
         self.choose_small_node()?;
         let old = self.submit_backlog(1..48)?;
+        let old_count = old.len();
         self.run_for(200)?;
         let free_bytes = self.fill_small_disk(17 * JOB_BYTES..4 * SCALED_SEGMENT_BYTES)?;
         let store = self.world.nodes.get(node_index(self.small)).and_then(|it| it.store.as_ref());
         let unused_bytes = store.map_or(0, |it| it.log_room().unused_bytes);
         let mut room_bytes = free_bytes + unused_bytes - SCALED_SEGMENT_BYTES;
         self.stop(self.small, FOREVER_MS);
+        let mut free_bytes_max = free_bytes;
         if self.rng.bool() {
-            room_bytes += (old.len() as u64 * JOB_BYTES).saturating_sub(SCALED_SEGMENT_BYTES);
+            free_bytes_max += (old_count as u64 * JOB_BYTES).next_multiple_of(SCALED_SEGMENT_BYTES);
+            room_bytes += (old_count as u64 * JOB_BYTES).saturating_sub(SCALED_SEGMENT_BYTES);
             self.purge(old)?;
         }
         // A segment holds 15 jobs, and the leader keeps a margin.
         let fitting = u32::try_from(room_bytes * 15 / SCALED_SEGMENT_BYTES - 4).unwrap_or_default();
-        let ids = self.submit_backlog(fitting - 4..fitting + 10)?;
+        let mut ids = self.submit_backlog(fitting - 4..fitting + 10)?;
+        let must_fit = ids.len() <= fitting as usize
+            && old_count + ids.len() <= LOGGED_JOBS_MAX
+            && free_bytes_max < LARGE_BATCHES_FREE_BYTES;
+        // At this scale, the retries of a large request would add to the backlog.
+        ids.truncate(1);
         self.run_for(200)?;
         self.stop_all_but_a_majority(FOREVER_MS);
         self.start_small_node();
-        if ids.len() <= fitting as usize { self.purge(ids) } else { self.purge_or_add_space(ids) }
+        if must_fit { self.purge(ids) } else { self.purge_or_add_space(ids) }
     }
 
     fn run_phases(&mut self) -> Result<(), Violation> {
