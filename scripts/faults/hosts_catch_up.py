@@ -29,6 +29,14 @@ def wait_until_caught_up(cluster: Cluster) -> None:
     until("every node has caught up", 30, has_caught_up)
 
 
+def wait_for_prepared_segment(cluster: Cluster, node: int) -> None:
+    def is_prepared() -> bool:
+        names = [it.name for it in cluster.data(node).glob("log*")]
+        return len(names) > 1 and all(it.startswith("log-") for it in names)
+
+    until("the next segment is prepared", 30, is_prepared)
+
+
 def kill_leader_and_require_writes(cluster: Cluster, seconds: float) -> None:
     cluster.kill(cluster.leader())
     began = time.monotonic()
@@ -92,11 +100,12 @@ def returning_follower(binary: str) -> None:
         with Cluster(binary) as cluster:
             cluster.start_nodes()
             follower = cluster.followers()[0]
-            cluster.fill(follower, 170)
+            wait_for_prepared_segment(cluster, follower)
+            cluster.fill(follower, 185)
             cluster.kill(follower)
             jobs = submit_payloads(cluster, "big", 260)
             # The follower must receive little more than the queue of 55 MB.
-            with keeping_free(cluster, follower, 170 - 55 - 2 * SEGMENT_MIB):
+            with keeping_free(cluster, follower, 185 - 55 - 2 * SEGMENT_MIB):
                 if returns_before_purge:
                     cluster.start_node(follower)
                     until("the finding", 20, lambda: cluster.finds("disk_full"))
@@ -147,7 +156,7 @@ def miss_backlog(cluster: Cluster, free_mib: int, count: int, purged: Sequence[s
     """Returns a stopped follower that the quorum needs, and that lacks `count` payloads of 1 MB."""
     wait_until_caught_up(cluster)
     follower = cluster.followers()[0]
-    until("a segment is prepared", 30, lambda: not any(cluster.data(follower).glob("log.tmp*")))
+    wait_for_prepared_segment(cluster, follower)
     cluster.fill(follower, free_mib)
     # The follower reports its free space every second.
     time.sleep(2)
