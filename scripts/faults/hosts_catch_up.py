@@ -11,11 +11,14 @@ from contextlib import contextmanager
 from hosts_world import Cluster, require, submit_payloads, until
 
 SEGMENT_MIB = 16
+EXIT_NOT_FOUND = 3
 
 
 def purge(cluster: Cluster, jobs: Sequence[str]) -> None:
     cluster.cli("--timeout", "60s", "cancel", *jobs)
-    cluster.cli("--timeout", "60s", "dead", "purge", "--cancelled", *jobs)
+    result = cluster.call("--timeout", "60s", "dead", "purge", "--cancelled", *jobs)
+    # A cluster that is low on disk purges cancelled jobs by itself.
+    require(result.returncode in (0, EXIT_NOT_FOUND), "the jobs are purged")
 
 
 def wait_until_caught_up(cluster: Cluster) -> None:
