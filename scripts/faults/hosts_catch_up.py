@@ -11,14 +11,11 @@ from contextlib import contextmanager
 from hosts_world import Cluster, require, submit_payloads, until
 
 SEGMENT_MIB = 16
-EXIT_NOT_FOUND = 3
 
 
 def purge(cluster: Cluster, jobs: Sequence[str]) -> None:
     cluster.cli("--timeout", "60s", "cancel", *jobs)
-    result = cluster.call("--timeout", "60s", "dead", "purge", "--cancelled", *jobs)
-    # A cluster that is low on disk purges cancelled jobs by itself.
-    require(result.returncode in (0, EXIT_NOT_FOUND), "the jobs are purged")
+    cluster.cli("--timeout", "60s", "dead", "purge", "--cancelled", *jobs)
 
 
 def wait_until_caught_up(cluster: Cluster) -> None:
@@ -100,7 +97,8 @@ def outage_beside_paused(binary: str) -> None:
 def returning_follower(binary: str) -> None:
     """The leader's newest file is much larger than the queue, or soon will be."""
     for returns_before_purge in (False, True):
-        with Cluster(binary) as cluster:
+        # With smaller disks, the other nodes would purge some of the cancelled jobs early.
+        with Cluster(binary, disk_mib=1150) as cluster:
             cluster.start_nodes()
             follower = cluster.followers()[0]
             wait_for_prepared_segment(cluster, follower)
