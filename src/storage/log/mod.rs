@@ -410,6 +410,8 @@ impl<D: Disk> Log<D> {
         let file = segments.next(number, &mut self.parked)?;
         let mut bytes = file.size()?;
         if bytes < bytes_min {
+            // Leave room for the record that seals the log.
+            let bytes_min = bytes_min + HEADER_BYTES as u64;
             write_zeroes(&file, bytes, bytes_min, Pace::Full).map_err(|error| {
                 remove_file_if_disk_full(&self.disk, &segment_name(number), error)
             })?;
