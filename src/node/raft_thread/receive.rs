@@ -17,6 +17,7 @@ use crate::node::fatal_errors::Stop;
 use crate::node::memory::{ResourceSample, too_little};
 use crate::node::raft_thread::{Control, LoopState, RaftThread};
 use crate::raft::core::{LogGone, SendError};
+use crate::replica::capacity::disk::SEGMENT_BYTES;
 use crate::replica::capacity::memory::Scarce;
 use crate::replica::input::Input;
 use crate::storage::threads::Event;
@@ -162,7 +163,10 @@ impl RaftThread {
         }
         if let Some(disk) = disk {
             self.replica.set_lack_of_inodes(disk.lacks_inodes);
-            self.replica.set_next_segment_small(self.storage.is_next_segment_small());
+            // A log with smaller segments has not left a whole one free.
+            let is_small =
+                self.storage.is_next_segment_small() && self.segment_bytes >= SEGMENT_BYTES;
+            self.replica.set_next_segment_small(is_small);
         }
         if let Some(space) = disk.and_then(|disk| disk.space) {
             metrics.disk_free_bytes.set(space.free_bytes);

@@ -205,7 +205,15 @@ impl<W> Replica<W> {
         // Before the catch-up, the follower's log may have ended in entries of an earlier leader.
         let began = catch_up.began.filter(|(at, _)| room.received_at <= *at);
         let after = room.last_index.min(began.map_or(follower.sent_index, |(_, index)| index));
-        let limit = self.replay_limit(after, room.certain_bytes(self.segment_bytes()));
+        let room_bytes = room.certain_bytes(self.segment_bytes());
+        let missing_bytes = self.log_sizes.bytes_between(after, self.raft.last_index());
+        // A node up to 0.6.0 takes a whole segment even for a part of these entries.
+        if room.space.log.is_none()
+            && (1..=room_bytes.min(self.segment_bytes())).contains(&missing_bytes)
+        {
+            return self.raft.last_index();
+        }
+        let limit = self.replay_limit(after, room_bytes);
         // A follower without further room is paused, which leads to a new choice.
         if limit == after && room.is_current(follower.sent_index) { PAUSED } else { limit }
     }
