@@ -83,7 +83,8 @@ fn kill_script_after_usage_error(error: &clap::Error) {
     let text = error.to_string();
     let first_paragraph = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
     let why = first_paragraph.collect::<Vec<_>>().join(" ");
-    let reason = format!("invalid sleep or wait-for: {}", why.trim_start_matches("error: "));
+    // Clap starts its text with the word "error".
+    let reason = format!("sleep or wait-for had a usage {why}");
     // The session needs only the job's environment, so any valid wait serves.
     let valid = ["raftq", "sleep", "name", "1s"].map(OsString::from);
     waits::kill_enclosing_script(&reason, || {

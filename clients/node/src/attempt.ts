@@ -215,7 +215,7 @@ export interface Host extends StepHost {
   /** Advice alone adds no newline to the stored result. */
   log(text: string, isAdvice?: true): void;
   /** Logs a flaw of the task's code. The `onError` hooks do not receive it. */
-  advise(topic: 'caught step' | 'abandoned', message: string): void;
+  advise(topic: 'caught' | 'abandoned', message: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
   /** Called at the first use of a step, cursor or wait. */
@@ -444,7 +444,7 @@ function newDurableState(
   const caught = (life.caught = new CaughtSteps((message) => {
     if (!task.warnCaughtSteps || host.signal.aborted) return;
     host.log(`[raftq: ${message}]\n`, true);
-    advise(host, 'caught step', message);
+    advise(host, 'caught', message);
   }));
   if (life.isOver) scope.end();
   const revise = (retries_left: number, forgiven: number) => {
