@@ -192,7 +192,8 @@ fn failures_and_statistics_are_grouped_by_task() {
     let filtered = get(addr, "/jobs?meta=task%3Dcharge&status=failed").text();
     assert_eq!(
         text_between(&filtered, "id=\"states\"", "</nav>"),
-        "All 4 Ready 0 Scheduled 0 Retrying 0 Blocked 0 Running 0 Completed 3 Failed 1 Cancelled 0"
+        "All 4 Ready 0 Scheduled 0 Waiting 0 Sleeping 0 Retrying 0 Blocked 0 Running 0 \
+         Completed 3 Failed 1 Cancelled 0"
     );
 
     let causes = ["tasks sync: TypeError: fetch failed", "tasks charge: TypeError: fetch failed"];
