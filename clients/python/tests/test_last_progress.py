@@ -23,6 +23,10 @@ class LastProgress(unittest.TestCase):
         self.sent, self.has_sent, self.gate = [], threading.Event(), threading.Event()
         self.addCleanup(self.gate.set)
         self.is_offered = self.is_accepted = True
+        # A report waits this long for a held request, and `sample_tasks` raises the value.
+        brief = mock.patch("raftq._running._progress.TIMEOUT_S", 0.01)
+        brief.start()
+        self.addCleanup(brief.stop)
 
     def call(self, client, kind, body, *args, send=raftq.Client.call, **kwargs):
         """Holds every request for progress until the gate opens."""
