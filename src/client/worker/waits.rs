@@ -112,10 +112,12 @@ impl Context {
             return Ok(None);
         };
         decode(&value).map(Some).map_err(|why| {
-            let key = key.map(|key| format!(", with the key {key:?}")).unwrap_or_default();
+            let key = key
+                .map(|key| format!(" --key='{}'", key.replace('\'', r"'\''")))
+                .unwrap_or_default();
             Failure::final_(format!(
                 "the signal {signal:?} does not match its type: {why}. Correct it with `raftq send \
-                 ID SIGNAL VALUE --replace`{key}, and then run `raftq dead retry ID`"
+                 ID SIGNAL VALUE{key} --replace`, and then run `raftq dead retry ID`"
             ))
         })
     }
