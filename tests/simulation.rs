@@ -117,6 +117,8 @@ fn catch_up_leaves_the_last_segment_and_lets_a_purge_commit() {
     sim("--trial catch-up --seed 0 --minutes 20");
     // The log barely fits, and a snapshot fits only before a replay.
     sim("--trial catch-up --seed 1559 --minutes 1");
+    // The entries arrive faster than the follower writes them.
+    sim("--trial catch-up --seed 406 --minutes 1");
 }
 
 #[test]

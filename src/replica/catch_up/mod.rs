@@ -215,7 +215,16 @@ impl<W> Replica<W> {
         }
         let limit = self.replay_limit(after, room_bytes);
         // A follower without further room is paused, which leads to a new choice.
-        if limit == after && room.is_current(follower.sent_index) { PAUSED } else { limit }
+        if limit == after && room.is_current(follower.sent_index) {
+            return PAUSED;
+        }
+        // A report ignores the entries that wait for the disk, and `certain_bytes` allows for only
+        // one segment of them.
+        let stored = follower.match_index.max(catch_up.began.map_or(Index(0), |(_, index)| index));
+        let window_end = self.log_sizes.last_index_within(stored, self.segment_bytes());
+        window_end
+            .filter(|_| limit != UNLIMITED)
+            .map_or(limit, |end| limit.min(end.max(stored.next())))
     }
 
     /// Returns the last entry that may follow `after` until the follower's next report.
