@@ -18,6 +18,10 @@ import type { Workflow } from './workflow.js';
 /** Time for the last response after the timeout of `result()`. */
 const RESPONSE_MS = 1000;
 
+/** Any value. Unlike `unknown`, it does not hide the other members of a union from an editor. */
+// eslint-disable-next-line @typescript-eslint/no-empty-object-type
+type Ignored = {} | null;
+
 function throwIfRejected(reasons: (string | null)[]): void {
   const reason = reasons.find(Boolean);
   if (reason) throw new RaftqError('FAILED_PRECONDITION', reason);
@@ -163,18 +167,18 @@ export class Job<R = unknown> {
    * the flow's last job. Needs cluster level 11.
    *
    * A signal has one value per `key`, such as an event's id, and no key counts as one key. Waits
-   * with the option `signal` receive the values in order. A key needs cluster level 12.
+   * with the option `signal` receive the values in order. A key needs cluster level 12. A third
+   * argument without a `key` property is ignored, so that this method can serve as a callback.
    *
    * @throws {RaftqError} `ALREADY_EXISTS` if the key has another value, or a wait without `signal`
    * has its value. `FAILED_PRECONDITION` if such a wait has timed out, or if the job has completed,
    * was cancelled or has 1,000 unread values.
    */
   async send(
-    name: string, value?: unknown, options?: { key?: string | undefined },
+    name: string, value?: unknown, options?: { key?: string | undefined } | Ignored,
   ): Promise<SignalReceipt> {
     checkName(name, 'job.send: `name`');
-    // As a callback, this method may get an index or the like. A string is a misplaced key.
-    const hasOptions = typeof options === 'string' || isPlainObject(options);
+    const hasOptions = isPlainObject(options) && 'key' in options;
     const { key } = checked('job.send', hasOptions ? options : undefined, { key: checkName });
     const json = toJson(value, 'job.send', 'value', { bytesMax: SIGNAL_BYTES_MAX });
     await this.#checkTask();

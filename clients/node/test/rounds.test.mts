@@ -131,8 +131,12 @@ test('the commands in a type error correct the value, and keep the steps', async
   assert.deepEqual(await job.result(), [1, true]);
 });
 
-test('send() ignores the further arguments of a callback, but not a misplaced key', async () => {
-  const job = await inMemory().submit(() => null, { delay: '1d' });
-  for (const extra of [null, 0, []]) await job.send('a', 1, extra as never);
-  await assert.rejects(job.send('a', 1, 'key' as never), TypeError);
+test('send() ignores the further arguments of a callback', async () => {
+  const job = await inMemory().submit((it) => it.waitFor('a', LONG));
+  const listener: (value: number, extra: unknown) => Promise<unknown> = job.send.bind(job, 'a');
+  for (const extra of [null, 0, [], 'SIGTERM', { port: 53 }]) await listener(1, extra);
+  assert.equal(await job.result(), 1);
+  for (const bad of [{ key: 1 }, { key: 'k', other: 1 }]) {
+    await assert.rejects(job.send('a', 1, bad), TypeError);
+  }
 });
