@@ -134,12 +134,15 @@ export class StepScope {
   /** Unwinds a sealed attempt once its running steps have ended, so no cleanup overlaps them. */
   async suspend(call: 'step' | 'wait' | 'cursor'): Promise<never> {
     const isLate = performance.now() - this.#unwindingSince > this.#killAfterMs;
+    const earlierCalls = this.#lateCalls;
     while (this.#active > 0 && !this.signal.aborted) await this.#changed();
     // A loop that catches everything must not starve the event loop.
     await nextTurn();
     if (!this.#rejection) this.#unwindingSince = Math.min(this.#unwindingSince, performance.now());
     const isEndless = ++this.#suspensionsThrown > SUSPENSIONS_MAX;
-    if (isEndless || (isLate && call !== 'cursor' && this.#lateCalls++ === LATE_CALLS_MAX)) {
+    // Parallel calls count as one, because none of them follows another's suspension.
+    const counts = isLate && call !== 'cursor' && earlierCalls === this.#lateCalls;
+    if (isEndless || (counts && this.#lateCalls++ === LATE_CALLS_MAX)) {
       this.#abandon(new Error('a loop keeps catching `Suspended`, and is abandoned: rethrow it'));
     }
     // Until then, an abandoned handler can still reach its `finally` blocks.

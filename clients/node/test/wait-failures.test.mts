@@ -82,6 +82,19 @@ testCases({
     await cleaned.opened;
     assert.deepEqual(events, [true, true, 'third', 'hook', 'hook', true, true]);
   },
+
+  'parallel late calls count as one': async ({ submit }) => {
+    const events: string[] = [];
+    const job = await submit(async (it) => {
+      events.push('start');
+      await it.sleep('a', 1).finally(async () => {
+        await sleep(5);
+        await Promise.all(['b', 'c', 'd'].map((name) => it.step(name, ignore)));
+      }).finally(() => sleep(200).then(() => events.push('cleanup')));
+    }, { killAfter: 1 });
+    await job.result();
+    assert.deepEqual(events, ['start', 'cleanup', 'start', 'cleanup']);
+  },
 });
 
 test("an abandoned loop does not cut a hook's cleanup short", async () => {
