@@ -1,7 +1,12 @@
 // Real time, for workers and pauses. An application's tests may install fake timers, before or
 // after they load this package, but a cluster does not stop with them.
 
-import { scheduler } from 'node:timers/promises';
+import * as timers from 'node:timers/promises';
+import { callbackify } from 'node:util';
+
+// `jest.mock()` replaces the imported module. Node.js 21 to 22.2 lack `getBuiltinModule`.
+const { scheduler } =
+  'getBuiltinModule' in (process as object) ? process.getBuiltinModule('timers/promises') : timers;
 
 /** A monotonic time in ms. Fake timers replace `hrtime` and every `performance`, but not this. */
 export function realNow(): number {
@@ -29,7 +34,19 @@ export function nextTurn(): Promise<void> {
   return scheduler.yield();
 }
 
-/** Like `process.nextTick`. Jest's replacement has a `clock`, and hides the original. */
+/** Resolves in the `nextTick` that Node.js's own modules use. Sinon can replace it, Jest cannot. */
+function builtinTick(): Promise<unknown> {
+  return new Promise((resolve) => callbackify(() => Promise.resolve())(resolve));
+}
+
+/** Like `process.nextTick`. A fake has a `clock`, and hides the original. */
 export const nextTick: (callback: () => void) => void = 'clock' in Reflect.get(process, 'nextTick')
-  ? (callback) => void nextTurn().then(callback)
+  ? (callback) => void Promise.race([builtinTick(), nextTurn()]).then(callback)
   : process.nextTick.bind(process);
+
+/** Resolves once no promise callback is pending, without a turn of the event loop. */
+export async function afterMicrotasks(): Promise<void> {
+  // A tick runs after all microtasks only if a microtask has requested it.
+  await Promise.resolve();
+  return new Promise((resolve) => nextTick(resolve));
+}

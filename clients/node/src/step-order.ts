@@ -26,6 +26,7 @@ interface Turn {
 
 export class StepOrder {
   readonly #scope: StepScope;
+  #nextTurn: () => Promise<void>;
   /** No unacknowledged save of a step can have a position below this one. */
   #frontier = 0;
   /** The known positions beyond the frontier. */
@@ -44,8 +45,10 @@ export class StepOrder {
   /** Set during the request of a wait, which may precede the steps that are saved meanwhile. */
   #heldByWait: (() => void)[] | undefined;
 
-  constructor(scope: StepScope) {
+  /** `firstTurns` ends each turn until the attempt replays a step. */
+  constructor(scope: StepScope, firstTurns = nextTurn) {
     this.#scope = scope;
+    this.#nextTurn = firstTurns;
   }
 
   /** Records the position of a cursor, or of a step of an earlier attempt. */
@@ -56,6 +59,8 @@ export class StepOrder {
 
   /** Resolves when a step of an earlier attempt may return. */
   replayed(position: number): Promise<void> {
+    // The step may have been slow, so the other branches may need more than their microtasks.
+    this.#nextTurn = nextTurn;
     return this.#wait('replayed', position);
   }
 
@@ -80,7 +85,7 @@ export class StepOrder {
    * Their branches must reach their next steps, which may be the ones that ask for the signal.
    */
   beforeSeal(): Promise<void> | undefined {
-    return this.#endHold() > 0 ? nextTurn().then(() => this.afterReady()) : this.afterReady();
+    return this.#endHold() > 0 ? this.#nextTurn().then(() => this.afterReady()) : this.afterReady();
   }
 
   /** Saves a running step with `send`, and resolves when the step may return. */
@@ -151,7 +156,7 @@ export class StepOrder {
   async #takeTurns(): Promise<void> {
     this.#isTakingTurns = true;
     for (;;) {
-      await nextTurn();
+      await this.#nextTurn();
       const [next] = this.#waiting;
       if (!next || (next.position >= this.#frontier && !this.#scope.signal.aborted)) break;
       // Only saved steps are worth the wait: a replay is long, and failures can go on for ever.

@@ -13,7 +13,7 @@ import {
   type StoredJob, isFinished,
 } from './backend.js';
 import type { Checkpoint, CheckpointWrite } from './checkpoints.js';
-import { nextTurn } from './clock.js';
+import { afterMicrotasks, nextTurn } from './clock.js';
 import { type Duration, durationMs } from './duration.js';
 import { Aborted, Final, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';
@@ -436,6 +436,8 @@ export class MemoryQueue implements Backend, TestQueue {
       inputs: () => Promise.resolve(entry.inputs.map(({ info: { id, status }, result }) => (
         { id, status, stdout: result }
       ))),
+      // A test may advance its fake timers in the next turn, so the handler must have set its own.
+      nextTurn: afterMicrotasks,
       checkpoints: (scope) => {
         steps = scope;
         return {

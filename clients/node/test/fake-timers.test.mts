@@ -97,3 +97,44 @@ test('a submit and a read time out when the fake clock passes their deadline', a
   program.signal('SIGUSR2');
   await program.printed('UNAVAILABLE\nUNAVAILABLE');
 });
+
+const UNIT_TEST = `
+  const app = new App();
+  app.testing();
+  const task = app.task('any', async (_, job) => {
+    await job.waitFor('early', { timeout: '1d' });
+    await Promise.all([1, 2, 3].map((n) => job.step(String(n), () => n)));
+    await new Promise((resolve) => setTimeout(resolve, 1000));
+    return 'done';
+  });
+  task.submit().then(async (job) => {
+    await job.send('early');
+    job.result().then(console.log);
+    realImmediate(() => advance(1000));
+  });`;
+
+for (const [name, fake] of Object.entries(FAKES)) {
+  for (const [order, parts] of Object.entries({ before: [fake, LOAD], after: [LOAD, fake] })) {
+    test(`the test queue reaches a timer in one turn: ${name}, ${order} the import`, async () => {
+      const source = ['const realImmediate = setImmediate;', ...parts, UNIT_TEST].join('\n');
+      const program = Process.node(['--eval', source], {});
+      await program.printed('done\n');
+    });
+  }
+}
+
+test('the package loads with a mock of `node:timers/promises`', async () => {
+  // Like `jest.mock()`, this replaces the module for `require` only.
+  const mock = `
+    const { prototype } = require('node:module');
+    const load = prototype.require;
+    prototype.require = function (id) {
+      return id === 'node:timers/promises' ? { setTimeout() {} } : load.call(this, id);
+    };`;
+  const run = `
+    const app = new App();
+    app.testing();
+    app.task('any', (_, job) => job.sleep('nap', 1).then(() => 'done')).submit()
+      .then((job) => job.result()).then(console.log);`;
+  await Process.node(['--eval', [mock, LOAD, run].join('\n')], {}).printed('done\n');
+});
