@@ -15,9 +15,10 @@ const { Transport } = (await import(path('../../dist/cluster/transport.js'))) as
 async function startServer(t: TestContext) {
   extendTimeouts(t);
   const [direct, forgotten, lost] = [new Set<Socket>(), new Set<Socket>(), new Set<Socket>()];
-  const payloads: string[] = [];
+  const [payloads, all] = [[] as string[], new Set<Socket>()];
   const server = await serve((request, response) => void text(request).then((body) => {
     const { socket, headers } = request;
+    all.add(socket);
     if (forgotten.has(socket)) return void lost.add(socket.destroy());
     // Only `node:http` sends this header.
     if (headers.connection === undefined) direct.add(socket);
@@ -26,16 +27,19 @@ async function startServer(t: TestContext) {
     response.setHeader('raftq-positions', '3,,0').end(JSON.stringify({ jobs }));
   }));
   t.after(server.close);
-  return { ...server, direct, forgotten, lost, payloads };
+  return { ...server, all, direct, forgotten, lost, payloads };
+}
+
+function newTransport({ address, port }: { address: string; port: number }) {
+  const addresses = [{ host: '127.0.0.1', port, text: address }];
+  const credentials = { token: undefined, caFile: null, certFile: undefined };
+  return new Transport({ addresses, credentials, requestMs: 50_000 }, console.warn);
 }
 
 for (const [kind, waitMs, size] of [['writes', 0, 4], ['polls', 1000, 32]] as const) {
   test(`${kind} use ${size} connections, and one failure closes the idle ones`, async (t) => {
-    const { address, port, direct, forgotten, lost } = await startServer(t);
-    const addresses = [{ host: '127.0.0.1', port, text: address }];
-    const credentials = { token: undefined, caFile: null, certFile: undefined };
-    const connection = { addresses, credentials, requestMs: 50_000 };
-    const transport = new Transport(connection, console.warn);
+    const { direct, forgotten, lost, ...server } = await startServer(t);
+    const transport = newTransport(server);
     const request = async () => {
       const response = await transport.request('POST', '', { body: {}, waitMs, isFrequent: true });
       assert.deepEqual(response, { jobs: [], positions: [3, undefined, 0] });
@@ -49,6 +53,18 @@ for (const [kind, waitMs, size] of [['writes', 0, 4], ['polls', 1000, 32]] as co
     assert.equal(lost.size, 1);
   });
 }
+
+test('direct connections for polls replace those of `node:http`', async (t) => {
+  const { all, direct, ...server } = await startServer(t);
+  const [transport, polls] = [newTransport(server), 16];
+  const poll = () => transport.request('POST', '', { body: {}, waitMs: 1000, isFrequent: true });
+  await until('direct polls only', async () => {
+    await Promise.all(Array.from({ length: polls }, poll));
+    return direct.size === polls;
+  });
+  // The pool's first connection replaces none.
+  assert.ok([...all].filter((socket) => socket.writable).length <= polls + 1);
+});
 
 test('merged submits become direct, and keep the order of a group', async (t) => {
   const { address, direct, payloads } = await startServer(t);

@@ -29,13 +29,15 @@ export class DirectPool {
     return this.#connections.find((it) => it.isIdle);
   }
 
-  grow(): void {
+  /** Returns whether it has started to open a connection. */
+  grow(): boolean {
     this.#connections = this.#connections.filter((it) => !it.isClosed);
-    if (this.#isOpening || this.#connections.length >= this.#sizeMax) return;
+    if (this.#isOpening || this.#connections.length >= this.#sizeMax) return false;
     this.#isOpening = true;
     void this.#open()
       .then((opened) => this.#connections.push(opened), () => undefined)
       .then(() => (this.#isOpening = false));
+    return true;
   }
 
   closeIdle(): void {

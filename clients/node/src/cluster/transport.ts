@@ -469,7 +469,7 @@ export class Transport {
         }));
       }
       // The connection opens during this request, so that it does not delay the process's exit.
-      if (pool && !pool.isEmpty) pool.grow();
+      const isReplaced = pool && !pool.isEmpty && pool.grow();
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const agents = uploadMs > 0 ? this.#uploadAgents : this.#agents;
       // This precedes the timer for a new connection, whose failure would clear it.
@@ -505,6 +505,8 @@ export class Transport {
         timer = setTimeout(expire, Math.max(1, shortEnd - performance.now()));
       };
       if (uploadMs > 0) this.#uploads.set(shorten, node);
+      // A node limits its connections, so a process must not keep two for each of its many polls.
+      if (isReplaced && message.isLongPoll) request.setHeader('connection', 'close');
       if (message.preference) request.setHeader('prefer', message.preference);
       const { nodeRetryMs } = message;
       if (nodeRetryMs !== undefined) request.setHeader('raftq-retry-ms', nodeRetryMs);
