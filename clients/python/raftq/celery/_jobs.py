@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 from collections.abc import Iterator
@@ -163,13 +164,20 @@ def revoke_spares(cluster: Cluster, task_ids: set[str]) -> None:
     only = {"meta": {"celery_id": min(prefixes)}} if len(prefixes) == 1 else {}
     found = {}
     for job in _scan_pending(cluster, only):
-        if _is_revocable(job) and (task_id := _meta(job)["celery_id"]) in prefixes:
-            if len(task_id) == META_CHARS_MAX:  # It may be truncated.
-                envelope = json.loads(cluster.client.get(job["id"])["body"]["payload"])
-                task_id = envelope["headers"].get("id") or envelope["properties"]["correlation_id"]
+        if _is_revocable(job) and _meta(job)["celery_id"] in prefixes:
+            task_id = _task_id(cluster.client.get(job["id"]))
             if task_id in task_ids:
                 found[job["id"]] = task_id
     _cancel(cluster, found)
+
+
+def _task_id(job: dict[str, Any]) -> str | None:
+    """Returns None unless the job is a message. Any job may have `celery_id` in its metadata."""
+    with contextlib.suppress(AttributeError, KeyError, TypeError, ValueError):
+        envelope, stored = json.loads(job["body"]["payload"]), _meta(job)["celery_id"]
+        whole: str = envelope["headers"].get("id") or envelope["properties"]["correlation_id"]
+        return whole if len(stored) == META_CHARS_MAX else stored  # It may be truncated.
+    return None
 
 
 def _scan_pending(cluster: Cluster, filters: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -260,6 +260,18 @@ class Problems(unittest.TestCase):
         self.assertEqual(shop.revoked(), ["0", "0", "0", "replaced", "reused"])
         self.assertEqual(({it.state for it in moved[:4]}, shop.all_runs()), ({"REVOKED"}, []))
 
+    def test_revoke_skips_other_jobs_that_name_the_task(self):
+        shop, task_id = self.start(), unique("task")
+        options = {"queue": "other", "meta": {"celery_id": task_id}, "delay_ms": 3_600_000}
+        payloads = b'{"body": "x"}', b"[]", b"text"
+        others = [shop.client.submit(payload=it, **options) for it in payloads]
+        others.append(shop.client.submit(command=["true"], **options))
+        for _ in range(2):
+            shop.send("note", "x", task_id=task_id)
+            shop.app.control.revoke(task_id)
+        self.assertEqual({shop.client.get(it)["status"] for it in others}, {"pending"})
+        self.assertEqual(len(shop.client.list("cancelled", "celery")), 2)
+
     def test_revoke_of_many_ids_scans_the_pending_jobs_once(self):
         shop, call, scans = self.start(), Client.call, []
 
