@@ -1,9 +1,15 @@
 """When a replayed wait returns, relative to the other coroutines of its attempt."""
 
 import asyncio
+import threading
+import time
 import unittest
+from unittest import mock
 
 import raftq
+from raftq._job._turns import Turns
+from raftq._memory_jobs import MemoryStore
+from support import DEADLINE_S
 
 
 def twice(body):
@@ -65,3 +71,82 @@ class Replay(unittest.TestCase):
         for other in lambda job: job.astep("b", int), lambda job: job.asleep("b", 0):
             seen = twice(lambda job, other=other: race(job.asleep("a", 0), other(job)))
             self.assertEqual(seen, [[True, False]] * 2)
+
+
+class SecondWait(unittest.TestCase):
+    """One branch opens a wait while the outcome of another branch's wait needs its turn."""
+
+    def run_branches(self, is_replayed, open_wait=lambda job: job.await_for("b", timeout="1d")):
+        """Returns the attempts that ran the step after the first wait, and the open wait."""
+        app, attempts = raftq.App(), []
+
+        async def first(job):
+            await job.await_for("a", timeout="1d")
+            await asyncio.gather(job.astep("after", lambda: attempts.append(job.attempt)))
+
+        async def second(job):
+            await job.astep("0", int)
+            await open_wait(job)
+
+        async def let_threads_run():
+            while True:
+                time.sleep(0.001)
+                await asyncio.sleep(0)
+
+        @app.task(retries=1, backoff=0)
+        async def branches():
+            job = raftq.current()
+            if job.attempt == 1:
+                for name in "012":
+                    await job.astep(name, int)
+                if is_replayed:
+                    await job.await_for("a", timeout="1d")
+                raise OSError
+            busy = asyncio.ensure_future(let_threads_run())
+            try:
+                await asyncio.gather(first(job), second(job), *(job.astep(it, int) for it in "12"))
+            finally:
+                busy.cancel()
+
+        with app.testing() as queue:
+            (job := branches.submit()).send("a")
+            queue.run(0)
+            return attempts, job.info().waiting_for
+
+    def test_step_after_a_replayed_outcome_starts(self):
+        self.assertEqual(self.run_branches(is_replayed=True), ([2], "b"))
+
+    def test_step_after_a_new_outcome_starts(self):
+        self.assertEqual(self.run_branches(is_replayed=False), ([2], "b"))
+
+    def test_outcome_takes_no_turn_once_another_wait_is_requested(self):
+        app, has_returned, wait = raftq.App(), threading.Event(), MemoryStore.wait
+
+        def answer_second_late(store, request):
+            if request.name == "b":
+                has_returned.wait(DEADLINE_S)
+            return wait(store, request)
+
+        async def first(job):
+            await job.await_for("a", timeout="1d")
+            has_returned.set()
+
+        @app.task
+        async def branches():
+            job = raftq.current()
+            await asyncio.gather(first(job), job.await_for("b", timeout="1d"))
+
+        with mock.patch.object(MemoryStore, "wait", answer_second_late), app.testing() as queue:
+            with mock.patch.object(Turns, "_tick", autospec=True, side_effect=Turns._tick) as tick:
+                branches.submit().send("a")
+                queue.run(0)
+        self.assertEqual((has_returned.is_set(), tick.call_count), (True, 0))
+
+    def test_cancelled_call_still_opens_its_wait(self):
+        async def give_up(job):
+            call = asyncio.ensure_future(job.await_for("b", timeout="1d"))
+            await asyncio.sleep(0)
+            call.cancel()
+
+        _, waiting_for = self.run_branches(True, give_up)
+        self.assertEqual(waiting_for, "b")

@@ -51,6 +51,7 @@ class Ledger:
         self._saved: dict[str, Map] | None = {} if context._store.is_new else None
         self.signals: dict[str, Map] = {}  # the outcomes that `read` has found, by the wait's name
         self.wait_calls: dict[str, object] = {}  # the running and returned sleeps and waits
+        self.last_wait_request: Future[Map] | None = None  # of a coroutine
         self._used: set[str] = set()  # the cursors, and the running and returned steps
         # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
         self._results: dict[str, _Result] = {}
@@ -270,11 +271,16 @@ class Ledger:
             self.caught_steps.note_success(run.name)
         return self._results[codec.name]
 
-    async def wait_for_last_turn(self) -> None:
+    async def wait_for_last_turn(self, is_wait: bool = False) -> None:
         """New outcomes follow the replayed ones, in the order in which `sender` has stored them."""
         # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
         if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
-            await self._own_turns().wait(math.inf)
+            turns = self._own_turns()
+            await (turns.wait_with_outcome if is_wait else turns.wait)(math.inf)
+
+    async def let_waits_return(self) -> None:
+        if self._turns:
+            await self._own_turns().let_waits_return()
 
     async def replay_wait(self, position: int) -> None:
         """A wait's outcome has preceded the save with the same position."""

@@ -25,17 +25,21 @@ class Turns:
         """Returns after the waiting calls that have a lower position, or that came first."""
         await self._add(position)
 
+    async def wait_with_outcome(self, position: float) -> None:
+        """Like `wait`, for the outcome of a sleep or wait."""
+        self._outcomes.append(position)
+        try:
+            await self._add(position)
+        finally:
+            self._outcomes.remove(position)
+
     async def replay_wait(self, position: float, is_next: bool, is_main: bool) -> None:
         """Returns at once if nothing precedes the wait, because other branches run during a turn.
         An unused turn then keeps the later outcomes at their distance."""
         task = id(asyncio.current_task())
         is_first = not self._waiting or self._waiting[0][0] > position
         if not is_next or self._outcomes or not (is_first or is_main or self._holder == task):
-            self._outcomes.append(position)
-            try:
-                await self._add(position)
-            finally:
-                self._outcomes.remove(position)
+            await self.wait_with_outcome(position)
         elif is_first and not is_main:
             self._holder = task
             self._add(position)
@@ -44,6 +48,15 @@ class Turns:
         """Keeps a step that has lost a race from winning its replay by failing."""
         if self._outcomes:
             await self._add(max(self._outcomes))
+
+    async def let_waits_return(self) -> None:
+        """Lets the waits that need a turn return and start their next steps, which an open wait
+        would prevent. Takes no turn itself, so that its caller stays ahead of the next result."""
+        if self._outcomes:
+            while self._outcomes:
+                await asyncio.sleep(0)
+            for _ in range(TICKS - 1):
+                await asyncio.sleep(0)
 
     def _add(self, position: float) -> asyncio.Future[None]:
         turn = self._loop.create_future()

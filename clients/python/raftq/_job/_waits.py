@@ -90,9 +90,14 @@ class WaitCall:
             await self._ledger.aread()
         with self._ledger.making_wait(), self._claimed():
             if (signal := self._replayed()) is None:
-                signal = await completion(self._ask())
-                if signal.get("position") is not None:
-                    await self._ledger.wait_for_last_turn()
+                try:
+                    await self._ledger.let_waits_return()
+                finally:  # Cancelling the call does not end the wait.
+                    request = self._ledger.last_wait_request = self._ask()
+                signal = await completion(request)
+                # A later request could seal the attempt during a turn, before the next step.
+                if signal.get("position") is not None and self._ledger.last_wait_request is request:
+                    await self._ledger.wait_for_last_turn(is_wait=True)
             elif signal.get("position") is not None:
                 await self._ledger.replay_wait(signal["position"])
             if not has_outcome(signal):
