@@ -29,6 +29,14 @@ export function sleep(ms: number, options?: SleepOptions): Promise<void> {
   return wait.call(scheduler, ms, options);
 }
 
+/** Pauses a request. Its deadline follows fake timers, so they can also end the pause. */
+export async function pauseRequest(ms: number): Promise<void> {
+  const ended = new AbortController();
+  const timer = setTimeout(() => ended.abort(), ms);
+  await sleep(ms, { signal: ended.signal }).catch(() => undefined);
+  clearTimeout(timer);
+}
+
 /** Resolves in its own immediate. */
 export function nextTurn(): Promise<void> {
   return scheduler.yield();

@@ -82,6 +82,24 @@ void describe('a worker runs jobs', { concurrency: true }, () => {
   }
 });
 
+test('the fake clock ends the pauses between tries', async (t) => {
+  let requests = 0;
+  const failing = await serve((request, response) => {
+    request.resume();
+    if (++requests <= 3) response.writeHead(503).end('{"code":"UNAVAILABLE","message":"down"}');
+    else response.end(JSON.stringify({ id: '1'.repeat(32), created: true }));
+  });
+  t.after(() => failing.close());
+  const submit = `
+    const realTimeout = setTimeout;
+    let pauses = 0;
+    globalThis.setTimeout = (callback, ms) => realTimeout(callback, ms < 100 && ++pauses ? 0 : ms);
+    ${LOAD}
+    const app = new App({ addrs: '${failing.address}' });
+    app.declare('any').submit().then(() => console.log('pauses:', pauses));`;
+  await Process.node(['--eval', submit], {}).printed('pauses: 3');
+});
+
 test('a submit and a read time out when the fake clock passes their deadline', async (t) => {
   let requests = 0;
   const silent = await serve(() => requests++);

@@ -5,7 +5,7 @@
 // while another request has a job of its group or unique key.
 
 import type { Accepted } from '../backend.js';
-import { sleep } from '../clock.js';
+import { pauseRequest } from '../clock.js';
 import { RaftqError } from '../errors.js';
 import { TIMER_MS_MAX } from '../options.js';
 import { PAUSE_MS_MAX, type Transport, isTemporary } from './transport.js';
@@ -208,7 +208,7 @@ export class SubmitQueue {
     });
     const [first] = again;
     if (!first) return;
-    await sleep(Math.min(pauseMs, Math.max(first.deadline - performance.now(), RETRY_MS)));
+    await pauseRequest(Math.min(pauseMs, Math.max(first.deadline - performance.now(), RETRY_MS)));
     const nextMs = again.every(lacksRoom) ? Math.min(2 * pauseMs, PAUSE_MS_MAX) : RETRY_MS;
     return this.#deliver(again, nextMs);
   }

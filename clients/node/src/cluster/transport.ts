@@ -2,7 +2,7 @@
 //
 // Timeouts and deadlines follow the application's clock, so that its tests can advance them.
 
-import { realNow, sleep } from '../clock.js';
+import { pauseRequest, realNow } from '../clock.js';
 import { RaftqError, messageOf } from '../errors.js';
 import { UNKNOWN_PATH } from '../phrases.js';
 import type { Address } from './addresses.js';
@@ -411,7 +411,7 @@ export class Transport {
         const code = fullAt.size > 0 ? 'RESOURCE_EXHAUSTED' : outcome.code;
         throw new RaftqError(code, summary, { unknown });
       }
-      await sleep(Math.min(pauseMs, leftMs));
+      await pauseRequest(Math.min(pauseMs, leftMs));
     }
   }
 
