@@ -120,6 +120,25 @@ def returning_follower(binary: str) -> None:
             kill_leader_and_require_writes(cluster, 5)
 
 
+def thawed_follower(binary: str) -> None:
+    """The leader releases its log while the follower is frozen, and the queue then shrinks."""
+    with Cluster(binary, disk_mib=1150) as cluster:
+        cluster.start_nodes()
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        wait_for_prepared_segment(cluster, follower)
+        cluster.fill(follower, 185)
+        first_segment = min(cluster.data(leader).glob("log-*"))
+        cluster.nodes[follower].freeze()
+        until("the follower is silent", 10, lambda: cluster.finds("unreachable", follower))
+        jobs = submit_payloads(cluster, "big", 140)
+        until("the leader has released its log", 60, lambda: not first_segment.exists())
+        purge(cluster, jobs[55:])
+        with keeping_free(cluster, follower, 185 - 55 - 2 * SEGMENT_MIB):
+            cluster.nodes[follower].thaw()
+            wait_until_caught_up(cluster)
+        kill_leader_and_require_writes(cluster, 5)
+
+
 def purged_backlog(binary: str) -> None:
     """The quorum needs a follower that has missed a backlog, of which 5 MB are left."""
     for is_full in (True, False):
@@ -227,6 +246,7 @@ def frozen_leader(binary: str) -> None:
 TRIALS: list[Callable[[str], None]] = [
     outage_beside_paused,
     returning_follower,
+    thawed_follower,
     purged_backlog,
     spare_files_before_catch_up,
     tight_replay,

@@ -108,9 +108,21 @@ impl Raft {
 
 #[cfg(feature = "server")]
 impl Raft {
-    /// Returns whether this turn's effects would begin a catch-up.
+    /// Leaves every snapshot to [`Raft::direct_replication`]. A silent follower would otherwise be
+    /// offered the newest file once its log is gone, and could return in time to accept that file.
+    pub(crate) fn let_caller_choose_snapshots(&mut self) {
+        self.caller_chooses_snapshots = true;
+    }
+
+    /// Returns whether a catch-up begins in this turn.
     pub(crate) fn is_catch_up_starting(&self) -> bool {
-        self.peers.iter().any(|peer| peer.stage(self.can_use_log(peer)) == Some(Stage::Starting))
+        self.peers.iter().any(|peer| {
+            peer.stage(self.can_use_log(peer)) == Some(Stage::Starting) && self.is_responding(peer)
+        })
+    }
+
+    fn is_responding(&self, peer: &Peer) -> bool {
+        self.now - peer.responded_at <= self.config.liveness_ticks
     }
 
     fn can_use_log(&self, peer: &Peer) -> bool {
@@ -126,7 +138,6 @@ impl Raft {
     /// is being probed, or is receiving a snapshot.
     pub(crate) fn follower_at(&self, position: usize) -> Option<(NodeId, Option<Follower>)> {
         let peer = self.peers.get(position)?;
-        let is_responding = self.now - peer.responded_at <= self.config.liveness_ticks;
         let can_use_log = self.can_use_log(peer);
         let describe = |stage| Follower {
             id: peer.id,
@@ -137,7 +148,7 @@ impl Raft {
             is_paused: peer.is_paused(),
             failed_transfers: peer.failed_transfers,
         };
-        Some((peer.id, peer.stage(can_use_log).filter(|_| is_responding).map(describe)))
+        Some((peer.id, peer.stage(can_use_log).filter(|_| self.is_responding(peer)).map(describe)))
     }
 
     pub(crate) fn is_replication_paused(&self, id: NodeId) -> bool {
@@ -275,6 +286,31 @@ mod tests {
         assert_eq!(stage(&raft), Some(Stage::Streaming));
         raft.log_released(LAST);
         assert_eq!(stage(&raft), Some(Stage::Starting));
+    }
+
+    #[test]
+    fn follower_that_cannot_be_directed_gets_no_snapshot() {
+        for (is_probed, ticks) in
+            [(true, 0), (true, LIVENESS_TICKS + 1), (false, LIVENESS_TICKS + 1)]
+        {
+            let mut raft = leader();
+            raft.let_caller_choose_snapshots();
+            raft.direct_replication(NodeId(2), UNLIMITED, Index(0));
+            raft.direct_replication(LAGGING, PAUSED, Index(0));
+            wait(&mut raft, ticks);
+            if is_probed {
+                raft.peer_lost(LAGGING);
+            }
+            raft.snapshot_written(&raft.snapshot_meta(LAST).unwrap());
+            raft.log_released(LAST);
+            assert!(!raft.is_catch_up_starting());
+            assert!(raft.effects().send_snapshot.is_empty(), "probed: {is_probed}, after {ticks}");
+
+            receive_ack(&mut raft, LAGGING, Index(0));
+            assert!(raft.is_catch_up_starting());
+            raft.direct_replication(LAGGING, LAST, LAST);
+            assert_eq!(raft.effects().send_snapshot.len(), 1);
+        }
     }
 
     #[test]

@@ -79,6 +79,8 @@ pub struct Raft {
     pub(super) follower_state: FollowerState,
     pub(super) peers: Vec<Peer>,
     pub(super) leader_state: LeaderState,
+    /// No snapshot is sent until the caller has chosen it with [`Raft::direct_replication`].
+    pub(super) caller_chooses_snapshots: bool,
     pub(super) flow: WriteWindow,
     pub(super) reads: Reads,
     pub(super) apply_state: ApplyState,
@@ -135,6 +137,7 @@ impl Raft {
             follower_state: FollowerState::default(),
             peers: Vec::new(),
             leader_state: LeaderState::default(),
+            caller_chooses_snapshots: false,
             flow: WriteWindow::default(),
             reads: Reads::new(rng.random_between(0, READ_TOKEN_FIRST_MAX)),
             healing: boot

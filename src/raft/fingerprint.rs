@@ -133,6 +133,7 @@ impl Raft {
             follower_state,
             peers,
             leader_state,
+            caller_chooses_snapshots: _,
             flow: _,
             reads,
             apply_state,

@@ -25,7 +25,7 @@ pub(super) enum ReplicationMode {
 /// The progress of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Transfer {
-    /// The transfer will be requested in this turn's effects, unless the caller directs otherwise.
+    /// The transfer will be requested in this turn's effects, unless the caller chooses snapshots.
     Due,
     /// The caller has chosen a snapshot, whose file may not be written yet.
     Chosen,

@@ -280,6 +280,7 @@ impl Raft {
                 peer.next_index > self.log.last_index()
                     && peer.sent_commit < self.leader_state.announce_up_to
             }
+            ReplicationMode::Snapshot(Transfer::Due) if self.caller_chooses_snapshots => false,
             ReplicationMode::Snapshot(Transfer::Due | Transfer::Chosen)
                 if self.snapshot_index >= peer.snapshot_min =>
             {

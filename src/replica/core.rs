@@ -166,7 +166,8 @@ impl<W> Replica<W> {
             .map_or_else(|| boot.configuration.clone(), |meta| meta.configuration.clone());
         let seed = u64::try_from(config.seed & u128::from(u64::MAX)).expect("the seed is masked");
         config.raft.dir = Some(config.dir);
-        let raft = Raft::new(config.raft.clone(), boot, seed);
+        let mut raft = Raft::new(config.raft.clone(), boot, seed);
+        raft.let_caller_choose_snapshots();
         Self {
             applied: Applied { term: applied_term, configuration: applied_configuration },
             clock: LogClock::new(machine.now(), turn.now),
