@@ -172,8 +172,7 @@ def spare_files_before_catch_up(binary: str) -> None:
         until("a write commits", 45, lambda: commits(cluster))
 
 
-def miss_backlog(cluster: Cluster, free_mib: int, count: int, purged: Sequence[str] = ()) -> int:
-    """Returns a stopped follower that the quorum needs, and that lacks `count` payloads of 1 MB."""
+def stop_follower(cluster: Cluster, free_mib: int) -> int:
     wait_until_caught_up(cluster)
     follower = cluster.followers()[0]
     wait_for_prepared_segment(cluster, follower)
@@ -181,15 +180,19 @@ def miss_backlog(cluster: Cluster, free_mib: int, count: int, purged: Sequence[s
     # The follower reports its free space every second.
     time.sleep(2)
     cluster.kill(follower)
-    if purged:
-        purge(cluster, purged)
-    submit_payloads(cluster, "big", count)
-    cluster.kill(next(it for it in cluster.followers() if it != follower))
     return follower
 
 
 def commits(cluster: Cluster) -> bool:
     return cluster.call("--timeout", "2s", "queue", "pause", "big").returncode == 0
+
+
+def require_commit_through(cluster: Cluster, follower: int) -> None:
+    """Starts a stopped follower in place of the other one, so that the quorum needs it."""
+    cluster.kill(next(it for it in cluster.followers() if it != follower))
+    with keeping_free(cluster, follower, SEGMENT_MIB):
+        cluster.start_node(follower)
+        until("a write commits", 45, lambda: commits(cluster))
 
 
 def tight_replay(binary: str) -> None:
@@ -198,22 +201,23 @@ def tight_replay(binary: str) -> None:
         with Cluster(binary) as cluster:
             cluster.start_nodes()
             submit_payloads(cluster, "big", stored)
-            follower = miss_backlog(cluster, free_mib, missing)
+            follower = stop_follower(cluster, free_mib)
+            submit_payloads(cluster, "big", missing)
             # A slow disk gets large batches, which waste the ends of segments.
             cluster.delay_syncs([follower], 20)
-            with keeping_free(cluster, follower, SEGMENT_MIB):
-                cluster.start_node(follower)
-                until("a write commits", 45, lambda: commits(cluster))
+            require_commit_through(cluster, follower)
 
 
 def replay_that_frees_space(binary: str) -> None:
-    """The log fits only because its first entries purge the follower's jobs."""
-    with Cluster(binary) as cluster:
-        cluster.start_nodes()
-        follower = miss_backlog(cluster, 30, 55, purged=submit_payloads(cluster, "big", 60))
-        with keeping_free(cluster, follower, SEGMENT_MIB):
-            cluster.start_node(follower)
-            until("a write commits", 45, lambda: commits(cluster))
+    """The log fits only because it purges jobs, either at once or after taking most of the room."""
+    for free_mib, stored, before, after in ((30, 60, 0, 55), (80, 0, 60, 70), (40, 40, 30, 45)):
+        with Cluster(binary) as cluster:
+            cluster.start_nodes()
+            jobs = submit_payloads(cluster, "big", stored)
+            follower = stop_follower(cluster, free_mib)
+            purge(cluster, jobs + submit_payloads(cluster, "big", before))
+            submit_payloads(cluster, "big", after)
+            require_commit_through(cluster, follower)
 
 
 def filled_by_older_release(binary: str, released: str) -> None:

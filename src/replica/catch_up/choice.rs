@@ -21,7 +21,7 @@ pub(super) struct Missing {
     pub(super) committed_bytes: u64,
     /// Includes the uncommitted entries, without which the follower cannot restore a quorum.
     pub(super) all_bytes: u64,
-    /// The space that the follower gains early in a replay, because the entries remove jobs.
+    /// The space that the follower gains during a replay, because the entries remove jobs.
     pub(super) freed_bytes: u64,
 }
 

@@ -15,8 +15,10 @@ pub(in crate::replica) struct LogSizes {
     marks: VecDeque<(Index, u64)>,
     /// The last entry, and the total at that entry.
     end: (Index, u64),
-    /// The state's size after an entry, whenever that size has changed by a step.
+    /// The state's size after an entry, whenever that size has shrunk by a step.
     states: VecDeque<(Index, u64)>,
+    /// The state's largest size since the last item of `states`.
+    peak_state_bytes: u64,
 }
 
 impl LogSizes {
@@ -66,15 +68,24 @@ impl LogSizes {
 
     /// Records the size of the state after an entry was applied.
     pub(in crate::replica) fn record_state(&mut self, index: Index, bytes: u64, step_bytes: u64) {
-        if self.states.back().is_none_or(|(_, former)| former.abs_diff(bytes) >= step_bytes) {
+        self.peak_state_bytes = self.peak_state_bytes.max(bytes);
+        if self.peak_state_bytes - bytes >= step_bytes {
             self.states.push_back((index, bytes));
+            self.peak_state_bytes = bytes;
         }
     }
 
-    /// Returns the smallest state that the entries after `after`, up to `last`, produce.
-    pub(super) fn smallest_state_between(&self, after: Index, last: Index) -> Option<u64> {
+    /// Lists where the entries after `after`, up to `last`, shrink the state. Each item has the
+    /// size of the entries by then, and that of the state.
+    pub(super) fn shrunk_states_between(
+        &self,
+        after: Index,
+        last: Index,
+    ) -> impl Iterator<Item = (u64, u64)> {
         let later = self.states.range(self.states.partition_point(|(index, _)| *index <= after)..);
-        later.take_while(|(index, _)| *index <= last).map(|(_, bytes)| *bytes).min()
+        later
+            .take_while(move |(index, _)| *index <= last)
+            .map(move |(index, bytes)| (self.bytes_between(after, *index), *bytes))
     }
 
     fn total_at(&self, index: Index) -> u64 {
@@ -151,15 +162,17 @@ mod tests {
     }
 
     #[test]
-    fn smallest_state_is_found_only_within_the_range() {
+    fn shrunk_states_are_listed_with_the_bytes_replayed() {
         let mut sizes = LogSizes::default();
+        sizes.record_block((Index(1), Index(6)), 6 * STEP, STEP);
         for (index, steps) in (1..).zip([0, 9, 9, 2, 5, 1]) {
             sizes.record_state(Index(index), steps * STEP, STEP);
         }
-        assert_eq!(sizes.smallest_state_between(Index(1), Index(5)), Some(2 * STEP));
-        assert_eq!(sizes.smallest_state_between(Index(1), Index(6)), Some(STEP));
-        sizes.forget_before(Index(3));
-        assert_eq!(sizes.states.len(), 3);
+        let states = |last| sizes.shrunk_states_between(Index(1), Index(last)).collect::<Vec<_>>();
+        assert_eq!(states(5), [(3 * STEP, 2 * STEP)]);
+        assert_eq!(states(6), [(3 * STEP, 2 * STEP), (5 * STEP, STEP)]);
+        sizes.forget_before(Index(5));
+        assert_eq!(sizes.states.len(), 1);
     }
 
     #[test]

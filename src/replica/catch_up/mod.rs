@@ -18,7 +18,7 @@ pub(super) use log_sizes::LogSizes;
 
 use crate::raft::{Follower, PAUSED, Stage, UNLIMITED};
 use crate::replica::catch_up::choice::{File, Missing, Sizes, Way};
-use crate::replica::catch_up::room::{Room, Space, entry_budget, is_up_to_date};
+use crate::replica::catch_up::room::{Room, is_up_to_date, replay_limit};
 use crate::replica::core::Replica;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, Level, NodeId, TICK_MS, Ticks};
@@ -213,38 +213,18 @@ impl<W> Replica<W> {
         {
             return self.raft.last_index();
         }
-        let limit = self.replay_limit(after, room_bytes);
+        let limit = replay_limit(&self.log_sizes, after, room_bytes, self.segment_bytes());
         // A follower without further room is paused, which leads to a new choice.
         if limit == after && room.is_current(follower.sent_index) {
             return PAUSED;
         }
         // A report ignores the entries that wait for the disk, and `certain_bytes` allows for only
         // one segment of them.
-        let stored = follower.match_index.max(catch_up.began.map_or(Index(0), |(_, index)| index));
+        let stored = follower.match_index;
         let window_end = self.log_sizes.last_index_within(stored, self.segment_bytes());
         window_end
             .filter(|_| limit != UNLIMITED)
             .map_or(limit, |end| limit.min(end.max(stored.next())))
-    }
-
-    /// Returns the last entry that may follow `after` until the follower's next report.
-    fn replay_limit(&self, after: Index, room_bytes: u64) -> Index {
-        let missing_bytes = self.log_sizes.bytes_between(after, self.raft.last_index());
-        match entry_budget(room_bytes, missing_bytes, self.segment_bytes()) {
-            0 => after,
-            budget => self.log_sizes.last_index_within(after, budget).unwrap_or(UNLIMITED),
-        }
-    }
-
-    /// Returns the space that a follower gains if the first part of a replay removes jobs. It gains
-    /// nothing without room for its own snapshot of the remaining jobs.
-    fn bytes_freed_by_replay(&self, after: Index, space: Space) -> u64 {
-        let room_bytes = space.entry_room_bytes(self.segment_bytes());
-        let last = self.replay_limit(after, room_bytes);
-        let smallest = self.log_sizes.smallest_state_between(after, last);
-        let smallest = smallest.filter(|it| *it <= room_bytes.min(space.free_bytes) / 2);
-        // The follower cannot delete the segment that it is writing.
-        smallest.map_or(0, |it| space.state_bytes.saturating_sub(it + self.segment_bytes()))
     }
 
     /// Returns whether only a few entries follow `index`, up to `goal`.
@@ -268,7 +248,9 @@ impl<W> Replica<W> {
             missing: follower.can_use_log.then(|| Missing {
                 committed_bytes: self.log_sizes.bytes_between(stored, commit_index),
                 all_bytes: self.log_sizes.bytes_between(stored, self.raft.last_index()),
-                freed_bytes: room.map_or(0, |it| self.bytes_freed_by_replay(stored, it.space)),
+                freed_bytes: room.map_or(0, |it| {
+                    it.space.bytes_freed_by_replay(&self.log_sizes, stored, self.segment_bytes())
+                }),
             }),
             newest: (file_index > follower.sent_index).then_some(File { bytes, bytes_with_log }),
             can_write_file: self.can_write_snapshot_file()

@@ -1,6 +1,8 @@
 //! How many entries a follower can store, judging by its last report.
 
+use crate::raft::UNLIMITED;
 use crate::replica::capacity::disk::TIGHT_SEGMENTS;
+use crate::replica::catch_up::log_sizes::LogSizes;
 use crate::replica::health::Report;
 use crate::types::{Index, Ticks};
 use crate::wire::peer::condition::LogRoom;
@@ -59,6 +61,32 @@ impl Space {
         bytes_max.min(entry_bytes + wasted)
     }
 
+    /// Returns the most space that the follower gains with a snapshot of its own, after a replay
+    /// has removed jobs. The replay must get that far, and must leave room for that snapshot.
+    pub(super) fn bytes_freed_by_replay(
+        &self,
+        log: &LogSizes,
+        after: Index,
+        segment_bytes: u64,
+    ) -> u64 {
+        let room_bytes = self.entry_room_bytes(segment_bytes);
+        if replay_limit(log, after, room_bytes, segment_bytes) == after {
+            return 0;
+        }
+        let missing_bytes = log.bytes_between(after, UNLIMITED);
+        let sent_bytes = room_bytes.min(bytes_before_up_to_date(missing_bytes, segment_bytes));
+        let last = log.last_index_within(after, sent_bytes).unwrap_or(UNLIMITED);
+        let has_room = |(replayed, state): &(u64, u64)| {
+            *state <= room_bytes.min(self.free_bytes) / 2
+                && self.bytes_with_waste(*replayed, segment_bytes) + state <= room_bytes
+        };
+        // The follower cannot delete the segment that it is writing.
+        let gain = |(replayed, state): (u64, u64)| {
+            self.state_bytes.saturating_add(replayed).saturating_sub(state + segment_bytes)
+        };
+        log.shrunk_states_between(after, last).filter(has_room).map(gain).max().unwrap_or(0)
+    }
+
     /// Returns the least free space with which these entries leave the last segment.
     pub(super) fn required_bytes(&self, entry_bytes: u64, segment_bytes: u64) -> u64 {
         let Some(log) = self.log else {
@@ -69,14 +97,32 @@ impl Space {
     }
 }
 
+/// Returns the last entry that may follow `after` until the follower's next report.
+pub(super) fn replay_limit(
+    log: &LogSizes,
+    after: Index,
+    room_bytes: u64,
+    segment_bytes: u64,
+) -> Index {
+    match entry_budget(room_bytes, log.bytes_between(after, UNLIMITED), segment_bytes) {
+        0 => after,
+        budget => log.last_index_within(after, budget).unwrap_or(UNLIMITED),
+    }
+}
+
 /// Returns how many of the missing bytes may be sent before the follower's next report.
-pub(super) fn entry_budget(room_bytes: u64, missing_bytes: u64, segment_bytes: u64) -> u64 {
+fn entry_budget(room_bytes: u64, missing_bytes: u64, segment_bytes: u64) -> u64 {
     let budget = room_bytes / WASTE_FACTOR;
     if missing_bytes <= room_bytes {
         return budget;
     }
-    // The follower must not become up to date, because it would then get the rest without a limit.
-    budget.min(missing_bytes.saturating_sub(segment_bytes / UP_TO_DATE_DIVISOR + 1))
+    budget.min(bytes_before_up_to_date(missing_bytes, segment_bytes))
+}
+
+/// A follower without room for all entries must not become up to date, because it would then get
+/// the rest without a limit.
+fn bytes_before_up_to_date(missing_bytes: u64, segment_bytes: u64) -> u64 {
+    missing_bytes.saturating_sub(segment_bytes / UP_TO_DATE_DIVISOR + 1)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -142,6 +188,54 @@ mod tests {
             let room = Room { space, last_index, received_at, is_idle, is_writing: false };
             assert_eq!(room.certain_bytes(16), expected, "{room:?}");
         }
+    }
+
+    /// Returns a log with entries of these sizes. The entry `purge` shrinks the state to `state`.
+    fn log(entry_bytes: &[u64], purge: u64, state: u64) -> LogSizes {
+        let mut log = LogSizes::default();
+        for (index, bytes) in (1..).map(Index).zip(entry_bytes) {
+            log.record_block((index, index), *bytes, 1);
+        }
+        log.record_state(Index(0), 1000, 1);
+        log.record_state(Index(purge), state, 1);
+        log
+    }
+
+    #[test]
+    fn purge_frees_space_wherever_the_replay_leaves_room_for_a_snapshot() {
+        // The room is 62.
+        let space = Space { state_bytes: 40, ..space(60, Some((16, 20))) };
+        for (purge, state, expected) in
+            [(1, 4, 21), (1, 30, 0), (1, 31, 0), (52, 4, 72), (53, 4, 0)]
+        {
+            let freed = space.bytes_freed_by_replay(&log(&[1; 100], purge, state), Index(0), 16);
+            assert_eq!(freed, expected, "a purge at {purge} leaves {state}");
+        }
+    }
+
+    /// The leader would otherwise choose the log, send nothing, and choose it again.
+    #[test]
+    fn replay_that_counts_on_a_purge_advances() {
+        let mut counted = 0;
+        for (free, count) in (18..50).flat_map(|free| (6..40).map(move |count| (free, count))) {
+            let space = Space { state_bytes: 40, ..space(free, Some((16, 0))) };
+            for (first, purge) in (1..=count).flat_map(|purge| [(1, purge), (4, purge)]) {
+                let entries: Vec<u64> =
+                    (0..=count).map(|at| if at == 0 { first } else { 1 }).collect();
+                let log = log(&entries, purge, 0);
+                if space.bytes_freed_by_replay(&log, Index(0), 16) > 0 {
+                    counted += 1;
+                    let limit = replay_limit(&log, Index(0), space.entry_room_bytes(16), 16);
+                    assert!(limit > Index(0), "{free} free, {count} entries after {first}");
+                    let rest = log.bytes_between(Index(purge), UNLIMITED);
+                    assert!(
+                        !is_up_to_date(rest, 16),
+                        "the purge at {purge} of {count} is withheld"
+                    );
+                }
+            }
+        }
+        assert!(counted > 0);
     }
 
     #[test]
