@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use crate::needs::{KEYRINGS, MOUNT_NAMESPACE, Test, USER_NAMESPACE, tests};
 use crate::run_as_owner::Lab;
@@ -19,6 +20,8 @@ pub(crate) fn tests() -> Vec<Test> {
         }
         [MOUNT_NAMESPACE, KEYRINGS] => {
             each_command_has_its_own_session_keyring,
+            command_can_replace_its_session_keyring_as_without_a_worker,
+            command_runs_after_its_owner_has_revoked_a_keyring,
         }
     }
 }
@@ -106,4 +109,26 @@ fn each_command_has_its_own_session_keyring() {
     assert!(!shown.contains("workers"), "{shown}");
     let shown = lab.run(0, &bob, &["--", "keyctl", "show"]);
     assert!(!["workers", "alices", "_uid.1000"].iter().any(|it| shown.contains(it)), "{shown}");
+}
+
+/// This is possible only if the worker has no session keyring, as under the packaged unit.
+fn command_can_replace_its_session_keyring_as_without_a_worker() {
+    let mut direct = Command::new("setpriv");
+    direct.args(["--reuid", "1000", "--regid", "1000", "--clear-groups"]);
+    let direct = direct.args(["sh", "-c", "keyctl new_session; exit $?"]).output().unwrap();
+    let lab = Lab::with_worker();
+    let script = "keyctl new_session >/dev/null 2>&1; echo $?";
+    let printed = lab.run(0, &lab.token("alice"), &["--", "sh", "-c", script]);
+    assert_eq!(printed.trim().parse().ok(), direct.status.code());
+}
+
+/// The kernel keeps a revoked keyring for some minutes, so this uses an account of its own.
+fn command_runs_after_its_owner_has_revoked_a_keyring() {
+    let lab = Lab::with_wrapped_worker("keyctl session -");
+    let passwd = lab.host.path("passwd");
+    let entry = "carol:x:61005:62000::/:/bin/sh\n";
+    fs::write(&passwd, fs::read_to_string(&passwd).unwrap() + entry).unwrap();
+    let carol = lab.token("carol");
+    lab.run(0, &carol, &["--", "sh", "-c", "keyctl revoke @u; true"]);
+    lab.run(0, &carol, &["--", "true"]);
 }

@@ -30,7 +30,7 @@ use nix::libc;
 use rustix::fs::{FileType, Mode, OFlags, fchown, open, stat};
 use rustix::io::{Errno, write};
 use rustix::process::{
-    Pid, Resource, Rlimit, Signal, chdir, getpid, getppid, set_parent_process_death_signal,
+    Pid, Resource, Rlimit, Signal, chdir, getpid, getppid, getuid, set_parent_process_death_signal,
     setpgid, setrlimit,
 };
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
@@ -83,7 +83,7 @@ pub(super) struct SpawnPlan<'a> {
     /// The `cgroup.procs` file of the cgroup that the child joins.
     pub(super) cgroup: Option<BorrowedFd<'a>>,
     pub(super) user: Option<&'a Credentials>,
-    /// Whether `user` gets a new session keyring.
+    /// Whether `user` gets a new session keyring in place of the guard's, if the guard has one.
     pub(super) has_own_keyring: bool,
     pub(super) without_home: Option<&'a WithoutHome>,
 }
@@ -367,9 +367,8 @@ impl Child<'_> {
         self.set_up().map_err(|errno| (SpawnStep::Setup, errno))?;
         // Switch users after the setup, which needs the node's privileges.
         if let Some(user) = self.plan.user {
-            // Root creates the keyring, because a user's quota would allow only 200 commands.
             let has_joined = self.plan.has_own_keyring
-                && keyctl(libc::KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
+                && replace_session_keyring(user)
                     .map_err(|errno| (SpawnStep::JoinKeyring, errno))?;
             switch_user(user).map_err(|errno| (SpawnStep::SwitchUser, errno))?;
             // The worker's own keyring must never get these links.
@@ -515,23 +514,46 @@ fn switch_user(user: &Credentials) -> Result<(), Errno> {
     set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
 }
 
-/// Lets the process find its user's keys, as it could without a session keyring (keyrings(7)).
+/// Joins a new session keyring if the process has inherited one. Returns whether it did.
+///
+/// A process without one falls back to the user-session keyring of its real uid (keyrings(7)). It
+/// must keep that, because only a keyring's owner may replace it, as `keyctl new_session` does.
+fn replace_session_keyring(user: &Credentials) -> Result<bool, Errno> {
+    let find = |keyring| keyctl(libc::KEYCTL_GET_KEYRING_ID, keyring, 0).ok().flatten();
+    let own_uid = getuid();
+    let is_users = set_thread_res_uid(user.uid, None, None).is_ok()
+        && find(libc::KEY_SPEC_SESSION_KEYRING)
+            .is_some_and(|it| Some(it) == find(libc::KEY_SPEC_USER_SESSION_KEYRING));
+    if is_users {
+        return Ok(false);
+    }
+    // Root creates the keyring, because a user's quota would allow only 200 commands.
+    set_thread_res_uid(own_uid, None, None)?;
+    Ok(keyctl(libc::KEYCTL_JOIN_SESSION_KEYRING, 0, 0)?.is_some())
+}
+
+/// Lets the process find its user's keys, as it could without a session keyring.
 fn link_user_keyrings() -> Result<(), Errno> {
     for keyring in [libc::KEY_SPEC_USER_KEYRING, libc::KEY_SPEC_USER_SESSION_KEYRING] {
-        keyctl(libc::KEYCTL_LINK, keyring, libc::KEY_SPEC_SESSION_KEYRING)?;
+        match keyctl(libc::KEYCTL_LINK, keyring, libc::KEY_SPEC_SESSION_KEYRING) {
+            // The user has revoked the keyring, or let it expire. It offers no keys either way.
+            Ok(_) | Err(Errno::KEYREVOKED | Errno::KEYEXPIRED | Errno::NOKEY) => {}
+            Err(errno) => return Err(errno),
+        }
     }
     Ok(())
 }
 
-/// Calls keyctl(2). Returns `false` if the call is forbidden, as in most containers, or missing.
-fn keyctl(operation: u32, first: i32, second: i32) -> Result<bool, Errno> {
+/// Calls keyctl(2). Returns `None` if the call is forbidden, as in most containers, or missing.
+fn keyctl(operation: u32, first: i32, second: i32) -> Result<Option<c_long>, Errno> {
     let [operation, first, second] = [operation.cast_signed(), first, second].map(c_long::from);
     // SAFETY: The callers pass only numbers and null pointers.
-    if unsafe { libc::syscall(libc::SYS_keyctl, operation, first, second) } >= 0 {
-        return Ok(true);
+    let result = unsafe { libc::syscall(libc::SYS_keyctl, operation, first, second) };
+    if result >= 0 {
+        return Ok(Some(result));
     }
     let errno = Errno::from_raw_os_error(nix::errno::Errno::last_raw());
-    if [Errno::PERM, Errno::ACCESS, Errno::NOSYS].contains(&errno) { Ok(false) } else { Err(errno) }
+    if [Errno::PERM, Errno::ACCESS, Errno::NOSYS].contains(&errno) { Ok(None) } else { Err(errno) }
 }
 
 /// Writes `dir/name` to `buffer`, or only `name` if `dir` is empty. Returns `None` if the path does
