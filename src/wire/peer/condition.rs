@@ -122,7 +122,8 @@ mod tests {
     use crate::mutations::for_each_mutation;
 
     fn sample_condition() -> Condition {
-        let disk = Some(DiskRoom { free_bytes: u64::MAX, ..DiskRoom::default() });
+        let log = Some(LogRoom { file_bytes: 16 << 20, unused_bytes: u64::MAX });
+        let disk = Some(DiskRoom { free_bytes: u64::MAX, log, ..DiskRoom::default() });
         let links = Some(Links {
             unheard: vec![NodeId(2), NodeId(3)],
             partial_bytes: vec![(NodeId(1), 1400)],
@@ -131,7 +132,8 @@ mod tests {
         });
         let silent_ms = vec![(WorkerId::new("w").unwrap(), Incarnation(5), 2000); 100];
         let handover = Some(Handover { term: Term(4), silent_ms });
-        Condition { wall_ms: Millis(7), sync_ms: 9, disk, links, handover, ..Default::default() }
+        let (wall_ms, lacking_room) = (Millis(7), vec![NodeId(3)]);
+        Condition { wall_ms, sync_ms: 9, disk, links, handover, lacking_room, ..Default::default() }
     }
 
     #[test]

@@ -38,6 +38,7 @@ use serde_json::Value;
 use tokio_util::codec::Encoder;
 
 use super::entry::SALT;
+use crate::support::samples::{Any, samples};
 
 /// The seeds of one target by name.
 type Seeds = BTreeMap<String, Vec<u8>>;
@@ -46,6 +47,7 @@ type Seeds = BTreeMap<String, Vec<u8>>;
 pub(crate) fn all() -> BTreeMap<&'static str, Seeds> {
     let mut all: BTreeMap<&'static str, Seeds> = BTreeMap::new();
     from_vectors(&mut all);
+    from_samples(&mut all);
     handshakes(all.entry("handshake").or_default());
     oversized_claims(all.entry("request").or_default());
     replies(all.entry("reply").or_default());
@@ -131,6 +133,19 @@ fn from_vectors(all: &mut BTreeMap<&'static str, Seeds>) {
         good.extend(unhex(vector["hex"].as_str().unwrap()));
     }
     all.entry("frame").or_default().insert("a-dozen-in-one-stream".into(), good);
+}
+
+/// Every kind of request and response has a sample, so a new kind gets a seed too.
+fn from_samples(all: &mut BTreeMap<&'static str, Seeds>) {
+    for (title, corr, message) in samples() {
+        let (target, family): (&str, fn(u8) -> bool) = match message {
+            Any::Request(_) => ("request", kind::is_request),
+            Any::Reply(_) => ("reply", kind::is_reply),
+            _ => continue,
+        };
+        let input = decoder_input(&wire(&message.to_frame(corr)), family).unwrap();
+        all.entry(target).or_default().insert(format!("sample-{}", file_name(title)), input);
+    }
 }
 
 fn wire(frame: &Frame) -> Vec<u8> {
@@ -548,6 +563,7 @@ fn texts(all: &mut BTreeMap<&'static str, Seeds>) {
         "\u{ff}help jobs\nstaus\nhelp wrokers\nm\n",
         "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\nstatus\n",
         "jobs \u{202e}queue=\u{1f600}\n",
+        "jobs status=waiting signal=approve\njobs state=sleeping\njobs signal=\n",
     ];
     for (number, text) in lines.iter().enumerate() {
         let bytes = text.replace('\u{ff}', "").into_bytes();
