@@ -1,15 +1,25 @@
-"""When a replayed wait returns, relative to the other coroutines of its attempt."""
+"""When a wait returns or opens, relative to the other coroutines of its attempt."""
 
 import asyncio
-import threading
 import time
 import unittest
-from unittest import mock
 
 import raftq
-from raftq._job._turns import Turns
-from raftq._memory_jobs import MemoryStore
-from support import DEADLINE_S
+
+
+async def on_busy_loop(call):
+    """Slows the event loop down, so that responses arrive during the turns of earlier ones."""
+
+    async def let_threads_run():
+        while True:
+            time.sleep(0.001)
+            await asyncio.sleep(0)
+
+    busy = asyncio.ensure_future(let_threads_run())
+    try:
+        return await call
+    finally:
+        busy.cancel()
 
 
 def twice(body):
@@ -72,81 +82,83 @@ class Replay(unittest.TestCase):
             seen = twice(lambda job, other=other: race(job.asleep("a", 0), other(job)))
             self.assertEqual(seen, [[True, False]] * 2)
 
+    def test_race_with_two_waits_keeps_its_winner(self):
+        def body(job):
+            return on_busy_loop(race(job.astep("s", int), job.asleep("a", 0), job.asleep("b", 0)))
+
+        self.assertEqual(twice(body), [[True, False, False]] * 2)
+
 
 class SecondWait(unittest.TestCase):
-    """One branch opens a wait while the outcome of another branch's wait needs its turn."""
+    """One branch opens a wait while the results of other branches need their turns."""
 
-    def run_branches(self, is_replayed, open_wait=lambda job: job.await_for("b", timeout="1d")):
-        """Returns the attempts that ran the step after the first wait, and the open wait."""
-        app, attempts = raftq.App(), []
+    def run_branches(self, *branches, saved="", join=asyncio.gather):
+        """Runs branches in a second attempt, and returns the steps that it has run.
 
-        async def first(job):
-            await job.await_for("a", timeout="1d")
-            await asyncio.gather(job.astep("after", lambda: attempts.append(job.attempt)))
+        Each word is a call. `a`, `b` and `c` wait for early signals, and `open` for a missing one.
+        `cancel` abandons that wait at once, `cursor` saves a cursor, and other words are steps.
+        """
+        app, steps = raftq.App(), []
 
-        async def second(job):
-            await job.astep("0", int)
-            await open_wait(job)
-
-        async def let_threads_run():
-            while True:
-                time.sleep(0.001)
-                await asyncio.sleep(0)
+        async def run(calls):
+            job = raftq.current()
+            for name in calls.split():
+                if name in ("a", "b", "c", "open"):
+                    await job.await_for(name, timeout="1d")
+                elif name == "cancel":
+                    call = asyncio.ensure_future(run("open"))
+                    await asyncio.sleep(0)
+                    call.cancel()
+                elif name == "cursor":
+                    await (await job.acursor(name, 0)).asave(1)
+                elif name == "mail":  # It needs more than one iteration of the loop to start.
+                    await asyncio.gather(job.astep(name, steps.append, name))
+                else:
+                    await job.astep(name, steps.append, name)
 
         @app.task(retries=1, backoff=0)
-        async def branches():
-            job = raftq.current()
-            if job.attempt == 1:
-                for name in "012":
-                    await job.astep(name, int)
-                if is_replayed:
-                    await job.await_for("a", timeout="1d")
+        async def handler():
+            if raftq.current().attempt == 1:
+                await run(saved)
+                steps.clear()
                 raise OSError
-            busy = asyncio.ensure_future(let_threads_run())
-            try:
-                await asyncio.gather(first(job), second(job), *(job.astep(it, int) for it in "12"))
-            finally:
-                busy.cancel()
+            await on_busy_loop(join(*map(run, branches)))
 
         with app.testing() as queue:
-            (job := branches.submit()).send("a")
+            job = handler.submit()
+            for name in "abc":
+                job.send(name)
             queue.run(0)
-            return attempts, job.info().waiting_for
+            self.assertEqual((job.info().status, job.info().waiting_for), ("pending", "open"))
+        return sorted(steps)
 
     def test_step_after_a_replayed_outcome_starts(self):
-        self.assertEqual(self.run_branches(is_replayed=True), ([2], "b"))
+        self.assertEqual(self.run_branches("a mail", "0 open", "1", saved="0 1 a"), ["mail"])
 
     def test_step_after_a_new_outcome_starts(self):
-        self.assertEqual(self.run_branches(is_replayed=False), ([2], "b"))
+        self.assertEqual(self.run_branches("a mail", "0 open", "1", saved="0 1"), ["mail"])
+        self.assertEqual(self.run_branches("a mail", "open"), ["mail"])
 
-    def test_outcome_takes_no_turn_once_another_wait_is_requested(self):
-        app, has_returned, wait = raftq.App(), threading.Event(), MemoryStore.wait
+    def test_step_starts_although_the_second_call_is_cancelled(self):
+        for saved in "0 1 a", "0 1":
+            self.assertEqual(self.run_branches("a mail", "0 cancel", "1", saved=saved), ["mail"])
 
-        def answer_second_late(store, request):
-            if request.name == "b":
-                has_returned.wait(DEADLINE_S)
-            return wait(store, request)
+    def test_later_result_starts_no_step(self):
+        for opens in "0 open", "0 cancel":
+            self.assertEqual(self.run_branches(opens, "1 2 never"), ["0", "1", "2"])
+            self.assertEqual(self.run_branches(opens, "1 cursor never"), ["0", "1"])
 
-        async def first(job):
-            await job.await_for("a", timeout="1d")
-            has_returned.set()
+    def test_new_outcome_does_not_delay_other_requests(self):
+        self.assertEqual(self.run_branches("0 a b", "1 2 open", "c"), ["0", "1", "2"])
 
-        @app.task
-        async def branches():
-            job = raftq.current()
-            await asyncio.gather(first(job), job.await_for("b", timeout="1d"))
+    def test_branch_does_not_fall_behind_during_a_replay(self):
+        self.assertEqual(self.run_branches("a b", "0 cancel", saved="0 a"), [])
+        self.assertEqual(self.run_branches("0 1 never", "a open", saved="0 a"), ["1"])
+        self.assertEqual(self.run_branches("0", "a open", "b 1 never", saved="0 b a"), ["1"])
 
-        with mock.patch.object(MemoryStore, "wait", answer_second_late), app.testing() as queue:
-            with mock.patch.object(Turns, "_tick", autospec=True, side_effect=Turns._tick) as tick:
-                branches.submit().send("a")
-                queue.run(0)
-        self.assertEqual((has_returned.is_set(), tick.call_count), (True, 0))
+    def test_wait_opens_although_the_task_returns_first(self):
+        def first(*calls):
+            tasks = list(map(asyncio.ensure_future, calls))
+            return asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
 
-    def test_cancelled_call_still_opens_its_wait(self):
-        async def give_up(job):
-            call = asyncio.ensure_future(job.await_for("b", timeout="1d"))
-            await asyncio.sleep(0)
-            call.cancel()
-
-        _, waiting_for = self.run_branches(True, give_up)
-        self.assertEqual(waiting_for, "b")
+        self.run_branches("0", "1", "a", "open", saved="0 1 a", join=first)

@@ -62,10 +62,19 @@ class Scope:
         self.has_failed_step = False
         # The steps whose coroutine has not yet received the outcome of its thread.
         self.awaited_threads: dict[Run, asyncio.AbstractEventLoop] = {}
+        # The waits that a coroutine has requested, until their responses have had their turns.
+        self.requested_waits: dict[str, asyncio.AbstractEventLoop] = {}
 
     @property
     def open_wait(self) -> str | None:
-        return self._context._waiting_for
+        """The loop that has requested a wait sees it open only in its turn, so that each earlier
+        result can still start its next step."""
+        name = self._context._waiting_for
+        loop = self.requested_waits.get(name) if name else None
+        return None if loop and loop is asyncio._get_running_loop() else name
+
+    def _is_sealed(self) -> bool:
+        return self.open_wait is not None or self._context._wait_error is not None
 
     def is_abandoned(self) -> bool:
         """Whether the caller is in a step that the attempt no longer waits for."""
@@ -79,7 +88,7 @@ class Scope:
             parent = self._enclosing()
             if self._is_closed or context._is_cancelled() or context._has_returned and not parent:
                 raise AttemptEnded
-            if context._is_sealed() and not parent:
+            if self._is_sealed() and not parent:
                 self.suspend()
             return parent
 
@@ -145,7 +154,7 @@ class Scope:
             if self._is_closed or not run and self._context._has_returned and not self._enclosing():
                 raise AttemptEnded
             if not run:
-                if self._context._is_sealed() and not self._enclosing():
+                if self._is_sealed() and not self._enclosing():
                     self.suspend()
                 self._runs.append(run := Run(None, has_context=False, is_step=False))
             run.is_saving = True

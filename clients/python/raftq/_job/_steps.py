@@ -23,7 +23,7 @@ from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
 from ._turns import Turns
-from ._wakeups import completion
+from ._wakeups import arrival, completion
 
 if TYPE_CHECKING:
     from ._context import Context
@@ -51,7 +51,6 @@ class Ledger:
         self._saved: dict[str, Map] | None = {} if context._store.is_new else None
         self.signals: dict[str, Map] = {}  # the outcomes that `read` has found, by the wait's name
         self.wait_calls: dict[str, object] = {}  # the running and returned sleeps and waits
-        self.last_wait_request: Future[Map] | None = None  # of a coroutine
         self._used: set[str] = set()  # the cursors, and the running and returned steps
         # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
         self._results: dict[str, _Result] = {}
@@ -99,7 +98,7 @@ class Ledger:
                 value = await self._acall(run, name, function, args, kwargs)
             with self._ended_on_error(run):
                 result = self._finished(run, codec, value)
-            await completion(self._write_later(run, result.write))
+            await completion(self.send_in_order(lambda: self._write_later(run, result.write)))
             await self.wait_for_last_turn()
             return result.value
         except BaseException as error:
@@ -271,16 +270,36 @@ class Ledger:
             self.caught_steps.note_success(run.name)
         return self._results[codec.name]
 
-    async def wait_for_last_turn(self, is_wait: bool = False) -> None:
+    async def wait_for_last_turn(self) -> None:
         """New outcomes follow the replayed ones, in the order in which `sender` has stored them."""
         # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
         if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
-            turns = self._own_turns()
-            await (turns.wait_with_outcome if is_wait else turns.wait)(math.inf)
+            await self._own_turns().wait(math.inf)
 
-    async def let_waits_return(self) -> None:
-        if self._turns:
-            await self._own_turns().let_waits_return()
+    def seal_in_turn(self, name: str, request: Future[Map]) -> None:
+        """Gives a wait that opens a turn of its own, because its caller may be cancelled."""
+        requested = self.scope.requested_waits
+        requested[name] = asyncio.get_running_loop()
+
+        def on_response(_: object) -> None:
+            if self._context._waiting_for == name:
+                self._own_turns().call_last(lambda: requested.pop(name, None))
+            else:
+                requested.pop(name, None)
+
+        arrival(request).add_done_callback(on_response)
+
+    async def follow_seal(self) -> None:
+        """Holds back a result that takes no turn, until the caller can see the open wait."""
+        if self._context._waiting_for:
+            await self.wait_for_last_turn()
+
+    def send_in_order(self, send: Callable[[], Future[T]]) -> Future[T]:
+        """Only the worker's loop may hold a request, because a task's own loop can stop."""
+        main = self._context._main_task
+        if self._turns and main and main.get_loop() is asyncio.get_running_loop():
+            return self._own_turns().send_in_order(send)
+        return send()
 
     async def replay_wait(self, position: int) -> None:
         """A wait's outcome has preceded the save with the same position."""
@@ -353,7 +372,7 @@ class Ledger:
         """Ends a run, and keeps its error if the task can no longer receive it. The error of an
         abandoned step may only be a result of its cancellation."""
         context = self._context
-        is_late = context._has_returned or context._waiting_for
+        is_late = context._has_returned or self.scope.open_wait
         if is_late and not run.parent and not run.is_abandoned:
             self._keep_error(error)
         is_abort = not isinstance(error, Exception) or isinstance(error, AttemptEnded)
@@ -428,6 +447,7 @@ class Cursor(Generic[T]):
     async def _asave(self, data: bytes) -> None:
         run = self._ledger.scope.start_save()
         await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
+        await self._ledger.follow_seal()
 
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)

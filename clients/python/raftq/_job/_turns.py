@@ -3,8 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import heapq
 import itertools
+import math
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+# Sorts calls by their arrival. The calls that follow a replayed wait extend its place.
+_Place = tuple[int, ...]
 
 # Iterations of the event loop before each turn. They let the other coroutines reach their steps,
 # and let a result pass through `wait`, `wait_for` and the like before the next result exists.
@@ -18,20 +28,18 @@ class Turns:
         self._loop = loop
         self._waiting: list[tuple[float, int, asyncio.Future[None]]] = []
         self._arrivals = itertools.count()
-        self._outcomes: list[float] = []  # the positions of the waits among them
+        self._outcomes: list[float] = []  # the positions of the replayed waits among them
         self._holder: int | None = None  # the id of the task whose wait has skipped its turn
+        self._held: list[tuple[_Place, Callable[[], Future[Any]], Future[Any]]] = []
+        self._place: _Place = ()  # of the call of the replayed wait that has the current turn
 
     async def wait(self, position: float) -> None:
         """Returns after the waiting calls that have a lower position, or that came first."""
         await self._add(position)
 
-    async def wait_with_outcome(self, position: float) -> None:
-        """Like `wait`, for the outcome of a sleep or wait."""
-        self._outcomes.append(position)
-        try:
-            await self._add(position)
-        finally:
-            self._outcomes.remove(position)
+    def call_last(self, callback: Callable[[], object]) -> None:
+        """Calls a function after the waiting calls have returned."""
+        self._add(math.inf).add_done_callback(lambda _: callback())
 
     async def replay_wait(self, position: float, is_next: bool, is_main: bool) -> None:
         """Returns at once if nothing precedes the wait, because other branches run during a turn.
@@ -39,7 +47,13 @@ class Turns:
         task = id(asyncio.current_task())
         is_first = not self._waiting or self._waiting[0][0] > position
         if not is_next or self._outcomes or not (is_first or is_main or self._holder == task):
-            await self.wait_with_outcome(position)
+            self._outcomes.append(position)
+            place = self._new_place()
+            try:
+                await self._add(position)
+                self._place = place
+            finally:
+                self._outcomes.remove(position)
         elif is_first and not is_main:
             self._holder = task
             self._add(position)
@@ -49,14 +63,30 @@ class Turns:
         if self._outcomes:
             await self._add(max(self._outcomes))
 
-    async def let_waits_return(self) -> None:
-        """Lets the waits that need a turn return and start their next steps, which an open wait
-        would prevent. Takes no turn itself, so that its caller stays ahead of the next result."""
+    def send_in_order(self, send: Callable[[], Future[T]]) -> Future[T]:
+        """Orders the requests as if each replayed wait had returned at once. Otherwise a branch
+        would fall behind during its wait's turn, and another could open a wait first."""
+        if not self._outcomes and not self._held:
+            return send()
+        if not self._held:
+            self._send_after_waits()
+        response: Future[T] = Future()
+        self._held.append((self._new_place(), send, response))
+        return response
+
+    def _send_after_waits(self, _: object = None) -> None:
         if self._outcomes:
-            while self._outcomes:
-                await asyncio.sleep(0)
-            for _ in range(TICKS - 1):
-                await asyncio.sleep(0)
+            self._add(max(self._outcomes)).add_done_callback(self._send_after_waits)
+            return
+        held, self._held = self._held, []
+        for _, send, response in sorted(held):
+            try:
+                send().add_done_callback(functools.partial(_copy_outcome, response))
+            except Exception as error:
+                response.set_exception(error)
+
+    def _new_place(self) -> _Place:
+        return (*self._place, next(self._arrivals))
 
     def _add(self, position: float) -> asyncio.Future[None]:
         turn = self._loop.create_future()
@@ -67,8 +97,16 @@ class Turns:
 
     def _tick(self, left: int) -> None:
         if not left:
+            self._place = ()
             turn = heapq.heappop(self._waiting)[2]
             if not turn.cancelled():
                 turn.set_result(None)
         if self._waiting:
             self._loop.call_soon(self._tick, left - 1 if left else TICKS)
+
+
+def _copy_outcome(target: Future[T], source: Future[T]) -> None:
+    if (error := source.exception()) is None:
+        target.set_result(source.result())
+    else:
+        target.set_exception(error)

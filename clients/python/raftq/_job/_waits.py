@@ -6,7 +6,7 @@ import contextlib
 import functools
 import json
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import Any
 
@@ -80,7 +80,7 @@ class WaitCall:
         with self._ledger.making_wait():
             self._ledger.read()
         with self._ledger.making_wait(), self._claimed():
-            signal = self._replayed() or self._ask().result()
+            signal = self._replayed() or self._admit()().result()
             if not has_outcome(signal):
                 self._scope.suspend()
         return self._value(signal)
@@ -90,18 +90,16 @@ class WaitCall:
             await self._ledger.aread()
         with self._ledger.making_wait(), self._claimed():
             if (signal := self._replayed()) is None:
-                try:
-                    await self._ledger.let_waits_return()
-                finally:  # Cancelling the call does not end the wait.
-                    request = self._ledger.last_wait_request = self._ask()
+                request = self._ledger.send_in_order(self._admit())
+                self._ledger.seal_in_turn(self._wait.name, request)
                 signal = await completion(request)
-                # A later request could seal the attempt during a turn, before the next step.
-                if signal.get("position") is not None and self._ledger.last_wait_request is request:
-                    await self._ledger.wait_for_last_turn(is_wait=True)
+                if signal.get("position") is not None:
+                    await self._ledger.wait_for_last_turn()
             elif signal.get("position") is not None:
                 await self._ledger.replay_wait(signal["position"])
             if not has_outcome(signal):
                 await self._scope.await_steps()
+                await self._ledger.follow_seal()
                 self._scope.suspend()
         return self._value(signal)
 
@@ -135,8 +133,9 @@ class WaitCall:
         stored = signal and (signal.get("sleep", False), signal_name_of(signal))
         return signal if stored == (self._wait.sleep, self._wait.signal_name) else None
 
-    def _ask(self) -> Future[Map]:
-        """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
+    def _admit(self) -> Callable[[], Future[Map]]:
+        """Returns the function that sends the request. That uses another thread, so that an
+        interrupted caller still leaves the attempt sealed."""
         self._ledger.note_wait_call()
 
         @self._ledger.making_wait()
@@ -145,7 +144,7 @@ class WaitCall:
                 raise self._second_wait()
             return self._ledger.wait(self._wait)
 
-        return self._ledger.save_later(self._scope.start_save(), ask)
+        return functools.partial(self._ledger.save_later, self._scope.start_save(), ask)
 
     def _second_wait(self) -> Final:
         return Final(

@@ -26,6 +26,12 @@ _lock = threading.Lock()
 
 async def completion(future: Future[T]) -> T:
     """Like `asyncio.wrap_future`, whose system call for each result would switch threads."""
+    await arrival(future)
+    return future.result()
+
+
+def arrival(future: Future[T]) -> asyncio.Future[None]:
+    """Returns a future of the running loop. These futures finish in the order of their results."""
     loop = asyncio.get_running_loop()
     waiter = loop.create_future()
 
@@ -38,8 +44,7 @@ async def completion(future: Future[T]) -> T:
                 loop.call_soon_threadsafe(_resume, loop, batch, context=contextvars.Context())
 
     future.add_done_callback(wake)
-    await waiter
-    return future.result()
+    return waiter
 
 
 def _resume(loop: asyncio.AbstractEventLoop, batch: _Batch) -> None:
