@@ -88,9 +88,28 @@ class Replay(unittest.TestCase):
 
         self.assertEqual(twice(body), [[True, False, False]] * 2)
 
+    def test_cursor_keeps_the_value_of_the_last_call(self):
+        async def body(job):
+            cursor = await job.acursor("cursor", 0)
+            calls = []
+
+            async def save(value, is_after_nap):
+                if is_after_nap:
+                    await job.asleep("nap", 0)
+                calls.append(value)
+                await cursor.asave(value)
+
+            await asyncio.gather(job.astep("s", int), save(1, True), save(2, False))
+            return cursor.value == calls[-1]
+
+        self.assertEqual(twice(body), [True, True])
+
 
 class SecondWait(unittest.TestCase):
     """One branch opens a wait while the results of other branches need their turns."""
+
+    def define(self, app, handler):
+        return app.task(name="branches", retries=1, backoff=0)(handler)
 
     def run_branches(self, *branches, saved="", join=asyncio.gather):
         """Runs branches in a second attempt, and returns the steps that it has run.
@@ -116,7 +135,6 @@ class SecondWait(unittest.TestCase):
                 else:
                     await job.astep(name, steps.append, name)
 
-        @app.task(retries=1, backoff=0)
         async def handler():
             if raftq.current().attempt == 1:
                 await run(saved)
@@ -124,8 +142,9 @@ class SecondWait(unittest.TestCase):
                 raise OSError
             await on_busy_loop(join(*map(run, branches)))
 
+        task = self.define(app, handler)
         with app.testing() as queue:
-            job = handler.submit()
+            job = task.submit()
             for name in "abc":
                 job.send(name)
             queue.run(0)
@@ -156,9 +175,24 @@ class SecondWait(unittest.TestCase):
         self.assertEqual(self.run_branches("0 1 never", "a open", saved="0 a"), ["1"])
         self.assertEqual(self.run_branches("0", "a open", "b 1 never", saved="0 b a"), ["1"])
 
+    def test_cursor_does_not_overtake_a_new_outcome(self):
+        self.assertEqual(self.run_branches("a b", "cursor open"), [])
+        self.assertEqual(self.run_branches("0 cursor open", "a b"), ["0"])
+
+    def test_cursor_does_not_overtake_a_held_request(self):
+        self.assertEqual(self.run_branches("0", "a open", "cursor never", saved="0 a"), [])
+        self.assertEqual(self.run_branches("0", "a c b", "cursor open", saved="0 a"), [])
+
     def test_wait_opens_although_the_task_returns_first(self):
         def first(*calls):
             tasks = list(map(asyncio.ensure_future, calls))
             return asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
 
         self.run_branches("0", "1", "a", "open", saved="0 1 a", join=first)
+
+
+class SecondWaitInOwnLoop(SecondWait):
+    """The same in a sync task, whose loop stops when its coroutine ends."""
+
+    def define(self, app, handler):
+        return super().define(app, lambda: asyncio.run(handler()))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import json
 import math
@@ -295,11 +296,18 @@ class Ledger:
             await self.wait_for_last_turn()
 
     def send_in_order(self, send: Callable[[], Future[T]]) -> Future[T]:
-        """Only the worker's loop may hold a request, because a task's own loop can stop."""
-        main = self._context._main_task
-        if self._turns and main and main.get_loop() is asyncio.get_running_loop():
-            return self._own_turns().send_in_order(send)
-        return send()
+        return self._own_turns().send_in_order(send) if self._turns else send()
+
+    async def await_cursor_save(self, saved: Future[None]) -> None:
+        """Keeps the result from overtaking a wait. The save itself is never held, or an older
+        value could replace a newer one."""
+        if self.wait_calls:
+            saved = self.send_in_order(functools.partial(self.sender.submit, saved.result))
+        await completion(saved)
+        if self.wait_calls and self._turns and self._own_turns().callers:
+            await self.wait_for_last_turn()
+        else:
+            await self.follow_seal()
 
     async def replay_wait(self, position: int) -> None:
         """A wait's outcome has preceded the save with the same position."""
@@ -446,8 +454,7 @@ class Cursor(Generic[T]):
 
     async def _asave(self, data: bytes) -> None:
         run = self._ledger.scope.start_save()
-        await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
-        await self._ledger.follow_seal()
+        await self._ledger.await_cursor_save(self._ledger.save_later(run, lambda: self._save(data)))
 
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)

@@ -7,9 +7,13 @@ import functools
 import heapq
 import itertools
 import math
+import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, TypeVar
+
+from ._event_loop import CANCEL_CHECK_S
 
 T = TypeVar("T")
 
@@ -28,14 +32,20 @@ class Turns:
         self._loop = loop
         self._waiting: list[tuple[float, int, asyncio.Future[None]]] = []
         self._arrivals = itertools.count()
+        self.callers = 0  # of `wait`
         self._outcomes: list[float] = []  # the positions of the replayed waits among them
         self._holder: int | None = None  # the id of the task whose wait has skipped its turn
         self._held: list[tuple[_Place, Callable[[], Future[Any]], Future[Any]]] = []
+        self._lock = threading.Lock()  # for `_held`
         self._place: _Place = ()  # of the call of the replayed wait that has the current turn
 
     async def wait(self, position: float) -> None:
         """Returns after the waiting calls that have a lower position, or that came first."""
-        await self._add(position)
+        self.callers += 1
+        try:
+            await self._add(position)
+        finally:
+            self.callers -= 1
 
     def call_last(self, callback: Callable[[], object]) -> None:
         """Calls a function after the waiting calls have returned."""
@@ -68,22 +78,38 @@ class Turns:
         would fall behind during its wait's turn, and another could open a wait first."""
         if not self._outcomes and not self._held:
             return send()
-        if not self._held:
-            self._send_after_waits()
         response: Future[T] = Future()
-        self._held.append((self._new_place(), send, response))
+        with self._lock:
+            is_first = not self._held
+            self._held.append((self._new_place(), send, response))
+        if is_first:
+            self._send_after_waits()
+            threading.Thread(target=self._send_if_stopped, daemon=True).start()
         return response
 
     def _send_after_waits(self, _: object = None) -> None:
         if self._outcomes:
             self._add(max(self._outcomes)).add_done_callback(self._send_after_waits)
-            return
-        held, self._held = self._held, []
-        for _, send, response in sorted(held):
-            try:
-                send().add_done_callback(functools.partial(_copy_outcome, response))
-            except Exception as error:
-                response.set_exception(error)
+        else:
+            self._send_held()
+
+    def _send_if_stopped(self) -> None:
+        """A task's own loop can stop before the turn, and the attempt waits for every request."""
+        while self._held:
+            if self._loop.is_running():
+                time.sleep(CANCEL_CHECK_S)
+            else:
+                self._send_held()
+
+    def _send_held(self) -> None:
+        with self._lock:
+            self._held.sort(reverse=True)
+            while self._held:
+                _, send, response = self._held.pop()
+                try:
+                    send().add_done_callback(functools.partial(_copy_outcome, response))
+                except Exception as error:
+                    response.set_exception(error)
 
     def _new_place(self) -> _Place:
         return (*self._place, next(self._arrivals))
