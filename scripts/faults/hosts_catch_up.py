@@ -139,6 +139,20 @@ def thawed_follower(binary: str) -> None:
         kill_leader_and_require_writes(cluster, 5)
 
 
+def space_that_the_finding_names(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start_nodes()
+        follower = stop_follower(cluster, 40)
+        submit_payloads(cluster, "big", 80)
+        cluster.start_node(follower)
+        total = re.compile(r"up to (\d+) MiB")
+        until("the finding", 20, lambda: total.search(str(cluster.status())))
+        named_mib = int(total.findall(str(cluster.status()))[0])
+        (cluster.disk(follower) / "other").unlink()
+        cluster.fill(follower, named_mib)
+        wait_until_caught_up(cluster)
+
+
 def purged_backlog(binary: str) -> None:
     """The quorum needs a follower that has missed a backlog, of which 5 MB are left."""
     for is_full in (True, False):
@@ -251,6 +265,7 @@ TRIALS: list[Callable[[str], None]] = [
     outage_beside_paused,
     returning_follower,
     thawed_follower,
+    space_that_the_finding_names,
     purged_backlog,
     spare_files_before_catch_up,
     tight_replay,

@@ -4,6 +4,7 @@ use crate::collections;
 use crate::jobs::duration::format_ms;
 use crate::raft::configuration::Member;
 use crate::raft::quorum::majority;
+use crate::replica::capacity::disk::min_free_bytes;
 use crate::replica::core::Replica;
 use crate::replica::health::SLOW_SYNC_MS;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -165,16 +166,21 @@ impl<W> Replica<W> {
         let free_bytes = self.condition_of(id).and_then(|it| it.disk).map_or(0, |it| it.free_bytes);
         let (effect, remedy) = match self.has_in_sync_majority_where(|other| other != id) {
             true => (
-                "the cluster tolerates one failure less",
-                "Or remove jobs, with `raftq queue retain` or `raftq dead purge`.",
+                ", so the cluster tolerates one failure less",
+                "Or remove jobs, with `raftq cancel`, `raftq queue retain` or `raftq dead purge`.",
             ),
-            false => ("nothing commits", "Or start the nodes that are down."),
+            false => (", so nothing commits", "Or start the nodes that are down."),
         };
+        let effect = if self.is_voter(id) { effect } else { "" };
+        // The size of its disk is unknown here, so this assumes the largest reserve.
+        let total_bytes =
+            required_bytes.saturating_add(min_free_bytes(u64::MAX, self.machine.bytes()));
         let cause = format!(
             "The disk of node {id} is too full for it to catch up: {} MiB are free, and it needs \
-             at least {} MiB. It votes but gets no entries, so {effect}.",
+             at least {} MiB, or up to {} MiB to keep up afterwards. It gets no entries{effect}.",
             free_bytes >> 20,
-            required_bytes.div_ceil(1 << 20)
+            required_bytes.div_ceil(1 << 20),
+            total_bytes.div_ceil(1 << 20)
         );
         let remedy =
             format!("Free or add space there, but delete nothing in its data directory. {remedy}");
