@@ -14,7 +14,7 @@ import {
 } from './support.mjs';
 
 const clock = createRequire(import.meta.url)('../../dist/clock.js') as
-  { sleep: (ms: number) => Promise<void> };
+  { pauseRequest: (ms: number) => Promise<void> };
 
 after(stopAll);
 
@@ -55,7 +55,7 @@ function stopClock(t: TestContext) {
     // An expired try fails in the next turn.
     await nextTurn();
   };
-  return { advance, pauses: t.mock.method(clock, 'sleep', advance).mock };
+  return { advance, pauses: t.mock.method(clock, 'pauseRequest', advance).mock };
 }
 
 type Verdict = 'full' | 'accepted' | 'lost';
