@@ -1,8 +1,11 @@
 """When a wait returns or opens, relative to the other coroutines of its attempt."""
 
 import asyncio
+import contextlib
+import gc
 import time
 import unittest
+import weakref
 
 import raftq
 
@@ -196,3 +199,30 @@ class SecondWaitInOwnLoop(SecondWait):
 
     def define(self, app, handler):
         return super().define(app, lambda: asyncio.run(handler()))
+
+
+class LoopPerCall(unittest.TestCase):
+    """A sync task can use `asyncio.run` for any number of cursor saves and failing steps."""
+
+    def test_attempt_does_not_keep_the_loops(self):
+        app, loops = raftq.App(), weakref.WeakSet()
+
+        async def noting_loop(call):
+            loops.add(asyncio.get_running_loop())
+            with contextlib.suppress(ValueError):
+                await call
+
+        @app.task(warn_caught_steps=False)
+        def count_loops():
+            job = raftq.current()
+            job.sleep("nap", 0)
+            asyncio.run(job.astep("first", int))
+            cursor = job.cursor("cursor", 0)
+            for item in range(10):
+                asyncio.run(noting_loop(cursor.asave(item)))
+                asyncio.run(noting_loop(job.astep("fails", int, "x")))
+            gc.collect()
+            return len(loops)
+
+        with app.testing():
+            self.assertEqual(count_loops.submit().result(), 0)

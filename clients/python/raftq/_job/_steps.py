@@ -106,8 +106,8 @@ class Ledger:
             self._used.discard(name)
             if isinstance(error, Exception):
                 self._note_failure(name)
-                if self._turns:
-                    await self._own_turns().follow_waits()
+                if turns := self._existing_turns():
+                    await turns.follow_waits()
             raise
 
     def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
@@ -296,7 +296,8 @@ class Ledger:
             await self.wait_for_last_turn()
 
     def send_in_order(self, send: Callable[[], Future[T]]) -> Future[T]:
-        return self._own_turns().send_in_order(send) if self._turns else send()
+        turns = self._existing_turns()
+        return turns.send_in_order(send) if turns else send()
 
     async def await_cursor_save(self, saved: Future[None]) -> None:
         """Keeps the result from overtaking a wait. The save itself is never held, or an older
@@ -304,7 +305,7 @@ class Ledger:
         if self.wait_calls:
             saved = self.send_in_order(functools.partial(self.sender.submit, saved.result))
         await completion(saved)
-        if self.wait_calls and self._turns and self._own_turns().callers:
+        if self.wait_calls and (turns := self._existing_turns()) and turns.callers:
             await self.wait_for_last_turn()
         else:
             await self.follow_seal()
@@ -336,6 +337,10 @@ class Ledger:
             for name, caller in self._failures.copy().items()
             if not is_branch or caller and caller() in (task, self._context._main_task)
         )
+
+    def _existing_turns(self) -> Turns | None:
+        """Adds no entry, because a task can use a new loop for each of its unlimited calls."""
+        return self._turns.get(asyncio.get_running_loop()) if self._turns else None
 
     def _own_turns(self) -> Turns:
         loop = asyncio.get_running_loop()
