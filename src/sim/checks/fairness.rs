@@ -2,12 +2,13 @@
 //!
 //! A job is never passed over for a job of a lower priority, or for a later job of its own line. It
 //! may be passed over for another queue or group, but only a few times before its own queue or
-//! group gets a start.
+//! group gets a start. An owner with a running job may yield that start to another owner.
 
 use std::collections::BTreeMap;
 
 use crate::queue::index::ready_lines::Class;
 use crate::queue::job::Job;
+use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;
 use crate::types::{GroupName, Index, JobId, QueueName};
 
@@ -54,6 +55,7 @@ impl FairnessChecker {
     /// jobs of one priority start in commit order.
     pub(super) fn check_overtake_is_fair(
         &mut self,
+        machine: &Machine,
         waiting: &Job,
         started: &Job,
         index: Index,
@@ -73,12 +75,15 @@ impl FairnessChecker {
                 false => Ok(()),
             };
         }
-        if started.is_suspect() || !started.slots_and_needs().is_one_slot_without_needs() {
-            // Suspects and sized jobs have turns of their own.
-            return Ok(());
-        }
         if waiting.queue == started.queue && waiting.owner().and(started.owner()).is_some() {
             // Among owners, the number of running jobs comes before the turn.
+            if group_has_attempts(machine, waiting) {
+                self.waiting.remove(&waiting.id);
+            }
+            return Ok(());
+        }
+        if started.is_suspect() || !started.slots_and_needs().is_one_slot_without_needs() {
+            // Suspects and sized jobs have turns of their own.
             return Ok(());
         }
         let rival = match waiting.queue == started.queue {
@@ -103,4 +108,10 @@ impl FairnessChecker {
             false => Ok(()),
         }
     }
+}
+
+/// Returns whether a job's group has an attempt that is running or has not stopped yet.
+fn group_has_attempts(machine: &Machine, job: &Job) -> bool {
+    let groups = machine.groups(&job.queue, usize::MAX).busiest;
+    groups.iter().any(|it| Some(&it.name) == job.group() && it.running > 0)
 }

@@ -591,7 +591,13 @@ impl Reference {
                 && job.slots_and_needs().is_one_slot_without_needs()
                 && worker.takes(&job.class())
             {
-                self.fairness.check_overtake_is_fair(job, started, index, has_turns)?;
+                self.fairness.check_overtake_is_fair(
+                    &self.machine,
+                    job,
+                    started,
+                    index,
+                    has_turns,
+                )?;
             }
         }
         let machine = &self.machine;
