@@ -62,7 +62,7 @@ fn random_faults_preserve_invariants() {
 }
 
 /// Regression cases that once found a bug: seed, nodes, world.
-const REGRESSION_SEEDS: [(u64, u64, u64); 9] = [
+const REGRESSION_SEEDS: [(u64, u64, u64); 11] = [
     (81, 5, 0),
     (20, 7, 0),
     (5_000_022, 3, 20),
@@ -72,6 +72,8 @@ const REGRESSION_SEEDS: [(u64, u64, u64); 9] = [
     (7001, 3, 229),
     (7101, 3, 4763),
     (7102, 3, 1826),
+    (270_104_001, 5, 12),
+    (271_104_007, 5, 6),
 ];
 
 #[test]
