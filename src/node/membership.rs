@@ -25,7 +25,7 @@ use crate::tasks::block_on;
 use crate::transport::tls::Connector;
 use crate::types::{Index, Level, NodeId};
 use crate::wire::members::{Applicant, MemberChange, MembersChanged};
-use crate::wire::message::{Reply, Request};
+use crate::wire::message::{Code, Reply, Request};
 
 /// Timeout of one join request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +38,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The pause before a rejected replacement asks once more. The leader considers a node running for
+/// one election timeout after its last response, and a script can replace it faster than that.
+const REPLACEMENT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The addresses of a node and its cluster.
 pub(super) struct Addresses {
@@ -219,9 +223,16 @@ impl Joiner<'_> {
         let client = self.build_client(addrs)?;
         log::info!("asking to join the cluster at {}", addrs.join(", "));
         let until = clock::monotonic() + JOIN_TIMEOUT;
+        let mut may_ask_again = matches!(change, MemberChange::Join(new) if new.replace);
         loop {
+            let mut pause = RETRY_PAUSE;
             match block_on(client.change_members(change.clone())) {
                 Ok(done) => return Ok(done),
+                Err(Error::Refused { refusal, .. })
+                    if may_ask_again && refusal.code == Code::FailedPrecondition =>
+                {
+                    (may_ask_again, pause) = (false, REPLACEMENT_PAUSE);
+                }
                 Err(Error::Refused { refusal, .. }) if !refusal.is_retryable() => {
                     return Err(Stop::Fault(format!("this node cannot join: {}", refusal.message)));
                 }
@@ -235,7 +246,7 @@ impl Joiner<'_> {
                     )));
                 }
             }
-            if (self.is_stopped_within)(RETRY_PAUSE) {
+            if (self.is_stopped_within)(pause) {
                 return Err(Stop::Fault("this node was stopped before it could join".into()));
             }
         }

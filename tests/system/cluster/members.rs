@@ -97,6 +97,21 @@ fn m4_m9_m11_lost_directory_is_replaced_and_the_old_one_is_retired() {
 }
 
 #[test]
+fn node_can_be_replaced_right_after_its_last_response() {
+    let mut cluster = with_jobs("replace-at-once", 3);
+    cluster.wait_directories();
+    let (leader, spare) = (cluster.leader(), cluster.add_node());
+    let (lost, seed) = (leader % 3 + 1, cluster.addr(leader).to_owned());
+    // Like a host without power, a frozen node does not close its connections.
+    cluster.signal(lost, "STOP");
+    cluster.spawn_bare(spare, &["--id", &lost.to_string(), "--join", &seed, "--replace"]);
+    let log = until("the join to end", || {
+        Some(cluster.log(spare)).filter(|it| it.contains("now belongs") || it.contains("ERROR"))
+    });
+    assert!(log.contains(&format!("this directory now belongs to node {lost}")), "{log}");
+}
+
+#[test]
 fn m6_m8_m10_cluster_grows_and_its_first_node_leaves_gracefully() {
     let mut cluster = fill(Cluster::start("grow", 1, &[]));
     assert_exit(&cluster.raftq(&["cluster", "remove", "1"]), 1, "the last voter");
