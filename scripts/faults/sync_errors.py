@@ -38,8 +38,8 @@ Three real nodes take submits. In one of them, the leader or a follower, the n-t
 EIO, or the n-th write fails with EIO or ENOSPC, is cut short by a full disk, or is merely short (no error: the node
 goes on). For small n also at the node's start. The node must end by itself with exit code 1 and say why; the
 file that failed must not be written or synced again by it; and when it has started once more, every acknowledged
-job is on every node, and all digests are equal. A node may also discard a temporary file that did not fit, and
-keep running; it is killed then.
+job is on every node, and all digests are equal. A node may also discard a temporary file or an empty
+segment that did not fit, and keep running; it is killed then.
 
 It goes on where it stopped, toward --to, and tells the figures of all its runs. Exit code 77: it cannot run here
 (no C compiler), and says why.
@@ -135,6 +135,12 @@ class Run:
         if "No space" in words and (".tmp" in failed or ".part-" in failed):
             self.cluster.kill(node)
             return True
+        if "No space" in words:
+            # The log extends an empty segment for a large batch, and removes it if that does not fit.
+            until(f"node {node} exits or discards {failed}", lambda: self.cluster.has_ended(node) or "discarded" in trace.read_text())
+            if not self.cluster.has_ended(node):
+                self.cluster.kill(node)
+                return False
         code = self.cluster.ended(node)
         told = self.cluster.log_since(node, mark)
         if code != 1 or words not in told or "ERROR" not in told:

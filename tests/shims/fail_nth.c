@@ -7,7 +7,9 @@
  *                   HOW   eio, enospc; for writes also short (half is written, which is no error) and full
  *                         (half is written, and every later write fails with ENOSPC)
  *   SHIM_TRACE    a file that gets a line for the call that failed ("failed sync /path"), and one for each
- *                 later write or sync of that same file ("again sync /path"): nobody may trust it any more
+ *                 later write or sync of that same file ("again sync /path"): nobody may trust it any more.
+ *                 If the call wrote only zeroes and the file is then removed, the last line is
+ *                 "discarded zeroes /path": a later file with that name is a new file.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -26,6 +28,7 @@ static char call_name[16], how[16];
 static int nth;
 static char failed_path[4096];
 static atomic_int has_failed;
+static int failed_on_zeroes;
 
 static ssize_t (*real_write)(int, const void *, size_t);
 
@@ -76,8 +79,12 @@ static int is_directory(int fd) {
     return fstat(fd, &stat) == 0 && S_ISDIR(stat.st_mode);
 }
 
+static int is_zeroes(const char *bytes, size_t count) {
+    return count > 0 && bytes[0] == 0 && memcmp(bytes, bytes + 1, count - 1) == 0;
+}
+
 /* What becomes of one call: 0 it goes through, 1 it fails with errno set, 2 half of it is written. */
-static int verdict(const char *call, int fd) {
+static int verdict(const char *call, int fd, const void *bytes, size_t count) {
     if (!real_write) real_write = dlsym(RTLD_NEXT, "write");
     char path[4096];
     if (!is_armed() || !is_ours(fd, path, sizeof path)) return 0;
@@ -93,6 +100,7 @@ static int verdict(const char *call, int fd) {
     if (strcmp(call, call_name) != 0) return 0;
     if (atomic_fetch_add(&counted, 1) + 1 != nth) return 0;
     snprintf(failed_path, sizeof failed_path, "%s", path);
+    failed_on_zeroes = is_zeroes(bytes, count);
     atomic_store(&has_failed, 1);
     trace("failed", call, path);
     if (strcmp(how, "short") == 0 || strcmp(how, "full") == 0) return 2;
@@ -102,21 +110,32 @@ static int verdict(const char *call, int fd) {
 
 #define REAL(name) dlsym(RTLD_NEXT, name)
 
+int unlink(const char *path) {
+    static int (*real)(const char *);
+    if (!real) real = REAL("unlink");
+    int result = real(path);
+    if (result == 0 && atomic_load(&has_failed) && failed_on_zeroes && strcmp(path, failed_path) == 0) {
+        failed_path[0] = 0;
+        trace("discarded", "zeroes", path);
+    }
+    return result;
+}
+
 int fdatasync(int fd) {
     static int (*real)(int);
     if (!real) real = REAL("fdatasync");
-    return verdict("sync", fd) ? -1 : real(fd);
+    return verdict("sync", fd, NULL, 0) ? -1 : real(fd);
 }
 
 int fsync(int fd) {
     static int (*real)(int);
     if (!real) real = REAL("fsync");
-    return verdict("sync", fd) ? -1 : real(fd);
+    return verdict("sync", fd, NULL, 0) ? -1 : real(fd);
 }
 
 ssize_t write(int fd, const void *bytes, size_t count) {
     if (!real_write) real_write = REAL("write");
-    int what = fd > 2 ? verdict("write", fd) : 0;
+    int what = fd > 2 ? verdict("write", fd, bytes, count) : 0;
     if (what == 1) return -1;
     return real_write(fd, bytes, what == 2 ? (count + 1) / 2 : count);
 }
@@ -124,7 +143,7 @@ ssize_t write(int fd, const void *bytes, size_t count) {
 ssize_t pwrite(int fd, const void *bytes, size_t count, off_t offset) {
     static ssize_t (*real)(int, const void *, size_t, off_t);
     if (!real) real = REAL("pwrite");
-    int what = verdict("write", fd);
+    int what = verdict("write", fd, bytes, count);
     if (what == 1) return -1;
     return real(fd, bytes, what == 2 ? (count + 1) / 2 : count, offset);
 }
@@ -132,7 +151,7 @@ ssize_t pwrite(int fd, const void *bytes, size_t count, off_t offset) {
 ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset) {
     static ssize_t (*real)(int, const void *, size_t, off64_t);
     if (!real) real = REAL("pwrite64");
-    int what = verdict("write", fd);
+    int what = verdict("write", fd, bytes, count);
     if (what == 1) return -1;
     return real(fd, bytes, what == 2 ? (count + 1) / 2 : count, offset);
 }
