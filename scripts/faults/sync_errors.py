@@ -127,7 +127,8 @@ class Run:
 
     def await_fault(self, node, kind, mark):
         trace = self.file(node, "trace")
-        until(f"call {kind} of node {node}", lambda: trace.exists() or self.cluster.has_ended(node))
+        # The shim creates the file before it writes the first line.
+        until(f"call {kind} of node {node}", lambda: trace.exists() and "\n" in trace.read_text() or self.cluster.has_ended(node))
         words = KINDS[kind][2]
         if words is None:
             return False
