@@ -140,6 +140,8 @@ class Run:
             # The log extends an empty segment for a large batch, and removes it if that does not fit.
             until(f"node {node} exits or discards {failed}", lambda: self.cluster.has_ended(node) or "discarded" in trace.read_text())
             if not self.cluster.has_ended(node):
+                if kind == "write-enospc":
+                    self.await_append(node)
                 self.cluster.kill(node)
                 return False
         code = self.cluster.ended(node)
@@ -147,6 +149,16 @@ class Run:
         if code != 1 or words not in told or "ERROR" not in told:
             raise Lost(f"{kind}: node {node} ended with {code}, and its log says: {told[-2000:]}")
         return False
+
+    def await_append(self, node):
+        """Waits until a node has stored an entry that was not yet committed."""
+        floor = int(until("a leader", self.cluster.status)["commit_index"])
+
+        def has_appended():
+            nodes = (self.cluster.status() or {}).get("nodes", [])
+            return any(int(it["id"]) == node and int(it["match_index"] or 0) > floor for it in nodes)
+
+        until(f"node {node} appends again", has_appended)
 
     def end(self):
         self.cluster.kill()

@@ -8,8 +8,8 @@
  *                         (half is written, and every later write fails with ENOSPC)
  *   SHIM_TRACE    a file that gets a line for the call that failed ("failed sync /path"), and one for each
  *                 later write or sync of that same file ("again sync /path"): nobody may trust it any more.
- *                 If the call wrote only zeroes and the file is then removed, the last line is
- *                 "discarded zeroes /path": a later file with that name is a new file.
+ *                 If the call wrote only zeroes and the file is then removed, a line says
+ *                 "discarded zeroes /path". A later file with that name is a new file.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -115,7 +115,8 @@ int unlink(const char *path) {
     if (!real) real = REAL("unlink");
     int result = real(path);
     if (result == 0 && atomic_load(&has_failed) && failed_on_zeroes && strcmp(path, failed_path) == 0) {
-        failed_path[0] = 0;
+        /* This is the path that /proc gives for the file from now on. */
+        snprintf(failed_path, sizeof failed_path, "%s (deleted)", path);
         trace("discarded", "zeroes", path);
     }
     return result;
