@@ -158,8 +158,9 @@ fn command_run_as_another_user_inherits_no_capability() {
 
 fn permission_error_when_killing_a_command_is_logged() {
     let mut node = Node::start("setpriv --inh-caps=-all --bounding-set=-kill", "");
-    // The command changes its user, as `sudo` does. It ends when its output is closed.
-    let script = "touch started; while echo; do sleep 0.1; done";
+    // The command changes its user, as `sudo` does. It outlives the node, and ends when the folder
+    // is removed. It prints nothing, or its guard would create the folder again.
+    let script = "touch started; while [ -e started ]; do sleep 0.1; done";
     let line = "--chdir . -- setpriv --reuid=65534 sh -c";
     std::os::unix::fs::chown(&node.folder.0, Some(65_534), None).unwrap();
     let id = assert_exit(0, node.submit(line).arg(script));

@@ -48,6 +48,8 @@ class Shop(support.Cluster):
         self.url = ";".join(f"raftq://{addr}" for addr in self.addrs)
         self.files = self.folder / "files"
         self.files.mkdir()
+        # A killed worker leaves its pool's temporary directory behind.
+        self.env["TMPDIR"] = str(self.folder)
         self.settings: Map = {"url": self.url, "folder": str(self.files), **settings}
         self.app = self.new_app()
 

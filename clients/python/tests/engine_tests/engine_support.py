@@ -34,6 +34,7 @@ class Lab(support.Cluster):
             RAFTQ_ADDRS=self.addrs[0],
             PYTHONPATH=f"{ROOT / 'clients/python'}{os.pathsep}{site}",
             XDG_CACHE_HOME=str(self.folder / "cache"),
+            TMPDIR=str(self.folder),
         )
         self.start_nodes()
         self.client = self.enter_context(Client(self.addrs))
