@@ -17,7 +17,8 @@ from table import Part
 
 # The exit code with which a part reports that this machine cannot run it.
 CANNOT_RUN = 77
-CONCURRENT_PARTS_MAX = 2
+# Light parts mostly wait for timers, so more of them run at once than there are cores.
+CONCURRENT_PARTS_MAX = 3
 # A part that takes this many times its usual duration, and at least half an hour, has hung.
 SLOWDOWN_MAX = 8
 TIMEOUT_MIN_S = 1800
@@ -64,8 +65,8 @@ class Execution:
         self.is_interrupted = False
 
     def start(self, part: Part, resumes: bool) -> None:
-        """Starts a part when there is room for it. If it resumes, it keeps its `$STATE`."""
-        while not self._has_room(part):
+        """Starts a part after its setup, when there is room. If it resumes, it keeps `$STATE`."""
+        while any(it.part.name in part.after for it in self._running) or not self._has_room(part):
             self._poll()
         if self.is_interrupted:
             return

@@ -180,6 +180,22 @@ class Runner(unittest.TestCase):
         )
         self.assertEqual(self.run_ci("run")[:2], (0, ".ci/run: 4 passed"))
 
+    def test_three_light_parts_overlap_but_not_four(self):
+        meets = "touch target/{}; timeout 30 sh -c 'until [ -e target/{} ]; do sleep 0.01; done'"
+        ends = "; sleep 0.3; touch target/one-done"
+        self.repository(
+            *(part(name, meets.format(name, "c") + ends, load="light") for name in "abc"),
+            part("d", "test -e target/one-done", load="light"),
+        )
+        self.assertEqual(self.run_ci("run")[:2], (0, ".ci/run: 4 passed"))
+
+    def test_light_part_waits_for_its_light_setup(self):
+        self.repository(
+            part("setup", "sleep 0.3; touch target/built", "setup", load="light"),
+            part("a", "test -e target/built", after=["setup"], load="light"),
+        )
+        self.assertEqual(self.run_ci("run")[:2], (0, ".ci/run: 1 passed"))
+
     def test_builds_overlap_only_with_each_other(self):
         meets = "touch target/{}; timeout 30 sh -c 'until [ -e target/{} ]; do sleep 0.01; done'"
         slow = f"test -e target/first; {meets.format('a', 'b')}; sleep 0.3; touch target/built"
