@@ -5,7 +5,7 @@
 # The glibc of RHEL 8 and Debian 10.
 GLIBC=2.28
 GCC=14.3.0
-# The Rust for ARM builds. It is older than Cargo.toml's rust-version.
+# The Rust for ARM builds. It must satisfy Cargo.toml's rust-version.
 CROSS_RUST=1.94.0
 
 # use_toolchain TRIPLE TARGET_DIR: installs the toolchain if it is missing, and sets the variables
@@ -27,7 +27,7 @@ use_toolchain() {
         packages+=("rust=$CROSS_RUST" "rust-std-$1=$CROSS_RUST")
         debian_arch=arm64 node_arch=arm64 elf_machine=AArch64
         emulator=(qemu-aarch64 -L "$toolchain/$arch-conda-linux-gnu/sysroot")
-        release_cargo=(env "RUSTC=$toolchain/bin/rustc" cargo build --ignore-rust-version)
+        release_cargo=(env "RUSTC=$toolchain/bin/rustc" cargo build)
         ;;
     *) die "unknown target $1: expected x86_64-unknown-linux-gnu or aarch64-unknown-linux-gnu" ;;
     esac

@@ -182,7 +182,8 @@ impl WorkerProtocol {
             report.usage = attempt.usage;
         }
         let queue = if is_requeue(&report) { &mut self.returns } else { &mut self.outbox };
-        queue.push_back_mut(report)
+        queue.push_back(report);
+        queue.back_mut().expect("a report was just queued")
     }
 
     /// Forgets a running or ending attempt.
