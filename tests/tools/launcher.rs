@@ -160,7 +160,7 @@ fn permission_error_when_killing_a_command_is_logged() {
     let mut node = Node::start("setpriv --inh-caps=-all --bounding-set=-kill", "");
     // The command changes its user, as `sudo` does. It outlives the node, and ends when the folder
     // is removed. It prints nothing, or its guard would create the folder again.
-    let script = "touch started; while [ -e started ]; do sleep 0.1; done";
+    let script = "touch started; for _ in $(seq 1200); do [ -e started ] || break; sleep 0.1; done";
     let line = "--chdir . -- setpriv --reuid=65534 sh -c";
     std::os::unix::fs::chown(&node.folder.0, Some(65_534), None).unwrap();
     let id = assert_exit(0, node.submit(line).arg(script));
