@@ -234,6 +234,11 @@ class RealTable(unittest.TestCase):
     def test_no_gate_part_is_above_ten_minutes(self):
         self.assertEqual([it.name for it in self.table.select("gate") if it.minutes > 10], [])
 
+    def test_no_install_script_needs_another(self):
+        tools = self.table.tools
+        needed = {name for tool in tools.values() for name in tool.tools}
+        self.assertEqual([name for name in needed if tools[name].install], [])
+
     def test_quick_needs_no_root_and_no_release_build(self):
         parts = self.table.with_setup(self.table.select("quick"))
         self.assertEqual({tool for it in parts for tool in it.tools}, {"cargo", "cc"})

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 from table import Tool
 
 APT = ["apt-get", "-qq", "-o", "Acquire::Retries=3", "-o", "DPkg::Lock::Timeout=300"]
+CONCURRENT_SCRIPTS_MAX = 2
 
 
 def install(tools: list[Tool]) -> list[Tool]:
@@ -24,10 +26,8 @@ def install(tools: list[Tool]) -> list[Tool]:
             stdout=subprocess.DEVNULL,
             check=False,
         )
-    for tool in missing:
-        if tool.install:
-            print(f"installing {tool.name}", flush=True)
-            subprocess.run(["bash", "-euo", "pipefail", "-c", tool.install], check=False)
+    with ThreadPoolExecutor(CONCURRENT_SCRIPTS_MAX) as pool:
+        list(pool.map(_run_script, [tool for tool in missing if tool.install]))
     return [tool for tool in missing if not _is_present(tool)]
 
 
@@ -42,6 +42,11 @@ def describe_missing(tool: Tool) -> str:
     if tool.debian:
         return f"{tool.name} (install Debian's {tool.debian}, or its equivalent)"
     return tool.name
+
+
+def _run_script(tool: Tool) -> None:
+    print(f"installing {tool.name}\n", end="", flush=True)
+    subprocess.run(["bash", "-euo", "pipefail", "-c", tool.install], check=False)
 
 
 def _can_use_apt() -> bool:
