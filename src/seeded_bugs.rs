@@ -185,10 +185,22 @@ pub enum Bug {
     ValueReceivedTwice,
     /// A value that arrives between two rounds goes to the finished one.
     ValueLostBetweenRounds,
+    /// A follower's partial snapshot file counts against its room for a snapshot.
+    PartialFileTakesRoom,
+    /// A snapshot that is written for a follower releases the entries that it is waiting for.
+    FollowerFileReleasesLog,
+    /// A job with fewer slots or less memory takes over a reservation that has idled a device.
+    SmallerJobTakesReservation,
+    /// Owners are compared by their devices first, so no device job starts while slots are scarce.
+    DevicesBeforeJobCounts,
+    /// Owners are compared only by their running jobs, so one of them can hold every device.
+    ShareIgnoresDevices,
+    /// A lost or interrupted attempt is not repeated if its wait is open.
+    LostAttemptWaits,
 }
 
 impl Bug {
-    pub const ALL: [Self; 84] = [
+    pub const ALL: [Self; 90] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -273,6 +285,12 @@ impl Bug {
         Self::CatchUpKeepsOldFile,
         Self::ValueReceivedTwice,
         Self::ValueLostBetweenRounds,
+        Self::PartialFileTakesRoom,
+        Self::FollowerFileReleasesLog,
+        Self::SmallerJobTakesReservation,
+        Self::DevicesBeforeJobCounts,
+        Self::ShareIgnoresDevices,
+        Self::LostAttemptWaits,
     ];
 
     #[must_use]
@@ -362,6 +380,12 @@ impl Bug {
             Self::CatchUpKeepsOldFile => "catch-up-keeps-old-file",
             Self::ValueReceivedTwice => "value-received-twice",
             Self::ValueLostBetweenRounds => "value-lost-between-rounds",
+            Self::PartialFileTakesRoom => "partial-file-takes-room",
+            Self::FollowerFileReleasesLog => "follower-file-releases-log",
+            Self::SmallerJobTakesReservation => "smaller-job-takes-reservation",
+            Self::DevicesBeforeJobCounts => "devices-before-job-counts",
+            Self::ShareIgnoresDevices => "share-ignores-devices",
+            Self::LostAttemptWaits => "lost-attempt-waits",
         }
     }
 }
