@@ -143,8 +143,12 @@ impl Level {
     /// A signal carries many values, a wait has a position, and a report can say more.
     pub(crate) const SIGNAL_QUEUES: Self = Self(12);
 
+    /// The level after that of version 0.7.0. A lost attempt is repeated beside its open wait, a
+    /// woken job has all its retries, a retry can keep a timeout, and a send can name its wait.
+    pub(crate) const REPEATS: Self = Self(13);
+
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self::SHARING;
+    pub const NEWEST: Self = Self::REPEATS;
 
     /// Returns the next level.
     #[must_use]

@@ -9,7 +9,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeTuple;
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{Signal, SignalState};
@@ -45,7 +46,7 @@ pub struct Signals {
     sum: Sum,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(in crate::queue) struct LatestWaits {
     /// The last attempt that found a wait open, and that wait. Such an attempt is *sealed*.
     pub(in crate::queue) sealed: Option<(Fence, Arc<str>)>,
@@ -55,8 +56,32 @@ pub(in crate::queue) struct LatestWaits {
     #[serde(deserialize_with = "list")]
     pub(in crate::queue) attempts: Vec<(Fence, u32, WorkerId)>,
     /// The wait that received a value, if the job has saved and awaited nothing since.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub(in crate::queue) received: Option<Arc<str>>,
+    /// Set while the job repeats an attempt that was lost or interrupted beside the wait in
+    /// `sealed`. See `apply/checkpoints/repeats.rs`.
+    #[serde(default)]
+    pub(in crate::queue) is_repeating: bool,
+}
+
+/// Omits the trailing fields that are unset, because lower levels do not know them.
+impl Serialize for LatestWaits {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { sealed, timed_out, attempts, received, is_repeating } = self;
+        let has_received = received.is_some() || *is_repeating;
+        let count = 3 + usize::from(has_received) + usize::from(*is_repeating);
+        let mut fields = serializer.serialize_tuple(count)?;
+        fields.serialize_element(sealed)?;
+        fields.serialize_element(timed_out)?;
+        fields.serialize_element(attempts)?;
+        if has_received {
+            fields.serialize_element(received)?;
+        }
+        if *is_repeating {
+            fields.serialize_element(is_repeating)?;
+        }
+        fields.end()
+    }
 }
 
 /// A wait, a value, or both. In this type and its parts, the field of level 12 must stay last,
@@ -112,6 +137,15 @@ impl SignalRecord {
 
     pub(in crate::queue) fn is_unread(&self) -> bool {
         self.sent.is_some() && !self.is_resolved()
+    }
+
+    /// Returns until when this wait holds its job, unless a retry is due earlier.
+    pub(in crate::queue) fn hold_until_wait_ends_or(
+        &self,
+        retry_ms: Option<Millis>,
+    ) -> Option<Millis> {
+        let deadline_ms = self.wait.filter(|_| self.sent.is_none())?.deadline_ms;
+        Some(retry_ms.map_or(deadline_ms, |at| at.min(deadline_ms)))
     }
 
     pub(in crate::queue) fn value_bytes(&self) -> usize {
@@ -203,7 +237,7 @@ impl Signals {
     }
 
     pub(in crate::queue) fn add_to_digest(&self, fold: &mut Fold) {
-        let LatestWaits { sealed, timed_out, attempts, received } = &self.latest;
+        let LatestWaits { sealed, timed_out, attempts, received, is_repeating } = &self.latest;
         fold.u8(b'W').id(&self.sum.value().to_le_bytes());
         fold.bytes(timed_out.as_deref().unwrap_or_default().as_bytes());
         for (fence, number, worker) in attempts {
@@ -214,6 +248,9 @@ impl Signals {
         }
         if let Some(name) = received {
             fold.u8(b'r').bytes(name.as_bytes());
+        }
+        if *is_repeating {
+            fold.u8(b'R');
         }
     }
 }
@@ -301,13 +338,13 @@ impl Job {
         self.suspending_wait().is_some()
     }
 
-    /// Returns whether the job is suspended, and a step failed in its last attempt.
+    /// Returns whether the job is suspended, and its last attempt failed or was lost.
     pub(crate) fn is_retrying_beside_wait(&self) -> bool {
         let past = self.extra.as_ref().and_then(|extra| extra.past.back());
         self.is_suspended() && past.map(|past| past.fence) == self.fence()
     }
 
-    /// Returns the wait that holds the job. It stays open while a failed step is due for its retry.
+    /// Returns the wait that holds the job. It stays open while a retry or a repeat is due.
     fn open_wait(&self) -> Option<&SignalRecord> {
         self.suspending_wait().filter(|record| {
             self.held_ms().is_some() || record.sent.is_none() && self.is_retrying_beside_wait()

@@ -220,6 +220,9 @@ impl Machine {
             let lease_ms = self.lease_ms_if_extension_due(job, 0);
             let size = job.slots_and_needs();
             let releases_key = job.options().unique_until == UniqueUntil::Started;
+            let is_woken = job.has_waits_or_signals()
+                && self.level >= Level::REPEATS
+                && job.is_woken(self.now);
             if self.has_stale_checkpoints(job) {
                 self.finish_job(pair.job, stale_checkpoints_failure(pair.job), events);
                 continue;
@@ -234,6 +237,9 @@ impl Machine {
                 fence: run.fence,
             });
             self.change_job(pair.job, |job| {
+                if is_woken {
+                    job.start_after_wait();
+                }
                 job.status = Status::Running;
                 job.run = Some(Arc::new(run));
                 if let Some(extra) = &job.extra {
@@ -308,7 +314,7 @@ impl Machine {
         // the attempt has stopped.
         self.finish_stopping_attempt(update.job, update.fence);
         let Some(job) = self.jobs.get(&update.job) else { return UpdateOutcome::NotFound };
-        if job.is_suspension_report(update, next) {
+        if job.is_suspension_report(update, next) && !self.interrupts_sealed_attempt(job, next) {
             self.apply_suspension_report(update, next);
             return UpdateOutcome::Applied;
         }

@@ -54,14 +54,20 @@ impl Machine {
             || !is_free && job.attempts_used() > job.options().retries;
         let pause = delay_ms.unwrap_or_else(|| next_backoff_ms(job));
         let held = Millis(self.now.0.saturating_add(pause));
+        let is_repeat = job.is_repeating_lost_attempt() && next != NextStep::Final;
+        let retry_ms = (!is_over).then_some(held);
+        let retry_ms = if is_repeat { self.hold_before_repeat(job, retry_ms) } else { retry_ms };
         if next.delays_whole_group() && pause > 0 {
             let (queue, group) = (job.queue.clone(), job.group().cloned());
             self.change_group(&queue, group.as_ref(), |group| group.hold_until(held));
         }
-        if is_over {
+        if is_over && !is_repeat {
             return self.finish_job(id, end, events);
         }
-        self.requeue_for_retry(id, &end, Some(held));
+        self.requeue_for_retry(id, &end, retry_ms);
+        if is_repeat {
+            self.seal_for_repeat(id);
+        }
         if is_free {
             self.postponed.0.insert(id);
             self.change_job(id, |job| {
@@ -168,6 +174,11 @@ impl Machine {
                 unknown_outcome_failure(why.unwrap_or("its worker gave it back")),
                 events,
             );
+        }
+        // The job would be waiting if its attempt had ended a moment earlier, so this is free.
+        if job.runs_beside_open_wait() {
+            self.requeue_same_attempt(id, why, None);
+            return self.seal_for_repeat(id);
         }
         let interrupted = self.interruptions_after_release(job);
         if let Some(max) = job.options().interruptions.filter(|max| interrupted > *max) {

@@ -291,7 +291,8 @@ impl Machine {
         events.reserve(worker.running.len());
     }
 
-    /// Requeues a running job at its old position. A job with no attempts left fails instead.
+    /// Requeues a running job at its old position. A job with no attempts left fails instead, or
+    /// waits if its wait is open.
     pub(super) fn requeue_or_fail_lost_job(
         &mut self,
         id: JobId,
@@ -300,7 +301,8 @@ impl Machine {
     ) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawal_event(job));
-        if job.last_attempt_reached_unresolved_wait() {
+        let is_beside_wait = job.runs_beside_open_wait();
+        if is_beside_wait && !self.repeats_lost_attempts() {
             self.suspend_if_attempt_began_wait(id);
             return;
         }
@@ -320,31 +322,36 @@ impl Machine {
             let error = format!("{WORKER}{worker} {fate}; {PREFETCHED}");
             self.requeue_for_retry(id, &End::decided(Status::Failed, &error), None);
             self.change_job(id, Job::refund_unstarted_attempt);
-            return;
-        }
-        if blame != Blame::Charged {
+        } else if blame != Blame::Charged {
             let why = format!("{WORKER}{worker} {fate}");
             self.requeue_same_attempt(id, Some(&why), None);
             if blame == Blame::Unclear {
                 self.change_job(id, Job::record_unattributed_crash);
             }
-            return;
-        }
-        let (used, attempts_max) =
-            (job.attempts_used(), job.attempt_limit_for_worker_deaths(self.limits.attempts_max));
-        let end = match last.take() {
-            Some((counts, end)) if counts == (used, attempts_max) => end,
-            Some(_) | None => {
-                let counts = format!("{used} of {attempts_max} attempts used");
-                End::decided(Status::Failed, &format!("{WORKER}{worker} {fate}; {counts}"))
-            }
-        };
-        if used < attempts_max {
-            self.requeue_for_retry(id, &end, None);
         } else {
-            self.finish_job(id, end.clone(), events);
+            let (used, attempts_max) = (
+                job.attempts_used(),
+                job.attempt_limit_for_worker_deaths(self.limits.attempts_max),
+            );
+            let end = match last.take() {
+                Some((counts, end)) if counts == (used, attempts_max) => end,
+                Some(_) | None => {
+                    let counts = format!("{used} of {attempts_max} attempts used");
+                    End::decided(Status::Failed, &format!("{WORKER}{worker} {fate}; {counts}"))
+                }
+            };
+            if used < attempts_max {
+                self.requeue_for_retry(id, &end, None);
+            } else if is_beside_wait {
+                self.requeue_for_retry(id, &end, self.hold_before_repeat(job, None));
+            } else {
+                self.finish_job(id, end.clone(), events);
+            }
+            *last = Some(((used, attempts_max), end));
         }
-        *last = Some(((used, attempts_max), end));
+        if is_beside_wait {
+            self.seal_for_repeat(id);
+        }
     }
 }
 

@@ -149,15 +149,10 @@ impl Machine {
         let wait = self.current_wait(job)?;
         let (name, until_ms) = (wait.name, wait.until_ms?);
         let until = format_utc(until_ms);
+        let mut text = self.describe_retry_beside_wait(job).unwrap_or_default();
         if wait.sleep {
-            let text = format!("It is sleeping in '{name}' until {until}.");
+            text += &format!("It is sleeping in '{name}' until {until}.");
             return Some(JobReason::Sleeping { text, name, until_ms });
-        }
-        let mut text = String::new();
-        if job.is_retrying_beside_wait() {
-            let at = self.calendar.hold_end_wall_time(job).map(format_utc);
-            let when = at.map_or("now".into(), |at| format!("at {at}"));
-            text += &format!("A step has failed, and its retry is due {when}. ");
         }
         if let Some(other) = job.signal_records().iter().rfind(|it| it.is_unread()) {
             text += &format!("It has an unread value of the signal '{}'. ", other.signal_name());
@@ -170,6 +165,25 @@ impl Machine {
         text += &format!("It is waiting for the signal '{name}' until {until}. ");
         text += &format!("To send it: raftq send {} {word} [VALUE]{key}", job.id);
         Some(JobReason::Waiting { text, name, until_ms })
+    }
+
+    /// Says when a job runs again although its wait is open.
+    fn describe_retry_beside_wait(&self, job: &Job) -> Option<String> {
+        job.is_retrying_beside_wait().then(|| {
+            let at = self.calendar.hold_end_wall_time(job).map(format_utc);
+            let when = at.map_or("now".into(), |at| format!("at {at}"));
+            if !job.is_repeating_lost_attempt() {
+                format!("A step has failed, and its retry is due {when}. ")
+            } else if job.held_ms().is_some() && job.held_ms() == job.wait_deadline_ms() {
+                format!(
+                    "An attempt was lost or interrupted beside its wait, and is not repeated before \
+                     the wait ends. To repeat it now: raftq run-now {}. ",
+                    job.id
+                )
+            } else {
+                format!("An attempt was lost or interrupted beside its wait, and is repeated {when}. ")
+            }
+        })
     }
 
     /// Prefer to report a prerequisite that needs a retry, and otherwise a prerequisite that is

@@ -2,8 +2,9 @@
 //!
 //! 1. A wait has one outcome: the oldest unread value of its signal, or else the timeout. Each
 //!    value is therefore received at most once, and in order.
-//! 2. An attempt that finds a wait open ends in that wait, and uses no retry.
-//! 3. The job is then held until the signal or the deadline, and no longer.
+//! 2. An attempt that finds a wait open ends in that wait, and uses no retry. If it is lost or
+//!    interrupted, it is repeated while attempts are left, and the job does not fail meanwhile.
+//! 3. The job is held until the signal or the deadline, and no longer. It then has all its retries.
 //! 4. A signal accepts one value per key, until a plain wait closes it. Only the last value that a
 //!    failed job received can be replaced.
 
@@ -15,10 +16,11 @@ use bytes::Bytes;
 use crate::jobs::command::{Command, Outcome};
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{NewSignal, Signal, SignalState, WaitRequest};
+use crate::jobs::next_step::NextStep;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;
-use crate::types::{Fence, JobId, Millis};
+use crate::types::{Fence, JobId, Level, Millis};
 
 /// Follows each job whose first wait or signal it has seen.
 #[derive(Debug, Default)]
@@ -32,6 +34,10 @@ struct JobWaits {
     /// The waits in the order in which they were last found unresolved.
     order: Vec<Arc<str>>,
     sealed: Option<SealedAttempt>,
+    /// Set from the loss of a sealed attempt until the job is suspended or woken.
+    is_repeating: bool,
+    /// The last attempt that was seen running.
+    started: Option<Fence>,
     /// The wait that a manual retry reopens.
     last_timeout: Option<Arc<str>>,
     /// The wait whose value can be replaced.
@@ -60,8 +66,49 @@ struct SealedAttempt {
     fence: Fence,
     name: Arc<str>,
     attempts_used: u32,
+    interruptions: u32,
     /// Set by `run-now`.
     may_start_early: bool,
+    end: Option<AttemptEnd>,
+}
+
+/// How an attempt ended beside an open wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AttemptEnd {
+    /// It reached the wait, and then reported or timed out.
+    Suspended,
+    /// It was lost or interrupted.
+    Lost,
+    /// It repeated a lost attempt, and failed before the wait.
+    RepeatFailed,
+}
+
+/// Returns whether a command that ended an attempt did so before its worker had finished it.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other commands take attempts from workers")]
+fn is_loss(command: &Command, fence: Fence) -> bool {
+    match command {
+        Command::By(_, command) => is_loss(command, fence),
+        Command::ReportAttempts(reports) => {
+            let own = reports.iter().find(|it| it.update.fence == fence);
+            own.is_some_and(|it| it.next == NextStep::Interrupted)
+        }
+        Command::UpdateJobStatus(_)
+        | Command::BatchUpdateJobStatus(_)
+        | Command::ExpireAttempts(_)
+        | Command::WaitForSignal(_) => false,
+        _ => true,
+    }
+}
+
+fn interruptions(job: &Job) -> u32 {
+    job.extra.as_ref().map_or(0, |extra| extra.interrupted)
+}
+
+impl SealedAttempt {
+    fn new(job: &Job, fence: Fence, name: Arc<str>) -> Self {
+        let (attempts_used, interruptions) = (job.attempts_used(), interruptions(job));
+        Self { fence, name, attempts_used, interruptions, may_start_early: false, end: None }
+    }
 }
 
 impl SignalWatch {
@@ -98,7 +145,9 @@ impl SignalWatch {
                 }
                 _ => {}
             }
-            waits.check_suspension(job, now)?;
+            waits.check_start(job, machine)?;
+            waits.record_attempt_end(job, command, machine.level());
+            waits.check_suspension(job, machine)?;
         }
         Ok(())
     }
@@ -113,7 +162,7 @@ impl JobWaits {
             if let Some(reopened) = self.last_timeout.take() {
                 self.waits.remove(&reopened);
             }
-            self.sealed = None;
+            (self.sealed, self.is_repeating) = (None, false);
         }
         self.has_finished = job.status.is_final();
         if let (Command::RunNow(ids), Some(sealed)) = (command, &mut self.sealed) {
@@ -162,9 +211,9 @@ impl JobWaits {
         self.last_timeout =
             (found.state == SignalState::TimedOut && !request.sleep).then(|| Arc::clone(&name));
         if !wait.has_outcome {
-            let attempts_used = job.attempts_used();
-            self.sealed =
-                Some(SealedAttempt { fence, name, attempts_used, may_start_early: false });
+            self.sealed = Some(SealedAttempt::new(job, fence, name));
+        } else if self.sealed.as_ref().is_some_and(|it| it.name == name) {
+            self.is_repeating = false;
         }
         Ok(())
     }
@@ -217,25 +266,87 @@ impl JobWaits {
         })
     }
 
-    fn check_suspension(&self, job: &Job, now: Millis) -> Result<(), Violation> {
+    /// Returns until when a wait holds its job.
+    fn hold_of(&self, wait: &Wait) -> Option<Millis> {
+        (!self.has_unread_value(&wait.signal)).then_some(wait.deadline)
+    }
+
+    /// Checks that a woken job starts with all its retries.
+    fn check_start(&mut self, job: &Job, machine: &Machine) -> Result<(), Violation> {
+        if job.status != Status::Running || job.fence() == self.started {
+            return Ok(());
+        }
+        let previous = std::mem::replace(&mut self.started, job.fence());
+        let sealed = self.sealed.as_ref().filter(|it| Some(it.fence) == previous);
+        let wait = sealed.and_then(|it| self.waits.get(&it.name));
+        let is_woken = wait.is_some_and(|it| self.hold_of(it).is_none_or(|at| at <= machine.now()));
+        self.is_repeating &= !is_woken;
+        if is_woken && machine.level() >= Level::REPEATS && job.attempts_used() != 1 {
+            return Err(format!("job {} was woken without all its retries", job.id));
+        }
+        Ok(())
+    }
+
+    /// Notes how an attempt beside an open wait has ended, in the entry that ended it.
+    fn record_attempt_end(&mut self, job: &Job, command: &Command, level: Level) {
+        let (Some(sealed), Some(fence)) = (&mut self.sealed, job.fence()) else { return };
+        if !matches!(job.status, Status::Pending | Status::Failed) {
+            return;
+        }
+        let is_lost = level >= Level::REPEATS && is_loss(command, fence);
+        if sealed.fence != fence && self.is_repeating {
+            let end = Some(if is_lost { AttemptEnd::Lost } else { AttemptEnd::RepeatFailed });
+            *sealed = SealedAttempt {
+                fence,
+                may_start_early: false,
+                end,
+                name: Arc::clone(&sealed.name),
+                ..*sealed
+            };
+        } else if sealed.fence == fence && sealed.end.is_none() {
+            sealed.end = Some(if is_lost { AttemptEnd::Lost } else { AttemptEnd::Suspended });
+            self.is_repeating = is_lost;
+        }
+    }
+
+    fn check_suspension(&self, job: &Job, machine: &Machine) -> Result<(), Violation> {
         let has_ended = !matches!(job.status, Status::Running | Status::Cancelled);
         let sealed = self.sealed.as_ref().filter(|it| has_ended && job.fence() == Some(it.fence));
         let Some((sealed, wait)) = sealed.and_then(|it| Some((it, self.waits.get(&it.name)?)))
         else {
             return Ok(());
         };
-        let until = (!self.has_unread_value(&wait.signal)).then_some(wait.deadline);
-        let fault = match job.held_ms() {
+        let (now, until, used) = (machine.now(), self.hold_of(wait), job.attempts_used());
+        let retried_max = job.options().retries + 1;
+        let is_repeated = match sealed.end {
+            Some(AttemptEnd::Lost) => used <= machine.limits().attempts_max.max(retried_max),
+            Some(AttemptEnd::RepeatFailed) => used <= retried_max,
+            Some(AttemptEnd::Suspended) | None => false,
+        };
+        // A job that has no attempt left can still lose one for free.
+        let may_start_early = is_repeated
+            || sealed.may_start_early
+            || sealed.end == Some(AttemptEnd::Lost) && has_released_last_attempt(job);
+        let fault = match (sealed.end, job.held_ms()) {
             _ if job.status != Status::Pending => "finished",
-            _ if job.attempts_used() != sealed.attempts_used => "used a retry",
-            held @ Some(_) if held != until => "lost its wake-up",
-            None if until.is_some_and(|at| now < at) && !sealed.may_start_early => "woke early",
-            Some(_) | None => return Ok(()),
+            _ if interruptions(job) != sealed.interruptions => "counted an interruption",
+            (Some(AttemptEnd::Suspended), _) if used != sealed.attempts_used => "used a retry",
+            (Some(AttemptEnd::Lost), Some(_)) if is_repeated => "did not repeat a lost attempt",
+            (_, held @ Some(_)) if is_repeated && held <= until => return Ok(()),
+            (_, held @ Some(_)) if held != until => "lost its wake-up",
+            (_, None) if until.is_some_and(|at| now < at) && !may_start_early => "woke early",
+            (_, Some(_) | None) => return Ok(()),
         };
         Err(format!(
-            "job {} {fault} at {now:?} in {wait:?}; expected it to be suspended exactly until the \
-             signal or the deadline",
+            "job {} {fault} at {now:?} in {wait:?} after {sealed:?}; expected it to repeat a lost \
+             attempt, and otherwise to be suspended exactly until the signal or the deadline",
             job.id
         ))
     }
+}
+
+/// Returns whether the job's last attempt was requeued under the same number.
+fn has_released_last_attempt(job: &Job) -> bool {
+    let last = job.extra.as_ref().and_then(|extra| extra.past.back());
+    last.is_some_and(|past| past.attempt == job.attempt)
 }

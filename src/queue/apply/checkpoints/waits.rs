@@ -1,8 +1,8 @@
 //! Applies waits, from [`Level::WAITS`] on.
 //!
-//! An attempt that finds its wait open is *sealed*: however it ends, its job is *suspended* until
-//! the signal or the deadline. The suspension looks for the signal again, so a signal that arrives
-//! while the attempt is ending is not lost.
+//! An attempt that finds its wait open is *sealed*: when it ends, its job is *suspended* until the
+//! signal or the deadline. The suspension looks for the signal again, so a signal that arrives
+//! while the attempt is ending is not lost. `repeats.rs` handles an attempt that never gets to end.
 
 use std::sync::Arc;
 
@@ -79,6 +79,8 @@ impl Machine {
                 );
                 signals.latest.timed_out = (has_timed_out && !sleep).then(|| Arc::clone(name));
                 signals.latest.received = is_replaceable.then(|| Arc::clone(name));
+                let is_awaited = signals.latest.sealed.as_ref().is_some_and(|it| it.1 == *name);
+                signals.latest.is_repeating &= !(is_resolved && is_awaited);
                 if !is_resolved {
                     signals.latest.sealed = Some((fence, Arc::clone(name)));
                     let attempts = &mut signals.latest.attempts;
@@ -111,6 +113,7 @@ impl Machine {
         self.change_job(id, |job| {
             job.status = Status::Pending;
             job.attempt = job.attempt.saturating_add(1);
+            job.end_repeat();
             job.with_extra(|extra| {
                 (extra.forgiven, extra.held_ms) = (extra.forgiven.saturating_add(1), held_ms);
             });
@@ -142,10 +145,10 @@ impl Machine {
         let job = self.jobs.get(&update.job).filter(|job| job.status == Status::Running);
         if let Some(job) = job.filter(|job| job.attempts_used() <= job.options().retries)
             && let Some(record) = job.wait_that_ended_attempt(update.fence)
-            && let Some(wait) = record.wait.filter(|wait| !wait.is_sleep)
+            && record.wait.is_some_and(|wait| !wait.is_sleep)
         {
             let retry_ms = Millis(self.now.0.saturating_add(next_backoff_ms(job)));
-            let held_ms = record.sent.is_none().then_some(retry_ms.min(wait.deadline_ms));
+            let held_ms = record.hold_until_wait_ends_or(Some(retry_ms));
             self.requeue_for_retry(update.job, &End::reported(&update.verdict), held_ms);
         }
     }
@@ -158,9 +161,23 @@ impl Job {
         update: &StatusUpdate,
         next: NextStep,
     ) -> bool {
+        // A repeat that was sealed by its end has never seen the wait.
         self.wait_that_ended_attempt(update.fence).is_some()
+            && self.attempt_ended_by_wait(update.fence).is_some()
             && !self.status.is_final()
             && next != NextStep::Final
+    }
+
+    /// Returns whether a pending job's signal has arrived, or its deadline has passed.
+    pub(in crate::queue) fn is_woken(&self, now: Millis) -> bool {
+        let until = |record: &SignalRecord| record.hold_until_wait_ends_or(None);
+        self.suspending_wait().is_some_and(|record| until(record).is_none_or(|at| at <= now))
+    }
+
+    /// Gives a woken job all its retries. The code before its wait runs again, and may fail too.
+    pub(in crate::queue) fn start_after_wait(&mut self) {
+        self.reset_attempt_count();
+        self.end_repeat();
     }
 
     /// Records that the job has made progress, so that its last wait keeps its outcome.

@@ -1,0 +1,68 @@
+//! Repeats an attempt that was lost or interrupted beside an open wait, from [`Level::REPEATS`] on.
+//!
+//! Such an attempt may have been in the step that asks for the signal, so the job cannot simply
+//! wait. It is *repeating* until an attempt ends in the wait, or the wait is over. Meanwhile:
+//!
+//! - Every attempt that is lost, interrupted or failed counts as sealed, even if it did not reach
+//!   the wait. The signal and the deadline therefore wake the job.
+//! - Only a final error fails the job. Without attempts left, it waits.
+
+use crate::jobs::job::Status;
+use crate::jobs::next_step::NextStep;
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{JobId, Level, Millis};
+
+impl Machine {
+    pub(in crate::queue) fn repeats_lost_attempts(&self) -> bool {
+        self.level >= Level::REPEATS && !is_planted(Bug::LostAttemptWaits)
+    }
+
+    /// Returns whether a report interrupts a running attempt that must be repeated.
+    pub(in crate::queue) fn interrupts_sealed_attempt(&self, job: &Job, next: NextStep) -> bool {
+        next == NextStep::Interrupted
+            && job.status == Status::Running
+            && self.repeats_lost_attempts()
+    }
+
+    /// Returns until when a job is held before its next repeat: `retry_ms` or the end of its wait,
+    /// whichever comes first.
+    pub(in crate::queue) fn hold_before_repeat(
+        &self,
+        job: &Job,
+        retry_ms: Option<Millis>,
+    ) -> Option<Millis> {
+        let (_, name) = job.signals()?.latest.sealed.as_ref()?;
+        job.find_wait(name)?.1.hold_until_wait_ends_or(retry_ms)
+    }
+
+    /// Seals the last attempt of a job that was just requeued beside its open wait. This cannot
+    /// precede the requeue, because a lost worker's job cannot be changed while it is running.
+    pub(in crate::queue) fn seal_for_repeat(&mut self, id: JobId) {
+        self.change_job(id, |job| {
+            let fence = job.fence().expect("a requeued job has had an attempt");
+            job.change_signals(|it| {
+                it.latest.sealed = it.latest.sealed.take().map(|(_, name)| (fence, name));
+                it.latest.is_repeating = true;
+            });
+        });
+    }
+}
+
+impl Job {
+    pub(crate) fn is_repeating_lost_attempt(&self) -> bool {
+        self.signals().is_some_and(|signals| signals.latest.is_repeating)
+    }
+
+    /// Returns whether the running attempt is sealed, or repeats one that was.
+    pub(in crate::queue) fn runs_beside_open_wait(&self) -> bool {
+        self.is_repeating_lost_attempt() || self.last_attempt_reached_unresolved_wait()
+    }
+
+    pub(super) fn end_repeat(&mut self) {
+        if self.is_repeating_lost_attempt() {
+            self.change_signals(|it| it.latest.is_repeating = false);
+        }
+    }
+}
