@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 
 use crate::cli::arrays::array_counts_and_size;
-use crate::cli::dead::report_jobs_with_stale_inputs;
+use crate::cli::dead::{ReopenedWaits, report_jobs_with_stale_inputs};
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
@@ -18,6 +18,7 @@ use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{
     WorkflowChangedShape, WorkflowShape, format_counts, format_stale_input_notice,
 };
+use crate::jobs::bulk::KeptProgress;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::tasks::block_on;
@@ -49,7 +50,14 @@ enum WorkflowVerb {
     /// Completed jobs do not run again, and saved steps are kept. A job whose steps are based on
     /// an input that runs again needs `raftq dead retry --restart`. Names the jobs on stderr, and
     /// prints their number.
-    Retry(Member),
+    Retry {
+        #[command(flatten)]
+        member: Member,
+
+        /// Keep the timeout of each job's last wait, as `raftq dead retry --keep-waits` does.
+        #[arg(long)]
+        keep_waits: bool,
+    },
     /// Cancel all pending and running jobs of a workflow.
     ///
     /// Names them on stderr, and prints their number.
@@ -74,13 +82,19 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
                 false => print_workflow(&workflow, session, out)?,
             }
         }
-        WorkflowVerb::Retry(member) => {
+        WorkflowVerb::Retry { member, keep_waits } => {
             let id = job_ids::resolve_one(&member.id, LookupPurpose::Change, session)?;
-            let mut retried = Vec::new();
-            let retry =
-                session.async_client().retry_workflow_with_observer(id, |id| retried.push(id));
+            let keeps = KeptProgress::from_options(false, *keep_waits).map_err(Failure::usage)?;
+            let retryable = session.told(client.workflow(id), Effect::Writes)?.retryable;
+            let (waits, mut retried) =
+                (ReopenedWaits::find(&retryable, keeps, session), Vec::new());
+            let retry = session
+                .async_client()
+                .retry_workflow_with_observer(id, keeps, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
             print_changed_jobs("retried", &retried, session);
+            let retried = BTreeSet::from_iter(retried);
+            waits.report(|id| retried.contains(&id));
             print_changed_count(
                 id,
                 count?,

@@ -110,6 +110,10 @@ pub struct JobShape {
     /// a single job was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stale_inputs: bool,
+    /// The wait that a retry without `keep_waits` starts again. Present only if a single job was
+    /// requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retry_reopens: Option<String>,
     /// In lists: the start of the command or payload, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     preview: Option<String>,
@@ -154,7 +158,16 @@ impl JobShape {
 
     /// Like [`JobShape::whole`], with the job's lease, usage, checkpoints and signals.
     pub(crate) fn from_record(record: &JobRecord) -> Self {
-        let JobRecord { job, lease, usage, checkpoints, stale_inputs, signals, wait } = record;
+        let JobRecord {
+            job,
+            lease,
+            usage,
+            checkpoints,
+            stale_inputs,
+            signals,
+            wait,
+            retry_reopens,
+        } = record;
         let whole = Self::whole(job);
         let usage = usage.as_ref().zip(job.fence);
         Self {
@@ -162,6 +175,7 @@ impl JobShape {
             usage: usage.map(|(usage, last)| JobUsageShape::new(usage, last)).unwrap_or_default(),
             checkpoints: checkpoints.iter().map(CheckpointShape::without_value).collect(),
             stale_inputs: *stale_inputs,
+            retry_reopens: retry_reopens.clone(),
             waiting_for: wait.as_ref().map(SignalShape::without_value),
             signals: signals.iter().map(SignalShape::without_value).collect(),
             timeline: Some(
@@ -239,6 +253,7 @@ impl From<&JobView> for JobShape {
             waiting_for: None,
             signals: Vec::new(),
             stale_inputs: false,
+            retry_reopens: None,
             preview: job.preview.clone(),
             body: None,
             timeline: None,

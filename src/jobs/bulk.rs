@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::msgpack::unpack::list;
-use crate::types::JobId;
+use crate::types::{JobId, Level};
 
 /// The id that a client chooses for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -24,6 +24,8 @@ pub enum Action {
     Purge = 4,
     Restart = 5,
     RestartIgnoringAfter = 6,
+    RetryKeepingWaits = 7,
+    RetryKeepingWaitsIgnoringAfter = 8,
 }
 
 /// How a manual retry differs from the plain one.
@@ -31,18 +33,51 @@ pub enum Action {
 pub(crate) struct RetryMode {
     /// The jobs do not wait for prerequisites, batches or start times.
     pub(crate) ignores_after: bool,
-    /// The jobs lose their checkpoints.
-    pub(crate) restarts: bool,
+    pub(crate) keeps: KeptProgress,
+}
+
+/// What a manual retry keeps of a job's progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum KeptProgress {
+    /// The job loses its checkpoints, waits and signals.
+    Nothing,
+    /// The job keeps those, but starts its last wait again if that timed out.
+    #[default]
+    Steps,
+    /// The job also keeps that timeout.
+    StepsAndWaits,
 }
 
 #[cfg(feature = "server")]
+impl KeptProgress {
+    /// Interprets the options `restart` and `keep-waits`.
+    pub(crate) fn from_options(restart: bool, keep_waits: bool) -> Result<Self, String> {
+        match (restart, keep_waits) {
+            (false, false) => Ok(Self::Steps),
+            (false, true) => Ok(Self::StepsAndWaits),
+            (true, false) => Ok(Self::Nothing),
+            (true, true) => {
+                Err("a restart discards all waits, so it cannot keep them: choose one \
+                                 of the two options"
+                    .into())
+            }
+        }
+    }
+}
+
 impl RetryMode {
+    pub(crate) fn keeping(keeps: KeptProgress) -> Self {
+        Self { ignores_after: false, keeps }
+    }
+
     pub(crate) fn action(self) -> Action {
-        match (self.restarts, self.ignores_after) {
-            (false, false) => Action::Retry,
-            (false, true) => Action::RetryIgnoringAfter,
-            (true, false) => Action::Restart,
-            (true, true) => Action::RestartIgnoringAfter,
+        match (self.keeps, self.ignores_after) {
+            (KeptProgress::Steps, false) => Action::Retry,
+            (KeptProgress::Steps, true) => Action::RetryIgnoringAfter,
+            (KeptProgress::Nothing, false) => Action::Restart,
+            (KeptProgress::Nothing, true) => Action::RestartIgnoringAfter,
+            (KeptProgress::StepsAndWaits, false) => Action::RetryKeepingWaits,
+            (KeptProgress::StepsAndWaits, true) => Action::RetryKeepingWaitsIgnoringAfter,
         }
     }
 }
@@ -50,10 +85,24 @@ impl RetryMode {
 impl Action {
     /// Returns `None` unless this action is a retry.
     pub(crate) fn retry_mode(self) -> Option<RetryMode> {
-        let ignores_after = matches!(self, Self::RetryIgnoringAfter | Self::RestartIgnoringAfter);
-        let restarts = matches!(self, Self::Restart | Self::RestartIgnoringAfter);
-        (ignores_after || restarts || self == Self::Retry)
-            .then_some(RetryMode { ignores_after, restarts })
+        let (keeps, ignores_after) = match self {
+            Self::Cancel | Self::RunNow | Self::Purge => return None,
+            Self::Retry => (KeptProgress::Steps, false),
+            Self::RetryIgnoringAfter => (KeptProgress::Steps, true),
+            Self::Restart => (KeptProgress::Nothing, false),
+            Self::RestartIgnoringAfter => (KeptProgress::Nothing, true),
+            Self::RetryKeepingWaits => (KeptProgress::StepsAndWaits, false),
+            Self::RetryKeepingWaitsIgnoringAfter => (KeptProgress::StepsAndWaits, true),
+        };
+        Some(RetryMode { ignores_after, keeps })
+    }
+
+    /// Returns the level that a bulk operation with this action requires.
+    pub(crate) fn bulk_level(self) -> Level {
+        match self.retry_mode().is_some_and(|mode| mode.keeps == KeptProgress::StepsAndWaits) {
+            true => Level::REPEATS,
+            false => Level::RESILIENCE,
+        }
     }
 
     /// Returns whether this is a retry after which the jobs wait for their prerequisites again.

@@ -197,6 +197,8 @@ commands! {
         /// Sets whether the leader records the owners of new commands.
         SetOwners(enabled: bool) = 54,
         ChangeGroupException(queue: QueueName, group: GroupName, change: ExceptionChange) = 55,
+        /// Retries jobs, whose last waits keep their timeouts. See [`Command::RestartJob`].
+        RetryJobKeepingWaits(ids: Vec<JobId>, ignores_after: bool) = 57,
     }
 }
 
@@ -213,6 +215,7 @@ impl Command {
             | Self::RetryJob(_)
             | Self::RetryJobIgnoringAfter(_)
             | Self::RestartJob(..)
+            | Self::RetryJobKeepingWaits(..)
             | Self::UpdateJobs(..)
             | Self::ChangeLimits(_)
             | Self::ChangeGroupRules(..)
@@ -293,8 +296,9 @@ impl Command {
             | Self::ChangeLimits(_) => Level::ORDERING,
             Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
             Self::ChangeGroupRules(..) | Self::RunNow(_) | Self::NoteAttempt(_) => Level::GROUPS,
-            Self::StageJobs(_)
-            | Self::RunStaged(_)
+            Self::StageJobs(part) => part.action.bulk_level(),
+            Self::RetryJobKeepingWaits(..) => Level::REPEATS,
+            Self::RunStaged(_)
             | Self::RegisterProcess(..)
             | Self::GrowLeases(_)
             | Self::ExpireLeases(_)
@@ -336,6 +340,7 @@ impl Command {
             | Self::RetryJob(ids)
             | Self::RetryJobIgnoringAfter(ids)
             | Self::RestartJob(ids, _)
+            | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
             | Self::RunNow(ids) => ids,
             Self::SendSignal(signal) => std::slice::from_ref(&signal.job),
@@ -353,6 +358,7 @@ impl Command {
             | Self::RetryJob(ids)
             | Self::RetryJobIgnoringAfter(ids)
             | Self::RestartJob(ids, _)
+            | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
             | Self::RunNow(ids) => Some(ids),
             _ => None,
@@ -393,6 +399,7 @@ impl Command {
             | Self::PurgeJob(ids)
             | Self::RunNow(ids)
             | Self::RestartJob(ids, _)
+            | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
             Self::WriteCheckpoints(writes) => describe_list(writes, |write| write.job),

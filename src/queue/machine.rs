@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::jobs::access::By;
-use crate::jobs::bulk::RetryMode;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::change::Change;
 use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
 use crate::jobs::job::{JobView, NewJob, Status};
@@ -370,11 +370,15 @@ impl Machine {
                 self.retry_unless_array_elements_omitted(ids, RetryMode::default(), events)
             }
             Command::RetryJobIgnoringAfter(ids) => {
-                let mode = RetryMode { ignores_after: true, restarts: false };
+                let mode = RetryMode { ignores_after: true, ..RetryMode::default() };
                 self.retry_unless_array_elements_omitted(ids, mode, events)
             }
             &Command::RestartJob(ref ids, ignores_after) => {
-                let mode = RetryMode { ignores_after, restarts: true };
+                let mode = RetryMode { ignores_after, keeps: KeptProgress::Nothing };
+                self.retry_unless_array_elements_omitted(ids, mode, events)
+            }
+            &Command::RetryJobKeepingWaits(ref ids, ignores_after) => {
+                let mode = RetryMode { ignores_after, keeps: KeptProgress::StepsAndWaits };
                 self.retry_unless_array_elements_omitted(ids, mode, events)
             }
             Command::UpdateJobs(ids, correction, for_retry) => Outcome::JobsChanged(

@@ -295,6 +295,12 @@ impl Job {
         self.find_wait(name).filter(|_| self.status == Status::Failed)
     }
 
+    /// Returns the name of the wait that a plain retry of this job would start again.
+    pub(crate) fn wait_reopened_by_retry(&self) -> Option<&str> {
+        let is_retryable = matches!(self.status, Status::Failed | Status::Cancelled);
+        self.signals()?.latest.timed_out.as_deref().filter(|_| is_retryable)
+    }
+
     /// Returns the limit on unread values, if the job has reached it.
     pub(in crate::queue) fn reached_unread_limit(&self, level: Level) -> Option<usize> {
         let records = self.signal_records().iter();

@@ -429,7 +429,11 @@ fn result_of_bulk_job(action: Action, why: Rejection, machine: &Machine) -> Resu
             Action::Retry
             | Action::RetryIgnoringAfter
             | Action::Restart
-            | Action::RestartIgnoringAfter => result_of_retry(&RetryOutcome::Refused(status)),
+            | Action::RestartIgnoringAfter
+            | Action::RetryKeepingWaits
+            | Action::RetryKeepingWaitsIgnoringAfter => {
+                result_of_retry(&RetryOutcome::Refused(status))
+            }
             Action::Purge => result_of_purge(&PurgeOutcome::Open(status)),
             Action::RunNow => Err(Refusal::failed_precondition(format!(
                 "{WRONG_STATUS}{}: only a pending job has a delay to skip",

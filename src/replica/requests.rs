@@ -75,7 +75,16 @@ impl<W> Replica<W> {
                 );
             }
             Request::SendKeyedSignal { id, name, value, json, key } => {
-                let options = SendOptions { key: Some(key), replace: false };
+                let options = SendOptions { key: Some(key), ..SendOptions::default() };
+                self.propose_signal(
+                    NewSignal::new(id, &name, value, json),
+                    options,
+                    waiter,
+                    arrived,
+                );
+            }
+            Request::AnswerWait { id, name, value, json, key, wait } => {
+                let options = SendOptions { key, replace: false, wait: Some(wait) };
                 self.propose_signal(
                     NewSignal::new(id, &name, value, json),
                     options,
@@ -84,7 +93,7 @@ impl<W> Replica<W> {
                 );
             }
             Request::ReplaceSignal { id, name, value, json, key } => {
-                let options = SendOptions { key, replace: true };
+                let options = SendOptions { key, replace: true, wait: None };
                 self.propose_signal(
                     NewSignal::new(id, &name, value, json),
                     options,
@@ -120,6 +129,17 @@ impl<W> Replica<W> {
             }
             Request::RestartJobs { ids, ignore_after: true } => {
                 self.propose_for_request(Command::RestartJob(ids, true), waiter, arrived);
+            }
+            Request::RetryJobsKeepingWaits { ids, ignore_after: false } => {
+                self.retry_jobs(
+                    ids,
+                    |ids| Command::RetryJobKeepingWaits(ids, false),
+                    waiter,
+                    arrived,
+                );
+            }
+            Request::RetryJobsKeepingWaits { ids, ignore_after: true } => {
+                self.propose_for_request(Command::RetryJobKeepingWaits(ids, true), waiter, arrived);
             }
             Request::RetryJobsIgnoringAfter { ids } => {
                 self.propose_for_request(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
@@ -183,6 +203,7 @@ impl<W> Replica<W> {
             | Request::GetOwners
             | Request::ListOwnedJobs { .. }
             | Request::ListWaitingJobs { .. }
+            | Request::CheckRetry { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

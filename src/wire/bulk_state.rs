@@ -27,6 +27,10 @@ impl Action {
             Self::RetryIgnoringAfter => Request::RetryJobsIgnoringAfter { ids },
             Self::Restart => Request::RestartJobs { ids, ignore_after: false },
             Self::RestartIgnoringAfter => Request::RestartJobs { ids, ignore_after: true },
+            Self::RetryKeepingWaits => Request::RetryJobsKeepingWaits { ids, ignore_after: false },
+            Self::RetryKeepingWaitsIgnoringAfter => {
+                Request::RetryJobsKeepingWaits { ids, ignore_after: true }
+            }
             Self::RunNow => Request::RunNow { ids },
             Self::Purge => Request::PurgeJobs { ids },
         }

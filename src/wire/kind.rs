@@ -214,6 +214,12 @@ kinds! {
     LIST_WAITING_JOBS = 0x74 in crate,
     /// Says why a script is about to be killed at a wait.
     NOTE_WAIT_ERROR = 0x75 in crate,
+    /// Retries jobs, whose last waits keep their timeouts.
+    RETRY_KEEPING_WAITS = 0x76 in crate,
+    /// Finds the waits that a retry would start again.
+    CHECK_RETRY = 0x77 in crate,
+    /// Sends a value to one wait, and to no later one.
+    ANSWER_WAIT = 0x78 in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -321,6 +327,8 @@ kinds! {
     OWNERS = 0xee in crate,
     /// The response to `LIST_WAITING_JOBS`.
     WAITING_JOBS = 0xf4 in crate,
+    /// The response to `CHECK_RETRY`.
+    RETRY_CHECKED = 0xf7 in crate,
 }
 
 /// Set in the kind of every response.

@@ -173,6 +173,8 @@ pub enum Reply {
     Owners(OwnerSettings),
     /// A page of jobs, each with the wait that holds it.
     WaitingJobs(Box<WaitingPage>),
+    /// The jobs that would wait again, each with the name of that wait.
+    RetryChecked(Vec<(JobId, String)>),
     Workflow(Box<Workflow>),
     /// The live workers that have declared resources.
     Resources(Vec<WorkerResources>),

@@ -100,6 +100,7 @@ impl Reply {
             Self::SignalSent(_) => kind::SIGNAL_SENT,
             Self::Owners(_) => kind::OWNERS,
             Self::WaitingJobs(_) => kind::WAITING_JOBS,
+            Self::RetryChecked(_) => kind::RETRY_CHECKED,
             Self::Workflow(_) => kind::WORKFLOW,
             Self::Resources(_) => kind::RESOURCES,
             Self::NeedsChecked(_) => kind::NEEDS_CHECKED,
@@ -239,6 +240,7 @@ impl Reply {
                     + output.bytes.len()
                     + output.layout.as_ref().map_or(0, |it| it.memory())
             }
+            Self::RetryChecked(waits) => (1 + waits.len()) * ITEM_OVERHEAD_BYTES,
             Self::UnusedOutputFiles(attempts) => (1 + attempts.len()) * RESULT_BYTES,
             Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),
             Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.encoded_bytes_max(),
@@ -405,6 +407,9 @@ impl Reply {
             kind::SIGNAL_SENT => named::decode(name, body).map(Self::SignalSent),
             kind::OWNERS => named::decode(name, body).map(Self::Owners),
             kind::WAITING_JOBS => named::decode(name, body).map(Self::WaitingJobs),
+            kind::RETRY_CHECKED => {
+                named::decode(name, body).map(|ReopenedBody { waits }| Self::RetryChecked(waits))
+            }
             kind::WORKFLOW => named::decode(name, body).map(Self::Workflow),
             kind::USAGE => named::decode(name, body).map(Self::Usage),
             kind::RESOURCES => {
@@ -534,6 +539,7 @@ impl Reply {
             Self::SignalSent(receipt) => named::encode(receipt),
             Self::Owners(settings) => named::encode(settings),
             Self::WaitingJobs(page) => named::encode(page),
+            Self::RetryChecked(waits) => named::encode(&ReopenedBody { waits: waits.clone() }),
             Self::Workflow(workflow) => named::encode(workflow),
             Self::Usage(usage) => named::encode(usage),
             Self::Resources(workers) => named::encode(&ResourcesBody { workers: workers.clone() }),
@@ -560,6 +566,7 @@ impl Reply {
                 | Self::JobRecord(_)
                 | Self::Jobs { .. }
                 | Self::WaitingJobs(_)
+                | Self::RetryChecked(_)
                 | Self::Waited(_)
                 | Self::Workers(_)
                 | Self::Leases { .. }
@@ -606,10 +613,13 @@ struct RecordBody {
     signals: Vec<Signal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     wait: Option<Signal>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retry_reopens: Option<String>,
 }
 
 fn encode_job_record(record: &JobRecord) -> Bytes {
-    let JobRecord { job, lease, usage, checkpoints, stale_inputs, signals, wait } = record;
+    let JobRecord { job, lease, usage, checkpoints, stale_inputs, signals, wait, retry_reopens } =
+        record;
     let added = RecordBody {
         lease: *lease,
         usage: usage.clone(),
@@ -617,6 +627,7 @@ fn encode_job_record(record: &JobRecord) -> Bytes {
         stale_inputs: *stale_inputs,
         signals: signals.clone(),
         wait: wait.clone(),
+        retry_reopens: retry_reopens.clone(),
     };
     let (added, mut body) = (RecordKey { record: Some(added) }, BytesMut::new());
     reads::merge_encoded_maps(&named::encode(job), &named::encode(&added), &mut body);
@@ -626,19 +637,32 @@ fn encode_job_record(record: &JobRecord) -> Bytes {
 fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
     let job: Box<JobView> = named::decode(name, body)?;
     Ok(match named::decode::<RecordKey>(name, body)?.record {
-        Some(RecordBody { lease, usage, checkpoints, stale_inputs, signals, wait }) => {
-            Reply::JobRecord(Box::new(JobRecord {
-                job: *job,
-                lease,
-                usage,
-                checkpoints,
-                stale_inputs,
-                signals,
-                wait,
-            }))
-        }
+        Some(RecordBody {
+            lease,
+            usage,
+            checkpoints,
+            stale_inputs,
+            signals,
+            wait,
+            retry_reopens,
+        }) => Reply::JobRecord(Box::new(JobRecord {
+            job: *job,
+            lease,
+            usage,
+            checkpoints,
+            stale_inputs,
+            signals,
+            wait,
+            retry_reopens,
+        })),
         None => Reply::Job(job),
     })
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReopenedBody {
+    #[serde(deserialize_with = "list")]
+    waits: Vec<(JobId, String)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -698,7 +722,12 @@ fn job_bytes_max(job: &JobView) -> usize {
 fn record_bytes_max(record: &JobRecord) -> usize {
     let usage = record.usage.as_ref().map_or(0, usage_bytes_max);
     let signals: usize = record.signals.iter().chain(&record.wait).map(signal_bytes_max).sum();
-    job_bytes_max(&record.job) + usage + checkpoints_bytes_max(&record.checkpoints) + signals
+    let reopened = record.retry_reopens.as_ref().map_or(0, String::len);
+    job_bytes_max(&record.job)
+        + reopened
+        + usage
+        + checkpoints_bytes_max(&record.checkpoints)
+        + signals
 }
 
 fn signal_bytes_max(signal: &Signal) -> usize {

@@ -16,7 +16,7 @@ use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::correction::Correction;
 #[cfg(feature = "server")]
 use crate::jobs::job::signals::SendOptions;
-use crate::jobs::job::signals::{WaitRequest, invalid_signal_error};
+use crate::jobs::job::signals::{WaitRequest, invalid_signal_error, signal_name_error};
 use crate::jobs::job::waiting::WaitFilter;
 use crate::jobs::job::{Body, ERROR_BYTES_MAX, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::lease::Process;
@@ -560,6 +560,34 @@ requests! {
         } = LIST_WAITING_JOBS,
         /// Says why a script is about to be killed at a wait: `Reply::ProgressNoted`. Leader only.
         NoteWaitError { job: JobId, fence: Fence, error: String } = NOTE_WAIT_ERROR,
+        /// Like [`Request::RetryJobs`], but a wait that timed out does not start again.
+        RetryJobsKeepingWaits {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+            /// See [`Request::RetryJobsIgnoringAfter`].
+            #[serde(default)]
+            ignore_after: bool,
+        } = RETRY_KEEPING_WAITS,
+        /// Finds the waits that [`Request::RetryJobs`] would start again: `Reply::RetryChecked`.
+        /// Linearizable on any node.
+        CheckRetry {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+        } = CHECK_RETRY,
+        /// Like [`Request::SendSignal`], but only this wait may receive the value.
+        AnswerWait {
+            id: JobId,
+            name: String,
+            #[serde(default)]
+            value: Bytes,
+            #[serde(default)]
+            json: bool,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            key: Option<String>,
+            wait: String,
+        } = ANSWER_WAIT,
     }
 }
 
@@ -576,15 +604,19 @@ impl Request {
         name: String,
         value: Bytes,
         json: bool,
-        SendOptions { key, replace }: SendOptions,
+        SendOptions { key, replace, wait }: SendOptions,
     ) -> Result<Self, String> {
         if let Some(fault) = invalid_signal_error(&name, key.as_deref(), value.len()) {
             return Err(fault);
         }
-        Ok(match key {
-            _ if replace => Self::ReplaceSignal { id, name, value, json, key },
-            Some(key) => Self::SendKeyedSignal { id, name, value, json, key },
-            None => Self::SendSignal { id, name, value, json },
+        if let Some(fault) = wait.as_deref().and_then(signal_name_error) {
+            return Err(fault);
+        }
+        Ok(match (key, wait) {
+            (key, _) if replace => Self::ReplaceSignal { id, name, value, json, key },
+            (key, Some(wait)) => Self::AnswerWait { id, name, value, json, key, wait },
+            (Some(key), None) => Self::SendKeyedSignal { id, name, value, json, key },
+            (None, None) => Self::SendSignal { id, name, value, json },
         })
     }
 
@@ -648,11 +680,13 @@ impl Request {
             Self::RetryJobs { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
             Self::RetryJobsIgnoringAfter { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry").with_min_feature_level(Level::ORDERING) },
             Self::RestartJobs { .. } => const { &define_call((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart").with_min_feature_level(Level::RESILIENCE) },
+            Self::RetryJobsKeepingWaits { .. } => const { &define_call((k::RETRY_KEEPING_WAITS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "keep the waits of").with_min_feature_level(Level::REPEATS) },
             // Repeating the request could skip the job's next backoff too.
             Self::RunNow { .. } => const { &define_call((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").with_min_feature_level(Level::GROUPS) },
             // A repeat would be rejected if the update has let the job start.
             Self::UpdateJobs { .. } => const { &define_call((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").with_min_feature_level(Level::PLACEMENT) },
             Self::SendKeyedSignal { .. } => const { &define_call((k::SEND_KEYED_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal with a key to").with_min_feature_level(Level::SIGNAL_QUEUES) },
+            Self::AnswerWait { .. } => const { &define_call((k::ANSWER_WAIT, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "answer a wait of").with_min_feature_level(Level::REPEATS) },
             Self::ReplaceSignal { .. } => const { &define_call((k::REPLACE_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "replace a signal of").with_min_feature_level(Level::SIGNAL_QUEUES) },
             Self::SendSignal { .. } => const { &define_call((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to").with_min_feature_level(Level::WAITS) },
             Self::PurgeJobs { .. } => const { &define_call((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
@@ -676,6 +710,7 @@ impl Request {
             Self::ListWaitingJobs { .. } => const { &define_call((k::LIST_WAITING_JOBS, k::WAITING_JOBS), Follower, Reads, Read, 0, "list waiting jobs").with_min_feature_level(Level::SIGNAL_QUEUES) },
             Self::ListOwnedJobs { .. } => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs").with_min_feature_level(Level::OWNERS) },
             Self::WaitJobs { .. } => const { &define_call((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
+            Self::CheckRetry { .. } => const { &define_call((k::CHECK_RETRY, k::RETRY_CHECKED), Follower, Reads, Read, 0, "check the retry of").with_min_feature_level(Level::REPEATS) },
             Self::WhyJob { .. } => const { &define_call((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &define_call((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
             Self::ListLeases { .. } => const { &define_call((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").with_min_feature_level(Level::RESILIENCE) },
@@ -742,6 +777,8 @@ impl Request {
             | Self::PurgeJobs { ids }
             | Self::RunNow { ids }
             | Self::RestartJobs { ids, .. }
+            | Self::RetryJobsKeepingWaits { ids, .. }
+            | Self::CheckRetry { ids }
             | Self::StageJobs { ids, .. } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
             }
@@ -784,6 +821,10 @@ impl Request {
             }
             Self::SendKeyedSignal { name: signal, value, key, .. } => {
                 reject_if_invalid(name, invalid_signal_error(signal, Some(key), value.len()))?;
+            }
+            Self::AnswerWait { name: signal, value, key, wait, .. } => {
+                reject_if_invalid(name, invalid_signal_error(signal, key.as_deref(), value.len()))?;
+                reject_if_invalid(name, signal_name_error(wait))?;
             }
             Self::ReplaceSignal { name: signal, value, key, .. } => {
                 reject_if_invalid(name, invalid_signal_error(signal, key.as_deref(), value.len()))?;
@@ -896,6 +937,7 @@ impl Request {
                 }
             }
             Self::ChangeKeys(change) => change.level(),
+            Self::StageJobs { action, .. } => action.bulk_level(),
             Self::UpdateJobs { options, .. } if options.array_limit.is_some() => Level::OWNERS,
             Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
             Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
@@ -1024,6 +1066,7 @@ impl Request {
             | Self::SendSignal { id, .. }
             | Self::SendKeyedSignal { id, .. }
             | Self::ReplaceSignal { id, .. }
+            | Self::AnswerWait { id, .. }
             | Self::NoteWaitError { job: id, .. }
             | Self::ReadOutput(ReadOutput { id, .. })
             | Self::ReadOutputAtLeader(ReadOutput { id, .. })
@@ -1037,6 +1080,8 @@ impl Request {
             | Self::RunNow { ids }
             | Self::StageJobs { ids, .. }
             | Self::RestartJobs { ids, .. }
+            | Self::RetryJobsKeepingWaits { ids, .. }
+            | Self::CheckRetry { ids }
             | Self::UpdateJobs { ids, .. }
             | Self::PurgeJobs { ids } => ids.clone(),
             Self::UpdateJobStatus(update) => vec![update.job],

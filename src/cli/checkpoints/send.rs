@@ -58,7 +58,7 @@ pub(in crate::cli) struct SendArgs {
     file: Option<PathBuf>,
 
     /// Send one of many values. The key, such as an event's id, tells a new value from a repeat.
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     key: Option<String>,
 
     /// Correct the last value that a failed job received, if the job has saved and awaited nothing
@@ -81,7 +81,7 @@ pub(in crate::cli) fn run(args: &SendArgs, session: &Session, out: &mut Out) -> 
     if args.file.is_none() && matches!(*value, [b'-'] | [b'@', _, ..]) {
         narrate("raftq: the value is taken literally; to read a file or stdin, use --file");
     }
-    let options = SendOptions { key: args.key.clone(), replace: args.replace };
+    let options = SendOptions { key: args.key.clone(), replace: args.replace, wait: None };
     let request = Request::sending_signal(id, args.name.clone(), value, false, options)
         .map_err(Failure::usage)?;
     let result = session.retry_on_outage_if_inside_job(request, |request| session.call(request));

@@ -2,6 +2,7 @@
 
 mod dependents;
 mod purged_inputs;
+mod reopened_waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +11,7 @@ use serde::Serialize;
 
 use crate::cli::arrays::{advice, array_counts_and_size};
 pub(in crate::cli) use crate::cli::dead::dependents::report_jobs_with_stale_inputs;
+pub(in crate::cli) use crate::cli::dead::reopened_waits::ReopenedWaits;
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, print_status_changes, report_failure_per_job};
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
@@ -30,7 +32,7 @@ use crate::format::number::Number;
 use crate::format::shapes::correction::CorrectionOptions;
 use crate::format::shapes::workflow::StaleShape;
 use crate::format::values;
-use crate::jobs::bulk::RetryMode;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, Status};
 use crate::types::{GroupName, JobId, Millis, QueueName};
@@ -77,9 +79,10 @@ pub enum DeadVerb {
     /// A retried job keeps its place in the queue and gets all its attempts again. It still waits
     /// for its start time and for its dependencies (--after). If a dependency has failed, the job
     /// waits until that dependency is retried and completes. Saved steps do not run again.
-    /// If an input has run again since they were saved, the job needs --restart.
+    /// If an input has run again since they were saved, the job needs --restart. If the last wait
+    /// timed out, and the job has saved nothing since, it waits again unless you add --keep-waits.
     #[command(
-        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID] [--ignore-after] [--restart] [NEW OPTIONS]",
+        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart|--keep-waits] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID] [--ignore-after] [--restart|--keep-waits] [NEW OPTIONS]",
         after_help = format!(
             "{SELECTION_HELP} A retry skips and reports a job that cannot run and would block an \
              ordered group; the exit code is then 1. It also skips the commands that you may not \
@@ -92,6 +95,7 @@ pub enum DeadVerb {
         override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID]",
         mut_arg("ignore_after", |arg| arg.hide(true)),
         mut_arg("restart", |arg| arg.hide(true)),
+        mut_arg("keep_waits", |arg| arg.hide(true)),
         mut_arg("need", |arg| arg.hide(true)),
         mut_arg("slots", |arg| arg.hide(true)),
         mut_arg("job_timeout", |arg| arg.hide(true)),
@@ -180,6 +184,11 @@ pub struct PickArgs {
     #[arg(long)]
     pub restart: bool,
 
+    /// Keep the last wait's timeout, so that a job continues after that wait and does not wait
+    /// again.
+    #[arg(long, conflicts_with = "restart")]
+    pub keep_waits: bool,
+
     /// Also accept jobs that were cancelled.
     #[arg(long, conflicts_with = "all")]
     pub cancelled: bool,
@@ -211,7 +220,15 @@ impl Operation<'_> {
         session: &Session,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
-            Self::Retry(mode, correction) => session.retry_jobs(ids, elements, mode, correction),
+            Self::Retry(mode, correction) => {
+                let waits = ReopenedWaits::find(&elements.expand_ids(ids), mode.keeps, session);
+                let results = session.retry_jobs(ids, elements, mode, correction)?;
+                let rejected = ids.iter().zip(&results).filter(|(_, result)| result.is_err());
+                let rejected: Vec<JobId> = rejected.map(|(id, _)| *id).collect();
+                let rejected = BTreeSet::from_iter(elements.expand_ids(&rejected));
+                waits.report(|id| !rejected.contains(&id));
+                Ok(results)
+            }
             Self::Purge => session.purge(ids),
         }
     }
@@ -307,13 +324,20 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
             Err(Failure::usage("--array-limit needs the id of an array instead of --all"))
         }
         DeadVerb::Retry(args) => {
-            let mode = RetryMode { ignores_after: args.ignore_after, restarts: args.restart };
+            let keeps = KeptProgress::from_options(args.restart, args.keep_waits);
+            let mode = RetryMode {
+                ignores_after: args.ignore_after,
+                keeps: keeps.map_err(Failure::usage)?,
+            };
             let correction = args.options.to_correction().map_err(Failure::usage)?;
             retry_or_purge_jobs(Operation::Retry(mode, &correction), args, session, out)
         }
         DeadVerb::Purge(args) if !args.options.format_flags().is_empty() => {
             let flags = args.options.format_flags();
             Err(Failure::usage(format!("{} applies only to `dead retry`", flags.trim_start())))
+        }
+        DeadVerb::Purge(args) if args.keep_waits => {
+            Err(Failure::usage("--keep-waits applies only to `dead retry`"))
         }
         DeadVerb::Purge(args) if args.ignore_after || args.restart => {
             let flag = if args.restart { "--restart" } else { "--ignore-after" };
@@ -685,10 +709,14 @@ fn format_resume_command(
     session: &Session,
 ) -> String {
     let verb = match deed {
-        Operation::Retry(RetryMode { ignores_after, restarts }, _) => {
-            let flag = |is_set, flag| if is_set { flag } else { "" };
-            ["retry", flag(ignores_after, " --ignore-after"), flag(restarts, " --restart")].concat()
-                + &args.options.format_flags()
+        Operation::Retry(RetryMode { ignores_after, keeps }, _) => {
+            let after = if ignores_after { " --ignore-after" } else { "" };
+            let progress = match keeps {
+                KeptProgress::Nothing => " --restart",
+                KeptProgress::Steps => "",
+                KeptProgress::StepsAndWaits => " --keep-waits",
+            };
+            ["retry", after, progress].concat() + &args.options.format_flags()
         }
         Operation::Purge => "purge".into(),
     };

@@ -296,6 +296,10 @@ pub(super) fn option_and_usage_fields(
             .as_ref()
             .map(|it| (if it.sleep { "sleeps in" } else { "waits for" }, it.name.clone())),
     );
+    fields.extend(record.retry_reopens.as_ref().map(|name| {
+        let advice = "to continue after that wait instead, use `dead retry --keep-waits`";
+        ("on retry", format!("it waits again in '{name}', with the full timeout; {advice}"))
+    }));
     if record.stale_inputs {
         let work = match record.job.status == Status::Completed {
             true => "its result may be out of date",

@@ -8,6 +8,7 @@ use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::collections::CollectExt;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
@@ -45,17 +46,18 @@ impl Client {
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
     /// because of its unique key or a purged prerequisite. The other jobs are still retried.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
-        Ok(self.retry_workflow_with_observer(id, |_| {}).await?.changed)
+        Ok(self.retry_workflow_with_observer(id, KeptProgress::Steps, |_| {}).await?.changed)
     }
 
     /// Like [`Client::retry_workflow`], and passes each retried job to `retried`.
     pub(crate) async fn retry_workflow_with_observer(
         &self,
         id: JobId,
+        keeps: KeptProgress,
         mut retried: impl FnMut(JobId),
     ) -> Result<ChangeCounts, Error> {
         let ids = self.fetch_untruncated_workflow(id).await?.retryable;
-        let results = self.retry(&ids).await?;
+        let results = self.retry_expanding_arrays(RetryMode::keeping(keeps).action(), &ids).await?;
         ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
         let skipped = self.denied_jobs_of_other_owners(&ids, &results).await?;

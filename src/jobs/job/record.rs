@@ -28,6 +28,8 @@ pub struct JobRecord {
     pub(crate) signals: Vec<Signal>,
     /// The wait or sleep that holds the job.
     pub(crate) wait: Option<Signal>,
+    /// The name of the wait that a plain retry starts again.
+    pub(crate) retry_reopens: Option<String>,
 }
 
 #[cfg(feature = "server")]
@@ -42,6 +44,7 @@ impl JobRecord {
             stale_inputs: false,
             signals: Vec::new(),
             wait: None,
+            retry_reopens: None,
         }
     }
 }

@@ -179,6 +179,9 @@ pub(crate) struct SendOptions {
     pub(crate) key: Option<String>,
     /// Overwrite the value that failed the job.
     pub(crate) replace: bool,
+    /// The only wait that may receive the value. Must stay last, because `None` is not serialized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wait: Option<String>,
 }
 
 impl SendOptions {
@@ -187,7 +190,11 @@ impl SendOptions {
     }
 
     pub(crate) fn level(&self) -> Level {
-        if self.is_plain() { Level::WAITS } else { Level::SIGNAL_QUEUES }
+        match self.wait {
+            Some(_) => Level::REPEATS,
+            None if self.is_plain() => Level::WAITS,
+            None => Level::SIGNAL_QUEUES,
+        }
     }
 }
 

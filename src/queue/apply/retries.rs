@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::jobs::bulk::RetryMode;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::command::{ChangeError, Event, PurgeOutcome, RetryOutcome, UpdateOutcome};
 use crate::jobs::dependencies::workflow::purged_input_error;
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
@@ -235,7 +235,7 @@ impl Machine {
         mode: RetryMode,
         events: &mut Vec<Event>,
     ) -> Vec<RetryOutcome> {
-        let RetryMode { ignores_after, restarts } = mode;
+        let RetryMode { ignores_after, keeps } = mode;
         let place = |id: JobId| {
             self.jobs
                 .get(&id)
@@ -265,7 +265,7 @@ impl Machine {
             if self.level < Level::ORDERING {
                 self.release_retried_callback(*id);
             }
-            if restarts || is_planted(Bug::RetryDiscardsSteps) {
+            if keeps == KeptProgress::Nothing || is_planted(Bug::RetryDiscardsSteps) {
                 self.discard_checkpoints(*id);
             }
         }
@@ -298,7 +298,7 @@ impl Machine {
     fn retry_one(
         &mut self,
         id: JobId,
-        RetryMode { ignores_after, restarts }: RetryMode,
+        RetryMode { ignores_after, keeps }: RetryMode,
         searches_left: &mut usize,
         orphans: &mut Vec<(JobId, JobId)>,
     ) -> RetryOutcome {
@@ -315,7 +315,9 @@ impl Machine {
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
-        if !restarts && self.would_retry_use_stale_checkpoints(&job, ignores_after) {
+        if keeps != KeptProgress::Nothing
+            && self.would_retry_use_stale_checkpoints(&job, ignores_after)
+        {
             return RetryOutcome::Refused(job.status);
         }
         // The key's user may be a later job of the same ordered group, so waiting could deadlock.
@@ -343,7 +345,11 @@ impl Machine {
         if let Some(owner) = job.options().owner_unix_account() {
             self.accounts.forget_checks_of(owner);
         }
-        self.reset_to_pending(&job, unmet.unfinished | unmet.failed, ignores_after);
+        self.reset_to_pending(
+            &job,
+            unmet.unfinished | unmet.failed,
+            RetryMode { ignores_after, keeps },
+        );
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;
         }
@@ -359,9 +365,9 @@ impl Machine {
     }
 
     /// Makes a finished job pending again, waiting for the prerequisites in `waits`.
-    fn reset_to_pending(&mut self, ended: &Job, waits: u64, starts_now: bool) {
+    fn reset_to_pending(&mut self, ended: &Job, waits: u64, mode: RetryMode) {
         let keeps_order = self.level >= Level::ORDERING;
-        let keeps_start = keeps_order && !starts_now && !is_planted(Bug::RetryStartsEarly);
+        let keeps_start = keeps_order && !mode.ignores_after && !is_planted(Bug::RetryStartsEarly);
         let retried_at = (keeps_order && waits != 0).then_some(self.next_finish_order);
         let start_ms = self.earliest_start_log_time(ended).filter(|_| keeps_start);
         let (held_ms, expires_ms) = self.hold_and_expiry_times_ms(start_ms, ended.options());
@@ -384,7 +390,7 @@ impl Machine {
                 (extra.output, extra.retained_for) = (output, None);
             });
             job.modify_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
-            job.reopen_timed_out_wait();
+            job.prepare_waits_for_retry(mode.keeps);
         });
         self.mark_member_unfinished(ended.batch(), ended.status);
         if let Some(job) = self.jobs.get(&ended.id).map(Arc::clone) {

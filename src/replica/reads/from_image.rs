@@ -139,6 +139,12 @@ pub(crate) fn build_reply_for_caller(
                 Some(_) | None => Reply::Reserved(assignments),
             }
         }
+        Request::CheckRetry { ids } => {
+            let jobs = ids.iter().filter_map(|id| machine.job(*id));
+            let jobs = jobs.filter(|job| pass.is_none_or(|it| it.is_for(&job.queue)));
+            let waits = jobs.filter_map(|job| Some((job.id, job.wait_reopened_by_retry()?.into())));
+            Reply::RetryChecked(waits.collect())
+        }
         Request::WaitJobs { ids, .. } => wait_reply(machine, ids, pass),
         Request::WhyJob { id } => match machine.explain_job(*id) {
             Some(explanation) => Reply::ExplainedInDetail(Box::new(explanation)),

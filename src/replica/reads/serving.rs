@@ -190,6 +190,7 @@ impl<W> Replica<W> {
             | Request::GetOwners
             | Request::ListOwnedJobs { .. }
             | Request::ListWaitingJobs { .. }
+            | Request::CheckRetry { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

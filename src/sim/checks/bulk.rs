@@ -109,6 +109,8 @@ fn equivalent_non_bulk_command(action: Action, ids: Vec<JobId>) -> Command {
         Action::RetryIgnoringAfter => Command::RetryJobIgnoringAfter(ids),
         Action::Restart => Command::RestartJob(ids, false),
         Action::RestartIgnoringAfter => Command::RestartJob(ids, true),
+        Action::RetryKeepingWaits => Command::RetryJobKeepingWaits(ids, false),
+        Action::RetryKeepingWaitsIgnoringAfter => Command::RetryJobKeepingWaits(ids, true),
         Action::RunNow => Command::RunNow(ids),
         Action::Purge => Command::PurgeJob(ids),
     }

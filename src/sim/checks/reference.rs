@@ -335,6 +335,7 @@ impl Reference {
             }
             Command::RetryJob(ids)
             | Command::RetryJobIgnoringAfter(ids)
+            | Command::RetryJobKeepingWaits(ids, _)
             | Command::RestartJob(ids, _) => {
                 ids.iter().for_each(|job| self.update_ready_position(*job, index));
             }

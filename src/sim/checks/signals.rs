@@ -58,6 +58,8 @@ struct Value {
     signal: Arc<str>,
     key: Option<String>,
     text: Bytes,
+    /// The wait that was open when the value arrived.
+    reached: Option<Arc<str>>,
     reader: Option<Arc<str>>,
 }
 
@@ -159,7 +161,9 @@ impl JobWaits {
             if matches!(command, Command::RestartJob(..)) {
                 *self = Self::default();
             }
-            if let Some(reopened) = self.last_timeout.take() {
+            if !matches!(command, Command::RetryJobKeepingWaits(..))
+                && let Some(reopened) = self.last_timeout.take()
+            {
                 self.waits.remove(&reopened);
             }
             (self.sealed, self.is_repeating) = (None, false);
@@ -228,7 +232,15 @@ impl JobWaits {
         let (name, key) = (&signal.name, &signal.options.key);
         let is_open = !self.is_closed(name, now)
             && !matches!(job.status, Status::Completed | Status::Cancelled);
-        let known = self.values.iter_mut().find(|it| it.signal == *name && it.key == *key);
+        let open = self.last_wait_for(name).filter(|_| !self.has_unread_value(name));
+        let reached = open.filter(|(_, it)| !it.has_outcome).map(|(wait, _)| wait.into());
+        let answered = signal.options.wait.as_deref();
+        let is_open = is_open && answered.is_none_or(|wait| self.takes_next_value(name, wait, now));
+        let known = match answered {
+            Some(wait) => self.value_of_wait(name, wait),
+            None => self.values.iter().position(|it| it.signal == *name && it.key == *key),
+        };
+        let known = known.and_then(|at| self.values.get_mut(at));
         let may_replace =
             signal.options.replace && job.status == Status::Failed && self.last_reader.is_some();
         let expected = match &known {
@@ -249,10 +261,28 @@ impl JobWaits {
                 signal: Arc::clone(name),
                 key: key.clone(),
                 text,
+                reached,
                 reader: None,
             }),
         }
         Ok(())
+    }
+
+    /// Returns the name and the state of a signal's last wait.
+    fn last_wait_for(&self, signal: &str) -> Option<(&str, &Wait)> {
+        let mut waits = self.order.iter().filter_map(|name| Some((&**name, self.waits.get(name)?)));
+        waits.rfind(|(_, it)| *it.signal == *signal)
+    }
+
+    fn takes_next_value(&self, signal: &str, wait: &str, now: Millis) -> bool {
+        let last = self.last_wait_for(signal).filter(|_| !self.has_unread_value(signal));
+        last.is_some_and(|(name, it)| name == wait && !it.has_outcome && it.deadline > now)
+    }
+
+    /// Returns the index of the value that a wait has received, or is about to.
+    fn value_of_wait(&self, signal: &str, wait: &str) -> Option<usize> {
+        let is_own = |it: &Value| it.reader.as_deref().or(it.reached.as_deref()) == Some(wait);
+        self.values.iter().position(|it| *it.signal == *signal && is_own(it))
     }
 
     fn has_unread_value(&self, signal: &str) -> bool {
@@ -260,8 +290,7 @@ impl JobWaits {
     }
 
     fn is_closed(&self, signal: &str, now: Millis) -> bool {
-        let mut waits = self.order.iter().filter_map(|name| self.waits.get(name));
-        waits.rfind(|it| *it.signal == *signal).is_some_and(|it| {
+        self.last_wait_for(signal).is_some_and(|(_, it)| {
             it.is_plain && (it.has_outcome || it.deadline <= now || self.has_unread_value(signal))
         })
     }

@@ -52,13 +52,16 @@ fn random_request(
         (*rng.choice(jobs)?, if is_conversation || rng.bool() { SIGNAL } else { SLEEP });
     Some(match rng.u32(0..26) {
         0 => Request::CancelJobs { ids: vec![id] },
-        1 => Request::RetryJobs { ids: jobs.to_vec() },
+        1 if rng.bool() => Request::RetryJobs { ids: jobs.to_vec() },
+        1 => Request::RetryJobsKeepingWaits { ids: jobs.to_vec(), ignore_after: false },
         2 => Request::RestartJobs { ids: vec![id], ignore_after: false },
         3 => Request::RunNow { ids: vec![id] },
         4..14 => {
             let value = if rng.bool() { "yes" } else { "no" };
             let key = rng.choice([None, None, Some("a"), Some("b"), Some("c")])?.map(String::from);
-            let options = SendOptions { key, replace: rng.u32(0..8) == 0 };
+            let (replace, round) = (rng.u32(0..8) == 0, *rng.choice(&ROUNDS)?);
+            let wait = (!replace && rng.u32(0..4) == 0).then(|| round.into());
+            let options = SendOptions { key, replace, wait };
             Request::sending_signal(id, name.into(), value.into(), false, options).ok()?
         }
         14..16 => {

@@ -18,7 +18,7 @@ use crate::format::resources::NeedList;
 use crate::format::schema::{Amounts, OneOrMany, merge_variants_into_object};
 use crate::format::shapes::correction::{ArrayLimit, CorrectionOptions, TagOrNothing, TimeLimit};
 use crate::format::shapes::workflow::StaleShape;
-use crate::jobs::bulk::RetryMode;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::job::correction::Correction;
 use crate::types::{JobId, Tag};
 use crate::web::api::arrays;
@@ -271,6 +271,8 @@ correcting_body! {
         ignore_after,
         /// Discard the saved steps, cursors and signals.
         restart,
+        /// Keep the last wait's timeout, so that the job does not wait again.
+        keep_waits,
     }
 }
 
@@ -283,7 +285,9 @@ correcting_body! {
 pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
-    let mode = RetryMode { ignores_after: body.ignore_after, restarts: body.restart };
+    let keeps =
+        KeptProgress::from_options(body.restart, body.keep_waits).map_err(Refusal::invalid)?;
+    let mode = RetryMode { ignores_after: body.ignore_after, keeps };
     let correction = body.into_correction()?;
     let results = call.client().find_elements_and_retry(&ids, &correction, mode).await?;
     let retried = succeeded_ids(&ids, &results);

@@ -69,7 +69,8 @@ fn compact_json(json: &str) -> Bytes {
 pub(super) async fn send(call: Call, body: SendBody) -> Result<Json<SignalReceiptShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    let options = SendOptions { key: body.key, replace: body.replace.unwrap_or_default() };
+    let options =
+        SendOptions { key: body.key, replace: body.replace.unwrap_or_default(), wait: None };
     let request = Request::sending_signal(id, body.name, body.value, true, options)
         .map_err(Refusal::invalid)?;
     let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape};
+use crate::jobs::bulk::KeptProgress;
 use crate::types::JobId;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
@@ -19,15 +20,20 @@ pub(super) async fn get(call: Call) -> Result<Json<WorkflowShape>, Refusal> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ChangeWorkflow")]
-pub(super) struct ChangeBody {}
+pub(super) struct ChangeBody {
+    /// Only for a retry: keep the timeout of each job's last wait, so that it does not wait again.
+    #[serde(default)]
+    keep_waits: bool,
+}
 
 pub(super) async fn retry(
     call: Call,
-    _: ChangeBody,
+    body: ChangeBody,
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    let counts = call.client().retry_workflow_with_observer(id, |_| {}).await?;
+    let keeps = KeptProgress::from_options(false, body.keep_waits).map_err(Refusal::invalid)?;
+    let counts = call.client().retry_workflow_with_observer(id, keeps, |_| {}).await?;
     let stale = call.client().jobs_with_stale_inputs(&[id]).await;
     Ok(Json::new(
         &WorkflowChangedShape::new(id, counts.changed, &stale).with_skipped(counts.skipped),
@@ -36,10 +42,13 @@ pub(super) async fn retry(
 
 pub(super) async fn cancel(
     call: Call,
-    _: ChangeBody,
+    body: ChangeBody,
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
+    if body.keep_waits {
+        return Err(Refusal::invalid("`keep_waits` applies only to a retry: omit it"));
+    }
     let counts = call.client().cancel_workflow_with_observer(id, |_| {}).await?;
     Ok(Json::new(&WorkflowChangedShape::new(id, counts.changed, &[]).with_skipped(counts.skipped)))
 }

@@ -42,6 +42,7 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         ("CHANGE_GROUP_EXCEPTION", 105, Any::Request(exception)),
     ];
     all.extend(signal_queues());
+    all.extend(retries_and_answers());
     all
 }
 
@@ -72,5 +73,23 @@ fn signal_queues() -> Vec<(&'static str, u32, Any)> {
         ("LIST_WAITING_JOBS", 109, Any::Request(list)),
         ("WAITING_JOBS", 109, Any::Reply(Reply::WaitingJobs(private(page)))),
         ("NOTE_WAIT_ERROR", 110, Any::Request(note)),
+    ]
+}
+
+fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
+    let retry = Request::RetryJobsKeepingWaits { ids: vec![job()], ignore_after: false };
+    let answer = Request::AnswerWait {
+        id: job(),
+        name: "say".into(),
+        value: "true".into(),
+        json: true,
+        key: None,
+        wait: "turn-2".into(),
+    };
+    vec![
+        ("RETRY_KEEPING_WAITS", 111, Any::Request(retry)),
+        ("CHECK_RETRY", 112, Any::Request(Request::CheckRetry { ids: vec![job()] })),
+        ("RETRY_CHECKED", 112, Any::Reply(Reply::RetryChecked(vec![(job(), "turn-2".into())]))),
+        ("ANSWER_WAIT", 113, Any::Request(answer)),
     ]
 }

@@ -218,7 +218,9 @@ impl Machine {
                 Action::Retry
                 | Action::RetryIgnoringAfter
                 | Action::Restart
-                | Action::RestartIgnoringAfter => unreachable!("handled above"),
+                | Action::RestartIgnoringAfter
+                | Action::RetryKeepingWaits
+                | Action::RetryKeepingWaitsIgnoringAfter => unreachable!("handled above"),
             };
             let why =
                 || self.job(id).map_or(Rejection::NotFound, |it| Rejection::Status(it.status));

@@ -21,16 +21,23 @@ impl Machine {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id));
         let job = job.ok_or(SignalError::NotFound)?;
         let (value, status) = (signal_value_for_job(job, signal)?, job.status);
+        let wait = signal.options.wait.as_deref();
+        let is_same_send = |it: &SignalRecord| match wait {
+            Some(wait) => it.wait.is_some() && *it.name == *wait,
+            None => it.key() == key,
+        };
         let known = job
             .records_of_signal(name)
-            .find_map(|(_, it)| it.sent.as_ref().filter(|_| it.key() == key));
-        let target = match known {
-            Some(sent) if sent.value == value => {
+            .find_map(|(_, it)| it.sent.as_ref().filter(|_| is_same_send(it)));
+        let target = match (known, wait) {
+            (Some(sent), _) if sent.value == value => {
                 return Ok(SignalReceipt { status, duplicate: true });
             }
             _ if signal.options.replace => Some(wait_to_correct(job, signal)?),
-            Some(_) => return Err(conflicting_value_error(job, signal)),
-            None => self.wait_for_new_value(job, signal)?,
+            (Some(_), Some(wait)) => return Err(already_answered_error(wait)),
+            (Some(_), None) => return Err(conflicting_value_error(job, signal)),
+            (None, Some(wait)) => Some(self.wait_to_answer(job, signal, wait)?),
+            (None, None) => self.wait_for_new_value(job, signal)?,
         };
         let (index, former) = target.unzip();
         let stored: usize = job.signal_records().iter().map(|it| it.value_bytes()).sum();
@@ -61,6 +68,22 @@ impl Machine {
             }
         });
         Ok(SignalReceipt { status, duplicate: false })
+    }
+
+    /// Returns the wait with this name, if it is the one that takes the signal's next value.
+    fn wait_to_answer<'a>(
+        &self,
+        job: &'a Job,
+        signal: &NewSignal,
+        name: &str,
+    ) -> Result<(usize, &'a SignalRecord), SignalError> {
+        let is_open = |it: &SignalRecord| {
+            *it.name == *name && it.wait.is_some_and(|wait| wait.deadline_ms > self.now)
+        };
+        self.wait_for_new_value(job, signal)?.filter(|(_, it)| is_open(it)).ok_or_else(|| {
+            let why = format!("the wait {name:?} has ended; see what the job is waiting for now");
+            rejection(signal, &why)
+        })
     }
 
     /// Returns the open wait that gets a value with a new key, or `None` if the value is queued.
@@ -141,6 +164,13 @@ fn conflicting_value_error(job: &Job, signal: &NewSignal) -> SignalError {
     };
     SignalError::Conflict(format!(
         "signal {name:?} was already sent with another value, and the first one counts: {advice}"
+    ))
+}
+
+fn already_answered_error(wait: &str) -> SignalError {
+    SignalError::Conflict(format!(
+        "the wait {wait:?} already has another answer, and the first one counts: see what the job \
+         is waiting for now"
     ))
 }
 

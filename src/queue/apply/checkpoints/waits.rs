@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use crate::jobs::bulk::KeptProgress;
 use crate::jobs::command::Event;
 use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
 use crate::jobs::job::{PAST_MAX, Status, StatusUpdate, Verdict};
@@ -190,13 +191,18 @@ impl Job {
 
     /// Prepares the waits for a manual retry, which would otherwise fail on the same timeout. The
     /// last value stays replaceable, because people retry before they suspect it.
-    pub(in crate::queue) fn reopen_timed_out_wait(&mut self) {
+    pub(in crate::queue) fn prepare_waits_for_retry(&mut self, keeps: KeptProgress) {
         let Some(signals) = self.signals() else { return };
-        let timed_out = signals.latest.timed_out.as_ref().and_then(|name| self.find_wait(name));
-        let index = timed_out.map(|(index, _)| index);
+        let (kept, reopened) = match keeps {
+            KeptProgress::StepsAndWaits => (signals.latest.timed_out.clone(), None),
+            KeptProgress::Steps | KeptProgress::Nothing => {
+                (None, signals.latest.timed_out.as_ref())
+            }
+        };
+        let index = reopened.and_then(|name| self.find_wait(name)).map(|(index, _)| index);
         self.change_signals(|signals| {
             let received = signals.latest.received.take();
-            signals.latest = LatestWaits { received, ..LatestWaits::default() };
+            signals.latest = LatestWaits { received, timed_out: kept, ..LatestWaits::default() };
             if let Some(index) = index {
                 signals.remove(index);
             }

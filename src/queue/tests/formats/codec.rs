@@ -124,6 +124,7 @@ fn samples() -> Vec<Stamped> {
         Command::ChangeKeys(KeyChange::Add(Box::new(token("k7qm2xpa")))),
         Command::ChangeKeys(KeyChange::Revoke(token("k7qm2xpa").id)),
         Command::ChangeKeys(KeyChange::Required(true)),
+        Command::RetryJobKeepingWaits(vec![id(1)], true),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),
         on_behalf_of(
             Some("k7qm2xpa"),

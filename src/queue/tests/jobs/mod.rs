@@ -11,6 +11,7 @@ mod cycles;
 mod next_step;
 mod options;
 mod ordering;
+mod repeats;
 mod replace_started;
 mod results;
 mod retention;

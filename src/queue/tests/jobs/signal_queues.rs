@@ -60,7 +60,10 @@ fn send_with(
     let plain = NewSignal::new(id(1), name, text.to_owned().into(), false).unwrap();
     send_new(
         rig,
-        NewSignal { options: SendOptions { key: key.map(String::from), replace }, ..plain },
+        NewSignal {
+            options: SendOptions { key: key.map(String::from), replace, wait: None },
+            ..plain
+        },
     )
 }
 

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use crate::client::bulk_changes::DependencyInfo;
-use crate::jobs::bulk::RetryMode;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::owners::format_owners;
@@ -410,7 +410,7 @@ pub(super) async fn perform_operation(
         Operation::RunNow => client.run_now(&ids).await?,
         Operation::Retry => retry_skipping_group_blockers(call, &ids).await?,
         Operation::Restart => {
-            let mode = RetryMode { ignores_after: false, restarts: true };
+            let mode = RetryMode::keeping(KeptProgress::Nothing);
             client.find_elements_and_retry(&ids, &Correction::default(), mode).await?
         }
         Operation::Cancel => {

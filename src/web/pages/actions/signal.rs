@@ -25,7 +25,7 @@ pub(super) async fn replace_and_retry(call: &Call, form: &mut Query) -> Result<O
     let with_dependents = form.text(DEPENDENTS)?.is_some();
     let (id, receipt) = send_value(call, form, true).await?;
     let done = if receipt.duplicate { "The value is unchanged" } else { "Value replaced" };
-    let mode = RetryMode { ignores_after: false, restarts: false };
+    let mode = RetryMode::default();
     Ok(match retry_job(call, id, &Correction::default(), mode, with_dependents).await {
         Ok(message) => Outcome::Done(format!("{done}. {message}")),
         Err(refusal) if refusal.unknown => return Err(refusal),
@@ -43,7 +43,8 @@ async fn send_value(
     let id: JobId = require_field(form.get("id")?, "id")?;
     let name = require_field(form.text("signal")?, "signal")?;
     let value = form.text("signal-value")?.unwrap_or_default();
-    let options = SendOptions { key: form.text("signal-key")?, replace };
+    let wait = if replace { None } else { form.text("signal-wait")? };
+    let options = SendOptions { key: form.text("signal-key")?, replace, wait };
     form.end()?;
     let request = Request::sending_signal(id, name, value.into(), false, options)
         .map_err(Refusal::invalid)?;

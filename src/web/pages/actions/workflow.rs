@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::jobs::bulk::KeptProgress;
 use crate::net::replica_queries;
 use crate::queue::job::Job;
 use crate::queue::query::workflow::Stage;
@@ -134,7 +135,9 @@ impl WorkflowAction {
         let id: JobId = require_field(form.get("id")?, "id")?;
         form.end()?;
         let counts = match self {
-            Self::Retry => call.client().retry_workflow_with_observer(id, |_| {}).await?,
+            Self::Retry => {
+                call.client().retry_workflow_with_observer(id, KeptProgress::Steps, |_| {}).await?
+            }
             Self::Cancel => call.client().cancel_workflow_with_observer(id, |_| {}).await?,
         };
         let message = self.operation().result_message(counts.changed);

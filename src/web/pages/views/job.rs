@@ -117,6 +117,7 @@ fn page_content(
                 }
                 (failure_box::render_for_job(frame, job))
                 (job_signals::render_replace_form(seen, frame, job))
+                (job_signals::render_retry_notice(seen, frame, job))
                 @if seen.machine.has_stale_result_or_steps(job) { (stale_result_notice(job)) }
                 (edit_cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
@@ -170,7 +171,7 @@ fn action_buttons(
                     (button(frame, operation.label(), operation.action_name(), &[("id", &id)]))
                 }
             }
-            @if job.has_checkpoints() && is_offered(Operation::Restart) {
+            @if (job.has_checkpoints() || job.has_waits_or_signals()) && is_offered(Operation::Restart) {
                 (confirm_button(frame, "Restart", Operation::Restart.action_name(), &[("id", &id)]))
             }
             @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job) {

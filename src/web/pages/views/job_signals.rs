@@ -4,8 +4,9 @@ use maud::{Markup, html};
 
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
+use crate::types::Level;
 use crate::web::pages::actions::{
-    Operation, REPLACE_SIGNAL, SEND_SIGNAL, retry_dependents_checkbox,
+    Operation, REPLACE_SIGNAL, RETRY_CORRECTED, SEND_SIGNAL, retry_dependents_checkbox,
 };
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
@@ -19,6 +20,12 @@ pub(super) fn render_awaited_signal_or_sleep(
     let round = wait.wait.as_ref().unwrap_or(&wait.name);
     // A first value has no key, so that it counts once with the same answer from another sender.
     let key = job.has_value_for(&wait.name).then_some(round.as_str());
+    let target = html! {
+        (target_fields(job, &wait, key))
+        @if seen.machine.level() >= Level::REPEATS {
+            input type="hidden" name="signal-wait" value=(round);
+        }
+    };
     html! {
         section #wait .card {
             h2 { (if wait.sleep { "Sleeping: " } else { "Waiting for " }) bdi { (wait.name) } }
@@ -27,10 +34,25 @@ pub(super) fn render_awaited_signal_or_sleep(
                 (frame.render_time_with_age(until)) "."
             } }
             @if frame.may_change(job) {
+                @let has_buttons = is_task(job) && !wait.sleep;
+                // The buttons have their own form, so that the Enter key cannot press one.
+                @if has_buttons {
+                    form #answer .inline method="post" action={ (frame.root_path) "do" } data-key=(round) {
+                        (target)
+                        input type="hidden" name="do" value=(SEND_SIGNAL);
+                        button name="signal-value" value="true" { "Yes" }
+                        button name="signal-value" value="false" { "No" }
+                    }
+                    p .dim {
+                        "Either button ends the wait. Yes sends " code { "true" } ", and No sends "
+                        code { "false" } ". For any other value, use this field:"
+                    }
+                }
                 // `data-key` keeps a half-typed value from being sent to the job's next wait.
                 form .inline method="post" action={ (frame.root_path) "do" } data-key=(round) {
-                    (value_fields(job, &wait, key))
-                    button .primary name="do" value=(SEND_SIGNAL) {
+                    (target)
+                    @if !wait.sleep { (value_field(job)) }
+                    button .primary[!has_buttons] name="do" value=(SEND_SIGNAL) {
                         (if wait.sleep { "Wake now" } else { "Send" })
                     }
                 }
@@ -57,7 +79,8 @@ pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job
             }
             form method="post" action={ (frame.root_path) "do" } data-key=(last.name) {
                 div .inline {
-                    (value_fields(job, &last, last.key.as_deref()))
+                    (target_fields(job, &last, last.key.as_deref()))
+                    (value_field(job))
                     button .primary name="do" value=(REPLACE_SIGNAL) { "Replace and retry" }
                 }
                 (value_hint(job))
@@ -67,19 +90,43 @@ pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job
     }
 }
 
+/// Says that a retry starts the last wait again, and offers one that does not.
+pub(super) fn render_retry_notice(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+    let Some(name) = job.wait_reopened_by_retry() else { return html! {} };
+    let may_keep = frame.may_change(job)
+        && seen.machine.level() >= Level::REPEATS
+        && !seen.machine.has_stale_checkpoints(job);
+    html! {
+        section #keep-waits .card {
+            h2 { "A retry waits again" }
+            p { "The wait " bdi .task { (name) } " starts again, with its full timeout." }
+            @if may_keep { form method="post" action={ (frame.root_path) "do" } {
+                input type="hidden" name="id" value=(job.id);
+                input type="hidden" name="keep-waits" value="yes";
+                p .dim { "If the job handled the outcome, and failed later, keep that outcome." }
+                button name="do" value=(RETRY_CORRECTED) { "Retry and keep waits" }
+                (retry_dependents_checkbox(seen.machine, Operation::Retry, &[job]))
+            } }
+        }
+    }
+}
+
 fn is_task(job: &Job) -> bool {
     job.kind == Kind::Payload && task_name(job.options()).is_some()
 }
 
-fn value_fields(job: &Job, wait: &Signal, key: Option<&str>) -> Markup {
+fn target_fields(job: &Job, wait: &Signal, key: Option<&str>) -> Markup {
     html! {
         input type="hidden" name="id" value=(job.id);
         input type="hidden" name="signal" value=(wait.signal_name());
         @if let Some(key) = key { input type="hidden" name="signal-key" value=(key); }
-        @if !wait.sleep {
-            input name="signal-value" placeholder=(if is_task(job) { "JSON" } else { "Value" })
-                aria-label="Value" autocomplete="off" required[is_task(job)];
-        }
+    }
+}
+
+fn value_field(job: &Job) -> Markup {
+    html! {
+        input name="signal-value" placeholder=(if is_task(job) { "JSON" } else { "Value" })
+            aria-label="Value" autocomplete="off" required[is_task(job)];
     }
 }
 

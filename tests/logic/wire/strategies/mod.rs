@@ -1000,6 +1000,9 @@ fn level_7_request() -> impl Strategy<Value = Request> {
         )),
         vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
         vec(job_id(), 0..9).prop_map(|ids| Request::RunNow { ids }),
+        (vec(job_id(), 0..9), any::<bool>())
+            .prop_map(|(ids, ignore_after)| Request::RetryJobsKeepingWaits { ids, ignore_after }),
+        vec(job_id(), 0..9).prop_map(|ids| Request::CheckRetry { ids }),
         (job_id(), "[a-z]{1,9}", vec(any::<u8>(), 0..9), any::<bool>()).prop_map(
             |(id, name, value, json)| Request::SendSignal { id, name, value: value.into(), json }
         ),
