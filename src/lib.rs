@@ -179,7 +179,8 @@ pub use crate::{
 #[cfg(feature = "json")]
 #[doc(inline)]
 pub use crate::client::{
-    fan_in::SubmittedFanIn, json::ResultError, task::Task, worker::checkpoints::Cursor,
+    fan_in::SubmittedFanIn, json::ResultError, task::Task, worker::calls::CallError,
+    worker::checkpoints::Cursor,
 };
 
 /// The types for managing a cluster, its queues, its workers and its tokens with a [`Client`].

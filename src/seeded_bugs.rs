@@ -197,10 +197,14 @@ pub enum Bug {
     ShareIgnoresDevices,
     /// A lost or interrupted attempt is not repeated if its wait is open.
     LostAttemptWaits,
+    /// A child that stops after it has finished does not wake its parent.
+    ParentNeverWakes,
+    /// Retention purges a child whose parent has not waited yet, so a repeated call runs it again.
+    ChildSubmittedTwice,
 }
 
 impl Bug {
-    pub const ALL: [Self; 90] = [
+    pub const ALL: [Self; 92] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -291,6 +295,8 @@ impl Bug {
         Self::DevicesBeforeJobCounts,
         Self::ShareIgnoresDevices,
         Self::LostAttemptWaits,
+        Self::ParentNeverWakes,
+        Self::ChildSubmittedTwice,
     ];
 
     #[must_use]
@@ -386,6 +392,8 @@ impl Bug {
             Self::DevicesBeforeJobCounts => "devices-before-job-counts",
             Self::ShareIgnoresDevices => "share-ignores-devices",
             Self::LostAttemptWaits => "lost-attempt-waits",
+            Self::ParentNeverWakes => "parent-never-wakes",
+            Self::ChildSubmittedTwice => "child-submitted-twice",
         }
     }
 }

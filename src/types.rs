@@ -147,6 +147,9 @@ impl Level {
     /// woken job has all its retries, a retry can keep a timeout, and a send can name its wait.
     pub(crate) const REPEATS: Self = Self(13);
 
+    /// A job can have children, and wait for them.
+    pub(crate) const CHILDREN: Self = Self(13);
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::REPEATS;
 

@@ -69,6 +69,7 @@ use crate::cli::batches::BatchArgs;
 use crate::cli::bench::args::BenchArgs;
 #[cfg(feature = "tls")]
 use crate::cli::cert::CertArgs;
+use crate::cli::checkpoints::call::{self, CallArgs};
 use crate::cli::checkpoints::send::{self, SendArgs};
 use crate::cli::checkpoints::waits::{self, SleepArgs, WaitForArgs};
 use crate::cli::checkpoints::{CursorArgs, StepArgs};
@@ -252,6 +253,8 @@ enum MainCommand {
     Sleep(SleepArgs),
     /// Wait inside a job for a signal, and print its value.
     WaitFor(WaitForArgs),
+    /// Run a child job from inside a job, without holding a slot, and print its result.
+    Call(Box<CallArgs>),
     /// Report progress from inside a job.
     Progress(ProgressArgs),
     /// Request a delayed retry from inside a job.
@@ -316,6 +319,7 @@ fn run_subcommand(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Run(args) => return foreground::run(args, &session()?, out),
         MainCommand::Step(args) => return checkpoints::run_step(args, &session()?, out),
         MainCommand::WaitFor(args) => return waits::run_wait_for(args, &session()?, out),
+        MainCommand::Call(args) => return call::run(args, &session()?, &open_session(cli)?, out),
         MainCommand::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),
@@ -404,6 +408,7 @@ fn open_job_token_session(cli: &CommandLine) -> Option<Session> {
         | MainCommand::Step(_)
         | MainCommand::Sleep(_)
         | MainCommand::WaitFor(_)
+        | MainCommand::Call(_)
         | MainCommand::Cursor(_) => (&[][..], false),
         MainCommand::Inputs(args) => (&[][..], !args.is_for_own_job()),
         MainCommand::Result(options) => (std::slice::from_ref(&options.args.id), false),
@@ -444,6 +449,7 @@ fn enclosing_job_if_waits_out_outages(cli: &CommandLine) -> Option<JobId> {
         }
         MainCommand::Inputs(args) => !args.is_for_own_job(),
         MainCommand::Batch(_)
+        | MainCommand::Call(_)
         | MainCommand::Cancel(_)
         | MainCommand::Logs(_)
         | MainCommand::Result(_)

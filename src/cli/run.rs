@@ -51,7 +51,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => {
             let exit = report_parse_error(&error);
-            if exit == Exit::Usage && is_sleep_or_wait_for_subcommand(&args) {
+            if exit == Exit::Usage && is_waiting_subcommand(&args) {
                 kill_script_after_usage_error(&error);
             }
             return ExitCode::from(exit.code());
@@ -68,8 +68,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(failure) => {
             failure.report();
             // A closed pipe follows a wait that has its outcome.
-            if matches!(cli.verb, MainCommand::Sleep(_) | MainCommand::WaitFor(_))
-                && !failure.is_unread
+            if matches!(
+                cli.verb,
+                MainCommand::Sleep(_) | MainCommand::WaitFor(_) | MainCommand::Call(_)
+            ) && !failure.is_unread
             {
                 waits::kill_enclosing_script(&failure.message, || open_session_for_verb(&cli).ok());
             }
@@ -84,7 +86,7 @@ fn kill_script_after_usage_error(error: &clap::Error) {
     let first_paragraph = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
     let why = first_paragraph.collect::<Vec<_>>().join(" ");
     // Clap starts its text with the word "error".
-    let reason = format!("sleep or wait-for had a usage {why}");
+    let reason = format!("call, sleep or wait-for had a usage {why}");
     // The session needs only the job's environment, so any valid wait serves.
     let valid = ["raftq", "sleep", "name", "1s"].map(OsString::from);
     waits::kill_enclosing_script(&reason, || {
@@ -92,11 +94,11 @@ fn kill_script_after_usage_error(error: &clap::Error) {
     });
 }
 
-/// Returns whether a command line that was rejected is a `sleep` or a `wait-for`.
-fn is_sleep_or_wait_for_subcommand(args: &[OsString]) -> bool {
+/// Returns whether a command line that was rejected is a `sleep`, a `wait-for` or a `call`.
+fn is_waiting_subcommand(args: &[OsString]) -> bool {
     let grammar = GlobalArgs::augment_args(Command::new("raftq")).allow_external_subcommands(true);
     let matches = grammar.try_get_matches_from(args);
-    matches.is_ok_and(|it| matches!(it.subcommand_name(), Some("sleep" | "wait-for")))
+    matches.is_ok_and(|it| matches!(it.subcommand_name(), Some("sleep" | "wait-for" | "call")))
 }
 
 /// Keeps `pkill -HUP raftq`, which is meant for nodes and workers, from failing a job. A step has

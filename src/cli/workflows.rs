@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 
 use crate::cli::arrays::array_counts_and_size;
-use crate::cli::dead::{ReopenedWaits, report_jobs_with_stale_inputs};
+use crate::cli::dead::{RetryNotices, report_jobs_with_stale_inputs, report_skipped_children};
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
@@ -26,8 +26,8 @@ use crate::types::JobId;
 
 /// Options of `workflow`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "A workflow is all jobs that --after and batches connect, in either \
-    direction. Name it by any of its jobs. Unless you are an admin, retry and cancel skip the \
+#[command(after_help = "A workflow is all jobs that --after, batches and calls connect, in \
+    either direction. Name it by any of its jobs. Unless you are an admin, retry and cancel skip the \
     commands that other people own.\n\n\
     Examples:\n  \
     raftq workflow show ID      show the stages and the first real error\n  \
@@ -48,8 +48,8 @@ enum WorkflowVerb {
     /// Retry all failed and cancelled jobs of a workflow.
     ///
     /// Completed jobs do not run again, and saved steps are kept. A job whose steps are based on
-    /// an input that runs again needs `raftq dead retry --restart`. Names the jobs on stderr, and
-    /// prints their number.
+    /// an input that runs again needs `raftq dead retry --restart`. A child that its parent has
+    /// given up on is skipped. Names the jobs on stderr, and prints their number.
     Retry {
         #[command(flatten)]
         member: Member,
@@ -86,18 +86,20 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             let id = job_ids::resolve_one(&member.id, LookupPurpose::Change, session)?;
             let keeps = KeptProgress::from_options(false, *keep_waits).map_err(Failure::usage)?;
             let retryable = session.told(client.workflow(id), Effect::Writes)?.retryable;
-            let (waits, mut retried) =
-                (ReopenedWaits::find(&retryable, keeps, session), Vec::new());
+            let (notices, mut retried) =
+                (RetryNotices::find(&retryable, keeps, session), Vec::new());
             let retry = session
                 .async_client()
                 .retry_workflow_with_observer(id, keeps, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
             print_changed_jobs("retried", &retried, session);
             let retried = BTreeSet::from_iter(retried);
-            waits.report(|id| retried.contains(&id));
+            notices.report(|id| retried.contains(&id));
+            let (count, abandoned) = count?;
+            report_skipped_children(&abandoned);
             print_changed_count(
                 id,
-                count?,
+                count,
                 &report_jobs_with_stale_inputs(&[id], session),
                 session,
                 out,

@@ -198,6 +198,11 @@ pub struct JobOptions {
     #[schemars(description = "Add the job to the batch with this id.")]
     pub in_batch: Option<Named>,
 
+    /// The unfinished job that calls this one, and may wait for it. Requires level 13.
+    #[arg(skip)]
+    #[serde(deserialize_with = "deserialize_from_str")]
+    pub parent: Option<JobId>,
+
     /// Attach metadata, up to 16 entries of 2 KiB in total. A command sees RAFTQ_META_NAME, and
     /// TRACEPARENT for the name traceparent. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
@@ -454,6 +459,7 @@ impl JobOptions {
             after: self.after.or_else(|| defaults.after.clone()),
             after_failed: self.after_failed.or(defaults.after_failed),
             in_batch: self.in_batch.or_else(|| defaults.in_batch.clone()),
+            parent: self.parent.or(defaults.parent),
             meta: defaults
                 .meta
                 .clone()
@@ -590,6 +596,7 @@ impl JobOptions {
             slots: self.slots.filter(|slots| *slots != 1),
             need: NeedList::merge(self.need.iter().flatten()),
             owner: self.owner.clone(),
+            parent: self.parent,
             ..Setup::default()
         })
     }

@@ -114,6 +114,10 @@ pub struct JobShape {
     /// requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_reopens: Option<String>,
+    /// The job that has called this one, or its array. Present only if a single job was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<JobId>")]
+    parent: Option<String>,
     /// In lists: the start of the command or payload, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     preview: Option<String>,
@@ -167,6 +171,7 @@ impl JobShape {
             signals,
             wait,
             retry_reopens,
+            parent,
         } = record;
         let whole = Self::whole(job);
         let usage = usage.as_ref().zip(job.fence);
@@ -176,6 +181,7 @@ impl JobShape {
             checkpoints: checkpoints.iter().map(CheckpointShape::without_value).collect(),
             stale_inputs: *stale_inputs,
             retry_reopens: retry_reopens.clone(),
+            parent: parent.map(|id| id.to_string()),
             waiting_for: wait.as_ref().map(SignalShape::without_value),
             signals: signals.iter().map(SignalShape::without_value).collect(),
             timeline: Some(
@@ -254,6 +260,7 @@ impl From<&JobView> for JobShape {
             signals: Vec::new(),
             stale_inputs: false,
             retry_reopens: None,
+            parent: None,
             preview: job.preview.clone(),
             body: None,
             timeline: None,

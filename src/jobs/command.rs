@@ -199,6 +199,8 @@ commands! {
         ChangeGroupException(queue: QueueName, group: GroupName, change: ExceptionChange) = 55,
         /// Retries jobs, whose last waits keep their timeouts. See [`Command::RestartJob`].
         RetryJobKeepingWaits(ids: Vec<JobId>, ignores_after: bool) = 57,
+        /// Like [`Command::WaitForSignal`], but the wait ends when this child has finished.
+        WaitForChild(request: Box<WaitRequest>, child: JobId) = 58,
     }
 }
 
@@ -256,6 +258,7 @@ impl Command {
             | Self::MoveCrons(_)
             | Self::WriteCheckpoints(_)
             | Self::WaitForSignal(_)
+            | Self::WaitForChild(..)
             | Self::By(..) => false,
         }
     }
@@ -310,6 +313,7 @@ impl Command {
             Self::UpdateJobs(_, correction, _) if correction.array_limit.is_some() => Level::OWNERS,
             Self::UpdateJobs(..) => Level::PLACEMENT,
             Self::WaitForSignal(request) => request.level(),
+            Self::WaitForChild(..) => Level::CHILDREN,
             Self::SendSignal(signal) => signal.options.level(),
             Self::SetOwners(_) | Self::ChangeGroupException(..) => Level::OWNERS,
             Self::AssignJob(_)
@@ -417,7 +421,9 @@ impl Command {
                 }
             }
             Self::NoteAttempt(note) => note.job.to_string(),
-            Self::WaitForSignal(it) => format!("{}: {}", it.job, it.name),
+            Self::WaitForSignal(it) | Self::WaitForChild(it, _) => {
+                format!("{}: {}", it.job, it.name)
+            }
             Self::SendSignal(it) => format!("{}: {}", it.job, it.name),
             Self::SetOwners(enabled) => if *enabled { "on" } else { "off" }.into(),
             Self::ChangeGroupException(queue, group, change) => {
@@ -811,10 +817,15 @@ pub enum Untied {
     HolderAwaited(JobId),
     /// Another job holds the unique key, and lacks the new job's prerequisites or batch.
     HolderNotTied(JobId),
-    /// The job to replace is a command, and the caller's token allows no commands.
+    /// The job to replace or the parent is a command, and the caller's token allows no commands.
     HolderIsCommand(JobId),
-    /// The job with this id or unique key, or the batch's callback, belongs to another owner.
+    /// The job with this id or unique key, the batch's callback or the parent belongs to another
+    /// owner.
     OtherOwner(JobId),
+    /// The parent is unknown or purged.
+    NoParent(JobId),
+    /// The parent has finished.
+    ParentEnded(JobId),
 }
 
 /// The result of an atomic submit. `Ok` tells whether each job is new. `Err` gives the reason for

@@ -302,6 +302,7 @@ impl Options {
             .fault()
             .or_else(|| self.setup.as_ref()?.fault())
             .or_else(|| self.invalid_array_error())
+            .or_else(|| self.invalid_child_error())
             .or_else(|| self.meta.validation_error())
             .or_else(|| invalid_keep_output_error(self.keep_output?.into()))
             .or_else(|| invalid_failure_command_error(self.on_failure.as_ref()?))
@@ -504,6 +505,7 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         array_limit,
         owner: _,
         owner_is_admin: _,
+        parent: _,
         shared_env: _,
         job: _,
     } = setup;

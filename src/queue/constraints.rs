@@ -2,6 +2,8 @@
 //!
 //! Constraints exist from [`crate::types::Level::ORDERING`] on.
 
+use std::num::NonZeroU64;
+
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
@@ -53,6 +55,10 @@ pub struct Constraints {
     /// Set on a suspect that has been excused for a worker's death.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) had_unclear_death: bool,
+    /// Set once the job has had a child. Children with lower sequence numbers precede its last
+    /// restart. Images store this beside the constraints.
+    #[serde(skip)]
+    pub(crate) children_from: Option<NonZeroU64>,
 }
 
 /// What decides an unfinished job's ready line, apart from its options.
@@ -128,6 +134,7 @@ impl Constraints {
             awaits_job,
             line: LineFlags { is_suspect, is_shared, awaits_array_place },
             had_unclear_death,
+            children_from,
         } = *self;
         let time = |at: Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         fold.u8(b'c').u64(time(blocked_until_ms)).u64(time(deadline_ms)).u64(extension_ms);
@@ -160,6 +167,9 @@ impl Constraints {
         }
         if awaits_array_place {
             fold.u8(b'A');
+        }
+        if let Some(sequence) = children_from {
+            fold.u8(b'C').u64(sequence.get());
         }
     }
 }

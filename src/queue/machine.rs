@@ -388,8 +388,11 @@ impl Machine {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
             }
             Command::WaitForSignal(request) => {
-                Outcome::WaitState(self.start_or_resolve_wait(request, events).map(Box::new))
+                Outcome::WaitState(self.start_or_resolve_wait(request, None, events).map(Box::new))
             }
+            Command::WaitForChild(request, child) => Outcome::WaitState(
+                self.start_or_resolve_wait(request, Some(*child), events).map(Box::new),
+            ),
             Command::SendSignal(signal) => Outcome::SignalSent(self.send_signal(signal)),
             Command::SetOwners(enabled) => Outcome::KeysChanged(self.set_owner_tracking(*enabled)),
             Command::ChangeGroupException(queue, group, change) => {
@@ -825,15 +828,21 @@ impl Machine {
         let order = self.next_finish_order;
         let ending = end.at(order, self.applied_wall_time());
         self.next_finish_order += 1;
-        let (mut batch, mut is_of_cron) = (None, false);
+        let (mut batch, mut is_of_cron, mut parent) = (None, false, None);
         self.change_job(id, |job| {
             job.status = status;
             job.ending = Some(Arc::new(ending));
             job.drop_kept_output();
-            (batch, is_of_cron) = (job.batch(), job.options().cron.is_some());
+            if let Some(options) = job.asked() {
+                (batch, is_of_cron, parent) =
+                    (job.batch(), options.cron.is_some(), options.parent());
+            }
         });
         if is_of_cron {
             self.ended_cron_jobs.push(EndedCronJob::new(id));
+        }
+        if let Some(parent) = parent {
+            self.wake_parent(parent, id);
         }
         self.unlock_key_of_finished_job(id);
         self.enqueue_notification_and_update_batch(id, status, order, batch);

@@ -9,6 +9,7 @@ use crate::jobs::access::Role;
 use crate::jobs::change::{Change, What};
 use crate::jobs::command::{Command, Event, KeyOutcome, Outcome};
 use crate::jobs::job::NewJob;
+use crate::jobs::options::Options;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -40,7 +41,7 @@ impl Machine {
             && !is_planted(Bug::OwnerUnchecked)
     }
 
-    /// Returns another owner's job whose id, batch or unique key a new job names.
+    /// Returns another owner's job whose id, batch, parent or unique key a new job names.
     pub(in crate::queue) fn find_ownership_conflict(&self, new: &NewJob) -> Option<JobId> {
         self.by.as_ref()?;
         // A repeated submit changes nothing, even if another job has its key by now.
@@ -49,6 +50,7 @@ impl Machine {
         let named = [
             Some(new.id),
             options.and_then(|it| it.batch),
+            options.and_then(Options::parent),
             key.as_ref().and_then(|key| self.uniques.holder(key, self.now)),
             key.as_ref().and_then(|key| self.uniques.job_that_released_key(key)),
         ];

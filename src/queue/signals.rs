@@ -13,6 +13,7 @@ use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::jobs::job::Status;
+use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::jobs::job::waiting::WaitKind;
 use crate::msgpack::unpack::list;
@@ -32,6 +33,11 @@ pub(crate) const EARLY_SIGNALS_MAX: usize = 100;
 
 /// Maximum size of all signal values of one job.
 pub(crate) const JOB_SIGNAL_BYTES_MAX: usize = 1 << 20;
+
+pub(in crate::queue) const CHILD_ERROR_BYTES_MAX: usize = 256;
+
+/// The accounting overhead of a call, including its child's entry in the index.
+const CALL_BYTES: usize = 128;
 
 /// The accounting overhead of one record, excluding its name and value.
 const RECORD_BYTES: u64 = 384;
@@ -84,17 +90,57 @@ impl Serialize for LatestWaits {
     }
 }
 
-/// A wait, a value, or both. In this type and its parts, the field of level 12 must stay last,
-/// because it is not serialized if it is empty.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A wait, a value, or both. In its parts, the field of level 12 must stay last, because it is not
+/// serialized if it is empty.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(in crate::queue) struct SignalRecord {
     /// The name of the wait, or else of the signal.
     pub(in crate::queue) name: Arc<str>,
     pub(in crate::queue) wait: Option<StartedWait>,
     pub(in crate::queue) sent: Option<SentValue>,
     /// The signal of a round.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub(in crate::queue) signal: Option<Arc<str>>,
+    /// Set if the wait is for a child. No signal reaches such a wait.
+    #[serde(default)]
+    pub(in crate::queue) call: Option<Box<Call>>,
+}
+
+/// Omits the trailing fields that are unset, because lower levels do not know them.
+impl Serialize for SignalRecord {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { name, wait, sent, signal, call } = self;
+        let has_signal = signal.is_some() || call.is_some();
+        let count = 3 + usize::from(has_signal) + usize::from(call.is_some());
+        let mut fields = serializer.serialize_tuple(count)?;
+        fields.serialize_element(name)?;
+        fields.serialize_element(wait)?;
+        fields.serialize_element(sent)?;
+        if has_signal {
+            fields.serialize_element(signal)?;
+        }
+        if call.is_some() {
+            fields.serialize_element(call)?;
+        }
+        fields.end()
+    }
+}
+
+/// What a wait for a child adds to its record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::queue) struct Call {
+    pub(in crate::queue) child: JobId,
+    /// Set once an attempt has read how the child ended.
+    pub(in crate::queue) outcome: Option<ChildOutcome>,
+    /// Set after a manual retry, until an attempt starts the wait again with a new deadline.
+    pub(in crate::queue) is_reopened: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::queue) struct ChildOutcome {
+    pub(in crate::queue) status: ChildStatus,
+    /// At most [`CHILD_ERROR_BYTES_MAX`], and empty if there is none.
+    pub(in crate::queue) error: Box<str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,17 +181,22 @@ impl SignalRecord {
         self.wait.is_some_and(|wait| wait.is_resolved)
     }
 
-    pub(in crate::queue) fn is_unread(&self) -> bool {
-        self.sent.is_some() && !self.is_resolved()
+    pub(in crate::queue) fn child(&self) -> Option<JobId> {
+        Some(self.call.as_ref()?.child)
     }
 
-    /// Returns until when this wait holds its job, unless a retry is due earlier.
-    pub(in crate::queue) fn hold_until_wait_ends_or(
-        &self,
-        retry_ms: Option<Millis>,
-    ) -> Option<Millis> {
-        let deadline_ms = self.wait.filter(|_| self.sent.is_none())?.deadline_ms;
-        Some(retry_ms.map_or(deadline_ms, |at| at.min(deadline_ms)))
+    pub(in crate::queue) fn child_outcome(&self) -> Option<&ChildOutcome> {
+        self.call.as_ref()?.outcome.as_ref()
+    }
+
+    /// Returns the deadline, unless the wait has yet to start.
+    pub(in crate::queue) fn deadline_ms(&self) -> Option<Millis> {
+        let is_reopened = self.call.as_ref().is_some_and(|call| call.is_reopened);
+        self.wait.filter(|_| !is_reopened).map(|wait| wait.deadline_ms)
+    }
+
+    pub(in crate::queue) fn is_unread(&self) -> bool {
+        self.sent.is_some() && !self.is_resolved()
     }
 
     pub(in crate::queue) fn value_bytes(&self) -> usize {
@@ -155,7 +206,9 @@ impl SignalRecord {
     pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         let names = [Some(&*self.name), self.signal.as_deref(), self.key()];
         let name_bytes: usize = names.into_iter().flatten().map(str::len).sum();
-        RECORD_BYTES + (name_bytes + self.value_bytes()) as u64
+        let error_bytes = self.child_outcome().map_or(0, |it| it.error.len());
+        let call_bytes = self.call.as_ref().map_or(0, |_| CALL_BYTES + error_bytes);
+        RECORD_BYTES + (name_bytes + self.value_bytes() + call_bytes) as u64
     }
 
     fn hash(&self) -> u128 {
@@ -179,6 +232,12 @@ impl SignalRecord {
         }
         if let Some(signal) = &self.signal {
             fold.u8(b'r').bytes(signal.as_bytes());
+        }
+        if let Some(Call { child, outcome, is_reopened }) = self.call.as_deref() {
+            fold.u8(b'c').id(&child.0).u8((*is_reopened).into());
+            if let Some(ChildOutcome { status, error }) = outcome {
+                fold.bytes(status.as_str().as_bytes()).bytes(error.as_bytes());
+            }
         }
         fold.finish()
     }
@@ -217,6 +276,18 @@ impl Signals {
             |it: &Arc<SignalRecord>| it.wait.is_some() && it.signal_name() == record.signal_name();
         let index = index.filter(|index| !self.records.iter().skip(*index).any(is_rival));
         self.insert(index.unwrap_or(self.records.len()), record);
+    }
+
+    /// Discards a wait's outcome and deadline. A call keeps its record, which tells the next attempt
+    /// not to submit the child again.
+    pub(in crate::queue) fn reopen(&mut self, index: usize) {
+        let former = Arc::unwrap_or_clone(self.remove(index));
+        if let Some(child) = former.child() {
+            let wait =
+                former.wait.map(|it| StartedWait { is_resolved: false, position: None, ..it });
+            let call = Some(Box::new(Call { child, outcome: None, is_reopened: true }));
+            self.insert(index, SignalRecord { wait, call, ..former });
+        }
     }
 
     fn insert(&mut self, index: usize, record: SignalRecord) {
@@ -281,7 +352,7 @@ impl Job {
         signal: &str,
     ) -> impl DoubleEndedIterator<Item = (usize, &SignalRecord)> {
         let all = self.signal_records().iter().map(Arc::as_ref).enumerate();
-        all.filter(move |(_, record)| record.signal_name() == signal)
+        all.filter(move |(_, record)| record.signal_name() == signal && record.call.is_none())
     }
 
     /// Returns whether the signal has any value, read or not.
@@ -364,6 +435,11 @@ impl Job {
         Some((record.signal_name(), kind))
     }
 
+    /// Returns the child whose end would wake the job.
+    pub(crate) fn awaited_child(&self) -> Option<JobId> {
+        self.open_wait()?.child()
+    }
+
     /// Returns the deadline of the wait that holds the job, in log time.
     pub(crate) fn wait_deadline_ms(&self) -> Option<Millis> {
         Some(self.open_wait()?.wait?.deadline_ms)
@@ -408,14 +484,17 @@ impl Machine {
         let record = job.suspending_wait().filter(|_| job.open_wait().is_none())?;
         // After `run-now`, the deadline is still ahead.
         let deadline_ms = self.calendar.to_wall_time(record.wait?.deadline_ms.min(self.now));
+        let ending = record.child().and_then(|id| self.jobs.get(&id)?.ending.as_ref());
+        let deadline_ms = ending.map_or(deadline_ms, |it| it.finished_ms.min(deadline_ms));
         Some(record.sent.as_ref().map_or(deadline_ms, |sent| sent.sent_ms))
     }
 
     pub(in crate::queue) fn signal_view(&self, record: &SignalRecord) -> Signal {
         let (wait, sent) = (record.wait, record.sent.as_ref());
+        let outcome = record.child_outcome();
         Signal {
             name: record.name.to_string(),
-            state: match (record.is_resolved(), sent.is_some()) {
+            state: match (record.is_resolved(), sent.is_some() || outcome.is_some()) {
                 (false, true) => SignalState::Unread,
                 (false, false) => SignalState::Open,
                 (true, true) => SignalState::Received,
@@ -425,11 +504,14 @@ impl Machine {
             value: sent.map(|sent| sent.value.clone()),
             sender: sent.and_then(|sent| sent.sender.as_deref()).map(String::from),
             sent_ms: sent.map(|sent| sent.sent_ms),
-            until_ms: wait.map(|wait| self.calendar.to_wall_time(wait.deadline_ms)),
+            until_ms: record.deadline_ms().map(|at| self.calendar.to_wall_time(at)),
             signal: record.signal.as_deref().map(String::from),
             wait: None,
             key: record.key().map(String::from),
             position: wait.and_then(|wait| wait.position),
+            child: record.child(),
+            child_status: outcome.map(|it| it.status),
+            child_error: outcome.filter(|it| !it.error.is_empty()).map(|it| it.error.to_string()),
         }
     }
 }

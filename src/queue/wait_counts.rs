@@ -32,9 +32,9 @@ impl WaitingJobs {
                 WaitKind::Signal => &mut counts.waiting,
                 WaitKind::Sleep => &mut counts.sleeping,
             };
-            for count in
-                [Some(count), job.is_ready().then_some(&mut counts.ready)].into_iter().flatten()
-            {
+            let ready = job.is_ready().then_some(&mut counts.ready);
+            let parents = job.awaited_child().map(|_| &mut counts.parents);
+            for count in [Some(count), ready, parents].into_iter().flatten() {
                 *count = if is_added { *count + 1 } else { *count - 1 };
             }
         }

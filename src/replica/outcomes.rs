@@ -152,11 +152,17 @@ pub(super) fn job_reference_rejection(why: Untied, machine: &Machine) -> Refusal
         Untied::OtherOwner(other) => Refusal::new(
             Code::PermissionDenied,
             format!(
-                "this job's id, unique key or batch is that of job {other}, which belongs to \
-                 another owner{}: use one of your own",
+                "this job's id, unique key, batch or parent is that of job {other}, which belongs \
+                 to another owner{}: use one of your own",
                 owner_in_parentheses(other, machine)
             ),
         ),
+        Untied::NoParent(parent) => {
+            Refusal::not_found(format!("this job's parent, job {parent}, was not found"))
+        }
+        Untied::ParentEnded(parent) => Refusal::failed_precondition(format!(
+            "this job's parent, job {parent}, has finished and accepts no more children"
+        )),
         Untied::NotABatch(callback) => not_a_batch_error(callback),
         Untied::BatchEnded(callback) => Refusal::failed_precondition(format!(
             "the batch of job {callback} has finished and accepts no more jobs; open a new batch"

@@ -4,7 +4,7 @@ use crate::jobs::access::KeyChange;
 use crate::jobs::bulk::{RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
-use crate::jobs::job::signals::{NewSignal, SendOptions};
+use crate::jobs::job::signals::{NewSignal, SendOptions, WaitRequest};
 use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::raft::core::Role;
@@ -64,6 +64,15 @@ impl<W> Replica<W> {
             Request::WriteCheckpoint(write) => self.buffer_checkpoint(*write, waiter, arrived),
             Request::WaitForSignal(wait) => {
                 self.propose_for_request(Command::WaitForSignal(wait), waiter, arrived);
+            }
+            Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child } => {
+                let wait =
+                    WaitRequest { stop, ..WaitRequest::new((job, fence), &name, timeout_ms, call) };
+                self.propose_for_request(
+                    Command::WaitForChild(Box::new(wait), child),
+                    waiter,
+                    arrived,
+                );
             }
             Request::SendSignal { id, name, value, json } => {
                 let options = SendOptions::default();

@@ -220,6 +220,8 @@ kinds! {
     CHECK_RETRY = 0x77 in crate,
     /// Sends a value to one wait, and to no later one.
     ANSWER_WAIT = 0x78 in crate,
+    /// Asks for the outcome of a job's child.
+    WAIT_FOR_CHILD = 0x79 in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,

@@ -14,6 +14,7 @@ use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::duration::format_ms;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::children::RetryCheck;
 use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
@@ -173,8 +174,7 @@ pub enum Reply {
     Owners(OwnerSettings),
     /// A page of jobs, each with the wait that holds it.
     WaitingJobs(Box<WaitingPage>),
-    /// The jobs that would wait again, each with the name of that wait.
-    RetryChecked(Vec<(JobId, String)>),
+    RetryChecked(Box<RetryCheck>),
     Workflow(Box<Workflow>),
     /// The live workers that have declared resources.
     Resources(Vec<WorkerResources>),

@@ -221,7 +221,7 @@ impl Reply {
             Self::WaitState(signal) => signal_bytes_max(signal),
             Self::Workflow(it) => {
                 let ids = it.retryable.len() + it.unfinished.len() + it.queues.len();
-                let ids = ids + it.stale_inputs.len();
+                let ids = ids + it.stale_inputs.len() + it.abandoned.len();
                 (1 + it.stages.len()) * ITEM_OVERHEAD_BYTES + ids * RESULT_BYTES
             }
             Self::Usage(usage) => usage_bytes_max(usage),
@@ -240,7 +240,10 @@ impl Reply {
                     + output.bytes.len()
                     + output.layout.as_ref().map_or(0, |it| it.memory())
             }
-            Self::RetryChecked(waits) => (1 + waits.len()) * ITEM_OVERHEAD_BYTES,
+            Self::RetryChecked(it) => {
+                (1 + it.waits.len()) * ITEM_OVERHEAD_BYTES
+                    + (it.abandoned.len() + it.kept.len()) * RESULT_BYTES
+            }
             Self::UnusedOutputFiles(attempts) => (1 + attempts.len()) * RESULT_BYTES,
             Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),
             Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.encoded_bytes_max(),
@@ -407,9 +410,7 @@ impl Reply {
             kind::SIGNAL_SENT => named::decode(name, body).map(Self::SignalSent),
             kind::OWNERS => named::decode(name, body).map(Self::Owners),
             kind::WAITING_JOBS => named::decode(name, body).map(Self::WaitingJobs),
-            kind::RETRY_CHECKED => {
-                named::decode(name, body).map(|ReopenedBody { waits }| Self::RetryChecked(waits))
-            }
+            kind::RETRY_CHECKED => named::decode(name, body).map(Self::RetryChecked),
             kind::WORKFLOW => named::decode(name, body).map(Self::Workflow),
             kind::USAGE => named::decode(name, body).map(Self::Usage),
             kind::RESOURCES => {
@@ -539,7 +540,7 @@ impl Reply {
             Self::SignalSent(receipt) => named::encode(receipt),
             Self::Owners(settings) => named::encode(settings),
             Self::WaitingJobs(page) => named::encode(page),
-            Self::RetryChecked(waits) => named::encode(&ReopenedBody { waits: waits.clone() }),
+            Self::RetryChecked(check) => named::encode(check),
             Self::Workflow(workflow) => named::encode(workflow),
             Self::Usage(usage) => named::encode(usage),
             Self::Resources(workers) => named::encode(&ResourcesBody { workers: workers.clone() }),
@@ -615,11 +616,22 @@ struct RecordBody {
     wait: Option<Signal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retry_reopens: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    parent: Option<JobId>,
 }
 
 fn encode_job_record(record: &JobRecord) -> Bytes {
-    let JobRecord { job, lease, usage, checkpoints, stale_inputs, signals, wait, retry_reopens } =
-        record;
+    let JobRecord {
+        job,
+        lease,
+        usage,
+        checkpoints,
+        stale_inputs,
+        signals,
+        wait,
+        retry_reopens,
+        parent,
+    } = record;
     let added = RecordBody {
         lease: *lease,
         usage: usage.clone(),
@@ -628,6 +640,7 @@ fn encode_job_record(record: &JobRecord) -> Bytes {
         signals: signals.clone(),
         wait: wait.clone(),
         retry_reopens: retry_reopens.clone(),
+        parent: *parent,
     };
     let (added, mut body) = (RecordKey { record: Some(added) }, BytesMut::new());
     reads::merge_encoded_maps(&named::encode(job), &named::encode(&added), &mut body);
@@ -645,6 +658,7 @@ fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
             signals,
             wait,
             retry_reopens,
+            parent,
         }) => Reply::JobRecord(Box::new(JobRecord {
             job: *job,
             lease,
@@ -654,15 +668,10 @@ fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
             signals,
             wait,
             retry_reopens,
+            parent,
         })),
         None => Reply::Job(job),
     })
-}
-
-#[derive(Serialize, Deserialize)]
-struct ReopenedBody {
-    #[serde(deserialize_with = "list")]
-    waits: Vec<(JobId, String)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -731,7 +740,10 @@ fn record_bytes_max(record: &JobRecord) -> usize {
 }
 
 fn signal_bytes_max(signal: &Signal) -> usize {
-    let names = [&signal.signal, &signal.wait, &signal.key].into_iter().flatten().map(String::len);
+    let names = [&signal.signal, &signal.wait, &signal.key, &signal.child_error]
+        .into_iter()
+        .flatten()
+        .map(String::len);
     ITEM_OVERHEAD_BYTES + names.sum::<usize>() + signal.value.as_ref().map_or(0, Bytes::len)
 }
 

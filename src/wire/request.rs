@@ -588,6 +588,18 @@ requests! {
             key: Option<String>,
             wait: String,
         } = ANSWER_WAIT,
+        /// Like [`Request::WaitForSignal`], but the wait ends when the child has finished.
+        WaitForChild {
+            job: JobId,
+            fence: Fence,
+            name: String,
+            timeout_ms: u64,
+            #[serde(default)]
+            stop: bool,
+            #[serde(default)]
+            call: u64,
+            child: JobId,
+        } = WAIT_FOR_CHILD,
     }
 }
 
@@ -618,6 +630,14 @@ impl Request {
             (Some(key), None) => Self::SendKeyedSignal { id, name, value, json, key },
             (None, None) => Self::SendSignal { id, name, value, json },
         })
+    }
+
+    /// Builds the request that makes a wait, or with `child` a wait for that job.
+    #[cfg(any(feature = "json", feature = "server"))]
+    pub(crate) fn waiting(wait: WaitRequest, child: Option<JobId>) -> Self {
+        let Some(child) = child else { return Self::WaitForSignal(Box::new(wait)) };
+        let WaitRequest { job, fence, name, timeout_ms, stop, call, sleep: _, signal: _ } = wait;
+        Self::WaitForChild { job, fence, name: name.to_string(), timeout_ms, stop, call, child }
     }
 
     /// Builds the request for these reports. The request needs [`Level::GROUPS`] only if a report
@@ -743,6 +763,7 @@ impl Request {
             Self::NoteWaitError { .. } => const { &define_call((k::NOTE_WAIT_ERROR, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "explain a failed wait of").with_min_feature_level(Level::SIGNAL_QUEUES) },
             Self::WaitForSignal(wait) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::SIGNAL_QUEUES) },
             Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::WAITS) },
+            Self::WaitForChild { .. } => const { &define_call((k::WAIT_FOR_CHILD, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "wait for a child of").with_min_feature_level(Level::CHILDREN) },
             Self::ReportProgress(_) => const { &define_call((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
             Self::ExtendAttempt(_) => const { &define_call((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").with_min_feature_level(Level::ORDERING) },
             Self::ReleaseJobs(_) => const { &define_call((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
@@ -821,6 +842,10 @@ impl Request {
             }
             Self::SendKeyedSignal { name: signal, value, key, .. } => {
                 reject_if_invalid(name, invalid_signal_error(signal, Some(key), value.len()))?;
+            }
+            Self::WaitForChild { job, fence, name: wait, timeout_ms, .. } => {
+                let wait = WaitRequest::new((*job, *fence), wait, *timeout_ms, 0);
+                reject_if_invalid(name, wait.validation_error())?;
             }
             Self::AnswerWait { name: signal, value, key, wait, .. } => {
                 reject_if_invalid(name, invalid_signal_error(signal, key.as_deref(), value.len()))?;
@@ -985,6 +1010,7 @@ impl Request {
         match self {
             Self::ReportProgress(ProgressReport { job, fence, .. })
             | Self::NoteWaitError { job, fence, .. }
+            | Self::WaitForChild { job, fence, .. }
             | Self::NoteAttempt(AttemptNote { job, fence, .. }) => Some((*job, *fence)),
             Self::WriteCheckpoint(write) => Some((write.job, write.fence)),
             Self::WaitForSignal(wait) => Some((wait.job, wait.fence)),
@@ -1068,6 +1094,7 @@ impl Request {
             | Self::ReplaceSignal { id, .. }
             | Self::AnswerWait { id, .. }
             | Self::NoteWaitError { job: id, .. }
+            | Self::WaitForChild { job: id, .. }
             | Self::ReadOutput(ReadOutput { id, .. })
             | Self::ReadOutputAtLeader(ReadOutput { id, .. })
             | Self::ReadAsAttempt { job: id, .. }

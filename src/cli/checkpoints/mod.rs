@@ -1,5 +1,6 @@
 //! The `step` and `cursor` subcommands, with which a script resumes where it stopped.
 
+pub(super) mod call;
 pub(super) mod send;
 pub(super) mod waits;
 

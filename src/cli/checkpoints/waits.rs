@@ -20,12 +20,12 @@ use crate::wire::message::{Code, Reply, Request};
 use crate::worker::script::Script;
 
 /// The exit code of the program `timeout`.
-const EXIT_TIMED_OUT: u8 = 124;
+pub(super) const EXIT_TIMED_OUT: u8 = 124;
 
 const NOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The help that `sleep` and `wait-for` share.
-const WAIT_HELP: &str = "\
+/// The help that `sleep`, `wait-for` and `call` share.
+pub(super) const WAIT_HELP: &str = "\
 The script is stopped with SIGTERM, so a trap for that signal must exit. The job then holds no \
 slot, and uses no retry. When it wakes, the script starts again from the top, and this command \
 returns at once. Put earlier work in `raftq step`, so that it does not run again.
@@ -113,16 +113,37 @@ fn wait_or_suspend(
     session: &Session,
 ) -> Result<Signal, Failure> {
     let (job, fence) = attempt_from_env(if sleep { "sleep" } else { "wait-for" })?;
-    let fail = |why: &str| {
-        let attempt = OwnAttempt { session, id: (job, fence) };
-        attempt.fail_permanently(format!("stopping the script at {name:?}: {why}"))
-    };
-    if Script::from_ancestor_processes().is_inside_step() {
-        return Err(fail("a wait cannot be inside a step; move it between two steps"));
-    }
+    let attempt = OwnAttempt { session, id: (job, fence) };
+    attempt.check_outside_step(name)?;
     let plain = WaitRequest::new((job, fence), name, timeout_ms, fastrand::u64(1..));
     let wait = WaitRequest { sleep, stop: true, signal: signal.map(Into::into), ..plain };
-    let send = || session.call(Request::WaitForSignal(Box::new(wait.clone())));
+    request_outcome(&attempt, name, &Request::waiting(wait, None))
+}
+
+impl OwnAttempt<'_> {
+    /// Returns an error that fails the job at the wait `name`.
+    pub(super) fn fail_at(&self, name: &str, why: &str) -> Failure {
+        self.fail_permanently(format!("stopping the script at {name:?}: {why}"))
+    }
+
+    pub(super) fn check_outside_step(&self, name: &str) -> Result<(), Failure> {
+        match Script::from_ancestor_processes().is_inside_step() {
+            true => {
+                Err(self.fail_at(name, "a wait cannot be inside a step; move it between two steps"))
+            }
+            false => Ok(()),
+        }
+    }
+}
+
+/// Sends the request of a wait, and returns its outcome. If the wait is open, this never returns.
+pub(super) fn request_outcome(
+    attempt: &OwnAttempt<'_>,
+    name: &str,
+    request: &Request,
+) -> Result<Signal, Failure> {
+    let session = attempt.session;
+    let send = || session.call(request.clone());
     let result = session.retry_until_outcome_known(send);
     let rejection = result.as_ref().err().filter(|it| it.is_definite() && !it.is_retryable());
     if let Some(refusal) = rejection.and_then(Error::refusal) {
@@ -130,7 +151,7 @@ fn wait_or_suspend(
             narrate("raftq: this attempt has ended, and waits for its worker to stop it");
             block_forever();
         }
-        return Err(fail(&refusal.message));
+        return Err(attempt.fail_at(name, &refusal.message));
     }
     let reply = session.told(result, Effect::Writes)?;
     let Reply::WaitState(signal) = reply else { return Err(unexpected_reply_error(&reply)) };

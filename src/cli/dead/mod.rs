@@ -2,7 +2,7 @@
 
 mod dependents;
 mod purged_inputs;
-mod reopened_waits;
+mod retry_notices;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::cli::arrays::{advice, array_counts_and_size};
 pub(in crate::cli) use crate::cli::dead::dependents::report_jobs_with_stale_inputs;
-pub(in crate::cli) use crate::cli::dead::reopened_waits::ReopenedWaits;
+pub(in crate::cli) use crate::cli::dead::retry_notices::{RetryNotices, report_skipped_children};
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, print_status_changes, report_failure_per_job};
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
@@ -86,7 +86,8 @@ pub enum DeadVerb {
         after_help = format!(
             "{SELECTION_HELP} A retry skips and reports a job that cannot run and would block an \
              ordered group; the exit code is then 1. It also skips the commands that you may not \
-             retry because other people own them."
+             retry because other people own them, and the children that their parents have given up \
+             on."
         )
     )]
     Retry(PickArgs),
@@ -221,12 +222,12 @@ impl Operation<'_> {
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
             Self::Retry(mode, correction) => {
-                let waits = ReopenedWaits::find(&elements.expand_ids(ids), mode.keeps, session);
+                let notices = RetryNotices::find(&elements.expand_ids(ids), mode.keeps, session);
                 let results = session.retry_jobs(ids, elements, mode, correction)?;
                 let rejected = ids.iter().zip(&results).filter(|(_, result)| result.is_err());
                 let rejected: Vec<JobId> = rejected.map(|(id, _)| *id).collect();
                 let rejected = BTreeSet::from_iter(elements.expand_ids(&rejected));
-                waits.report(|id| !rejected.contains(&id));
+                notices.report(|id| !rejected.contains(&id));
                 Ok(results)
             }
             Self::Purge => session.purge(ids),
@@ -534,6 +535,9 @@ fn retry_or_purge_all(
         exclude_others_jobs_unless_admin(&mut dead, session)?
     };
     owner_filter::report_skipped_jobs(of_others);
+    if let Operation::Retry(mode, _) = deed {
+        exclude_unwanted_children(&mut dead, mode.keeps, session)?;
+    }
     let skipped = if is_purge {
         BTreeMap::new()
     } else {
@@ -608,6 +612,22 @@ fn retry_or_purge_all(
     }
     out.flush()?;
     Ok(exit)
+}
+
+/// Removes and names the children whose parents would not read their results.
+fn exclude_unwanted_children(
+    dead: &mut Vec<FailedJob>,
+    keeps: KeptProgress,
+    session: &Session,
+) -> Result<(), Failure> {
+    let is_linked =
+        |it: &&FailedJob| it.job.options().parent().or(it.job.options().batch).is_some();
+    let linked: Vec<JobId> = dead.iter().filter(is_linked).map(|it| it.job.id).collect();
+    let check = crate::tasks::block_on(session.async_client().check_retry(&linked));
+    let unwanted = session.told(check, Effect::Reads)?.unwanted_jobs(keeps);
+    dead.retain(|it| !unwanted.contains(&it.job.id));
+    report_skipped_children(&Vec::from_iter(unwanted));
+    Ok(())
 }
 
 /// Removes other people's jobs unless the caller is an admin, and returns their number.

@@ -64,7 +64,17 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Queues and schedules", &["queue", "cron", "batch"]),
     (
         "Workers",
-        &["worker", "workers", "step", "cursor", "sleep", "wait-for", "progress", "retry-after"],
+        &[
+            "worker",
+            "workers",
+            "step",
+            "cursor",
+            "sleep",
+            "wait-for",
+            "call",
+            "progress",
+            "retry-after",
+        ],
     ),
     ("Monitoring", &["top", "watch", "health", "log"]),
     ("Cluster", &["node", "cluster", "config", "backup", "doctor", "recover"]),

@@ -6,6 +6,7 @@ use crate::format::display::{moment, plain};
 use crate::format::shapes::checkpoints::{format_step_duration, format_value};
 use crate::format::shapes::signals::format_signal_value;
 use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 
 /// Prints a table after an empty line, unless there are no checkpoints.
@@ -52,10 +53,16 @@ pub(super) fn print_signals(signals: &[Signal], out: &mut Out) -> Result<(), Fai
     let mut table = Table::new(&headings.into_iter().map(Column::Left).collect::<Vec<_>>());
     for signal in signals {
         let has_slept = signal.sleep && signal.state == SignalState::TimedOut;
+        let kind = match signal.child.is_some() || signal.child_status.is_some() {
+            true => "child",
+            false if signal.sleep => "sleep",
+            false => "signal",
+        };
+        let state = signal.child_status.map_or(signal.state.as_str(), ChildStatus::as_str);
         let mut cells = vec![
-            if signal.sleep { "sleep" } else { "signal" }.into(),
+            kind.into(),
             signal.name.clone(),
-            if has_slept { "over" } else { signal.state.as_str() }.into(),
+            if has_slept { "over" } else { state }.into(),
             signal.until_ms.map(moment).unwrap_or_default(),
             signal.sent_ms.map(moment).unwrap_or_default(),
             signal.sender.clone().unwrap_or_default(),

@@ -296,6 +296,8 @@ pub(super) fn option_and_usage_fields(
             .as_ref()
             .map(|it| (if it.sleep { "sleeps in" } else { "waits for" }, it.name.clone())),
     );
+    fields.extend(record.wait.as_ref().and_then(|it| it.child).map(|id| ("child", id.to_string())));
+    fields.extend(record.parent.map(|id| ("parent", id.to_string())));
     fields.extend(record.retry_reopens.as_ref().map(|name| {
         let advice = "to continue after that wait instead, use `dead retry --keep-waits`";
         ("on retry", format!("it waits again in '{name}', with the full timeout; {advice}"))

@@ -288,6 +288,29 @@ pub(in crate::cli) fn run(
     })
 }
 
+/// Returns the array `args.id` as a child of `parent`, followed by its elements.
+pub(in crate::cli) fn build_child_array(
+    array: &ArrayArgs,
+    args: &SubmitArgs,
+    placement: &TemplatedFlags,
+    parent: JobId,
+) -> Result<Vec<NewJob>, Failure> {
+    times::hold_now();
+    let plan = ArrayBuilder::new(array, args, placement)?;
+    let mut own = plan.build_parent_job(&args.options, 0)?;
+    let options = Arc::make_mut(own.options.get_or_insert_default());
+    let setup = Arc::make_mut(options.setup.get_or_insert_default());
+    (setup.parent, setup.array_digest) = (Some(parent), None);
+    let (mut jobs, mut files) = (Vec::new(), OutputFiles::default());
+    for job in std::iter::once(Ok(own)).chain(plan.elements_from(0)) {
+        let job = job?;
+        let checked = job.fault().map_or_else(|| files.claim_unique_paths(&job), Err);
+        checked.map_err(|why| input_error("invalid array", &why))?;
+        jobs.push(job);
+    }
+    Ok(jobs)
+}
+
 /// Returns the memory of the variables that two elements have in common.
 fn common_env_bytes(one: Option<&Options>, other: Option<&Options>) -> u64 {
     let pairs = setup_from_options(one).env.iter().zip(&setup_from_options(other).env);

@@ -66,7 +66,7 @@ impl ArrayArgs {
     }
 
     /// Returns each element's index and line.
-    pub(super) fn element_values(&self) -> Result<Vec<[String; 2]>, Failure> {
+    pub(in crate::cli) fn element_values(&self) -> Result<Vec<[String; 2]>, Failure> {
         let Some(path) = &self.each_line else {
             let indexes = range::parse_indexes(self.range_and_limit().0);
             let indexes = indexes.map_err(|why| input_error("--array", &why))?;

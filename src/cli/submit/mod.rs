@@ -256,12 +256,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     let args = &args.with_full_ids(session)?;
     let deadline = Deadline::after(session.limit());
     let id = args.id.unwrap_or_else(Session::new_id);
-    let asked = resolve_paths_env_and_stdin(args.job_options(), args.payload.is_none());
-    let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
-    let job = NewJob { id, queue: args.queue.clone(), body: body_from_args(args)?, options };
-    if let Some(fault) = fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
-        return Err(Failure::usage(fault));
-    }
+    let job = build_job(args, id)?;
     let needs = Need::of(&job).into_iter().collect_set();
     let submitted = session
         .submit(job.clone())
@@ -307,6 +302,17 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
             .hint(format!("To keep waiting: {} wait {id}", session.program()))
     })?;
     print_finished_job(&job, session, out)
+}
+
+/// Builds the single job that these arguments describe.
+pub(super) fn build_job(args: &SubmitArgs, id: JobId) -> Result<NewJob, Failure> {
+    let asked = resolve_paths_env_and_stdin(args.job_options(), args.payload.is_none());
+    let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
+    let job = NewJob { id, queue: args.queue.clone(), body: body_from_args(args)?, options };
+    match fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
+        Some(fault) => Err(Failure::usage(fault)),
+        None => Ok(job),
+    }
 }
 
 pub(super) fn print_log_index(index: Option<Index>, args: &SubmitArgs) {

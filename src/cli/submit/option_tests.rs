@@ -100,9 +100,9 @@ fn every_job_option_has_a_flag_json_form_description_and_memory_size() {
     let mut untested: BTreeSet<_> =
         grammar.get_arguments().filter_map(|it| it.get_long()).collect();
     // Only `submit --array` sets the options of an array, and only `run` the shortest lease.
-    // The leader sets `owner_is_admin`.
+    // The leader sets `owner_is_admin`, and `raftq call` sets `parent`.
     let has_flag = |name: &&str| {
-        !name.starts_with("array_") && !["lease_min_ms", "owner_is_admin"].contains(name)
+        !name.starts_with("array_") && !["lease_min_ms", "owner_is_admin", "parent"].contains(name)
     };
     untested.extend(Setup::TABLE.iter().map(|row| row.0).filter(has_flag));
     for line in SAMPLES {

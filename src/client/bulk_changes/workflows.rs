@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 #[cfg(feature = "server")]
 use std::collections::BTreeSet;
 
-use crate::client::bulk_changes::ChangeCounts;
+use crate::client::bulk_changes::{ChangeCounts, has_rejection_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::collections::CollectExt;
 use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::jobs::job::children::RetryCheck;
 use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
-use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 
 /// Running jobs can add jobs, so a workflow is read again until nothing is left to cancel. This is
 /// the maximum number of passes.
@@ -23,8 +24,8 @@ const PASSES_MAX: usize = 16;
 const SEARCHED_MAX: usize = 32;
 
 impl Client {
-    /// Returns the jobs that prerequisites and batches connect to this one, in either direction.
-    /// Requires cluster level 8.
+    /// Returns the jobs that prerequisites, batches and calls connect to this one, in either
+    /// direction. Requires cluster level 8.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist, or with `PERMISSION_DENIED`
@@ -37,7 +38,8 @@ impl Client {
     }
 
     /// Retries all failed and cancelled jobs of a job's [workflow](Client::workflow) as one
-    /// operation, and returns their number. Completed jobs do not run again.
+    /// operation, and returns their number. Completed jobs do not run again, nor do children that
+    /// their parents have given up on.
     ///
     /// Other people's commands are skipped. If there is nothing else to change, the call fails with
     /// `PERMISSION_DENIED`.
@@ -46,17 +48,23 @@ impl Client {
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
     /// because of its unique key or a purged prerequisite. The other jobs are still retried.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
-        Ok(self.retry_workflow_with_observer(id, KeptProgress::Steps, |_| {}).await?.changed)
+        Ok(self.retry_workflow_with_observer(id, KeptProgress::Steps, |_| {}).await?.0.changed)
     }
 
-    /// Like [`Client::retry_workflow`], and passes each retried job to `retried`.
+    /// Like [`Client::retry_workflow`], and passes each retried job to `retried`. Also returns the
+    /// children that were left out.
     pub(crate) async fn retry_workflow_with_observer(
         &self,
         id: JobId,
         keeps: KeptProgress,
         mut retried: impl FnMut(JobId),
-    ) -> Result<ChangeCounts, Error> {
-        let ids = self.fetch_untruncated_workflow(id).await?.retryable;
+    ) -> Result<(ChangeCounts, Vec<JobId>), Error> {
+        let Workflow { retryable: mut ids, mut abandoned, .. } =
+            self.fetch_untruncated_workflow(id).await?;
+        if keeps == KeptProgress::StepsAndWaits {
+            let unwanted = self.check_retry(&ids).await?.unwanted_jobs(keeps);
+            abandoned.extend(ids.extract_if(.., |id| unwanted.contains(id)));
+        }
         let results = self.retry_expanding_arrays(RetryMode::keeping(keeps).action(), &ids).await?;
         ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
@@ -76,7 +84,25 @@ impl Client {
             let message = format!("job {} failed again: {}", first.id, first.error);
             return Err(rejection_error(Refusal::failed_precondition(message)));
         }
-        ChangeCounts::unless_all_skipped(count as u64, &skipped)
+        Ok((ChangeCounts::unless_all_skipped(count as u64, &skipped)?, abandoned))
+    }
+
+    /// Finds out what a retry of these jobs would mean for their waits and their parents. A node
+    /// below level 13 cannot tell, but its cluster has no children either.
+    pub(crate) async fn check_retry(&self, ids: &[JobId]) -> Result<RetryCheck, Error> {
+        let mut all = RetryCheck::default();
+        for part in ids.chunks(WAIT_JOBS_MAX) {
+            let check = match self.request(Request::CheckRetry { ids: part.to_vec() }).await {
+                Ok(Reply::RetryChecked(check)) => check,
+                Ok(_) => return Err(unexpected_reply()),
+                Err(error) if has_rejection_code(&error, Code::FailedPrecondition) => break,
+                Err(error) => return Err(error),
+            };
+            all.waits.extend(check.waits);
+            all.abandoned.extend(check.abandoned);
+            all.kept.extend(check.kept);
+        }
+        Ok(all)
     }
 
     /// Cancels all pending and running jobs of a job's [workflow](Client::workflow) as one

@@ -263,7 +263,7 @@ impl Context {
         checkpoint_quota_error(&write.name, others.count() + 1, bytes + write.value.len())
     }
 
-    fn check_not_abandoned(&self) -> Result<(), Failure> {
+    pub(super) fn check_not_abandoned(&self) -> Result<(), Failure> {
         if self.is_abandoned() { Err(attempt_ended_error()) } else { Ok(()) }
     }
 

@@ -116,6 +116,12 @@ impl Failure {
 
 impl<E: Into<BoxError>> From<E> for Failure {
     fn from(error: E) -> Self {
+        let error = error.into();
+        // Every retry would get the same outcome.
+        #[cfg(feature = "json")]
+        if error.is::<crate::client::worker::calls::CallError>() {
+            return Self::final_(error);
+        }
         Self::new(error)
     }
 }

@@ -1,6 +1,8 @@
 //! The library worker, which runs Rust handlers for payload jobs.
 
 #[cfg(feature = "json")]
+pub(crate) mod calls;
+#[cfg(feature = "json")]
 mod caught_steps;
 #[cfg(feature = "json")]
 pub(crate) mod checkpoints;

@@ -13,10 +13,11 @@ use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::jobs::job::signals::{Received, Signal, SignalState, WaitRequest};
 use crate::tasks;
+use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
 
 /// Excludes other waits of the attempt until this value is dropped.
-struct WaitCall(Context);
+pub(super) struct WaitCall(Context);
 
 impl Drop for WaitCall {
     fn drop(&mut self) {
@@ -122,7 +123,7 @@ impl Context {
         })
     }
 
-    fn build_wait_request(&self, name: &str, timeout: Duration) -> WaitRequest {
+    pub(super) fn build_wait_request(&self, name: &str, timeout: Duration) -> WaitRequest {
         WaitRequest::new(
             (self.id(), self.fence()),
             name,
@@ -133,15 +134,33 @@ impl Context {
 
     /// Returns the signal's value, or `None` after the deadline.
     async fn wait_or_suspend(&self, wait: WaitRequest) -> Result<Option<Received>, Failure> {
-        self.replay_or_request_wait(wait).await.inspect_err(|error| {
-            if !self.is_abandoned() && !self.step_tracker().has_handler_returned() {
-                self.step_tracker().suspension_state().record_wait_error(error);
-            }
-        })
+        self.replay_or_request_wait(wait)
+            .await
+            .inspect_err(|error| self.fail_attempt_at_wait(error))
+    }
+
+    /// Keeps a handler from continuing after a wait that could not be made.
+    pub(super) fn fail_attempt_at_wait(&self, error: &Failure) {
+        if !self.is_abandoned() && !self.step_tracker().has_handler_returned() {
+            self.step_tracker().suspension_state().record_wait_error(error);
+        }
     }
 
     async fn replay_or_request_wait(&self, wait: WaitRequest) -> Result<Option<Received>, Failure> {
-        if let Some(why) = self.invalid_wait_error(&wait) {
+        let call = self.begin_wait(&wait).await?;
+        let InputSource::Cluster(client) = self.input_source().clone() else {
+            return self.resolve_test_wait(&wait);
+        };
+        let outcome = match self.take_resolved_wait(&client, &wait, None).await {
+            Some(outcome) => outcome,
+            None => self.request_outcome(call, client, Request::waiting(wait, None)).await?,
+        };
+        Ok(Received::from_outcome(outcome))
+    }
+
+    /// Checks that the attempt may wait, and claims the wait's name.
+    pub(super) async fn begin_wait(&self, wait: &WaitRequest) -> Result<WaitCall, Failure> {
+        if let Some(why) = self.invalid_wait_error(wait) {
             return Err(Failure::final_(why));
         }
         self.step_tracker().suspension_state().start_wait_call(&wait.name)?;
@@ -158,22 +177,43 @@ impl Context {
             )));
         }
         self.warn_of_caught_steps();
-        let InputSource::Cluster(client) = self.input_source().clone() else {
-            let outcome = self.checkpoint_cache().lock_state().test_signals.resolve(&wait);
-            return outcome.ok_or_else(|| self.suspend_for(wait.signal_name()));
-        };
-        self.load_wait_outcomes(&client).await;
+        Ok(call)
+    }
+
+    pub(super) fn resolve_test_wait(
+        &self,
+        wait: &WaitRequest,
+    ) -> Result<Option<Received>, Failure> {
+        let outcome = self.checkpoint_cache().lock_state().test_signals.resolve(wait);
+        outcome.ok_or_else(|| self.suspend_for(wait.signal_name()))
+    }
+
+    /// Returns the outcome that an earlier attempt got for this wait, if it is known.
+    pub(super) async fn take_resolved_wait(
+        &self,
+        client: &Client,
+        wait: &WaitRequest,
+        child: Option<JobId>,
+    ) -> Option<Signal> {
+        self.load_wait_outcomes(client).await;
         let resolved = self.checkpoint_cache().lock_state().resolved_waits.remove(&*wait.name);
         // The cluster rejects a wait that has changed.
-        let is_same =
-            |it: &Signal| (it.sleep, it.signal_name()) == (wait.sleep, wait.signal_name());
-        if let Some(outcome) = resolved.filter(is_same) {
-            return Ok(Received::from_outcome(outcome));
-        }
+        resolved.filter(|it| {
+            (it.sleep, it.signal_name(), it.child) == (wait.sleep, wait.signal_name(), child)
+        })
+    }
+
+    /// Asks the cluster for a wait's outcome, and suspends the attempt if there is none yet.
+    pub(super) async fn request_outcome(
+        &self,
+        call: WaitCall,
+        client: Client,
+        request: Request,
+    ) -> Result<Signal, Failure> {
         // The attempt must learn that it is sealed, even if this future is dropped.
         let unfinished = self.step_tracker().track_running_save();
         let request = async move {
-            let result = call.0.request_wait(&client, wait).await;
+            let result = call.0.request_wait(&client, request).await;
             drop((call, unfinished));
             result
         };
@@ -218,18 +258,13 @@ impl Context {
         }
     }
 
-    async fn request_wait(
-        &self,
-        client: &Client,
-        wait: WaitRequest,
-    ) -> Result<Option<Received>, Failure> {
-        let reply =
-            self.request_with_retries(client, Request::WaitForSignal(Box::new(wait))).await?;
+    async fn request_wait(&self, client: &Client, request: Request) -> Result<Signal, Failure> {
+        let reply = self.request_with_retries(client, request).await?;
         let Reply::WaitState(signal) = reply else { return Err(unexpected_reply().into()) };
         match signal.state {
             SignalState::Received | SignalState::TimedOut => {
                 self.checkpoint_cache().lock_state().has_progress = true;
-                Ok(Received::from_outcome(*signal))
+                Ok(*signal)
             }
             SignalState::Open => Err(self.suspend_for(signal.signal_name())),
             SignalState::Unread => Err(unexpected_reply().into()),

@@ -9,7 +9,9 @@ use crate::format::number::Number;
 use crate::format::schema;
 use crate::format::shapes::checkpoints::format_short_text_or_byte_size;
 use crate::jobs::job::Status;
+use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
+use crate::types::JobId;
 
 /// A job's sleep or wait, or a signal that was sent to the job.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -46,6 +48,17 @@ pub(crate) struct SignalShape {
     /// The number of steps and cursors that the job had when the wait got its outcome.
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<u64>,
+    /// The job that a call waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<JobId>")]
+    child: Option<String>,
+    /// How the child has ended, if the state is `received`. A `purged` child's result is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["completed", "failed", "cancelled", "purged"]))]
+    child_status: Option<&'static str>,
+    /// The first 256 bytes of the error of a child that did not complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    child_error: Option<String>,
 }
 
 impl SignalShape {
@@ -63,6 +76,9 @@ impl SignalShape {
             wait: signal.wait.clone(),
             key: signal.key.clone(),
             position: signal.position,
+            child: signal.child.map(|id| id.to_string()),
+            child_status: signal.child_status.map(ChildStatus::as_str),
+            child_error: signal.child_error.clone(),
         }
     }
 
@@ -94,12 +110,17 @@ impl From<SignalReceipt> for SignalReceiptShape {
 /// Describes an open wait, as in `waits for signal "approval" until TIME`.
 pub(crate) fn describe_wait(wait: &Signal) -> String {
     let (name, until) = (&wait.name, wait.until_ms.map(moment).unwrap_or_default());
-    match wait.sleep {
-        true => format!("sleeps in {name:?} until {until}"),
-        false => format!("waits for signal {name:?} until {until}"),
+    match wait.child {
+        Some(child) => format!("waits for child {name:?}, job {child}, until {until}"),
+        None if wait.sleep => format!("sleeps in {name:?} until {until}"),
+        None => format!("waits for signal {name:?} until {until}"),
     }
 }
 
+/// Returns the start of a signal's value, or the id of a call's child.
 pub(crate) fn format_signal_value(signal: &Signal) -> String {
+    if let Some(child) = signal.child {
+        return format!("job {child}");
+    }
     signal.value.as_deref().map(format_short_text_or_byte_size).unwrap_or_default()
 }

@@ -94,6 +94,10 @@ pub(crate) struct WorkflowChangedShape {
     /// The jobs that were not changed, because they have other owners.
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<Number>,
+    /// The children that were not retried, because their parents have given up on them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<JobId>")]
+    abandoned: Vec<String>,
     #[serde(flatten)]
     stale: StaleShape,
 }
@@ -104,8 +108,13 @@ impl WorkflowChangedShape {
             id: id.to_string(),
             changed: Number(changed),
             skipped: None,
+            abandoned: Vec::new(),
             stale: StaleShape::new(stale),
         }
+    }
+
+    pub(crate) fn with_abandoned(self, ids: &[JobId]) -> Self {
+        Self { abandoned: ids.iter().map(JobId::to_string).collect(), ..self }
     }
 
     pub(crate) fn with_skipped(self, skipped: u64) -> Self {

@@ -14,7 +14,7 @@ use crate::jobs::lease::Lease;
 use crate::jobs::output_path;
 use crate::jobs::resources::Needs;
 use crate::msgpack::MAP_ENTRIES_MAX;
-use crate::types::{GroupName, Level};
+use crate::types::{GroupName, JobId, Level};
 
 use shared_env::{SharedEnv, ValidVariables};
 use variables::{VARIABLE_BYTES, deserialize_variables, text_bytes};
@@ -238,6 +238,10 @@ setup! {
     #[cfg_attr(feature = "server", schemars(skip))]
     owner_is_admin: bool = false,
         payloads: false, cluster: true, level: OWNERS;
+    /// The job that has called this one, and may wait for it. Requires level 13.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    parent: Option<JobId> = None,
+        payloads: true, cluster: true, level: CHILDREN;
 }
 
 impl Setup {

@@ -139,6 +139,9 @@ impl NewCron {
         if options.replace {
             return Some("a cron job cannot replace other jobs: omit `replace`".into());
         }
+        if options.parent().is_some() {
+            return Some("a cron job cannot have a parent: omit the `parent` option".into());
+        }
         if options.is_tied() {
             return Some(
                 "a cron job cannot depend on other jobs: omit the `after`, `batch` and `hold` \

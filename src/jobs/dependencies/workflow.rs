@@ -1,4 +1,4 @@
-//! The summary of a workflow: all jobs that prerequisites and batches connect.
+//! The summary of a workflow: all jobs that prerequisites, batches and calls connect.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ pub(crate) const STAGES_MAX: usize = 500;
 #[cfg(feature = "server")]
 pub(crate) const RELATED_MAX: usize = 64;
 
-/// All jobs that prerequisites and batches connect to one job, in either direction.
+/// All jobs that prerequisites, batches and calls connect to one job, in either direction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Workflow {
@@ -43,9 +43,13 @@ pub struct Workflow {
     /// The first job that failed by itself, rather than because of an input. Without such a job,
     /// this is the first that was cancelled, or else the first that failed because of an input.
     pub first_failure: Option<WorkflowFailure>,
-    /// The failed and cancelled jobs, in the order of submission.
+    /// The failed and cancelled jobs, in the order of submission. A child that its parent has given
+    /// up on is left out, with its descendants, and does not count as the first failure.
     #[serde(deserialize_with = "list")]
     pub retryable: Vec<JobId>,
+    /// The jobs that `retryable` leaves out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    pub(crate) abandoned: Vec<JobId>,
     /// The pending and running jobs, in the order of submission.
     #[serde(deserialize_with = "list")]
     pub unfinished: Vec<JobId>,

@@ -3,6 +3,7 @@
 pub(crate) mod attempt;
 #[cfg(feature = "server")]
 pub(crate) mod cause;
+pub(crate) mod children;
 pub(crate) mod correction;
 pub(crate) mod owners;
 pub(crate) mod record;

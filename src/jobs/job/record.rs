@@ -10,7 +10,7 @@ use crate::jobs::lease::LEASE_MS_MIN;
 #[cfg(feature = "server")]
 use crate::jobs::reason::JobReason;
 use crate::jobs::resources::JobUsage;
-use crate::types::Millis;
+use crate::types::{JobId, Millis};
 
 /// A job with its lease, usage and checkpoints. A new fact about a job belongs here, because
 /// [`JobView`] cannot gain fields.
@@ -30,6 +30,8 @@ pub struct JobRecord {
     pub(crate) wait: Option<Signal>,
     /// The name of the wait that a plain retry starts again.
     pub(crate) retry_reopens: Option<String>,
+    /// The stored job that has called this one, or its array.
+    pub(crate) parent: Option<JobId>,
 }
 
 #[cfg(feature = "server")]
@@ -45,6 +47,7 @@ impl JobRecord {
             signals: Vec::new(),
             wait: None,
             retry_reopens: None,
+            parent: None,
         }
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::checkpoints::limits::{NAME_BYTES_MAX, invalid_name_error};
 use crate::jobs::job::Status;
+use crate::jobs::job::children::ChildStatus;
 use crate::jobs::options::DURATION_MS_MAX;
 use crate::types::{Fence, JobId, Level, Millis};
 
@@ -36,7 +37,6 @@ pub struct WaitRequest {
 
 impl WaitRequest {
     /// Creates a plain wait.
-    #[cfg(any(feature = "json", feature = "server"))]
     pub(crate) fn new(
         (job, fence): (JobId, Fence),
         name: &str,
@@ -123,10 +123,24 @@ pub struct Signal {
     /// The number of checkpoints that the job had when the wait was resolved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<u64>,
+    /// The job that a call waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) child: Option<JobId>,
+    /// The outcome of a call whose state is [`SignalState::Received`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) child_status: Option<ChildStatus>,
+    /// The start of the error of a child that did not complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) child_error: Option<String>,
 }
 
 #[cfg(any(feature = "json", feature = "server"))]
 impl Signal {
+    /// Returns whether this is the wait `name`, and not a value that was sent under that name.
+    pub(crate) fn is_wait_named(&self, name: &str) -> bool {
+        self.name == name && (self.child.is_some() || self.until_ms.is_some())
+    }
+
     /// Returns the name that a sender needs.
     pub(crate) fn signal_name(&self) -> &str {
         self.signal.as_ref().unwrap_or(&self.name)

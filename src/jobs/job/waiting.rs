@@ -12,6 +12,7 @@ use crate::types::JobId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum WaitKind {
+    /// A wait for a signal, or for a child.
     Signal,
     Sleep,
 }
@@ -83,8 +84,9 @@ impl WaitFilter {
     }
 
     #[cfg(feature = "server")]
-    pub(crate) fn matches(&self, (signal, kind): (&str, WaitKind)) -> bool {
-        self.kind.is_none_or(|it| it == kind) && self.signal.as_ref().is_none_or(|it| it == signal)
+    pub(crate) fn matches(&self, (name, kind): (&str, WaitKind), is_call: bool) -> bool {
+        self.kind.is_none_or(|it| it == kind)
+            && self.signal.as_ref().is_none_or(|it| it == name && !is_call)
     }
 }
 
@@ -93,6 +95,9 @@ impl WaitFilter {
 pub(crate) struct WaitCounts {
     pub(crate) waiting: u64,
     pub(crate) sleeping: u64,
+    /// The waiting jobs that wait for a child.
+    #[serde(skip)]
+    pub(crate) parents: u64,
     /// The waiting jobs that are also ready, because the retry of a failed step is due.
     #[serde(skip)]
     pub(crate) ready: u64,

@@ -166,6 +166,10 @@ reasons! {
         /// The job waits for the signal `name`.
         Waiting = "waiting", blocks: true { name: String, until_ms: Millis }
         Sleeping = "sleeping", blocks: true { name: String, until_ms: Millis }
+        /// The job waits for its child `job`, which is omitted if the caller may not read it.
+        Child = "child", blocks: true { name: String, until_ms: Millis, job: Option<JobId> }
+        /// The job, or its array, is a child of `job`.
+        Parent = "parent", blocks: false { job: JobId }
         /// Other elements have all the places that the limit of the array `job` allows.
         ArrayAtLimit = "array_at_limit", blocks: true { job: JobId, running: u64, limit: u32 }
         /// The job is an array.

@@ -78,8 +78,10 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let scraped_at = scraper.is_prometheus.then(ctx.shared.clock);
     job_totals::render(look.rates.totals(), scraped_at, scraper.may_read_jobs, &mut page);
     let waits = look.machine.wait_counts(None);
-    let rows = [("signal", waits.waiting), ("sleep", waits.sleeping)].into_iter();
-    let help = "Pending jobs that wait for a signal, or sleep.";
+    let signals = waits.waiting - waits.parents;
+    let rows =
+        [("signal", signals), ("sleep", waits.sleeping), ("child", waits.parents)].into_iter();
+    let help = "Pending jobs that wait for a signal or a child, or sleep.";
     page.write_labelled_gauge("jobs_waiting", help, "kind", rows);
     // Only the leader reports members, because no other node is in contact with all of them.
     // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue

@@ -72,7 +72,9 @@ impl Machine {
         if job.status.is_final() || members.released || members.is_done() {
             return Err(SubmitOutcome::Untied(Untied::BatchEnded(callback)));
         }
-        if let Some(fault) = job.error_unless_next_array_element(new) {
+        let fault = job.error_unless_next_array_element(new);
+        if let Some(fault) = fault.or_else(|| self.invalid_element_of_call_error(job, new, options))
+        {
             return Err(SubmitOutcome::Invalid(fault));
         }
         match self.find_cycle(callback, options.after.as_slice(), unfinished) {
@@ -152,7 +154,7 @@ impl Machine {
         });
     }
 
-    /// Notifies the dependents of a job that finished earlier.
+    /// Notifies the dependents and the parent of a job that finished earlier.
     pub(in crate::queue) fn schedule_dependents_notification(
         &mut self,
         job: JobId,
@@ -160,6 +162,11 @@ impl Machine {
     ) {
         if self.dependencies.has_waiters(job) {
             self.enqueue_notification(Due::Ended { job, status, below: self.next_sequence });
+        }
+        if let Some(parent) = self.jobs.get(&job).and_then(|it| it.options().parent())
+            && !is_planted(Bug::ParentNeverWakes)
+        {
+            self.wake_parent(parent, job);
         }
     }
 

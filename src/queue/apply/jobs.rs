@@ -121,6 +121,10 @@ impl Machine {
         if let Some(fault) = self.too_many_job_sizes_error(new) {
             return SubmitOutcome::Invalid(fault);
         }
+        let parent = options.and_then(|it| it.parent());
+        if let Some(rejection) = parent.and_then(|parent| self.child_rejection(new, parent)) {
+            return rejection;
+        }
         let tied = options.filter(|options| options.is_tied());
         let resolved =
             match tied.map(|options| self.resolve_prerequisites(new, options, entry)).transpose() {
@@ -159,6 +163,9 @@ impl Machine {
         self.record_submitted(&job);
         self.insert_job(job);
         self.cache_minimal_job_sizes(new.id, sequence);
+        if let Some(parent) = parent {
+            self.mark_as_parent(parent, sequence);
+        }
         let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released_keys();
         if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
             self.refresh_job_blocked_state(new.id);
@@ -220,9 +227,8 @@ impl Machine {
             let lease_ms = self.lease_ms_if_extension_due(job, 0);
             let size = job.slots_and_needs();
             let releases_key = job.options().unique_until == UniqueUntil::Started;
-            let is_woken = job.has_waits_or_signals()
-                && self.level >= Level::REPEATS
-                && job.is_woken(self.now);
+            let is_woken =
+                job.has_waits_or_signals() && self.level >= Level::REPEATS && self.is_woken(job);
             if self.has_stale_checkpoints(job) {
                 self.finish_job(pair.job, stale_checkpoints_failure(pair.job), events);
                 continue;

@@ -10,6 +10,8 @@
 //!
 //! From [`Level::ELEMENTS`] on, the readers of an array are also readers of its elements. An
 //! element without a reader may become a spare (`arrays/spares.rs`), which yields to inputs.
+//!
+//! A parent is the reader of its children.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -62,6 +64,11 @@ impl Job {
     /// Returns whether the job is a dependent or a callback.
     pub(crate) fn has_inputs(&self) -> bool {
         self.asked().is_some_and(|it| it.hold || !it.after.is_empty())
+    }
+
+    /// Returns whether the job is a dependent, a callback or a child.
+    pub(in crate::queue) fn links_to_other_jobs(&self) -> bool {
+        self.asked().is_some_and(|it| it.hold || !it.after.is_empty() || it.parent().is_some())
     }
 
     pub(in crate::queue) fn drop_kept_output(&mut self) {
@@ -193,7 +200,14 @@ impl Machine {
         let callback = callback.filter(|it| {
             it.sequence < job.sequence && it.members().is_some() && InputUse::from_job(it) == usage
         });
-        callback.map(|it| it.id).or_else(|| self.relations.last_dependent(job, usage))
+        let parent = || {
+            let parent = self.parent_of(job).filter(|_| !is_planted(Bug::ChildSubmittedTwice));
+            parent.filter(|it| InputUse::from_job(it) == usage).map(|it| it.id)
+        };
+        callback
+            .map(|it| it.id)
+            .or_else(|| self.relations.last_dependent(job, usage))
+            .or_else(parent)
     }
 
     /// Returns a job that is retained for a failed reader.

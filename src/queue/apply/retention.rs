@@ -365,6 +365,9 @@ impl Machine {
         self.submissions.remove(&job);
         if job.extra.is_some() {
             self.relations.remove(&job);
+            if let Some(parent) = job.options().parent() {
+                self.wake_parent(parent, id);
+            }
         }
         if let state @ Some(_) = DependentState::from_job(&job) {
             self.on_dependent_state_change(id, state, None);

@@ -43,6 +43,7 @@ impl Machine {
             return self.finish_job(id, end, events);
         }
         let Some(job) = self.jobs.get(&id) else { return };
+        let end = if job.is_parent() { job.with_failed_call(end) } else { end };
         let next = next_step_after_failure(job, &end, next);
         let delay_ms = next.retry_after_ms();
         let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
@@ -267,6 +268,7 @@ impl Machine {
             }
             if keeps == KeptProgress::Nothing || is_planted(Bug::RetryDiscardsSteps) {
                 self.discard_checkpoints(*id);
+                self.disown_children(*id);
             }
         }
         outcomes.sort_unstable_by_key(|(at, ..)| *at);

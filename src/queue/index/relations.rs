@@ -1,5 +1,5 @@
-//! The indexes of related jobs: the members of each batch, the jobs of each cron, and the readers
-//! of each result.
+//! The indexes of related jobs: the members of each batch, the jobs of each cron, the children
+//! of each parent, and the readers of each result.
 
 use crate::jobs::job::Status;
 use crate::queue::index::sorted_map::Ordered;
@@ -22,7 +22,7 @@ impl InputUse {
     /// could retain each other forever.
     pub(in crate::queue) fn from_job(job: &Job) -> Self {
         match job.status {
-            _ if !job.has_inputs() => Self::Done,
+            _ if !job.has_inputs() && !job.is_parent() => Self::Done,
             Status::Pending | Status::Running => Self::Unfinished,
             Status::Failed if job.retaining_dependent_id().is_none() => Self::Failed,
             Status::Failed | Status::Completed | Status::Cancelled => Self::Done,
@@ -30,12 +30,13 @@ impl InputUse {
     }
 }
 
-/// A *reader* is a job that has inputs: a dependent or a callback. These indexes do not depend on
-/// the level, so a rise of the level needs no rebuild.
+/// A *reader* is a job that has inputs: a dependent, a callback or a parent. These indexes do not
+/// depend on the level, so a rise of the level needs no rebuild.
 ///
 /// - `members` has every job with the `batch` option, by callback and sequence number.
 ///   `member_counts` counts them.
 /// - `cron_jobs` has every job with the `cron` option.
+/// - `children` has every job with the `parent` option, by parent and sequence number.
 /// - `dependents` has every unfinished job once for each prerequisite, by prerequisite and sequence
 ///   number. `failed_dependents` has the same for [`InputUse::Failed`], and `done_dependents` for
 ///   all other jobs.
@@ -47,6 +48,7 @@ pub(in crate::queue) struct Relations {
     members: Ordered<(JobId, u64), JobId>,
     member_counts: Ordered<JobId, u64>,
     cron_jobs: Ordered<(CronName, JobId), ()>,
+    children: Ordered<(JobId, u64), JobId>,
     dependents: Ordered<(JobId, u64), JobId>,
     failed_dependents: Ordered<(JobId, u64), JobId>,
     done_dependents: Ordered<(JobId, u64), JobId>,
@@ -64,6 +66,9 @@ impl Relations {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.insert((cron.name.clone(), job.id), ());
         }
+        if let Some(parent) = job.options().parent() {
+            self.children.insert((parent, job.sequence), job.id);
+        }
         self.reindex_dependent(job);
     }
 
@@ -78,6 +83,9 @@ impl Relations {
         }
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.remove(&(cron.name.clone(), job.id));
+        }
+        if let Some(parent) = job.options().parent() {
+            self.children.remove(&(parent, job.sequence));
         }
         self.set_dependent_edges(job, None);
     }
@@ -115,6 +123,13 @@ impl Relations {
         };
         let ((id, sequence), dependent) = dependents.below(Some(&(job.id, u64::MAX))).next()?;
         (*id == job.id && *sequence > job.sequence).then_some(*dependent)
+    }
+
+    /// Iterates over a job's children, in the order of submission.
+    pub(in crate::queue) fn children_of(&self, job: &Job) -> impl Iterator<Item = JobId> {
+        let start = (job.id, job.sequence);
+        let own = self.children.above(&start).take_while(move |((id, _), _)| *id == start.0);
+        own.map(|(_, child)| *child)
     }
 
     /// Returns the number of stored jobs that name this callback.

@@ -19,7 +19,7 @@ impl Submissions {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.insert((cron.name.clone(), job.sequence), job.id);
         }
-        if job.has_inputs() {
+        if job.links_to_other_jobs() {
             self.readers.insert(job.sequence, job.id);
         }
     }
@@ -29,7 +29,7 @@ impl Submissions {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.remove(&(cron.name.clone(), job.sequence));
         }
-        if job.has_inputs() {
+        if job.links_to_other_jobs() {
             self.readers.remove(&job.sequence);
         }
     }
@@ -43,8 +43,8 @@ impl Submissions {
         &self.cron_jobs
     }
 
-    /// Returns the dependents and callbacks. Every workflow has at least one.
-    pub(in crate::queue) fn dependents_and_callbacks(&self) -> &Ordered<u64, JobId> {
+    /// Returns the dependents, callbacks and children. Every workflow has at least one.
+    pub(in crate::queue) fn linking_jobs(&self) -> &Ordered<u64, JobId> {
         &self.readers
     }
 }

@@ -100,10 +100,10 @@ impl Filter {
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
             && self.group.as_ref().is_none_or(|group| job.group() == Some(group))
             && self.owner.as_ref().is_none_or(|owner| job.owner() == Some(owner))
-            && self
-                .wait
-                .as_ref()
-                .is_none_or(|wait| job.awaited_signal_or_sleep().is_some_and(|it| wait.matches(it)))
+            && self.wait.as_ref().is_none_or(|wait| {
+                job.awaited_signal_or_sleep()
+                    .is_some_and(|it| wait.matches(it, job.awaited_child().is_some()))
+            })
             && self
                 .cron
                 .as_ref()

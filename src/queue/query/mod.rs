@@ -1,6 +1,7 @@
 //! Read-only queries of the state machine.
 
 mod assignments;
+pub(crate) mod children;
 mod inputs;
 pub mod list;
 mod record;

@@ -18,6 +18,7 @@ impl Machine {
             stale_inputs: self.has_stale_result_or_steps(job),
             signals: self.signals_of(job),
             wait: self.current_wait(job),
+            parent: self.caller_of(job).map(|parent| parent.id),
             retry_reopens: job.wait_reopened_by_retry().map(String::from),
         })
     }

@@ -43,6 +43,7 @@ impl Machine {
             }
         };
         self.add_array_element_reasons(job, &mut reasons);
+        reasons.extend(self.parent_reason(job));
         Some(DetailedExplanation {
             id,
             queue: job.queue.clone(),
@@ -144,12 +145,15 @@ impl Machine {
         reasons
     }
 
-    /// Describes the signal or the sleep that a job waits for.
+    /// Describes the signal, the sleep or the child that a job waits for.
     fn signal_or_sleep_reason(&self, job: &Job) -> Option<JobReason> {
         let wait = self.current_wait(job)?;
+        let mut text = self.describe_retry_beside_wait(job).unwrap_or_default();
+        if wait.child.is_some() {
+            return self.child_reason(job, &wait, &text);
+        }
         let (name, until_ms) = (wait.name, wait.until_ms?);
         let until = format_utc(until_ms);
-        let mut text = self.describe_retry_beside_wait(job).unwrap_or_default();
         if wait.sleep {
             text += &format!("It is sleeping in '{name}' until {until}.");
             return Some(JobReason::Sleeping { text, name, until_ms });

@@ -27,6 +27,7 @@ enum WaitKind {
     Prerequisite,
     Member,
     Order,
+    Child,
 }
 
 impl WaitKind {
@@ -35,6 +36,7 @@ impl WaitKind {
             Self::Prerequisite => "its prerequisite",
             Self::Member => "a member of its batch",
             Self::Order => "an earlier job of its ordered group",
+            Self::Child => "its child",
         }
     }
 }
@@ -44,8 +46,10 @@ impl Machine {
     ///
     /// The caller's token may be limited to this job's queue, so other jobs are not named.
     pub(super) fn deadlock_reason(&self, job: &Job) -> Option<JobReason> {
-        // Every such cycle passes through a group.
-        self.indexes.groups().iter().next()?;
+        // Every such cycle passes through a group or a call.
+        if self.wait_counts(None).parents == 0 {
+            self.indexes.groups().iter().next()?;
+        }
         let cycle = self.find_wait_cycle(job)?;
         let is_visible = |other: &Job| other.queue == job.queue;
         let name = |other: &Job| match is_visible(other) {
@@ -116,5 +120,6 @@ impl Machine {
         (after.map(|(_, id)| (WaitKind::Prerequisite, *id)))
             .chain(earlier.map(|(_, id)| (WaitKind::Order, *id)))
             .chain(members.map(|(_, id)| (WaitKind::Member, id)))
+            .chain(job.awaited_child().map(|id| (WaitKind::Child, id)))
     }
 }

@@ -11,6 +11,7 @@ use crate::jobs::job::Status;
 use crate::jobs::job::cause::Cause;
 use crate::queue::job::{Job, Kind, truncate};
 use crate::queue::machine::Machine;
+use crate::queue::query::children::{Demand, Demands};
 use crate::types::JobId;
 
 /// Maximum length of a stage's name.
@@ -32,6 +33,8 @@ pub(crate) struct WorkflowGraph<'a> {
     pub(crate) is_too_large: bool,
     /// See [`Workflow::stale_inputs`].
     pub(crate) stale: Vec<&'a Job>,
+    /// See [`Workflow::abandoned`].
+    pub(crate) abandoned: BTreeSet<JobId>,
 }
 
 /// See [`WorkflowStage`].
@@ -52,26 +55,28 @@ impl Machine {
         let (mut jobs, is_too_large) = self.connected_jobs(origin);
         jobs.sort_unstable_by_key(|job| job.sequence);
         let position = |job: &Job| jobs.binary_search_by_key(&job.sequence, |it| it.sequence).ok();
-        let readers: Vec<Vec<usize>> = jobs
-            .iter()
-            .map(|job| self.dependents_and_callback_of(job).filter_map(position).collect())
-            .collect();
+        let readers: Vec<Vec<usize>> =
+            jobs.iter().map(|job| self.readers_of(job).filter_map(position).collect()).collect();
         let stages = group_into_stages(&jobs, &readers);
         let is_stale =
             |job: &&Job| job.status == Status::Completed && self.has_stale_result_or_steps(job);
         let stale = jobs.iter().copied().filter(is_stale).collect();
-        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale })
+        let mut demands = Demands::new(self);
+        let failed = jobs.iter().copied().filter(|job| is_retryable(job));
+        let abandoned =
+            failed.filter(|job| demands.of(job) == Demand::Abandoned).map(|job| job.id).collect();
+        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale, abandoned })
     }
 
     /// Returns up to `limit` workflows, and the `before` of the next page. A workflow's position is
-    /// the sequence number of its newest dependent or callback, and the highest comes first.
+    /// the sequence number of its newest dependent, callback or child, and the highest comes first.
     pub(crate) fn list_workflows(
         &self,
         before: Option<u64>,
         limit: usize,
     ) -> (Vec<WorkflowGraph<'_>>, Option<u64>) {
         let (mut graphs, mut seen, mut examined) = (Vec::new(), BTreeSet::<u64>::new(), 0);
-        for (sequence, id) in self.submissions.dependents_and_callbacks().below(before.as_ref()) {
+        for (sequence, id) in self.submissions.linking_jobs().below(before.as_ref()) {
             if seen.contains(sequence) {
                 continue;
             }
@@ -80,7 +85,8 @@ impl Machine {
             }
             let Some(graph) = self.workflow(*id) else { continue };
             examined += graph.jobs.len();
-            let readers = || graph.jobs.iter().filter(|job| job.has_inputs()).map(|it| it.sequence);
+            let readers =
+                || graph.jobs.iter().filter(|job| job.links_to_other_jobs()).map(|it| it.sequence);
             // An earlier page has listed a workflow that has a newer reader.
             let is_new = readers().all(|other| other <= *sequence);
             seen.extend(readers());
@@ -96,7 +102,7 @@ impl Machine {
         let (mut jobs, mut seen) = (vec![origin], BTreeSet::from([origin.sequence]));
         let mut visited = 0;
         while let Some(&job) = jobs.get(visited) {
-            for other in self.inputs_of(job).chain(self.dependents_and_callback_of(job)) {
+            for other in self.neighbours_of(job) {
                 if seen.insert(other.sequence) {
                     if jobs.len() == WORKFLOW_JOBS_MAX {
                         return (jobs, true);
@@ -111,7 +117,11 @@ impl Machine {
 
     /// Returns whether any stored job is connected to this one.
     pub(crate) fn is_in_workflow(&self, job: &Job) -> bool {
-        self.inputs_of(job).chain(self.dependents_and_callback_of(job)).next().is_some()
+        self.neighbours_of(job).next().is_some()
+    }
+
+    fn neighbours_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+        self.inputs_of(job).chain(self.children_of(job)).chain(self.readers_of(job))
     }
 
     /// Returns the failure that keeps a job from running: the first among its direct and indirect
@@ -158,13 +168,18 @@ impl Machine {
         let mut seen: BTreeSet<u64> = causes.iter().map(|job| job.sequence).collect();
         let (mut open, mut found) = (causes.to_vec(), Vec::<&'a Job>::new());
         while let Some(job) = open.pop() {
-            for reader in self.dependents_and_callback_of(job) {
+            for reader in self.readers_of(job) {
                 // A callback runs despite a failed array, but cannot read all of its results.
                 let lacks_results = job.is_array()
                     && job.status != Status::Completed
                     && reader.status == Status::Failed;
-                let is_consequence = lacks_results
-                    || reader.ended_waiting_for_inputs() && !reader.was_cancelled_by_user();
+                let is_consequence = match job.options().parent() == Some(reader.id) {
+                    true => reader.status == Status::Failed && reader.has_ended_after_call_of(job),
+                    false => {
+                        lacks_results
+                            || reader.ended_waiting_for_inputs() && !reader.was_cancelled_by_user()
+                    }
+                };
                 if is_consequence && seen.insert(reader.sequence) {
                     open.push(reader);
                     found.extend((!reader.is_array()).then_some(reader));
@@ -182,12 +197,12 @@ impl Machine {
         self.stored_prerequisites(job).map(|(_, other)| other).chain(members.map(|it| &**it))
     }
 
-    /// Iterates over a job's dependents, and the callback of its batch.
-    fn dependents_and_callback_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+    /// Iterates over a job's dependents, the callback of its batch, and its parent.
+    fn readers_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
         let callback = job.options().batch.and_then(|id| self.jobs.get(&id));
         let callback = callback.filter(|it| it.sequence < job.sequence && it.members().is_some());
         let dependents = self.relations.dependents_of(job).filter_map(|id| self.jobs.get(&id));
-        dependents.chain(callback).map(|it| &**it)
+        dependents.chain(callback).map(|it| &**it).chain(self.parent_of(job))
     }
 }
 
@@ -287,7 +302,19 @@ pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
     counts
 }
 
-impl WorkflowGraph<'_> {
+impl<'a> WorkflowGraph<'a> {
+    /// Returns whether a retry of the workflow includes this job.
+    pub(crate) fn is_repairable(&self, job: &Job) -> bool {
+        is_retryable(job) && !self.abandoned.contains(&job.id)
+    }
+
+    /// See [`Workflow::first_failure`].
+    pub(crate) fn first_failure(&self) -> Option<&'a Job> {
+        let repairable: Vec<_> =
+            self.jobs.iter().copied().filter(|it| self.is_repairable(it)).collect();
+        primary_failure(&repairable)
+    }
+
     /// Returns [`Workflow::related`] and [`Workflow::has_unrelated`].
     fn jobs_related_to_array(&self, machine: &Machine) -> (Vec<JobId>, bool) {
         if !self.origin.is_array() {
@@ -301,14 +328,15 @@ impl WorkflowGraph<'_> {
         let ids = before.into_iter().chain(after).map(id_for_retry);
         let mut ids: Vec<JobId> = ids.filter(|id| related.insert(*id)).collect();
         ids.truncate(RELATED_MAX);
-        let is_unrelated = |job: &&Job| is_retryable(job) && !related.contains(&id_for_retry(job));
+        let is_unrelated =
+            |job: &&Job| self.is_repairable(job) && !related.contains(&id_for_retry(job));
         let has_unrelated = !ids.is_empty() && self.jobs.iter().any(is_unrelated);
         (ids, has_unrelated)
     }
 
     pub(crate) fn summary(&self, machine: &Machine) -> Workflow {
         let (related, has_unrelated) = self.jobs_related_to_array(machine);
-        let ids = |is_wanted: fn(&Job) -> bool| {
+        let ids = |is_wanted: &dyn Fn(&Job) -> bool| {
             self.jobs.iter().filter(|job| is_wanted(job)).map(|job| job.id).collect()
         };
         let others = self.jobs.iter().map(|job| &job.queue).filter(|it| **it != self.origin.queue);
@@ -330,9 +358,10 @@ impl WorkflowGraph<'_> {
             counts: status_counts(&self.jobs),
             stages: self.stages.iter().take(STAGES_MAX).filter_map(Stage::summary).collect(),
             omitted_stages: self.stages.len().saturating_sub(STAGES_MAX) as u64,
-            first_failure: primary_failure(&self.jobs).map(failure),
-            retryable: ids(is_retryable),
-            unfinished: ids(|job| !job.status.is_final()),
+            first_failure: self.first_failure().map(failure),
+            retryable: ids(&|job| self.is_repairable(job)),
+            abandoned: ids(&|job| self.abandoned.contains(&job.id)),
+            unfinished: ids(&|job| !job.status.is_final()),
             too_large: self.is_too_large,
             stale_inputs: self.stale.iter().map(|job| job.id).collect(),
             related,

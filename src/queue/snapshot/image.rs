@@ -12,6 +12,7 @@
 //! update code, and the digest verifies the result.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -286,9 +287,12 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     )]
     pub(in crate::queue) submitted: Option<Option<Arc<Options>>>,
     /// The id of the variables that `options` and `submitted` omit, from [`Level::SHARED_ENV`] on.
-    /// Must stay last, because `None` is not serialized.
+    /// The field is omitted if it is unset and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::queue) shared_env: Option<u64>,
+    pub(in crate::queue) shared_env: Option<Option<u64>>,
+    /// From [`Level::CHILDREN`] on. Must stay last, because `None` is not serialized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) children_from: Option<NonZeroU64>,
 }
 
 fn deserialize_some_options<'de, D: Deserializer<'de>>(
@@ -735,12 +739,16 @@ fn job_extra_to_record(extra: &Extra) -> ExtraRecord<'_> {
         error: &past.error,
     });
     let shared_env = extra.options.as_ref().and_then(|options| Some(options.shared_env()?.id));
+    let children_from = extra.constraints.as_ref().and_then(|it| it.children_from);
+    let shared_env = Some(shared_env).filter(|it| it.is_some() || children_from.is_some());
     let submitted = extra.submitted.as_ref().map(|options| Arc::new(options.without_shared_env()));
     let submitted = Some(submitted).filter(|it| it.is_some() || shared_env.is_some());
     let has_stale_inputs = Some(extra.has_stale_inputs).filter(|it| *it || submitted.is_some());
     let usage =
         Some(extra.usage.to_vec()).filter(|it| !it.is_empty() || has_stale_inputs.is_some());
-    let constraints = extra.constraints.as_deref().copied();
+    let constraints =
+        extra.constraints.as_deref().map(|it| Constraints { children_from: None, ..*it });
+    let constraints = constraints.filter(|it| *it != Constraints::default());
     let constraints = Some(constraints).filter(|it| it.is_some() || usage.is_some());
     ExtraRecord {
         options: extra.options.as_deref().map(Options::without_shared_env),
@@ -758,6 +766,7 @@ fn job_extra_to_record(extra: &Extra) -> ExtraRecord<'_> {
         has_stale_inputs,
         submitted,
         shared_env,
+        children_from,
     }
 }
 

@@ -396,7 +396,7 @@ impl Restore {
         let run = it.run.as_ref().map(|run| self.names.decode_run(machine, run)).transpose()?;
         let ending = it.ending.as_ref().map(decode_ending).transpose()?;
         let extra = it.extra.as_deref();
-        let shared_env = extra.and_then(|extra| extra.shared_env);
+        let shared_env = extra.and_then(|extra| extra.shared_env.flatten());
         let mut extra = extra.map(|extra| self.names.decode_extra(machine, extra)).transpose()?;
         if let (Some(extra), Some(id)) = (&mut extra, shared_env) {
             let set = self.shared_envs.get(&id).ok_or_else(|| wrong("unknown shared variables"))?;

@@ -138,7 +138,12 @@ impl SharedNames for BTreeSet<WorkerId> {
             waits: it.waits,
             members: it.members.map(Box::new),
             interrupted: it.interrupted.unwrap_or_default(),
-            constraints: it.constraints.flatten().map(Box::new),
+            constraints: match (it.constraints.flatten(), it.children_from) {
+                (None, None) => None,
+                (rest, children_from) => {
+                    Some(Box::new(Constraints { children_from, ..rest.unwrap_or_default() }))
+                }
+            },
             output: None,
             retained_for: None,
             usage: it.usage.as_deref().unwrap_or_default().into(),
@@ -147,7 +152,9 @@ impl SharedNames for BTreeSet<WorkerId> {
             has_stale_inputs: it.has_stale_inputs.unwrap_or_default(),
             submitted: it.submitted.clone().flatten(),
         };
-        if it.has_stale_inputs.is_some() && machine.level < Level::PLACEMENT {
+        if it.has_stale_inputs.is_some() && machine.level < Level::PLACEMENT
+            || it.children_from.is_some() && machine.level < Level::CHILDREN
+        {
             return Err(inconsistency_error("a job's record needs a higher feature level"));
         }
         let usage_max = if machine.level < Level::RESILIENCE { 0 } else { PAST_MAX + 1 };

@@ -8,7 +8,8 @@ use crate::jobs::job::signals::{invalid_signal_error, signal_name_error};
 use crate::msgpack::unpack::list;
 use crate::queue::machine::Machine;
 use crate::queue::signals::{
-    JOB_SIGNAL_BYTES_MAX, LatestWaits, SignalRecord, UNREAD_VALUES_MAX, WAITS_MAX,
+    CHILD_ERROR_BYTES_MAX, JOB_SIGNAL_BYTES_MAX, LatestWaits, SignalRecord, UNREAD_VALUES_MAX,
+    WAITS_MAX,
 };
 use crate::queue::snapshot::image::{GROUP_BYTES, ImageError, Part, SIGNALS, encode_part};
 use crate::queue::snapshot::restore_job::inconsistency_error;
@@ -48,6 +49,11 @@ impl Machine {
                 invalid_signal_error(it.signal_name(), it.key(), it.value_bytes()).is_none()
             })
             && records.iter().map(|it| it.value_bytes()).sum::<usize>() <= JOB_SIGNAL_BYTES_MAX
+            && records
+                .iter()
+                .filter(|it| it.call.is_some())
+                .all(|it| is_valid_call(it, self.level))
+            && (!latest.is_repeating || self.level >= Level::REPEATS)
             && self.jobs.get(&id).is_some_and(|job| !job.has_waits_or_signals());
         if !is_valid {
             return Err(inconsistency_error(&format!("job {id} has invalid signals")));
@@ -63,4 +69,11 @@ impl Machine {
         self.indexes.take_touched();
         Ok(())
     }
+}
+
+fn is_valid_call(record: &SignalRecord, level: Level) -> bool {
+    level >= Level::CHILDREN
+        && record.wait.is_some()
+        && record.sent.is_none()
+        && record.child_outcome().is_none_or(|it| it.error.len() <= CHILD_ERROR_BYTES_MAX)
 }

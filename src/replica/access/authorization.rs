@@ -76,7 +76,8 @@ fn name_taken_error(worker: &WorkerId) -> Refusal {
 fn referenced_jobs(job: &NewJob) -> impl Iterator<Item = (JobId, Untied)> {
     job.options.iter().flat_map(|options| {
         let after = options.after.as_slice().iter().map(|id| (*id, Untied::NoPrerequisite(*id)));
-        after.chain(options.batch.map(|id| (id, Untied::NoBatch(id))))
+        let batch = options.batch.map(|id| (id, Untied::NoBatch(id)));
+        after.chain(batch).chain(options.parent().map(|id| (id, Untied::NoParent(id))))
     })
 }
 
@@ -92,9 +93,14 @@ fn needs_job_reference_check(keys: &Keys, token: &Token, request: &Request) -> b
     {
         return true;
     }
-    let replaces = |job: &NewJob| job.options.as_ref().is_some_and(|options| options.replace);
+    let changes_other_job = |job: &NewJob| {
+        job.options.as_ref().is_some_and(|it| {
+            it.replace && !token.allows_commands()
+                || it.parent().is_some() && token.new.role != Role::Admin
+        })
+    };
     !token.new.queues.is_empty() && jobs.iter().flat_map(referenced_jobs).next().is_some()
-        || !token.allows_commands() && jobs.iter().any(replaces)
+        || jobs.iter().any(changes_other_job)
 }
 
 impl<W> Replica<W> {
@@ -391,6 +397,10 @@ impl<W> Replica<W> {
             Request::WaitForSignal(mut wait) => {
                 wait.fence = self.zero_fence_if_not_owned(owner, wait.job, wait.fence)?;
                 Ok(Request::WaitForSignal(wait))
+            }
+            Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child } => {
+                let fence = self.zero_fence_if_not_owned(owner, job, fence)?;
+                Ok(Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child })
             }
             Request::NoteWaitError { job, fence, error } => {
                 let fence = self.zero_fence_if_not_owned(owner, job, fence)?;

@@ -51,6 +51,36 @@ pub(crate) fn build_reply_for_caller(
     request: &Request,
     pass: Option<&Pass>,
 ) -> Reply {
+    let mut reply = build_reply(machine, request, pass);
+    if let Some(pass) = pass.filter(|pass| pass.is_bound()) {
+        hide_unreadable_links(machine, request, pass, &mut reply);
+    }
+    reply
+}
+
+/// Removes the parents and children that `pass` cannot read from a response.
+fn hide_unreadable_links(machine: &Machine, request: &Request, pass: &Pass, reply: &mut Reply) {
+    // A running attempt needs the outcomes of its calls.
+    let is_for_attempt = matches!(request, Request::ReadCheckpoints { fence: Some(_), .. });
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other response follows a link")]
+    match reply {
+        Reply::JobRecord(record) => machine.hide_unreadable_links(pass, record),
+        Reply::ExplainedInDetail(why) => machine.hide_unreadable_reasons(pass, why),
+        Reply::WaitingJobs(page) => {
+            for job in &mut page.jobs {
+                machine.hide_unreadable_child(pass, &mut job.wait);
+            }
+        }
+        Reply::Checkpoints(listing) if !is_for_attempt => {
+            for wait in &mut listing.signals {
+                machine.hide_unreadable_child(pass, wait);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other request uses an image")]
     match request {
         Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
@@ -142,8 +172,7 @@ pub(crate) fn build_reply_for_caller(
         Request::CheckRetry { ids } => {
             let jobs = ids.iter().filter_map(|id| machine.job(*id));
             let jobs = jobs.filter(|job| pass.is_none_or(|it| it.is_for(&job.queue)));
-            let waits = jobs.filter_map(|job| Some((job.id, job.wait_reopened_by_retry()?.into())));
-            Reply::RetryChecked(waits.collect())
+            Reply::RetryChecked(Box::new(machine.check_retry(jobs.map(|job| &**job))))
         }
         Request::WaitJobs { ids, .. } => wait_reply(machine, ids, pass),
         Request::WhyJob { id } => match machine.explain_job(*id) {

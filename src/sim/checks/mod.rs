@@ -4,6 +4,7 @@ mod array_limits;
 pub(super) mod bounded;
 mod bulk;
 pub(super) mod checkpoints;
+mod children;
 pub(super) mod expiries;
 mod fairness;
 mod groups;

@@ -23,6 +23,7 @@ use crate::sim::checks::array_limits;
 use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::bulk::BulkStep;
 use crate::sim::checks::checkpoints::{CheckpointChecker, StepEvent, fences_of_checkpointed_jobs};
+use crate::sim::checks::children::ChildWatch;
 use crate::sim::checks::fairness::FairnessChecker;
 use crate::sim::checks::groups::{Failures, GroupChecker};
 use crate::sim::checks::inputs::InputChecker;
@@ -138,6 +139,7 @@ pub struct Reference {
     resources: ResourceChecker,
     checkpoints: CheckpointChecker,
     signals: SignalWatch,
+    children: ChildWatch,
     stale_inputs: StaleInputChecker,
 }
 
@@ -256,8 +258,10 @@ impl Reference {
                     )?;
                     let running = fences_of_checkpointed_jobs(&self.machine, command);
                     self.signals.track_job_before_entry(&self.machine, command);
+                    self.children.before_entry(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.signals.on_applied(&self.machine, command, &applied.outcome)?;
+                    self.children.on_applied(&self.machine, command, &applied.outcome)?;
                     self.checkpoints.on_applied(&self.machine, command, &running, &applied)?;
                     self.stale_inputs.on_applied(&self.machine, &applied.events)?;
                     bulk.check_no_starts_during_operation(&self.machine, &applied.events)?;
@@ -426,6 +430,7 @@ impl Reference {
         self.resources.reset_to(machine);
         self.checkpoints.reset_to(machine);
         self.signals = SignalWatch::default();
+        self.children = ChildWatch::default();
         self.inputs = InputChecker::default();
         self.stale_inputs = StaleInputChecker::default();
         self.fairness = FairnessChecker::default();

@@ -4,6 +4,7 @@
 //! sends requests, and some inject faults. The checks of every world apply.
 
 mod bulk_operations;
+mod children;
 mod crashing_job;
 mod endless_job;
 mod limits;
@@ -54,8 +55,12 @@ const WORKLOADS: [(&str, Workload); 6] = [
     ("a merged array", merged_array::run),
 ];
 
-const RANDOM_WORKLOADS: [(&str, Workload); 3] =
-    [("owners", owners::run), ("limits", limits::run), ("signals", signals::run)];
+const RANDOM_WORKLOADS: [(&str, Workload); 4] = [
+    ("owners", owners::run),
+    ("limits", limits::run),
+    ("signals", signals::run),
+    ("children", children::run),
+];
 
 /// Runs every scenario. Returns the hash of their events, and what the checks have counted.
 pub(super) fn run_all_scenarios(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {

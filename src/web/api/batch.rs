@@ -21,7 +21,7 @@ use crate::format::shapes::workflow::StaleShape;
 use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::job::correction::Correction;
 use crate::types::{JobId, Tag};
-use crate::web::api::arrays;
+use crate::web::api::arrays::{self, ChildArray};
 use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayloads;
 use crate::web::api::queues::exceptions::LimitBody;
@@ -74,6 +74,9 @@ pub(super) struct BatchBody {
     /// Accept all jobs or none.
     #[serde(default)]
     atomic: bool,
+    /// Submit the jobs atomically, as the elements of an array that is the child of a job. They
+    /// get their ids from the array. Requires level 13.
+    array: Option<ChildArray>,
 }
 
 /// The result for one job. `id` is set if the job was accepted.
@@ -129,8 +132,11 @@ pub(super) async fn submit_jobs(
     body: WithPayloads<BatchBody>,
 ) -> Result<Json<SubmitResults>, Refusal> {
     call.query.end()?;
-    let BatchBody { jobs, atomic } = body.0;
+    let BatchBody { mut jobs, atomic, array } = body.0;
     call.reserve_memory(jobs.len() * JOB_BYTES)?;
+    if let Some(array) = &array {
+        array.make_elements(&mut jobs)?;
+    }
     let mut new = Vec::with_capacity(jobs.len());
     for (at, asked) in (0..).zip(jobs) {
         new.push(jobs::build_job(asked, None).map_err(|refusal| {
@@ -144,7 +150,9 @@ pub(super) async fn submit_jobs(
             checks.push(check);
         }
     }
-    let results = if atomic {
+    let results = if let Some(array) = array {
+        array.submit(&call, new).await?.into_iter().map(Ok).collect()
+    } else if atomic {
         call.client().submit_atomic(new).await?.into_iter().map(Ok).collect()
     } else {
         call.client().submit_batch(new).await?

@@ -127,7 +127,11 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
         }
         let mut page = machine.page(&filter);
         page.jobs.retain(|job| call.pass.is_for(&job.queue));
-        let wait_of = |id| machine.current_wait(machine.job(id)?);
+        let wait_of = |id| {
+            let mut wait = machine.current_wait(machine.job(id)?)?;
+            machine.hide_unreadable_child(&call.pass, &mut wait);
+            Some(wait)
+        };
         Ok(PageShape {
             jobs: page
                 .jobs
@@ -153,7 +157,9 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     let is_minimal = prefers_result_only(&call) && !matches!(consistency, Consistency::AtIndex(_));
     Read::new(&call.ctx, consistency, move |machine| {
         find_visible_job(machine, id, Some(&*call.pass))?;
-        let mut job = JobShape::from_record(&job_record(machine, id)?);
+        let mut record = job_record(machine, id)?;
+        machine.hide_unreadable_links(&call.pass, &mut record);
+        let mut job = JobShape::from_record(&record);
         if is_minimal {
             job.drop_bulky_fields();
         }
@@ -187,7 +193,8 @@ pub(super) async fn explain_job(mut call: Call) -> Result<Read<WhyShape>, Refusa
     call.query.end()?;
     Read::new(&call.ctx, consistency, move |machine| {
         let why = machine.explain_job(id).filter(|why| call.pass.is_for(&why.queue));
-        let why = why.ok_or_else(|| no_such_job(machine, id))?;
+        let mut why = why.ok_or_else(|| no_such_job(machine, id))?;
+        machine.hide_unreadable_reasons(&call.pass, &mut why);
         // A historical read uses the log's clock.
         let is_past = matches!(consistency, Consistency::AtIndex(_));
         Ok(WhyShape::new(&if is_past { why } else { why.with_current_time(clock::wall()) }))

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::{Error, IgnoredAny};
 
+use crate::format::fields::deserialize_from_str;
 use crate::format::number::Number;
 use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
 use crate::jobs::job::signals::{SendOptions, WaitRequest};
@@ -100,6 +101,10 @@ pub(super) struct WaitBody {
     /// Take the oldest unread value of this signal, which the job may await again under another
     /// `name`. Requires level 12.
     signal: Option<String>,
+    /// Wait until this job has finished, instead of for a signal. It must have been submitted with
+    /// the waiting job as its `parent`. Requires level 13.
+    #[serde(default, deserialize_with = "deserialize_from_str")]
+    child: Option<JobId>,
 }
 
 pub(super) async fn wait_for_signal(
@@ -120,7 +125,10 @@ pub(super) async fn wait_for_signal(
     if let Some(fault) = wait.validation_error() {
         return Err(Refusal::invalid(fault));
     }
-    let Reply::WaitState(signal) = call.ask(Request::WaitForSignal(Box::new(wait))).await? else {
+    if body.child.is_some() && (wait.sleep || wait.signal.is_some()) {
+        return Err(Refusal::invalid("a wait for a `child` cannot have `sleep` or `signal`"));
+    }
+    let Reply::WaitState(signal) = call.ask(Request::waiting(wait, body.child)).await? else {
         return Err(misplaced());
     };
     Ok(Json::new(&SignalShape::with_value(&signal)))

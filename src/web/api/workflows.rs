@@ -33,10 +33,12 @@ pub(super) async fn retry(
     let id: JobId = call.name()?;
     call.query.end()?;
     let keeps = KeptProgress::from_options(false, body.keep_waits).map_err(Refusal::invalid)?;
-    let counts = call.client().retry_workflow_with_observer(id, keeps, |_| {}).await?;
+    let (counts, abandoned) = call.client().retry_workflow_with_observer(id, keeps, |_| {}).await?;
     let stale = call.client().jobs_with_stale_inputs(&[id]).await;
     Ok(Json::new(
-        &WorkflowChangedShape::new(id, counts.changed, &stale).with_skipped(counts.skipped),
+        &WorkflowChangedShape::new(id, counts.changed, &stale)
+            .with_skipped(counts.skipped)
+            .with_abandoned(&abandoned),
     ))
 }
 

@@ -15,6 +15,11 @@ struct Wait {
     rest: Value,
 }
 
+#[derive(Serialize)]
+struct Check {
+    waits: Vec<(JobId, &'static str)>,
+}
+
 pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
     let rest = json!({"fence": 53_248, "name": "approval", "timeout_ms": 60_000});
     let wait = Request::WaitForSignal(private(Wait { job: job(), rest }));
@@ -86,10 +91,21 @@ fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
         key: None,
         wait: "turn-2".into(),
     };
+    let check = Check { waits: vec![(job(), "turn-2")] };
+    let child = Request::WaitForChild {
+        job: job(),
+        fence: Fence(53_248),
+        name: "label".into(),
+        timeout_ms: 60_000,
+        stop: false,
+        call: 0,
+        child: JobId([0x0c; 16]),
+    };
     vec![
         ("RETRY_KEEPING_WAITS", 111, Any::Request(retry)),
         ("CHECK_RETRY", 112, Any::Request(Request::CheckRetry { ids: vec![job()] })),
-        ("RETRY_CHECKED", 112, Any::Reply(Reply::RetryChecked(vec![(job(), "turn-2".into())]))),
+        ("RETRY_CHECKED", 112, Any::Reply(Reply::RetryChecked(private(check)))),
         ("ANSWER_WAIT", 113, Any::Request(answer)),
+        ("WAIT_FOR_CHILD", 114, Any::Request(child)),
     ]
 }

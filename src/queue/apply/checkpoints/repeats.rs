@@ -34,7 +34,7 @@ impl Machine {
         retry_ms: Option<Millis>,
     ) -> Option<Millis> {
         let (_, name) = job.signals()?.latest.sealed.as_ref()?;
-        job.find_wait(name)?.1.hold_until_wait_ends_or(retry_ms)
+        self.hold_until_wait_ends_or(job, job.find_wait(name)?.1, retry_ms)
     }
 
     /// Seals the last attempt of a job that was just requeued beside its open wait. This cannot

@@ -52,7 +52,9 @@ impl Machine {
         let sent = Some(SentValue { value, sender, sent_ms, key });
         let record = match former {
             Some(former) => SignalRecord { sent, ..former.clone() },
-            None => SignalRecord { name: Arc::clone(name), wait: None, sent, signal: None },
+            None => {
+                SignalRecord { name: Arc::clone(name), wait: None, sent, signal: None, call: None }
+            }
         };
         // Only an awaited signal lets a job finish, so only that may use the headroom.
         let growth = record.accounted_bytes();
@@ -60,7 +62,9 @@ impl Machine {
         if is_full && (former.is_none() || self.exceeds_memory_headroom(growth)) {
             return Err(SignalError::Exhausted);
         }
-        let wakes = job.suspending_wait().is_some_and(|it| *it.signal_name() == **name);
+        let wakes = job
+            .suspending_wait()
+            .is_some_and(|it| *it.signal_name() == **name && it.call.is_none());
         self.change_job(id, |job| {
             job.change_signals(|signals| signals.put(index, record));
             if wakes {

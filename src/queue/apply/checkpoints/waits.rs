@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::jobs::bulk::KeptProgress;
 use crate::jobs::command::Event;
+use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
 use crate::jobs::job::{PAST_MAX, Status, StatusUpdate, Verdict};
 use crate::jobs::next_step::NextStep;
@@ -15,15 +16,17 @@ use crate::queue::apply::jobs::withdrawal_event;
 use crate::queue::apply::retries::next_backoff_ms;
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
-use crate::queue::signals::{LatestWaits, SignalRecord, StartedWait, WAITS_MAX};
+use crate::queue::signals::{Call, LatestWaits, SignalRecord, StartedWait, WAITS_MAX};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level, Millis};
 
 impl Machine {
-    /// Returns the outcome of a wait. If there is none yet, seals the attempt.
+    /// Returns the outcome of a wait for a signal, or for `child`. If there is none yet, seals the
+    /// attempt.
     pub(in crate::queue) fn start_or_resolve_wait(
         &mut self,
         request: &WaitRequest,
+        child: Option<JobId>,
         events: &mut Vec<Event>,
     ) -> Result<Signal, SignalError> {
         let WaitRequest { job: id, fence, ref name, timeout_ms, sleep, stop, call, .. } = *request;
@@ -39,7 +42,7 @@ impl Machine {
         if self.rejection_unless_running(id, fence).is_some() {
             return Err(SignalError::StaleFence);
         }
-        validate_wait_request(job, request)?;
+        validate_wait_request(job, request, child)?;
         let own = job.find_wait(name);
         if let Some((index, former)) = own.filter(|(_, it)| it.is_resolved()) {
             let wait = former.wait.map(|it| StartedWait { last_call: (fence, call), ..it });
@@ -48,21 +51,31 @@ impl Machine {
             self.change_job(id, |job| job.change_signals(|it| it.put(Some(index), record)));
             return Ok(view);
         }
-        let source = job.records_of_signal(request.signal_name()).find(|(_, it)| it.is_unread());
-        let (started, sent) =
-            (own.and_then(|(_, it)| it.wait), source.and_then(|(_, it)| it.sent.clone()));
-        let deadline_ms =
-            started.map_or(Millis(self.now.0.saturating_add(timeout_ms)), |it| it.deadline_ms);
-        let has_timed_out = sent.is_none() && deadline_ms <= self.now;
-        let is_resolved = sent.is_some() || has_timed_out;
+        let mut values = job.records_of_signal(request.signal_name()).filter(|_| child.is_none());
+        let source = values.find(|(_, it)| it.is_unread());
+        drop(values);
+        let sent = source.and_then(|(_, it)| it.sent.clone());
+        let outcome = child.and_then(|child| self.outcome_of_child(job, child));
+        let deadline_ms = own.and_then(|(_, it)| it.deadline_ms());
+        let deadline_ms = deadline_ms.unwrap_or(Millis(self.now.0.saturating_add(timeout_ms)));
+        let is_resolved = sent.is_some() || outcome.is_some() || deadline_ms <= self.now;
+        // A manual retry starts such a wait again.
+        let has_failed = is_resolved
+            && sent.is_none()
+            && !sleep
+            && outcome.as_ref().is_none_or(|it| it.status != ChildStatus::Completed);
         let saves = job.checkpoint_records().map_or(0, |it| it.count_and_value_bytes().0 as u64);
         let position = (is_resolved && self.level >= Level::SIGNAL_QUEUES).then_some(saves);
         let is_replaceable = sent.is_some() && !sleep && self.level >= Level::SIGNAL_QUEUES;
         let last_call = (fence, call);
         let wait =
             Some(StartedWait { deadline_ms, is_sleep: sleep, is_resolved, last_call, position });
+        let (signal, call) = (
+            request.signal.clone(),
+            child.map(|child| Call { child, outcome, is_reopened: false }),
+        );
         let record =
-            SignalRecord { name: Arc::clone(name), wait, sent, signal: request.signal.clone() };
+            SignalRecord { name: Arc::clone(name), wait, sent, signal, call: call.map(Box::new) };
         let (own, source) = (own.map(|it| it.0), source.map(|it| it.0));
         if own.or(source).is_none() && self.exceeds_memory_headroom(record.accounted_bytes()) {
             return Err(SignalError::Exhausted);
@@ -78,7 +91,7 @@ impl Machine {
                     source.filter(|_| !is_planted(Bug::ValueReceivedTwice)),
                     record,
                 );
-                signals.latest.timed_out = (has_timed_out && !sleep).then(|| Arc::clone(name));
+                signals.latest.timed_out = has_failed.then(|| Arc::clone(name));
                 signals.latest.received = is_replaceable.then(|| Arc::clone(name));
                 let is_awaited = signals.latest.sealed.as_ref().is_some_and(|it| it.1 == *name);
                 signals.latest.is_repeating &= !(is_resolved && is_awaited);
@@ -104,12 +117,13 @@ impl Machine {
     /// Ends a running attempt in its wait, if it is sealed. Returns whether it was.
     pub(in crate::queue) fn suspend_if_attempt_began_wait(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status == Status::Running);
-        let Some(record) = job.and_then(|job| job.wait_that_ended_attempt(job.fence()?)) else {
-            return false;
+        let sealed = job.and_then(|job| Some((job, job.wait_that_ended_attempt(job.fence()?)?)));
+        let Some((job, record)) = sealed else { return false };
+        let held_ms = match is_planted(Bug::SignalLosesWakeUp) {
+            true => record.deadline_ms(),
+            false => self.hold_until_wait_ends_or(job, record, None),
         };
-        let is_signalled = record.sent.is_some() && !is_planted(Bug::SignalLosesWakeUp);
-        let held_ms =
-            record.wait.map(|it| it.deadline_ms).filter(|at| !is_signalled && *at > self.now);
+        let held_ms = held_ms.filter(|at| *at > self.now);
         self.postponed.0.insert(id);
         self.change_job(id, |job| {
             job.status = Status::Pending;
@@ -120,6 +134,25 @@ impl Machine {
             });
         });
         true
+    }
+
+    /// Returns until when an open wait holds its job, unless a retry is due earlier. Returns `None`
+    /// if its signal has arrived, or its child has ended.
+    pub(super) fn hold_until_wait_ends_or(
+        &self,
+        job: &Job,
+        record: &SignalRecord,
+        retry_ms: Option<Millis>,
+    ) -> Option<Millis> {
+        let has_ended = record.child().is_some_and(|child| self.has_child_ended(job, child));
+        let deadline_ms = record.deadline_ms().filter(|_| record.sent.is_none() && !has_ended)?;
+        Some(retry_ms.map_or(deadline_ms, |at| at.min(deadline_ms)))
+    }
+
+    /// Returns whether the wait of a pending job is over.
+    pub(in crate::queue) fn is_woken(&self, job: &Job) -> bool {
+        let until = |record| self.hold_until_wait_ends_or(job, record, None);
+        job.suspending_wait().is_some_and(|record| until(record).is_none_or(|at| at <= self.now))
     }
 
     /// Applies the report of a sealed attempt, which may have been suspended already.
@@ -149,7 +182,7 @@ impl Machine {
             && record.wait.is_some_and(|wait| !wait.is_sleep)
         {
             let retry_ms = Millis(self.now.0.saturating_add(next_backoff_ms(job)));
-            let held_ms = record.hold_until_wait_ends_or(Some(retry_ms));
+            let held_ms = self.hold_until_wait_ends_or(job, record, Some(retry_ms));
             self.requeue_for_retry(update.job, &End::reported(&update.verdict), held_ms);
         }
     }
@@ -167,12 +200,6 @@ impl Job {
             && self.attempt_ended_by_wait(update.fence).is_some()
             && !self.status.is_final()
             && next != NextStep::Final
-    }
-
-    /// Returns whether a pending job's signal has arrived, or its deadline has passed.
-    pub(in crate::queue) fn is_woken(&self, now: Millis) -> bool {
-        let until = |record: &SignalRecord| record.hold_until_wait_ends_or(None);
-        self.suspending_wait().is_some_and(|record| until(record).is_none_or(|at| at <= now))
     }
 
     /// Gives a woken job all its retries. The code before its wait runs again, and may fail too.
@@ -204,14 +231,18 @@ impl Job {
             let received = signals.latest.received.take();
             signals.latest = LatestWaits { received, timed_out: kept, ..LatestWaits::default() };
             if let Some(index) = index {
-                signals.remove(index);
+                signals.reopen(index);
             }
         });
     }
 }
 
 /// Rejects a wait that every retry would get wrong in the same way.
-fn validate_wait_request(job: &Job, request: &WaitRequest) -> Result<(), SignalError> {
+fn validate_wait_request(
+    job: &Job,
+    request: &WaitRequest,
+    child: Option<JobId>,
+) -> Result<(), SignalError> {
     let name = &request.name;
     if let Some(fault) = request.validation_error() {
         return Err(SignalError::Invalid(fault));
@@ -235,6 +266,10 @@ fn validate_wait_request(job: &Job, request: &WaitRequest) -> Result<(), SignalE
         Some(record) if record.wait.is_some_and(is_reused) => Err(SignalError::Conflict(format!(
             "the name {name:?} is used twice: give each wait and sleep its own name, for example \
              with the loop's item in it, and pass `signal` to await one signal again"
+        ))),
+        Some(record) if record.child() != child => Err(SignalError::Conflict(format!(
+            "the wait {name:?} began for {}, and cannot change: give it a new name",
+            record.child().map_or("a signal".into(), |child| format!("child {child}"))
         ))),
         Some(record) if record.signal_name() != request.signal_name() => {
             Err(SignalError::Conflict(format!(

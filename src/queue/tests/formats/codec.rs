@@ -9,6 +9,7 @@ use crate::jobs::access::{By, KeyChange};
 use crate::jobs::command::{AddCron, Command, CronFire, Limits, Registration, Release, Stamped};
 use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
@@ -125,6 +126,7 @@ fn samples() -> Vec<Stamped> {
         Command::ChangeKeys(KeyChange::Revoke(token("k7qm2xpa").id)),
         Command::ChangeKeys(KeyChange::Required(true)),
         Command::RetryJobKeepingWaits(vec![id(1)], true),
+        Command::WaitForChild(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), id(2)),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),
         on_behalf_of(
             Some("k7qm2xpa"),

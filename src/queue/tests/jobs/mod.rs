@@ -5,6 +5,7 @@ mod arrays;
 mod atomic;
 mod bulk;
 mod checkpoints;
+mod children;
 mod commands;
 mod corrections;
 mod cycles;

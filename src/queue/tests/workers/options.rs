@@ -150,7 +150,7 @@ fn each_setup_option_reaches_the_worker_when_set_alone() {
     let plain = received_attempt(Options::default());
     for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
         // An array never runs, and the flag means nothing without an owner.
-        if name.starts_with("array_") || name == "owner_is_admin" {
+        if name.starts_with("array_") || ["owner_is_admin", "parent"].contains(&name) {
             continue;
         }
         let (mut setup, mut actual) = (Setup::default(), plain.clone());

@@ -453,7 +453,8 @@ pub(super) async fn append_stale_result_count(
     }
 }
 
-/// Retries jobs, except those that would block an ordered group. The results are in no order.
+/// Retries jobs. Of several, skips those that would block an ordered group, and children that their
+/// parents have given up on. The results are in no order.
 pub(super) async fn retry_skipping_group_blockers(
     call: &Call,
     ids: &[JobId],
@@ -469,7 +470,9 @@ pub(super) async fn retry_skipping_group_blockers(
         jobs.map(|job| DependencyInfo::from_job(job.view(false))).collect::<Vec<_>>()
     };
     let jobs = replica_queries::queue(&call.ctx, Consistency::Linearizable, outlines).await?;
-    let skipped = client.retries_that_would_block_groups(&jobs).await?;
+    let mut skipped = client.retries_that_would_block_groups(&jobs).await?;
+    let unwanted = client.check_retry(ids).await?.unwanted_jobs(mode.keeps);
+    skipped.extend(unwanted.into_iter().map(|id| (id, "its parent has given up on it".into())));
     let rest: Vec<JobId> = ids.iter().copied().filter(|id| !skipped.contains_key(id)).collect();
     let refusal = |(id, why)| Err(Refusal::failed_precondition(format!("job {id}: {why}")));
     let arrays = jobs.iter().filter(|job| job.options().array_size().is_some());

@@ -57,7 +57,8 @@ impl WorkflowAction {
         match self {
             Self::Retry => {
                 "Every job of the workflow that has failed or was cancelled is requeued, and waits \
-                 for its inputs again. Completed jobs and saved steps do not run again."
+                 for its inputs again. Completed jobs and saved steps do not run again, nor do \
+                 children that their parents have given up on."
             }
             Self::Cancel => {
                 "Every unfinished job of the workflow is cancelled, and running attempts are \
@@ -78,7 +79,9 @@ impl WorkflowAction {
         replica_queries::look(&call.ctx, move |look| {
             let graph = look.machine.workflow(id).ok_or_else(|| no_such_job(&look.machine, id))?;
             let own = |stage: &Stage<'_>| {
-                self.target_count(stage, |job| !frame.is_viewer_denied_by_ownership(job))
+                self.target_count(stage, |job| {
+                    !frame.is_viewer_denied_by_ownership(job) && !graph.abandoned.contains(&job.id)
+                })
             };
             let all = || graph.stages.iter();
             let mut foreign: Vec<&Job> = Vec::new();
@@ -134,16 +137,25 @@ impl WorkflowAction {
     pub(super) async fn perform(self, call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
         let id: JobId = require_field(form.get("id")?, "id")?;
         form.end()?;
-        let counts = match self {
+        let (counts, abandoned) = match self {
             Self::Retry => {
                 call.client().retry_workflow_with_observer(id, KeptProgress::Steps, |_| {}).await?
             }
-            Self::Cancel => call.client().cancel_workflow_with_observer(id, |_| {}).await?,
+            Self::Cancel => {
+                (call.client().cancel_workflow_with_observer(id, |_| {}).await?, Vec::new())
+            }
         };
         let message = self.operation().result_message(counts.changed);
         let message = match self {
             Self::Retry => append_stale_result_count(call, &[id], message).await,
             Self::Cancel => message,
+        };
+        let message = match abandoned.len() as u64 {
+            0 => message,
+            count => format!(
+                "{message} Skipped {} that a parent has given up on.",
+                format_job_count(count)
+            ),
         };
         if counts.skipped == 0 {
             return Ok(Outcome::Done(message));

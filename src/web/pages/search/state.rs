@@ -88,7 +88,9 @@ impl State {
         match self {
             Self::Ready => ("ready", "Ready", "Waiting for a worker, or for a pause or limit"),
             Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time"),
-            Self::Suspended(WaitKind::Signal) => ("waiting", "Waiting", "Waiting for a signal"),
+            Self::Suspended(WaitKind::Signal) => {
+                ("waiting", "Waiting", "Waiting for a signal or a child")
+            }
             Self::Suspended(WaitKind::Sleep) => {
                 ("sleeping", "Sleeping", "Waiting for a sleep to end")
             }

@@ -128,6 +128,7 @@ fn page_content(
                 }
                 (job_signals::render_awaited_signal_or_sleep(seen, frame, job))
                 (wait_reasons::render_section(seen, frame, job))
+                (job_relations::render_parent_and_children(seen, frame, job))
                 (job_output::render_section(frame, job, live, is_detached))
                 (job_checkpoints::render_section(frame, job.id, &checkpoints))
                 (job_signals::render_section(seen, frame, job))

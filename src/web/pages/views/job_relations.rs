@@ -13,6 +13,9 @@ use crate::web::pages::widgets::links::job_url;
 /// Maximum dependents to list.
 const DEPENDENTS_MAX: usize = 50;
 
+/// Maximum children to list.
+const CHILDREN_MAX: usize = 50;
+
 /// Says where the argument of a task in a chain or fan-in comes from.
 pub(super) fn task_input_section(frame: &PageContext, job: &Job) -> Markup {
     let url = match (job.members(), job.options().after.as_slice()) {
@@ -45,6 +48,32 @@ pub(super) fn render_prerequisites(seen: &PageState<'_>, frame: &PageContext, jo
                         (format_count(purged, "prerequisite has", "prerequisites have"))
                         " been purged."
                     }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn render_parent_and_children(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    job: &Job,
+) -> Markup {
+    let children: Vec<&Job> = seen.machine.children_of(job).collect();
+    let newest = children.rchunks(CHILDREN_MAX).next().unwrap_or_default();
+    html! {
+        @if let Some(parent) = seen.machine.caller_of(job) {
+            section #parent {
+                h2 { "Parent" }
+                (job_table::render_table(frame, &[parent]))
+            }
+        }
+        @if !newest.is_empty() {
+            section #children {
+                h2 { "Children" }
+                (job_table::render_table(frame, newest))
+                @if newest.len() < children.len() {
+                    p .note { "Only the last " (CHILDREN_MAX) " children are shown." }
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
 use crate::types::Level;
@@ -10,6 +11,7 @@ use crate::web::pages::actions::{
 };
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
+use crate::web::pages::widgets::links::job_link;
 
 pub(super) fn render_awaited_signal_or_sleep(
     seen: &PageState<'_>,
@@ -33,7 +35,15 @@ pub(super) fn render_awaited_signal_or_sleep(
                 (if wait.sleep { "Wakes at " } else { "Times out at " })
                 (frame.render_time_with_age(until)) "."
             } }
-            @if frame.may_change(job) {
+            @if job.is_repeating_lost_attempt() { p {
+                "An attempt was lost or interrupted beside this wait, so a step may not have run. "
+                @if job.held_ms().is_some() && job.held_ms() == job.wait_deadline_ms() {
+                    "It is not repeated before the wait ends, unless you run the job now."
+                } @else { "It is repeated." }
+            } }
+            @if let Some(child) = wait.child {
+                p { "Its child, job " (job_link(frame, child)) ", has not finished." }
+            } @else if frame.may_change(job) {
                 @let has_buttons = is_task(job) && !wait.sleep;
                 // The buttons have their own form, so that the Enter key cannot press one.
                 @if has_buttons {
@@ -140,7 +150,7 @@ pub(super) fn render_section(seen: &PageState<'_>, frame: &PageContext, job: &Jo
     let signals = seen.machine.signals_of(job);
     html! {
         @if !signals.is_empty() { section #signals {
-            h2 { "Signals and sleeps" }
+            h2 { (if signals.iter().any(|it| it.child.is_some()) { "Calls, signals and sleeps" } else { "Signals and sleeps" }) }
             div .table .tall tabindex="0" { table .cards {
                 thead { tr {
                     th { "Name and value" } th { "Status" } th { "Sender" } th { "Time" }
@@ -158,7 +168,13 @@ fn signal_row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
         (SignalState::Open, true) => "Sleeping",
         (SignalState::Open, false) => "Waiting",
         (SignalState::Received, true) => "Woken early",
-        (SignalState::Received, false) => "Received",
+        (SignalState::Received, false) => match signal.child_status {
+            None => "Received",
+            Some(ChildStatus::Completed) => "Child completed",
+            Some(ChildStatus::Failed) => "Child failed",
+            Some(ChildStatus::Cancelled) => "Child cancelled",
+            Some(ChildStatus::Purged) => "Child purged",
+        },
         (SignalState::TimedOut, true) => "Slept",
         (SignalState::TimedOut, false) => "Timed out",
     };
@@ -167,7 +183,9 @@ fn signal_row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
             td .main {
                 bdi .task { (signal.name) }
                 @if let Some(name) = &signal.signal { " " span .dim { "signal " bdi { (name) } } }
+                @if let Some(id) = signal.child { " " span .dim { "child " (job_link(frame, id)) } }
                 @if let Some(key) = &signal.key { " " span .dim { "key " bdi { (key) } } }
+                @if let Some(error) = &signal.child_error { div .detail .mono { (error) } }
                 @if let Some(value) = signal.value.as_ref().filter(|it| !it.is_empty()) {
                     div .detail .mono { (payload_preview(value)) }
                 }

@@ -22,10 +22,14 @@ pub(super) fn render_section(seen: &PageState<'_>, frame: &PageContext, job: &Jo
     // Other parts of the page show where a job runs, its lease, its wait, and how it ended.
     let is_shown = |it: &&JobReason| {
         let is_batch_of_array = job.is_array() && matches!(it, JobReason::Batch { .. });
-        let is_own_wait =
-            !job.is_array() && matches!(it, JobReason::Waiting { .. } | JobReason::Sleeping { .. });
+        let is_own_wait = !job.is_array()
+            && matches!(
+                it,
+                JobReason::Waiting { .. } | JobReason::Sleeping { .. } | JobReason::Child { .. }
+            );
         !is_batch_of_array
             && !is_own_wait
+            && !matches!(it, JobReason::Parent { .. })
             && !matches!(
                 it,
                 JobReason::Running { .. } | JobReason::Ended { .. } | JobReason::Lease { .. }

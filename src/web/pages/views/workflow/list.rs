@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use super::{status_badge, workflow_name};
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
-use crate::queue::query::workflow::{WorkflowGraph, primary_failure, status_counts};
+use crate::queue::query::workflow::{WorkflowGraph, status_counts};
 use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::search::failure;
 use crate::web::pages::widgets::display::number;
@@ -61,7 +61,7 @@ fn workflow_row(frame: &PageContext, graph: &WorkflowGraph<'_>) -> Markup {
         tr data-key=(first.id) {
             td .main {
                 strong { a href=(workflow_url(frame, first.id)) { bdi { (workflow_name(graph)) } } }
-                @if let Some(job) = primary_failure(&graph.jobs) {
+                @if let Some(job) = graph.first_failure() {
                     div .detail .error[job.status == Status::Failed] {
                         bdi { (job.stage_name()) } ": " (failure::error_summary(job).unwrap_or_default())
                     }

@@ -12,7 +12,7 @@ use crate::jobs::job::Status;
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
 use crate::queue::job::Job;
-use crate::queue::query::workflow::{Stage, WorkflowGraph, primary_failure, status_counts};
+use crate::queue::query::workflow::{Stage, WorkflowGraph, status_counts};
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::actions::{CANCEL_WORKFLOW, Operation, RETRY_WORKFLOW};
@@ -94,7 +94,7 @@ fn page_content(
         div .title {
             h1 { (name) }
             (status_badge(counts, !graph.stale.is_empty()))
-            @if !graph.is_too_large { (action_buttons(frame, id, &graph.jobs)) }
+            @if !graph.is_too_large { (action_buttons(frame, id, &graph)) }
         }
         @if graph.is_too_large {
             p .notice {
@@ -103,7 +103,7 @@ fn page_content(
                 "nearest are shown. Retry or cancel them by queue or by batch."
             }
         }
-        @if let Some(job) = primary_failure(&graph.jobs) {
+        @if let Some(job) = graph.first_failure() {
             (failure_box::render_for_other_job(frame, job, "First failure"))
             @if job.status == Status::Failed && job.ended_waiting_for_inputs() {
                 p .notice { "This job never ran, and none of its stored inputs is failed now." }
@@ -149,10 +149,11 @@ fn status_badge(counts: StatusCounts, is_stale: bool) -> Markup {
     }
 }
 
-fn action_buttons(frame: &PageContext, id: JobId, jobs: &[&Job]) -> Markup {
+fn action_buttons(frame: &PageContext, id: JobId, graph: &WorkflowGraph<'_>) -> Markup {
     let id = id.to_string();
     let is_offered = |operation: Operation| {
-        jobs.iter().any(|job| frame.may_change(job) && operation.applies_to_job(job))
+        let mut jobs = graph.jobs.iter().filter(|job| !graph.abandoned.contains(&job.id));
+        jobs.any(|job| frame.may_change(job) && operation.applies_to_job(job))
     };
     html! {
         div .actions {

@@ -1,0 +1,169 @@
+//! Child jobs: the option that links a job to its parent, and what a parent learns from its wait.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::bulk::KeptProgress;
+use crate::jobs::options::Options;
+#[cfg(any(feature = "json", feature = "server"))]
+use crate::jobs::{command_setup::Setup, job::Body, job::NewJob};
+use crate::msgpack::unpack::list;
+use crate::types::JobId;
+
+/// Maximum number of elements of an array that has a parent. They fit in one atomic submit.
+pub(crate) const CHILDREN_MAX: u32 = 1000;
+
+/// How a child has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ChildStatus {
+    Completed,
+    Failed,
+    Cancelled,
+    /// The parent has no child with this id, so the result is unknown.
+    Purged,
+}
+
+#[cfg(any(feature = "json", feature = "server"))]
+impl ChildStatus {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Completed => "completed",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+            Self::Purged => "purged",
+        }
+    }
+}
+
+/// The value of a call's step. All libraries store the same JSON.
+#[cfg(any(feature = "json", feature = "server"))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SavedCall {
+    /// The id of the child or the array, in hexadecimal.
+    child: String,
+    /// The size of the array.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    count: Option<usize>,
+}
+
+#[cfg(any(feature = "json", feature = "server"))]
+impl SavedCall {
+    pub(crate) fn new(child: JobId, count: Option<usize>) -> Self {
+        Self { child: child.to_string(), count }
+    }
+
+    /// Returns the child's id, unless the call `name` now has another number of children.
+    pub(crate) fn child_id(&self, name: &str, count: Option<usize>) -> Result<JobId, String> {
+        let describe = |count: Option<usize>| {
+            count.map_or_else(|| "one child".into(), |count| format!("a list of {count}"))
+        };
+        if count != self.count {
+            return Err(format!(
+                "the call {name:?} was made with {}, and now has {}: compute the list in a step, so \
+                 that every attempt gets the same one",
+                describe(self.count),
+                describe(count)
+            ));
+        }
+        self.unchecked_child_id(name)
+    }
+
+    pub(crate) fn unchecked_child_id(&self, name: &str) -> Result<JobId, String> {
+        self.child.parse().map_err(|error| format!("the step {name:?} is not a call: {error}"))
+    }
+}
+
+/// Returns the jobs whose results a call returns: the child, or the `count` elements of that array.
+#[cfg(any(feature = "json", feature = "server"))]
+pub(crate) fn result_ids(child: JobId, count: Option<usize>) -> Vec<JobId> {
+    let element = |at: usize| crate::jobs::dependencies::array::element_id(child, at as u64);
+    count.map_or_else(|| vec![child], |count| (0..count).map(element).collect())
+}
+
+#[cfg(any(feature = "json", feature = "server"))]
+pub(crate) fn purged_child_error(name: &str, id: JobId) -> String {
+    format!(
+        "job {id} of the call {name:?} was purged, so its result is unknown: to run the job again \
+         with new children, use `raftq dead retry --restart`"
+    )
+}
+
+/// What a retry of some jobs would mean for their waits and their parents.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetryCheck {
+    /// The jobs that would wait again, each with the name of that wait.
+    #[serde(deserialize_with = "list")]
+    pub(crate) waits: Vec<(JobId, String)>,
+    /// The jobs that a parent or an earlier ancestor has given up on.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) abandoned: Vec<JobId>,
+    /// The jobs that an ancestor needs only if its retry starts its last wait again.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) kept: Vec<JobId>,
+}
+
+impl RetryCheck {
+    /// Returns the jobs that a repair of many jobs must not run, because no parent would read their
+    /// results.
+    pub(crate) fn unwanted_jobs(&self, keeps: KeptProgress) -> BTreeSet<JobId> {
+        let kept = self.kept.iter().filter(|_| keeps != KeptProgress::Steps);
+        self.abandoned.iter().chain(kept).copied().collect()
+    }
+}
+
+impl Options {
+    pub(crate) fn parent(&self) -> Option<JobId> {
+        self.setup.as_ref()?.parent
+    }
+
+    /// Returns an error message if these options describe an invalid child.
+    pub(crate) fn invalid_child_error(&self) -> Option<String> {
+        self.parent()?;
+        if let Some(size) = self.array_size().filter(|size| *size > CHILDREN_MAX) {
+            return Some(format!(
+                "a call has at most {CHILDREN_MAX} children, not {size}: split it into several calls"
+            ));
+        }
+        let is_callback = self.hold && self.array_size().is_none();
+        (is_callback || self.batch.is_some() || self.is_unfit_for_child()).then(|| {
+            "a child job cannot have prerequisites or a unique key, and cannot join or open a \
+             batch: omit the option"
+                .into()
+        })
+    }
+
+    /// Returns whether another job could delay or replace a job with these options.
+    pub(crate) fn is_unfit_for_child(&self) -> bool {
+        !self.after.is_empty() || self.unique.is_some()
+    }
+}
+
+/// Returns the jobs of one atomic submit: the array `id`, and then its elements, which must already
+/// have their ids and their batch. The array is in the first element's queue, and runs nothing.
+#[cfg(any(feature = "json", feature = "server"))]
+pub(crate) fn child_array(
+    id: JobId,
+    parent: JobId,
+    mut elements: Vec<NewJob>,
+) -> Result<Vec<NewJob>, String> {
+    let first = elements.first().ok_or("an array needs at least one job")?;
+    let array_size = Some(u32::try_from(elements.len()).unwrap_or(u32::MAX));
+    let own = first.options.as_deref().unwrap_or(Options::NONE);
+    // The first word names the stage, and a command gives the array its elements' access rules.
+    let body = match &first.body {
+        Body::Command(words) => Body::Command(words.iter().take(1).cloned().collect()),
+        Body::Payload(_) => Body::Payload(bytes::Bytes::new()),
+    };
+    let owner = own.setup.as_ref().and_then(|setup| setup.owner.clone());
+    let setup = Setup { array_size, parent: Some(parent), owner, ..Setup::default() }.shared();
+    let meta = own.meta.get("task").map(|task| ("task", task)).into_iter().collect();
+    let options = Options { hold: true, meta, setup, ..Options::default() };
+    if let Some(fault) = options.invalid_child_error() {
+        return Err(fault);
+    }
+    let queue = first.queue.clone();
+    elements.insert(0, NewJob { id, queue, body, options: Options::shared(options) });
+    Ok(elements)
+}

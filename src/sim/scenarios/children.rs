@@ -1,0 +1,105 @@
+//! Makes running jobs call children, while jobs are retried, cancelled and purged by retention.
+//!
+//! Each request is the next step of a call, as a library would make it after any crash: it submits
+//! the child unless the wait has a record. `checks/children.rs` checks that a child is submitted
+//! once, and that its parent waits for exactly as long as it should.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::array::element_id;
+use crate::jobs::job::children::child_array;
+use crate::jobs::job::signals::WaitRequest;
+use crate::jobs::job::{NewJob, Status};
+use crate::jobs::limits::LimitsChange;
+use crate::jobs::options::Options;
+use crate::queue::job::Job;
+use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
+use crate::sim::violation::Violation;
+use crate::types::{JobId, Level};
+use crate::wire::message::Request;
+
+const REQUESTS: usize = 300;
+
+/// Requests concern only this many of the latest jobs, so that they often coincide.
+const RECENT_JOBS: usize = 6;
+
+const CALLS: [&str; 2] = ["first", "second"];
+
+/// The jobs of the scenario, and the atomic submit of each call, which stands for its saved step.
+#[derive(Default)]
+struct Calls {
+    jobs: Vec<JobId>,
+    submits: BTreeMap<(JobId, &'static str), Vec<NewJob>>,
+}
+
+pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
+    scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
+    let limits = LimitsChange { finished_count_max: Some(1), ..LimitsChange::default() };
+    scenario.call_leader(Request::ChangeLimits(limits))?;
+    let mut calls = Calls::default();
+    scenario.send_random_requests(REQUESTS, &mut |scenario| calls.random_request(scenario))
+}
+
+impl Calls {
+    fn random_request(&mut self, scenario: &mut Scenario) -> Option<Request> {
+        let recent = self.jobs.rchunks(RECENT_JOBS).next().unwrap_or_default().to_vec();
+        let id = scenario.rng.choice(&recent).copied();
+        Some(match scenario.rng.u32(0..20) {
+            0..3 => {
+                let job = new_job(scenario, Options::default());
+                self.jobs.push(job.id);
+                Request::SubmitJob(job)
+            }
+            3 | 4 => Request::CancelJobs { ids: vec![id?] },
+            5 => Request::RetryJobs { ids: vec![id?] },
+            6 => Request::RetryJobsKeepingWaits { ids: vec![id?], ignore_after: false },
+            7 => Request::RunNow { ids: vec![id?] },
+            _ => return self.continue_call(scenario, &recent),
+        })
+    }
+
+    fn continue_call(&mut self, scenario: &mut Scenario, recent: &[JobId]) -> Option<Request> {
+        let machine = scenario.world.leader_machine()?.clone();
+        let is_running = |job: &&Arc<Job>| job.status == Status::Running;
+        let running: Vec<_> =
+            recent.iter().filter_map(|id| machine.job(*id)).filter(is_running).collect();
+        let (parent, name) = (scenario.rng.choice(running)?, scenario.rng.choice(CALLS)?);
+        let jobs = self.submits.entry((parent.id, name)).or_insert_with(|| {
+            let jobs = new_children(scenario, parent.id);
+            self.jobs.extend(jobs.iter().map(|job| job.id));
+            jobs
+        });
+        let child = jobs.first()?.id;
+        let has_record = machine.signals_of(parent).iter().any(|it| it.is_wait_named(name));
+        if !has_record && (!machine.is_known(child) || scenario.rng.u32(0..3) == 0) {
+            return Some(Request::SubmitAtomic(jobs.clone()));
+        }
+        let timeout_ms = scenario.rng.choice([0, 150, 1500, 4000])?;
+        let wait = WaitRequest::new((parent.id, parent.fence()?), name, timeout_ms, 1);
+        Some(Request::waiting(
+            WaitRequest { stop: scenario.rng.u32(0..4) == 0, ..wait },
+            Some(child),
+        ))
+    }
+}
+
+fn new_job(scenario: &mut Scenario, options: Options) -> NewJob {
+    let retries = scenario.rng.u32(0..2);
+    scenario.new_short_job(Options { retries, backoff_ms: 50, ..options })
+}
+
+/// Returns one child, or an array and its elements.
+fn new_children(scenario: &mut Scenario, parent: JobId) -> Vec<NewJob> {
+    if scenario.rng.u32(0..3) > 0 {
+        let setup = Setup { parent: Some(parent), ..Setup::default() }.shared();
+        return vec![new_job(scenario, Options { setup, ..Options::default() })];
+    }
+    let array = scenario.new_id();
+    let element = |at| NewJob {
+        id: element_id(array, at),
+        ..new_job(scenario, Options { batch: Some(array), ..Options::default() })
+    };
+    child_array(array, parent, (0..2).map(element).collect()).expect("the array is valid")
+}
