@@ -1,4 +1,4 @@
-"""Measures raftq beside release 0.6.0, xargs, HyperQueue, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
+"""Measures raftq beside its last release, xargs, HyperQueue, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
 
 import argparse
 import contextlib
@@ -21,7 +21,8 @@ from compare_paths import PATHS, Postgres, Setup, Valkey, peer_version
 from compare_paths_report import paths_section
 from compare_report import Results, disturbed, failure, render
 from disk_world import CANNOT_RUN, HERE, end_on_signals, program
-from upgrade import RELEASED, released
+from releases import NEWEST
+from upgrade import released
 from upgrade_packages import unpack
 
 # The cells: what the driver is asked for, in this order.
@@ -94,7 +95,7 @@ idle. The floor is no product: a leader and two followers that write, sync and c
 In submit-tasks, raftq's jobs have metadata, keep_output and retries, as those of the task libraries do. In the other
 cells they have no options. The client merges concurrent submits with equal options.
 
-The system `before` is release 0.6.0 with its own Python and Node.js code. Its binary comes from --before or $RAFTQ_OLD_26f3862, or is
+The system `before` is the last release with its own Python and Node.js code. Its binary comes from --before or $RAFTQ_OLD_<COMMIT>, or is
 built from its commit.
 
 A cell that fails in any repeat shows FAILED instead of its figures.
@@ -187,8 +188,8 @@ def parse():
                         help="the binary under test (default: $RAFTQ, or a build of this checkout)")
     parser.add_argument("--driver", type=executable, metavar="BINARY",
                         help="a build of tests/compare, which contains raftq's client library (default: build it)")
-    parser.add_argument("--before", type=executable, metavar="BINARY", help="the raftq to compare with (default: 0.6.0)")
-    parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: that of 0.6.0)")
+    parser.add_argument("--before", type=executable, metavar="BINARY", help=f"the raftq to compare with (default: {NEWEST.version})")
+    parser.add_argument("--before-py", type=existing_file, metavar="FILE", help=f"raftq.py for --before (default: that of {NEWEST.version})")
     parser.add_argument("--before-driver", type=executable, metavar="BINARY", help="the driver for --before (default: the same)")
     parser.add_argument("--python", type=executable, metavar="BINARY",
                         help="an interpreter with msgpack, dramatiq, redis, dbos and hyperqueue (default: a virtual environment that pip fills)")
@@ -314,7 +315,7 @@ def build(args):
     programs["package"] = str(HERE / "clients" / "python" / "raftq")
     if "before" in args.only:
         with contextlib.redirect_stdout(sys.stderr):
-            before = args.before or os.environ.get(f"RAFTQ_OLD_{RELEASED}") or released(RELEASED, "dist")
+            before = args.before or os.environ.get(f"RAFTQ_OLD_{NEWEST.commit}") or released(NEWEST.commit, "dist")
         programs["before"] = str(Path(before).absolute())
     if "hyperqueue" in args.only or any(cell in args.plan for cell in PYTHON_CELLS):
         programs["python"] = python_for(args, target)
@@ -381,7 +382,7 @@ class Run:
             return peer_version(name, programs)
         parts = [SYSTEMS[name].version(programs)]
         if name == "before" and "python" in self.args.plan:
-            parts.append("its own raftq.py" if self.args.before_py else "the raftq.py of 0.6.0")
+            parts.append("its own raftq.py" if self.args.before_py else f"the raftq.py of {NEWEST.version}")
         if name == "before" and any(cell in CELLS for cell in self.args.plan):
             parts.append("its own driver" if self.args.before_driver else "the same driver and client library as raftq")
         return "; ".join(parts)
@@ -513,7 +514,7 @@ def main():
         about = machine(args, folder)
         if about["disk"] in IN_MEMORY:
             cannot_run(f"{target} is in memory ({about['disk']}), where a sync costs nothing: set CARGO_TARGET_DIR to a disk's")
-        unpack(RELEASED, folder)
+        unpack(NEWEST.commit, folder)
         run = Run(args, programs, folder)
         versions = {name: run.version(name) for name in args.only}
         run.all()

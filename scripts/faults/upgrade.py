@@ -25,10 +25,8 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
 from cluster import free_ports
 from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, held_by, program, say, until
+from releases import NEWEST
 from upgrade_packages import ROUND_S, Packages, missing_tool, packages_for
-
-# The commit of the latest release, 0.6.0.
-RELEASED = "26f3862"
 
 NODES = 3
 ORDERS = list(itertools.permutations(range(1, NODES + 1)))
@@ -747,7 +745,7 @@ def number(text: str) -> int:
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="upgrade.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--from", dest="commit", metavar="COMMIT", default=RELEASED, help=f"the commit of the older version (default {RELEASED})")
+    add("--from", dest="commit", metavar="COMMIT", default=NEWEST.commit, help="the commit of the older version (default %(default)s)")
     add("--old", metavar="FILE", help="the older program itself, instead of --from")
     add("--new", metavar="FILE", help="the newer program (default: built now, as target/release/raftq)")
     add("--orders", metavar="N", type=number, default=6, help="runs there and back, by turns in each of the six orders (default 6)")

@@ -12,11 +12,9 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
 from cluster import Cluster, Failure, Process
+from releases import TABLE, WITH_PACKAGES
 
-RELEASES = Path(__file__).resolve().parents[2] / "tests/released"
-
-# The releases that have packages, by their highest cluster level.
-COMMITS = {7: "8e84b4f", 8: "4c6ec0e", 9: "87a25dc", 10: "e30625d", 11: "26f3862"}
+RELEASES = TABLE.parent
 
 # Longer than the programs wait for a result.
 ROUND_S = 120
@@ -28,7 +26,8 @@ PYTHON = os.path.abspath(shutil.which(PYTHON) or PYTHON)
 
 def packages_for(level: int) -> str | None:
     """Returns the latest release with packages whose highest level is at most `level`."""
-    return COMMITS.get(min(level, max(COMMITS)))
+    commits = [it.commit for it in WITH_PACKAGES.values() if it.level <= level]
+    return commits[-1] if commits else None
 
 
 def missing_tool() -> str | None:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs generated handlers with the libraries of a release and today's, and compares what they do.
 
-With 0.6.0, it also compares the sequential programs of `waits.py`, and allows no correction.
+From 0.6.0 on, it also compares the sequential programs of `waits.py`, and allows no correction.
 
 It needs what `run.py` needs. Rust is compared only with --released-rust, whose argument
 `build-released.sh` builds.
@@ -35,8 +35,10 @@ from run import HERE, SILENCE_S, SLOTS, Recorder, Runtime, existing, runtime
 sys.path.append(str(HERE.parent / "support"))
 
 from cluster import Failure, Process, end_on_signals, isolate, until  # noqa: E402
+from releases import WITH_PACKAGES  # noqa: E402
 
-RELEASES = {"0.3.0": "4c6ec0e", "0.6.0": "26f3862"}
+# 0.4.0 and 0.5.0 had deploy rules of their own, which 0.6.0 (level 11) corrected.
+RELEASES = {name: it for name, it in WITH_PACKAGES.items() if name == "0.3.0" or it.level >= 11}
 
 # Each runtime's percentage of its language's programs, and how many of them share two deploys.
 SHARES = {
@@ -286,7 +288,7 @@ def main() -> int:
         print("rust: skipped without --released-rust")
         names = [name for name in names if not name.startswith("rust")]
     with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
-        archive = HERE.parent / f"released/{RELEASES[options.release]}/packages.tar.gz"
+        archive = RELEASES[options.release].folder / "packages.tar.gz"
         subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
         os.environ.setdefault("PYTHONPYCACHEPREFIX", f"{folder}/bytecode")
         paths = {"packages": Path(folder), "rust_interpreter": options.released_rust}

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::support::binary::raftq_binary;
 use crate::support::harness::{scratch, until};
 use crate::support::ports::free_addr;
-use crate::support::released::release_dir;
+use crate::support::released::{Release, check_each, release_dir, releases};
 
 /// The list commands, and the key that identifies a row of each.
 const LISTS: [(&str, &[&str], &str); 4] = [
@@ -34,16 +34,19 @@ type Rows = BTreeMap<String, Value>;
 /// The unpacked directory, and the node on it, if it runs.
 struct World {
     dir: PathBuf,
+    /// The release's `counts.json`.
+    counts: Value,
     node: Option<Child>,
 }
 
 impl World {
-    fn new(release: &str, name: &str) -> Self {
-        let dir = scratch(name);
+    fn new(release: Release, name: &str) -> Self {
+        let (record, dir) = (release_dir(release.commit), scratch(name));
         let mut tar = Command::new("tar");
-        tar.arg("xzf").arg(release_dir(release).join("directory.tar.gz")).arg("-C").arg(&dir);
+        tar.arg("xzf").arg(record.join("directory.tar.gz")).arg("-C").arg(&dir);
         assert!(tar.status().expect("tar runs").success());
-        Self { dir, node: None }
+        let counts = serde_json::from_slice(&fs::read(record.join("counts.json")).unwrap());
+        Self { dir, counts: counts.unwrap(), node: None }
     }
 
     fn args(&self) -> Vec<String> {
@@ -140,13 +143,14 @@ impl World {
         }
     }
 
-    /// Compares the tokens, and the payloads that stay on disk. 43d448b has neither.
-    fn check_tokens_and_large_payloads(&self, counts: (usize, usize)) {
+    /// Compares the tokens, and the payloads that stay on disk.
+    fn check_tokens_and_large_payloads(&self) {
         let expected = |name: &str| {
             rows(&fs::read(self.dir.join(format!("expected/{name}.jsonl"))).unwrap(), "id")
         };
         let (tokens, jobs) = (expected("tokens"), expected("large"));
-        assert_eq!((tokens.len(), jobs.len()), counts);
+        assert_eq!(tokens.len(), self.counts["backup"]["tokens"]);
+        assert_eq!(jobs.len(), self.counts["large_jobs"]);
         let found = rows(&self.stdout(&["token", "list", "--json"]), "id");
         assert!(found.keys().eq(tokens.keys()), "{found:?}");
         for (id, token) in &tokens {
@@ -258,156 +262,52 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn directory_of_43d448b_opens_intact_across_restarts() {
-    let mut world = World::new("43d448b", "released directory");
-    for _ in 0..2 {
+fn directories_open_intact_across_restarts() {
+    check_each(releases(), |release| {
+        let mut world = World::new(release, "released directory");
+        for _ in 0..2 {
+            world.start();
+            world.check();
+            if release.has_backup() {
+                world.check_tokens_and_large_payloads();
+            }
+            world.stop();
+        }
+    });
+}
+
+#[test]
+fn backups_are_restored_intact() {
+    check_each(releases().filter(Release::has_backup), |release| {
+        let mut world = World::new(release, "released backup");
+        let backup = world.dir.join("backup");
+        let summary = world.stdout(&["backup", "inspect", "--json", backup.to_str().unwrap()]);
+        let summary: Value = serde_json::from_slice(&summary).unwrap();
+        assert!(is_superset(&summary, &world.counts["backup"]), "{summary}");
+        assert_eq!(summary["level"], release.level);
+        world.restore();
+        world.expect_at_most_once_jobs_to_fail();
         world.start();
         world.check();
+        world.check_tokens_and_large_payloads();
         world.stop();
-    }
+    });
 }
 
 #[test]
-fn directory_of_04e96b8_opens_intact_across_restarts() {
-    check_across_restarts("04e96b8", (2, 2));
-}
-
-#[test]
-fn directory_of_8e84b4f_opens_intact_across_restarts() {
-    check_across_restarts("8e84b4f", (2, 3));
-}
-
-#[test]
-fn directory_of_4c6ec0e_opens_intact_across_restarts() {
-    check_across_restarts("4c6ec0e", (2, 4));
-}
-
-#[test]
-fn directory_of_87a25dc_opens_intact_across_restarts() {
-    check_across_restarts("87a25dc", (2, 9));
-}
-
-#[test]
-fn directory_of_e30625d_opens_intact_across_restarts() {
-    check_across_restarts("e30625d", (2, 10));
-}
-
-#[test]
-fn directory_of_26f3862_opens_intact_across_restarts() {
-    check_across_restarts("26f3862", (3, 14));
-}
-
-fn check_across_restarts(release: &str, tokens_and_large_jobs: (usize, usize)) {
-    let mut world = World::new(release, "released directory");
-    for _ in 0..2 {
-        world.start();
-        world.check();
-        world.check_tokens_and_large_payloads(tokens_and_large_jobs);
-        world.stop();
-    }
-}
-
-#[test]
-fn backup_of_04e96b8_is_restored_intact() {
-    let summary =
-        serde_json::json!({"index": 91, "level": 6, "jobs": 4021, "crons": 3, "tokens": 2});
-    check_backup("04e96b8", &summary, (2, 2));
-}
-
-#[test]
-fn backup_of_8e84b4f_is_restored_intact() {
-    let summary =
-        serde_json::json!({"index": 109, "level": 7, "jobs": 4031, "crons": 4, "tokens": 2});
-    check_backup("8e84b4f", &summary, (2, 3));
-}
-
-#[test]
-fn backup_of_4c6ec0e_is_restored_intact() {
-    let summary =
-        serde_json::json!({"index": 118, "level": 8, "jobs": 4034, "crons": 5, "tokens": 2});
-    check_backup("4c6ec0e", &summary, (2, 4));
-}
-
-#[test]
-fn backup_of_87a25dc_is_restored_intact() {
-    let summary =
-        serde_json::json!({"index": 131, "level": 9, "jobs": 4045, "crons": 5, "tokens": 2});
-    check_backup("87a25dc", &summary, (2, 9));
-}
-
-#[test]
-fn backup_of_e30625d_is_restored_intact() {
-    let summary =
-        serde_json::json!({"index": 135, "level": 10, "jobs": 4047, "crons": 5, "tokens": 2});
-    check_backup("e30625d", &summary, (2, 10));
-}
-
-#[test]
-fn backup_of_26f3862_is_restored_intact() {
-    let summary =
-        serde_json::json!({"index": 155, "level": 11, "jobs": 4063, "crons": 5, "tokens": 3});
-    check_backup("26f3862", &summary, (3, 14));
-}
-
-fn check_backup(release: &str, expected: &Value, tokens_and_large_jobs: (usize, usize)) {
-    let mut world = World::new(release, "released backup");
-    let backup = world.dir.join("backup");
-    let summary = world.stdout(&["backup", "inspect", "--json", backup.to_str().unwrap()]);
-    let summary: Value = serde_json::from_slice(&summary).unwrap();
-    assert!(is_superset(&summary, expected), "{summary}");
-    world.restore();
-    world.expect_at_most_once_jobs_to_fail();
-    world.start();
-    world.check();
-    world.check_tokens_and_large_payloads(tokens_and_large_jobs);
-    world.stop();
-}
-
-#[test]
-fn directory_of_43d448b_passes_doctor() {
-    check_with_doctor("43d448b", (61, 81));
-}
-
-#[test]
-fn directory_of_04e96b8_passes_doctor() {
-    check_with_doctor("04e96b8", (71, 92));
-}
-
-#[test]
-fn directory_of_8e84b4f_passes_doctor() {
-    check_with_doctor("8e84b4f", (87, 110));
-}
-
-#[test]
-fn directory_of_4c6ec0e_passes_doctor() {
-    check_with_doctor("4c6ec0e", (93, 119));
-}
-
-#[test]
-fn directory_of_87a25dc_passes_doctor() {
-    check_with_doctor("87a25dc", (111, 132));
-}
-
-#[test]
-fn directory_of_e30625d_passes_doctor() {
-    check_with_doctor("e30625d", (116, 136));
-}
-
-#[test]
-fn directory_of_26f3862_passes_doctor() {
-    check_with_doctor("26f3862", (136, 156));
-}
-
-/// Checks that `doctor` finds a healthy log with these first and last indexes, and changes nothing.
-fn check_with_doctor(release: &str, (first, last): (u64, u64)) {
-    let world = World::new(release, "released and healthy");
-    let data = world.dir.join("data");
-    let before = files(&data);
-    let output = world.raftq(&["doctor", "--json", "--data", data.to_str().unwrap()]);
-    let found: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(output.status.success() && found["healthy"] == true, "{found}");
-    assert_eq!((&found["first_index"], &found["last_index"]), (&first.into(), &last.into()));
-    assert!(files(&data) == before, "it has changed something");
+fn directories_pass_doctor_unchanged() {
+    check_each(releases(), |release| {
+        let world = World::new(release, "released and healthy");
+        let data = world.dir.join("data");
+        let before = files(&data);
+        let output = world.raftq(&["doctor", "--json", "--data", data.to_str().unwrap()]);
+        let found: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(output.status.success() && found["healthy"] == true, "{found}");
+        for key in ["first_index", "last_index"] {
+            assert_eq!(found[key], world.counts[key].as_u64().unwrap(), "{key}");
+        }
+        assert!(files(&data) == before, "it has changed something");
+    });
 }
 
 #[test]

@@ -18,4 +18,5 @@ mod frames;
 mod logs;
 mod paths;
 mod stored;
+mod table;
 mod values;

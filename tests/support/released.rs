@@ -4,8 +4,54 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
 use super::wire_text::unhex;
+
+/// A row of `tests/released/releases.txt`.
+#[derive(Clone, Copy, Debug)]
+pub struct Release {
+    pub version: &'static str,
+    pub commit: &'static str,
+    pub level: u32,
+}
+
+impl Release {
+    /// The first release had no backups, tokens or payloads on disk.
+    pub fn has_backup(&self) -> bool {
+        self.level > 1
+    }
+
+    /// 0.2.0 introduced the Python and Node.js packages.
+    pub fn has_packages(&self) -> bool {
+        self.level >= 7
+    }
+}
+
+/// Returns every release, oldest first.
+pub fn releases() -> impl Iterator<Item = Release> {
+    let rows = include_str!("../released/releases.txt").lines().filter(|it| !it.starts_with('#'));
+    rows.map(|row| match row.split_whitespace().collect::<Vec<_>>()[..] {
+        [version, commit, level] => Release { version, commit, level: level.parse().unwrap() },
+        _ => panic!("invalid row `{row}` in releases.txt: expected version, commit and level"),
+    })
+}
+
+/// Checks one release after another, and then fails with the names of all that failed.
+pub fn check_each(releases: impl Iterator<Item = Release>, check: impl Fn(Release) + Sync) {
+    let releases: Vec<Release> = releases.collect();
+    assert!(!releases.is_empty());
+    let mut failed = Vec::new();
+    for release in releases {
+        // A panic's message names its thread.
+        let name = format!("{} ({})", release.version, release.commit);
+        let runner = thread::Builder::new().name(name.clone());
+        if thread::scope(|it| runner.spawn_scoped(it, || check(release)).unwrap().join()).is_err() {
+            failed.push(name);
+        }
+    }
+    assert!(failed.is_empty(), "failed for {}", failed.join(", "));
+}
 
 /// Returns the directory that holds the files of a release.
 pub fn release_dir(release: &str) -> PathBuf {

@@ -15,18 +15,21 @@ import sys
 from dataclasses import asdict
 from pathlib import Path
 
-from releases import RELEASES
 from rules import violations
 from signatures import Json, UnknownFormat
 from surface import Item, read_items
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
+
+from releases import WITH_PACKAGES as RELEASES
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 FEATURES = ("default", "client")
 
 
-def document(feature: str) -> Json:
-    """Runs rustdoc on the library with only this feature."""
+def document(feature: str, source: Path = ROOT) -> Json:
+    """Runs rustdoc on the library of a checkout, with only this feature."""
     target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
     output = target / "doc/raftq.json"
     # Cargo skips rustdoc if the HTML is up to date.
@@ -35,7 +38,7 @@ def document(feature: str) -> Json:
     command = ["cargo", "rustdoc", "--locked", "--quiet", "--lib", "--target-dir", str(target)]
     command += ["--no-default-features", "--features", feature]
     env = {**os.environ, "RUSTDOC": str(HERE / "rustdoc-json")}
-    subprocess.run(command, cwd=ROOT, env=env, check=True)
+    subprocess.run(command, cwd=source, env=env, check=True)
     return json.loads(output.read_bytes())
 
 
@@ -43,9 +46,9 @@ def baseline_path(folder: Path, feature: str) -> Path:
     return folder / f"api-{feature}.jsonl.gz"
 
 
-def record(folder: Path) -> None:
+def record(source: Path, folder: Path) -> None:
     for feature in FEATURES:
-        items = map(asdict, read_items(document(feature)))
+        items = map(asdict, read_items(document(feature, source)))
         lines = (json.dumps({key: it for key, it in item.items() if it}) + "\n" for item in items)
         with baseline_path(folder, feature).open("xb") as file:
             file.write(gzip.compress("".join(lines).encode(), mtime=0))
@@ -61,13 +64,13 @@ def check() -> bool:
     reported: set[str] = set()
     for feature in FEATURES:
         crate = document(feature)
-        for release, folder in RELEASES.items():
-            with gzip.open(baseline_path(folder, feature)) as file:
+        for version, release in RELEASES.items():
+            with gzip.open(baseline_path(release.folder, feature)) as file:
                 released = [Item(**json.loads(line)) for line in file]
             current = read_items(crate, released)
             new_paths = exceptions("restored") | exceptions("added")
             found = violations(released, current, exceptions("extensible"), new_paths)
-            print(f"feature {feature}: {len(released)} items of {release}, {len(found)} violations")
+            print(f"feature {feature}: {len(released)} items of {version}, {len(found)} violations")
             for message in found:
                 if message not in reported:
                     print(f"  {message}")
@@ -80,10 +83,11 @@ def check() -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--record", type=Path, metavar="DIR", help="write a new release's baseline")
+    parser.add_argument("--source", type=Path, default=ROOT, help="the checkout for --record")
     args = parser.parse_args()
     try:
         if args.record:
-            record(args.record)
+            record(args.source, args.record)
             return 0
         return 0 if check() else 1
     except UnknownFormat as error:

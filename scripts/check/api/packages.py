@@ -22,7 +22,10 @@ from pathlib import Path
 
 import python_rules
 from python_surface import Json
-from releases import RELEASES
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
+
+from releases import WITH_PACKAGES as RELEASES
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
@@ -34,9 +37,9 @@ def unpack(release: str, scratch: Path) -> Path:
     folder = scratch / release
     if not folder.exists():
         (folder / "file").mkdir(parents=True)
-        source = gzip.decompress((RELEASES[release] / "raftq.py.gz").read_bytes())
+        source = gzip.decompress((RELEASES[release].folder / "raftq.py.gz").read_bytes())
         (folder / "file/raftq.py").write_bytes(source)
-        archive = RELEASES[release] / "packages.tar.gz"
+        archive = RELEASES[release].folder / "packages.tar.gz"
         subprocess.run(["tar", "xzf", archive, "-C", folder], check=True)
         # TypeScript takes everything below node_modules for another library.
         (folder / "node_modules").rename(folder / "nodejs")

@@ -7,43 +7,21 @@ use std::process::{Command, Output};
 
 use crate::needs::{NODE_JS, PYTHON, Test, python, python_path, tests};
 use crate::support::harness::{Cluster, scratch};
-use crate::support::released::{path, release_dir, unpack_python_file};
+use crate::support::released::{
+    Release, check_each, path, release_dir, releases, unpack_python_file,
+};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            python_client_of_43d448b_works_with_the_current_node,
-            python_client_of_04e96b8_works_with_the_current_node,
-            python_client_of_8e84b4f_works_with_the_current_node,
-            python_client_of_4c6ec0e_works_with_the_current_node,
-            python_client_of_87a25dc_works_with_the_current_node,
-            python_client_of_e30625d_works_with_the_current_node,
-            python_client_of_26f3862_works_with_the_current_node,
+            released_python_clients_work_with_the_current_node,
             python_program_of_43d448b_works_with_the_current_client,
-            python_command_line_of_43d448b_works_with_the_current_node,
-            python_command_line_of_04e96b8_works_with_the_current_node,
-            python_command_line_of_8e84b4f_works_with_the_current_node,
-            python_command_line_of_4c6ec0e_works_with_the_current_node,
-            python_command_line_of_87a25dc_works_with_the_current_node,
-            python_command_line_of_e30625d_works_with_the_current_node,
-            python_command_line_of_26f3862_works_with_the_current_node,
-            python_package_of_8e84b4f_runs_tasks,
-            python_package_of_4c6ec0e_runs_tasks,
-            python_package_of_87a25dc_runs_tasks,
-            python_package_of_e30625d_runs_tasks,
-            python_package_of_26f3862_runs_tasks,
-            python_tasks_of_8e84b4f_run_with_the_current_package,
-            python_tasks_of_4c6ec0e_run_with_the_current_package,
-            python_tasks_of_87a25dc_run_with_the_current_package,
-            python_tasks_of_e30625d_run_with_the_current_package,
-            python_tasks_of_26f3862_run_with_the_current_package,
+            released_python_command_lines_work_with_the_current_node,
+            released_python_packages_run_tasks,
+            released_python_tasks_run_with_the_current_package,
         }
         [NODE_JS] => {
-            nodejs_package_of_8e84b4f_runs_tasks,
-            nodejs_package_of_4c6ec0e_runs_tasks,
-            nodejs_package_of_87a25dc_runs_tasks,
-            nodejs_package_of_e30625d_runs_tasks,
-            nodejs_package_of_26f3862_runs_tasks,
+            released_nodejs_packages_run_tasks,
         }
     }
 }
@@ -75,64 +53,16 @@ fn run_program(module: impl FnOnce(&Path) -> PathBuf) {
     assert_eq!(output.stdout, b"all is well\n");
 }
 
-fn python_client_of_43d448b_works_with_the_current_node() {
-    run_program(|dir| unpack_python_file("43d448b", dir));
-}
-
-fn python_client_of_04e96b8_works_with_the_current_node() {
-    run_program(|dir| unpack_python_file("04e96b8", dir));
-}
-
-fn python_client_of_8e84b4f_works_with_the_current_node() {
-    run_program(|dir| unpack_python_file("8e84b4f", dir));
-}
-
-fn python_client_of_4c6ec0e_works_with_the_current_node() {
-    run_program(|dir| unpack_python_file("4c6ec0e", dir));
-}
-
-fn python_client_of_87a25dc_works_with_the_current_node() {
-    run_program(|dir| unpack_python_file("87a25dc", dir));
-}
-
-fn python_client_of_e30625d_works_with_the_current_node() {
-    run_program(|dir| unpack_python_file("e30625d", dir));
-}
-
-fn python_client_of_26f3862_works_with_the_current_node() {
-    run_program(|dir| unpack_python_file("26f3862", dir));
+fn released_python_clients_work_with_the_current_node() {
+    check_each(releases(), |release| run_program(|dir| unpack_python_file(release.commit, dir)));
 }
 
 fn python_program_of_43d448b_works_with_the_current_client() {
     run_program(|_| python_path().into());
 }
 
-fn python_command_line_of_43d448b_works_with_the_current_node() {
-    run_subcommands("43d448b");
-}
-
-fn python_command_line_of_04e96b8_works_with_the_current_node() {
-    run_subcommands("04e96b8");
-}
-
-fn python_command_line_of_8e84b4f_works_with_the_current_node() {
-    run_subcommands("8e84b4f");
-}
-
-fn python_command_line_of_4c6ec0e_works_with_the_current_node() {
-    run_subcommands("4c6ec0e");
-}
-
-fn python_command_line_of_87a25dc_works_with_the_current_node() {
-    run_subcommands("87a25dc");
-}
-
-fn python_command_line_of_e30625d_works_with_the_current_node() {
-    run_subcommands("e30625d");
-}
-
-fn python_command_line_of_26f3862_works_with_the_current_node() {
-    run_subcommands("26f3862");
+fn released_python_command_lines_work_with_the_current_node() {
+    check_each(releases(), |release| run_subcommands(release.commit));
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
@@ -169,81 +99,27 @@ fn run_subcommands(release: &str) {
     assert_eq!(run(&["get", &"0".repeat(32)]).0, Some(3));
 }
 
-fn python_package_of_8e84b4f_runs_tasks() {
-    run_released_python_package("8e84b4f");
+fn released_python_packages_run_tasks() {
+    check_each(releases().filter(Release::has_packages), |Release { commit, .. }| {
+        run_tasks(commit, |packages| python_tasks(commit, &packages.join("python")));
+    });
 }
 
-fn python_package_of_4c6ec0e_runs_tasks() {
-    run_released_python_package("4c6ec0e");
-}
-
-fn python_package_of_87a25dc_runs_tasks() {
-    run_released_python_package("87a25dc");
-}
-
-fn python_package_of_e30625d_runs_tasks() {
-    run_released_python_package("e30625d");
-}
-
-fn python_package_of_26f3862_runs_tasks() {
-    run_released_python_package("26f3862");
-}
-
-fn python_tasks_of_8e84b4f_run_with_the_current_package() {
-    run_current_python_package("8e84b4f");
-}
-
-fn python_tasks_of_4c6ec0e_run_with_the_current_package() {
-    run_current_python_package("4c6ec0e");
-}
-
-fn python_tasks_of_87a25dc_run_with_the_current_package() {
-    run_current_python_package("87a25dc");
-}
-
-fn python_tasks_of_e30625d_run_with_the_current_package() {
-    run_current_python_package("e30625d");
-}
-
-fn python_tasks_of_26f3862_run_with_the_current_package() {
-    run_current_python_package("26f3862");
-}
-
-fn nodejs_package_of_8e84b4f_runs_tasks() {
-    run_released_nodejs_package("8e84b4f");
-}
-
-fn nodejs_package_of_4c6ec0e_runs_tasks() {
-    run_released_nodejs_package("4c6ec0e");
-}
-
-fn nodejs_package_of_87a25dc_runs_tasks() {
-    run_released_nodejs_package("87a25dc");
-}
-
-fn nodejs_package_of_e30625d_runs_tasks() {
-    run_released_nodejs_package("e30625d");
-}
-
-fn nodejs_package_of_26f3862_runs_tasks() {
-    run_released_nodejs_package("26f3862");
-}
-
-fn run_released_python_package(release: &str) {
-    run_tasks(release, |packages| python_tasks(release, &packages.join("python")));
-}
-
-fn run_current_python_package(release: &str) {
+fn released_python_tasks_run_with_the_current_package() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python");
-    run_tasks(release, |_| python_tasks(release, &package));
+    check_each(releases().filter(Release::has_packages), |Release { commit, .. }| {
+        run_tasks(commit, |_| python_tasks(commit, &package));
+    });
 }
 
-fn run_released_nodejs_package(release: &str) {
-    run_tasks(release, |packages| {
-        let mut node = Command::new("node");
-        node.arg(release_dir(release).join("tasks.cjs"));
-        node.env("NODE_PATH", packages.join("node_modules"));
-        node
+fn released_nodejs_packages_run_tasks() {
+    check_each(releases().filter(Release::has_packages), |Release { commit, .. }| {
+        run_tasks(commit, |packages| {
+            let mut node = Command::new("node");
+            node.arg(release_dir(commit).join("tasks.cjs"));
+            node.env("NODE_PATH", packages.join("node_modules"));
+            node
+        });
     });
 }
 
