@@ -4,7 +4,9 @@
 exceptions.txt lists the tests that must fail. The Python tests use RAFTQ_PYTHON or this
 interpreter, and need the packages of .ci/requirements.txt and PostgreSQL.
 
-Exit codes: 0 passed, 1 failed, 2 the tests could not run.
+The tests come from each release's commit, so this needs the repository's history.
+
+Exit codes: 0 passed, 1 failed, 2 the tests could not run, 77 the history is missing.
 """
 
 from __future__ import annotations
@@ -21,33 +23,38 @@ import tempfile
 import time
 from pathlib import Path
 
+from history import CANNOT_RUN, NoHistory, extract
 from verdict import ExpectedFailure, Result, parse_exceptions, problems
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
+
+from releases import WITH_PACKAGES
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 PYTHON = os.environ.get("RAFTQ_PYTHON") or sys.executable
 
-RELEASES = {
-    "0.2.0": "8e84b4f",
-    "0.3.0": "4c6ec0e",
-    "0.4.0": "87a25dc",
-    "0.5.0": "e30625d",
-    "0.6.0": "26f3862",
-}
+LANGUAGES = ("python", "nodejs")
 
 # Includes the type check. A test file that crashes can otherwise lose its later tests unnoticed.
-TEST_COUNTS = {
-    "python 0.2.0": 44,
-    "python 0.3.0": 212,
-    "python 0.4.0": 308,
-    "python 0.5.0": 339,
-    "python 0.6.0": 377,
-    "nodejs 0.2.0": 58,
-    "nodejs 0.3.0": 199,
-    "nodejs 0.4.0": 263,
-    "nodejs 0.5.0": 292,
-    "nodejs 0.6.0": 369,
+TEST_COUNTS: dict[str, int] = {
+    f"{language} {version}": json.loads((it.folder / "counts.json").read_text())["tests"][language]
+    for language in LANGUAGES
+    for version, it in WITH_PACKAGES.items()
 }
+
+# The tests, and what they read from their own commit.
+RELEASED_PATHS = (
+    "clients/node/example",
+    "clients/node/test",
+    "clients/node/tsconfig.json",
+    "clients/node/tsconfig.test.json",
+    "clients/python/example",
+    "clients/python/tests",
+    "docs",
+    "tests/support",
+    "wire-spec.md",
+)
 
 # What the tests read from today's tree, apart from the two packages.
 CURRENT_FILES = (
@@ -63,11 +70,12 @@ COMMAND_TIMEOUT_S = 30 * 60
 class Tree:
     """A temporary tree with today's packages, and a release's tests, examples and manual pages."""
 
-    def __init__(self, root: Path, release: str, program: Path) -> None:
-        self.root, self.release = root, release
+    def __init__(self, root: Path, commit: str, program: Path) -> None:
+        self.root = root
         self.report = root / "report.jsonl"
         self.env = {name: it for name, it in os.environ.items() if not name.startswith("RAFTQ_")}
         self.env.update(RAFTQ=str(program), RAFTQ_REQUIRE_TOOLS="1", XDG_CONFIG_HOME=str(root))
+        extract(commit, root, RELEASED_PATHS)
         for file in CURRENT_FILES:
             (root / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / file, root / file)
@@ -75,7 +83,6 @@ class Tree:
     def python(self) -> list[Result]:
         package = self.root / "clients/python"
         shutil.copytree(ROOT / "clients/python/raftq", package / "raftq")
-        self._unpack_tests()
         self.env["PYTHONPATH"] = str(package)
         mypy = [PYTHON, "-m", "mypy", "--strict", "--follow-imports", "silent"]
         types = self._check("mypy", package, *mypy, "tests/typing_checks.py")
@@ -84,17 +91,12 @@ class Tree:
     def nodejs(self) -> list[Result]:
         package = self.root / "clients/node"
         subprocess.run([ROOT / "scripts/check/build_nodejs.sh", package], check=True)
-        self._unpack_tests()
         # tsc writes its output even if it finds errors.
         types = self._check("tsc", package, "node_modules/.bin/tsc", "-p", "tsconfig.test.json")
         flags = [f"--test-reporter={HERE}/reporter.mjs", "--test-concurrency=2"]
         flags += [f"--test-reporter-destination={self.report}", "--test-timeout=300000"]
         files = sorted(package.glob("build/test/*.test.mjs"))
         return [types, *self._test(package, "node", "--test", *flags, *files)]
-
-    def _unpack_tests(self) -> None:
-        archive = ROOT / "tests/released" / RELEASES[self.release] / "tests.tar.gz"
-        subprocess.run(["tar", "xzf", archive, "-C", self.root], check=True)
 
     def _check(self, name: str, cwd: Path, *command: str) -> Result:
         code, output = self._run(cwd, *command)
@@ -130,12 +132,16 @@ class Tree:
             return code, log.read().decode(errors="replace")
 
 
-def run_suite(suite: str, program: Path, exceptions: list[ExpectedFailure]) -> bool:
-    language, release = suite.split()
-    start = time.monotonic()
+def run_tests(language: str, commit: str, program: Path) -> list[Result]:
     with tempfile.TemporaryDirectory(prefix="raftq-released-") as folder:
-        tree = Tree(Path(folder), release, program)
-        results = tree.python() if language == "python" else tree.nodejs()
+        tree = Tree(Path(folder), commit, program)
+        return tree.python() if language == "python" else tree.nodejs()
+
+
+def run_suite(suite: str, program: Path, exceptions: list[ExpectedFailure]) -> bool:
+    language, version = suite.split()
+    start = time.monotonic()
+    results = run_tests(language, WITH_PACKAGES[version].commit, program)
     found = list(problems(results, TEST_COUNTS[suite], exceptions))
     skipped = [result for result in results if result.skipped]
     passed = sum(not result.failures and not result.skipped for result in results)
@@ -151,8 +157,9 @@ def run_suite(suite: str, program: Path, exceptions: list[ExpectedFailure]) -> b
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="the raftq binary")
-    parser.add_argument("--language", choices=("python", "nodejs"), help="default: both")
-    parser.add_argument("--release", choices=RELEASES, help="default: all")
+    parser.add_argument("--language", choices=LANGUAGES, help="default: both")
+    parser.add_argument("--release", choices=WITH_PACKAGES, help="default: all")
+    parser.add_argument("--state", type=Path, metavar="DIR", help="resume: omit what passed there")
     args = parser.parse_args()
     if not (args.program.is_file() and os.access(args.program, os.X_OK)):
         parser.error(f"{args.program} is not an executable file")
@@ -160,11 +167,17 @@ def main() -> int:
     selected = {args.language, args.release} - {None}
     try:
         entries = parse_exceptions((HERE / "exceptions.txt").read_text(), list(TEST_COUNTS))
-        passed = [
-            run_suite(suite, args.program.resolve(), [it for it in entries if it.suite == suite])
-            for suite in TEST_COUNTS
-            if selected <= set(suite.split())
-        ]
+        passed = []
+        for suite in (it for it in TEST_COUNTS if selected <= set(it.split())):
+            mark = args.state and args.state / f"{suite} passed"
+            exceptions = [it for it in entries if it.suite == suite]
+            has_passed = mark and mark.exists()
+            passed.append(has_passed or run_suite(suite, args.program.resolve(), exceptions))
+            if mark and passed[-1]:
+                mark.touch()
+    except NoHistory as error:
+        print(f"cannot run the released tests: {error}", file=sys.stderr)
+        return CANNOT_RUN
     except (OSError, ValueError, subprocess.SubprocessError) as error:
         print(f"cannot run the released tests: {error}", file=sys.stderr)
         return 2
