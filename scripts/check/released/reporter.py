@@ -40,9 +40,10 @@ def _name(test: unittest.TestCase) -> str:
 
 
 def _keep_test_folders(root: Path) -> None:
-    """A released test removes its folder while its class's worker may still create a file there.
-    Moves those folders to `root`, which run.py removes after the workers have exited."""
-    if support := sys.modules.get("step_support"):
+    """Up to 0.6.0, a test removes its folder while its class's worker may still write there.
+    Moves those folders to `root`, which run.py removes after the workers have exited. Later
+    releases wait for the workers themselves, and their `test_support` checks that."""
+    if (support := sys.modules.get("step_support")) and "test_support" not in sys.modules:
         support.Case.new_path = lambda _: Path(tempfile.mkdtemp(dir=root), "effects")
 
 
