@@ -75,6 +75,7 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         self._consumer = consumer
         self._channel: Channel | None = None
         self._is_started = False
+        self._recorder: StartRecorder | None = None
         # Celery gets a new channel when it reconnects, but its running tasks keep their jobs.
         self._deliveries = weakref.WeakValueDictionary[str, Delivery]()
         self._job_consumers: list[JobConsumer] = []
@@ -83,7 +84,6 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         check_celery(consumer)
         consumer.conninfo.transport.broadcaster.buffers_events = True
         consumer.on_decode_error = functools.partial(self._on_undecodable, consumer.on_decode_error)
-        self._recorder = StartRecorder()
         self._receivers = {
             signals.task_received: self._on_received,
             signals.task_revoked: self._on_revoked,
@@ -94,6 +94,8 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
     def start(self, consumer: Any) -> None:
         channel = self._channel = consumer.task_consumer.channel
         self._is_started = True
+        # A worker that never starts is never shut down, and would leave this thread behind.
+        self._recorder = self._recorder or StartRecorder()
         self._host = Host(consumer.pool, self._recorder, self._free_process, self._interrupt)
         channel.jobs.hostname = consumer.hostname
         channel.jobs.on_forbidden = self._cancel_queue
@@ -125,7 +127,8 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         for jobs in self._job_consumers:
             jobs.close(transport.settings.lease_ms / 1000)
         transport.broadcaster.flush()
-        self._recorder.close()
+        if self._recorder:
+            self._recorder.close()
         for signal, receiver in self._receivers.items():
             signal.disconnect(receiver)
 

@@ -32,6 +32,7 @@ from .._core import (
 )
 from ._cluster import Cluster, in_background
 from ._messages import NONCE, Envelope, check_size, encode
+from ._weak import is_collected
 
 EVENTS, BROADCASTS, REPLIES = "celery.events", "celery.broadcasts", "celery.replies"
 # The cluster also keeps every job for 5 s. A subscriber that lags beyond both misses messages.
@@ -197,6 +198,8 @@ class Broadcaster:
 
     def _has_listeners(self, queue: str) -> bool:
         with self._lock:
+            for listener in list(filter(is_collected, self._listeners[queue])):
+                del self._listeners[queue][listener]
             if not self._listeners[queue]:
                 del self._listeners[queue]
             return queue in self._listeners

@@ -20,7 +20,7 @@ from kombu.utils import json
 from .._core import Report, _warn
 from . import _history, _jobs, _retries, _routing
 from ._broadcasts import ANNOUNCES, BROADCASTS, EVENTS, REPLIES
-from ._cluster import Cluster, in_background, kombu_errors
+from ._cluster import Cluster, kombu_errors
 from ._consumer import JobConsumer
 from ._intake import Delivery
 from ._messages import (
@@ -33,7 +33,9 @@ from ._messages import (
     to_message,
     valid_name,
 )
+from ._renewal import NOT_RENEWED, Renewal
 from ._routing import Binding
+from ._weak import WeakCallback
 
 if TYPE_CHECKING:
     from ._transport import Transport
@@ -50,7 +52,6 @@ NOT_DURABLE = (
     "message, and none is stored. Use a topic exchange, or set auto_delete"
 )
 NOT_STORED = "only publishers that declare a queue may use its bindings, since storing them failed"
-NOT_RENEWED = "an auto_delete queue may miss messages, since renewing its bindings failed"
 NOT_REVOKED = "a revoked retry may run after its workers restart, since cancelling it failed"
 NOT_ROUTED = "only running no_ack consumers get a transient message, since reading bindings failed"
 
@@ -78,15 +79,16 @@ class _Subscription:
         self._channel, self._bindings, self._feeds = channel, frozenset(bindings), feeds
         self._inbox = channel.transport.inbox
         self._room = threading.Semaphore(UNDRAINED_BROADCASTS_MAX)
+        self._listener = WeakCallback(self._receive)
         for feed in feeds:
-            channel.transport.broadcaster.subscribe(feed, self._receive)
+            channel.transport.broadcaster.subscribe(feed, self._listener)
 
     def close(self) -> None:
         self.callback = None
         if REPLIES in self._feeds:
             self._inbox.expected.clear()
         for feed in self._feeds:
-            self._channel.transport.broadcaster.unsubscribe(feed, self._receive)
+            self._channel.transport.broadcaster.unsubscribe(feed, self._listener)
 
     def _receive(self, envelope: Envelope) -> None:
         properties = envelope.get(ANNOUNCES) or envelope["properties"]
@@ -122,7 +124,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._subscriptions: dict[str, _Subscription] = {}  # by queue
         self._jobs: JobConsumer | None = None
         self._optional_jobs: dict[str, JobConsumer] = {}  # by queue
-        self._renewals: dict[str, threading.Event] = {}  # by queue; set to stop one
+        self._renewals: dict[str, Renewal] = {}  # by queue
         # By delivery tag. The intake keeps a delivery alive until it is reported.
         self.deliveries: weakref.WeakValueDictionary[str, Delivery] = weakref.WeakValueDictionary()
         # A Celery worker replaces these.
@@ -183,6 +185,9 @@ class Channel(StdChannel):  # type: ignore[misc]
             # Celery sends a command before it starts to consume the replies.
             self._subscriptions[queue] = _Subscription(self, bindings, {REPLIES})
         self._store_declared(queue, {binding})
+        for channel in list(self.transport.channels):
+            if renewal := channel._renewals.get(queue):
+                renewal.start()
 
     def _store_declared(
         self, queue: str, bindings: set[Binding], has_acks: bool = False, is_renewal: bool = False
@@ -350,10 +355,11 @@ class Channel(StdChannel):  # type: ignore[misc]
             jobs = JobConsumer(self.transport.cluster, self.transport.inbox)
             jobs = self._optional_jobs.setdefault(queue, jobs)
             jobs.is_optional = True
-        if jobs and not is_durable and queue not in self._renewals:  # It may be bound later.
+        if jobs and not is_durable and queue not in self._renewals:
             is_stored = self._store_declared(queue, bindings, not no_ack)
-            in_background(self._renew, queue, not no_ack, is_stored, stop := threading.Event())
-            self._renewals[queue] = stop
+            self._renewals[queue] = Renewal(self._renew, queue, not no_ack)
+            if bindings:  # Otherwise `queue_bind` starts it. A reply queue never needs the thread.
+                self._renewals[queue].start(is_stored)
         if jobs:
             jobs.is_intermittent |= no_ack and not is_durable
             jobs.add(valid_name(queue), functools.partial(self._deliver, callback, no_ack))
@@ -364,14 +370,9 @@ class Channel(StdChannel):  # type: ignore[misc]
         jobs = self._optional_jobs.get(queue)
         return jobs is None or jobs.has_queues()
 
-    def _renew(self, queue: str, has_acks: bool, is_stored: bool, stop: threading.Event) -> None:
-        while not stop.wait(_routing.RENEWAL_S if is_stored else _routing.RENEWAL_RETRY_S):
-            bindings = set(self._router.bindings.get(queue, ()))
-            try:
-                is_stored = self._store_declared(queue, bindings, has_acks, is_renewal=True)
-            except Exception as error:  # The thread must outlive any one failure.
-                _warn(f"celery {NOT_RENEWED}", f"{NOT_RENEWED}: {error!r}")
-                is_stored = False
+    def _renew(self, queue: str, has_acks: bool) -> bool:
+        bindings = set(self._router.bindings.get(queue, ()))
+        return self._store_declared(queue, bindings, has_acks, is_renewal=True)
 
     def basic_cancel(self, consumer_tag: str, **_: object) -> None:
         queue = self._consumers.pop(consumer_tag, None)
@@ -385,7 +386,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         if subscription := self._subscriptions.pop(queue, None):
             subscription.close()
         if renewal := self._renewals.pop(queue, None):
-            renewal.set()
+            renewal.stop()
         if jobs := self._optional_jobs.pop(queue, None):
             jobs.close(CLOSE_S)
 

@@ -15,6 +15,7 @@ from . import _history, _jobs
 from ._cluster import Cluster, in_background, rejection
 from ._inbox import Inbox
 from ._intake import Delivery, Intake
+from ._weak import WeakCallback
 
 # Stands in for kombu's unlimited prefetch count.
 DEFAULT_SLOTS = 256
@@ -23,6 +24,7 @@ UNDRAINED_S = 0.5
 ONLY_TRANSIENT = "this consumer of queue %s gets only transient messages, and the others wait: %s"
 
 Callback = Callable[[Delivery], bool]
+Arrivals = queues.Queue["Delivery | Exception | None"]
 
 
 class JobConsumer:
@@ -75,11 +77,8 @@ class JobConsumer:
                 previous.is_closed.wait(TRY_SECONDS)  # It may be requeuing a job.
         if not _jobs.counts(self._cluster, queue)[0]:
             return None
-        arrived: queues.Queue[Delivery | Exception | None] = queues.Queue()
-
-        def on_exit(intake: Intake, error: Exception | None) -> None:
-            self._intakes.discard(intake)
-            arrived.put(error)
+        arrived: Arrivals = queues.Queue()
+        on_exit = WeakCallback(self._on_get_exit, arrived)
 
         def on_delivery(delivery: Delivery) -> None:
             delivery._intake.drain()
@@ -106,6 +105,10 @@ class JobConsumer:
             intake.close(0)
             raise
 
+    def _on_get_exit(self, arrived: Arrivals, intake: Intake, error: Exception | None) -> None:
+        self._intakes.discard(intake)
+        arrived.put(error)
+
     def pause(self) -> None:
         """Stops consuming every queue."""
         self._callbacks.clear()
@@ -127,9 +130,13 @@ class JobConsumer:
 
     def _start_intake(self) -> None:
         names = [] if self._current else list(self._callbacks)
+        receive: Callable[[Delivery], None] = self._receive
+        on_exit: Callable[[Intake, Exception | None], None] = self._on_exit
+        if not self.hostname:  # A Celery worker's intakes outlive its channel.
+            receive, on_exit = WeakCallback(receive), WeakCallback(on_exit)
         for start in range(0, len(names), WORKER_QUEUES_MAX):
             some, slots = names[start : start + WORKER_QUEUES_MAX], self._slots
-            intake = Intake(self._cluster, self.hostname, some, slots, self._receive, self._on_exit)
+            intake = Intake(self._cluster, self.hostname, some, slots, receive, on_exit)
             self._current.append(intake)
             self._intakes.add(intake)
             if self.is_intermittent and not self.hostname:

@@ -14,6 +14,7 @@ from .._core._frames import _unstarted_body
 from .._core._phrases import _WORKER_STOPPED
 from ._cluster import Cluster, in_background
 from ._messages import valid_name
+from ._weak import is_collected
 
 T = TypeVar("T")
 
@@ -117,7 +118,8 @@ class Delivery:
 class Intake(_core.Worker):
     """Receives the jobs of fixed queues. `on_delivery` is called under a lock, so it must be quick.
 
-    `on_exit` gets the error that ended the worker, or None if it was stopped or drained.
+    `on_exit` gets the error that ended the worker, or None if it was stopped or drained. If it is a
+    `WeakCallback`, the intake closes once that has been collected.
     """
 
     def __init__(
@@ -139,6 +141,7 @@ class Intake(_core.Worker):
         self.cluster, self._on_delivery, self._on_exit = cluster, on_delivery, on_exit
         self._deliveries: dict[int, Delivery] = {}  # by fence, until they are reported
         self.is_closed = threading.Event()
+        self._is_abandoned = False
         in_background(self._serve)
 
     def deliveries(self) -> list[Delivery]:
@@ -193,6 +196,12 @@ class Intake(_core.Worker):
             failure = error
         self.is_closed.set()
         self._on_exit(self, failure)
+
+    def _turn(self) -> bool:
+        if not self._is_abandoned and is_collected(self._on_exit):
+            self._is_abandoned = True
+            in_background(self.close, FOREVER_S)  # Acknowledgements still outlast an outage.
+        return super()._turn()
 
     def _wake_handler_thread(self) -> None:
         while job := self._next_job():

@@ -103,8 +103,12 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     def register_with_event_loop(self, connection: object, loop: Any) -> None:
         self._hub = loop
-        # One action at a time, so that the loop notices a shutdown between two tasks.
-        loop.add_reader(self.inbox.socket.fileno(), self.inbox.run_one)
+        # The loop may have the only reference to this transport, so it gets a bound method.
+        loop.add_reader(self.inbox.socket.fileno(), self._on_readable, self.inbox)
+
+    def _on_readable(self, inbox: Inbox) -> None:
+        """Runs one action at a time, so that the loop notices a shutdown between two tasks."""
+        inbox.run_one()
 
     def unregister_from_event_loop(self, connection: object, loop: Any) -> None:
         if loop and self._inbox and self._inbox.socket.fileno() in loop.readers:
