@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import threading
+import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -77,11 +79,19 @@ class EventLoop:
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:
             if self._loop is None:
-                loop = asyncio.new_event_loop()
+                # A loop keeps the variables of its creator, which refer to the first attempt.
+                loop = contextvars.Context().run(asyncio.new_event_loop)
                 thread = threading.Thread(target=_serve, args=(loop,), daemon=True)
                 thread.start()
                 self._loop, self._thread = loop, thread
+                # A test queue can start its loop after it has been closed.
+                weakref.finalize(self, _stop, loop).atexit = False
             return self._loop
+
+
+def _stop(loop: asyncio.AbstractEventLoop) -> None:
+    with contextlib.suppress(RuntimeError):  # It is closed.
+        loop.call_soon_threadsafe(loop.stop)
 
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
