@@ -218,8 +218,8 @@ export interface Host extends StepHost {
   advise(topic: 'caught' | 'abandoned', message: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
-  /** Separates the returns of overlapping steps and waits. Default: a turn of the event loop. */
-  nextTurn?: () => Promise<void>;
+  /** Separates the returns of new steps and waits. Default: a turn of the event loop. */
+  quickTurn?: () => Promise<void>;
   /** Called at the first use of a step, cursor or wait. */
   checkpoints(scope: StepScope): CheckpointStore;
   /** Records a change of the assignment. */
@@ -442,7 +442,7 @@ function newDurableState(
     const caller = current.getStore();
     ((caller?.host === host ? caller.abandon : undefined) ?? life.abandon)?.(reason);
   }));
-  const order = new StepOrder(scope, host.nextTurn);
+  const order = new StepOrder(scope, host.quickTurn);
   const caught = (life.caught = new CaughtSteps((message) => {
     if (!task.warnCaughtSteps || host.signal.aborted) return;
     host.log(`[raftq: ${message}]\n`, true);

@@ -96,8 +96,18 @@ function decode(what: string, json: string): unknown {
   return orFinal(() => fromJson(json), `cannot read ${what} as JSON: `);
 }
 
-/** A checkpoint of an earlier attempt, with its position in the order of the saves. */
-type Earlier = Checkpoint & { position: number };
+/** A checkpoint of an earlier attempt, with its position and the next step's among the saves. */
+type Earlier = Checkpoint & { position: number; following: number };
+
+function byName(checkpoints: Checkpoint[]): Map<string, Earlier> {
+  const saved = new Map<string, Earlier>();
+  let following = Infinity;
+  for (const [position, checkpoint] of [...checkpoints.entries()].reverse()) {
+    saved.set(checkpoint.name, { ...checkpoint, position, following });
+    if (checkpoint.kind === 'step') following = position;
+  }
+  return saved;
+}
 
 /** The steps and cursors of one attempt. */
 export class Checkpoints {
@@ -163,7 +173,7 @@ export class Checkpoints {
       // An unread value can have the name of a resolved wait.
       const resolved = history.signals.filter((it) => ['received', 'timed_out'].includes(it.state));
       return {
-        saved: new Map(history.checkpoints.map((it, position) => [it.name, { ...it, position }])),
+        saved: byName(history.checkpoints),
         signals: new Map(resolved.map((it) => [it.name, it])),
       };
     }));
@@ -175,7 +185,7 @@ export class Checkpoints {
     const noteFailure = this.#scope.isInStep() ? undefined : caught.stepCalled(name);
     const earlier = await this.#claim('step', name);
     if (earlier) {
-      await this.#order.replayed(earlier.position);
+      await this.#order.replayed(earlier.position, earlier.following);
       return earlier.value;
     }
     const started = performance.now();

@@ -21,12 +21,16 @@ const justBefore = (position: number) => position - 0.5;
 interface Turn {
   kind: 'replayed' | 'saved' | 'unsaved' | 'wait';
   position: number;
+  /** For a replayed step, the position of the next step of the earlier attempts. */
+  following: number;
   resolve(): void;
 }
 
 export class StepOrder {
   readonly #scope: StepScope;
-  #nextTurn: () => Promise<void>;
+  readonly #quickTurn: (() => Promise<void>) | undefined;
+  /** The position of the step that should follow the last replayed one, until it is overtaken. */
+  #nextReplayed = Infinity;
   /** No unacknowledged save of a step can have a position below this one. */
   #frontier = 0;
   /** The known positions beyond the frontier. */
@@ -45,10 +49,10 @@ export class StepOrder {
   /** Set during the request of a wait, which may precede the steps that are saved meanwhile. */
   #heldByWait: (() => void)[] | undefined;
 
-  /** `firstTurns` ends each turn until the attempt replays a step. */
-  constructor(scope: StepScope, firstTurns = nextTurn) {
+  /** `quickTurn` replaces a turn of the event loop, except while a replayed step is waiting. */
+  constructor(scope: StepScope, quickTurn?: () => Promise<void>) {
     this.#scope = scope;
-    this.#nextTurn = firstTurns;
+    this.#quickTurn = quickTurn;
   }
 
   /** Records the position of a cursor, or of a step of an earlier attempt. */
@@ -58,10 +62,8 @@ export class StepOrder {
   }
 
   /** Resolves when a step of an earlier attempt may return. */
-  replayed(position: number): Promise<void> {
-    // The step may have been slow, so the other branches may need more than their microtasks.
-    this.#nextTurn = nextTurn;
-    return this.#wait('replayed', position);
+  replayed(position: number, following: number): Promise<void> {
+    return this.#wait('replayed', position, following);
   }
 
   /** Resolves when a wait with an outcome may return. Only saves in flight can delay it. */
@@ -140,10 +142,21 @@ export class StepOrder {
     while (this.#ahead.delete(this.#frontier)) this.#frontier++;
   }
 
-  #wait(kind: Turn['kind'], position: number): Promise<void> {
+  /** A replayed step may have been slow, so other branches may need more than their microtasks. */
+  #nextTurn(): Promise<void> {
+    if (!this.#quickTurn || this.#isReplaying()) return nextTurn();
+    return this.#quickTurn().then(() => (this.#isReplaying() ? nextTurn() : undefined));
+  }
+
+  /** Returns whether a replayed step is waiting, or would be overtaken before its call. */
+  #isReplaying(): boolean {
+    return this.#waiting.some((it) => it.kind === 'replayed' || it.position > this.#nextReplayed);
+  }
+
+  #wait(kind: Turn['kind'], position: number, following = Infinity): Promise<void> {
     return new Promise((resolve) => {
       const index = this.#waiting.findLastIndex((each) => each.position <= position) + 1;
-      this.#waiting.splice(index, 0, { kind, position, resolve });
+      this.#waiting.splice(index, 0, { kind, position, following, resolve });
       this.#startTurns();
     });
   }
@@ -162,6 +175,9 @@ export class StepOrder {
       // Only saved steps are worth the wait: a replay is long, and failures can go on for ever.
       if (next.kind !== 'saved') this.#releaseSaves();
       this.#waiting.shift();
+      if (next.kind === 'replayed' || next.position > this.#nextReplayed) {
+        this.#nextReplayed = next.following;
+      }
       next.resolve();
       // Another running step must not return in this turn.
       const own = next.kind === 'saved' ? 1 : 0;

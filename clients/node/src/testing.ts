@@ -437,7 +437,7 @@ export class MemoryQueue implements Backend, TestQueue {
         { id, status, stdout: result }
       ))),
       // A test may advance its fake timers in the next turn, so the handler must have set its own.
-      nextTurn: afterMicrotasks,
+      quickTurn: afterMicrotasks,
       checkpoints: (scope) => {
         steps = scope;
         return {

@@ -141,6 +141,44 @@ for (const [name, fake] of Object.entries(FAKES)) {
   }
 }
 
+/** Each handler replays one step, which takes one turn. Its other steps and waits take none. */
+const REPLAYS = {
+  'a wait': `
+    await job.step('ask', () => null);
+    await job.waitFor('ok', { timeout: '1d' });`,
+  'a wait beside the step': `
+    await Promise.all([job.step('ask', () => null), job.waitFor('ok', { timeout: '1d' })]);`,
+  'parallel steps': `
+    await job.step('ask', () => null);
+    if (job.attempt === 1) throw new Error('planned');
+    await Promise.all([1, 2, 3].map((n) => job.step(String(n), () => n)));`,
+  'a cursor and a wait': `
+    await job.step('ask', () => null);
+    await (await job.cursor('seen', 0)).save(1);
+    await job.waitFor('ok', { timeout: '1d' });`,
+};
+
+for (const [name, steps] of Object.entries(REPLAYS)) {
+  test(`the test queue reaches a timer one turn after a replay: ${name}`, async () => {
+    const unitTest = `
+      const app = new App({ logger: { info() {}, warn() {} } });
+      const queue = app.testing();
+      const task = app.task('any', { retries: 1, backoff: '5m' }, async (_, job) => {
+        ${steps}
+        await new Promise((resolve) => setTimeout(resolve, 1000));
+        return 'done';
+      });
+      task.submit().then(async (job) => {
+        await queue.advance(0);
+        await job.send('ok');
+        job.result().then(console.log);
+        realImmediate(() => realImmediate(() => advance(1000)));
+      });`;
+    const source = ['const realImmediate = setImmediate;', LOAD, FAKES['node:test'], unitTest];
+    await Process.node(['--eval', source.join('\n')], {}).printed('done\n');
+  });
+}
+
 test('the package loads with a mock of `node:timers/promises`', async () => {
   // Like `jest.mock()`, this replaces the module for `require` only.
   const mock = `

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, after, test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
-import { App, Final, type RunningJob } from 'raftq';
+import { App, type DurableJob, Final, type RunningJob } from 'raftq';
 
 import { testBoth } from './behaviour.mjs';
 import { type Call, type Relay, startRelay } from './relay.mjs';
@@ -96,6 +96,37 @@ testBoth(Object.fromEntries(Object.entries(BODIES).map(([name, body]) => [name, 
   const check = declare(app, queue, body);
   return () => check().then(() => undefined);
 }])));
+
+/** Outlasts the microtasks, but not the turn, as a stream or a callback does. */
+async function ticks(): Promise<void> {
+  for (let tick = 0; tick < 5; tick++) await new Promise((resolve) => process.nextTick(resolve));
+}
+
+const RIVALS: Record<string, (job: DurableJob) => Promise<unknown>> = {
+  'a wait': (job) => job.waitFor('early', { timeout: '1d' }),
+  'a new step': (job) => job.step('new', () => null),
+};
+
+testBoth(Object.fromEntries(Object.entries(RIVALS).map(([name, rival]) => [
+  `a replayed branch that needs ticks beats ${name}`,
+  (app, queue) => {
+    const options = { queue: `${queue}-race`, retries: 1, backoff: 1 };
+    const task = app.task('race', options, async (_: void, job) => {
+      const branch = job.step('first', () => null).then(ticks)
+        .then(() => job.step('second', () => 'branch'));
+      if (job.attempt === 1) await branch.then(() => Promise.reject(new Error('planned')));
+      const branches = [rival(job), branch];
+      const winner = await Promise.race(branches);
+      await Promise.all(branches);
+      return winner;
+    });
+    return async () => {
+      const job = await task.submit();
+      await job.send('early');
+      assert.equal(await job.result(), 'branch');
+    };
+  },
+])));
 
 let queues = 0;
 
