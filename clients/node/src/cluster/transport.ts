@@ -196,6 +196,25 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
   return new RaftqError('UNAVAILABLE', message, { unknown: status < 300 || status >= 500 });
 }
 
+// An idle socket keeps its pool and the credentials alive. Neither may refer to the transport,
+// which refers to its app, so their callbacks are created outside of the class.
+
+function weakWarn(transport: WeakRef<Transport>): (message: string) => void {
+  return (message) => transport.deref()?.warn(message);
+}
+
+function opener(route: Route, credentials: Credentials): () => Promise<DirectConnection> {
+  return () => DirectConnection.open(route, credentials);
+}
+
+function closeIdle(agents: NodeAgent[], direct: Map<string, DirectPool>): void {
+  for (const pool of [...agents, ...direct.values()]) pool.closeIdle();
+}
+
+/** An app has no `close()`, and many short-lived ones must not run out of files. */
+const abandoned =
+  new FinalizationRegistry<Parameters<typeof closeIdle>>((pools) => closeIdle(...pools));
+
 export class Transport {
   /** Resolves once every node's host name has been looked up. */
   readonly resolved: Promise<void>;
@@ -224,7 +243,7 @@ export class Transport {
     this.warn = warn;
     this.#connection = connection;
     this.#routes = connection.addresses.map((address) => new Route(address));
-    this.#credentials = new Credentials(connection.credentials, warn);
+    this.#credentials = new Credentials(connection.credentials, weakWarn(new WeakRef(this)));
     const newAgents = () => ({
       node: new NodeAgent(connectToNode, this.#credentials),
       url: new NodeAgent(connectToUrl, this.#credentials),
@@ -232,6 +251,7 @@ export class Transport {
     this.#agents = newAgents();
     this.#uploadAgents = newAgents();
     this.resolved = prefetch(connection.addresses.map(({ host }) => host));
+    abandoned.register(this, [this.#allAgents(), this.#direct]);
   }
 
   /** The default time for all tries of a request. */
@@ -253,8 +273,7 @@ export class Transport {
 
   /** Makes further requests open new connections, because the idle ones may have gone silent. */
   closeIdle(): void {
-    for (const agent of this.#allAgents()) agent.closeIdle();
-    for (const pool of this.#direct.values()) pool.closeIdle();
+    closeIdle(this.#allAgents(), this.#direct);
   }
 
   /** Records that a full cluster has rejected a try that started at `began`. */
@@ -436,9 +455,8 @@ export class Transport {
   #openDirect(route: Route, key: string, isLongPoll: boolean): void {
     for (const [other, pool] of this.#direct) if (pool.isEmpty) this.#direct.delete(other);
     if (this.#direct.has(key) || !this.#allowsDirect) return;
-    const open = () => DirectConnection.open(route, this.#credentials);
     const sizeMax = isLongPoll ? POLL_CONNECTIONS_MAX : WRITE_CONNECTIONS_MAX;
-    this.#direct.set(key, new DirectPool(sizeMax, open));
+    this.#direct.set(key, new DirectPool(sizeMax, opener(route, this.#credentials)));
   }
 
   #exchange(
