@@ -25,7 +25,7 @@ function parseUrl(text: string): Address | undefined {
   return { host, port: Number(port || 443), prefix: pathname.replace(/\/+$/, ''), text };
 }
 
-function parse(list: string, origin: string): Address[] {
+export function parseAddresses(list: string, origin: string): Address[] {
   const texts = new Set(list.split(',').map((part) => part.trim()).filter(Boolean));
   const advice =
     'write HOST:PORT,HOST:PORT, such as 127.0.0.1:7101, or the https:// URL of a proxy';
@@ -50,13 +50,13 @@ function fromCluster(directory: string): Address[] | undefined {
   } catch {
     return undefined;
   }
-  return parse(text, path);
+  return parseAddresses(text, path);
 }
 
 export function findAddresses(given: string | undefined): Address[] {
   const { RAFTQ_ADDRS, CLUSTER_DIR } = process.env;
-  if (given !== undefined) return parse(given, 'new App: `addrs`');
-  if (RAFTQ_ADDRS !== undefined) return parse(RAFTQ_ADDRS, 'RAFTQ_ADDRS');
+  if (given !== undefined) return parseAddresses(given, 'new App: `addrs`');
+  if (RAFTQ_ADDRS !== undefined) return parseAddresses(RAFTQ_ADDRS, 'RAFTQ_ADDRS');
   if (CLUSTER_DIR) {
     const found = fromCluster(CLUSTER_DIR);
     if (found) return found;
@@ -65,6 +65,6 @@ export function findAddresses(given: string | undefined): Address[] {
   for (let directory = process.cwd(); ; directory = dirname(directory)) {
     const found = fromCluster(join(directory, '.cluster'));
     if (found) return found;
-    if (directory === dirname(directory)) return parse(ADDRESS_DEFAULT, 'the default');
+    if (directory === dirname(directory)) return parseAddresses(ADDRESS_DEFAULT, 'the default');
   }
 }

@@ -4,6 +4,7 @@ import type { FailureWatch } from '../backend.js';
 import { sleep } from '../clock.js';
 import { RaftqError, messageOf } from '../errors.js';
 import { type JobBody, stored } from './job-format.js';
+import { eachNode } from './nodes.js';
 import type { Transport } from './transport.js';
 
 const WAIT_MS = 10_000;
@@ -16,6 +17,10 @@ const RETRY_MS = 5000;
 interface Page {
   events: { position: string; what: string; job?: string; error?: string }[];
   next: string;
+}
+
+function isExpired(error: unknown): boolean {
+  return error instanceof RaftqError && error.code === 'FAILED_PRECONDITION';
 }
 
 /** Resolves once the watch has its start position. `done` resolves after the watch's abort. */
@@ -38,9 +43,25 @@ export async function watchFailures(
       watch.warn(`job ${id} failed, and was purged before onFailure could read it: ${reason}`);
     }
   };
+  /** The node that last had events which the usual one had discarded. */
+  let spare: Transport | undefined;
+  /** Tries every node, because they discard events at different times. */
+  const readElsewhere = async (error: unknown) => {
+    if (!isExpired(error) || after === undefined) throw error;
+    const [url, options] = [`${path}&after=${after}`, { isSingleTry: true, signal }];
+    for await (const node of eachNode(transport, spare, signal)) {
+      const page = await node.request<Page>('GET', url, options).catch(() => undefined);
+      // A node that has nothing after the position lags behind, and may never catch up.
+      if (!page || page.next === after) continue;
+      spare = node;
+      return page;
+    }
+    throw error;
+  };
   const poll = async () => {
     const query = after === undefined ? '' : `&after=${after}&wait=${WAIT_MS}ms`;
-    const page = await transport.request<Page>('GET', path + query, { waitMs: WAIT_MS, signal });
+    const options = { waitMs: WAIT_MS, signal };
+    const page = await transport.request<Page>('GET', path + query, options).catch(readElsewhere);
     for (const { position, what, job, error = null } of page.events) {
       if (what === 'failed' && job !== undefined) await deliver(job, error);
       after = position;
@@ -54,10 +75,9 @@ export async function watchFailures(
         await poll();
       } catch (error) {
         if (signal.aborted) return;
-        const isExpired = error instanceof RaftqError && error.code === 'FAILED_PRECONDITION';
-        const problem = isExpired ? 'may have missed' : 'will keep trying to read';
+        const problem = isExpired(error) ? 'may have missed' : 'will keep trying to read';
         watch.warn(`onFailure ${problem} failures of queue ${queue}: ${messageOf(error)}`);
-        if (isExpired) after = undefined;
+        if (isExpired(error)) after = undefined;
         else pauseMs = RETRY_MS;
       }
       await sleep(pauseMs, { signal }).catch(() => undefined);

@@ -239,11 +239,12 @@ export class Transport {
   #silentSince: number | undefined;
   #lastFull: Full | undefined;
 
-  constructor(connection: Connection, warn: (message: string) => void) {
+  constructor(connection: Connection, warn: (message: string) => void, credentials?: Credentials) {
     this.warn = warn;
     this.#connection = connection;
     this.#routes = connection.addresses.map((address) => new Route(address));
-    this.#credentials = new Credentials(connection.credentials, weakWarn(new WeakRef(this)));
+    this.#credentials =
+      credentials ?? new Credentials(connection.credentials, weakWarn(new WeakRef(this)));
     const newAgents = () => ({
       node: new NodeAgent(connectToNode, this.#credentials),
       url: new NodeAgent(connectToUrl, this.#credentials),
@@ -252,6 +253,16 @@ export class Transport {
     this.#uploadAgents = newAgents();
     this.resolved = prefetch(connection.addresses.map(({ host }) => host));
     abandoned.register(this, [this.#allAgents(), this.#direct]);
+  }
+
+  get addresses(): readonly Address[] {
+    return this.#connection.addresses;
+  }
+
+  /** Returns a transport that has the same credentials, but only this address. */
+  at(address: Address): Transport {
+    const connection = { ...this.#connection, addresses: [address] };
+    return new Transport(connection, this.warn, this.#credentials);
   }
 
   /** The default time for all tries of a request. */
