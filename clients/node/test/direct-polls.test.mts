@@ -46,6 +46,17 @@ test('a pending poll leaves submits their connection, and ends at an abort', asy
   await assert.rejects(result, /stopped/);
 });
 
+test('a direct connection closes if `close` is among the options of a response', async (t) => {
+  const { faults, requests, job } = await startServer(t);
+  const body = JSON.stringify({ id: job.id, status: 'completed', output: '', stdout: 'true' });
+  const head = `HTTP/1.1 200 OK\r\nconnection: Upgrade, close\r\ncontent-length: ${body.length}`;
+  faults.push(({ socket }) => socket?.write(`${head}\r\n\r\n${body}`));
+  await job.result();
+  const closing = requests.splice(0).at(-1)?.socket;
+  await job.result();
+  assert.ok(requests.every(({ socket }) => socket !== closing));
+});
+
 test('polls return to node:http for good after a chunked response', async (t) => {
   const { faults, job } = await startServer(t);
   faults.push((response) => response.write('{'));

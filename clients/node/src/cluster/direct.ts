@@ -56,7 +56,7 @@ function parseHead(bytes: Buffer): Head | Error | undefined {
   const status = /^HTTP\/1\.1 ([2-5]\d\d)/.exec(head)?.[1];
   const size = Number(/\r\ncontent-length: *(\d+)\r/i.exec(head)?.[1]);
   if (!status || !(size <= RESPONSE_BYTES_MAX)) return new UnsupportedResponse();
-  const isLast = /\r\nconnection: *close/i.test(head);
+  const isLast = /\r\nconnection:[^\r]*\bclose\b/i.test(head);
   const positions = /\r\nraftq-positions: *([^\r]*)/i.exec(head)?.[1];
   return { status: Number(status), positions, start: length + 4, end: length + 4 + size, isLast };
 }
