@@ -3,7 +3,7 @@
 import { setMaxListeners } from 'node:events';
 
 import { type Applied, apply } from './apply.js';
-import type { DurableJob } from './attempt.js';
+import type { CallingJob } from './attempt.js';
 import type { Backend, JobInfo } from './backend.js';
 import { type Checked, boolean, callable, checked, handlerFunction, wrong } from './check.js';
 import { findAddresses } from './cluster/addresses.js';
@@ -24,7 +24,7 @@ import { type Declaration, Registry } from './registry.js';
 import type { Resources } from './resources.js';
 import type { Accepting } from './schema.js';
 import { Submitter, newCron } from './submit.js';
-import { DeclaredTask, type DurableHandler, type Task } from './task.js';
+import { type CallingHandler, DeclaredTask, type Task } from './task.js';
 import { MemoryQueue, type TestQueue } from './testing.js';
 import { work } from './worker/runner.js';
 
@@ -61,20 +61,20 @@ export class App {
    */
   task<A = void, R = void>(
     name: string,
-    handler: DurableHandler<A, R>,
+    handler: CallingHandler<A, R>,
     ...onlyIf: IfAffected<A, R>
   ): Task<A, R>;
   /** Declares a task with a schema, whose result is not stored. */
   task<A = void, I = A>(
     name: string,
     taskOptions: TaskOptions<A> & Accepting<I> & { discardResult: true },
-    handler: DurableHandler<A, unknown>,
+    handler: CallingHandler<A, unknown>,
   ): Task<A | I, void>;
   /** Declares a task whose result is not stored. */
   task<A = void>(
     name: string,
     taskOptions: TaskOptions<A> & { discardResult: true },
-    handler: DurableHandler<A, unknown>,
+    handler: CallingHandler<A, unknown>,
   ): Task<A, void>;
   /**
    * @deprecated JSON rejects or changes the argument or the result. A `Date` result arrives as a
@@ -83,21 +83,21 @@ export class App {
   task<A = void, R = void>(
     name: string,
     taskOptions: TaskOptions<A>,
-    handler: DurableHandler<A, R>,
+    handler: CallingHandler<A, R>,
     ...onlyIf: IfAffected<A, R>
   ): Task<A, R>;
   /** Declares a task with a schema. A submit can omit the fields that have a default. */
   task<A = void, R = void, I = A>(
     name: string,
     taskOptions: TaskOptions<A> & Accepting<I>,
-    handler: DurableHandler<A, R>,
+    handler: CallingHandler<A, R>,
   ): Task<A | I, R>;
   /** Declares a task. The handler's types become those of `submit()` and `result()`. */
-  task<A = void, R = void>(name: string, handler: DurableHandler<A, R>): Task<A, R>;
+  task<A = void, R = void>(name: string, handler: CallingHandler<A, R>): Task<A, R>;
   task<A = void, R = void>(
     name: string,
     taskOptions: TaskOptions<A>,
-    handler: DurableHandler<A, R>,
+    handler: CallingHandler<A, R>,
   ): Task<A, R>;
   task(name: string, ...rest: unknown[]): unknown {
     const call = `app.task('${options.name(name, 'app.task: `name`')}')`;
@@ -124,22 +124,22 @@ export class App {
   cron(
     name: string,
     cronOptions: CronOptions & { discardResult: true },
-    handler: (job: DurableJob) => unknown,
+    handler: (job: CallingJob) => unknown,
   ): Task<void, void>;
   /** @deprecated JSON rejects or changes the result. If nothing reads it, set `discardResult`. */
   cron<R = void>(
     name: string,
     cronOptions: CronOptions,
-    handler: (job: DurableJob) => R | PromiseLike<R>,
+    handler: (job: CallingJob) => R | PromiseLike<R>,
     ...onlyIf: IfAffected<void, R>
   ): Task<void, R>;
   /** Declares a task that runs on a schedule. `apply()` installs the schedule. */
   cron<R = void>(
     name: string,
     cronOptions: CronOptions,
-    handler: (job: DurableJob) => R | PromiseLike<R>,
+    handler: (job: CallingJob) => R | PromiseLike<R>,
   ): Task<void, R>;
-  cron(name: string, cronOptions: CronOptions, handler: (job: DurableJob) => unknown): unknown {
+  cron(name: string, cronOptions: CronOptions, handler: (job: CallingJob) => unknown): unknown {
     const call = `app.cron('${options.name(name, 'app.cron: `name`')}')`;
     const given = checked(call, cronOptions, options.CRON);
     const { schedule, tz = 'UTC', missed = 'skip', ...rest } = given;

@@ -3,6 +3,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { inspect } from 'node:util';
 
+import { type CallOptions, Calls } from './calls.js';
 import { CaughtSteps } from './caught-steps.js';
 import { wrong } from './check.js';
 import {
@@ -11,6 +12,7 @@ import {
 import type { Duration } from './duration.js';
 import { stackTrace, summarize } from './error-text.js';
 import { Aborted, Final, RetryAfter, Suspended, messageOf } from './errors.js';
+import type { Flow, Parallel } from './flow.js';
 import { around } from './hooks.js';
 import { type IfStorable, fromJson, toJson } from './json.js';
 import { formatLog } from './log-format.js';
@@ -60,7 +62,7 @@ export interface JobContext {
   readonly meta: Readonly<Record<string, string>>;
   /** The time for which a cron scheduled the job. */
   readonly slot: Date | null;
-  /** The name of the sleep or signal that the job will wait for, once that is known. */
+  /** The name of the sleep, signal or call that the job will wait for, once that is known. */
   readonly waitingFor?: string;
   /** Aborts with an `Aborted` when the attempt must stop, such as on a timeout or lost lease. */
   readonly signal: AbortSignal;
@@ -115,7 +117,7 @@ export interface RunningJob extends JobContext {
   readonly cursor: <T>(name: string & IfStorable<T>, initial: T) => Promise<Cursor<T>>;
 }
 
-/** What a handler receives. The type is separate, so that a hand-built `RunningJob` stays valid. */
+/** Adds sleeps and waits. It is separate, so that a hand-built `RunningJob` stays valid. */
 export interface DurableJob extends RunningJob {
   /**
    * Sleeps for up to 10 years, without holding a slot or using a retry. **The handler then starts
@@ -146,6 +148,41 @@ export interface DurableJob extends RunningJob {
    * @throws {Final} if `schema` or `parse` rejects the value.
    */
   readonly waitFor: <T = unknown>(name: string, options: WaitOptions<T>) => Promise<T>;
+}
+
+/** What a handler receives. The type is separate, so that a hand-built `DurableJob` stays valid. */
+export interface CallingJob extends DurableJob {
+  /**
+   * Submits a child job once, and returns its result. Until the child has finished, the job waits
+   * as in `sleep()`, and **the handler then starts again from the top.** Needs cluster level 13.
+   *
+   * A call is a step and a wait, both named `name`. The child's app submits the child and reads its
+   * result, so it needs a submitter's token. A retry keeps the child, even if its argument has
+   * changed, and a restart submits a new one. Cancelling this job does not cancel the child.
+   *
+   * Only the first two errors can be handled. After any other, no further step starts, and the
+   * attempt fails even if the handler catches the error.
+   *
+   * @throws {ChildFailed} if the child has failed or was cancelled.
+   * @throws {WaitTimeout} if the child has not finished in time.
+   * @throws {Final} where `sleep()` does, beside another call, if the child is a chain or has `id`
+   * or `unique`, or if its result was purged or truncated.
+   * @throws {RaftqError} if the cluster rejects the child for now. A retry submits it again.
+   */
+  readonly call: <R>(name: string, child: Flow<R>, options: CallOptions) => Promise<R>;
+  /**
+   * Like `call()`, for up to 1,000 children that run in parallel, with 2 MiB of arguments in total.
+   * Returns their results in order, or throws `ChildFailed`, once all have finished. Every attempt
+   * must pass the same number of children.
+   */
+  readonly callAll: {
+    <R extends readonly unknown[]>(
+      name: string, children: Parallel<R>, options: CallOptions,
+    ): Promise<R>;
+    <const F extends readonly Flow<unknown>[]>(
+      name: string, children: F, options: CallOptions,
+    ): Promise<{ -readonly [K in keyof F]: F[K] extends Flow<infer R> ? R : never }>;
+  };
 }
 
 /** The part of an assignment that changes when the attempt uses checkpoints or waits. */
@@ -241,7 +278,7 @@ const current = (globals[Symbol.for('raftq.current')] ??= new AsyncLocalStorage(
 
 /**
  * Returns the attempt on whose behalf the calling code runs, for example in a logger. For steps,
- * waits and resources, call `currentJob<DurableJob>()`. The default admits a hand-built context.
+ * waits and calls, use `currentJob<CallingJob>()`. The default admits a hand-built context.
  */
 // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters
 export function currentJob<J extends JobContext = JobContext>(): J | undefined {
@@ -488,13 +525,21 @@ function newDurableState(
       host.revised?.({ retries_left: job.retries_left, isSealed: true });
     },
   }));
-  return { checkpoints, waits: openWaits };
+  let calls: Calls | undefined;
+  const openCalls = () => (calls ??= new Calls({
+    jobId: job.id,
+    isAtMostOnce: job.at_most_once === true,
+    signal: scope.signal,
+    waits: openWaits(),
+    step: (name, value) => checkpoints.stepOfCall(name, value),
+  }));
+  return { checkpoints, waits: openWaits, calls: openCalls };
 }
 
-function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): DurableJob {
+function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): CallingJob {
   let opened: ReturnType<typeof newDurableState> | undefined;
   const durable = () => (opened ??= newDurableState(job, task, host, life, context));
-  const context: DurableJob = {
+  const context: CallingJob = {
     id: job.id,
     task: task.name,
     queue: job.queue,
@@ -511,6 +556,9 @@ function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): 
     cursor: (name, initial) => durable().checkpoints.cursor(name, initial) as never,
     sleep: (name, time) => durable().waits().sleep(name, time),
     waitFor: (name, options) => durable().waits().waitFor(name, options) as never,
+    call: (name, child, options) => durable().calls().call(name, child, options) as never,
+    callAll: (name: string, children: unknown, options: unknown) =>
+      durable().calls().callAll(name, children, options) as never,
     signal: host.signal,
     throwIfAborted: () => {
       host.poll();
@@ -599,7 +647,7 @@ function suspended({ message }: Suspended, life: Lifetime): Outcome {
   return { error: message };
 }
 
-async function callHandler(task: Served, job: Assignment, context: DurableJob, host: Host) {
+async function callHandler(task: Served, job: Assignment, context: CallingJob, host: Host) {
   const value = conformed(task, await readArgument(job, () => host.inputs()));
   const { parse } = task;
   const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;

@@ -27,7 +27,7 @@ export interface JobInfo {
   cause?: string;
   /** The name of the token that submitted a command, if the cluster records owners. */
   owner?: string;
-  /** The name of the sleep or signal that the job waits for. */
+  /** The name of the sleep, signal or call that the job waits for. */
   waitingFor?: string;
   progress: { percent: number; note: string } | null;
   meta: Record<string, string>;
@@ -75,6 +75,14 @@ export function orderKeys({ queue, group, unique }: NewJob): string[] {
   const keys = group === undefined ? [] : [`${queue} group ${group}`];
   if (unique !== undefined) keys.push(`${queue} unique ${unique}`);
   return keys;
+}
+
+/** Connects the jobs of a call to the job that makes it. */
+export interface ChildLink {
+  /** The id of the only child, or of the array whose elements the jobs are. */
+  id: string;
+  parent: string;
+  isArray: boolean;
 }
 
 export interface Accepted {
@@ -151,6 +159,10 @@ export type JobAction = 'cancel' | 'retry' | 'restart' | 'run-now';
 export interface Backend {
   /** Accepts all jobs or none. Calls with one job keep their order within its `orderKeys`. */
   submit(jobs: NewJob[]): Promise<Accepted[]>;
+  /** Submits all jobs or none. It does nothing if the child exists, whatever its content. */
+  submitChildren(jobs: NewJob[], link: ChildLink, signal: AbortSignal): Promise<void>;
+  /** Yields those of up to 1,024 jobs that exist and have finished, in any order. */
+  finished(ids: string[], signal: AbortSignal): AsyncIterable<StoredJob>;
   openBatch(callback: NewJob): Promise<Accepted>;
   closeBatch(id: string): Promise<void>;
   /** With `isMinimal`, as in `wait`, a completed job may lack its logs. */

@@ -135,6 +135,11 @@ export class Checkpoints {
     return decode(label('step', name), value);
   }
 
+  /** Saves or replays the step of a call, which the scope already tracks. Returns its JSON. */
+  stepOfCall(name: string, value: () => unknown): Promise<string> {
+    return this.#stepValue(name, value);
+  }
+
   async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
     if (scope.isSealedForCaller()) return scope.suspend('cursor');
@@ -161,7 +166,7 @@ export class Checkpoints {
     return cursor;
   }
 
-  /** Returns a wait that has had its outcome in an earlier attempt. */
+  /** Returns a wait that an earlier attempt has started. */
   async earlierSignal(name: string): Promise<Signal | undefined> {
     return (await this.#read()).signals.get(name);
   }
@@ -170,11 +175,11 @@ export class Checkpoints {
     return (this.#earlier ??= this.#store.read().then((history) => {
       this.#owner.loaded(history);
       for (const position of history.checkpoints.keys()) this.#order.noteTaken(position);
-      // An unread value can have the name of a resolved wait.
-      const resolved = history.signals.filter((it) => ['received', 'timed_out'].includes(it.state));
+      // An unread value can have the name of a wait. It has a deadline if it has reached that wait.
+      const waits = history.signals.filter((it) => it.state !== 'unread' || 'until_ms' in it);
       return {
         saved: byName(history.checkpoints),
-        signals: new Map(resolved.map((it) => [it.name, it])),
+        signals: new Map(waits.map((it) => [it.name, it])),
       };
     }));
   }

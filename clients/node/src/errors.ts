@@ -61,9 +61,27 @@ export class Final extends Error {
   override name = 'Final';
 }
 
-/** No signal has arrived within the timeout of `job.waitFor()`. If uncaught, it fails the job. */
+/** `job.waitFor()` or a call of a child has reached its timeout. If uncaught, it fails the job. */
 export class WaitTimeout extends Final {
   override name = 'WaitTimeout';
+}
+
+/** The child of `job.call()` or `callAll()` did not complete. If uncaught, it fails the job. */
+export class ChildFailed extends Final {
+  override name = 'ChildFailed';
+  /** The child. For `callAll()`, the array of all children. */
+  readonly jobId: string;
+  readonly status: 'failed' | 'cancelled';
+  /** Up to 256 bytes of the child's error. An array's also names its first failed element. */
+  readonly error: string;
+
+  constructor(jobId: string, status: 'failed' | 'cancelled', error: string) {
+    const outcome = status === 'cancelled' ? 'was cancelled' : 'failed';
+    super(`child ${jobId} ${outcome}${error && `: ${error}`}`);
+    this.jobId = jobId;
+    this.status = status;
+    this.error = error;
+  }
 }
 
 /** Unwinds a handler whose job must sleep or wait. The job waits even if the handler catches it. */
@@ -148,7 +166,8 @@ function brand(kind: abstract new (...values: never[]) => Error, name: string): 
 }
 
 const BRANDED = {
-  Aborted, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter, Suspended, WaitTimeout,
+  Aborted, ChildFailed, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter, Suspended,
+  WaitTimeout,
 };
 for (const [name, kind] of Object.entries(BRANDED)) brand(kind, name);
 

@@ -39,6 +39,11 @@ export class Flow<out R> {
     this.step = step;
   }
 
+  /** @internal */
+  get submitter(): Submitter {
+    return this.#submitter;
+  }
+
   /**
    * Adds a job whose argument is this flow's result. It fails if an earlier job fails.
    *
@@ -63,6 +68,16 @@ export class Parallel<R extends readonly unknown[]> {
   constructor(submitter: Submitter, steps: Step[]) {
     this.#submitter = submitter;
     this.#steps = steps;
+  }
+
+  /** @internal */
+  get steps(): Step[] {
+    return this.#steps;
+  }
+
+  /** @internal */
+  get submitter(): Submitter {
+    return this.#submitter;
   }
 
   /**

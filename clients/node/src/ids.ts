@@ -23,6 +23,12 @@ export function newJobId(): string {
   return last.toString(16).padStart(32, '0');
 }
 
+/** Returns the id that the cluster gives to an array's element. */
+export function elementId(array: string, position: number): string {
+  const low = (BigInt(`0x${array}`) + 1n) * 0x9e37_79b9_7f4a_7c15_f39dn + BigInt(position);
+  return array.slice(0, 12) + BigInt.asUintN(80, low).toString(16).padStart(20, '0');
+}
+
 /** Accepts 32 hexadecimal digits or a UUID. */
 export function jobId(value: unknown, name: string): string {
   const digits = typeof value === 'string' ? value.replaceAll('-', '').toLowerCase() : '';

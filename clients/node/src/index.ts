@@ -3,14 +3,16 @@
 export { App } from './app.js';
 export type { Applied } from './apply.js';
 export { currentJob } from './attempt.js';
-export type { DurableJob, JobContext, RunningJob } from './attempt.js';
+export type { CallingJob, DurableJob, JobContext, RunningJob } from './attempt.js';
 export type {
   CheckpointInfo, JobInfo, JobStatus, QueueCounts, ScheduleInfo, SignalReceipt,
 } from './backend.js';
+export type { CallOptions } from './calls.js';
 export type { Cursor, Saved } from './checkpoints.js';
 export type { Duration } from './duration.js';
 export {
-  Aborted, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter, Suspended, WaitTimeout,
+  Aborted, ChildFailed, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter, Suspended,
+  WaitTimeout,
 } from './errors.js';
 export type { AbortCause } from './errors.js';
 export type { Flow, Parallel } from './flow.js';
@@ -25,7 +27,9 @@ export type {
 export type { Queue } from './queue.js';
 export type { Amount, Grant, Resources } from './resources.js';
 export type { Schema } from './schema.js';
-export type { DeclaredTask, DurableHandler, Handler, Task, TaskHandler } from './task.js';
+export type {
+  CallingHandler, DeclaredTask, DurableHandler, Handler, Task, TaskHandler,
+} from './task.js';
 export type { TestQueue } from './testing.js';
 export type { WaitOptions } from './waits.js';
 export type { Workflow, WorkflowStage } from './workflow.js';

@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 
-import type { DurableJob } from './attempt.js';
+import type { CallingJob } from './attempt.js';
 import type { Cron } from './backend.js';
 import type { RunHook, SubmitHook } from './hooks.js';
 import type { Monitor } from './monitor.js';
@@ -25,7 +25,7 @@ export interface Declaration {
   /** The queue rules that the task has declared itself. */
   rules: CheckedRules;
   /** Missing if only another process runs the task. */
-  handler?: (argument: unknown, job: DurableJob) => unknown;
+  handler?: (argument: unknown, job: CallingJob) => unknown;
 }
 
 export class Registry {

@@ -1,10 +1,13 @@
 // Turns tasks and their arguments into jobs, and submits them in as few requests as possible.
 
-import { type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type NewJob } from './backend.js';
+import {
+  type Accepted, type Backend, type ChildLink, type Cron, DATA_BYTES_MAX, type NewJob,
+} from './backend.js';
 import { wrong } from './check.js';
 import { RaftqError } from './errors.js';
 import { SubmittedGraph } from './flow-cancel.js';
 import { type Submission, around } from './hooks.js';
+import { elementId } from './ids.js';
 import { Job } from './job.js';
 import { toJson } from './json.js';
 import {
@@ -151,6 +154,16 @@ export class Submitter {
       graph ??= new SubmittedGraph(backend, plan, ids, accepted);
       return new Job(backend, id, created, undefined, graph);
     });
+  }
+
+  submitChildren(steps: Step[], link: ChildLink, signal: AbortSignal): Promise<void> {
+    // The cluster would add a missing index, but the other entries must leave room for it.
+    const jobs = steps.map(({ job }, index): NewJob => (link.isArray
+      ? { ...job, id: elementId(link.id, index), meta: { index: String(index), ...job.meta } }
+      : { ...job, id: link.id }));
+    const backend = this.backend();
+    const send = () => backend.submitChildren(jobs, link, signal);
+    return this.#order.run(jobs, (inTurn) => this.#withHooks(jobs, inTurn), send);
   }
 
   #withHooks<T>(jobs: NewJob[], action: () => Promise<T>): Promise<T> {

@@ -1,6 +1,6 @@
 // A declared task, from which jobs are submitted.
 
-import type { DurableJob, JobContext, RunningJob } from './attempt.js';
+import type { CallingJob, DurableJob, JobContext, RunningJob } from './attempt.js';
 import type { ScheduleInfo, StoredCron } from './backend.js';
 import { checked, handlerFunction, wrong } from './check.js';
 import { RaftqError } from './errors.js';
@@ -21,6 +21,9 @@ export type TaskHandler<A, R> = (argument: A, job: RunningJob) => R | PromiseLik
 
 /** A `TaskHandler`, or one that also sleeps or waits for signals. */
 export type DurableHandler<A, R> = (argument: A, job: DurableJob) => R | PromiseLike<R>;
+
+/** A `DurableHandler`, or one that also calls child jobs. */
+export type CallingHandler<A, R> = (argument: A, job: CallingJob) => R | PromiseLike<R>;
 
 /** A task with an argument of type `A` and a result of type `R`. */
 export class Task<in A, out R> {
@@ -56,7 +59,7 @@ export class Task<in A, out R> {
     return this.#flow(`${this.name}.submit`, argument, options).submit();
   }
 
-  /** Prepares a job as the start of a chain, or as a member of `app.all()`. */
+  /** Prepares a job as the start of a chain, as a member of `app.all()`, or for `job.call()`. */
   with(argument: A, options?: SubmitOptions): Flow<Stored<R>> {
     return this.#flow(`${this.name}.with`, argument, options);
   }
@@ -140,7 +143,7 @@ export class Task<in A, out R> {
 /** A task from `app.declare()`. Only the processes that run it need its handler. */
 export class DeclaredTask<A, R, I = A> extends Task<I, Converted<R>> {
   /** Sets the handler. Call this before `app.work()`. */
-  handle(handler: DurableHandler<A, R>): void {
+  handle(handler: CallingHandler<A, R>): void {
     const call = `${this.name}.handle`;
     if (this.declaration.handler) throw new TypeError(`${call}: the task already has a handler`);
     this.declaration.handler = handlerFunction(handler, `${call}: \`handler\``);

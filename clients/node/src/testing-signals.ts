@@ -9,7 +9,11 @@ const WAITS_MAX = 1000;
 const UNREAD_VALUES_MAX = 1000;
 const JOB_SIGNAL_BYTES_MAX = 1 << 20;
 
+/** A manual retry resets the deadline of a call to infinity, until the next request. */
 type Wait = Signal & { deadlineMs: number };
+
+/** Returns how a child has ended, or nothing if it has not. */
+type ChildOutcome = (id: string) => Pick<Signal, 'child_status' | 'child_error'> | undefined;
 
 interface Sent {
   signal: string;
@@ -23,8 +27,13 @@ export class MemorySignals {
   readonly #waits = new Map<string, Wait>();
   readonly #sent: Sent[] = [];
   #open: Wait | undefined;
-  /** The wait that has timed out, if nothing was saved or awaited after it. */
+  /** The last timeout or failed call, if nothing was saved or awaited after it. */
   #lastTimeout: string | undefined;
+  readonly #childOutcome: ChildOutcome;
+
+  constructor(childOutcome: ChildOutcome) {
+    this.#childOutcome = childOutcome;
+  }
 
   /** The wait that has sealed the latest attempt. */
   get open(): Readonly<Wait> | undefined {
@@ -33,7 +42,16 @@ export class MemorySignals {
 
   /** When a suspended job is due. */
   get wakeMs(): number {
-    return this.#open && !this.#unread(signalOf(this.#open)) ? this.#open.deadlineMs : 0;
+    const open = this.#open;
+    if (!open) return 0;
+    const isOver = open.child ? this.#childOutcome(open.child) : this.#unread(signalOf(open));
+    return isOver ? 0 : open.deadlineMs;
+  }
+
+  /** Returns whether the job has read the outcome of a call, and no retry would read it again. */
+  hasGivenUpOn(child: string, isFinished: boolean): boolean {
+    const call = this.waits().find((it) => it.child === child && it.state !== 'open');
+    return call !== undefined && !(isFinished && call.name === this.#lastTimeout);
   }
 
   waits(): Signal[] {
@@ -51,14 +69,19 @@ export class MemorySignals {
 
   /** Prepares a manual retry, which would otherwise fail on the same timeout. */
   reopenLastTimeout(): void {
-    if (this.#lastTimeout !== undefined) this.#waits.delete(this.#lastTimeout);
+    const { name = '', child } = this.#waits.get(this.#lastTimeout ?? '') ?? {};
+    // A call keeps its record, so that its child is not submitted again.
+    if (child === undefined) this.#waits.delete(name);
+    else this.#waits.set(name, { name, child, state: 'open', sleep: false, deadlineMs: Infinity });
     this.#open = this.#lastTimeout = undefined;
   }
 
   /** Starts or continues a wait that has no outcome yet. */
   wait(request: WaitRequest, nowMs: number, position: number): Signal {
-    const { name, signal, timeoutMs, sleep } = request;
-    const [started, sent] = [this.#waits.get(name), this.#unread(signalOf(request))];
+    const { name, signal, timeoutMs, sleep, child } = request;
+    const started = this.#waits.get(name);
+    const sent = child ? undefined : this.#unread(signalOf(request));
+    const ended = child ? this.#childOutcome(child) : undefined;
     if (started) checkSameWait(started, request);
     if (!started && this.#waits.size >= WAITS_MAX) {
       throw new Final(
@@ -66,13 +89,17 @@ export class MemorySignals {
           'waits and sleeps: continue in a new job',
       );
     }
-    const deadlineMs = started?.deadlineMs ?? nowMs + timeoutMs;
+    const isStarted = started && started.deadlineMs !== Infinity;
+    const deadlineMs = isStarted ? started.deadlineMs : nowMs + timeoutMs;
     const { value, key } = sent ?? {};
-    const wait: Wait = { name, signal, state: 'open', sleep, value, key, position, deadlineMs };
+    const wait: Wait =
+      { name, signal, state: 'open', sleep, value, key, position, deadlineMs, child, ...ended };
     if (sent) [wait.state, sent.isRead] = ['received', true];
+    else if (ended) wait.state = 'received';
     else if (deadlineMs <= nowMs) wait.state = 'timed_out';
     else this.#open = wait;
-    this.#lastTimeout = wait.state === 'timed_out' && !sleep ? name : undefined;
+    const hasFailed = ended ? ended.child_status !== 'completed' : wait.state === 'timed_out';
+    this.#lastTimeout = hasFailed && !sleep ? name : undefined;
     this.#waits.delete(name);
     this.#waits.set(name, wait);
     return wait;
@@ -83,7 +110,7 @@ export class MemorySignals {
     const what = `signal ${JSON.stringify(signal)}`;
     const first = this.#sent.find((it) => it.signal === signal && it.key === key);
     if (first?.value === value) return { status, duplicate: true };
-    const latest = [...this.#waits.values()].findLast((it) => signalOf(it) === signal);
+    const latest = [...this.#waits.values()].findLast((it) => !it.child && signalOf(it) === signal);
     const isAwaited = latest?.state === 'open' && !this.#unread(signal);
     // The value or deadline of a wait without `signal` closes the signal.
     const plain = latest?.signal === undefined ? latest : undefined;

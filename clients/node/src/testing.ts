@@ -8,9 +8,9 @@ import {
   label, runAttempt, timeoutMessage,
 } from './attempt.js';
 import {
-  type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type FailureWatch, type JobAction,
-  type JobFilter, type JobInfo, type NewJob, type QueueCounts, type SignalReceipt, type StoredCron,
-  type StoredJob, isFinished,
+  type Accepted, type Backend, type ChildLink, type Cron, DATA_BYTES_MAX, type FailureWatch,
+  type JobAction, type JobFilter, type JobInfo, type NewJob, type QueueCounts, type SignalReceipt,
+  type StoredCron, type StoredJob, isFinished,
 } from './backend.js';
 import type { Checkpoint, CheckpointWrite } from './checkpoints.js';
 import { afterMicrotasks, nextTurn } from './clock.js';
@@ -23,6 +23,7 @@ import { PREREQUISITE, TIMED_OUT } from './phrases.js';
 import type { Registry } from './registry.js';
 import type { Grant } from './resources.js';
 import type { StepScope } from './step-scope.js';
+import { arrayEnding, childOutcome } from './testing-children.js';
 import { MemorySignals } from './testing-signals.js';
 import { type Signal, type WaitRequest, signalOf, waitLabel } from './waits.js';
 import { type Vertex, type Workflow, connected, summarize } from './workflow.js';
@@ -36,7 +37,7 @@ const CHECKPOINT_BYTES_MAX = 1 << 20;
 
 /** Replaces the cluster until it is closed. Jobs run one at a time, and only when asked to. */
 export interface TestQueue {
-  /** Every submitted job, in order, with its argument and result. */
+  /** Every submitted job except the array of a `callAll()`, in order, with argument and result. */
   readonly jobs: (JobInfo & { argument: unknown; result: unknown })[];
   /** The queue's clock. `Date.now()` and timers are not affected. */
   readonly now: Date;
@@ -53,6 +54,11 @@ interface Entry extends Vertex {
   result: string;
   dueMs: number;
   inputs: Entry[];
+  children: Entry[];
+  /** The job that has called this one, and its waits at that time. A restart replaces those. */
+  caller?: { parent: Entry; signals: MemorySignals };
+  /** The job runs nothing, and stands for its `inputs`. */
+  isArray?: true;
   isBatch: boolean;
   isOpenBatch: boolean;
   runs: number;
@@ -65,6 +71,11 @@ interface Entry extends Vertex {
 
 function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
   return isOpenBatch || !inputs.every(({ info }) => isFinished(info.status));
+}
+
+function isApplicable(action: JobAction, { info: { status } }: Entry): boolean {
+  if (action === 'run-now') return status === 'pending';
+  return action === 'cancel' ? !isFinished(status) : status === 'failed' || status === 'cancelled';
 }
 
 function infoOf({ info, signals: { open, wakeMs } }: Entry): JobInfo {
@@ -114,7 +125,8 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   get jobs(): TestQueue['jobs'] {
-    return [...this.#entries.values()].map(({ job, info, result }) => ({
+    const entries = [...this.#entries.values()].filter((it) => !it.isArray);
+    return entries.map(({ job, info, result }) => ({
       ...info,
       argument: JSON.parse(job.payload) as unknown,
       result: info.status === 'completed' ? (JSON.parse(result) as unknown) : undefined,
@@ -139,6 +151,27 @@ export class MemoryQueue implements Backend, TestQueue {
     await Promise.resolve();
     for (const job of jobs) this.#check(job);
     return jobs.map((job) => this.#add(job, false));
+  }
+
+  async submitChildren(jobs: NewJob[], link: ChildLink, signal: AbortSignal): Promise<void> {
+    await Promise.resolve();
+    signal.throwIfAborted();
+    const [{ id, isArray }, parent, [first]] = [link, this.#find(link.parent), jobs];
+    if (this.#entries.has(id) || !first) return;
+    for (const job of jobs) this.#check(job);
+    if (isArray) {
+      const meta = { task: first.meta.task ?? '' };
+      this.#add({ id, queue: first.queue, payload: 'null', meta }, false);
+      Object.assign(this.#find(id), { isArray, isBatch: true, result: 'null' });
+    }
+    for (const job of jobs) this.#add(isArray ? { ...job, batch: id } : job, false);
+    this.#find(id).caller = { parent, signals: parent.signals };
+    parent.children.push(this.#find(id));
+  }
+
+  async *finished(ids: string[]): AsyncGenerator<StoredJob> {
+    await Promise.resolve();
+    yield* ids.map((id) => stored(this.#find(id))).filter(({ info }) => isFinished(info.status));
   }
 
   openBatch(callback: NewJob): Promise<Accepted> {
@@ -187,25 +220,8 @@ export class MemoryQueue implements Backend, TestQueue {
     return ids.map((id) => {
       if (action === 'cancel' && !this.#entries.has(id)) return `there is no job ${id}`;
       const entry = this.#find(id);
-      const { status } = entry.info;
-      const isRetry = action === 'retry' || action === 'restart';
-      if (action === 'cancel' && !isFinished(status)) {
-        this.#finish(entry, 'cancelled', null);
-        entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));
-      } else if (isRetry && (status === 'failed' || status === 'cancelled')) {
-        Object.assign(entry.info, { status: 'pending', error: null, finishedAt: null });
-        entry.failures = 0;
-        if (entry.signals.open) entry.dueMs = this.#nowMs;
-        entry.signals.reopenLastTimeout();
-        if (action === 'restart') {
-          entry.checkpoints.clear();
-          entry.signals = new MemorySignals();
-        }
-      } else if (action === 'run-now' && status === 'pending') {
-        entry.dueMs = this.#nowMs;
-      } else {
-        return `job ${id} is ${status}`;
-      }
+      if (!isApplicable(action, entry)) return `job ${id} is ${entry.info.status}`;
+      this.#apply(action, entry);
       return null;
     });
   }
@@ -239,8 +255,11 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   async actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number> {
-    const reasons = await this.act(action, this.#connected(id).map(({ job }) => job.id));
-    return reasons.filter((reason) => reason === null).length;
+    const isWanted = (entry: Entry) => action === 'cancel' || !this.#isAbandoned(entry);
+    const entries = this.#connected(id).filter((it) => isApplicable(action, it) && isWanted(it));
+    // An action on an array includes its elements, so the results would not count those.
+    await this.act(action, entries.map(({ job }) => job.id));
+    return entries.length;
   }
 
   counts(queue: string): Promise<QueueCounts> {
@@ -295,6 +314,49 @@ export class MemoryQueue implements Backend, TestQueue {
 
   #connected(id: string): Entry[] {
     return connected([...this.#entries.values()], this.#find(id));
+  }
+
+  #apply(action: JobAction, entry: Entry): void {
+    if (entry.isArray && action !== 'run-now') {
+      for (const it of entry.inputs) if (isApplicable(action, it)) this.#apply(action, it);
+    } else if (action === 'cancel') {
+      this.#finish(entry, 'cancelled', null);
+      entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));
+    } else if (action === 'run-now') {
+      entry.dueMs = this.#nowMs;
+    } else {
+      for (const { info } of new Set([entry, this.#arrayOf(entry) ?? entry])) {
+        Object.assign(info, { status: 'pending', error: null, finishedAt: null });
+      }
+      entry.failures = 0;
+      if (entry.signals.open) entry.dueMs = this.#nowMs;
+      entry.signals.reopenLastTimeout();
+      if (action === 'restart') {
+        entry.checkpoints.clear();
+        entry.signals = this.#newSignals();
+      }
+    }
+  }
+
+  #newSignals(): MemorySignals {
+    return new MemorySignals((id) => {
+      const { info, isArray, inputs } = this.#find(id);
+      return childOutcome(info, isArray ? inputs.map((it) => it.info) : []);
+    });
+  }
+
+  #arrayOf({ job: { batch } }: Entry): Entry | undefined {
+    const callback = batch === undefined ? undefined : this.#find(batch);
+    return callback?.isArray && callback;
+  }
+
+  /** Returns whether an ancestor has given up on the job, so that a repair must not run it. */
+  #isAbandoned(entry: Entry): boolean {
+    const { job, caller } = this.#arrayOf(entry) ?? entry;
+    if (!caller) return false;
+    const { info: { status }, signals } = caller.parent;
+    if (status === 'completed' || signals !== caller.signals) return true;
+    return signals.hasGivenUpOn(job.id, isFinished(status)) || this.#isAbandoned(caller.parent);
   }
 
   /** Throws if the cluster would reject the job, or could never start it. */
@@ -352,6 +414,7 @@ export class MemoryQueue implements Backend, TestQueue {
       result: '',
       dueMs: job.at ?? this.#nowMs + (job.delay ?? 0),
       inputs: (job.after ?? []).map((each) => this.#find(each)),
+      children: [],
       isBatch: isOpenBatch,
       isOpenBatch,
       finishOrder: 0,
@@ -359,7 +422,7 @@ export class MemoryQueue implements Backend, TestQueue {
       failures: 0,
       retryAfters: 0,
       checkpoints: new Map(),
-      signals: new MemorySignals(),
+      signals: this.#newSignals(),
     };
     this.#entries.set(id, entry);
     if (job.batch !== undefined) this.#find(job.batch).inputs.push(entry);
@@ -403,6 +466,8 @@ export class MemoryQueue implements Backend, TestQueue {
   async #attempt(entry: Entry): Promise<void> {
     const { job, info } = entry;
     Object.assign(info, { status: 'running', attempt: ++entry.runs, startedAt: this.now });
+    // A woken job has all its retries.
+    if (entry.signals.open && entry.signals.wakeMs <= this.#nowMs) entry.failures = 0;
     entry.signals.startAttempt();
     const signals = entry.signals.waits();
     const killAfterMs = job.killAfter ?? KILL_AFTER_MS_DEFAULT;
@@ -533,6 +598,11 @@ export class MemoryQueue implements Backend, TestQueue {
     if (status === 'completed') delete entry.info.cause;
     else entry.info.cause = status === 'cancelled' ? status : causeOf(error ?? '');
     entry.finishOrder = ++this.#finishes;
+    const array = this.#arrayOf(entry);
+    const ending = array && arrayEnding(array.inputs.map((it) => it.info));
+    if (ending) this.#finish(array, ending.status, ending.error);
+    const parent = entry.caller?.parent;
+    if (parent?.signals.open?.child === entry.job.id) parent.dueMs = this.#nowMs;
   }
 }
 

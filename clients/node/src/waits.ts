@@ -33,6 +33,8 @@ export interface WaitRequest {
   signal?: string | undefined;
   timeoutMs: number;
   sleep: boolean;
+  /** Set if the wait is for a child job, and not for a signal. */
+  child?: string | undefined;
 }
 
 /** A wait, its signal, or both. A signal is `unread` until a wait has returned it. */
@@ -46,7 +48,14 @@ export interface Signal {
   key?: string | undefined;
   /** The number of checkpoints at the wait's first outcome, from cluster level 12. */
   position?: Position;
+  child?: string | undefined;
+  /** How the child has ended, once an attempt has received that. */
+  child_status?: 'completed' | 'failed' | 'cancelled' | 'purged';
+  child_error?: string;
 }
+
+/** Returns a wait's state. Calls `prepare` first, unless the job has ever started that wait. */
+export type Wait = (request: WaitRequest, prepare?: () => Promise<void>) => Promise<Signal>;
 
 /** The state of a wait, and when it may return. */
 interface Answer {
@@ -59,7 +68,7 @@ interface Owner {
   jobId: string;
   order: StepOrder;
   caught: CaughtSteps;
-  /** Returns a wait that has had its outcome in an earlier attempt. */
+  /** Returns a wait that an earlier attempt has started. */
   earlier(name: string): Promise<Signal | undefined>;
   ask(request: WaitRequest): Promise<Signal>;
   /** A wait's first outcome has restored the job's retries. */
@@ -67,7 +76,7 @@ interface Owner {
   sealed(request: WaitRequest): void;
 }
 
-type Identity = Pick<Signal, 'name' | 'signal' | 'sleep'>;
+type Identity = Pick<Signal, 'name' | 'signal' | 'sleep' | 'child'>;
 
 /** Returns the name that `send()` needs. */
 export function signalOf({ name, signal = name }: Identity): string {
@@ -75,12 +84,14 @@ export function signalOf({ name, signal = name }: Identity): string {
 }
 
 export function waitLabel(wait: Identity): string {
+  if (wait.child !== undefined) return `waiting for child ${wait.child}`;
   return `${wait.sleep ? 'sleeping in' : 'waiting for'} ${JSON.stringify(signalOf(wait))}`;
 }
 
 /** Throws unless a call continues the wait that has its name. */
 export function checkSameWait(first: Identity, call: Identity): void {
-  if (first.sleep !== call.sleep || signalOf(first) !== signalOf(call)) throw nameReused(call.name);
+  const isSame = first.sleep === call.sleep && first.child === call.child;
+  if (!isSame || signalOf(first) !== signalOf(call)) throw nameReused(call.name);
 }
 
 function shellWord(text: string): string {
@@ -105,7 +116,7 @@ function nameReused(name: string): Final {
 }
 
 /** A suspension is not an error, so it must not become an unhandled rejection. */
-function quietIfSuspended<T>(call: Promise<T>): Promise<T> {
+export function quietIfSuspended<T>(call: Promise<T>): Promise<T> {
   const result: Promise<T> = call.catch((error: unknown) => {
     if (error instanceof Suspended) result.catch(() => undefined);
     throw error;
@@ -135,7 +146,7 @@ export class Waits {
   }
 
   async #sleep(name: string, time: unknown): Promise<void> {
-    await this.#outcome(() => {
+    await this.outcome(() => {
       checkName(name, 'job.sleep: `name`');
       return { name, timeoutMs: remainingMs(time, 'job.sleep: `time`'), sleep: true };
     });
@@ -143,7 +154,7 @@ export class Waits {
 
   async #waitFor(name: string, given: unknown): Promise<unknown> {
     const options = () => checked('job.waitFor', given, WAIT_OPTIONS);
-    const signal = await this.#outcome(() => {
+    const signal = await this.outcome(() => {
       checkName(name, 'job.waitFor: `name`');
       const timeoutMs = remainingMs(options().timeout, 'job.waitFor: `timeout`');
       return { name, signal: options().signal, timeoutMs, sleep: false };
@@ -162,7 +173,14 @@ export class Waits {
     }
   }
 
-  async #outcome(validate: () => WaitRequest): Promise<Signal> {
+  /**
+   * Returns a wait's outcome, or suspends the attempt. `around` adds work before and after the
+   * wait. Any error seals the attempt.
+   */
+  async outcome<R extends WaitRequest>(
+    validate: () => R,
+    around?: (request: R, wait: Wait) => Promise<Signal>,
+  ): Promise<Signal> {
     const scope = this.#scope;
     // Before the unwinding, this wait runs beside the open one, however early that has opened.
     if ((scope.rejection || scope.isUnwinding) && !scope.isInStep()) return scope.suspend('wait');
@@ -175,6 +193,7 @@ export class Waits {
           const name = JSON.stringify(request.name);
           throw new Final(`cannot wait for ${name} inside a step: wait before or after the step`);
         }
+        if (around) return await around(request, (...given) => this.#waitInTurn(...given));
         const answer = await this.#replayOrAsk(request);
         if (answer.turn) await answer.turn;
         return answer.signal;
@@ -188,22 +207,29 @@ export class Waits {
     return signal.state === 'open' ? scope.suspend('wait') : signal;
   }
 
-  async #replayOrAsk(request: WaitRequest): Promise<Answer> {
+  async #waitInTurn(...given: Parameters<Wait>): Promise<Signal> {
+    const { signal, turn } = await this.#replayOrAsk(...given);
+    await turn;
+    return signal;
+  }
+
+  async #replayOrAsk(request: WaitRequest, prepare?: () => Promise<void>): Promise<Answer> {
     const { name } = request;
     const earlier = await this.#owner.earlier(name);
     this.#scope.checkRunning();
     if (this.#used.has(name)) throw nameReused(name);
     this.#used.add(name);
-    if (earlier) {
+    if (earlier?.state === 'received' || earlier?.state === 'timed_out') {
       checkSameWait(earlier, request);
       return this.#inTurn(earlier);
     }
-    const asking = this.#previous.then(() => this.#owner.order.holdDuring(this.#ask(request)));
+    const ask = () => this.#ask(request, earlier ? undefined : prepare);
+    const asking = this.#previous.then(() => this.#owner.order.holdDuring(ask()));
     this.#previous = asking.catch((error: unknown) => this.#scope.rejectWait(error as Error));
     return asking;
   }
 
-  async #ask(request: WaitRequest): Promise<Answer> {
+  async #ask(request: WaitRequest, prepare?: () => Promise<void>): Promise<Answer> {
     const { rejection, suspension } = this.#scope;
     if (rejection) throw rejection;
     if (suspension) {
@@ -213,6 +239,7 @@ export class Waits {
       );
     }
     this.#scope.checkRunning();
+    if (prepare) await prepare();
     const signal = await this.#owner.ask(request);
     if (signal.state === 'open') {
       const turn = this.#owner.order.beforeSeal();

@@ -2,7 +2,7 @@
 
 import type { JobInfo, JobStatus } from './backend.js';
 
-/** All jobs that prerequisites and batches connect to one job, in either direction. */
+/** All jobs that prerequisites, batches and calls connect to one job, in either direction. */
 export interface Workflow {
   counts: Record<JobStatus, number>;
   /** The first job that failed by itself, or else the first that was cancelled. */
@@ -33,14 +33,18 @@ const STAGES_MAX = 500;
 export interface Vertex {
   info: JobInfo;
   inputs: Vertex[];
+  children: Vertex[];
   /** Orders the finished jobs, because the queue's clock does not advance while jobs run. */
   finishOrder: number;
 }
 
+/** A parent reads the results of its children, so it comes after them. */
+const inputsOf = ({ inputs, children }: Vertex) => [...inputs, ...children];
+
 /** Returns those of `all` that are connected to `origin`. */
 export function connected<V extends Vertex>(all: V[], origin: V): V[] {
-  const neighbours = new Map<Vertex, Vertex[]>(all.map((job) => [job, [...job.inputs]]));
-  for (const job of all) for (const input of job.inputs) neighbours.get(input)?.push(job);
+  const neighbours = new Map<Vertex, Vertex[]>(all.map((job) => [job, inputsOf(job)]));
+  for (const job of all) for (const input of inputsOf(job)) neighbours.get(input)?.push(job);
   const found = new Set<Vertex>([origin]);
   // The loop also visits the jobs that it adds.
   for (const job of found) for (const other of neighbours.get(job) ?? []) found.add(other);
@@ -66,9 +70,10 @@ function depthsOf(jobs: Vertex[]): Map<Vertex, number> {
   // A long chain would overflow the call stack.
   const stack = jobs.toReversed();
   for (let job; (job = stack.pop());) {
-    const unknown = job.inputs.filter((input) => !depths.has(input));
+    const inputs = inputsOf(job);
+    const unknown = inputs.filter((input) => !depths.has(input));
     if (unknown.length > 0) for (const each of [job, ...unknown]) stack.push(each);
-    else depths.set(job, job.inputs.reduce((n, it) => Math.max(n, (depths.get(it) ?? 0) + 1), 0));
+    else depths.set(job, inputs.reduce((n, it) => Math.max(n, (depths.get(it) ?? 0) + 1), 0));
   }
   return depths;
 }
@@ -84,7 +89,7 @@ export function summarize(jobs: Vertex[]): Workflow {
   }
   const keys = [...groups.keys()];
   const stages = [...groups.values()].slice(0, STAGES_MAX).map((members) => {
-    const inputs = new Set(members.flatMap((job) => job.inputs.map(keyOf)));
+    const inputs = new Set(members.flatMap((job) => inputsOf(job).map(keyOf)));
     return {
       name: nameOf(members[0].info),
       depth: depthOf(members[0]),

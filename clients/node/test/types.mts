@@ -1,8 +1,8 @@
 // Only compiled. tsc fails if it accepts a line after `@ts-expect-error`.
 
 import {
-  type Aborted, App, type Handler, type Job, type JobContext, type RunningJob, type Schema,
-  type Task, currentJob,
+  type Aborted, App, type CallingJob, type DurableHandler, type DurableJob, type Handler, type Job,
+  type JobContext, type RunningJob, type Schema, type Task, currentJob,
 } from 'raftq';
 
 /** An exhaustive switch of a program that was written for 0.2.0. */
@@ -124,6 +124,32 @@ export async function steps(job: RunningJob, tree: Json, loose: unknown): Promis
   // @ts-expect-error: a Date returns as a string
   const date: Date = await job.step('l', () => new Date());
   return [row, none, found, json, inner, date];
+}
+
+/** A program for 0.7.0 can build a `DurableJob`, and pass it to its own handlers. */
+export function handBuilt(app: App, base: RunningJob, handler: DurableHandler<number, number>) {
+  const job: DurableJob =
+    { ...base, sleep: () => Promise.resolve(), waitFor: () => Promise.reject(new Error('no')) };
+  app.task('a', handler);
+  app.declare<number, number>('b').handle(handler);
+  app.cron('c', { schedule: '@daily' }, (it: DurableJob) => it.sleep('a', 1));
+  return handler(1, job);
+}
+
+export async function children(app: App, job: CallingJob): Promise<unknown[]> {
+  const [length, day] = [app.task('length', (text: string) => text.length), { timeout: '1d' }];
+  const date = app.declare<void, Date>('date');
+  app.task('parent', (text: string, { call }) => call('a', length.with(text), day));
+  const one: number = await job.call('a', length.with('a'), day);
+  const mapped: number[] = await job.callAll('b', length.map(['a']), day);
+  const listed: number[] = await job.callAll('c', ['a'].map((it) => length.with(it)), day);
+  const mixed: [number, string] = await job.callAll('d', [length.with('a'), date.with()], day);
+
+  // @ts-expect-error: the timeout is required
+  await job.call('e', length.with('a'), {});
+  // @ts-expect-error: the result is a number
+  const text: string = await job.call('f', length.with('a'), day);
+  return [one, mapped, listed, mixed, text];
 }
 
 /** These compiled with 0.2.0. ESLint fails unless each is deprecated. */

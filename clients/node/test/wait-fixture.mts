@@ -2,7 +2,7 @@
 
 import { test } from 'node:test';
 
-import { App, type DurableJob, type Job, type JobOptions } from 'raftq';
+import { App, type CallingJob, type DurableJob, type Job, type JobOptions } from 'raftq';
 
 import { failure } from './behaviour.mjs';
 import { quiet, until, work } from './support.mjs';
@@ -10,10 +10,12 @@ import { quiet, until, work } from './support.mjs';
 export const LONG = { timeout: '45d' };
 export const REJECTED = { code: 'FAILED_PRECONDITION' };
 
-export type Handler = (job: DurableJob) => unknown;
+export type Handler = (job: CallingJob) => unknown;
 
 export interface Fixture {
   app: App;
+  /** The name of the queue. */
+  name: string;
   /** What `onError` has received about attempts. */
   errors: unknown[];
   submit: (handler: Handler, options?: JobOptions & { delay?: string }) => Promise<Job>;
@@ -34,6 +36,7 @@ export function newFixture(app: App, queue: string, runDueJobs: () => unknown = 
   });
   return {
     app,
+    name: queue,
     errors,
     submit: (handler, options) => task.submit(handlers.push(handler) - 1, options),
     suspended: async (job, starts = 1) => {

@@ -1,14 +1,16 @@
 // Submits and reads jobs through the HTTP API (docs/http.md).
 
 import {
-  type Accepted, type Backend, type Cron, type FailureWatch, type JobAction, type JobFilter,
-  type NewJob, type QueueCounts, type SignalReceipt, type StoredCron, type StoredJob, orderKeys,
+  type Accepted, type Backend, type ChildLink, type Cron, type FailureWatch, type JobAction,
+  type JobFilter, type NewJob, type QueueCounts, type SignalReceipt, type StoredCron,
+  type StoredJob, orderKeys,
 } from '../backend.js';
 import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
 import { UNKNOWN_PARAMETER } from '../phrases.js';
 import type { Workflow } from '../workflow.js';
+import { readFinished, submitChildren } from './children.js';
 import { watchFailures } from './failures.js';
 import {
   type CheckpointsBody, type JobBody, checkpointsOf, cronBody, jobLine, rulesBody, stored,
@@ -78,6 +80,15 @@ export class HttpBackend implements Backend {
     const body = { atomic: true, jobs: jobs.map(line) };
     type Results = { jobs: Accepted[] };
     return this.#transport.request<Results>('POST', 'jobs:batch', { body }).then((it) => it.jobs);
+  }
+
+  async submitChildren(jobs: NewJob[], link: ChildLink, signal: AbortSignal): Promise<void> {
+    await submitChildren(this.#transport, jobs, link, signal);
+    for (const job of jobs) this.#needs.check(job, job.id);
+  }
+
+  finished(ids: string[], signal: AbortSignal): AsyncIterable<StoredJob> {
+    return readFinished(this.#transport, ids, signal);
   }
 
   async openBatch(callback: NewJob): Promise<Accepted> {

@@ -38,7 +38,7 @@ interface Waiter {
   reject(error: unknown): void;
 }
 
-interface Waited {
+export interface Waited {
   jobs: JobBody[];
   errors: { id: string; code: string; error: string }[];
 }
