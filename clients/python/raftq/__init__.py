@@ -32,6 +32,7 @@ from ._cluster._workflow_info import WorkflowInfo as WorkflowInfo
 from ._cluster._workflow_info import WorkflowStage as WorkflowStage
 from ._core import *  # type: ignore[assignment]  # noqa: F403
 from ._errors import AttemptEnded as AttemptEnded
+from ._errors import ChildFailed as ChildFailed
 from ._errors import JobCancelled as JobCancelled
 from ._errors import JobFailed as JobFailed
 from ._errors import ResultTimeout as ResultTimeout

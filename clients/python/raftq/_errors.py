@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 from . import _core
 from ._options import Duration, delay_ms
@@ -46,7 +46,24 @@ class Suspended(BaseException):
 
 
 class WaitTimeout(_core.Final):
-    """A signal did not arrive in time. Unless the task catches this, its job fails at once."""
+    """A signal did not arrive, or a child did not finish, in time. Unless the task catches this,
+    its job fails at once."""
+
+
+class ChildFailed(_core.Final):
+    """A child job failed or was cancelled. Unless the task catches this, its job fails at once.
+
+    `error` has up to 256 bytes of the child's error. After `call_all`, `job_id` is the array of all
+    children, and `error` also names the first that failed.
+    """
+
+    def __init__(self, job_id: str, status: Literal["failed", "cancelled"], error: str) -> None:
+        super().__init__(job_id, status, error)
+        self.job_id, self.status, self.error = job_id, status, error
+
+    def __str__(self) -> str:
+        ended = "was cancelled" if self.status == "cancelled" else self.status
+        return f"child {self.job_id} {ended}: {self.error}"
 
 
 class WorkerStopping(BaseException):

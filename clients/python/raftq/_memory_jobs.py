@@ -17,6 +17,8 @@ from ._options import BACKOFF_MAX_MS, BACKOFF_MS
 # The cluster describes no more stages of a workflow.
 STAGES_MAX = 500
 
+CHILD_ERROR_BYTES_MAX = 256
+
 
 @dataclass(eq=False)
 class MemoryJob:
@@ -34,6 +36,10 @@ class MemoryJob:
     checkpoints: dict[str, Map] = field(default_factory=dict)
     finish_order: int = 0
     signals: MemorySignals = field(default_factory=MemorySignals)
+    parent: MemoryJob | None = None
+    array: MemoryJob | None = None  # of an element
+    children: dict[bytes, MemoryJob] = field(default_factory=dict)
+    disowned: int = 0  # A restart has given up on the children with a lower number.
 
     @property
     def status(self) -> str:
@@ -46,6 +52,41 @@ class MemoryJob:
     @property
     def group(self) -> tuple[str, str | None]:
         return self.request["queue"], self.request.get("group")
+
+    @property
+    def elements(self) -> list[MemoryJob]:
+        return self.inputs if self.inputs and self.inputs[0].array is self else []
+
+    def end_array(self, now_ms: int) -> None:
+        """Gives an array the status of its elements, which have all finished."""
+        counts = {it: count for it in FINAL[1:] if (count := _counts(self.elements)[it])}
+        text = " and ".join(f"{count} {status}" for status, count in counts.items())
+        error = f"{text} of {len(self.elements)} elements" if counts else None
+        self.state.update(status=next(iter(counts), "completed"), error=error, finished_ms=now_ms)
+
+    def child_ending(self, child_id: bytes | None) -> Map | None:
+        """Returns what a call learns from a child that has finished."""
+        child = self.children.get(child_id or b"")
+        if child is None or child.status not in FINAL:
+            return None
+        error = child.state["error"] or ""
+        if error and (first := next((e for e in child.elements if e.status == child.status), None)):
+            error += f"; job {first.state['id'].hex()}: {first.state['error']}"
+        error = error.encode(errors="replace")[:CHILD_ERROR_BYTES_MAX].decode(errors="ignore")
+        return {"child_status": child.status, "child_error": error}
+
+    def is_abandoned(self, by_restart: bool = False) -> bool:
+        """Whether an ancestor has given up on this job, or would do so by its restart."""
+        child = self.array or self
+        while parent := child.parent:
+            name = parent.signals.resolved_call(child.state["id"])
+            waits_again = name and parent.is_retryable and parent.signals.is_reopenable(name)
+            if parent.status == "completed" or child.number < parent.disowned:
+                return True
+            if name and (by_restart or not waits_again):
+                return True
+            child = parent.array or parent
+        return False
 
     def use_retry(self) -> int:
         """Counts a failure, and returns its backoff in milliseconds."""
@@ -87,7 +128,9 @@ class MemoryStore:
                 raise AttemptEnded
             if job.request.get("at_most_once"):
                 raise Final(f"cannot wait for {wait.name!r}, because the job has at_most_once")
-            if has_outcome(signal := job.signals.wait(wait, self._now_ms(), len(job.checkpoints))):
+            ending = job.child_ending(wait.child)
+            signal = job.signals.wait(wait, self._now_ms(), len(job.checkpoints), ending)
+            if has_outcome(signal):
                 job.failures = job.postponements = 0
             return signal
 
@@ -106,7 +149,7 @@ def workflow_of(origin: MemoryJob) -> Map:
             "depth": depth,
             "counts": _counts(members),
             "job": (_first_failure(members) or members[0]).state["id"],
-            "after": sorted({positions[each] for job in members for each in job.inputs}),
+            "after": sorted({positions[each] for job in members for each in _sources(job)}),
         }
         for (depth, name), members in grouped.items()
     ]
@@ -116,16 +159,24 @@ def workflow_of(origin: MemoryJob) -> Map:
         "stages": stages[:STAGES_MAX],
         "omitted_stages": len(stages[STAGES_MAX:]),
         "first_failure": first and {**first.state, "name": first.request["meta"]["task"]},
-        "retryable": [job.state["id"] for job in jobs if job.is_retryable],
+        "retryable": [it.state["id"] for it in jobs if it.is_retryable and not it.is_abandoned()],
         "unfinished": [job.state["id"] for job in jobs if job.status not in FINAL],
         "too_large": False,
     }
 
 
+def _sources(job: MemoryJob) -> list[MemoryJob]:
+    return [*job.inputs, *job.children.values()]
+
+
+def _readers(job: MemoryJob) -> list[MemoryJob]:
+    return [*job.dependents, job.parent] if job.parent else job.dependents
+
+
 def _connected(origin: MemoryJob) -> list[MemoryJob]:
     jobs, seen = [origin], {origin}
     for job in jobs:
-        new = {*job.inputs, *job.dependents} - seen
+        new = {*_sources(job), *_readers(job)} - seen
         seen |= new
         jobs += new
     return jobs
@@ -133,10 +184,10 @@ def _connected(origin: MemoryJob) -> list[MemoryJob]:
 
 def _depths(jobs: Sequence[MemoryJob]) -> dict[MemoryJob, int]:
     """Returns the length of the longest path to each job (Kahn's algorithm)."""
-    depths, waits = dict.fromkeys(jobs, 0), {job: len(job.inputs) for job in jobs}
-    ready = [job for job in jobs if not job.inputs]
+    depths, waits = dict.fromkeys(jobs, 0), {job: len(_sources(job)) for job in jobs}
+    ready = [job for job in jobs if not waits[job]]
     for job in ready:
-        for dependent in job.dependents:
+        for dependent in _readers(job):
             depths[dependent] = max(depths[dependent], depths[job] + 1)
             waits[dependent] -= 1
             if not waits[dependent]:

@@ -19,7 +19,7 @@ class MemorySignals:
         self._waits: dict[str, Map] = {}  # by name; a signal's latest wait follows its others
         self._values: dict[tuple[str, str | None], bytes] = {}  # by signal and key
         self._unread: dict[str, list[str | None]] = {}  # each signal's keys, oldest first
-        self._reopenable: str | None = None  # the wait whose timeout was the job's last progress
+        self._reopenable: str | None = None  # the wait whose failure was the job's last progress
 
     def listed(self) -> list[Map]:
         unread = [{"name": name, "state": "unread"} for name, keys in self._unread.items() if keys]
@@ -28,15 +28,25 @@ class MemorySignals:
     def unanswered(self, name: str, now_ms: int) -> Map | None:
         """Returns an unresolved wait, unless its signal or its deadline has come."""
         wait = self._waits[name]
-        is_due = self._unread.get(signal_name_of(wait)) or now_ms >= wait["until_ms"]
-        return None if is_due else dict(wait)
+        has_value = not wait["child"] and self._unread.get(signal_name_of(wait))
+        return None if has_value or now_ms >= wait["until_ms"] else dict(wait)
 
-    def wait(self, request: Wait, now_ms: int, position: int) -> Map:
+    def resolved_call(self, child: bytes) -> str | None:
+        """Returns the name of this child's call, if an attempt has read its outcome."""
+        calls = (it for it in self._waits.values() if it["child"] == child and has_outcome(it))
+        return next((call["name"] for call in calls), None)
+
+    def is_reopenable(self, name: str) -> bool:
+        return name == self._reopenable
+
+    def wait(self, request: Wait, now_ms: int, position: int, ending: Map | None = None) -> Map:
+        """`ending` has the status and the error of a child that has finished."""
         name, signal = request.name, request.signal_name
         if name not in self._waits and len(self._waits) >= WAITS_MAX:
             raise Final(f"cannot wait for {name!r}: a job may wait at most {WAITS_MAX} times")
-        new = {**request._asdict(), "state": "open", "until_ms": now_ms + request.timeout_ms}
-        wait = self._waits.setdefault(name, new)
+        wait = self._waits.setdefault(name, {**request._asdict(), "state": "open"})
+        if wait["child"] != request.child:
+            raise Final(f"{name!r} names both a call and a wait: use another name")
         if wait["sleep"] != request.sleep:
             raise Final(f"{name!r} names both a sleep and a wait: use another name")
         if (former := signal_name_of(wait)) != signal:
@@ -44,7 +54,11 @@ class MemorySignals:
         if not has_outcome(wait):
             self._waits[name] = self._waits.pop(name)
             wait["signal"], self._reopenable = request.signal, None
-            if self._unread.get(signal):
+            wait.setdefault("until_ms", now_ms + request.timeout_ms)
+            if ending:
+                wait.update(ending, state="received", position=position)
+                self._reopenable = None if ending["child_status"] == "completed" else name
+            elif not request.child and self._unread.get(signal):
                 key = wait["key"] = self._unread[signal].pop(0)
                 wait.update(state="received", position=position, value=self._values[signal, key])
             elif now_ms >= wait["until_ms"]:
@@ -57,7 +71,7 @@ class MemorySignals:
         if self._values.get((name, key)) == value:
             return True
         waits = (wait for wait in reversed(self._waits.values()) if signal_name_of(wait) == name)
-        latest = next(waits, None)
+        latest = next((wait for wait in waits if not wait["child"]), None)
         plain = latest if latest and not latest["signal"] else None
         is_open, has_unread = latest and not has_outcome(latest), self._unread.get(name)
         if (name, key) in self._values or plain and ("value" in plain or is_open and has_unread):
@@ -84,5 +98,8 @@ class MemorySignals:
         if is_restart:
             self._waits, self._values, self._unread = {}, {}, {}
         elif self._reopenable:
-            del self._waits[self._reopenable]
+            wait = self._waits.pop(self._reopenable)
+            if wait["child"]:  # Its record keeps the next attempt from submitting.
+                request = {field: wait[field] for field in Wait._fields}
+                self._waits[wait["name"]] = {**request, "state": "open"}
         self._reopenable = None

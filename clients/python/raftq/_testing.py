@@ -18,14 +18,17 @@ from ._cluster._backend import check_same_task
 from ._cluster._signals import signal_name_of
 from ._core import (
     ALREADY_EXISTS,
+    BATCH_BYTES_MAX,
     FAILED_PRECONDITION,
     FINAL,
     KILL_AFTER_MS,
     NOT_FOUND,
     RETRY_AFTERS_MAX,
+    SUBMIT_BATCH,
     Map,
     Refused,
     Result,
+    encode_frame,
 )
 from ._core._phrases import _PREREQUISITE
 from ._errors import JobFailed
@@ -77,8 +80,9 @@ class SubmittedJob:
 class MemoryQueue:
     """Runs jobs one at a time in the calling thread. `App.testing` creates it.
 
-    It applies priorities, delays, retries, unique keys, cancellation, steps, waits and workflows.
-    It does not apply timeouts, leases, tags or queue rules, and runs process tasks in this process.
+    It applies priorities, delays, retries, unique keys, cancellation, steps, waits, calls and
+    workflows. It does not apply timeouts, leases, tags, retention or queue rules, and runs process
+    tasks in this process.
     """
 
     def __init__(self, app: App, resources: Map | None = None) -> None:
@@ -97,7 +101,7 @@ class MemoryQueue:
 
     @property
     def submitted(self) -> list[SubmittedJob]:
-        """All jobs, in the order of submission."""
+        """All jobs, in the order of submission, except the arrays of `call_all`."""
         return [
             SubmittedJob(
                 task=job.request["meta"]["task"],
@@ -108,6 +112,7 @@ class MemoryQueue:
                 handle=self._app.job(job_id.hex()),
             )
             for job_id, job in list(self._jobs.items())
+            if not job.elements
         ]
 
     @property
@@ -271,7 +276,8 @@ class MemoryQueue:
         self._requeue(job, outcome.error, self._now_ms + delay_ms)
 
     def _suspend(self, job: MemoryJob, name: str, step_error: str | None) -> None:
-        wait = job.state["wait"] = job.signals.unanswered(name, self._now_ms)
+        wait = job.signals.unanswered(name, self._now_ms)
+        wait = job.state["wait"] = None if wait and job.child_ending(wait["child"]) else wait
         due_ms = wait["until_ms"] if wait else self._now_ms
         if step_error and job.failures < job.request.get("retries", 0):
             self._requeue(job, step_error, min(due_ms, self._now_ms + job.use_retry()))
@@ -288,12 +294,21 @@ class MemoryQueue:
     def _schedule(self, job: MemoryJob, due_ms: int) -> None:
         heapq.heappush(self._delayed, (due_ms, job.number, job))
 
+    def _wake(self, job: MemoryJob) -> None:
+        job.state["wait"] = None
+        for heap in (self._delayed, self._ready):
+            heap[:] = [entry for entry in heap if entry[2] is not job]
+            heapq.heapify(heap)
+        self._schedule(job, self._now_ms)
+
     def _finish(self, job: MemoryJob, status: str, error: str | None) -> None:
         job.state.update(status=status, error=error, finished_ms=self._now_ms, wait=None)
         finished = [job]
         while finished:
             job = finished.pop()
             job.finish_order = next(self._finishes)
+            if job.parent and (job.parent.state.get("wait") or {}).get("child") == job.state["id"]:
+                self._wake(job.parent)
             for dependent in job.dependents:
                 dependent.waits_for -= 1
                 if dependent.status != "pending":
@@ -301,6 +316,9 @@ class MemoryQueue:
                 if job.status != "completed" and dependent.request.get("after_failed") != "run":
                     error = f"{_PREREQUISITE}{job.state['id'].hex()} {job.status}"
                     dependent.state.update(status="failed", error=error, finished_ms=self._now_ms)
+                    finished.append(dependent)
+                elif not dependent.waits_for and dependent is job.array:
+                    dependent.end_array(self._now_ms)
                     finished.append(dependent)
                 elif not dependent.waits_for:
                     self._schedule(dependent, dependent.due_ms)
@@ -327,6 +345,19 @@ class MemoryQueue:
 
     async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         return self.submit(jobs, given_ids)
+
+    def submit_children(self, jobs: list[Map]) -> None:
+        if (size := len(encode_frame(SUBMIT_BATCH, 0, jobs))) > BATCH_BYTES_MAX:
+            raise ValueError(f"{len(jobs)} jobs of {size} bytes exceed the limit of 2 MiB")
+        first, *elements = jobs
+        with self._lock:
+            parent = self._find(first["setup"]["parent"])
+            if first["job_id"] not in self._jobs:
+                self.submit([{**first, "after_failed": "run"}, *elements], ())
+                child = parent.children[first["job_id"]] = self._jobs[first["job_id"]]
+                child.parent = parent
+                for element in child.inputs:
+                    element.array = child
 
     def _existing(self, request: Map) -> MemoryJob | None:
         """Returns the job that makes this submit a duplicate."""
@@ -380,6 +411,12 @@ class MemoryQueue:
     def get(self, job_id: bytes) -> Map:
         return dict(self._find(job_id).state)
 
+    def get_all(self, ids: Sequence[bytes]) -> dict[bytes, Result]:
+        return {job_id: self.get(job_id) for job_id in ids}
+
+    def unwanted_after_restart(self, ids: Sequence[bytes]) -> set[bytes]:
+        return {job_id for job_id in ids if self._find(job_id).is_abandoned(by_restart=True)}
+
     def failed_member(self, callback: bytes) -> bytes | None:
         failed = (job for job in self._find(callback).inputs if job.is_retryable)
         return next((job.state["id"] for job in failed), None)
@@ -390,7 +427,8 @@ class MemoryQueue:
     def cancel(self, ids: Sequence[bytes], missing_ok: bool = False) -> int:
         with self._lock:
             jobs = [self._find(job_id) for job_id in ids]
-            unfinished = [job for job in dict.fromkeys(jobs) if job.status not in FINAL]
+            named = dict.fromkeys(each for job in jobs for each in (*job.elements, job))
+            unfinished = [job for job in named if job.status not in FINAL]
             for job in unfinished:  # None of them may fail because of another.
                 job.state["status"] = "cancelled"
             for job in unfinished:
@@ -399,7 +437,11 @@ class MemoryQueue:
 
     def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
         with self._lock:
-            results = {job_id: self._revive(self._find(job_id), restart) for job_id in ids}
+            named = [self._find(job_id) for job_id in ids]
+            for array in named[:]:  # An array and its elements are retried together.
+                named += [it for it in array.elements if it.status in ("failed", array.status)]
+            named += [it.array for it in named if it.is_retryable and it.array]
+            results = {it.state["id"]: self._revive(it, restart) for it in dict.fromkeys(named)}
             jobs = [self._jobs[each] for each, result in results.items() if result == {}]
             revived = set(jobs)
             for heap in (self._delayed, self._ready):  # A cancelled job may still be there.
@@ -411,7 +453,7 @@ class MemoryQueue:
             for job in jobs:
                 if not job.waits_for:
                     self._schedule(job, job.due_ms)
-            return results
+            return {job_id: results[job_id] for job_id in ids}
 
     def _revive(self, job: MemoryJob, restart: bool) -> Result:
         if not job.is_retryable or self._holder(job.request):
@@ -424,6 +466,7 @@ class MemoryQueue:
             self._keys[job.request["queue"], job.request["unique"]] = job
         if restart:
             job.checkpoints.clear()
+            job.disowned = len(self._jobs)
         job.signals.prepare_retry(restart)
         return {}
 
@@ -432,12 +475,8 @@ class MemoryQueue:
             job = self._find(job_id)
             is_duplicate = job.signals.send(name, key, value, job.status, self._now_ms)
             wait = job.state.get("wait")
-            if wait and signal_name_of(wait) == name and not is_duplicate:
-                job.state["wait"] = None
-                for heap in (self._delayed, self._ready):
-                    heap[:] = [entry for entry in heap if entry[2] is not job]
-                    heapq.heapify(heap)
-                self._schedule(job, self._now_ms)
+            if wait and signal_name_of(wait) == name and not wait["child"] and not is_duplicate:
+                self._wake(job)
             return {"status": job.status, "duplicate": is_duplicate}
 
     def checkpoints(self, job_id: bytes) -> list[Map]:

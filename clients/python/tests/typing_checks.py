@@ -52,6 +52,10 @@ async def accepted() -> None:
     await last.asave("a")
     assert_type(job.wait_for("f", bool, timeout="3d"), bool)
     assert_type(await job.await_for("g", list[int], timeout=60), list[int])
+    assert_type(job.call("h", length.prepare("a"), timeout="1h"), int)
+    assert_type(await job.acall("i", describe.prepare(1, "m"), timeout=60), str)
+    assert_type(job.call_all("j", [length.prepare("a")], timeout="1h"), list[int])
+    assert_type(await job.acall_all("k", length.map(["a"]), timeout="1h"), list[int])
     raise raftq.RetryAfter("1m", hold_group=True)
 
 
@@ -70,4 +74,6 @@ def rejected() -> None:
     raftq.current().step("a", length, 1)  # type: ignore[arg-type]
     raftq.current().cursor("b", 0).save("1")  # type: ignore[arg-type]
     raftq.current().wait_for("c", bool)  # type: ignore[call-overload]
+    raftq.current().call("d", length.prepare("a"))  # type: ignore[call-arg]
+    raftq.current().call("e", length, timeout=1)  # type: ignore[arg-type]
     raftq.Ap()  # type: ignore[attr-defined]

@@ -23,6 +23,7 @@ from .._core import (
     NOT_FOUND,
     TRY_SECONDS,
     UNAVAILABLE,
+    WAIT_JOBS_MAX,
     Client,
     Map,
     RaftqError,
@@ -30,6 +31,7 @@ from .._core import (
     Result,
     log,
 )
+from .._core._base import _CHECK_RETRY
 from .._errors import ResultTimeout
 from ._submit_order import JOB_OVERHEAD_BYTES, Key, OrderedSubmit, SubmitOrder, keys_of
 from ._waiter import Waiter
@@ -97,8 +99,18 @@ class Backend(Protocol):
 
     async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]: ...
 
+    def submit_children(self, jobs: list[Map]) -> None:
+        """Submits a child, or an array and its elements, atomically. Raises ValueError if they are
+        too large."""
+
     def get(self, job_id: bytes) -> Map:
         """Returns a job, with the sleep or wait that holds it as `wait`."""
+
+    def get_all(self, ids: Sequence[bytes]) -> dict[bytes, Result]:
+        """Returns each job or its error, without waiting."""
+
+    def unwanted_after_restart(self, ids: Sequence[bytes]) -> set[bytes]:
+        """Returns the children whose results no parent would read after a restart of these jobs."""
 
     def failed_member(self, callback: bytes) -> bytes | None:
         """Returns a job of a batch that has failed or was cancelled."""
@@ -320,6 +332,23 @@ class Cluster:
             self.client.cancel(ids)
         except RaftqError as error:
             log.error("cannot cancel the incomplete workflow of job %s: %s", ids[0].hex(), error)
+
+    def submit_children(self, jobs: list[Map]) -> None:
+        self.client.submit_batch(jobs, atomic=True)
+
+    def get_all(self, ids: Sequence[bytes]) -> dict[bytes, Result]:
+        return self.client.wait(ids, 0)
+
+    def unwanted_after_restart(self, ids: Sequence[bytes]) -> set[bytes]:
+        unwanted: set[bytes] = set()
+        try:
+            for start in range(0, len(ids), WAIT_JOBS_MAX):
+                check = self.client.call(_CHECK_RETRY, {"ids": ids[start : start + WAIT_JOBS_MAX]})
+                unwanted.update(check.get("abandoned", ()), check.get("kept", ()))
+        except Refused as error:
+            if error.code != FAILED_PRECONDITION:  # An older node has no children.
+                raise
+        return unwanted
 
     def get(self, job_id: bytes) -> Map:
         job = self.client._get_job({"id": job_id, "record": True})

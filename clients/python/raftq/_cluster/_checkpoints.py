@@ -29,7 +29,7 @@ from .._core import (
     _warn,
     clock,
 )
-from .._core._base import _WAIT_FOR_NEXT_SIGNAL, _WAIT_FOR_SIGNAL
+from .._core._base import _WAIT_FOR_CHILD, _WAIT_FOR_NEXT_SIGNAL, _WAIT_FOR_SIGNAL
 from .._errors import AttemptEnded
 from ._save_pipeline import Callback, SavePipeline
 from ._signals import KIND, Wait
@@ -178,10 +178,13 @@ class ClusterStore:
     def wait(self, wait: Wait) -> Map:
         job = self._job
         # `call` is constant, because the attempt detects a repeated name itself.
-        body = {"job": job.id, "fence": job.fence, "call": 1, **wait._asdict()}
-        if not wait.signal:
-            del body["signal"]
-        signal = self._call(_WAIT_FOR_NEXT_SIGNAL if wait.signal else _WAIT_FOR_SIGNAL, body)
+        body = {"job": job.id, "fence": job.fence, "call": 1, "name": wait.name}
+        body["timeout_ms"], body["sleep"], kind = wait.timeout_ms, wait.sleep, _WAIT_FOR_SIGNAL
+        if wait.signal:
+            body["signal"], kind = wait.signal, _WAIT_FOR_NEXT_SIGNAL
+        elif wait.child:
+            body["child"], kind = wait.child, _WAIT_FOR_CHILD
+        signal = self._call(kind, body)
         job.retries_left = job.retries  # With an open wait, no failure is the last one either.
         return signal
 

@@ -14,18 +14,21 @@ WAITS_MAX = 1000
 UNREAD_MAX = 1000
 SIGNAL_BYTES_MAX = 1 << 20
 
+OUTCOMES = ("received", "timed_out")
+
 # Marks the signals among the checkpoints that a store returns.
 KIND = "signal"
 
 
 class Wait(NamedTuple):
-    """A sleep, or a wait for a signal. Repeating it is harmless."""
+    """A sleep, or a wait for a signal or a child. Repeating it is harmless."""
 
     name: str
     timeout_ms: int
     sleep: bool
     signal: str | None = None
     """Set for a round, after which the signal can be awaited again. Otherwise the wait is plain."""
+    child: bytes | None = None
 
     @property
     def signal_name(self) -> str:
@@ -38,4 +41,4 @@ def signal_name_of(wait: Map) -> str:
 
 
 def has_outcome(signal: Map) -> bool:
-    return signal["state"] in ("received", "timed_out")
+    return signal["state"] in OUTCOMES

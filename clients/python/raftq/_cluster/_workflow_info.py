@@ -86,6 +86,9 @@ def read_workflow(backend: Backend, job_id: bytes) -> WorkflowInfo:
 
 def retry_workflow(backend: Backend, job_id: bytes, restart: bool) -> int:
     ids = _whole(backend, job_id)["retryable"]
+    if restart:
+        unwanted = backend.unwanted_after_restart(ids)
+        ids = [each for each in ids if each not in unwanted]
     results = backend.retry(ids, restart)
     rejected = {each: it for each, it in results.items() if isinstance(it, RaftqError)}
     count = len(ids) - len(rejected)

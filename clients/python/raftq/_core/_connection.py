@@ -13,9 +13,9 @@ from typing import Iterator, List, Optional, Sequence, Tuple
 
 from ._base import (
     ANSWER, BODY_BYTES_MAX, CHANGES, CONNECT_SECONDS, ConnectionFailed, HEADER_BYTES, HELLO, IGNORABLE, Map, NODES,
-    NOT_LEADER, PAUSE_FIRST, PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected, TIMEOUT_SLACK_SECONDS,
-    UNREAD_BYTES_MAX, WELCOME, _BROKEN_SECONDS, _DIAL_SECONDS, _KIND_LEVELS, _LEVEL_NEEDED_MAX, _PING,
-    _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
+    NOT_LEADER, PAUSE_FIRST, PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected, SUBMIT_BATCH, SUBMIT_JOB,
+    TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME, _BODY_LEVEL_MAX, _BROKEN_SECONDS, _DIAL_SECONDS, _KIND_LEVELS,
+    _LEVEL_NEEDED_MAX, _PING, _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
 from ._frames import _prove, _tls_failure, _token, decode_frame, encode_frame, hello_body, is_here, level_of
 from ._dial import _Dialer, _Wait, _host_and_port
 
@@ -77,7 +77,8 @@ class Connection:
     def request(self, kind: int, body: Map, deadline: float) -> Map:
         """Sends a request and returns the body of its reply; Refused if it was refused."""
         known = self.welcome.get("level_max") or 1
-        if known < _LEVEL_NEEDED_MAX and (needed := _KIND_LEVELS.get(kind) or level_of(body)) > known:
+        if known < _LEVEL_NEEDED_MAX and (needed := _KIND_LEVELS.get(kind) or (
+                level_of(body) if known < _BODY_LEVEL_MAX or kind in (SUBMIT_JOB, SUBMIT_BATCH) else 1)) > known:
             text = f"this node runs an older raftq: it supports up to level {known}, but this needs level {needed}"
             raise Refused.from_map({"code": 9, "name": "FAILED_PRECONDITION", "message": text})
         self.corr = self.corr % (_PING_CORR - 1) + 1

@@ -580,6 +580,8 @@ def level_of(body: Map) -> int:
     jobs = body.get("jobs") or [body]
     options = [job["options"] for job in jobs if isinstance(job, dict) and job.get("options")]
     setups = [each["setup"] for each in options if isinstance(each.get("setup"), dict)]
+    if any(setup.get("parent") is not None for setup in setups):
+        return 13
     if any("stdout_path" in setup or "stderr_path" in setup or "env_list" in setup for setup in setups):
         return 9
     if any(setup.get("lease") is not None or setup.get("at_most_once") or setup.get("slots") or setup.get("need")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -13,7 +13,9 @@ from .._cluster._checkpoints import NoStore, Store
 from .._cluster._signals import Wait
 from .._core import KILL_AFTER_MS
 from .._options import Duration
+from .._tasks._workflow import Parallel, Step
 from .._values._signature import arguments_of
+from ._calls import ChildCall
 from ._caught_steps import CaughtSteps
 from ._steps import Cursor, Ledger
 from ._waits import WaitCall
@@ -103,8 +105,8 @@ class Context:
 
     @property
     def waiting_for(self) -> str | None:
-        """The name of the sleep or signal at which this attempt ends, or None. It lets a `finally`
-        block or an `around_run` hook tell a wait from success."""
+        """The name of the sleep, signal or call at which this attempt ends, or None. It lets a
+        `finally` block or an `around_run` hook tell a wait from success."""
         name: str | None = vars(self).get("waiting_for", self._awaited_signal())
         return name
 
@@ -249,6 +251,52 @@ class Context:
         """
         ledger = self._ledger
         return await ledger.scope.abort_once(WaitCall(ledger, name, timeout, hint, signal).arun())
+
+    def call(self, name: str, child: Step[T], *, timeout: Duration) -> T:
+        """Submits `task.prepare(...)` as a child job, and returns its result as the task's return
+        hint restores it. Needs level 13, and an `App` whose token can submit and read the child.
+
+        A call is a step followed by a wait, and both have this name. The child is submitted once,
+        with the first attempt's arguments. Until it finishes, this job holds no slot, and then it
+        starts again from the top. The rules of `wait_for` apply.
+
+        Raises ChildFailed if the child fails or is cancelled, and WaitTimeout after `timeout`,
+        which leaves the child running, as does a cancellation of this job. Only these two can be
+        handled. Any other error fails the attempt even if the task catches it. It is final if the
+        result was purged, was truncated or does not match its hint.
+
+        A child cannot have `job_id`, `unique`, `then` or `on_failure`, and cannot join this job's
+        ordered group.
+        """
+        result: T = ChildCall(self, name, child, timeout, is_array=False).run()[0]
+        return result
+
+    async def acall(self, name: str, child: Step[T], *, timeout: Duration) -> T:
+        """Like `call`, without blocking the event loop. Cancelling it ends neither the wait nor the
+        child. Await one call at a time: a second fails the job, and a race with a step may have
+        another winner in the next attempt."""
+        call = ChildCall(self, name, child, timeout, is_array=False)
+        result: T = (await self._ledger.scope.abort_once(call.arun()))[0]
+        return result
+
+    def call_all(
+        self, name: str, children: Iterable[Step[T]] | Parallel[T], *, timeout: Duration
+    ) -> list[T]:
+        """Like `call`, for a list of prepared tasks or for `task.map(...)`. The children run in
+        parallel, as an array. Once all have finished, this returns their results in order, or
+        raises ChildFailed with the array's id.
+
+        A call has at most 1,000 children, and 2 MiB of arguments and options. Every attempt must
+        pass the same number of children, so compute a list that can change in a step.
+        """
+        return ChildCall(self, name, children, timeout, is_array=True).run()
+
+    async def acall_all(
+        self, name: str, children: Iterable[Step[T]] | Parallel[T], *, timeout: Duration
+    ) -> list[T]:
+        """Like `call_all`, without blocking the event loop. See `acall`."""
+        call = ChildCall(self, name, children, timeout, is_array=True)
+        return await self._ledger.scope.abort_once(call.arun())
 
     @property
     def _ledger(self) -> Ledger:

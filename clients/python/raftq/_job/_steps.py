@@ -43,6 +43,8 @@ class _Result(NamedTuple):
 class Ledger:
     """What one attempt knows about its job's checkpoints. Threads can share it."""
 
+    _running_call: str | None = None
+
     def __init__(self, context: Context) -> None:
         self._context = context
         self.job_id, self.caught_steps = context.id, context._caught_steps
@@ -50,7 +52,7 @@ class Ledger:
         # One thread, so that coroutines get their results in the order of the saves.
         self.sender = Threads(1)
         self._saved: dict[str, Map] | None = {} if context._store.is_new else None
-        self.signals: dict[str, Map] = {}  # the outcomes that `read` has found, by the wait's name
+        self.signals: dict[str, Map] = {}  # the waits of earlier attempts, by name
         self.wait_calls: dict[str, object] = {}  # the running and returned sleeps and waits
         self._used: set[str] = set()  # the cursors, and the running and returned steps
         # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
@@ -128,7 +130,9 @@ class Ledger:
                 context = self._context
                 stored = context._store.read()
                 signals = (it for it in stored if it["kind"] == KIND)
-                self.signals = {it["name"]: it for it in signals if has_outcome(it)}
+                self.signals = {  # An unread value without a deadline has reached no wait.
+                    it["name"]: it for it in signals if it["state"] != "unread" or "until_ms" in it
+                }
                 saved = [it for it in stored if it["kind"] != KIND]
                 # Only the delays since the last progress count, and the assignment lacks that.
                 if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
@@ -167,9 +171,35 @@ class Ledger:
         try:
             yield
         except (Final, RaftqError) as error:
-            self._context._wait_error = self._context._wait_error or error
-            self._keep_error(error)
+            self.seal(error)
             raise
+
+    def seal(self, error: Exception) -> None:
+        """Fails the attempt, whatever the task does with the error."""
+        self._context._wait_error = self._context._wait_error or error
+        self._keep_error(error)
+
+    @contextlib.contextmanager
+    def calling(self, name: str, new: bytes) -> Iterator[tuple[bytes, Write | None]]:
+        """Claims the step of a call. Yields its value, and its save unless it is replayed."""
+        with self._lock:
+            other = self._running_call = self._running_call or name
+        if other != name:
+            raise Final(f"cannot call {other!r} and {name!r} at the same time: use call_all")
+        try:
+            if saved := self._claim("step", name):
+                with self._lock:  # It takes no turn, so it must not pass the steps before it.
+                    self._unreplayed = [at for at in self._unreplayed if at != saved["position"]]
+                yield saved["value"], None
+            else:  # An interrupted call may have saved its value.
+                first = _Result(Write("step", name, new, duration_ms=0), json.loads(new))
+                write = self._results.setdefault(name, first).write
+                yield write.value, write
+        except BaseException:
+            self._used.discard(name)
+            raise
+        finally:
+            self._running_call = None
 
     def _keep_error(self, error: BaseException) -> None:
         """Lets an error decide the attempt's outcome, although the task may not raise it."""

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from .._cluster._checkpoints import check_name
-from .._cluster._signals import TIMEOUT_MS_MAX, VALUE_BYTES_MAX, Wait, has_outcome, signal_name_of
+from .._cluster._signals import OUTCOMES, TIMEOUT_MS_MAX, VALUE_BYTES_MAX, Wait
 from .._core import Final, Map
 from .._errors import WaitTimeout
 from .._options import Duration, delay_ms
@@ -59,7 +59,7 @@ class WaitCall:
     def _parse(
         self, name: str, timeout: Duration, hint: Any, signal: str | None, is_sleep: bool
     ) -> None:
-        check_name(name, "a sleep or wait")
+        check_name(name, "a sleep, wait or call")
         if signal is not None:
             check_name(signal, "a signal")
         try:
@@ -80,8 +80,8 @@ class WaitCall:
         with self._ledger.making_wait():
             self._ledger.read()
         with self._ledger.making_wait(), self._claimed():
-            signal = self._replayed() or self._admit()().result()
-            if not has_outcome(signal):
+            signal = self._replayed() or self._request()
+            if signal["state"] not in OUTCOMES:
                 self._scope.suspend()
         return self._value(signal)
 
@@ -90,18 +90,27 @@ class WaitCall:
             await self._ledger.aread()
         with self._ledger.making_wait(), self._claimed():
             if (signal := self._replayed()) is None:
-                request = self._ledger.send_in_order(self._admit())
-                self._ledger.seal_in_turn(self._wait.name, request)
-                signal = await completion(request)
+                signal = await self._arequest()
                 if signal.get("position") is not None:
                     await self._ledger.wait_for_last_turn()
             elif signal.get("position") is not None:
                 await self._ledger.replay_wait(signal["position"])
-            if not has_outcome(signal):
+            if signal["state"] not in OUTCOMES:
                 await self._scope.await_steps()
                 await self._ledger.follow_seal()
                 self._scope.suspend()
         return self._value(signal)
+
+    def _request(self) -> Map:
+        return self._admit()().result()
+
+    async def _arequest(self) -> Map:
+        request = self._ledger.send_in_order(self._admit())
+        self._ledger.seal_in_turn(self._wait.name, request)
+        return await completion(request)
+
+    def _ask(self) -> Map:
+        return self._ledger.wait(self._wait)
 
     @contextlib.contextmanager
     def _claimed(self) -> Iterator[None]:
@@ -128,10 +137,13 @@ class WaitCall:
             raise
 
     def _replayed(self) -> Map | None:
-        """Returns an earlier attempt's outcome. The store rejects a changed kind or signal."""
-        signal = self._ledger.signals.get(self._wait.name)
-        stored = signal and (signal.get("sleep", False), signal_name_of(signal))
-        return signal if stored == (self._wait.sleep, self._wait.signal_name) else None
+        """Returns an earlier attempt's outcome. The store rejects a wait that has changed."""
+        name, _, is_sleep, signal_name, child = self._wait
+        signal = self._ledger.signals.get(name)
+        if not signal or signal["state"] not in OUTCOMES:
+            return None
+        stored = signal.get("sleep", False), signal.get("signal") or name, signal.get("child")
+        return signal if stored == (is_sleep, signal_name or name, child) else None
 
     def _admit(self) -> Callable[[], Future[Map]]:
         """Returns the function that sends the request. That uses another thread, so that an
@@ -142,7 +154,7 @@ class WaitCall:
         def ask() -> Map:
             if self._scope.open_wait not in (None, self._wait.name):
                 raise self._second_wait()
-            return self._ledger.wait(self._wait)
+            return self._ask()
 
         return functools.partial(self._ledger.save_later, self._scope.start_save(), ask)
 

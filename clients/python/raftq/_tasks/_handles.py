@@ -75,7 +75,7 @@ class JobInfo:
     owner: str | None = None
     """Who submitted a command, if the cluster records owners."""
     waiting_for: str | None = None
-    """The name of the sleep or signal that a pending job waits for."""
+    """The name of the sleep, signal or call that a pending job waits for."""
 
 
 def _time(ms: int | None) -> datetime | None:
@@ -297,7 +297,8 @@ class JobHandle(Generic[R]):
 
     def retry_workflow(self, *, restart: bool = False) -> int:
         """Retries the workflow's failed and cancelled jobs as one operation, and returns their
-        number. If one cannot be retried, this raises Refused after retrying the others."""
+        number. If one cannot be retried, this raises Refused after retrying the others. It
+        skips a child whose parent has continued without its result."""
         self._check_task()
         return retry_workflow(self._app._backend(), self._id, restart)
 
