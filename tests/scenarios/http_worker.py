@@ -8,6 +8,8 @@ import time
 from http.client import HTTPConnection, HTTPException
 from itertools import cycle
 from pathlib import Path
+from signal import SIGTERM, signal
+from typing import Any
 
 SLOTS = 8
 HEADERS = {"Content-Type": "application/json"}
@@ -26,7 +28,7 @@ def call(path, body=None):
             method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
             connection.request(method, f"/api/v1/{path}", text, HEADERS)
             response = connection.getresponse()
-            if response.status == 200:
+            if response.status < 300:
                 return json.load(response)
             if response.status < 429:
                 raise Rejected(response.read())
@@ -54,6 +56,90 @@ def hold(task):
         time.sleep(0.02)
 
 
+def count(task: dict[str, Any], event: str) -> int:
+    return Path(f"{task['name']}.events").read_text().split().count(event)
+
+
+def run_slow_step(task: dict[str, Any], verb: str) -> dict[str, Any] | None:
+    """Returns the report of a failure."""
+    hold(task)
+    if verb == "ask":
+        record(task, "run:slow")
+        if count(task, "run:slow") == 1:
+            return {"error": "declined", "step_failed": True}
+    elif os.path.exists(f"{task['name']}.fail"):
+        return {"error": "slow failed", "final": True}
+    return None
+
+
+def child_job(argument: dict[str, Any], options: list[dict[str, Any]]) -> dict[str, Any]:
+    job = {name.replace("_", "-"): value for option in options for name, value in option.items()}
+    job |= {name: f"{job[name]}ms" for name in ("ttl", "lease") if name in job}
+    job |= {"after": [job["after"]]} if "after" in job else {}
+    return {"queue": "tasks", "meta": {"task": "waits"}, "payload": json.dumps(argument), **job}
+
+
+def submit_children(parent: str, child: str, is_list: bool, children: list[dict]) -> None:
+    jobs = [child_job(**each) for each in children]
+    try:
+        if is_list:
+            call("jobs:batch", {"jobs": jobs, "array": {"id": child, "parent": parent}})
+        else:
+            call("jobs", {"id": child, "parent": parent, **jobs[0]})
+    except Rejected as error:
+        if b"ALREADY_EXISTS" not in error.args[0]:
+            raise
+
+
+def read_results(child: str, is_list: bool, children: list[dict]) -> list[str]:
+    ids = [child]
+    if is_list:
+        elements = call(f"jobs?batch={child}&limit=1000")["jobs"]
+        if len(elements) < len(children):
+            raise Rejected(b"an element was purged")
+        ids = [it["id"] for it in sorted(elements, key=lambda it: int(it["meta"]["index"]))]
+    return [value for id in ids for value in json.loads(call(f"jobs/{id}")["stdout"])]
+
+
+def call_child(task: dict[str, Any], path: str, fence: str, saved: dict, name: str) -> dict:
+    """Returns the state of the wait, with `values` if the child has completed."""
+    spec = json.loads(Path(f"{task['name']}.{name}.call").read_text())
+    if name not in saved:
+        saved[name] = json.dumps({"child": os.urandom(16).hex()})
+        call(f"{path}:save-step", {"fence": fence, "name": name, "value": saved[name]})
+    child = json.loads(saved[name])["child"]
+    signals = call(f"{path}/checkpoints?fence={fence}").get("signals", [])
+    if not any(it["name"] == name and "child" in it for it in signals):
+        submit_children(path.removeprefix("jobs/"), child, **spec)
+    wait = {"fence": fence, "name": name, "timeout_ms": task["ms"], "child": child}
+    state = call(f"{path}:wait-for", wait)
+    if state.get("child_status") == "completed":
+        try:
+            state["values"] = read_results(child, **spec)
+        except Rejected:
+            state["child_status"] = "purged"
+    return state
+
+
+def run_call(task: dict[str, Any], verb: str, state: dict, values: list[str]) -> dict | None:
+    """Adds the call's values, or returns the report that ends the attempt."""
+    status = state.get("child_status")
+    error = f"child {state['child']} is {status}: {state.get('child_error')}"
+    if state["state"] == "open" and verb == "call-catch":
+        hold(task)
+        return {"output": '["caught"]'}
+    if state["state"] == "open":
+        return {"error": "waiting"}
+    if status == "purged":
+        return {"error": "the child was purged: use --restart", "final": True}
+    if status != "completed" and verb != "rescue":
+        return {"error": "the call has no result", "final": True}  # The cluster adds the cause.
+    if status in ("failed", "cancelled"):
+        Path(f"{task['name']}.error").write_text(error)
+    values += state.get("values", ["failed" if status else "timeout"])
+    return None
+
+
 def run_actions(task, path, fence, saved):
     values, deployed = [], Path(f"{task['name']}.actions")
     actions = deployed.read_text().split() if deployed.exists() else task["actions"]
@@ -62,37 +148,54 @@ def run_actions(task, path, fence, saved):
             record(task, f"run:{name}")
             call(f"{path}:save-step", {"fence": fence, "name": name, "value": "null"})
         elif verb == "try":
-            is_repeated = f"run:{name}" in Path(f"{task['name']}.events").read_text().split()
             record(task, f"run:{name}")
-            if is_repeated and not name.startswith("down"):
+            if count(task, f"run:{name}") > 1 and not name.startswith("down"):
                 return {"output": json.dumps([name])}
         elif verb == "hold":
             hold(task)
         elif verb == "fail" and not os.path.exists(f"{task['name']}.release"):
             return {"error": "not released"}
-        elif verb in ("sleep", "wait", "need", "catch", "round", "peek"):
+        elif verb == "bill" and name not in saved:
+            record(task, f"run:{name}")
+            if not os.path.exists(f"{task['name']}.release"):
+                return {"error": "not released", "step_failed": True}
+            call(f"{path}:save-step", {"fence": fence, "name": name, "value": "null"})
+        elif verb == "trip" and count(task, "start") == int(name):
+            return {"error": "tripped"}
+        elif verb in ("say", "big"):
+            values.append(name if verb == "say" else "x" * int(name))
+        elif verb in ("call", "call-catch", "rescue"):
+            if report := run_call(task, verb, call_child(task, path, fence, saved, name), values):
+                return report
+        elif verb in ("sleep", "wait", "need", "catch", "round", "peek", "beside", "ask"):
             wait = {"name": name, "timeout_ms": task["ms"], "sleep": verb == "sleep"}
             if verb in ("round", "peek"):
                 wait |= {"signal": "message", "timeout_ms": task["ms"] if verb == "round" else 0}
-            signal = call(f"{path}:wait-for", {"fence": fence, **wait})
-            if signal["state"] == "open" and verb == "catch":
+            state = call(f"{path}:wait-for", {"fence": fence, **wait})
+            if verb in ("beside", "ask") and "slow" not in saved:
+                if report := run_slow_step(task, verb):
+                    return report
+                call(f"{path}:save-step", {"fence": fence, "name": "slow", "value": "null"})
+            if state["state"] == "open" and verb == "catch":
                 hold(task)
                 return {"output": '["caught"]'}  # The cluster must discard this success.
-            if signal["state"] == "open":
+            if state["state"] == "open":
                 return {"error": "waiting", "output": "started"}
-            if signal["state"] == "timed_out" and verb in ("need", "catch"):
+            if state["state"] == "timed_out" and verb in ("need", "catch", "beside", "ask"):
                 return {"error": f"no signal {name}", "final": True}
             if verb != "sleep":
-                values.append(json.loads(signal.get("value", '"timeout"')))
+                values.append(json.loads(state.get("value", '"timeout"')))
     return {"output": json.dumps(values)}
 
 
 def waits(task, *attempt):
+    with open(f"{task['name']}.ids", "a") as file:
+        file.write(attempt[0].removeprefix("jobs/") + "\n")
     record(task, "start")
     try:
         return run_actions(task, *attempt)
     except Rejected as error:
-        return {"error": str(error), "final": True}
+        return {"error": str(error), "final": b"drained" not in error.args[0]}
     finally:
         record(task, "finally")
 
@@ -108,9 +211,17 @@ def run(job):
         call(f"{WORKER}:report", {"jobs": [{"id": job["id"], "fence": fence, **outcome}]})
 
 
+def leave(*_: object) -> None:
+    """Ends a deploy whose grace period is zero."""
+    with contextlib.suppress(Rejected):
+        call(f"{WORKER}:release", {"incarnation": poll["incarnation"], "leaving": True})
+    os._exit(0)
+
+
 while True:
     registered = call(f"{WORKER}:register", {"queues": ["tasks"], "slots": SLOTS})
     poll = {"incarnation": registered["incarnation"], "after": 0, "max": SLOTS, "wait": "1s"}
+    signal(SIGTERM, leave)
     with contextlib.suppress(Rejected):  # The worker was lost, and must register again.
         while True:
             for job in call(f"{WORKER}:reserve", poll)["jobs"]:

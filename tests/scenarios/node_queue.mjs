@@ -16,10 +16,13 @@ app.aroundRun((job, next) => {
 
 const advance = (ms) => (running = running.then(() => queue.advance(ms)));
 
+const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+
 const calls = {
-  async submit(argument, { kill_after: killAfter = '2m', backoff_max: backoffMax, ...options }) {
-    const defaults = { id: argument.name, retries: 0 };
-    await waits.submit(argument, { ...defaults, killAfter, backoffMax, ...options });
+  async submit(argument, options) {
+    const named = Object.entries(options).map(([name, value]) => [camelCase(name), value]);
+    const defaults = { id: argument.name, retries: 0, killAfter: '2m' };
+    await waits.submit(argument, { ...defaults, ...Object.fromEntries(named) });
   },
   advance,
   pause: () => app.queue(waits.queue).pause(),

@@ -16,6 +16,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import repeats
 import replays
 import rounds
 import wait_examples
@@ -39,10 +40,8 @@ TABLES = {
     "python-testing-async": waits.TEST_QUEUE_TABLE,
     "node-testing": {},
 }
-TABLES = {
-    name: table | replays.table(name) | rounds.table(name) | wait_examples.table(name)
-    for name, table in TABLES.items()
-}
+for module in (repeats, replays, rounds, wait_examples):
+    TABLES = {name: table | module.table(name) for name, table in TABLES.items()}
 
 
 def existing(path: Path) -> str:
@@ -95,6 +94,7 @@ def main() -> int:
     parser.add_argument("raftq", type=Path, help="the server's binary")
     parser.add_argument("filters", nargs="*", help="parts of names, such as node/ or signals/")
     parser.add_argument("--jobs", type=int, default=8, help="concurrent scenarios (default 8)")
+    parser.add_argument("--slow", action="store_true", help="run only the rows under slow/")
     add_library_options(parser)
     options = parser.parse_intermixed_args()
     binary = existing(options.raftq)
@@ -104,6 +104,7 @@ def main() -> int:
         for scenario in dict.fromkeys(itertools.chain(TABLE, COMMAND_TABLE, *TABLES.values()))
         for name, table in TABLES.items()
         if scenario in table
+        and scenario.startswith("slow/") == options.slow
         and any(part in f"{name}/{scenario}" for part in options.filters or [""])
     ]
     if not runs:

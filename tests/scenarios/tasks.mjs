@@ -1,10 +1,10 @@
 // The tasks of the scenarios, in Node.js. `scenarios.py` specifies them.
 
-import { appendFileSync, existsSync, readFileSync } from 'node:fs';
+import { appendFileSync, existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-const { App, Final, WaitTimeout } =
+const { App, ChildFailed, Final, WaitTimeout } =
   createRequire(import.meta.url)(process.env.SCENARIO_NODE_PACKAGE);
 
 export const app = new App({ name: 'scenarios' });
@@ -109,6 +109,16 @@ function parseString(value) {
 
 const words = (path) => readFileSync(path, 'utf8').trim().split(/\s+/);
 
+// A task has a fixed queue, and the worker serves all queues of its app.
+const unservedTask = (queue) => new App({ name: 'other' }).task('waits', { queue }, () => null);
+
+function prepareChild({ argument, options }) {
+  const { after, queue, ...named } = Object.assign({}, ...options);
+  delete named.keep_output; // A task keeps its whole result.
+  const prepared = (queue === waits.queue ? waits : unservedTask(queue)).with(argument, named);
+  return after ? prepared.pipe(waits) : prepared;
+}
+
 export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
   const values = [];
   const step = (label) => job.step(label, () => record(name, `run:${label}`));
@@ -131,14 +141,48 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
   const ignoreDeclined = (error) => {
     if (error.message !== 'declined') throw error;
   };
+  const fail = () => {
+    if (!existsSync(`${name}.release`)) throw new Error('not released');
+  };
+  const call = async (label) => {
+    const { is_list: isList, children } = JSON.parse(readFileSync(`${name}.${label}.call`, 'utf8'));
+    const [prepared, options] = [children.map(prepareChild), { timeout: ms }];
+    const results = isList
+      ? job.callAll(label, prepared, options)
+      : job.call(label, prepared[0], options);
+    values.push(...(await results).flat());
+  };
   let earlyResult;
+  const undo = async () => {
+    await hold();
+    await step('undo').catch(() => undefined);
+    earlyResult = ['caught'];
+  };
   const verbs = {
     step,
     hold,
     need,
-    fail: () => {
-      if (!existsSync(`${name}.release`)) throw new Error('not released');
+    fail,
+    bill: (label) => job.step(label, () => {
+      record(name, `run:${label}`);
+      fail();
+    }),
+    trip: (label) => {
+      const starts = words(`${name}.events`).filter((event) => event === 'start');
+      if (starts.length === Number(label)) throw new Error('tripped');
     },
+    say: (label) => values.push(label),
+    big: (label) => values.push('x'.repeat(Number(label))),
+    call,
+    rescue: (label) => call(label).catch((error) => {
+      if (error instanceof WaitTimeout) return values.push('timeout');
+      if (!(error instanceof ChildFailed)) throw error;
+      writeFileSync(`${name}.error`, `child ${error.jobId} is ${error.status}: ${error.error}`);
+      return values.push('failed');
+    }),
+    'call-catch': (label) => call(label).catch(undo),
+    'call-inside': (label) => job.step('outer', () => call(label)),
+    'call-both': (label) => Promise.all([call(label), call('other')]),
     sleep: (label) => job.sleep(label, ms),
     wait,
     round: (label) => wait(label, { signal: 'message' }),
@@ -160,11 +204,7 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
         if (await need(label).then(() => true, () => sleep(50))) return;
       }
     },
-    catch: (label) => need(label).catch(async () => {
-      await hold();
-      await step('undo').catch(() => undefined);
-      earlyResult = ['caught'];
-    }),
+    catch: (label) => need(label).catch(undo),
     inside: (label) => job.step('outer', () => need(label)),
     both: (label) => Promise.all([need(label), need('other')]),
     beside: (label) => Promise.all([
@@ -175,6 +215,7 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
       need(label),
     ]),
   };
+  appendFileSync(`${name}.ids`, `${job.id}\n`);
   record(name, 'start');
   job.log('started');
   try {

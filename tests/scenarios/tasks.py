@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import raftq
+from call_tasks import TASKS
 from wait_tasks import async_waits, blocking_waits
 
 app = raftq.App(name="scenarios")
@@ -159,13 +160,13 @@ async def async_phases(name: str, shape: str, cleanup_ms: int) -> None:
 
 if os.environ["SCENARIO_LIBRARY"] == "python-async":
     app.task(name="phases")(async_phases)
-    app.task(name="waits")(async_waits)
+    TASKS[Path.cwd()] = app.task(name="waits")(async_waits)
 elif os.environ["SCENARIO_LIBRARY"] == "python-process":
     app.task(name="phases", process=True)(blocking_phases)
-    app.task(name="waits", process=True)(blocking_waits)
+    TASKS[Path.cwd()] = app.task(name="waits", process=True)(blocking_waits)
 else:
     app.task(name="phases")(blocking_phases)
-    app.task(name="waits")(blocking_waits)
+    TASKS[Path.cwd()] = app.task(name="waits")(blocking_waits)
 
 
 @app.task

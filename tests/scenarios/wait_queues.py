@@ -24,28 +24,29 @@ WARNING = "failed, and the job went on"
 
 
 class ClusterQueue:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, grace: int = 60, slots: int = 1) -> None:
+        """With one slot, a waiting job that kept its slot would block all others."""
         self.world, self.is_shell = world, world.library.name == "shell"
         if not world.nodes:
             world.cluster()
-        self.worker = world.worker(slots=1)  # A waiting job that kept its slot would block all.
+        self.worker = world.worker(grace=grace, slots=slots)
 
     def submit(self, *actions: str, ms: int = LONG_MS, lease: str = "5m", **options: object):
-        world, job = self.world, self.unknown_job()
+        world, job = self.world, self.unknown_job(options.pop("id", ""))
         flags = ["--id", job.id]
         for name, value in ({"kill_after": "2m"} | options).items():
             flags.append(f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}"))
         if self.is_shell:
             flags += ["--queue", "tasks", "--lease", lease, "--env", f"RAFTQ={world.binary}"]
             command = ["bash", SCRIPT, world.folder / job.id, ms, *actions]
-            world.raftq("submit", *flags, "--final-codes", "124", "--", *command)
+            world.raftq("submit", *flags, "--final-codes", "8,124", "--", *command)
         else:
             argument = {"name": job.id, "actions": actions, "ms": ms}
             world.submit("waits", argument, *flags, lease=lease)
         return job
 
-    def unknown_job(self):
-        return ClusterJob(self.world, os.urandom(16).hex())
+    def unknown_job(self, id: str = "") -> ClusterJob:
+        return ClusterJob(self.world, id or os.urandom(16).hex())
 
     @contextlib.contextmanager
     def paused(self):
@@ -71,6 +72,13 @@ class ClusterJob(Job):
         path = f"jobs/{self.id}/checkpoints"
         return until("the signals", lambda: self._world.get(path)).get("signals", [])
 
+    def checkpoints(self) -> dict[str, str]:
+        listing = until("the steps", lambda: self._world.get(f"jobs/{self.id}/checkpoints"))
+        return {it["name"]: it["value"] for it in listing["checkpoints"]}
+
+    def saved(self) -> list[str]:
+        return list(self.checkpoints())
+
     def deadline(self, name: str) -> int:
         """Waits until the job has begun this wait."""
 
@@ -78,6 +86,14 @@ class ClusterJob(Job):
             return {it["name"]: it.get("until_ms") for it in self.signals()}.get(name)
 
         return until(f"the job begins to wait for {name}", find)
+
+    def wait_until_waiting(self, name: str) -> None:
+        """Waits until nothing but this wait holds the job."""
+        deadline = self.deadline(name)
+        info = self.wait_for(
+            "the job waits", lambda it: it["status"] == "failed" or it.get("held_ms") == deadline
+        )
+        assert info["status"] == "pending", info["error"]
 
     def holds_beside(self, name: str) -> None:
         """Waits until a step holds, and this wait has begun."""
@@ -120,11 +136,13 @@ class MemoryQueue:
 
     def __init__(self, world: World) -> None:
         import raftq
+        from call_tasks import TASKS
         from wait_tasks import async_waits, blocking_waits
 
         self.world, self.app, self.refused = world, raftq.App(name="scenarios"), raftq.Refused
         is_async = world.library.name.endswith("async")
         self._task = self.app.task(async_waits if is_async else blocking_waits)
+        TASKS[world.folder.resolve()] = self._task
         logging.getLogger("tasks").addHandler(logging.NullHandler())
         warnings.showwarning = _show_unless_expected
         self.jobs = world.enter_context(self.app.testing())
@@ -138,13 +156,13 @@ class MemoryQueue:
                 self.jobs.run(0, check=False)
 
     def submit(self, *actions: str, ms: int = LONG_MS, **options: object):
-        job = self.unknown_job()
+        job = self.unknown_job(options.pop("id", ""))
         task = self._task.options(job_id=job.id, **{"retries": 0, **options})
         job.handle = task.submit(str(self.world.folder / job.id), list(actions), ms)
         return job
 
-    def unknown_job(self):
-        return MemoryJob(self, os.urandom(16).hex())
+    def unknown_job(self, id: str = "") -> MemoryJob:
+        return MemoryJob(self, id or os.urandom(16).hex())
 
     def paused(self):
         return self._running
@@ -203,9 +221,12 @@ class NodeQueue:
         return json.loads(self._process.stdout.readline())
 
     def submit(self, *actions: str, ms: int = LONG_MS, **options: object) -> NodeJob:
-        job = NodeJob(self, os.urandom(16).hex())
+        job = self.unknown_job(options.pop("id", ""))
         self.call("submit", {"name": job.id, "actions": actions, "ms": ms}, options)
         return job
+
+    def unknown_job(self, id: str = "") -> NodeJob:
+        return NodeJob(self, id or os.urandom(16).hex())
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:

@@ -11,6 +11,7 @@ from contextvars import copy_context
 from pathlib import Path
 
 import raftq
+from call_tasks import Calls
 
 
 class Declined(Exception):
@@ -25,6 +26,9 @@ class Actions:
     def __init__(self, name, ms):
         self.name, self.timeout, self.job = name, f"{ms}ms", raftq.current()
         self.values, self.is_slow_running = [], threading.Event()
+        self.calls = Calls(name, self.timeout)
+        with open(f"{name}.ids", "a") as file:
+            file.write(f"{self.job.id}\n")
         self.record("start")
         logging.getLogger("tasks").warning("started")
 
@@ -40,11 +44,17 @@ class Actions:
             actions = Path(f"{self.name}.actions").read_text().split()
         return [action.split(":") for action in actions]
 
+    def count(self, event: str) -> int:
+        return Path(f"{self.name}.events").read_text().split().count(event)
+
     def charge(self, label: str) -> None:
         self.record(event := f"run:{label}")
-        calls = Path(f"{self.name}.events").read_text().split().count(event)
-        if calls == 1 or label.startswith("down"):
+        if self.count(event) == 1 or label.startswith("down"):
             raise Declined("declined")
+
+    def bill(self, label: str) -> None:
+        self.record(f"run:{label}")
+        self.run("fail", "")
 
     def decide(self, label: str) -> None:
         with contextlib.suppress(Declined):
@@ -81,6 +91,17 @@ class Actions:
             self.hold()
         elif verb == "fail" and not self.has("release"):
             raise RuntimeError("not released")
+        elif verb == "bill":
+            job.step(label, self.bill, label)
+        elif verb == "trip" and self.count("start") == int(label):
+            raise RuntimeError("tripped")
+        elif verb in ("say", "big"):
+            self.values.append(label if verb == "say" else "x" * int(label))
+        elif verb in ("call", "call-catch", "rescue"):
+            with self.calls.handling_errors(verb, self.values):
+                self.values += self.calls.call(label)
+        elif verb == "call-inside":
+            job.step("outer", self.run, "call", label)
         elif verb == "sleep":
             job.sleep(label, self.timeout)
         elif verb in ("need", "wait", "catch"):
@@ -102,7 +123,7 @@ class Actions:
                     slow.result()
         elif verb == "inside":
             job.step("outer", self.run, "need", label)
-        elif verb == "both":  # Two threads might not overlap.
+        elif verb in ("both", "call-both"):  # Two threads might not overlap.
             asyncio.run(self.arun(verb, label))
         elif verb == "beside":
             with self.beside(self.slow) as slow:
@@ -113,6 +134,15 @@ class Actions:
         job = self.job
         if verb == "step":
             await job.astep(label, asyncio.to_thread, self.record, f"run:{label}")
+        elif verb == "bill":
+            await job.astep(label, asyncio.to_thread, self.bill, label)
+        elif verb in ("call", "call-catch", "rescue"):
+            with self.calls.handling_errors(verb, self.values):
+                self.values += await self.calls.acall(label)
+        elif verb == "call-inside":
+            await job.astep("outer", self.arun, "call", label)
+        elif verb == "call-both":
+            await asyncio.gather(self.arun("call", label), self.arun("call", "other"))
         elif verb == "sleep":
             await job.asleep(label, self.timeout)
         elif verb in ("need", "wait", "catch"):
@@ -163,7 +193,7 @@ def blocking_waits(name: str, actions: list[str], ms: int) -> list[str]:
     except Succeeded:
         return [label]
     except BaseException:
-        if verb != "catch":
+        if not verb.endswith("catch"):
             raise
         task.hold()
         with contextlib.suppress(BaseException):
@@ -183,7 +213,7 @@ async def async_waits(name: str, actions: list[str], ms: int) -> list[str]:
     except Succeeded:
         return [label]
     except BaseException:
-        if verb != "catch":
+        if not verb.endswith("catch"):
             raise
         await task.arun("hold", "")
         with contextlib.suppress(BaseException):

@@ -1,16 +1,22 @@
 """The scenarios of sleeps, waits and signals. The cases of a row share a node and a worker.
 
 `wait_tasks.py`, `tasks.mjs` and `worker.rs` implement their task. `waits.sh` and `http_worker.py`
-lack its actions from `inside` on, and check no type.
+lack its actions from `inside` on, and check no type, but the latter has `beside` and `ask`.
+`children.py` specifies the actions that call child jobs.
 
     waits {name, actions, ms}
                 records `start` in NAME.events, logs "started", runs the actions in order, and
                 returns the list of the values that its waits have produced. It records `finally`
                 on every way out. An action is "VERB:LABEL", and every wait lasts `ms`. The words
-                of the file NAME.actions replace the actions, as a deploy would.
+                of the file NAME.actions replace the actions, as a deploy would. Each attempt adds
+                the job's id to NAME.ids.
         step    runs the step LABEL, which records `run:LABEL`
         hold    records `hold`, and pauses until NAME.release exists
         fail    fails with the ordinary error "not released", unless NAME.release exists
+        bill    does `fail` inside the step LABEL, which records `run:LABEL`
+        trip    fails with the ordinary error "tripped", if `start` was recorded LABEL times
+        say     produces LABEL
+        big     produces LABEL times "x"
         sleep   sleeps under the name LABEL
         wait    waits for the signal LABEL, which must be a string. A timeout produces "timeout".
         need    is like `wait`, but a timeout is not handled, and is a final error
@@ -236,13 +242,18 @@ def run_now_only_repeats_the_wait(queue: ClusterQueue) -> None:
 
 def wait_outlasts_its_worker_and_its_node(queue: ClusterQueue) -> None:
     job = queue.submit("catch:a", lease="3s", kill_after="1s")
-    job.deadline("a")
+    deadline = job.deadline("a")
     queue.worker.kill()
     job.release()
-    job.wait_for("the job waits", lambda it: it["status"] == "pending")
+    job.wait_for("the attempt is lost", lambda it: it["status"] == "pending")
     queue.world.kill(1)
     queue.world.start_nodes(1)
-    expect((job.info()["held_ms"], job.info()["error"]), (job.deadline("a"), None))
+    successor = queue.world.worker()
+    job.wait_until_waiting("a")
+    successor.stop()
+    queue.world.kill(1)
+    queue.world.start_nodes(1)
+    expect((job.info()["held_ms"], job.info()["error"]), (deadline, None))
     expect(job.send("a", "yes"), "pending")
     queue.world.worker()
     expect(job.result(attempt=None), ["yes"])

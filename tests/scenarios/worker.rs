@@ -1,5 +1,7 @@
 //! The tasks of the scenarios, in Rust, and their worker. `scenarios.py` specifies them.
 
+mod calls;
+
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -313,6 +315,25 @@ impl Waits {
         value.and_then(|value| slow.map(|()| value))
     }
 
+    fn check_released(&self) -> Result<(), Failure> {
+        if self.has_file("release") { Ok(()) } else { Err(Failure::new("not released")) }
+    }
+
+    fn trip(&self, start: usize) -> Result<(), Failure> {
+        let events = fs::read_to_string(format!("{}.events", self.name))?;
+        let starts = events.lines().filter(|line| *line == "start").count();
+        if starts == start { Err(Failure::new("tripped")) } else { Ok(()) }
+    }
+
+    async fn bill(&self, label: &str) -> Result<(), Failure> {
+        record(&self.name, &format!("run:{label}"))?;
+        self.check_released()
+    }
+
+    async fn call(&self, job: &Context, label: &str) -> Result<Vec<String>, Failure> {
+        Ok(calls::call(job, &self.name, label, Duration::from_millis(self.ms)).await??)
+    }
+
     async fn run(&self, job: &Context) -> Result<Vec<String>, Failure> {
         let (mut values, limit) = (Vec::new(), Duration::from_millis(self.ms));
         let deployed = fs::read_to_string(format!("{}.actions", self.name));
@@ -321,20 +342,27 @@ impl Waits {
             match verb {
                 "step" => self.step(job, label).await?,
                 "hold" => self.hold().await?,
-                "fail" if self.has_file("release") => {}
-                "fail" => return Err(Failure::new("not released")),
+                "fail" => self.check_released()?,
+                "trip" => self.trip(label.parse()?)?,
+                "bill" => job.step(label, || self.bill(label)).await?,
+                "say" => values.push(label.into()),
+                "big" => values.push("x".repeat(label.parse()?)),
                 "sleep" => job.sleep(label, limit).await?,
                 "wait" => {
                     values.push(job.wait_for(label, limit).await?.unwrap_or("timeout".to_owned()))
                 }
                 "need" => values.push(self.need(job, label).await?),
-                "catch" => {
-                    let Ok(value) = self.need(job, label).await else {
+                "catch" | "call-catch" => {
+                    let outcome = match verb {
+                        "catch" => self.need(job, label).await.map(|value| vec![value]),
+                        _ => self.call(job, label).await,
+                    };
+                    let Ok(value) = outcome else {
                         self.hold().await?;
                         let _ignored = self.step(job, "undo").await;
                         return Ok(vec!["caught".into()]);
                     };
-                    values.push(value);
+                    values.extend(value);
                 }
                 "round" | "peek" => {
                     let limit = if verb == "round" { limit } else { Duration::ZERO };
@@ -358,6 +386,17 @@ impl Waits {
                     values.extend([first?, second?]);
                 }
                 "beside" => values.push(self.need_beside_step(job, label).await?),
+                "call" => values.extend(self.call(job, label).await?),
+                "rescue" => match calls::call(job, &self.name, label, limit).await? {
+                    Ok(results) => values.extend(results),
+                    Err(error) => values.push(calls::handle(&self.name, &error)?.into()),
+                },
+                "call-inside" => values.extend(job.step("outer", || self.call(job, label)).await?),
+                "call-both" => {
+                    let (first, second) =
+                        tokio::join!(self.call(job, label), self.call(job, "other"));
+                    values.extend([first?, second?].concat());
+                }
                 _ => return Err(Failure::final_(format!("unknown action {action}"))),
             }
         }
@@ -372,6 +411,8 @@ impl Drop for Waits {
 }
 
 async fn waits(job: Context, task: Waits) -> Result<Vec<String>, Failure> {
+    let mut ids = File::options().create(true).append(true).open(format!("{}.ids", task.name))?;
+    ids.write_all(format!("{}\n", job.id()).as_bytes())?;
     record(&task.name, "start")?;
     job.log("started");
     task.run(&job).await
@@ -405,7 +446,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     env_logger::Builder::new().filter_level(log::LevelFilter::Warn).init();
     let grace =
         env::args().nth(1).ok_or("usage: scenario_worker GRACE_SECONDS [--slots N]")?.parse()?;
-    let worker = Worker::new(&Client::from_env()?)
+    let client = Client::from_env()?;
+    let worker = Worker::new(calls::CLIENT.get_or_init(|| client))
         .grace(Duration::from_secs(grace))
         .register_blocking(Task::new("hold"), hold)
         .register_blocking(Task::new("fail"), fail)

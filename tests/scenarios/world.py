@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -96,6 +97,10 @@ class Job:
         self._world, self.id = world, id
         self._name = world.folder / id
 
+    def use_files(self, name: Path) -> None:
+        """For a job whose files are not named after its id."""
+        self._name = name
+
     def info(self) -> dict[str, Any]:
         return until("the job can be read", lambda: self._world.get(f"jobs/{self.id}"))
 
@@ -171,6 +176,17 @@ class World(Cluster):
         """Reads from the HTTP API of any node, because a process for each poll costs too much."""
         responses = (request(addr, "GET", path, seconds=DEADLINE_S) for addr in self.addrs)
         return next(filter(None, responses), None)
+
+    def post(self, path: str, body: object, token: str = "") -> dict[str, Any]:
+        """Returns the response of the first node, or its error, which has a `code`."""
+        return json.loads(self.fetch(f"/api/v1/{path}", json.dumps(body), token))
+
+    def fetch(self, path: str, body: str | None = None, token: str = "") -> str:
+        """Returns the body of the first node's response, whatever its status."""
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        with contextlib.closing(HTTPConnection(self.addr(1), timeout=DEADLINE_S)) as connection:
+            connection.request("GET" if body is None else "POST", path, body, headers)
+            return connection.getresponse().read().decode()
 
     def submit(self, task: str, argument: object, *flags: str, lease: str = "5m") -> Job:
         """The long lease keeps a stall of the machine from restarting the job."""
