@@ -16,6 +16,8 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import child_rules
+import children
 import repeats
 import replays
 import rounds
@@ -40,7 +42,7 @@ TABLES = {
     "python-testing-async": waits.TEST_QUEUE_TABLE,
     "node-testing": {},
 }
-for module in (repeats, replays, rounds, wait_examples):
+for module in (repeats, replays, rounds, wait_examples, children, child_rules):
     TABLES = {name: table | module.table(name) for name, table in TABLES.items()}
 
 
