@@ -3,6 +3,8 @@
 
 On the way, old and new nodes, workers and senders must work together, or give a clear error. The
 binary of 0.6.0 is RAFTQ_OLD_26f3862, or is built from Git. Rust has only today's library.
+
+With `--release 0.7.0`, it checks the features of level 13 instead, with RAFTQ_OLD_e5aee3b.
 """
 
 import argparse
@@ -14,12 +16,16 @@ import sys
 import tempfile
 from pathlib import Path
 
+import repeats
 import replays
+from child_calls import Child, submit
 from run import HERE, add_library_options, existing, library
 from wait_queues import ClusterJob, ClusterQueue
 from world import Library, World, expect, until
 
-RELEASE, OLD_LEVEL = "26f3862", 11
+# isort: split
+from releases import WITH_PACKAGES
+
 LIBRARIES = ["python", "python-async", "node", "shell", "rust", "http"]
 
 ORIGINAL = ("step:a", "step:b", "need:x", "step:c", "need:message", "step:d")
@@ -48,6 +54,8 @@ def expect_clear(what: str, error: str) -> None:
 
 
 class Trial:
+    OLD_LEVEL = 11
+
     def __init__(self, world: World, new_binary: str, new: Library) -> None:
         self.world, self.old_binary, self.new_binary = world, world.binary, new_binary
         self.old, self.new = world.library, new
@@ -61,15 +69,12 @@ class Trial:
         world.binary = str(self.link)
         self.queue = ClusterQueue(world)
 
-    def deploy(self, is_new: bool) -> None:
+    def deploy(self, is_new: bool, grace: int = 60) -> None:
         self.queue.worker.stop()
         self.link.unlink()
         self.link.symlink_to(self.new_binary if is_new else self.old_binary)
         self.world.library = self.new if is_new else self.old
-        if self.new.name == "http":  # It does not unregister.
-            name = f"http-{self.queue.worker.pid}"
-            self.world.raftq("worker", "quiet", name)
-        self.queue.worker = self.world.worker(slots=1)
+        self.queue.worker = self.world.worker(grace=grace, slots=1)
 
     def send(self, is_new: bool, job: ClusterJob, value: str, **options: str) -> str:
         """Sends "message" with one version's package or command line. Returns any error."""
@@ -130,7 +135,7 @@ class Trial:
 
     def run(self) -> None:
         world, queue = self.world, self.queue
-        until("the old level", lambda: self.level() == OLD_LEVEL)
+        until("the old level", lambda: self.level() == self.OLD_LEVEL)
         jobs = [self.waiting_job() for _ in DEPLOYS]
         deadlines = [job.deadline("message") for job in jobs]
         for_old_worker, sleeper = self.waiting_job(), queue.submit("sleep:nap", "need:message")
@@ -149,7 +154,7 @@ class Trial:
         self.try_new_clients("a new leader")
         for node in (2, 3):
             self.upgrade(node)
-        until("the level rises", lambda: self.level() > OLD_LEVEL, pause=0.5)
+        until("the level rises", lambda: self.level() > self.OLD_LEVEL, pause=0.5)
         # The leader shows a level before its entry has committed. This write follows that entry.
         expect(self.send(True, sleeper, "keyed", key="k"), "")
         world.kill()
@@ -190,33 +195,109 @@ class Trial:
             self.expect_no_round("a round, a new binary under an old worker")
 
 
-def released_binary() -> str:
-    if binary := os.environ.get(f"RAFTQ_OLD_{RELEASE}"):
+class Level13Trial(Trial):
+    OLD_LEVEL = 12
+
+    def try_new_clients(self, nodes: str) -> None:
+        world, queue = self.world, self.queue
+        job = repeats.failed_after_timeout(queue)
+        for command in (["dead", "retry", job.id], ["dead", "retry", "--all"]):
+            self.expect_rejected(f"--keep-waits, {nodes}", *command, "--keep-waits")
+        self.expect_rejected(f"a workflow, {nodes}", "workflow", "retry", job.id, "--keep-waits")
+        for path, body in [("jobs", {"ids": [job.id]}), (f"workflows/{job.id}", {})]:
+            response = world.post(f"{path}:retry", body | {"keep_waits": True})
+            assert "code" in json.dumps(response), response
+        expect((job.info()["status"], job.events().count("start")), ("failed", 2))
+        world.raftq("dead", "retry", job.id)
+        expect(job.result(attempt=4), ["timeout"])
+
+        for call in (Child(queue), [Child(queue)]):
+            before = len(world.query("list"))
+            parent = submit(queue, "call:c step:next", {"c": call})
+            error = parent.error() + "\n" + parent.logs() + world.log_tails(f"{parent.id}.error")
+            if self.new.name != "http":  # An old node rejects the field `parent` as unknown.
+                expect_clear(f"a call, {nodes}", error)
+            expect((parent.steps(), len(world.query("list"))), ([], before + 1))
+            world.raftq("dead", "purge", parent.id)
+
+    def expect_rejected(self, what: str, *command: str) -> None:
+        done = self.world.call(*command)
+        expect_clear(what, done.stderr if done.returncode else "accepted")
+
+    def interrupt_beside_wait(self) -> ClusterJob:
+        job = self.queue.submit("beside:go", kill_after="100ms")
+        job.holds_beside("go")
+        self.queue.worker.stop()
+        job.release()
+        self.queue.worker = self.world.worker(grace=0, slots=1)
+        job.wait_until_waiting("go")
+        return job
+
+    def run(self) -> None:
+        world, has_parallel_steps = self.world, self.new.name != "shell"
+        until("the old level", lambda: self.level() == self.OLD_LEVEL)
+        failed = repeats.failed_after_timeout(self.queue)
+        self.deploy(is_new=True, grace=0)
+        self.try_new_clients("old nodes")
+        self.upgrade(1)
+        self.lead(2)
+        self.try_new_clients("an old leader")
+        self.lead(1)
+        self.try_new_clients("a new leader")
+        world.raftq("cluster", "level", "--hold")
+        for node in (2, 3):
+            self.upgrade(node)
+        self.try_new_clients("a held level")
+        if has_parallel_steps:
+            expect(self.interrupt_beside_wait().saved(), [])
+        world.raftq("cluster", "level", "--release")
+        until("the level rises", lambda: self.level() > self.OLD_LEVEL, pause=0.5)
+        self.queue.submit().result()  # This write follows the entry that raises the level.
+        if has_parallel_steps:
+            expect(self.interrupt_beside_wait().saved(), ["slow"])
+        world.raftq("dead", "retry", failed.id, "--keep-waits")
+        repeats.expect_kept_timeout(failed)
+        parent = submit(self.queue, "call:c", {"c": [Child(self.queue, "say:a")]})
+        expect(parent.result(attempt=None), ["a"])
+
+
+TRIALS = {"0.6.0": Trial, "0.7.0": Level13Trial}
+
+
+def released_binary(commit: str) -> str:
+    if binary := os.environ.get(f"RAFTQ_OLD_{commit}"):
         return binary
     sys.path.append(str(HERE.parents[1] / "scripts/faults"))
     import upgrade
 
-    return upgrade.released(RELEASE)
+    return upgrade.released(commit)
+
+
+def unpack_release(version: str, folder: str) -> argparse.Namespace:
+    """Returns the options of `library` for a release. They lack a Rust worker."""
+    release = WITH_PACKAGES[version]
+    subprocess.run(["tar", "-xzf", release.folder / "packages.tar.gz", "-C", folder], check=True)
+    return argparse.Namespace(
+        raftq=Path(released_binary(release.commit)),
+        python_package=Path(folder, "python"),
+        node_package=Path(folder, "node_modules/raftq"),
+    )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("raftq", type=Path, help="the server's binary")
     parser.add_argument("--only", action="append", choices=LIBRARIES, help="default: all")
+    parser.add_argument("--release", choices=TRIALS, default="0.6.0")
     add_library_options(parser)
-    options, old_binary = parser.parse_args(), released_binary()
+    options = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
     with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
-        archive = HERE.parent / f"released/{RELEASE}/packages.tar.gz"
-        subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
-        released = argparse.Namespace(
-            raftq=Path(old_binary),
-            python_package=Path(folder, "python"),
-            node_package=Path(folder, "node_modules/raftq"),
-        )
+        released = unpack_release(options.release, folder)
+        old_binary, trial = str(released.raftq), TRIALS[options.release]
         for name in options.only or LIBRARIES:
             with World(old_binary, library(name, options if name == "rust" else released)) as world:
-                Trial(world, existing(options.raftq), library(name, options)).run()
+                trial(world, existing(options.raftq), library(name, options)).run()
             print(f"{name}: waiting jobs finished after the upgrade")
 
 
