@@ -182,14 +182,20 @@ fn render_queues(machine: &Machine, now: Millis, page: &mut MetricsWriter) {
     let mut rows = Vec::new();
     for (name, queue) in machine.queues() {
         let seconds = machine.first_waiting(name).map_or(0, |job| waited(job));
-        rows.push((seconds, queue.counts.pending(), name));
+        let counts = &queue.counts;
+        rows.push((seconds, counts.pending(), counts.running, name, counts.waiting()));
     }
     rows.sort_unstable_by(|one, other| other.cmp(one));
     rows.truncate(QUEUES_MAX);
-    let pending = rows.iter().map(|(_, count, name)| (name, *count));
+    let pending = rows.iter().map(|(_, pending, _, name, _)| (name, *pending));
     page.write_labelled_gauge("queue_pending", "Pending jobs of this queue.", "queue", pending);
+    let help = "Pending jobs of this queue that wait only for a worker, a limit or a pause.";
+    let ready = rows.iter().map(|(.., name, ready)| (name, *ready));
+    page.write_labelled_gauge("queue_ready", help, "queue", ready);
+    let running = rows.iter().map(|(_, _, running, name, _)| (name, *running));
+    page.write_labelled_gauge("queue_running", "Running jobs of this queue.", "queue", running);
     let help = "How long the oldest ready job in this queue has waited, excluding its delay.";
-    let waits = rows.iter().map(|(seconds, _, name)| (name, *seconds));
+    let waits = rows.iter().map(|(seconds, _, _, name, _)| (name, *seconds));
     page.write_labelled_gauge("queue_wait_seconds", help, "queue", waits);
 }
 

@@ -295,6 +295,9 @@ fn leader_exports_member_and_queue_metrics() {
     let late = until("the end of the delay", || Some(waited("late")).filter(|it| *it > 0));
     assert!(waited("mail") > late, "a delay is no waiting");
     assert_eq!(value("raftq_queue_pending{queue=\"mail\"}"), 1);
+    cluster.ok(&["submit", "--queue", "mail", "--in", "1d", "--payload", "x"]);
+    let of_mail = |name| value(&format!("raftq_queue_{name}{{queue=\"mail\"}}"));
+    assert_eq!(["pending", "ready", "running"].map(of_mail), [2, 1, 0]);
     for id in cluster.ids() {
         let alive = format!("raftq_member_alive{{member=\"{id}\"}}");
         until(&alive, || (value(&alive) == u64::from(id != lost)).then_some(()));
