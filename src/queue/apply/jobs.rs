@@ -320,7 +320,9 @@ impl Machine {
         // the attempt has stopped.
         self.finish_stopping_attempt(update.job, update.fence);
         let Some(job) = self.jobs.get(&update.job) else { return UpdateOutcome::NotFound };
-        if job.is_suspension_report(update, next) && !self.interrupts_sealed_attempt(job, next) {
+        if job.is_suspension_report(update, next)
+            && !self.interrupts_sealed_attempt(job, update.fence, next)
+        {
             self.apply_suspension_report(update, next);
             return UpdateOutcome::Applied;
         }

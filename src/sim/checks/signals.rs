@@ -355,13 +355,17 @@ impl JobWaits {
         // A job that has no attempt left can still lose one for free.
         let may_start_early = is_repeated
             || sealed.may_start_early
-            || sealed.end == Some(AttemptEnd::Lost) && has_released_last_attempt(job);
+            || sealed.end == Some(AttemptEnd::Lost) && count_releases(job) > 0;
         let fault = match (sealed.end, job.held_ms()) {
             _ if job.status != Status::Pending => "finished",
             _ if interruptions(job) != sealed.interruptions => "counted an interruption",
             (Some(AttemptEnd::Suspended), _) if used != sealed.attempts_used => "used a retry",
-            (Some(AttemptEnd::Lost), Some(_)) if is_repeated => "did not repeat a lost attempt",
-            (_, held @ Some(_)) if is_repeated && held <= until => return Ok(()),
+            (Some(AttemptEnd::Lost), Some(_)) if is_repeated && count_releases(job) <= 3 => {
+                "did not repeat a lost attempt"
+            }
+            (_, held @ Some(_)) if (is_repeated || count_releases(job) > 3) && held <= until => {
+                return Ok(());
+            }
             (_, held @ Some(_)) if held != until => "lost its wake-up",
             (_, None) if until.is_some_and(|at| now < at) && !may_start_early => "woke early",
             (_, Some(_) | None) => return Ok(()),
@@ -374,8 +378,8 @@ impl JobWaits {
     }
 }
 
-/// Returns whether the job's last attempt was requeued under the same number.
-fn has_released_last_attempt(job: &Job) -> bool {
-    let last = job.extra.as_ref().and_then(|extra| extra.past.back());
-    last.is_some_and(|past| past.attempt == job.attempt)
+/// Returns how often in a row the job was requeued under the same attempt number.
+fn count_releases(job: &Job) -> usize {
+    let past = job.extra.iter().flat_map(|extra| extra.past.iter().rev());
+    past.take_while(|past| past.attempt == job.attempt).count()
 }

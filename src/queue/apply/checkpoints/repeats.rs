@@ -12,7 +12,14 @@ use crate::jobs::next_step::NextStep;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{JobId, Level, Millis};
+use crate::types::{Fence, JobId, Level, Millis};
+
+/// Releases in a row after which a sealed attempt is still repeated at once.
+const PROMPT_REPEATS_MAX: usize = 3;
+
+/// The delays after further releases, of which the last recurs. Interruptions are free, so a worker
+/// that releases every sealed attempt would otherwise spin until the wait ends.
+const RELEASE_DELAYS_MS: [u64; 5] = [1000, 10_000, 60_000, 600_000, 3_600_000];
 
 impl Machine {
     pub(in crate::queue) fn repeats_lost_attempts(&self) -> bool {
@@ -20,8 +27,14 @@ impl Machine {
     }
 
     /// Returns whether a report interrupts a running attempt that must be repeated.
-    pub(in crate::queue) fn interrupts_sealed_attempt(&self, job: &Job, next: NextStep) -> bool {
+    pub(in crate::queue) fn interrupts_sealed_attempt(
+        &self,
+        job: &Job,
+        fence: Fence,
+        next: NextStep,
+    ) -> bool {
         next == NextStep::Interrupted
+            && job.fence() == Some(fence)
             && job.status == Status::Running
             && self.repeats_lost_attempts()
     }
@@ -35,6 +48,24 @@ impl Machine {
     ) -> Option<Millis> {
         let (_, name) = job.signals()?.latest.sealed.as_ref()?;
         self.hold_until_wait_ends_or(job, job.find_wait(name)?.1, retry_ms)
+    }
+
+    /// Requeues a running attempt that was released beside its open wait, at no cost to the job.
+    pub(in crate::queue) fn repeat_released_attempt(&mut self, id: JobId, why: Option<&str>) {
+        let Some(job) = self.jobs.get(&id) else { return };
+        let past = job.extra.iter().flat_map(|extra| extra.past.iter().rev());
+        let releases = past.take_while(|past| past.attempt == job.attempt).count();
+        let excess = releases
+            .checked_sub(PROMPT_REPEATS_MAX)
+            .filter(|_| job.last_attempt_reached_unresolved_wait());
+        let delay_ms = excess.and_then(|at| RELEASE_DELAYS_MS.get(at).or(RELEASE_DELAYS_MS.last()));
+        let retry_ms = Millis(self.now.0.saturating_add(delay_ms.copied().unwrap_or(0)));
+        let held_ms = self.hold_before_repeat(job, Some(retry_ms)).filter(|at| *at > self.now);
+        self.requeue_same_attempt(id, why, None);
+        self.seal_for_repeat(id);
+        if held_ms.is_some() {
+            self.change_job(id, |job| job.with_extra(|extra| extra.held_ms = held_ms));
+        }
     }
 
     /// Seals the last attempt of a job that was just requeued beside its open wait. This cannot

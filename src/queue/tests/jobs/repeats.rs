@@ -169,6 +169,21 @@ fn interruption_of_a_repeat_is_free_until_the_wait_is_over() {
 }
 
 #[test]
+fn worker_that_releases_every_sealed_attempt_does_not_spin() {
+    let mut rig = running(0);
+    let mut delays_s = Vec::new();
+    for _ in 0..10 {
+        assert_eq!(wait(&mut rig, "go"), Open);
+        interrupt(&mut rig);
+        let delay_ms = rig.job(1).held_ms().map_or(0, |at| at.since(rig.machine.now()));
+        delays_s.push(delay_ms / 1000);
+        pass_time(&mut rig, delay_ms);
+        start(&mut rig);
+    }
+    assert_eq!(delays_s, [0, 0, 0, 1, 10, 60, 600, 3600, 3600, 3600]);
+}
+
+#[test]
 fn signal_ends_the_backoff_of_a_repeat() {
     let mut rig = running(5);
     assert_eq!(wait(&mut rig, "go"), Open);
