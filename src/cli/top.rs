@@ -369,7 +369,9 @@ fn describe_waits(session: &Session) -> Option<String> {
     };
     let WaitCounts { waiting, sleeping, .. } = page.counts;
     (waiting + sleeping > 0).then(|| {
-        format!("of the pending jobs: {waiting} waiting for a signal, {sleeping} sleeping")
+        format!(
+            "of the pending jobs: {waiting} waiting for a signal or a child, {sleeping} sleeping"
+        )
     })
 }
 

@@ -13,7 +13,7 @@ use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::owner_filter::report_skipped_jobs;
 use crate::cli::support::session::Session;
 use crate::client::bulk_changes::ChangeCounts;
-use crate::format::display::{plain, with_thousands_separators};
+use crate::format::display::{format_job_count, plain, with_thousands_separators};
 use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{
     WorkflowChangedShape, WorkflowShape, format_counts, format_stale_input_notice,
@@ -188,6 +188,10 @@ fn print_workflow(workflow: &Workflow, session: &Session, out: &mut Out) -> Resu
     }
     table.write(out, true)?;
     out.flush()?;
+    if !workflow.abandoned.is_empty() {
+        let count = format_job_count(workflow.abandoned.len() as u64);
+        narrate(&format!("A retry skips {count} that a parent has given up on."));
+    }
     if workflow.omitted_stages > 0 {
         narrate(&format!(
             "{} more stages are not shown.",

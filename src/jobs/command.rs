@@ -636,6 +636,9 @@ pub enum Outcome {
     Ticked,
     QueueChanged(QueueOutcome),
     Retried(Vec<RetryOutcome>),
+    /// Like `Retried`, for a restart that has left out children of restarted jobs. Those are
+    /// [`RetryOutcome::Refused`], although they have failed or were cancelled.
+    PartlyRestarted(Vec<RetryOutcome>),
     /// The outcome of any command that changes jobs and returns no data, such as
     /// [`Command::RunNow`].
     JobsChanged(Vec<Result<(), ChangeError>>),

@@ -49,6 +49,9 @@ pub(super) fn reply_for_outcome(outcome: &Outcome, machine: &Machine) -> Option<
         }
         Outcome::QueueChanged(result) => queue_change_reply(result),
         Outcome::Retried(results) => Reply::Retried(results.iter().map(result_of_retry).collect()),
+        Outcome::PartlyRestarted(results) => {
+            Reply::Retried(results.iter().map(result_of_restart).collect())
+        }
         Outcome::JobsChanged(results) => {
             Reply::Retried(results.iter().map(result_of_job_change).collect())
         }
@@ -349,6 +352,16 @@ pub(super) fn queue_change_reply(outcome: &QueueOutcome) -> Reply {
     }
 }
 
+fn result_of_restart(outcome: &RetryOutcome) -> Result<(), Refusal> {
+    if matches!(outcome, RetryOutcome::Refused(Status::Failed | Status::Cancelled)) {
+        return Err(Refusal::failed_precondition(
+            "its parent was restarted, and calls a new child: to run this one too, retry it without \
+             a restart",
+        ));
+    }
+    result_of_retry(outcome)
+}
+
 pub(super) fn result_of_retry(outcome: &RetryOutcome) -> Result<(), Refusal> {
     match outcome {
         RetryOutcome::Retried => Ok(()),
@@ -432,10 +445,11 @@ fn result_of_bulk_job(action: Action, why: Rejection, machine: &Machine) -> Resu
         Rejection::Cycle(other) => result_of_retry(&RetryOutcome::Cycle(other)),
         Rejection::Status(status) => match action {
             Action::Cancel => result_of_cancel(&CancelOutcome::Ended(status)).map(drop),
+            Action::Restart | Action::RestartIgnoringAfter => {
+                result_of_restart(&RetryOutcome::Refused(status))
+            }
             Action::Retry
             | Action::RetryIgnoringAfter
-            | Action::Restart
-            | Action::RestartIgnoringAfter
             | Action::RetryKeepingWaits
             | Action::RetryKeepingWaitsIgnoringAfter => {
                 result_of_retry(&RetryOutcome::Refused(status))

@@ -242,7 +242,7 @@ impl Reply {
             }
             Self::RetryChecked(it) => {
                 (1 + it.waits.len()) * ITEM_OVERHEAD_BYTES
-                    + (it.abandoned.len() + it.kept.len()) * RESULT_BYTES
+                    + (it.abandoned.len() + it.kept.len() + it.cancelled.len()) * RESULT_BYTES
             }
             Self::UnusedOutputFiles(attempts) => (1 + attempts.len()) * RESULT_BYTES,
             Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),

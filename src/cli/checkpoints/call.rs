@@ -104,7 +104,7 @@ pub(in crate::cli) fn run(
         Some(ChildStatus::Purged) => Err(call.fail(&purged_child_error(name, child))),
         Some(status @ (ChildStatus::Failed | ChildStatus::Cancelled)) => {
             let error = plain(&outcome.child_error.unwrap_or_default());
-            narrate(&format!("raftq: child {child} is {}: {error}", status.as_str()));
+            narrate(&format!("raftq: child {child} {}: {error}", status.as_verb()));
             Ok(Exit::JobFailed.code())
         }
         Some(ChildStatus::Completed) => {

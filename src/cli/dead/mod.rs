@@ -624,7 +624,7 @@ fn exclude_unwanted_children(
         |it: &&FailedJob| it.job.options().parent().or(it.job.options().batch).is_some();
     let linked: Vec<JobId> = dead.iter().filter(is_linked).map(|it| it.job.id).collect();
     let check = crate::tasks::block_on(session.async_client().check_retry(&linked));
-    let unwanted = session.told(check, Effect::Reads)?.unwanted_jobs(keeps);
+    let unwanted = session.told(check, Effect::Reads)?.unwanted_failed_jobs(keeps);
     dead.retain(|it| !unwanted.contains(&it.job.id));
     report_skipped_children(&Vec::from_iter(unwanted));
     Ok(())

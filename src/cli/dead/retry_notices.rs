@@ -25,7 +25,7 @@ impl RetryNotices {
 
     /// Prints each notice once, for all of the jobs that were retried.
     pub(in crate::cli) fn report(self, is_retried: impl Fn(JobId) -> bool) {
-        let RetryCheck { mut waits, abandoned, kept: _ } = self.0;
+        let RetryCheck { mut waits, abandoned, .. } = self.0;
         waits.retain(|(id, _)| is_retried(*id));
         if let [(id, name), others @ ..] = waits.as_slice() {
             let name = plain(name);

@@ -101,6 +101,7 @@ impl Client {
             all.waits.extend(check.waits);
             all.abandoned.extend(check.abandoned);
             all.kept.extend(check.kept);
+            all.cancelled.extend(check.cancelled);
         }
         Ok(all)
     }

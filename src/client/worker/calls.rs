@@ -34,7 +34,7 @@ pub enum CallError {
         job_id: JobId,
     },
     /// The child failed or was cancelled.
-    #[error("child {job_id} is {}: {error}", status.as_str())]
+    #[error("child {job_id} {}: {error}", if *status == Status::Failed { "failed" } else { "was cancelled" })]
     #[non_exhaustive]
     ChildFailed {
         /// The child, or the array of all children.

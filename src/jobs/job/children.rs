@@ -25,8 +25,18 @@ pub(crate) enum ChildStatus {
     Purged,
 }
 
-#[cfg(any(feature = "json", feature = "server"))]
+#[cfg(feature = "server")]
 impl ChildStatus {
+    /// Returns the predicate of a sentence about the child.
+    pub(crate) fn as_verb(self) -> &'static str {
+        match self {
+            Self::Completed => "completed",
+            Self::Failed => "failed",
+            Self::Cancelled => "was cancelled",
+            Self::Purged => "was purged",
+        }
+    }
+
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Completed => "completed",
@@ -102,10 +112,20 @@ pub struct RetryCheck {
     /// The jobs that an ancestor needs only if its retry starts its last wait again.
     #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) kept: Vec<JobId>,
+    /// The jobs that have a cancelled ancestor.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cancelled: Vec<JobId>,
 }
 
 impl RetryCheck {
-    /// Returns the jobs that a repair of many jobs must not run, because no parent would read their
+    /// Returns the jobs that a repair of failed jobs must not run. It leaves cancelled jobs alone, so
+    /// those would not read their children's results either.
+    #[cfg(feature = "server")]
+    pub(crate) fn unwanted_failed_jobs(&self, keeps: KeptProgress) -> BTreeSet<JobId> {
+        self.unwanted_jobs(keeps).into_iter().chain(self.cancelled.iter().copied()).collect()
+    }
+
+    /// Returns the jobs that a repair of a workflow must not run, because no parent would read their
     /// results.
     pub(crate) fn unwanted_jobs(&self, keeps: KeptProgress) -> BTreeSet<JobId> {
         let kept = self.kept.iter().filter(|_| keeps != KeptProgress::Steps);

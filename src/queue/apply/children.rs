@@ -21,6 +21,9 @@ use crate::queue::machine::Machine;
 use crate::queue::signals::{CHILD_ERROR_BYTES_MAX, ChildOutcome};
 use crate::types::JobId;
 
+/// A restart looks this far up for a restarted ancestor, which bounds the work of its entry.
+const ANCESTORS_MAX: usize = 32;
+
 impl Job {
     /// Returns whether the job has ever had a child.
     pub(crate) fn is_parent(&self) -> bool {
@@ -34,6 +37,11 @@ impl Job {
         self.options().parent() == Some(parent.id) && parent.sequence < self.sequence
     }
 
+    /// Returns whether the job was restarted after it had submitted this child.
+    pub(in crate::queue) fn has_disowned(&self, child: &Self) -> bool {
+        self.constraints().children_from.is_some_and(|first| child.sequence < first.get())
+    }
+
     /// Adds the failure of the last call to an attempt's error, unless that names the child. A
     /// script reports only its exit code.
     pub(super) fn with_failed_call(&self, end: End) -> End {
@@ -45,7 +53,7 @@ impl Job {
         };
         let fate = match &call.outcome {
             None => "did not finish in time".into(),
-            Some(ChildOutcome { status, error }) => format!("is {}: {error}", status.as_str()),
+            Some(ChildOutcome { status, error }) => format!("{}: {error}", status.as_verb()),
         };
         let note = format!("; its child {} {}", call.child, fate.trim_end_matches([':', ' ']));
         let error = [truncate(error, ERROR_BYTES_MAX - note.len()), &note].concat();
@@ -128,6 +136,17 @@ impl Machine {
         if self.jobs.get(&id).is_some_and(|job| job.is_parent()) {
             self.set_first_child_sequence(id, self.next_sequence);
         }
+    }
+
+    /// Returns whether an ancestor was restarted, and so calls a new job in place of this one. A
+    /// restart of a whole workflow would otherwise run both.
+    pub(super) fn was_replaced_by_restart(&self, job: &Job) -> bool {
+        let link = |job| {
+            let child = self.array_of(job).unwrap_or(job);
+            Some((self.parent_of(child)?, child))
+        };
+        let links = std::iter::successors(link(job), |(parent, _)| link(parent));
+        links.take(ANCESTORS_MAX).any(|(parent, child)| parent.has_disowned(child))
     }
 
     fn set_first_child_sequence(&mut self, id: JobId, sequence: u64) {

@@ -178,8 +178,7 @@ impl Machine {
         }
         // The job would be waiting if its attempt had ended a moment earlier, so this is free.
         if job.runs_beside_open_wait() {
-            self.requeue_same_attempt(id, why, None);
-            return self.seal_for_repeat(id);
+            return self.repeat_released_attempt(id, why);
         }
         let interrupted = self.interruptions_after_release(job);
         if let Some(max) = job.options().interruptions.filter(|max| interrupted > *max) {
@@ -268,7 +267,6 @@ impl Machine {
             }
             if keeps == KeptProgress::Nothing || is_planted(Bug::RetryDiscardsSteps) {
                 self.discard_checkpoints(*id);
-                self.disown_children(*id);
             }
         }
         outcomes.sort_unstable_by_key(|(at, ..)| *at);
@@ -317,6 +315,9 @@ impl Machine {
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
+        if keeps == KeptProgress::Nothing && self.was_replaced_by_restart(&job) {
+            return RetryOutcome::Refused(job.status);
+        }
         if keeps != KeptProgress::Nothing
             && self.would_retry_use_stale_checkpoints(&job, ignores_after)
         {
@@ -352,6 +353,9 @@ impl Machine {
             unmet.unfinished | unmet.failed,
             RetryMode { ignores_after, keeps },
         );
+        if keeps == KeptProgress::Nothing {
+            self.disown_children(id);
+        }
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;
         }

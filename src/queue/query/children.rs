@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::jobs::access::Pass;
+use crate::jobs::checkpoints::JobCheckpoints;
 use crate::jobs::job::Status;
 use crate::jobs::job::children::RetryCheck;
 use crate::jobs::job::record::JobRecord;
@@ -28,8 +29,8 @@ pub(crate) enum Demand {
 #[derive(Debug)]
 pub(crate) struct Demands<'a> {
     machine: &'a Machine,
-    /// By sequence number.
-    known: BTreeMap<u64, Demand>,
+    /// By sequence number, the demand and whether an ancestor is cancelled.
+    known: BTreeMap<u64, (Demand, bool)>,
 }
 
 impl<'a> Demands<'a> {
@@ -37,34 +38,40 @@ impl<'a> Demands<'a> {
         Self { machine, known: BTreeMap::new() }
     }
 
-    pub(crate) fn of(&mut self, mut job: &'a Job) -> Demand {
+    pub(crate) fn of(&mut self, job: &'a Job) -> Demand {
+        self.demand_and_cancellation(job).0
+    }
+
+    fn demand_and_cancellation(&mut self, mut job: &'a Job) -> (Demand, bool) {
         let mut descent = Vec::new();
         // A parent is older than its child, so this ends.
-        let mut demand = loop {
+        let (mut demand, mut is_cancelled) = loop {
             let child = self.machine.array_of(job).unwrap_or(job);
             if child.options().parent().is_none() {
-                break Demand::Wanted;
+                break (Demand::Wanted, false);
             }
             if let Some(known) = self.known.get(&child.sequence) {
                 break *known;
             }
             // A purged parent can never read the result.
-            let Some(parent) = self.machine.parent_of(child) else { break Demand::Abandoned };
-            descent.push((child.sequence, parent.demand_for(child)));
+            let Some(parent) = self.machine.parent_of(child) else {
+                break (Demand::Abandoned, false);
+            };
+            descent.push((parent, child));
             job = parent;
         };
-        for (sequence, own) in descent.into_iter().rev() {
-            demand = demand.max(own);
-            self.known.insert(sequence, demand);
+        for (parent, child) in descent.into_iter().rev() {
+            demand = demand.max(parent.demand_for(child));
+            is_cancelled |= parent.status == Status::Cancelled;
+            self.known.insert(child.sequence, (demand, is_cancelled));
         }
-        demand
+        (demand, is_cancelled)
     }
 }
 
 impl Job {
     fn demand_for(&self, child: &Self) -> Demand {
-        let first = self.constraints().children_from;
-        if self.status == Status::Completed || first.is_some_and(|it| child.sequence < it.get()) {
+        if self.status == Status::Completed || self.has_disowned(child) {
             return Demand::Abandoned;
         }
         let call = self.signal_records().iter().rfind(|it| it.child() == Some(child.id));
@@ -96,11 +103,17 @@ impl Machine {
         self.parent_of(self.array_of(job).unwrap_or(job))
     }
 
+    pub(crate) fn is_abandoned(&self, job: &Job) -> bool {
+        Demands::new(self).of(job) == Demand::Abandoned
+    }
+
     pub(crate) fn check_retry<'a>(&'a self, jobs: impl Iterator<Item = &'a Job>) -> RetryCheck {
         let (mut check, mut demands) = (RetryCheck::default(), Demands::new(self));
         for job in jobs {
             check.waits.extend(job.wait_reopened_by_retry().map(|name| (job.id, name.into())));
-            match demands.of(job) {
+            let (demand, is_cancelled) = demands.demand_and_cancellation(job);
+            check.cancelled.extend(is_cancelled.then_some(job.id));
+            match demand {
                 Demand::Wanted => {}
                 Demand::UnlessWaitsAreKept => check.kept.push(job.id),
                 Demand::Abandoned => check.abandoned.push(job.id),
@@ -151,6 +164,19 @@ impl Machine {
             (wait.child, wait.child_error) = (None, None);
         }
         is_hidden
+    }
+
+    /// Removes the children that `pass` cannot read from a job's steps and waits.
+    pub(crate) fn hide_unreadable_calls(&self, pass: &Pass, listing: &mut JobCheckpoints) {
+        let waits = self.jobs.get(&listing.id).map_or(&[][..], |job| job.signal_records());
+        for call in
+            waits.iter().filter(|it| it.child().is_some_and(|id| !self.may_read_link(pass, id)))
+        {
+            listing.checkpoints.retain(|it| *it.name != *call.name);
+        }
+        for wait in &mut listing.signals {
+            self.hide_unreadable_child(pass, wait);
+        }
     }
 
     /// Removes the linked jobs that `pass` cannot read from a record.

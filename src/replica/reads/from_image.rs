@@ -72,9 +72,7 @@ fn hide_unreadable_links(machine: &Machine, request: &Request, pass: &Pass, repl
             }
         }
         Reply::Checkpoints(listing) if !is_for_attempt => {
-            for wait in &mut listing.signals {
-                machine.hide_unreadable_child(pass, wait);
-            }
+            machine.hide_unreadable_calls(pass, listing)
         }
         _ => {}
     }

@@ -160,6 +160,8 @@ impl<W> Replica<W> {
                         && job.body.here().is_some()
                         && job.on_disk_output_len() == 0
                         && !(wants_record && (job.has_checkpoints() || job.has_waits_or_signals()))
+                        // Only the session knows whether the caller may see the parent.
+                        && !(wants_record && self.machine.caller_of(job).is_some())
                 };
                 if !self.machine.job(*id).is_none_or(is_short) {
                     return self.respond_from_image(waiter, request);

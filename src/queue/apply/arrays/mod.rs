@@ -10,8 +10,8 @@ mod spares;
 
 use std::collections::BTreeSet;
 
-use crate::jobs::bulk::RetryMode;
-use crate::jobs::command::{ChangeError, Event, Outcome};
+use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::command::{ChangeError, Event, Outcome, RetryOutcome};
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::{NewJob, Status};
@@ -84,7 +84,14 @@ impl Machine {
         events: &mut Vec<Event>,
     ) -> Outcome {
         let Some(array) = self.find_array_listed_without_elements(ids) else {
-            return Outcome::Retried(self.retry_jobs(ids, mode, events));
+            let outcomes = self.retry_jobs(ids, mode, events);
+            let is_left_out = |it: &RetryOutcome| {
+                matches!(it, RetryOutcome::Refused(Status::Failed | Status::Cancelled))
+            };
+            return match mode.keeps == KeptProgress::Nothing && outcomes.iter().any(is_left_out) {
+                true => Outcome::PartlyRestarted(outcomes),
+                false => Outcome::Retried(outcomes),
+            };
         };
         let reason = format!(
             "{NEEDS_ELEMENTS}, so no job was retried: add those of {array}, or use `raftq dead \

@@ -188,8 +188,8 @@ fn signal_value_for_job(job: &Job, signal: &NewSignal) -> Result<Bytes, SignalEr
         (Kind::Payload, Some(json)) => json,
         // A value that the task cannot parse would fail the job.
         (Kind::Payload, None) if job.options().meta.get("task").is_some() => {
-            let text = "a task receives JSON: send for example true, 42 or \"text\" with its \
-                        quotes, which is '\"text\"' in a shell";
+            let text = "a task receives JSON: send true for yes, false for no, or another value \
+                        such as 42 or \"text\" with its quotes";
             return Err(SignalError::Invalid(text.into()));
         }
         (Kind::Command | Kind::Payload, _) => &signal.text,

@@ -1,6 +1,7 @@
 //! Child jobs: links, waits, retention, repairs and rights.
 
 use crate::jobs::access::{By, KeyChange, NewToken, Role};
+use crate::jobs::bulk::KeptProgress;
 use crate::jobs::checkpoints::Operation;
 use crate::jobs::command::{Command, Limits, Outcome, RetryOutcome, SubmitOutcome, Untied};
 use crate::jobs::command_setup::Setup;
@@ -335,6 +336,32 @@ fn repair_skips_the_children_that_a_parent_has_given_up_on() {
         let repaired = [CHILD, 3].map(|number| retryable(&rig).contains(&id(number)));
         assert_eq!(repaired, [expected != Demand::Abandoned; 2]);
     }
+}
+
+#[test]
+fn restart_of_a_workflow_runs_no_old_descendant() {
+    let mut rig = parent_with_child();
+    rig.submit(command_with(3, child_options(CHILD)));
+    [3, CHILD].into_iter().for_each(|number| rig.run(number, false));
+    assert_eq!(outcome(&mut rig), Some(Failed));
+    rig.finish(PARENT, false);
+    let refused = RetryOutcome::Refused(Status::Failed);
+    assert_eq!(
+        rig.apply(Command::RestartJob(vec![id(3), id(CHILD), id(PARENT)], false)),
+        Outcome::PartlyRestarted(vec![refused, refused, RetryOutcome::Retried])
+    );
+    assert_eq!(rig.retry(CHILD), RetryOutcome::Retried);
+}
+
+#[test]
+fn child_of_a_cancelled_parent_is_repaired_only_with_its_workflow() {
+    let mut rig = parent_with_child();
+    suspend(&mut rig);
+    rig.cancel(PARENT);
+    rig.run(CHILD, false);
+    let check = rig.machine.check_retry([rig.job(CHILD)].into_iter());
+    assert!(check.unwanted_failed_jobs(KeptProgress::Steps).contains(&id(CHILD)));
+    assert_eq!(retryable(&rig), [id(PARENT), id(CHILD)]);
 }
 
 #[test]

@@ -239,7 +239,10 @@ fn failed_step_beside_a_wait_uses_the_retries_and_keeps_the_deadline() {
         rig.advance_clock(backoff_ms * 3 / 4);
         assert_eq!(rig.machine.wait_counts(None).waiting, 1);
         rig.advance_clock(backoff_ms / 2);
-        assert_eq!(rig.machine.wait_counts(None), WaitCounts { waiting: 1, sleeping: 0, ready: 1 });
+        assert_eq!(
+            rig.machine.wait_counts(None),
+            WaitCounts { waiting: 1, ready: 1, ..WaitCounts::default() }
+        );
         assert_eq!(rig.machine.wait_ended_at(rig.job(1)), None);
         assert_eq!(resume(&mut rig, SIGNAL), Open);
     }
@@ -296,7 +299,11 @@ fn job_counts_as_waiting_until_it_is_woken_or_cancelled() {
                 .map(|it| rig.machine.wait_counts(it))
         };
         let (one, none) = (
-            WaitCounts { waiting: (!sleep).into(), sleeping: sleep.into(), ready: 0 },
+            WaitCounts {
+                waiting: (!sleep).into(),
+                sleeping: sleep.into(),
+                ..WaitCounts::default()
+            },
             WaitCounts::default(),
         );
         assert_eq!(counts(&rig), [one, one, none]);

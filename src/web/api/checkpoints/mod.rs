@@ -13,6 +13,7 @@ use crate::format::shapes::checkpoints::CheckpointShape;
 use crate::format::shapes::signals::SignalShape;
 use crate::format::{schema, values};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
+use crate::net::replica_queries;
 use crate::types::{Fence, JobId};
 use crate::web::api::jobs::{Empty, prefers};
 use crate::web::api::responses::Json;
@@ -37,7 +38,15 @@ pub(super) async fn list(mut call: Call) -> Result<Json<CheckpointsShape>, Refus
     let (id, fence) = (call.name()?, call.query.by("fence", values::number)?.map(Fence));
     call.query.end()?;
     let read = Request::ReadCheckpoints { id, fence, name: None };
-    let Reply::Checkpoints(all) = call.ask(read).await? else { return Err(misplaced()) };
+    let Reply::Checkpoints(mut all) = call.ask(read).await? else { return Err(misplaced()) };
+    if fence.is_none() && call.pass.is_bound() {
+        let pass = call.pass.clone();
+        all = replica_queries::look(&call.ctx, move |look| {
+            look.machine.hide_unreadable_calls(&pass, &mut all);
+            all
+        })
+        .await?;
+    }
     let checkpoints = all.checkpoints.iter().map(CheckpointShape::with_value).collect();
     let signals = all.signals.iter().map(SignalShape::with_value).collect();
     Ok(Json::new(&CheckpointsShape { checkpoints, signals }))

@@ -56,6 +56,7 @@ pub(super) fn page_content(
                 (failure_box::render_for_job(frame, job))
                 (render_failed_elements_by_error(seen, frame, job, members))
                 @if job.status == Status::Pending { (wait_reasons::render_section(seen, frame, job)) }
+                (job_relations::render_parent_and_children(seen, frame, job))
                 (job_relations::render_dependents(seen, frame, job))
                 (batch_members::render_members(seen, frame, job.id, members, "Elements"))
             }
@@ -86,6 +87,7 @@ fn action_buttons(
     let (id, state) = (job.id.to_string(), State::from_job(job));
     let may_retry = Operation::Retry.applies_to(state) || members.failed > 0;
     let label = match seen.machine.jobs_failed_because_of(&[job]).len() as u64 {
+        _ if seen.machine.is_abandoned(job) => "Retry anyway".into(),
         0 => "Retry what failed".into(),
         others => {
             format!("Retry what failed, and {}", format_count(others, "dependent", "dependents"))

@@ -111,7 +111,7 @@ fn page_content(
         }
         div .columns {
             div {
-                @if is_in_workflow { (workflow_card(frame, job, is_stalled)) }
+                @if is_in_workflow { (workflow_card(seen, frame, job, is_stalled)) }
                 @if let Some(cause) = cause {
                     (failure_box::render_for_other_job(frame, cause, "An earlier job did not complete"))
                 }
@@ -191,13 +191,14 @@ fn action_buttons(
 }
 
 /// Links to the job's workflow. Retrying only the job would leave the later jobs failed.
-fn workflow_card(frame: &PageContext, job: &Job, is_stalled: bool) -> Markup {
+fn workflow_card(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_stalled: bool) -> Markup {
     html! {
         div #workflow .card .title {
             span { "This job is part of a workflow." }
             div .actions {
                 a .button href=(workflow_url(frame, job.id)) { "View workflow" }
-                @if frame.may_change(job) && (is_stalled || Operation::Retry.applies_to_job(job)) {
+                @let is_repairable = Operation::Retry.applies_to_job(job) && !seen.machine.is_abandoned(job);
+                @if frame.may_change(job) && (is_stalled || is_repairable) {
                     @let id = job.id.to_string();
                     (primary_confirm_button(
                         frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]
