@@ -6,12 +6,18 @@
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{SendOptions, WaitRequest};
 use crate::jobs::options::Options;
+use crate::queue::machine::Machine;
+use crate::sim::faults::FaultAction;
+use crate::sim::scenarios::random_requests::QUEUE;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level};
 use crate::wire::message::Request;
 
 const REQUESTS: usize = 300;
+
+/// Each fault picks a worker at random, so several are likely to reach the job's worker.
+const WORKER_FAULTS: usize = 4;
 
 /// Requests concern only this many of the latest jobs, so that they often coincide.
 const RECENT_JOBS: usize = 3;
@@ -24,7 +30,26 @@ const ROUNDS: [&str; 4] = ["first", "second", "third", SIGNAL];
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
+    lose_attempts_beside_waits(scenario)?;
     [false, true].into_iter().try_for_each(|is_conversation| run_jobs(scenario, is_conversation))
+}
+
+/// Kills or pauses the workers of jobs whose waits are open, which random faults rarely do.
+fn lose_attempts_beside_waits(scenario: &mut Scenario) -> Result<(), Violation> {
+    let retries = scenario.rng.u32(0..2);
+    let id = scenario.submit_sleep(QUEUE, 500, Options { retries, ..Options::default() })?;
+    let running_fence =
+        |machine: &Machine| machine.job(id).filter(|job| job.status == Status::Running)?.fence();
+    scenario.wait_until("the job to start", &|machine| running_fence(machine).is_some())?;
+    let fence = scenario.world.leader_machine().and_then(running_fence);
+    let fence = fence.ok_or("the job has stopped; expected it to run")?;
+    scenario.call_leader(Request::waiting(WaitRequest::new((id, fence), SIGNAL, 5000, 1), None))?;
+    for _ in 0..WORKER_FAULTS {
+        scenario.world.inject_fault(FaultAction::Worker { seed: scenario.rng.u64(..) });
+    }
+    scenario.world.schedule_actor_run();
+    scenario.wait_until("the attempt to end", &|machine| running_fence(machine) != Some(fence))?;
+    scenario.send_random_requests(REQUESTS / 5, &mut |it| random_request(it, &[id], false))
 }
 
 /// In a conversation, all waits are short rounds of one signal, so that a job gets through several.
