@@ -179,7 +179,7 @@ pub use crate::{
 #[cfg(feature = "json")]
 #[doc(inline)]
 pub use crate::client::{
-    fan_in::SubmittedFanIn, json::ResultError, task::Task, worker::calls::CallError,
+    fan_in::SubmittedFanIn, json::ResultError, task::Task, worker::call_error::CallError,
     worker::checkpoints::Cursor,
 };
 

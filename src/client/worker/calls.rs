@@ -11,6 +11,7 @@ use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::job::{Job, new_id};
 use crate::client::json::decode;
+use crate::client::worker::call_error::CallError;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::jobs::command_setup::Setup;
@@ -21,30 +22,6 @@ use crate::jobs::job::children::{
 use crate::jobs::job::{NewJob, Status};
 use crate::types::JobId;
 use crate::wire::message::{Code, Reply, Request};
-
-/// Why a [call](Context::call) has no result. Passing it on with `?` fails the job without a retry.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum CallError {
-    /// The child did not finish in time. It keeps running.
-    #[error("child {job_id} did not finish in time")]
-    #[non_exhaustive]
-    TimedOut {
-        /// The child, or the array of all children.
-        job_id: JobId,
-    },
-    /// The child failed or was cancelled.
-    #[error("child {job_id} {}: {error}", if *status == Status::Failed { "failed" } else { "was cancelled" })]
-    #[non_exhaustive]
-    ChildFailed {
-        /// The child, or the array of all children.
-        job_id: JobId,
-        /// Failed or cancelled.
-        status: Status,
-        /// The start of the child's error.
-        error: String,
-    },
-}
 
 impl Context {
     /// Submits `child` once, and returns its result as JSON. Requires cluster level 13.

@@ -119,7 +119,7 @@ impl<E: Into<BoxError>> From<E> for Failure {
         let error = error.into();
         // Every retry would get the same outcome.
         #[cfg(feature = "json")]
-        if error.is::<crate::client::worker::calls::CallError>() {
+        if error.is::<crate::client::worker::call_error::CallError>() {
             return Self::final_(error);
         }
         Self::new(error)

@@ -1,7 +1,9 @@
 //! The library worker, which runs Rust handlers for payload jobs.
 
 #[cfg(feature = "json")]
-pub(crate) mod calls;
+pub(crate) mod call_error;
+#[cfg(feature = "json")]
+mod calls;
 #[cfg(feature = "json")]
 mod caught_steps;
 #[cfg(feature = "json")]

@@ -5,7 +5,6 @@ mod atomic_submit;
 mod bulk;
 mod change_feed;
 mod checkpoints;
-mod children;
 mod corrections;
 pub(super) mod cron_outcomes;
 mod crons;

@@ -1,5 +1,6 @@
 //! Saves, claims and discards checkpoints, from [`crate::types::Level::RESILIENCE`] on.
 
+mod children;
 mod repeats;
 mod signals;
 pub(super) mod stale_inputs;

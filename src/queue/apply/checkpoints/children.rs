@@ -44,7 +44,7 @@ impl Job {
 
     /// Adds the failure of the last call to an attempt's error, unless that names the child. A
     /// script reports only its exit code.
-    pub(super) fn with_failed_call(&self, end: End) -> End {
+    pub(in crate::queue) fn with_failed_call(&self, end: End) -> End {
         let name = self.signals().and_then(|it| it.latest.timed_out.as_ref());
         let call = name.and_then(|name| self.find_wait(name)?.1.call.as_deref());
         let error = end.error.as_deref().unwrap_or_default();
@@ -76,7 +76,11 @@ impl Machine {
     }
 
     /// Returns the reason why a new job cannot be the child of `id`, if there is one.
-    pub(super) fn child_rejection(&self, new: &NewJob, id: JobId) -> Option<SubmitOutcome> {
+    pub(in crate::queue) fn child_rejection(
+        &self,
+        new: &NewJob,
+        id: JobId,
+    ) -> Option<SubmitOutcome> {
         let Some(parent) = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id)) else {
             return Some(SubmitOutcome::Untied(Untied::NoParent(id)));
         };
@@ -95,7 +99,7 @@ impl Machine {
     }
 
     /// Returns an error message if `array` is a child, and cannot have this element.
-    pub(super) fn invalid_element_of_call_error(
+    pub(in crate::queue) fn invalid_element_of_call_error(
         &self,
         array: &Job,
         new: &NewJob,
@@ -125,14 +129,14 @@ impl Machine {
     }
 
     /// Makes retention keep a job's children. `sequence` is that of a new child.
-    pub(super) fn mark_as_parent(&mut self, id: JobId, sequence: u64) {
+    pub(in crate::queue) fn mark_as_parent(&mut self, id: JobId, sequence: u64) {
         if self.jobs.get(&id).is_some_and(|job| !job.is_parent()) {
             self.set_first_child_sequence(id, sequence);
         }
     }
 
     /// Records that a restarted job has given up on all of its children.
-    pub(super) fn disown_children(&mut self, id: JobId) {
+    pub(in crate::queue) fn disown_children(&mut self, id: JobId) {
         if self.jobs.get(&id).is_some_and(|job| job.is_parent()) {
             self.set_first_child_sequence(id, self.next_sequence);
         }
@@ -140,7 +144,7 @@ impl Machine {
 
     /// Returns whether an ancestor was restarted, and so calls a new job in place of this one. A
     /// restart of a whole workflow would otherwise run both.
-    pub(super) fn was_replaced_by_restart(&self, job: &Job) -> bool {
+    pub(in crate::queue) fn was_replaced_by_restart(&self, job: &Job) -> bool {
         let link = |job| {
             let child = self.array_of(job).unwrap_or(job);
             Some((self.parent_of(child)?, child))
@@ -161,7 +165,11 @@ impl Machine {
             .is_none_or(|child| child.status.is_final() && !self.has_stopping_attempt(id))
     }
 
-    pub(super) fn outcome_of_child(&self, parent: &Job, id: JobId) -> Option<ChildOutcome> {
+    pub(in crate::queue) fn outcome_of_child(
+        &self,
+        parent: &Job,
+        id: JobId,
+    ) -> Option<ChildOutcome> {
         if !self.has_child_ended(parent, id) {
             return None;
         }
