@@ -27,7 +27,8 @@ const HOST = '127.0.0.1';
 const ARGUMENT = { text: 'x'.repeat(100) };
 const BODY = JSON.stringify(ARGUMENT);
 const STEPS = 10;
-const RESULTS = { empty: 0, steps: (STEPS * (STEPS - 1)) / 2 };
+const CHILDREN = Array.from({ length: 10 }, (_, i) => i);
+const RESULTS = { empty: 0, steps: (STEPS * (STEPS - 1)) / 2, parent: CHILDREN.join() };
 const FAILOVER_SECS_MAX = 15;
 const WAIT_MS = 60_000;
 const TICK_MS = 10; // The unit of /proc/PID/stat.
@@ -46,6 +47,11 @@ function raftqApp(addrs) {
   const tasks = {
     empty: app.task('empty', options, async () => 0),
     steps: app.task('steps', options, (_, job) => tenSteps((name, f) => job.step(name, f))),
+    child: app.task('child', options, async (i) => i),
+    parent: app.task('parent', options, async (_, job) => {
+      const children = CHILDREN.map((i) => tasks.child.with(i));
+      return (await job.callAll('children', children, { timeout: '1h' })).join();
+    }),
   };
   return { app, tasks };
 }
@@ -55,6 +61,11 @@ function serveRestate(port) {
   const handlers = {
     empty: async () => 0,
     steps: (context) => tenSteps((name, f) => context.run(name, f)),
+    child: async (_, i) => i,
+    parent: async (context) => {
+      const client = context.serviceClient({ name: 'jobs' });
+      return (await sdk.RestatePromise.all(CHILDREN.map((i) => client.child(i)))).join();
+    },
   };
   const services = [sdk.service({ name: 'jobs', handlers })];
   const handler = sdk.createEndpointHandler({ services });
@@ -355,7 +366,7 @@ async function measure(name, size, partitions) {
   };
 
   let jobs = 0;
-  for (const kind of ['empty', 'steps']) {
+  async function measureJobs(kind) {
     jobs += (await load(LEVELS.at(LEVELS.length >> 1), SECS * 0.75, job(kind))).count; // Warm-up.
     result[kind] = [];
     for (const level of LEVELS) {
@@ -366,6 +377,8 @@ async function measure(name, size, partitions) {
       jobs += cell.count;
     }
   }
+  await measureJobs('empty');
+  await measureJobs('steps');
   result.wait = await load(1, SECS, job('empty'));
   result.loaded = {
     jobs: jobs + result.wait.count,
@@ -373,6 +386,8 @@ async function measure(name, size, partitions) {
     anon: memory(nodes, 'RssAnon'),
     handler: memory([handler], 'VmRSS'),
   };
+
+  await measureJobs('parent');
 
   result.one = await load(1, SECS, system.submit);
   result.many = await load(64, SECS, system.submit);
@@ -439,6 +454,8 @@ function report(results, loadBefore) {
     ['(f) longest time without any acknowledgement, ms', kills((kill) => n(kill.gap))],
     ['(f) longest wait of one submit, ms', kills((kill) => n(kill.slowest))],
     ['(f) partitions that the killed node led', kills((kill) => kill.share ?? 'all')],
+    ...rates('g', 'parent', 'parents of ten children'),
+    ['(g) CPU ms per parent: all nodes / handler / client', (c) => list(...best(c.parent).cpu)],
     ['submits acknowledged, and counted again at the end', (c) => n(c.stored)],
   ];
   const title = (c) => `${c.name === 'raftq' ? 'raftq' : `Restate, ${c.partitions} partitions`}, ` +
