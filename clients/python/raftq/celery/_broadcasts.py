@@ -198,8 +198,9 @@ class Broadcaster:
 
     def _has_listeners(self, queue: str) -> bool:
         with self._lock:
-            for listener in list(filter(is_collected, self._listeners[queue])):
-                del self._listeners[queue][listener]
+            # A copy, because a finalizer that unsubscribes can run at any point.
+            for listener in filter(is_collected, list(self._listeners[queue])):
+                self.unsubscribe(queue, listener)
             if not self._listeners[queue]:
                 del self._listeners[queue]
             return queue in self._listeners

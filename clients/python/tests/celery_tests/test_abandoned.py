@@ -16,7 +16,8 @@ from celery_shop import make_app
 from celery_support import DEADLINE_S, HERE, Shop, unique, until, value
 from kombu.asynchronous import Hub
 from leaks import COUNT, in_threads, no_leaks
-from raftq.celery import _routing, _transport
+from raftq import Client
+from raftq.celery import _broadcasts, _routing, _transport
 
 # Creating a worker changes Celery's global state, so it needs its own process.
 IDLE_WORKER = """
@@ -99,7 +100,9 @@ class Abandoned(unittest.TestCase):
 
         def statuses():
             gc.collect()
-            return sorted(it["status"] for it in self.shop.client.list(queue=queue.name))
+            # The shared client's socket would count as a leak if it had to reconnect.
+            with Client(self.shop.addrs) as client:
+                return sorted(it["status"] for it in client.list(queue=queue.name))
 
         with no_celery_leaks():
             kept = queue(self.connect()).get()
@@ -136,6 +139,25 @@ class Abandoned(unittest.TestCase):
                     self.publish(queue, count)
                     drain(connection, bodies, count)
                 self.assertEqual(bodies, [1, 2])
+
+    def test_finalizer_closes_a_connection_in_the_reader_of_broadcasts(self):
+        is_collected, closed = _broadcasts.is_collected, threading.Event()
+
+        def close_and_check(listener):
+            """Stands for a collection, which any allocation can start."""
+            if not closed.is_set():
+                other.release()
+                closed.set()
+            return is_collected(listener)
+
+        with self.connect() as connection, self.connect() as other:
+            bodies = listen(connection, queue := self.queue("fanout", auto_delete=True), True)
+            listen(other, self.queue("fanout", auto_delete=True), True)
+            with mock.patch.object(_broadcasts, "is_collected", close_and_check):
+                self.publish(queue, 1)
+                self.assertTrue(closed.wait(DEADLINE_S))
+            self.publish(queue, 2)
+            self.assertEqual(drain(connection, bodies, 2), [1, 2])
 
     def test_event_loop_keeps_its_connection(self):
         hub, connection, queue = Hub(), self.connect(), self.queue()
