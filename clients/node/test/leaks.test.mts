@@ -81,6 +81,32 @@ for (const [name, [count, use]] of Object.entries(USES)) {
   });
 }
 
+test('an app in a context variable is collected once its sockets have closed', async () => {
+  // A socket's idle timer keeps its context. The test closes the sockets instead of waiting.
+  const program = start('context', `
+    const { prototype } = require('node:net').Socket;
+    const [idle, { setTimeout }] = [new Set(), prototype];
+    prototype.setTimeout = function (ms) {
+      idle.add(this);
+      return setTimeout.call(this, ms);
+    };
+    const storage = new (require('node:async_hooks').AsyncLocalStorage)();
+    const use = ({ app, task } = declare()) => storage.run(app, async () => {
+      // The second socket is a direct connection.
+      while (idle.size < 2) await task.submit(false);
+    });
+    await use();
+    const timer = setInterval(() => {
+      idle.forEach((socket) => socket.destroy());
+      idle.clear();
+      gc();
+      if (apps[0].deref()) return;
+      console.log('collected');
+      clearInterval(timer);
+    }, 100);`);
+  await program.printed('collected');
+});
+
 /** Prints after a collection and its finalizers, and keeps nothing alive. */
 const COLLECTED = `
   setTimeout(() => {

@@ -31,11 +31,11 @@ export class DirectPool {
 
   /** Returns whether it has started to open a connection. */
   grow(): boolean {
-    this.#connections = this.#connections.filter((it) => !it.isClosed);
+    this.#forgetClosed();
     if (this.#isOpening || this.#connections.length >= this.#sizeMax) return false;
     this.#isOpening = true;
     void this.#open()
-      .then((opened) => this.#connections.push(opened), () => undefined)
+      .then((opened) => this.#add(opened), () => undefined)
       .then(() => (this.#isOpening = false));
     return true;
   }
@@ -46,5 +46,16 @@ export class DirectPool {
 
   close(): void {
     for (const connection of this.#connections) connection.close();
+  }
+
+  #add(connection: DirectConnection): void {
+    this.#connections.push(connection);
+    // A closed socket keeps its `AsyncLocalStorage` context, which may refer to the app.
+    // The app could then never be collected, because its finalizer refers to this pool.
+    connection.onClose(() => this.#forgetClosed());
+  }
+
+  #forgetClosed(): void {
+    this.#connections = this.#connections.filter((it) => !it.isClosed);
   }
 }

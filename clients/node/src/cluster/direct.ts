@@ -93,6 +93,10 @@ export class DirectConnection {
     return this.#socket.destroyed;
   }
 
+  onClose(listener: () => void): void {
+    this.#socket.once('close', listener);
+  }
+
   close(error = new Error('the connection was closed')): void {
     this.#socket.destroy();
     this.#settle?.(error);
