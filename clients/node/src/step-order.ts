@@ -31,6 +31,8 @@ export class StepOrder {
   readonly #quickTurn: (() => Promise<void>) | undefined;
   /** The position of the step that should follow the last replayed one, until it is overtaken. */
   #nextReplayed = Infinity;
+  /** With `quickTurn`, resolves once the ticks of the last real turn have run. */
+  #endOfRealTurn: Promise<void> | undefined;
   /** No unacknowledged save of a step can have a position below this one. */
   #frontier = 0;
   /** The known positions beyond the frontier. */
@@ -144,8 +146,19 @@ export class StepOrder {
 
   /** A replayed step may have been slow, so other branches may need more than their microtasks. */
   #nextTurn(): Promise<void> {
-    if (!this.#quickTurn || this.#isReplaying()) return nextTurn();
-    return this.#quickTurn().then(() => (this.#isReplaying() ? nextTurn() : undefined));
+    if (!this.#quickTurn) return nextTurn();
+    if (this.#isReplaying()) return this.#realTurn();
+    return this.#quickTurn().then(() => {
+      if (this.#isReplaying()) return this.#realTurn();
+      return this.#endOfRealTurn?.then(() => (this.#isReplaying() ? this.#realTurn() : undefined));
+    });
+  }
+
+  /** The two immediates are adjacent, so a test cannot advance its fake clock between them. */
+  #realTurn(): Promise<void> {
+    const turn = nextTurn();
+    this.#endOfRealTurn = nextTurn();
+    return turn;
   }
 
   /** Returns whether a replayed step is waiting, or would be overtaken before its call. */

@@ -107,26 +107,33 @@ const RIVALS: Record<string, (job: DurableJob) => Promise<unknown>> = {
   'a new step': (job) => job.step('new', () => null),
 };
 
-testBoth(Object.fromEntries(Object.entries(RIVALS).map(([name, rival]) => [
-  `a replayed branch that needs ticks beats ${name}`,
-  (app, queue) => {
-    const options = { queue: `${queue}-race`, retries: 1, backoff: 1 };
-    const task = app.task('race', options, async (_: void, job) => {
-      const branch = job.step('first', () => null).then(ticks)
-        .then(() => job.step('second', () => 'branch'));
-      if (job.attempt === 1) await branch.then(() => Promise.reject(new Error('planned')));
-      const branches = [rival(job), branch];
-      const winner = await Promise.race(branches);
-      await Promise.all(branches);
-      return winner;
-    });
-    return async () => {
-      const job = await task.submit();
-      await job.send('early');
-      assert.equal(await job.result(), 'branch');
-    };
-  },
-])));
+/** What a branch does after its first step and its ticks. */
+const ENDINGS: Record<string, (job: DurableJob) => Promise<string>> = {
+  'before a step': (job) => job.step('second', () => 'branch'),
+  'after its last step': () => Promise.resolve('branch'),
+};
+
+for (const [when, ending] of Object.entries(ENDINGS)) {
+  testBoth(Object.fromEntries(Object.entries(RIVALS).map(([name, rival]) => [
+    `a replayed branch that needs ticks ${when} beats ${name}`,
+    (app, queue) => {
+      const options = { queue: `${queue}-race`, retries: 1, backoff: 1 };
+      const task = app.task('race', options, async (_: void, job) => {
+        const branch = job.step('first', () => null).then(ticks).then(() => ending(job));
+        if (job.attempt === 1) await branch.then(() => Promise.reject(new Error('planned')));
+        const branches = [rival(job), branch];
+        const winner = await Promise.race(branches);
+        await Promise.all(branches);
+        return winner;
+      });
+      return async () => {
+        const job = await task.submit();
+        await job.send('early');
+        assert.equal(await job.result(), 'branch');
+      };
+    },
+  ])));
+}
 
 let queues = 0;
 
