@@ -30,7 +30,8 @@ export async function watchFailures(
 ): Promise<{ done: Promise<void> }> {
   const { queue, signal } = watch;
   const path = `events?queue=${queue}&progress=false`;
-  let after: string | undefined = (await transport.request<Page>('GET', path, { signal })).next;
+  const readPresent = () => transport.request<Page>('GET', path, { signal });
+  let after = (await readPresent()).next;
 
   const deliver = async (id: string, reason: string | null) => {
     try {
@@ -47,7 +48,9 @@ export async function watchFailures(
   let spare: Transport | undefined;
   /** Tries every node, because they discard events at different times. */
   const readElsewhere = async (error: unknown) => {
-    if (!isExpired(error) || after === undefined) throw error;
+    if (!isExpired(error)) throw error;
+    // Unreachable nodes make the search slow, and the failures during it must not be skipped.
+    const present = await readPresent();
     const [url, options] = [`${path}&after=${after}`, { isSingleTry: true, signal }];
     for await (const node of eachNode(transport, spare, signal)) {
       const page = await node.request<Page>('GET', url, options).catch(() => undefined);
@@ -56,10 +59,12 @@ export async function watchFailures(
       spare = node;
       return page;
     }
-    throw error;
+    signal.throwIfAborted();
+    watch.warn(`onFailure may have missed failures of queue ${queue}: ${messageOf(error)}`);
+    return present;
   };
   const poll = async () => {
-    const query = after === undefined ? '' : `&after=${after}&wait=${WAIT_MS}ms`;
+    const query = `&after=${after}&wait=${WAIT_MS}ms`;
     const options = { waitMs: WAIT_MS, signal };
     const page = await transport.request<Page>('GET', path + query, options).catch(readElsewhere);
     for (const { position, what, job, error = null } of page.events) {
@@ -75,10 +80,9 @@ export async function watchFailures(
         await poll();
       } catch (error) {
         if (signal.aborted) return;
-        const problem = isExpired(error) ? 'may have missed' : 'will keep trying to read';
-        watch.warn(`onFailure ${problem} failures of queue ${queue}: ${messageOf(error)}`);
-        if (isExpired(error)) after = undefined;
-        else pauseMs = RETRY_MS;
+        const reason = messageOf(error);
+        watch.warn(`onFailure will keep trying to read failures of queue ${queue}: ${reason}`);
+        pauseMs = RETRY_MS;
       }
       await sleep(pauseMs, { signal }).catch(() => undefined);
     }

@@ -23,6 +23,7 @@ async function members(transport: Transport, signal: AbortSignal) {
 }
 
 const isProxy = ({ prefix }: Address) => prefix !== undefined;
+const isLocal = ({ host }: Address) => /^(localhost|127(\.\d+){3}|0\.0\.0\.0|::1?)$/i.test(host);
 
 /** Yields `first`, a transport for each configured address, and one for each further node. */
 export async function* eachNode(
@@ -38,6 +39,8 @@ export async function* eachNode(
   if (!cluster) return;
   for (const address of cluster.addresses) {
     if (addresses.some(({ text }) => text === address.text)) continue;
+    // A remote cluster's loopback address leads to this host, where anyone could get the token.
+    if (isLocal(address) && !addresses.some(isLocal)) continue;
     const node = transport.at(address);
     // Seen from behind a forwarded port, a node's own address may belong to another cluster.
     const status = await statusOf(node, signal).catch(() => undefined);
