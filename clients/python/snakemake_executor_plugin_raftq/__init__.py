@@ -28,6 +28,9 @@ LOG_FOLDER = ".snakemake/raftq_logs"
 # Each job also runs Snakemake itself, which a rule's amount does not allow for.
 MEMORY_MIB_MIN = 512
 GPU_RESOURCES = ("gpu", "gpus", "nvidia_gpu")
+# Other executors' resources whose text can ask for a GPU, as in slurm_extra="--gres=gpu:1".
+FREE_FORM_RESOURCE = re.compile(r"(.*_)?(gres|extra|partition)|slurm")
+GPU_REQUEST = re.compile(r"gpu|(?<![a-z])(mps|shard):", re.IGNORECASE)
 NAME_CHARS_MAX = 160
 # Checks are cheap, so they are more frequent than Snakemake's default, unless there are many jobs.
 POLL_S_MIN = 0.5
@@ -66,6 +69,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
         self._run_id = new_job_id().hex()
         self._env = _here.variables(self.envvars(), "--envvars NAME")
         self._has_explained_user = False
+        self._rules_warned_about_gpu: set[str] = set()
         # The base class can make it relative to `workdir:`, which is not where a job starts.
         self.snakefile = self.workflow.main_snakefile
 
@@ -90,6 +94,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
                 "stderr": log_template,
                 "meta": {"task": name, "snakemake_run": self._run_id},
             }
+            self._warn_of_ignored_gpu_request(job)
             self._commands.submit([request])
         except (RaftqError, ValueError) as error:
             raise WorkflowError(f"raftq cannot submit a job of {name}: {error}") from error
@@ -113,6 +118,19 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
         if minutes := _amount(resources, "runtime"):
             options["timeout_ms"] = math.ceil(minutes * 60_000)
         return options
+
+    def _warn_of_ignored_gpu_request(self, job: Any) -> None:
+        """Warns once for each rule that asks for a GPU only in another executor's terms."""
+        resources = job.resources
+        if any(_amount(resources, name) for name in GPU_RESOURCES):
+            return
+        ignored = [f"{name}={value!r}" for name, value in resources.items() if _is_gpu(name, value)]
+        if ignored and job.name not in self._rules_warned_about_gpu:
+            self._rules_warned_about_gpu.add(job.name)
+            self.logger.warning(
+                f"raftq ignores {', '.join(ignored)}, so {job.name} runs without a GPU. "
+                "To request one, add gpu=1 to the rule's resources."
+            )
 
     def _memory_mib(self, job: Any) -> float:
         resources = job.resources
@@ -180,6 +198,12 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
 
 def _is_read_only(path: str) -> bool:
     return os.path.exists(path) and not os.access(path, os.W_OK)
+
+
+def _is_gpu(name: str, value: object) -> bool:
+    """Returns whether a resource looks like a request for a GPU."""
+    is_free_form = FREE_FORM_RESOURCE.fullmatch(name)
+    return bool(value and GPU_REQUEST.search(str(value) if is_free_form else name))
 
 
 def _amount(resources: Any, name: str) -> float:

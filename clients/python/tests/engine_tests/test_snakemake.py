@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 from engine_support import RESOURCES, Lab, until
-from snakemake_executor_plugin_raftq import Executor
+from snakemake_executor_plugin_raftq import Executor, _is_gpu
 
 HELLO = 'rule hello:\n    output: "out"\n    shell: "touch out"\n'
 
@@ -43,6 +43,36 @@ rule train:
         self.assertIn("\nnoted\n", log.read_text())
         self.assertRegex(snakemake.log(), "left out as likely secrets: .*B_TOKEN")
         self.assertIn("can read A_TOKEN", snakemake.log())
+
+    def test_ignored_gpu_request_warns_once_and_changes_no_job(self):
+        snakefile = """
+rule all:
+    input: "a.ported", "b.ported", "both"
+rule ported:
+    output: "{name}.ported"
+    resources: gres="gpu:1", mem_mib=600
+    shell: "touch {output}"
+rule both:
+    output: "both"
+    resources: gres="gpu:2", gpu=1
+    shell: "touch {output}"
+"""
+        snakemake = self.start(snakefile)
+        self.assertEqual(snakemake.exit_code(), 0, snakemake.log())
+        warnings = re.findall("raftq ignores .* without a GPU", snakemake.log())
+        self.assertEqual(warnings, ["raftq ignores gres='gpu:1', so ported runs without a GPU"])
+        needs = [job["options"]["setup"]["need"] for job in self.lab.jobs("ported")]
+        self.assertEqual(needs, [{"mem": 600 << 20}] * 2)
+
+    def test_gpu_requests_of_other_executors_are_recognized(self):
+        for expected, resources in [
+            (True, {"gres": "gpu:a100:2", "slurm_extra": "'--gpus=1'", "lsf_extra": "-gpu num=1"}),
+            (True, {"gres": "shard:1", "slurm_partition": "GPU", "gpu_model": "t4", "ngpus": 1}),
+            (False, {"gres": "lscratch:10", "slurm_extra": "--qos=long", "ngpus": 0}),
+            (False, {"tmpdir": "/gpu/tmp", "raftq_queue": "gpu", "raftq_tags": "gpu", "gpu": 0}),
+        ]:
+            for name, value in resources.items():
+                self.assertEqual(_is_gpu(name, value), expected, f"{name}={value}")
 
     def test_retry_gets_more_memory_after_a_kill(self):
         snakefile = """
