@@ -257,6 +257,9 @@ impl Machine {
             return Availability::None(workers_stopping_reason(workers));
         }
         if let Some(avoided) = self.workers_avoided_by(job) {
+            // As in the scheduler, doubtful workers count only if there is no other.
+            let all = avoided.with_doubtful();
+            let avoided = if fitting.iter().all(|it| all.contains(it)) { avoided } else { all };
             fitting.retain(|worker| !avoided.contains(worker));
             if fitting.is_empty() {
                 return Availability::Avoided;

@@ -6,6 +6,7 @@ use crate::collections::CollectExt;
 use crate::jobs::duration::format_ms;
 use crate::jobs::reason::{JobReason, format_count};
 use crate::queue::apply::resources::accounts::MISSING_MS_MAX;
+use crate::queue::index::sharing::accounts::AVOID_MS;
 use crate::queue::index::sharing::owned_jobs::shared_needs;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
@@ -27,15 +28,15 @@ enum Advantage<'a> {
 impl Machine {
     /// Names the workers that a job avoids because they cannot confirm its owner's account.
     pub(super) fn owner_account_reason(&self, job: &Job) -> Option<JobReason> {
-        let (avoided, owner) = (self.workers_avoided_by(job)?, job.owner()?);
+        let (avoided, owner) = (self.workers_avoided_by(job)?.with_doubtful(), job.owner()?);
         let size = job.slots_and_needs();
         let could_run = |worker: &&Worker| {
             worker.state == WorkerState::Live
                 && self.worker_accepts_job(worker, job)
                 && self.fits_on_idle_worker(worker, &size)
         };
-        let workers = self.workers().map(|it| &**it).filter(could_run);
-        let checks: Vec<_> = workers.filter_map(|it| avoided.check_of(it)).collect();
+        let workers: Vec<_> = self.workers().map(|it| &**it).filter(could_run).collect();
+        let checks: Vec<_> = workers.iter().filter_map(|it| avoided.check_of(it)).collect();
         let worker = checks.first()?.worker.clone();
         let names = |is_missing: bool| {
             let all = checks.iter().filter(|it| it.missing_ms.is_some() == is_missing);
@@ -60,7 +61,15 @@ impl Machine {
                 format_ms(MISSING_MS_MAX)
             )
         });
-        let text = failed.into_iter().chain(missing).collect::<Vec<_>>().join(" ");
+        // Only a job that can reserve another worker waits until a doubt has ended.
+        let may_reserve = !size.is_one_slot_without_needs() && checks.len() < workers.len();
+        let doubts_ms = checks.iter().map(|it| it.doubtful_until_ms().since(self.now));
+        let retry_ms = if may_reserve { doubts_ms.max()? } else { AVOID_MS };
+        let retry = format!(
+            "A repaired worker is tried again within {}, or when it restarts.",
+            format_ms(retry_ms.next_multiple_of(1000))
+        );
+        let text = failed.into_iter().chain(missing).chain([retry]).collect::<Vec<_>>().join(" ");
         let (group, workers) = (owner.clone(), checks.len() as u64);
         Some(JobReason::OwnerAccount { text, group, worker, workers })
     }
@@ -124,12 +133,11 @@ impl Machine {
 
     /// Returns whether two jobs have owners between whom the turn does not decide.
     pub(super) fn are_owners_unequal(&self, job: &Job, rival: &Job) -> bool {
-        self.owner_active_count(job).zip(self.owner_active_count(rival)).is_some_and(
-            |(own, other)| {
-                own != other
-                    || self.amounts_held_by_both(job, rival).any(|(_, own, other)| own != other)
-            },
-        )
+        let counts = self.owner_active_count(job).zip(self.owner_active_count(rival));
+        let Some((own_count, count)) = counts else { return false };
+        let shared: Vec<_> = self.amounts_held_by_both(job, rival).collect();
+        let hold_none = !shared.is_empty() && shared.iter().all(|(_, own, _)| *own == 0);
+        shared.iter().any(|(_, own, other)| own != other) || own_count != count && !hold_none
     }
 
     /// Returns why `rival` goes before `job`, if their owners decide that.
@@ -144,6 +152,9 @@ impl Machine {
                 Ordering::Greater => None,
             };
         };
+        if own == 0 {
+            return None;
+        }
         let sizes = self.indexes.owned_jobs().running_sizes(&rival.queue, rival.owner()?);
         let freed = sizes.take(EXAMINED_MAX).map(|it| it.needs.get(name)).max().unwrap_or_default();
         let after_end = (held.saturating_sub(freed.into()), count.saturating_sub(1));

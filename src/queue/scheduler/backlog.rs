@@ -7,12 +7,15 @@ use crate::queue::index::workers::Place;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Choice;
 use crate::queue::scheduler::candidates::Demand;
-use crate::queue::scheduler::fair_share::{Contender, fair_share_winner};
+use crate::queue::scheduler::fair_share::{
+    Contender, fair_share_winner, firmness_of_latest_reservation,
+};
 use crate::queue::scheduler::memory::KeptTurn;
 use crate::queue::scheduler::open_line::{Key, ReadyJobScan, ScanContext};
 use crate::queue::scheduler::proposed::{Proposed, ProposedStart};
 use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::FreeWorkers;
+use crate::seeded_bugs::Bug;
 use crate::types::{JobId, Level};
 
 /// Maximum number of free workers that a limited queue examines per round, to count its free slots.
@@ -117,6 +120,9 @@ impl<'a> Backlog<'a> {
         for (at, line) in self.lines.iter_mut().enumerate() {
             line.collect_fair_share_contenders(at, quota, workers, all);
         }
+        if workers.memory.has_bug(Bug::ShareIgnoresDevices) {
+            all.iter_mut().for_each(|it| it.held.clear());
+        }
         let first = fair_share_winner(all, self.machine, workers.memory)?;
         self.lines.get_mut(first.line)?.set_preferred_group(first);
         Some(first.line)
@@ -195,8 +201,10 @@ impl<'a> Backlog<'a> {
         let turns = (!is_plain).then(|| line.round_robin_position(is_grouped));
         if target.is_reserving {
             workers.add_reservation(pool, job, size);
-            if self.contenders.iter().flatten().any(|it| it.is_blocked_by_reservation(workers)) {
-                workers.memory.make_reservation_firm(job);
+            if let Some(all) = &self.contenders
+                && let Some(firmness) = firmness_of_latest_reservation(all, workers)
+            {
+                workers.memory.make_reservation_firm(job, firmness);
             }
             if quota.has_limit_or_rate_for(group)
                 && workers.resolve_reservations().iter().any(|it| it.job == job)

@@ -1,22 +1,28 @@
-//! Chooses among the owners of one backlog: the owner with the fewest running jobs goes first. Of
-//! the jobs that need one resource, only those whose owners hold least of it compete.
+//! Chooses among the owners of one backlog: the owner with the fewest running jobs goes first. If
+//! that job needs a shared resource, the start goes to the contender who holds least of it. Owners
+//! who hold none of it take turns.
 //!
-//! Turns only break ties. The chosen owner then competes with the jobs that have no owner by its
-//! own turn, so the unused turns of busy owners starve no one. Two rules protect large jobs:
+//! Otherwise turns only break ties. The chosen owner then competes with the jobs that have no owner
+//! by its own turn, so the unused turns of busy owners starve no one. Two rules protect large jobs:
 //!
 //! - A reservation that has kept another job from starting comes first until its job starts. It
 //!   would otherwise lose what it has collected, because the other owners' counts fall meanwhile.
-//!   It yields to a less busy owner whose job is at least as large, because nothing is lost then.
+//!   It may yield to a less busy owner whose job is at least as large, because nothing is lost
+//!   then. Until it has blocked a job that needs a shared resource, an owner who holds less of that
+//!   resource may also take it over with fewer slots or less memory.
 //! - A large job keeps its turn whatever the counts, unless its owner already runs a similar one.
+//!
+//! `queue/tests/scheduler/workloads/` measures what a change of these rules costs.
 
 use crate::collections::CollectExt;
 use crate::jobs::resources::Size;
 use crate::queue::index::sharing::owned_jobs::shared_needs;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::memory::RoundHints;
+use crate::queue::scheduler::memory::{Firmness, RoundHints};
 use crate::queue::scheduler::open_line::Key;
 use crate::queue::scheduler::workers::{FreeWorkers, StartOrReserve};
+use crate::seeded_bugs::Bug;
 
 /// How many groups of a line are compared, in turn order. An index by running jobs would have to
 /// change at every start and end.
@@ -41,13 +47,18 @@ pub(super) struct Contender<'a> {
 
 impl<'a> Contender<'a> {
     /// Returns whether the job could start before the latest reservation, and no longer can.
-    pub(super) fn is_blocked_by_reservation(&self, workers: &mut FreeWorkers<'a>) -> bool {
+    fn is_blocked_by_reservation(&self, workers: &mut FreeWorkers<'a>) -> bool {
         !self.target.is_reserving && !workers.can_start(self.pool, self.job)
     }
 
     /// Returns how much the owner holds of a resource, if the job needs it.
     fn amount_held(&self, resource: &str) -> Option<u128> {
         self.held.iter().find(|(name, _)| *name == resource).map(|(_, amount)| *amount)
+    }
+
+    /// Returns whether the job needs shared resources, and its owner holds none of them.
+    fn holds_none(&self) -> bool {
+        !self.held.is_empty() && self.held.iter().all(|(_, amount)| *amount == 0)
     }
 
     /// Returns whether both jobs need a resource of which this owner holds more.
@@ -64,16 +75,38 @@ impl<'a> Contender<'a> {
     }
 
     /// Returns whether this job may take what the reservation of `firm` has collected.
-    fn may_take_over_from(&self, firm: &Self) -> bool {
+    fn may_take_over_from(&self, firm: &Self, memory: &RoundHints) -> bool {
         let size = self.job.slots_and_needs();
+        let is_as_large = || size.is_at_least(&firm.job.slots_and_needs());
+        let is_protected = memory.firmness_of(firm.job.id) == Some(Firmness::IdlesSharedResource);
+        let (is_protected, holds_none) = match memory.has_bug(Bug::SmallerJobTakesReservation) {
+            true => (false, false),
+            false => (is_protected, firm.holds_none()),
+        };
         match (self.holds_more_than(firm), firm.holds_more_than(self)) {
             (true, _) => false,
+            (false, true) if is_protected => is_as_large(),
             (false, true) => shared_needs(firm.job).all(|(name, it)| it <= size.needs.get(name)),
-            (false, false) => {
-                self.active < firm.active && size.is_at_least(&firm.job.slots_and_needs())
-            }
+            // An owner who stays busier would otherwise lose the reservation again and again.
+            (false, false) if is_protected || holds_none => false,
+            (false, false) => self.active < firm.active && is_as_large(),
         }
     }
+}
+
+/// Returns how firm the latest reservation is, or `None` if it has blocked no contender.
+pub(super) fn firmness_of_latest_reservation<'a>(
+    all: &[Contender<'a>],
+    workers: &mut FreeWorkers<'a>,
+) -> Option<Firmness> {
+    let mut blocks_any = |needs_resource: bool| {
+        let mut kind = all.iter().filter(|it| it.held.is_empty() != needs_resource);
+        kind.any(|it| it.is_blocked_by_reservation(workers))
+    };
+    if blocks_any(true) {
+        return Some(Firmness::IdlesSharedResource);
+    }
+    blocks_any(false).then_some(Firmness::Firm)
 }
 
 /// Returns the contender that goes first.
@@ -84,10 +117,12 @@ pub(super) fn fair_share_winner<'a, 'b>(
 ) -> Option<&'b Contender<'a>> {
     let owners = || all.iter().filter(|it| it.job.fair_share_owner().is_some());
     let firm = owners().filter(|it| memory.has_firm_reservation(it.job.id)).min_by_key(|it| it.key);
-    let firm = firm
-        .map(|firm| least_busy(owners().filter(|it| it.may_take_over_from(firm))).unwrap_or(firm));
+    let firm = firm.map(|firm| {
+        let heirs = owners().filter(|it| it.may_take_over_from(firm, memory));
+        least_busy(heirs, memory).unwrap_or(firm)
+    });
     let owner = firm.or_else(|| {
-        let least_busy = least_busy(owners())?;
+        let least_busy = least_busy(owners(), memory)?;
         let large = owners().filter(|it| {
             let holding_less = owners().filter(|rival| it.holds_more_than(rival));
             let mut rivals = [least_busy].into_iter().chain(holding_less);
@@ -98,15 +133,35 @@ pub(super) fn fair_share_winner<'a, 'b>(
     all.iter().filter(|it| it.job.fair_share_owner().is_none()).chain(owner).min_by_key(|it| it.key)
 }
 
-/// Returns the contender with the fewest running jobs, among those that hold least of what they
-/// need. The resources narrow the choice one after another, so that a contender always remains.
-fn least_busy<'a, 'b>(all: impl Iterator<Item = &'b Contender<'a>>) -> Option<&'b Contender<'a>> {
-    let mut all: Vec<_> = all.collect();
-    for resource in all.iter().flat_map(|it| &it.held).map(|(name, _)| *name).collect_set() {
-        let least = all.iter().filter_map(|it| it.amount_held(resource)).min();
-        all.retain(|it| it.amount_held(resource) <= least);
+/// Returns the contender with the fewest running jobs, or the one who holds least of what it needs.
+///
+/// The counts come first. Otherwise a busy owner who holds least of a resource would exclude the
+/// other jobs that need it, and then lose the slot to a job that needs none.
+fn least_busy<'a, 'b>(
+    all: impl Iterator<Item = &'b Contender<'a>> + Clone,
+    memory: &RoundHints,
+) -> Option<&'b Contender<'a>> {
+    let order = |it: &&Contender<'_>| (it.active, it.key);
+    if memory.has_bug(Bug::DevicesBeforeJobCounts) {
+        let mut all: Vec<_> = all.collect();
+        for resource in all.iter().flat_map(|it| &it.held).map(|(name, _)| *name).collect_set() {
+            let least = all.iter().filter_map(|it| it.amount_held(resource)).min();
+            all.retain(|it| it.amount_held(resource) <= least);
+        }
+        return all.into_iter().min_by_key(order);
     }
-    all.into_iter().min_by_key(|it| (it.active, it.key))
+    let first = all.clone().min_by_key(order)?;
+    if first.held.is_empty() {
+        return Some(first);
+    }
+    // The resources narrow the choice one after another, so that a contender always remains.
+    let mut all: Vec<_> = all.collect();
+    for (resource, _) in &first.held {
+        let least = all.iter().filter_map(|it| it.amount_held(resource)).min();
+        all.retain(|it| it.amount_held(resource) == least);
+    }
+    // With fewer devices than owners, the counts would leave the busiest owner without any.
+    all.into_iter().min_by_key(|it| (if it.holds_none() { 0 } else { it.active }, it.key))
 }
 
 pub(in crate::queue) fn is_much_larger(job: &Job, other: &Job) -> bool {

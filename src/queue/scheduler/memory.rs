@@ -1,11 +1,12 @@
 //! What a leader's scheduler remembers between rounds. A new leader starts without it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::index::sharing::accounts::RETURN_MS;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::returns::DeclineHistory;
+use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Millis, WorkerId};
 
 /// Maximum number of jobs that keep a turn. Half are set aside for jobs with a reservation.
@@ -22,6 +23,14 @@ pub(super) struct KeptTurn {
     pub(super) group_turn: Turn,
 }
 
+/// What a firm reservation has cost other jobs, the least first. See `fair_share.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Firmness {
+    Firm,
+    /// It has blocked a job that needs a shared resource.
+    IdlesSharedResource,
+}
+
 /// The turns of overtaken jobs, and the workers that jobs have reserved or must avoid.
 ///
 /// Jobs of different sizes share a line and its turns. A small job that overtakes a large one would
@@ -34,17 +43,41 @@ pub(crate) struct RoundHints {
     /// Each job's workers, and when they were last compared with all others.
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
     /// The jobs of owners whose reservations have been in the way of another job.
-    firm: BTreeSet<JobId>,
+    firm: BTreeMap<JobId, Firmness>,
     pub(super) returns: DeclineHistory,
+    /// See [`RoundHints::for_explanation`].
+    is_for_explanation: bool,
+    /// Seeded bugs of this scheduler alone, so that one test can compare several rules.
+    #[cfg(test)]
+    pub(crate) bugs: &'static [Bug],
 }
 
 impl RoundHints {
+    /// Returns the hints for a round that explains why jobs wait. It lacks the leader's hints, but
+    /// a job that still waits beside a doubtful worker with room must have a firm reservation.
+    pub(super) fn for_explanation() -> Self {
+        Self { is_for_explanation: true, ..Self::default() }
+    }
+
+    /// Returns whether a job keeps its reservation instead of trying a doubtful worker.
+    pub(super) fn avoids_doubtful_workers(&self, job: JobId) -> bool {
+        self.is_for_explanation || self.has_firm_reservation(job)
+    }
+
+    pub(super) fn has_bug(&self, bug: Bug) -> bool {
+        #[cfg(test)]
+        if self.bugs.contains(&bug) {
+            return true;
+        }
+        is_planted(bug)
+    }
+
     /// Drops what no longer applies to `machine`.
     pub(super) fn drop_stale_hints(&mut self, machine: &Machine) {
         self.returns.sweep_finished_jobs(machine);
         self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_INTERVAL_MS);
         if !self.firm.is_empty() {
-            self.firm.retain(|id| machine.job(*id).is_some_and(|job| job.is_ready()));
+            self.firm.retain(|id, _| machine.job(*id).is_some_and(|job| job.is_ready()));
         }
         self.restorable_turns.retain(|_, (at, _)| machine.now().since(*at) <= RETURN_MS);
         for (id, (_, turn)) in &self.restorable_turns {
@@ -83,12 +116,19 @@ impl RoundHints {
     }
 
     pub(super) fn has_firm_reservation(&self, job: JobId) -> bool {
-        self.firm.contains(&job)
+        self.firm.contains_key(&job)
     }
 
-    pub(super) fn make_reservation_firm(&mut self, job: JobId) {
-        if self.firm.len() < KEPT_MAX {
-            self.firm.insert(job);
+    pub(super) fn firmness_of(&self, job: JobId) -> Option<Firmness> {
+        self.firm.get(&job).copied()
+    }
+
+    /// A reservation never becomes less firm.
+    pub(super) fn make_reservation_firm(&mut self, job: JobId, firmness: Firmness) {
+        if let Some(known) = self.firm.get_mut(&job) {
+            *known = firmness.max(*known);
+        } else if self.firm.len() < KEPT_MAX {
+            self.firm.insert(job, firmness);
         }
     }
 

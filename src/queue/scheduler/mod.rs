@@ -94,8 +94,8 @@ enum Choice {
 ///
 /// Jobs are considered by priority. Within a priority, queues take turns. Within a queue, groups
 /// take turns, and the jobs without a group count as one group. Each group starts its oldest job.
-/// Among owners, a resource goes to those who hold least of it, and otherwise the one with the
-/// fewest running jobs goes first (see `fair_share.rs`).
+/// Among owners, the one with the fewest running jobs goes first. If that job needs a shared
+/// resource, the owner who holds least of it gets the start (see `fair_share.rs`).
 ///
 /// A job is skipped if its queue or group is blocked, or if no suitable live worker has room for
 /// it. A skipped job blocks other jobs only in an ordered group, or if a worker or the last slot of
@@ -150,7 +150,7 @@ pub(crate) fn schedule_with_hints(
 /// waiting after that round.
 pub(crate) fn simulate_reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, bool) {
     let is_alive = |worker: &WorkerId, _| !machine.is_worker_draining(worker);
-    let (proposed, mut memory) = (Proposed::default(), RoundHints::default());
+    let (proposed, mut memory) = (Proposed::default(), RoundHints::for_explanation());
     let mut round = Round::new(machine, &is_alive, &proposed, &mut memory, &[]);
     let mut is_waiting = true;
     for _ in 0..ASSIGNMENTS_PER_ENTRY_MAX {

@@ -19,7 +19,7 @@ use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::{Candidate, Candidates, Demand};
-use crate::queue::scheduler::memory::RoundHints;
+use crate::queue::scheduler::memory::{Firmness, RoundHints};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Millis, WorkerId};
 
@@ -227,7 +227,7 @@ impl<'a> Reservations<'a> {
                 };
             let chosen = choose_workers_to_reserve(machine, &waiter, &workers, candidates);
             if waiter.avoided.is_some() && !chosen.is_empty() {
-                memory.make_reservation_firm(waiter.job);
+                memory.make_reservation_firm(waiter.job, Firmness::Firm);
             }
             for worker in &chosen {
                 if let Some(candidate) = candidates.get_mut(worker) {

@@ -236,7 +236,7 @@ impl<'a> FreeWorkers<'a> {
         let point = &ResourceVector::from_size(&job.slots_and_needs());
         let unreservable = self.workers_not_to_reserve(pool, point, avoided);
         let unusable =
-            if self.memory.has_firm_reservation(job.id) { unreservable } else { avoided };
+            if self.memory.avoids_doubtful_workers(job.id) { unreservable } else { avoided };
         let fitting = [avoided.with_doubtful(), unusable]
             .into_iter()
             .find_map(|avoided| self.find_fitting_worker(pool, point, |it| avoided.contains(it)));

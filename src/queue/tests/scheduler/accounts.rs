@@ -2,6 +2,7 @@
 
 use crate::jobs::command::{Command, Outcome};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::job::{Serves, Status, Verdict};
 use crate::jobs::lease::ProcessClaim;
@@ -218,6 +219,67 @@ fn large_job_gives_up_its_reservation_for_a_repaired_worker() {
     fleet.finish(1);
     assert_eq!(run_for(fleet, 55, &[], AccountMissing), NONE);
     assert!(run_for(fleet, 5, &[], AccountMissing).contains(&large));
+}
+
+fn reason_names(fleet: &Fleet, job: u64) -> Vec<String> {
+    let reasons = fleet.rig.machine.explain_job(fleet.rig.job(job).id).unwrap().reasons;
+    reasons.iter().map(|it| it.name().to_owned()).collect()
+}
+
+/// Returns the time within which `why` promises to try a repaired worker.
+fn promised_retry_ms(fleet: &Fleet, job: u64) -> u64 {
+    let text = fleet.rig.reason(job, "owner_account");
+    let promises = |ms: &u64| text.contains(&format!("tried again within {}, or", format_ms(*ms)));
+    (1..2000).map(|seconds| seconds * 1000).find(promises).expect(&text)
+}
+
+#[test]
+fn why_names_an_avoided_worker_until_it_is_tried_again() {
+    for failure_s in [10, 400] {
+        let fleet = &mut with_workers(Fleet::unchecked(), 2);
+        let blocked = submit(fleet, "bob", 3, on("b"));
+        assert_eq!(fleet.start(), [1, 2]);
+        let large = submit(fleet, "ann", 1, sized_options(2, &[]));
+        assert_eq!(run_for(fleet, failure_s, &["a"], AccountMissing), NONE);
+        fleet.finish(1);
+        for _ in 0..10 {
+            assert_eq!(run_for(fleet, 5, &["a"], AccountMissing), NONE);
+            assert!(fleet.rig.reason(large, "owner_account").contains("is missing on a."));
+            assert!(fleet.rig.reason(large, "has_reservation").contains(" b"));
+            assert!(reason_names(fleet, blocked).contains(&"worker_reserved".into()));
+            assert!(!reason_names(fleet, large).contains(&"next".into()));
+        }
+        fleet.rig.advance_clock(promised_retry_ms(fleet, large) - 1000);
+        assert_eq!(fleet.start(), NONE);
+        fleet.rig.advance_clock(1000);
+        assert!(fleet.start().contains(&large));
+    }
+}
+
+#[test]
+fn why_promises_an_early_retry_to_a_job_that_reserves_no_other_worker() {
+    for (options, bad) in [(Options::default(), &["a"][..]), (sized_options(2, &[]), &["a", "b"])] {
+        let fleet = &mut with_workers(Fleet::unchecked(), 2);
+        submit(fleet, "bob", 2, on("b"));
+        fleet.start();
+        if bad.contains(&"b") {
+            (1..=2).for_each(|job| fleet.finish(job));
+        }
+        let job = submit(fleet, "ann", 1, options);
+        assert_eq!(run_for(fleet, 200, bad, AccountLookupFailed), NONE);
+        assert_eq!(promised_retry_ms(fleet, job), 5000);
+        assert_eq!(run_for(fleet, 5, &[], AccountLookupFailed), [job]);
+    }
+}
+
+#[test]
+fn why_says_that_the_only_worker_is_full_although_it_is_doubtful() {
+    let fleet = &mut lab(1);
+    let job = submit(fleet, "ann", 1, on("a"));
+    assert_eq!(start(fleet, &["a"], AccountMissing), NONE);
+    let other = submit(fleet, "bob", 1, on("a"));
+    assert_eq!(run_for(fleet, 10, &[], AccountMissing), [other]);
+    assert_eq!(reason_names(fleet, job)[..2], ["owner_account", "workers_full"]);
 }
 
 #[test]

@@ -102,6 +102,105 @@ fn owners_share_devices_evenly_whatever_else_they_run() {
     }
 }
 
+/// In the last two cases, the large job's owner already runs a job of a similar size.
+#[test]
+fn smaller_jobs_do_not_take_a_reservation_that_has_idled_a_device() {
+    let size = |slots, mib| sized_options(slots, &[("gpu", 1), ("mem", mib)]);
+    for (case, (first, small, large)) in [
+        (size(1, 60), size(1, 200), size(1, 850)),
+        (size(1, 1), size(4, 1), size(14, 1)),
+        (size(1, 440), size(1, 150), size(1, 440)),
+        (size(1, 300), size(1, 300), size(1, 500)),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let fleet = &mut lab(16, 4);
+        submit(fleet, "ann", 1, first);
+        submit(fleet, "bob", 12, small);
+        fleet.start();
+        let large = submit(fleet, "ann", 1, large);
+        for _ in 1..running(fleet, "bob").len() {
+            assert_eq!(finish_one(fleet, "bob"), NONE, "case {case}");
+        }
+        assert_eq!(finish_one(fleet, "bob").first(), Some(&large), "case {case}");
+    }
+}
+
+#[test]
+fn larger_job_of_an_owner_with_less_takes_a_reservation_that_has_idled_a_device() {
+    let size = |mib| sized_options(1, &[("gpu", 1), ("mem", mib)]);
+    let fleet = &mut lab(16, 4);
+    submit(fleet, "ann", 1, size(100));
+    submit(fleet, "bob", 12, size(300));
+    fleet.start();
+    submit(fleet, "ann", 1, size(700));
+    assert_eq!(finish_one(fleet, "bob"), NONE);
+    let larger = submit(fleet, "eve", 1, size(800));
+    assert_eq!(finish_one(fleet, "bob"), [larger]);
+}
+
+#[test]
+fn equal_jobs_of_a_less_busy_owner_do_not_take_a_reservation_again_and_again() {
+    let fleet = &mut lab(8, 4);
+    submit(fleet, "ann", 2, Options::default());
+    submit(fleet, "bob", 4, gpus(4));
+    fleet.start();
+    let large = submit(fleet, "ann", 1, gpus(4));
+    let small = submit(fleet, "eve", 1, gpus(1));
+    assert_eq!(fleet.start(), NONE);
+    let mut started = finish_one(fleet, "bob");
+    for _ in 0..2 {
+        fleet.finish(*started.last().unwrap());
+        started.extend(fleet.start());
+    }
+    assert!(started.contains(&large) && started.contains(&small), "{started:?}");
+}
+
+#[test]
+fn owners_who_hold_no_device_take_turns() {
+    // With the fewer slots, the reservations are firm.
+    for slots in [8, 4] {
+        let fleet = &mut Fleet::unchecked().at_newest_level();
+        fleet.register("w", &host(slots, &[("gpu", 1)]));
+        submit(fleet, "ann", 2, Options::default());
+        submit(fleet, "bob", 8, gpus(1));
+        fleet.start();
+        let next = submit(fleet, "ann", 8, gpus(1)) - 7;
+        submit(fleet, "eve", 1, Options::default());
+        fleet.start();
+        let reasons = fleet.rig.machine.explain_job(fleet.rig.job(next).id).unwrap().reasons;
+        assert!(reasons.iter().all(|it| it.name() != "fair_share"), "{reasons:?}");
+        for (step, owner) in ["bob", "ann"].into_iter().cycle().take(6).enumerate() {
+            let [job] = running_on_gpus(fleet, owner)[..] else { panic!("{slots}, step {step}") };
+            fleet.finish(job);
+            fleet.start();
+        }
+    }
+}
+
+#[test]
+fn device_jobs_start_while_slots_are_scarce() {
+    for sweeper in ["bob", "eve"] {
+        let fleet = &mut Fleet::unchecked().at_newest_level();
+        fleet.register("w", &host(24, &[("gpu", 8)]));
+        submit(fleet, "ann", 12, Options::default());
+        fleet.start();
+        submit(fleet, sweeper, 72, Options::default());
+        let mut short = fleet.start();
+        for owner in ["ann", "bob"] {
+            submit(fleet, owner, 60, gpus(1));
+        }
+        let mut busy = Vec::new();
+        for _ in 0..60 {
+            fleet.finish(short.remove(0));
+            short.extend(fleet.start());
+            busy.push(running_on_gpus(fleet, "ann").len() + running_on_gpus(fleet, "bob").len());
+        }
+        assert!(busy[12..].iter().sum::<usize>() >= 48 * 5, "{sweeper}: {busy:?}");
+    }
+}
+
 #[test]
 fn proposed_and_stopping_attempts_count_towards_the_devices_of_an_owner() {
     let fleet = &mut lab(16, 6);
