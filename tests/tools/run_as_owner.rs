@@ -8,9 +8,10 @@ use std::process::Command;
 use crate::needs::{MOUNT_NAMESPACE, Test, tests};
 use crate::support::binary::raftq_binary;
 use crate::support::certificates::assert_contains;
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{Cluster, path_with_raftq, until};
 use crate::support::probe::add_token;
 use crate::support::service::{Folder, Logged, NODE, assert_exit};
+use crate::terminal::SCRIPT;
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -24,6 +25,9 @@ pub(crate) fn tests() -> Vec<Test> {
             job_waits_through_a_lookup_error,
             home_that_root_cannot_reach_is_used,
             status_notes_workers_with_a_shared_account,
+        }
+        [MOUNT_NAMESPACE, SCRIPT] => {
+            run_on_a_terminal_says_that_it_waits_for_an_account,
         }
     }
 }
@@ -254,6 +258,26 @@ fn job_waits_through_a_lookup_error() {
     lab.wait_for_account_reason(&job, "lookup of the account of its owner 'alice' fails on w.");
     set_mode(&lab.host.path("passwd"), 0o644);
     assert_eq!(lab.cluster.json(&["--timeout", "60s", "wait", &job])["attempt"], 1);
+}
+
+fn run_on_a_terminal_says_that_it_waits_for_an_account() {
+    let lab = Lab::with_node();
+    fs::write(lab.host.path("group"), GROUPS.replace("alice,", "")).unwrap();
+    let line = format!("raftq --addrs {} run --owner alice -- true", lab.cluster.addrs());
+    let start = |script: String, log_folder: &str| {
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("exec {script} </dev/null >&2")]);
+        command.env("PATH", path_with_raftq()).current_dir("/");
+        Logged::start(&mut command, &lab.host.path(log_folder))
+    };
+    let mut piped = start(line.clone(), "bob");
+    let mut terminal = start(format!("script -qec '{line}' /dev/null"), "alice");
+    terminal.wait_for("is waiting for an account. The account of its owner 'alice'");
+    fs::write(lab.host.path("group"), GROUPS).unwrap();
+    for (process, notices) in [(&mut terminal, 1), (&mut piped, 0)] {
+        assert!(process.wait_exit().success(), "{}", process.text());
+        assert_eq!(process.text().matches("waiting for an account").count(), notices);
+    }
 }
 
 fn home_that_root_cannot_reach_is_used() {

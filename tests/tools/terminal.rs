@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 use crate::needs::{Need, Test, tests};
 use crate::support::harness::{Cluster, path_with_raftq, until};
 
-const SCRIPT: Need = Need { what: "script and a terminal", probe: "script -qec true /dev/null" };
+pub(crate) const SCRIPT: Need =
+    Need { what: "script and a terminal", probe: "script -qec true /dev/null" };
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {

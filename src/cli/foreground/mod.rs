@@ -2,6 +2,7 @@
 
 mod input;
 mod interrupt;
+mod pending_notices;
 mod stream;
 
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Copies the output of the job of `run` while it runs.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use crate::cli::foreground::pending_notices::PendingNotices;
 use crate::cli::foreground::{AbortReason, EXIT_TIMED_OUT};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
@@ -23,9 +23,6 @@ use crate::worker::emptied_files::has_stdout_emptied_notice;
 /// second. The job's end is seen at once regardless.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-
-/// On a terminal, a job that has not started after this long gets a notice.
-const PENDING_NOTICE_AFTER: Duration = Duration::from_secs(2);
 
 /// The output of one job, across its attempts.
 pub(super) struct OutputStreamer<'a> {
@@ -106,8 +103,7 @@ impl<'a> OutputStreamer<'a> {
 
     /// Prints the job's output until it has finished.
     pub(super) fn stream_until_finished(mut self) -> Result<StreamOutcome, AbortReason> {
-        let notice = io::stderr().is_terminal().then_some(PENDING_NOTICE_AFTER);
-        let (mut notice, mut pause) = (Deadline::after(notice), PAUSE_MIN);
+        let (mut notices, mut pause) = (PendingNotices::new(), PAUSE_MIN);
         loop {
             let job = self.poll_job(pause)?;
             if let Some(fence) = job.fence.filter(|fence| *fence > self.current_fence()) {
@@ -121,11 +117,7 @@ impl<'a> OutputStreamer<'a> {
                 let stdout_problem = self.diagnose_stdout_after_restart(&job);
                 return Ok(StreamOutcome { job, stdout_problem, gap: self.gap });
             }
-            if job.fence.is_none() && notice.has_passed() {
-                notice = Deadline::after(None);
-                let (id, program) = (self.id, self.session.program());
-                narrate(&format!("raftq: the job has not started yet; see {program} why {id}"));
-            }
+            notices.print_if_due(&job, self.deadline, self.session);
             pause = if self.print_new_output()? { PAUSE_MIN } else { PAUSE_MAX.min(pause * 5 / 4) };
             self.print_notice_if_suspended(&job);
         }
