@@ -4,6 +4,7 @@
 # A check that was never seen to fail proves nothing. The bugs are listed in src/seeded_bugs.rs, and only builds with debug
 # assertions can have them. Each one must be caught by the simulator (`raftq sim --bug NAME`); where that sees
 # only that the rule is broken, the exhaustive model (tests/model) must see the harm that comes of it, and a row says so too.
+# Bugs in the policy of sharing are caught by the generated workloads (src/queue/tests/scheduler/workloads) instead.
 # Then the same worlds must pass without a bug. Exit code 1 if a bug was not caught or the clean program was.
 #
 # Each bug is first tried in the world that planted_seeds.txt lists for it. A change to the simulator or to the code that it
@@ -23,23 +24,33 @@ mkdir -p "$logs"
 
 say() { printf '%s\n' "$*" >&2; }
 
-say "building ..."
-build=$logs/build
-if ! cargo test --profile "$profile" --locked --test model --no-run \
-    --message-format=json-render-diagnostics >"$build.json" 2>"$build.log"; then
-    say "it does not build:"
-    tail -n 40 "$build.log" >&2
-    exit 1
-fi
-raftq=$target/${profile/#dev/debug}/raftq
-model=$(grep -o '"executable":"[^"]*/model-[^"]*"' "$build.json" | tail -n 1 | cut -d'"' -f4)
-
 all=$(grep -oE '=> "[a-z-]+"' src/seeded_bugs.rs | cut -d'"' -f2)
 bugs=("$@")
 [ ${#bugs[@]} -gt 0 ] || mapfile -t bugs <<<"$all"
 for bug in "${bugs[@]}"; do
     grep -qx -- "$bug" <<<"$all" || { say "no bug is called $bug; there are:" $all; exit 2; }
 done
+
+workload_bugs=" smaller-job-takes-reservation devices-before-job-counts share-ignores-devices "
+targets=()
+for bug in "${bugs[@]}"; do
+    case $workload_bugs in
+    *" $bug "*) targets[0]=--lib ;;
+    *) targets[1]=--test=model ;;
+    esac
+done
+
+say "building ..."
+build=$logs/build
+if ! cargo test --profile "$profile" --locked "${targets[@]}" --no-run \
+    --message-format=json-render-diagnostics >"$build.json" 2>"$build.log"; then
+    say "it does not build:"
+    tail -n 40 "$build.log" >&2
+    exit 1
+fi
+raftq=$target/${profile/#dev/debug}/raftq
+test_binary() { grep -o "\"executable\":\"[^\"]*/deps/$1-[^\"]*\"" "$build.json" | tail -n 1 | cut -d'"' -f4; }
+model=$(test_binary model || true) unit_tests=$(test_binary raftq || true)
 
 # The model of tests/model takes these over when the simulator did not see them, and the second ones in any case.
 model_bugs=" ack-before-sync vote-not-persisted old-term-commit commit-unverified truncate-without-conflict stale-read snapshot-without-term change-uncommitted "
@@ -50,6 +61,9 @@ in_model() {
     RAFTQ_BUG=$1 "$model" planted --nocapture >"$logs/$1.model.log" 2>&1 || return
     grep -m1 -oE "^caught .*" "$logs/$1.model.log" | cut -c1-110
 }
+
+# Runs the generated workloads with a bug, or with none if the name is empty.
+run_workloads() { RAFTQ_BUG=$1 "$unit_tests" scheduler::workloads:: --nocapture; }
 
 # Writes the row of a bug: by, seed and check are set.
 row() {
@@ -79,7 +93,11 @@ search() {
     began=$(date +%s%N)
     rm -f "$logs/$bug.searched"
     : >"$logs/$bug.world"
-    if simulate "$bug" >"$log" 2>&1; then
+    if [[ $workload_bugs == *" $bug "* ]]; then
+        if ! run_workloads "$bug" >"$log" 2>&1 && grep -q '^BROKEN: ' "$log"; then
+            by=workloads check=$(grep -m1 '^BROKEN: ' "$log" | cut -c9-118)
+        fi
+    elif simulate "$bug" >"$log" 2>&1; then
         case $model_bugs in
         *" $bug "*) check=$(in_model "$bug") && by=model || check='NOT CAUGHT' ;;
         esac
@@ -139,6 +157,9 @@ worlds=$(sed -nE 's/^[a-z-]+ ([0-9]+) /--seed \1 --world /p' <<<"$caught" | sort
 say "the same worlds without a bug ..."
 if ! xargs -r -P "$cores" -L 1 "$raftq" sim <<<"$worlds" >"$logs/clean.log" 2>&1; then
     echo "a check fails without any bug: see $logs/clean.log"
+    failed=1
+elif [ -n "$unit_tests" ] && ! run_workloads '' >>"$logs/clean.log" 2>&1; then
+    echo "a generated workload fails without any bug: see $logs/clean.log"
     failed=1
 elif [ $failed = 0 ]; then
     echo "${#bugs[@]} bugs caught, ${#searched[@]} of them after a search; their $(grep -c . <<<"$worlds") worlds pass without a bug"

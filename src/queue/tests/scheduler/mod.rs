@@ -16,3 +16,4 @@ mod scheduling;
 mod selections;
 mod size_properties;
 mod sizes;
+mod workloads;
