@@ -2,15 +2,16 @@
 //!
 //! A job is never passed over for a job of a lower priority, or for a later job of its own line. It
 //! may be passed over for another queue or group, but only a few times before its own queue or
-//! group gets a start. An owner with a running job may yield that start to another owner.
+//! group gets a start. Owners do not take turns: see [`check_choice_among_owners`].
 
 use std::collections::BTreeMap;
 
+use crate::jobs::resources::MEMORY;
 use crate::queue::index::ready_lines::Class;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;
-use crate::types::{GroupName, Index, JobId, QueueName};
+use crate::types::{Fence, GroupName, Index, JobId, QueueName};
 
 /// In how many entries one rival may pass a job. Strict rotation allows one. A queue has a turn for
 /// each kind of worker, and the simulated workers are of three kinds.
@@ -35,6 +36,10 @@ struct Overtakes {
 #[derive(Debug, Default)]
 pub(super) struct FairnessChecker {
     waiting: BTreeMap<JobId, Overtakes>,
+    /// The running and stopping attempts of owners. `None` until owners have been turned on.
+    owned_attempts: Option<BTreeMap<Fence, GroupName>>,
+    /// The last entry that ended an attempt of each owner, or tried to start one.
+    share_changes: BTreeMap<GroupName, Index>,
 }
 
 impl FairnessChecker {
@@ -43,8 +48,32 @@ impl FairnessChecker {
         self.waiting.remove(&job);
     }
 
+    /// Records which owners' attempts an entry has ended.
+    pub(super) fn track_attempts_of_owners(&mut self, machine: &Machine, index: Index) {
+        if self.owned_attempts.is_none() && !machine.keys().is_recording_owners() {
+            return;
+        }
+        let running = machine.workers().flat_map(|it| it.running.values());
+        let running = running.filter_map(|id| machine.job(*id));
+        let running = running.filter_map(|job| Some((job.fence()?, job.owner()?.clone())));
+        let stopping = machine.stopping_attempts().iter();
+        let stopping = stopping.filter_map(|it| Some((it.fence, it.group.clone()?)));
+        let now: BTreeMap<_, _> = running.chain(stopping).collect();
+        let before = self.owned_attempts.take().into_iter().flatten();
+        let ended = before.filter(|(fence, _)| !now.contains_key(fence));
+        self.share_changes.extend(ended.map(|(_, owner)| (owner, index)));
+        self.owned_attempts = Some(now);
+    }
+
+    /// Returns whether a leader that had applied `knew` saw the present share of a job's owner.
+    pub(super) fn is_share_known(&self, job: &Job, knew: Index) -> bool {
+        let changed = job.owner().and_then(|owner| self.share_changes.get(owner));
+        self.owned_attempts.is_some() && changed.is_none_or(|at| *at <= knew)
+    }
+
     /// Records that the leader has given a turn to this job's queue and group.
-    pub(super) fn reset_overtakes_after_turn(&mut self, job: &Job) {
+    pub(super) fn record_turn(&mut self, job: &Job, index: Index) {
+        self.share_changes.extend(job.owner().map(|owner| (owner.clone(), index)));
         for passes in self.waiting.values_mut().filter(|it| it.queue == job.queue) {
             let is_own_group = passes.group.as_ref() == job.group();
             passes.by.retain(|rival, _| !is_own_group && matches!(rival, Competitor::Group(..)));
@@ -77,7 +106,7 @@ impl FairnessChecker {
         }
         if waiting.queue == started.queue && waiting.owner().and(started.owner()).is_some() {
             // Among owners, the number of running jobs comes before the turn.
-            if group_has_attempts(machine, waiting) {
+            if attempts_of_group(machine, waiting) > 0 {
                 self.waiting.remove(&waiting.id);
             }
             return Ok(());
@@ -110,8 +139,62 @@ impl FairnessChecker {
     }
 }
 
-/// Returns whether a job's group has an attempt that is running or has not stopped yet.
-fn group_has_attempts(machine: &Machine, job: &Job) -> bool {
+/// Checks the last start of an entry against the equal jobs of other owners. `ready` is in queue
+/// order, and has only jobs that the leader knew, together with the shares of their owners.
+///
+/// A plain job starts for the owner with the fewest running jobs. A job that needs a resource other
+/// than memory starts for the owner who holds least of it, whatever else that owner runs.
+pub(super) fn check_choice_among_owners<'a>(
+    machine: &Machine,
+    started: &Job,
+    ready: impl Iterator<Item = &'a Job>,
+) -> Result<(), Violation> {
+    let is_shared = |job: &Job| job.owner().is_some() && job.owner() == job.group();
+    if !is_shared(started) {
+        return Ok(());
+    }
+    let size = started.slots_and_needs();
+    let resources: Vec<_> = size.needs.iter().filter(|(name, _)| *name != MEMORY).collect();
+    let (resource, amount) = match resources.as_slice() {
+        [] if size.is_one_slot_without_needs() => (None, 1),
+        [(name, amount)] => (Some(*name), *amount),
+        // Reservations, or the order of the resources, may decide.
+        _ => return Ok(()),
+    };
+    let share_of = |job: &Job| match resource {
+        Some(name) => amount_held_by_group(machine, job, name),
+        None => attempts_of_group(machine, job),
+    };
+    let (share, mut seen) = (share_of(started).saturating_sub(amount), vec![started.owner()]);
+    for waiting in ready.filter(|it| is_shared(it) && it.lane() == started.lane()) {
+        // Only an owner's next job in a line competes.
+        if seen.contains(&waiting.owner()) {
+            continue;
+        }
+        seen.push(waiting.owner());
+        if waiting.slots_and_needs() == size && share_of(waiting) < share {
+            return Err(format!(
+                "job {} started for an owner who had {share} {}; expected job {}, whose owner had {}",
+                started.id,
+                resource.map_or("running jobs".into(), |name| format!("of {name}")),
+                waiting.id,
+                share_of(waiting)
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Counts the attempts of a job's group that are running or have not stopped yet.
+fn attempts_of_group(machine: &Machine, job: &Job) -> u64 {
     let groups = machine.groups(&job.queue, usize::MAX).busiest;
-    groups.iter().any(|it| Some(&it.name) == job.group() && it.running > 0)
+    groups.iter().find(|it| Some(&it.name) == job.group()).map_or(0, |it| it.running)
+}
+
+/// Returns how much of a resource those attempts hold.
+fn amount_held_by_group(machine: &Machine, job: &Job, resource: &str) -> u64 {
+    let is_own = |it: &Job| it.queue == job.queue && it.group() == job.group();
+    let grants = machine.allocations().grants();
+    let own = grants.filter(|grant| machine.job(grant.job).is_some_and(|it| is_own(it)));
+    own.filter_map(|grant| Some(grant.resources.get(resource)?.amount())).sum()
 }

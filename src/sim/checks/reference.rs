@@ -24,7 +24,7 @@ use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::bulk::BulkStep;
 use crate::sim::checks::checkpoints::{CheckpointChecker, StepEvent, fences_of_checkpointed_jobs};
 use crate::sim::checks::children::ChildWatch;
-use crate::sim::checks::fairness::FairnessChecker;
+use crate::sim::checks::fairness::{FairnessChecker, check_choice_among_owners};
 use crate::sim::checks::groups::{Failures, GroupChecker};
 use crate::sim::checks::inputs::InputChecker;
 use crate::sim::checks::leases::{LeaseChecker, LeaseCounts};
@@ -280,6 +280,7 @@ impl Reference {
                         applied.changes,
                     );
                     self.update_held_jobs(entry.index);
+                    self.fairness.track_attempts_of_owners(&self.machine, entry.index);
                     self.check_dependencies()?;
                     if let Command::AssignJob(pairs) = command {
                         self.last_assignment_index
@@ -346,7 +347,7 @@ impl Reference {
             Command::AssignJob(pairs) => {
                 pairs.iter().for_each(|pair| self.update_ready_position(pair.job, index));
                 let jobs = pairs.iter().filter_map(|pair| self.machine.job(pair.job));
-                jobs.for_each(|job| self.fairness.reset_overtakes_after_turn(job));
+                jobs.for_each(|job| self.fairness.record_turn(job, index));
             }
             _ => {}
         }
@@ -563,7 +564,18 @@ impl Reference {
                 })?;
             }
         }
-        Ok(())
+        let last = events.iter().rev().find_map(|event| {
+            let Event::Assigned { job, .. } = event else { return None };
+            self.machine.job(*job)
+        });
+        let Some((last, knew)) = last.zip(knew) else {
+            return Ok(());
+        };
+        let known = self.line.values().filter(|it| it.since <= knew);
+        let ready = known.filter_map(|it| self.machine.job(it.job)).map(|it| &**it);
+        let ready = ready.filter(|it| !self.may_be_blocked_by_rule_or_hold(it, knew));
+        let ready = ready.filter(|it| self.fairness.is_share_known(it, knew));
+        check_choice_among_owners(&self.machine, last, ready)
     }
 
     /// Checks a started job against the other jobs that its worker could have run. A job counts

@@ -1,6 +1,7 @@
 //! Lets several users submit and change commands, while an admin turns owners on and off.
 //!
-//! The check is part of the scenario, because the log cannot prove who really sent a request.
+//! The check is part of the scenario, because the log cannot prove who really sent a request. The
+//! users then compete for slots and GPUs, which `checks/fairness.rs` checks.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use crate::jobs::access::{By, KeyChange, NewToken, Role, TokenId};
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::Options;
 use crate::sim::actors::calls::Calling;
+use crate::sim::actors::resources::with_slots_and_needs;
 use crate::sim::actors::tokens::random_token_id;
 use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::scenarios::{DEADLINE_MS, LARGE_WORKER, POLL_MS, Scenario};
@@ -19,6 +21,9 @@ use crate::types::{GroupName, JobId, Level, NodeId};
 use crate::wire::message::{Code, Refusal, Reply, Request};
 
 const REQUESTS: usize = 80;
+
+/// The number of jobs with which the users compete.
+const COMPETING_JOBS: usize = 30;
 
 const ADMIN: &str = "admin";
 
@@ -74,6 +79,14 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
             (7..35, Some((id, owner))) => users.check_change_permission(user, id, owner)?,
             _ => users.submit_and_check_owner(user)?,
         }
+    }
+    users.scenario.wait_for_all_jobs_to_finish()?;
+    users.call_successfully(admin, Request::SetOwners { enabled: true })?;
+    for user in all.into_iter().skip(1).cycle().take(COMPETING_JOBS) {
+        let needs: &[_] = if users.scenario.rng.bool() { &[("gpu", 1)] } else { &[] };
+        let options = with_slots_and_needs(Options::default(), None, needs);
+        let job = users.scenario.new_short_job(options);
+        users.call_successfully(user, Request::SubmitJob(job))?;
     }
     users.scenario.wait_for_all_jobs_to_finish()
 }
