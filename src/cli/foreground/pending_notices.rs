@@ -16,8 +16,10 @@ use crate::wire::message::{Reply, Request};
 /// A job that has not started after this long gets a notice.
 const NOTICE_AFTER: Duration = Duration::from_secs(2);
 
-/// The time between two checks for an account problem. Each check costs the node a `why`.
+/// The first and the longest time between two checks for an account problem. Each check costs the
+/// node a `why`, and a missing account fails the job after 45 s.
 const ACCOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const ACCOUNT_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// The timeout of one check, which delays the job's output.
 const ACCOUNT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,12 +28,13 @@ const ACCOUNT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct PendingNotices {
     not_started: Deadline,
     account: Deadline,
+    interval: Duration,
 }
 
 impl PendingNotices {
     pub(super) fn new() -> Self {
         let due = Deadline::after(io::stderr().is_terminal().then_some(NOTICE_AFTER));
-        Self { not_started: due, account: due }
+        Self { not_started: due, account: due, interval: ACCOUNT_CHECK_INTERVAL }
     }
 
     pub(super) fn print_if_due(&mut self, job: &JobView, deadline: Deadline, session: &Session) {
@@ -44,7 +47,8 @@ impl PendingNotices {
         let has_account = job.options.as_ref().is_some_and(|it| it.owner_unix_account().is_some());
         if has_account && job.status == Status::Pending && self.account.has_passed() {
             let problem = account_problem(job.id, deadline, session);
-            self.account = Deadline::after(problem.is_none().then_some(ACCOUNT_CHECK_INTERVAL));
+            self.account = Deadline::after(problem.is_none().then_some(self.interval));
+            self.interval = ACCOUNT_CHECK_INTERVAL_MAX.min(self.interval * 2);
             if let Some(text) = problem {
                 narrate(&format!("raftq: job {} is waiting for an account. {text}", job.id));
             }

@@ -155,10 +155,11 @@ fn least_busy<'a, 'b>(
         return Some(first);
     }
     // The resources narrow the choice one after another, so that a contender always remains.
-    let mut all: Vec<_> = all.collect();
+    let competes = |it: &&Contender<'_>| it.held.iter().any(|it| first.amount_held(it.0).is_some());
+    let mut all: Vec<_> = all.filter(competes).collect();
     for (resource, _) in &first.held {
         let least = all.iter().filter_map(|it| it.amount_held(resource)).min();
-        all.retain(|it| it.amount_held(resource) == least);
+        all.retain(|it| it.amount_held(resource) <= least);
     }
     // With fewer devices than owners, the counts would leave the busiest owner without any.
     all.into_iter().min_by_key(|it| (if it.holds_none() { 0 } else { it.active }, it.key))

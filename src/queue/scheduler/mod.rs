@@ -68,6 +68,7 @@ use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::skyline::ResourceVector;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::Demand;
+use crate::queue::scheduler::memory::Firmness;
 use crate::queue::scheduler::neutral_options::are_scheduling_neutral;
 use crate::queue::scheduler::round::Round;
 use crate::queue::scheduler::workers::FreeWorkers;
@@ -149,8 +150,26 @@ pub(crate) fn schedule_with_hints(
 /// Returns the reservations of a round in which every worker is alive, and whether `job` is still
 /// waiting after that round.
 pub(crate) fn simulate_reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, bool) {
+    let (all, is_waiting) = simulate_round(machine, job, RoundHints::for_explanation());
+    let has_owner = machine.job(job).is_some_and(|it| it.fair_share_owner().is_some());
+    if is_waiting || all.is_empty() || !has_owner {
+        return (all, is_waiting);
+    }
+    // The job could start, but is still pending. Only the leader knows which reservations are firm.
+    let mut memory = RoundHints::for_explanation();
+    for reservation in &all {
+        memory.make_reservation_firm(reservation.job, Firmness::IdlesSharedResource);
+    }
+    simulate_round(machine, job, memory)
+}
+
+fn simulate_round(
+    machine: &Machine,
+    job: JobId,
+    mut memory: RoundHints,
+) -> (Vec<Reservation>, bool) {
     let is_alive = |worker: &WorkerId, _| !machine.is_worker_draining(worker);
-    let (proposed, mut memory) = (Proposed::default(), RoundHints::for_explanation());
+    let proposed = Proposed::default();
     let mut round = Round::new(machine, &is_alive, &proposed, &mut memory, &[]);
     let mut is_waiting = true;
     for _ in 0..ASSIGNMENTS_PER_ENTRY_MAX {

@@ -388,3 +388,33 @@ fn device_holder_list_includes_a_cancelled_attempt_until_it_stops() {
     fleet.finish(1);
     assert_eq!(holders(fleet), ["10 2 -"]);
 }
+
+#[test]
+fn owners_share_a_device_although_one_also_needs_a_licence() {
+    // The names sort before and after "gpu".
+    for licence in ["ansys", "matlab"] {
+        let fleet = &mut Fleet::unchecked().at_newest_level();
+        fleet.register("w", &host(24, &[("gpu", 4), (licence, 8)]));
+        submit(fleet, "ann", 6, Options::default());
+        fleet.start();
+        submit(fleet, "bob", 8, sized_options(1, &[("gpu", 1), (licence, 1)]));
+        submit(fleet, "ann", 8, gpus(1));
+        fleet.start();
+        let held = ["ann", "bob"].map(|owner| running_on_gpus(fleet, owner).len());
+        assert_eq!(held, [2, 2], "{licence}");
+    }
+}
+
+#[test]
+fn why_names_a_reservation_that_idles_devices() {
+    let size = |mib| sized_options(1, &[("gpu", 1), ("mem", mib)]);
+    let fleet = &mut lab(16, 4);
+    submit(fleet, "ann", 1, size(600));
+    let last = submit(fleet, "bob", 4, size(50));
+    fleet.start();
+    submit(fleet, "ann", 1, size(600));
+    for _ in 0..3 {
+        assert_eq!(finish_one(fleet, "bob"), NONE);
+    }
+    assert!(fleet.rig.reason(last, "worker_reserved").contains("is reserved for job"));
+}
