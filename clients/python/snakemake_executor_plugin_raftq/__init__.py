@@ -31,6 +31,7 @@ GPU_RESOURCES = ("gpu", "gpus", "nvidia_gpu")
 # Other executors' resources whose text can ask for a GPU, as in slurm_extra="--gres=gpu:1".
 FREE_FORM_RESOURCE = re.compile(r"(.*_)?(gres|extra|partition)|slurm")
 GPU_REQUEST = re.compile(r"gpu|(?<![a-z])(mps|shard):", re.IGNORECASE)
+NO_GPU_REQUEST = re.compile(r"non?[-_]?gpu|per[-_]gpu|gpus?[:=]0\b|--exclude[= ]\S+", re.IGNORECASE)
 NAME_CHARS_MAX = 160
 # Checks are cheap, so they are more frequent than Snakemake's default, unless there are many jobs.
 POLL_S_MIN = 0.5
@@ -202,8 +203,8 @@ def _is_read_only(path: str) -> bool:
 
 def _is_gpu(name: str, value: object) -> bool:
     """Returns whether a resource looks like a request for a GPU."""
-    is_free_form = FREE_FORM_RESOURCE.fullmatch(name)
-    return bool(value and GPU_REQUEST.search(str(value) if is_free_form else name))
+    text = str(value) if FREE_FORM_RESOURCE.fullmatch(name) else name
+    return bool(value and GPU_REQUEST.search(NO_GPU_REQUEST.sub("", text)))
 
 
 def _amount(resources: Any, name: str) -> float:

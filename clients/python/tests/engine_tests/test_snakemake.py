@@ -69,6 +69,7 @@ rule both:
             (True, {"gres": "gpu:a100:2", "slurm_extra": "'--gpus=1'", "lsf_extra": "-gpu num=1"}),
             (True, {"gres": "shard:1", "slurm_partition": "GPU", "gpu_model": "t4", "ngpus": 1}),
             (False, {"gres": "lscratch:10", "slurm_extra": "--qos=long", "ngpus": 0}),
+            (False, {"gres": "gpu:0", "slurm_partition": "nogpu", "cpus_per_gpu": 4}),
             (False, {"tmpdir": "/gpu/tmp", "raftq_queue": "gpu", "raftq_tags": "gpu", "gpu": 0}),
         ]:
             for name, value in resources.items():
