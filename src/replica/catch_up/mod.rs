@@ -1,14 +1,32 @@
 //! The leader decides what each follower gets: entries, a snapshot, or only heartbeats.
 //!
-//! 1. When a catch-up begins, after a probe, a silence or a pause, the leader chooses the shorter
-//!    way that fits (`choice.rs`). It does not choose again while the follower advances.
-//! 2. A catch-up never takes the follower's last segment, even if the quorum needs that follower.
-//!    A follower restores a quorum only with the whole log, so a part of it would gain nothing, and
-//!    would cost the follower its vote. Each report of free space therefore limits a replay.
-//! 3. A follower that is up to date is not catching up. If its disk is full, it is paused only
-//!    while the others form a majority with room, so that a cluster of full disks can still purge.
+//! *The last segment* means 16 MiB of free space (one `--segment`), and not the newest log file. A
+//! follower needs that space to vote and to store a purge. The log or a snapshot *fits* if it
+//! leaves the last segment. A catch-up never takes it, even if the quorum needs that follower: only
+//! the whole log restores a quorum, so a part would gain nothing.
+//!
+//! The leader chooses when a catch-up begins, after a probe, a silence or a pause. It does not
+//! choose again while the follower advances, but each report of free space limits a replay. The
+//! first matching row applies (`choice.rs` compares the sizes):
+//!
+//! | situation | the follower gets |
+//! |---|---|
+//! | its disk is full, and the others are a majority with room | a smaller state, or nothing |
+//! | it lacks at most 8 MiB | the log, so that a cluster of full disks can still purge |
+//! | its free space or the state's size is not known yet | nothing |
+//! | the log fits, and two transfers have failed | the log |
+//! | the log barely fits, and a snapshot may take less room | the snapshot |
+//! | both fit, and the snapshot is much shorter | the snapshot |
+//! | the log fits | the log |
+//! | a snapshot fits | the snapshot |
+//! | neither fits | a finding, and an offer that it may decline |
+//!
+//! For example, a follower lacks 90 MiB of entries, and the state has 220 MiB. With 25 MiB free,
+//! neither fits, and the finding asks for about 90 + 16 MiB. With 135 MiB, it gets the log. If that
+//! log is gone, it needs 220 + 16 MiB.
 
 mod choice;
+mod direction;
 mod log_sizes;
 mod room;
 
@@ -16,8 +34,9 @@ use std::collections::BTreeMap;
 
 pub(super) use log_sizes::LogSizes;
 
-use crate::raft::{Follower, PAUSED, Stage, UNLIMITED};
+use crate::raft::{Follower, Stage, UNLIMITED};
 use crate::replica::catch_up::choice::{File, Missing, Sizes, Way};
+use crate::replica::catch_up::direction::{Direction, Wait};
 use crate::replica::catch_up::room::{Room, is_up_to_date, replay_limit};
 use crate::replica::core::Replica;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -36,9 +55,6 @@ const FAILED_TRANSFERS_MAX: u32 = 2;
 /// The log's size is recorded at this fraction of a segment: every 256 KiB.
 const SIZE_STEP_DIVISOR: u64 = 64;
 
-/// No snapshot includes this entry, so a follower that waits for one gets nothing.
-const NO_FILE: Index = Index(u64::MAX);
-
 /// What a leader remembers about one follower.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CatchUp {
@@ -46,12 +62,30 @@ pub(super) struct CatchUp {
     awaits_report_since: Option<Ticks>,
     /// When the current catch-up began, and the last entry that the follower had then.
     began: Option<(Ticks, Index)>,
-    /// The follower is paused by rule 3.
+    /// The follower's disk is full, and the others form a majority with room.
     is_paused_as_full: bool,
     /// The free space that the follower needs, if it has room for neither way.
     required_bytes: Option<u64>,
     /// Until this time, the leader writes no file that seems too large for the follower.
     awaits_room_until: u64,
+    /// Why the follower gets only heartbeats.
+    wait: Option<Wait>,
+}
+
+impl CatchUp {
+    /// Records whether the follower's report is missing. Returns whether to keep waiting for it.
+    fn poll_report_wait(&mut self, is_missing: bool, now: Ticks) -> bool {
+        self.awaits_report_since = is_missing.then(|| self.awaits_report_since.unwrap_or(now));
+        self.awaits_report_since.is_some_and(|since| now.0 - since.0 < REPORT_WAIT_TICKS)
+    }
+
+    /// Records the space that the follower needs. Returns whether it may still find that space.
+    fn poll_room_wait(&mut self, required_bytes: Option<u64>, now: Ticks) -> bool {
+        if std::mem::replace(&mut self.required_bytes, required_bytes).is_none() {
+            self.awaits_room_until = now.0 + ROOM_WAIT_TICKS;
+        }
+        required_bytes.is_some() && now.0 < self.awaits_room_until
+    }
 }
 
 pub(super) type CatchUps = BTreeMap<NodeId, CatchUp>;
@@ -97,48 +131,64 @@ impl<W> Replica<W> {
     fn direct_follower(&mut self, follower: &Follower, catch_up: &mut CatchUp) {
         catch_up.is_paused_as_full =
             self.should_pause_for_full_disk(follower.id, catch_up.is_paused_as_full);
+        let Some(direction) = self.next_direction(follower, catch_up) else { return };
+        let former = std::mem::replace(&mut catch_up.wait, direction.wait());
+        if let Some(wait) = catch_up.wait.filter(|it| Some(*it) != former) {
+            log::debug!("node {} gets only heartbeats, because {wait}", follower.id);
+        }
+        let (send_limit, snapshot_min) = direction.to_indexes(follower.can_use_log);
+        self.raft.direct_replication(follower.id, send_limit, snapshot_min);
+    }
+
+    /// Returns `None` if the last direction still holds.
+    fn next_direction(&mut self, follower: &Follower, catch_up: &mut CatchUp) -> Option<Direction> {
         match follower.stage {
-            Stage::Streaming if !follower.is_paused => self.send_log(follower, catch_up),
-            Stage::AwaitingFile(index) if self.is_snapshot_file_coming(index) => {}
+            Stage::Streaming if !follower.is_paused => Some(self.continue_log(follower, catch_up)),
+            Stage::AwaitingFile(index) if self.is_snapshot_file_coming(index) => None,
             Stage::BackingOff => {
                 // New room is a reason to end the backoff early.
                 let lacked_room = catch_up.required_bytes.is_some();
                 let way = self.choose_way(follower, catch_up);
-                if lacked_room && catch_up.required_bytes.is_none() {
-                    self.start_catch_up(follower, way, catch_up);
-                }
+                (lacked_room && catch_up.required_bytes.is_none())
+                    .then(|| self.start_catch_up(follower, way, catch_up))
             }
             Stage::Starting | Stage::Streaming | Stage::AwaitingFile(_) => {
                 let way = self.choose_way(follower, catch_up);
-                self.start_catch_up(follower, way, catch_up);
+                Some(self.start_catch_up(follower, way, catch_up))
             }
         }
     }
 
-    /// Returns `None` if the follower must wait. Records how much space it lacks.
-    fn choose_way(&self, follower: &Follower, catch_up: &mut CatchUp) -> Option<Way> {
+    /// Follows the table of this module. Records how much space the follower lacks.
+    fn choose_way(&self, follower: &Follower, catch_up: &mut CatchUp) -> Result<Way, Wait> {
         let room = self.reported_room(follower.id);
         let sizes = self.catch_up_sizes(follower, room);
         let is_current = room.is_some_and(|it| it.is_current(follower.sent_index));
         if catch_up.is_paused_as_full && follower.can_use_log {
             catch_up.required_bytes = None;
-            return self.choose_relief(follower.id, sizes).filter(|_| is_current);
+            let relief = self.choose_relief(follower.id, sizes).filter(|_| is_current);
+            return relief.ok_or(Wait::FullDisk);
         }
+        let lacks_report = !sizes.is_short() && self.is_report_missing(follower.id);
         // The next report may show that the log fits.
         let is_undecided = !sizes.fits(Way::Log) && !sizes.is_log_long() && !is_current;
-        if self.is_choice_premature(follower.id, &sizes, catch_up) || is_undecided {
-            return None;
+        if catch_up.poll_report_wait(lacks_report, self.now) || is_undecided {
+            return Err(Wait::Report);
+        }
+        let is_applied = self.is_near(self.machine.applied_index(), self.raft.commit_index());
+        if !sizes.is_short() && !is_applied {
+            return Err(Wait::UnappliedEntries);
         }
         let way = sizes.choose(follower.failed_transfers >= FAILED_TRANSFERS_MAX);
         let lacks_room = way.is_none_or(|way| !sizes.fits(way));
-        if catch_up.required_bytes.is_none() {
-            catch_up.awaits_room_until = self.now.0 + ROOM_WAIT_TICKS;
+        let required_bytes = sizes.least_required_bytes().filter(|_| lacks_room);
+        let may_find_room = catch_up.poll_room_wait(required_bytes, self.now);
+        match way {
+            Some(Way::FreshFile) if may_find_room && follower.can_use_log => Err(Wait::Room),
+            Some(way) => Ok(way),
+            None if required_bytes.is_some() => Err(Wait::Room),
+            None => Err(Wait::File),
         }
-        catch_up.required_bytes = sizes.least_required_bytes().filter(|_| lacks_room);
-        let awaits_room = catch_up.required_bytes.is_some()
-            && follower.can_use_log
-            && self.now.0 < catch_up.awaits_room_until;
-        way.filter(|way| *way != Way::FreshFile || !awaits_room)
     }
 
     /// A paused follower's own copy of the queue keeps its disk short, and cannot shrink without
@@ -150,58 +200,51 @@ impl<W> Replica<W> {
         sizes.choose_file().filter(|way| relieves(self.machine.bytes()) && sizes.fits(*way))
     }
 
-    /// Returns whether a long catch-up must wait for the follower's report, or for this node to
-    /// apply the committed entries that determine the size of the state.
-    fn is_choice_premature(&self, id: NodeId, sizes: &Sizes, catch_up: &mut CatchUp) -> bool {
+    fn is_report_missing(&self, id: NodeId) -> bool {
         let do_all_report = self.raft.configuration().level >= Level::RESILIENCE;
-        let is_missing = do_all_report && self.health.recent_report_of(id, self.now).is_none();
-        let since = catch_up.awaits_report_since.unwrap_or(self.now);
-        catch_up.awaits_report_since = (is_missing && !sizes.is_short()).then_some(since);
-        let is_waiting = is_missing && self.now.0 - since.0 < REPORT_WAIT_TICKS;
-        let is_applied = self.is_near(self.machine.applied_index(), self.raft.commit_index());
-        !sizes.is_short() && (is_waiting || !is_applied)
+        do_all_report && self.health.recent_report_of(id, self.now).is_none()
     }
 
-    /// Without a way, the follower gets only heartbeats until the next choice.
-    fn start_catch_up(&mut self, follower: &Follower, way: Option<Way>, catch_up: &mut CatchUp) {
+    fn start_catch_up(
+        &mut self,
+        follower: &Follower,
+        way: Result<Way, Wait>,
+        catch_up: &mut CatchUp,
+    ) -> Direction {
         catch_up.began = Some((self.now, follower.sent_index));
-        let snapshot_min = match way {
-            Some(Way::Log) => return self.send_log(follower, catch_up),
-            None => {
-                let snapshot_min = if follower.can_use_log { Index(0) } else { NO_FILE };
-                return self.raft.direct_replication(follower.id, PAUSED, snapshot_min);
-            }
+        let includes = match way {
+            Err(wait) => return Direction::Wait(wait),
+            Ok(Way::Log) => return self.continue_log(follower, catch_up),
             // The newest intact file may be an older one.
-            Some(Way::NewestFile) if self.is_damaged() => follower.sent_index.next(),
-            Some(Way::NewestFile) => self.newest_snapshot_file().0,
-            Some(Way::FreshFile) => {
+            Ok(Way::NewestFile) if self.is_damaged() => follower.sent_index.next(),
+            Ok(Way::NewestFile) => self.newest_snapshot_file().0,
+            Ok(Way::FreshFile) => {
                 self.request_snapshot(false);
                 self.machine.applied_index()
             }
         };
-        // The entries after the snapshot wait for a limit of their own.
-        let limit = if catch_up.is_paused_as_full { PAUSED } else { snapshot_min };
-        self.raft.direct_replication(follower.id, limit, snapshot_min);
+        Direction::Snapshot { includes, stays_paused: catch_up.is_paused_as_full }
     }
 
     /// Lets a follower have the entries for which it has room.
-    fn send_log(&mut self, follower: &Follower, catch_up: &mut CatchUp) {
+    fn continue_log(&self, follower: &Follower, catch_up: &mut CatchUp) -> Direction {
         (catch_up.awaits_report_since, catch_up.required_bytes) = (None, None);
+        if catch_up.is_paused_as_full {
+            return Direction::Wait(Wait::FullDisk);
+        }
         // Outside a catch-up, only the write window limits the uncommitted entries.
         let goal = catch_up.began.map_or(self.raft.commit_index(), |_| self.raft.last_index());
-        let limit = if catch_up.is_paused_as_full {
-            PAUSED
-        } else if self.is_near(follower.match_index, goal) {
+        if self.is_near(follower.match_index, goal) {
             catch_up.began = None;
-            UNLIMITED
-        } else {
-            let room = self.reported_room(follower.id);
-            room.map_or(UNLIMITED, |room| self.last_index_that_fits(follower, room, catch_up))
-        };
-        self.raft.direct_replication(follower.id, limit, Index(0));
+            return Direction::Log { up_to: UNLIMITED };
+        }
+        match self.reported_room(follower.id) {
+            Some(room) => self.entries_that_fit(follower, room, catch_up),
+            None => Direction::Log { up_to: UNLIMITED },
+        }
     }
 
-    fn last_index_that_fits(&self, follower: &Follower, room: Room, catch_up: &CatchUp) -> Index {
+    fn entries_that_fit(&self, follower: &Follower, room: Room, catch_up: &CatchUp) -> Direction {
         // Before the catch-up, the follower's log may have ended in entries of an earlier leader.
         let began = catch_up.began.filter(|(at, _)| room.received_at <= *at);
         let after = room.last_index.min(began.map_or(follower.sent_index, |(_, index)| index));
@@ -211,20 +254,21 @@ impl<W> Replica<W> {
         if room.space.log.is_none()
             && (1..=room_bytes.min(self.segment_bytes())).contains(&missing_bytes)
         {
-            return self.raft.last_index();
+            return Direction::Log { up_to: self.raft.last_index() };
         }
         let limit = replay_limit(&self.log_sizes, after, room_bytes, self.segment_bytes());
         // A follower without further room is paused, which leads to a new choice.
         if limit == after && room.is_current(follower.sent_index) {
-            return PAUSED;
+            return Direction::Wait(Wait::Room);
         }
         // A report ignores the entries that wait for the disk, and `certain_bytes` allows for only
         // one segment of them.
         let stored = follower.match_index;
         let window_end = self.log_sizes.last_index_within(stored, self.segment_bytes());
-        window_end
+        let up_to = window_end
             .filter(|_| limit != UNLIMITED)
-            .map_or(limit, |end| limit.min(end.max(stored.next())))
+            .map_or(limit, |end| limit.min(end.max(stored.next())));
+        Direction::Log { up_to }
     }
 
     /// Returns whether only a few entries follow `index`, up to `goal`.
