@@ -103,7 +103,8 @@ impl RaftThread {
         }
         if let Some(mut condition) = self.replica.take_outgoing_health_report() {
             let unused_bytes = self.storage.unused_log_bytes();
-            condition.set_log_room(LogRoom { file_bytes: self.segment_bytes, unused_bytes });
+            let log = LogRoom { file_bytes: self.segment_bytes, unused_bytes };
+            condition.set_storage_room(log, self.storage.snapshots().partial_bytes());
             if let Some((files, room)) = self.output_files.as_ref().zip(condition.disk) {
                 files.set_min_free_bytes(room.snapshot_bytes.saturating_add(room.reserve_bytes));
             }

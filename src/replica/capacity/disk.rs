@@ -205,6 +205,7 @@ impl OwnDisk {
             is_reclaiming: false,
             lacks_inodes: self.lacks_inodes,
             log: None,
+            partial_bytes: None,
         })
     }
 

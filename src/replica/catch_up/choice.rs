@@ -67,8 +67,8 @@ impl Sizes {
         Some(self.choose_file().filter(|way| prefers_file && is_shorter(way)).unwrap_or(Way::Log))
     }
 
-    /// Returns the file to offer, even one that seems too large. Only the follower knows how much
-    /// of its disk holds a partly received file, which it can resume or delete.
+    /// Returns the file to offer, even one that seems too large. The estimate of a fresh file may
+    /// be far too high, and an offer makes the follower delete the partial file of any other.
     pub(super) fn choose_file(&self) -> Option<Way> {
         let fresh = self.can_write_file.then_some(Way::FreshFile);
         let Some(newest) = self.newest else { return fresh };
@@ -79,9 +79,9 @@ impl Sizes {
         let fresh = fresh.filter(|_| self.fits(Way::FreshFile) || self.is_outdated(newest.bytes));
         // The follower would accept this file, and then have room for neither way.
         let is_dead_end = self.space.is_some_and(|space| {
-            let freed_bytes = space.free_bytes.saturating_add(space.state_bytes);
+            let freed_bytes = space.file_room_bytes().saturating_add(space.state_bytes);
             let log_bytes = newest.bytes_with_log - newest.bytes;
-            self.file_fits(newest.bytes, space.free_bytes)
+            self.file_fits(newest.bytes)
                 && !is_up_to_date(log_bytes, self.segment_bytes)
                 && freed_bytes < newest.bytes + self.required_log_bytes(log_bytes)
         });
@@ -115,8 +115,9 @@ impl Sizes {
         }
     }
 
-    fn file_fits(&self, bytes: u64, free_bytes: u64) -> bool {
-        received_snapshot_fits(bytes, free_bytes, self.segment_bytes)
+    fn file_fits(&self, bytes: u64) -> bool {
+        let room_bytes = self.space.map_or(u64::MAX, |it| it.file_room_bytes());
+        received_snapshot_fits(bytes, room_bytes, self.segment_bytes)
     }
 
     /// Returns the free space with which a way leaves the last segment.
@@ -126,7 +127,11 @@ impl Sizes {
             Way::Log => self.missing.map_or(u64::MAX, |missing| {
                 self.required_log_bytes(bytes).saturating_sub(missing.freed_bytes)
             }),
-            Way::NewestFile | Way::FreshFile => bytes.saturating_add(self.segment_bytes),
+            Way::NewestFile if self.newest.is_none() => u64::MAX,
+            Way::NewestFile | Way::FreshFile => {
+                let partial_bytes = self.space.map_or(0, |it| it.partial_bytes);
+                bytes.saturating_add(self.segment_bytes).saturating_sub(partial_bytes)
+            }
         }
     }
 
@@ -146,9 +151,7 @@ impl Sizes {
         match way {
             Way::Log if self.missing.is_none() => false,
             Way::Log => self.is_short() || self.required_bytes(way) <= free_bytes,
-            Way::NewestFile | Way::FreshFile => {
-                self.file_fits(self.transfer_bytes(way), free_bytes)
-            }
+            Way::NewestFile | Way::FreshFile => self.file_fits(self.transfer_bytes(way)),
         }
     }
 }
@@ -163,7 +166,7 @@ mod tests {
 
     /// All sizes are in MiB. `newest` has the file, and the log after it.
     fn sizes(state: u64, lacks: Option<u64>, newest: Option<(u64, u64)>, free: u64) -> Sizes {
-        let space = Space { free_bytes: free * MIB, state_bytes: 0, log: None };
+        let space = Space { free_bytes: free * MIB, state_bytes: 0, log: None, partial_bytes: 0 };
         let missing = |bytes| Missing { committed_bytes: bytes, all_bytes: bytes, freed_bytes: 0 };
         let file = |(file, log)| File { bytes: file * MIB, bytes_with_log: (file + log) * MIB };
         Sizes {
@@ -249,6 +252,23 @@ mod tests {
         let choose =
             |log| with_unused_log(sizes(170, None, Some((135, log)), 160), 30).choose(false);
         assert_eq!((choose(37), choose(38)), (Some(NewestFile), None));
+    }
+
+    #[test]
+    fn partial_file_is_room_for_a_snapshot_but_not_for_entries() {
+        let with_partial = |sizes: Sizes, partial: u64| {
+            let space = sizes.space.map(|it| Space { partial_bytes: partial * MIB, ..it });
+            Sizes { space, ..sizes }
+        };
+        let interrupted = sizes(220, None, Some((128, 92)), 178);
+        assert_eq!(interrupted.choose(false), None);
+        assert_eq!(with_partial(interrupted, 62).choose(false), Some(NewestFile));
+        assert_eq!(with_partial(interrupted, 57).least_required_bytes(), Some(179 * MIB));
+        assert_eq!(with_partial(interrupted, 58).least_required_bytes(), None);
+
+        assert!(!with_partial(sizes(220, Some(90), None, 40), 100).fits(Log));
+        let no_way = Sizes { can_write_file: false, ..sizes(220, None, None, 40) };
+        assert_eq!(with_partial(no_way, 100).least_required_bytes(), None);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::raft::UNLIMITED;
 use crate::replica::capacity::disk::TIGHT_SEGMENTS;
 use crate::replica::catch_up::log_sizes::LogSizes;
 use crate::replica::health::Report;
+use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, Ticks};
 use crate::wire::peer::condition::LogRoom;
 
@@ -37,9 +38,16 @@ pub(super) struct Space {
     pub(super) state_bytes: u64,
     /// `None` for nodes up to 0.6.0, whose log always takes whole segments.
     pub(super) log: Option<LogRoom>,
+    /// The size of a partly received snapshot. Nodes up to 0.7.0 do not report it.
+    pub(super) partial_bytes: u64,
 }
 
 impl Space {
+    /// An offer resumes or deletes a partial file, so a snapshot may use its space, unlike entries.
+    pub(super) fn file_room_bytes(&self) -> u64 {
+        self.free_bytes.saturating_add(self.partial_bytes)
+    }
+
     /// Returns how many bytes of entries leave the last segment.
     pub(super) fn entry_room_bytes(&self, segment_bytes: u64) -> u64 {
         let Some(log) = self.log else {
@@ -141,8 +149,14 @@ impl Room {
     pub(super) fn new(report: &Report) -> Option<Self> {
         let disk = report.condition.disk?;
         let (free_bytes, state_bytes, log) = (disk.free_bytes, disk.snapshot_bytes, disk.log);
+        let partial_bytes = disk.partial_bytes.filter(|_| !is_planted(Bug::PartialFileTakesRoom));
         Some(Self {
-            space: Space { free_bytes, state_bytes, log },
+            space: Space {
+                free_bytes,
+                state_bytes,
+                log,
+                partial_bytes: partial_bytes.unwrap_or(0),
+            },
             last_index: report.condition.links.as_ref()?.last_index,
             received_at: report.received_at,
             is_idle: report.is_log_idle(),
@@ -169,7 +183,7 @@ mod tests {
 
     fn space(free_bytes: u64, log: Option<(u64, u64)>) -> Space {
         let log = log.map(|(file_bytes, unused_bytes)| LogRoom { file_bytes, unused_bytes });
-        Space { free_bytes, state_bytes: 0, log }
+        Space { free_bytes, state_bytes: 0, log, partial_bytes: 0 }
     }
 
     #[test]

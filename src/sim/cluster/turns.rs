@@ -226,7 +226,9 @@ impl World {
         let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
         let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
-        sender.store.iter().for_each(|store| condition.set_log_room(store.log_room()));
+        if let Some(store) = &sender.store {
+            condition.set_storage_room(store.log_room(), store.snapshots().partial_bytes());
+        }
         let is_linked = |node: &&Node| {
             self.host_for_node_id(from, node.name) == Some(node.id)
                 && self.can_nodes_connect(from, node.id)

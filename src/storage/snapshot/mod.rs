@@ -9,6 +9,7 @@ pub(crate) mod integrity;
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -87,6 +88,8 @@ pub struct Snapshots<D: Disk = Directory> {
     /// Each transfer call holds this lock throughout, so that a new offer cannot change a file
     /// during verification.
     incoming: Arc<Mutex<Option<Incoming<D::File>>>>,
+    /// The size of the partly received file. The Raft thread reads it, and cannot wait for a lock.
+    partial_bytes: Arc<AtomicU64>,
     /// Raised when a received file cannot be written or a stored file cannot be read.
     alarm: Alarm,
     keeper: Option<Keeper<D>>,
@@ -98,6 +101,7 @@ impl<D: Disk> Clone for Snapshots<D> {
             disk: self.disk.clone(),
             state: Arc::clone(&self.state),
             incoming: Arc::clone(&self.incoming),
+            partial_bytes: Arc::clone(&self.partial_bytes),
             alarm: self.alarm.clone(),
             keeper: self.keeper.clone(),
         }
@@ -225,6 +229,10 @@ impl<D: Disk> Snapshots<D> {
         if names.iter().any(|name| name == UNFINISHED) {
             disk.remove(UNFINISHED)?;
         }
+        // An unreadable partial file must not prevent the start.
+        let partials = names.iter().filter(|name| name.starts_with(PARTIAL_PREFIX));
+        let sizes = partials.filter_map(|name| disk.open(name).and_then(|it| it.size()).ok());
+        found.set_partial_bytes(sizes.sum());
         // After a crash, a rename may be visible but not yet durable.
         disk.sync_dir()?;
         Ok(found)
@@ -263,6 +271,7 @@ impl<D: Disk> Snapshots<D> {
             disk: disk.clone(),
             state: Arc::new(Mutex::new(state)),
             incoming: Arc::default(),
+            partial_bytes: Arc::default(),
             alarm: Alarm::default(),
             keeper: None,
         })
@@ -315,6 +324,15 @@ impl<D: Disk> Snapshots<D> {
     #[must_use]
     pub fn newest(&self) -> Option<SnapshotFile> {
         self.lock_state().known.last().cloned()
+    }
+
+    /// Returns the space that the next offer gains, by resuming or deleting a partial file.
+    pub(crate) fn partial_bytes(&self) -> u64 {
+        self.partial_bytes.load(Ordering::Relaxed)
+    }
+
+    fn set_partial_bytes(&self, bytes: u64) {
+        self.partial_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the sizes of the second newest and the newest file. A missing file has size 0.
@@ -399,6 +417,7 @@ impl<D: Disk> Snapshots<D> {
     }
 
     fn remove_partials(&self) -> Result<(), SnapshotError> {
+        self.set_partial_bytes(0);
         for name in self.disk.list()?.iter().filter(|name| name.starts_with(PARTIAL_PREFIX)) {
             self.disk.remove(name)?;
         }
@@ -469,6 +488,7 @@ impl<D: Disk> Snapshots<D> {
         let (file, at) = self.handle_received_file_write_error(
             self.resume_or_create_partial_file(offer).map_err(SnapshotError::Io),
         )?;
+        self.set_partial_bytes(at);
         *slot = Some(Incoming {
             file: Arc::new(file),
             offer: offer.clone(),
@@ -520,8 +540,9 @@ impl<D: Disk> Snapshots<D> {
             return Err(SnapshotError::OutOfOrder { wanted: incoming.at, got: offset });
         }
         let written = incoming.write(bytes).map_err(SnapshotError::Io);
-        if written.is_err() {
-            *slot = None;
+        match written {
+            Ok(at) => self.set_partial_bytes(at),
+            Err(_) => *slot = None,
         }
         self.handle_received_file_write_error(written)
     }
@@ -542,6 +563,8 @@ impl<D: Disk> Snapshots<D> {
             }
             scan(&*incoming.file, &name, start, Some(&shelf), push).map(|()| found)
         });
+        // The file is either removed or renamed.
+        self.set_partial_bytes(0);
         match checked {
             Ok(found) => incoming.offer = found,
             Err(error) => {
@@ -652,5 +675,39 @@ impl<F: DiskFile> Incoming<F> {
             self.synced = self.at;
         }
         Ok(self.at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::message::Configuration;
+    use crate::storage::disk::memory::Memory;
+    use crate::types::Term;
+
+    #[test]
+    fn partial_file_is_reported_until_it_is_gone() {
+        let disk = Memory::default();
+        let snapshots = Snapshots::open(&disk).unwrap();
+        let configuration = Configuration::default();
+        let meta = SnapshotMeta { index: Index(9), term: Term(1), configuration };
+        let receive = |snapshots: &Snapshots<Memory>, id| {
+            snapshots.begin(&SnapshotFile { meta: meta.clone(), id, bytes: 1000 }).unwrap();
+            assert_eq!(snapshots.partial_bytes(), 0, "an offer deletes any other file");
+            snapshots.write_chunk(id, 0, &[0; 300]).unwrap();
+            assert_eq!(snapshots.partial_bytes(), 300);
+        };
+        receive(&snapshots, [1; 16]);
+        snapshots.keep_only_newest(true).unwrap();
+        assert_eq!(snapshots.partial_bytes(), 300, "a cleanup leaves a recent transfer");
+        receive(&snapshots, [2; 16]);
+
+        let restarted = Snapshots::open(&disk).unwrap();
+        assert_eq!(restarted.partial_bytes(), 300);
+        restarted.keep_only_newest(true).unwrap();
+        assert_eq!(restarted.partial_bytes(), 0);
+        receive(&restarted, [3; 16]);
+        assert!(restarted.finish([3; 16], &mut |_record| Ok(())).is_err());
+        assert_eq!(restarted.partial_bytes(), 0);
     }
 }

@@ -89,6 +89,10 @@ pub(crate) struct DiskRoom {
     /// Nodes up to 0.6.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) log: Option<LogRoom>,
+    /// The size of a partly received snapshot, which any offer either resumes or deletes. Nodes up
+    /// to 0.7.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partial_bytes: Option<u64>,
 }
 
 /// How a node's log takes disk space.
@@ -102,8 +106,10 @@ pub(crate) struct LogRoom {
 
 impl Condition {
     /// Adds what only storage knows.
-    pub(crate) fn set_log_room(&mut self, log: LogRoom) {
-        self.disk.iter_mut().for_each(|disk| disk.log = Some(log));
+    pub(crate) fn set_storage_room(&mut self, log: LogRoom, partial_bytes: u64) {
+        if let Some(disk) = &mut self.disk {
+            (disk.log, disk.partial_bytes) = (Some(log), Some(partial_bytes).filter(|it| *it > 0));
+        }
     }
 
     pub(crate) fn to_frame(&self) -> Frame {
@@ -123,7 +129,8 @@ mod tests {
 
     fn sample_condition() -> Condition {
         let log = Some(LogRoom { file_bytes: 16 << 20, unused_bytes: u64::MAX });
-        let disk = Some(DiskRoom { free_bytes: u64::MAX, log, ..DiskRoom::default() });
+        let (free_bytes, partial_bytes) = (u64::MAX, Some(1 << 30));
+        let disk = Some(DiskRoom { free_bytes, log, partial_bytes, ..DiskRoom::default() });
         let links = Some(Links {
             unheard: vec![NodeId(2), NodeId(3)],
             partial_bytes: vec![(NodeId(1), 1400)],
