@@ -10,6 +10,7 @@ use crate::queue::job::{ENDING_BYTES, JOB_OVERHEAD_BYTES, RUN_BYTES};
 use crate::queue::machine::Machine;
 use crate::raft::config::WINDOW_ENTRIES_MAX;
 use crate::raft::message::SnapshotMeta;
+use crate::replica::catch_up::FileSize;
 use crate::replica::core::Replica;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, TICK_MS, Term, Ticks};
@@ -65,6 +66,7 @@ pub(super) struct Compaction {
     is_requested: bool,
     /// The estimated size of the newest file.
     file_estimate: u64,
+    file_size: FileSize,
     /// After a file did not fit, no other is started before this time.
     retry_at: Ticks,
     /// The last index that storage was allowed to delete.
@@ -85,6 +87,7 @@ impl Compaction {
             is_writing: false,
             is_requested: false,
             file_estimate: estimate_file_bytes(machine),
+            file_size: FileSize::new(estimate_file_bytes(machine), file_bytes),
             retry_at: Ticks(0),
             released_index: machine.applied_index(),
         }
@@ -94,8 +97,12 @@ impl Compaction {
         self.log_bytes += entry_bytes as u64;
     }
 
-    pub(super) fn record_snapshot_written(&mut self, file_bytes: u64) {
+    pub(super) fn record_snapshot_written(&mut self, index: Index, file_bytes: u64) {
         self.is_writing = false;
+        // A peer's snapshot may have been installed meanwhile.
+        if index == self.file_index {
+            self.file_size.record_file_written(file_bytes);
+        }
         self.former_file_bytes = std::mem::replace(&mut self.file_bytes, file_bytes);
     }
 
@@ -214,13 +221,13 @@ impl<W> Replica<W> {
     /// Returns the index and the size of the newest file, which may still be being written.
     pub(super) fn newest_snapshot_file(&self) -> (Index, u64) {
         match self.is_writing_snapshot() && !self.is_damaged() {
-            true => (self.compaction.file_index, self.compaction.file_estimate),
+            true => (self.compaction.file_index, self.compaction.file_size.newest_file_bytes()),
             false => (self.raft.snapshot_index(), self.compaction.file_bytes),
         }
     }
 
     pub(super) fn estimated_snapshot_bytes(&self) -> u64 {
-        estimate_file_bytes(&self.machine)
+        self.compaction.file_size.predicted_bytes(estimate_file_bytes(&self.machine))
     }
 
     /// Returns whether a requested file would be written. Damage can delay a file without limit.
@@ -268,10 +275,11 @@ impl<W> Replica<W> {
     }
 
     fn start_snapshot_file_if_due(&mut self) {
+        let estimate = estimate_file_bytes(&self.machine);
+        self.compaction.file_size.record_estimate(estimate);
         if self.compaction.is_writing || !self.can_start_snapshot_file() {
             return;
         }
-        let estimate = estimate_file_bytes(&self.machine);
         let steps = if estimate < STAGGER_BYTES_MIN { 0 } else { self.snapshot_stagger_steps() };
         let has_shrunk = self.are_snapshots_oversized(steps);
         let replaced = self.compaction.file_estimate.saturating_add(self.compaction.log_bytes);
@@ -292,6 +300,7 @@ impl<W> Replica<W> {
         (compaction.is_writing, compaction.is_requested) = (true, false);
         (compaction.snapshot_index, compaction.file_index) = (index, index);
         (compaction.log_bytes, compaction.file_estimate) = (0, estimate);
+        compaction.file_size.record_file_started(estimate);
         self.out.discard.extend(compaction.snapshot.replace(self.machine.clone()));
         let is_termless = is_planted(Bug::SnapshotWithoutTerm);
         let meta = SnapshotMeta {

@@ -394,7 +394,7 @@ impl<W> Replica<W> {
                 self.out.discard.extend(self.reads.past.remove_images_before(first_index));
             }
             Input::SnapshotWritten { meta, bytes } => {
-                self.compaction.record_snapshot_written(bytes);
+                self.compaction.record_snapshot_written(meta.index, bytes);
                 self.raft.snapshot_written(&meta);
                 self.out.release = Some(self.last_deletable_log_index().min(meta.index));
                 self.record_snapshot_written();

@@ -27,11 +27,13 @@
 
 mod choice;
 mod direction;
+mod file_size;
 mod log_sizes;
 mod room;
 
 use std::collections::BTreeMap;
 
+pub(super) use file_size::FileSize;
 pub(super) use log_sizes::LogSizes;
 
 use crate::raft::{Follower, Stage, UNLIMITED};
