@@ -130,6 +130,14 @@ impl Raft {
         index >= self.log.first_index() || self.log.term_at(index).is_some()
     }
 
+    /// On a leader, returns the last entry that no follower could still be sent. A follower whose
+    /// position is not known yet may need all of them.
+    pub(crate) fn last_index_needed_by_no_follower(&self) -> Option<Index> {
+        let on_log = self.peers.iter().filter(|peer| self.can_use_log(peer));
+        let index = on_log.map(|peer| peer.match_index).min().unwrap_or(UNLIMITED);
+        (self.role == Role::Leader).then_some(index)
+    }
+
     pub(crate) fn peer_count(&self) -> usize {
         self.peers.len()
     }

@@ -4,6 +4,10 @@
 //! a new snapshot whenever more than 1,000 entries have been applied since the last snapshot. The
 //! cost of a snapshot file grows with the queue. The replica therefore delays writing a file while
 //! the file would be larger than the log that it replaces.
+//!
+//! An *ordinary* file releases the log that it covers. A file that is written only for a follower
+//! releases no entry that any follower lacks: that follower may decline the file, and later find
+//! room only for the log.
 
 use crate::queue::index::purged_ids::FORGOTTEN_BYTES;
 use crate::queue::job::{ENDING_BYTES, JOB_OVERHEAD_BYTES, RUN_BYTES};
@@ -44,6 +48,16 @@ const RUN_RECORD_BYTES: u64 = 36;
 const ENDING_RECORD_BYTES: u64 = 24;
 const FORGOTTEN_RECORD_BYTES: u64 = 48;
 
+/// The log that outlives the files that were written for followers.
+#[derive(Clone, Copy, Debug)]
+struct KeptLog {
+    /// The entries after this one stay. The index only rises, so it survives a loss of leadership.
+    after: Index,
+    /// The bytes applied between the first and the newest of those files. They count towards the
+    /// next ordinary file, which a series of files for followers would otherwise postpone forever.
+    bytes: u64,
+}
+
 /// A replica's snapshots, and how much the log has grown since the last snapshot file.
 #[derive(Debug)]
 pub(super) struct Compaction {
@@ -62,8 +76,10 @@ pub(super) struct Compaction {
     /// any such file.
     held_bytes: u64,
     is_writing: bool,
-    /// Set when a repair or a follower needs a new file.
+    /// Set when a repair needs a new file, or the last one has failed.
     is_requested: bool,
+    is_requested_for_follower: bool,
+    kept_log: Option<KeptLog>,
     /// The estimated size of the newest file.
     file_estimate: u64,
     file_size: FileSize,
@@ -86,6 +102,8 @@ impl Compaction {
             held_bytes: machine.stored_bytes(),
             is_writing: false,
             is_requested: false,
+            is_requested_for_follower: false,
+            kept_log: None,
             file_estimate: estimate_file_bytes(machine),
             file_size: FileSize::new(estimate_file_bytes(machine), file_bytes),
             retry_at: Ticks(0),
@@ -119,6 +137,14 @@ impl Compaction {
             ..Self::new(machine, file_bytes)
         };
         std::mem::replace(self, installed).snapshot
+    }
+
+    /// Returns the log to keep if a file for a follower starts now.
+    fn log_kept_by_follower_file(&self) -> KeptLog {
+        match self.kept_log {
+            Some(kept) => KeptLog { bytes: kept.bytes + self.log_bytes, ..kept },
+            None => KeptLog { after: Index(0), bytes: 0 },
+        }
     }
 
     fn entries_since(machine: &Machine, index: Index) -> u64 {
@@ -179,6 +205,10 @@ impl<W> Replica<W> {
         self.compaction.is_writing &= !has_abandoned;
     }
 
+    pub(super) fn request_snapshot_for_follower(&mut self) {
+        self.compaction.is_requested_for_follower = true;
+    }
+
     /// Records that the disk had no space for the file in progress.
     pub(crate) fn on_snapshot_no_space(&mut self) {
         self.request_snapshot(true);
@@ -189,14 +219,36 @@ impl<W> Replica<W> {
     /// unless the disk is short. The follower would otherwise need one snapshot after another.
     pub(super) fn last_deletable_log_index(&self) -> Index {
         let covered = self.raft.snapshot_index();
+        let covered = self.compaction.kept_log.map_or(covered, |it| it.after.min(covered));
         self.raft
             .log_retention_index()
             .filter(|_| !self.is_disk_short())
             .map_or(covered, |it| it.min(covered))
     }
 
+    pub(super) fn is_keeping_log_for_followers(&self) -> bool {
+        self.compaction.kept_log.is_some()
+    }
+
+    /// Stops keeping the entries that no follower lacks, or all if this node needs their space.
+    fn shorten_kept_log(&mut self) {
+        let Some(kept) = &mut self.compaction.kept_log else { return };
+        kept.after =
+            kept.after.max(self.raft.last_index_needed_by_no_follower().unwrap_or_default());
+        if kept.after >= self.compaction.file_index {
+            self.compaction.kept_log = None;
+        } else if self.lacks_space_after_cleanup() {
+            log::info!(
+                "releasing the log that a follower lacks, because this node needs the space"
+            );
+            self.compaction.kept_log = None;
+            self.expect_reclaimed_space();
+        }
+    }
+
     /// Lets storage delete the entries that have become releasable.
     pub(super) fn release_log_entries(&mut self) {
+        self.shorten_kept_log();
         let index = self.last_deletable_log_index();
         // The log may not reflect an installed snapshot yet.
         if index > self.compaction.released_index && index <= self.raft.durable_index() {
@@ -243,7 +295,7 @@ impl<W> Replica<W> {
     pub(super) fn is_snapshot_file_coming(&self, index: Index) -> bool {
         index <= self.newest_snapshot_file().0
             || index <= self.machine.applied_index()
-                && self.compaction.is_requested
+                && (self.compaction.is_requested || self.compaction.is_requested_for_follower)
                 && self.can_write_snapshot_file()
     }
 
@@ -283,10 +335,11 @@ impl<W> Replica<W> {
         let steps = if estimate < STAGGER_BYTES_MIN { 0 } else { self.snapshot_stagger_steps() };
         let has_shrunk = self.are_snapshots_oversized(steps);
         let replaced = self.compaction.file_estimate.saturating_add(self.compaction.log_bytes);
-        let is_due = self.compaction.is_requested
+        let is_ordinary = self.compaction.is_requested
             || has_shrunk
             || self.has_log_outgrown_snapshot(estimate, steps)
             || self.should_snapshot_for_space(estimate, replaced.saturating_sub(estimate));
+        let is_due = is_ordinary || self.compaction.is_requested_for_follower;
         if !is_due || !self.snapshot_fits_on_disk() {
             return;
         }
@@ -297,7 +350,10 @@ impl<W> Replica<W> {
         }
         let compaction = &mut self.compaction;
         compaction.held_bytes = compaction.held_bytes.max(stored_bytes);
-        (compaction.is_writing, compaction.is_requested) = (true, false);
+        let keeps_log = !is_ordinary && !is_planted(Bug::FollowerFileReleasesLog);
+        compaction.kept_log = keeps_log.then(|| compaction.log_kept_by_follower_file());
+        compaction.is_writing = true;
+        (compaction.is_requested, compaction.is_requested_for_follower) = (false, false);
         (compaction.snapshot_index, compaction.file_index) = (index, index);
         (compaction.log_bytes, compaction.file_estimate) = (0, estimate);
         compaction.file_size.record_file_started(estimate);
@@ -321,7 +377,7 @@ impl<W> Replica<W> {
 
     /// Returns whether the log is long enough to be replaced by a file of about `estimate` bytes.
     fn has_log_outgrown_snapshot(&self, estimate: u64, steps: u64) -> bool {
-        let Compaction { file_index, log_bytes, file_bytes, .. } = self.compaction;
+        let Compaction { file_index, log_bytes, file_bytes, kept_log, .. } = self.compaction;
         let entries_max = stagger_threshold_down(WINDOW_ENTRIES_MAX as u64, steps);
         let has_many_entries = Compaction::entries_since(&self.machine, file_index) > entries_max
             && self.config.snapshot_bytes_min <= SNAPSHOT_BYTES_DEFAULT;
@@ -331,7 +387,8 @@ impl<W> Replica<W> {
             stagger_threshold_down(self.config.snapshot_bytes_min.max(file_bytes), steps);
         // An earlier file would be larger than the log that it replaces.
         let is_worthwhile = log_bytes >= stagger_threshold_up(estimate, steps);
-        has_many_entries && is_worthwhile || log_bytes > bytes_max
+        has_many_entries && is_worthwhile
+            || log_bytes + kept_log.map_or(0, |it| it.bytes) > bytes_max
     }
 
     /// Returns whether the files are much larger than the queue.

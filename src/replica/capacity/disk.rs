@@ -6,11 +6,13 @@
 //! | space beyond the snapshot | measure |
 //! |---|---|
 //! | reserve + 5 segments | the node deletes its spare files, and takes snapshots sooner |
+//! | reserve + 1 segment | once that gains nothing more, it releases the log that followers lack |
 //! | reserve + 1 segment | once that gains nothing more, the leader purges completed jobs |
 //! | reserve | the leader rejects submits |
 //! | 1 segment | the leader stops assigning jobs, after a small allowance |
 //!
-//! The last segment, and the space of the log's next segment, remain for elections and purges.
+//! *The last segment* means one segment of free space, 16 MiB by default. That space, and the space
+//! of the log's next segment, remain for elections and purges.
 //! `quorum_disk.rs` combines the nodes' reports into the leader's decisions.
 
 use crate::replica::core::Replica;
@@ -290,8 +292,25 @@ impl<W> Replica<W> {
 
     /// Returns whether this node expects to gain space without losing any job.
     pub(in crate::replica) fn is_reclaiming_space(&self) -> bool {
+        self.is_cleaning_up() || self.is_keeping_log_for_followers()
+    }
+
+    fn is_cleaning_up(&self) -> bool {
         let is_recent = |at: Ticks| self.now.0 - at.0 < RECLAIM_TICKS;
         self.is_writing_snapshot() || self.capacity.disk.reclaimed_at.is_some_and(is_recent)
+    }
+
+    /// Returns whether this node lacks space or inodes, although it has deleted its spare files.
+    pub(in crate::replica) fn lacks_space_after_cleanup(&self) -> bool {
+        let lacks_room_to_catch_up = self.capacity.disk.lacks_room_to_catch_up;
+        lacks_room_to_catch_up
+            || (self.needs_disk_space() || self.is_disk_short()) && !self.is_cleaning_up()
+    }
+
+    /// Delays a purge until the files that have just become deletable are gone.
+    pub(in crate::replica) fn expect_reclaimed_space(&mut self) {
+        let disk = &mut self.capacity.disk;
+        disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
     }
 
     #[must_use]
@@ -320,11 +339,10 @@ impl<W> Replica<W> {
 
     /// Records that a snapshot is complete. The next snapshot needs space for its full size.
     pub(in crate::replica) fn record_snapshot_written(&mut self) {
-        let disk = &mut self.capacity.disk;
-        if let Some((space, _)) = &mut disk.sample {
+        if let Some((space, _)) = &mut self.capacity.disk.sample {
             space.half_written_bytes = 0;
         }
-        disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
+        self.expect_reclaimed_space();
         self.drop_old_images_if_disk_low();
     }
 

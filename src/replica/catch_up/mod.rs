@@ -22,8 +22,9 @@
 //! | neither fits | a finding, and an offer that it may decline |
 //!
 //! For example, a follower lacks 90 MiB of entries, and the state has 220 MiB. With 25 MiB free,
-//! neither fits, and the finding asks for about 90 + 16 MiB. With 135 MiB, it gets the log. If that
-//! log is gone, it needs 220 + 16 MiB.
+//! neither fits, and the finding asks for about 90 + 16 MiB. The file that it declines does not
+//! release those entries (`compaction.rs`), so with 135 MiB it gets the log. If that log is gone,
+//! it needs 220 + 16 MiB, towards which a partly received file counts.
 
 mod choice;
 mod direction;
@@ -48,7 +49,7 @@ use crate::types::{Index, Level, NodeId, TICK_MS, Ticks};
 const REPORT_WAIT_TICKS: u64 = 2_000 / TICK_MS;
 
 /// How long a follower may take to find room for the log, by deleting spare files or by loading its
-/// state after a restart. A fresh file would let the leader release that log.
+/// state after a restart. A needless file may take so much space that the leader releases that log.
 const ROOM_WAIT_TICKS: u64 = 5_000 / TICK_MS;
 
 /// After this many failed transfers, a follower gets the log if that fits.
@@ -221,7 +222,7 @@ impl<W> Replica<W> {
             Ok(Way::NewestFile) if self.is_damaged() => follower.sent_index.next(),
             Ok(Way::NewestFile) => self.newest_snapshot_file().0,
             Ok(Way::FreshFile) => {
-                self.request_snapshot(false);
+                self.request_snapshot_for_follower();
                 self.machine.applied_index()
             }
         };
