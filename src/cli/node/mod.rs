@@ -198,8 +198,9 @@ pub struct NodeArgs {
 
     /// The least amount of log to keep, even if a snapshot covers it.
     ///
-    /// A lagging node catches up from this log, unless a snapshot is much smaller, or only a
-    /// snapshot fits on its disk. A node whose own disk is nearly full keeps less.
+    /// A lagging node catches up from this log, unless the log may not fit on its disk, or the
+    /// quorum needs that node and a snapshot is much smaller. A node whose own disk is nearly full
+    /// keeps less.
     ///
     /// The defaults of --segment and --snapshot-at are derived from this size.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = values::size, allow_hyphen_values = true)]

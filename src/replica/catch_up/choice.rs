@@ -46,10 +46,13 @@ pub(super) struct Sizes {
     pub(super) can_write_file: bool,
     /// Without a report, everything is assumed to fit.
     pub(super) space: Option<Space>,
+    /// The other voters cannot commit without this follower.
+    pub(super) is_needed: bool,
 }
 
 impl Sizes {
-    /// Returns the shorter way that fits. If neither fits, returns a snapshot to offer, if any.
+    /// Returns a way that fits. If neither does, returns a snapshot to offer, if any. The log is
+    /// preferred unless writes wait for it, because a snapshot discards the follower's history.
     pub(super) fn choose(&self, has_snapshot_failed: bool) -> Option<Way> {
         let Some(missing) = self.missing.filter(|_| self.fits(Way::Log)) else {
             return self.choose_file();
@@ -63,7 +66,8 @@ impl Sizes {
             && !is_up_to_date(missing.committed_bytes, self.segment_bytes);
         let log_bytes = missing.committed_bytes * if may_run_out { WASTE_FACTOR } else { 1 };
         let is_shorter = |way: &Way| self.fits(*way) && self.transfer_bytes(*way) < log_bytes;
-        let prefers_file = (self.is_log_long() || may_run_out) && !has_snapshot_failed;
+        let prefers_file =
+            (self.is_needed && self.is_log_long() || may_run_out) && !has_snapshot_failed;
         Some(self.choose_file().filter(|way| prefers_file && is_shorter(way)).unwrap_or(Way::Log))
     }
 
@@ -176,6 +180,7 @@ mod tests {
             newest: newest.map(file),
             can_write_file: true,
             space: Some(space),
+            is_needed: true,
         }
     }
 
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn shorter_way_is_chosen_if_both_fit() {
+    fn needed_follower_gets_the_shorter_way_if_both_fit() {
         for (state, lacks, newest, expected) in [
             (0, Some(8), None, Log),
             (5, Some(14), None, Log),
@@ -199,6 +204,13 @@ mod tests {
             let sizes = sizes(state, lacks, newest, 1000);
             assert_eq!(sizes.choose(false), Some(expected), "{sizes:?}");
         }
+    }
+
+    #[test]
+    fn follower_that_is_not_needed_gets_a_log_that_safely_fits() {
+        let choose =
+            |free| Sizes { is_needed: false, ..sizes(5, Some(100), None, free) }.choose(false);
+        assert_eq!([224, 223, 100].map(choose), [Log, FreshFile, FreshFile].map(Some));
     }
 
     #[test]

@@ -5,9 +5,9 @@
 //! leaves the last segment. A catch-up never takes it, even if the quorum needs that follower: only
 //! the whole log restores a quorum, so a part would gain nothing.
 //!
-//! The leader chooses when a catch-up begins, after a probe, a silence or a pause. It does not
-//! choose again while the follower advances, but each report of free space limits a replay. The
-//! first matching row applies (`choice.rs` compares the sizes):
+//! The leader chooses when a catch-up begins, after a probe, a silence or a pause. During a long
+//! replay, it chooses once more when the quorum begins to need that follower. Each report of free
+//! space limits a replay. The first matching row applies (`choice.rs` compares the sizes):
 //!
 //! | situation | the follower gets |
 //! |---|---|
@@ -16,8 +16,8 @@
 //! | its free space or the state's size is not known yet | nothing |
 //! | the log fits, and two transfers have failed | the log |
 //! | the log barely fits, and a snapshot may take less room | the snapshot |
-//! | both fit, and the snapshot is much shorter | the snapshot |
-//! | the log fits | the log |
+//! | both fit, the quorum needs it, and the snapshot is much shorter | the snapshot |
+//! | the log fits | the log, which keeps its history for listeners |
 //! | a snapshot fits | the snapshot |
 //! | neither fits | a finding, and an offer that it may decline |
 //!
@@ -67,6 +67,8 @@ pub(super) struct CatchUp {
     began: Option<(Ticks, Index)>,
     /// The follower's disk is full, and the others form a majority with room.
     is_paused_as_full: bool,
+    /// The other voters could not commit without this follower when it was last directed.
+    is_needed: bool,
     /// The free space that the follower needs, if it has room for neither way.
     required_bytes: Option<u64>,
     /// Until this time, the leader writes no file that seems too large for the follower.
@@ -145,8 +147,13 @@ impl<W> Replica<W> {
 
     /// Returns `None` if the last direction still holds.
     fn next_direction(&mut self, follower: &Follower, catch_up: &mut CatchUp) -> Option<Direction> {
+        let was_needed = std::mem::replace(&mut catch_up.is_needed, self.is_needed(follower.id));
+        // A choice at every tick would abandon the log that has replaced a failed transfer.
+        let is_urgent = catch_up.is_needed && !was_needed && self.is_unsent_log_long(follower);
         match follower.stage {
-            Stage::Streaming if !follower.is_paused => Some(self.continue_log(follower, catch_up)),
+            Stage::Streaming if !follower.is_paused && !is_urgent => {
+                Some(self.continue_log(follower, catch_up))
+            }
             Stage::AwaitingFile(index) if self.is_snapshot_file_coming(index) => None,
             Stage::BackingOff => {
                 // New room is a reason to end the backoff early.
@@ -160,6 +167,16 @@ impl<W> Replica<W> {
                 Some(self.start_catch_up(follower, way, catch_up))
             }
         }
+    }
+
+    fn is_needed(&self, id: NodeId) -> bool {
+        self.is_voter(id) && !self.has_in_sync_majority_where(|other| other != id)
+    }
+
+    /// The entries in flight arrive in any case, so a snapshot cannot save them.
+    fn is_unsent_log_long(&self, follower: &Follower) -> bool {
+        let follower = Follower { match_index: follower.sent_index, ..*follower };
+        self.catch_up_sizes(&follower, None).is_log_long()
     }
 
     /// Follows the table of this module. Records how much space the follower lacks.
@@ -304,6 +321,7 @@ impl<W> Replica<W> {
                 && self.machine.applied_index() > follower.sent_index.max(file_index)
                 && !is_planted(Bug::CatchUpKeepsOldFile),
             space: room.map(|it| it.space),
+            is_needed: self.is_needed(follower.id),
         }
     }
 }
