@@ -93,15 +93,17 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// logged and determines the exit code.
 #[must_use]
 pub fn run(config: Config) -> i32 {
-    run_node(config, false, &EquipmentArgs::default(), None)
+    run_node(config, false, &EquipmentArgs::default(), None, Vec::new())
 }
 
-/// Like `run`. If `requires_token` is set, the node trusts no TCP caller based on its uid.
+/// Like `run`. If `requires_token` is set, the node trusts no TCP caller based on its uid. It
+/// does not bootstrap before it has met all of `required_founders`.
 pub(crate) fn run_node(
     config: Config,
     requires_token: bool,
     equipment: &EquipmentArgs,
     owner_group: Option<String>,
+    required_founders: Vec<NodeId>,
 ) -> i32 {
     let notifier = Notifier::start();
     let files = file_limit::raise_open_file_limit();
@@ -114,7 +116,14 @@ pub(crate) fn run_node(
     )
     .map_err(Stop::Fault)
     .and_then(|connections_max| {
-        Node::start(config, requires_token, equipment, owner_group, connections_max)
+        Node::start(
+            config,
+            requires_token,
+            equipment,
+            owner_group,
+            required_founders,
+            connections_max,
+        )
     });
     match started {
         Ok(node) => node.run(&notifier),
@@ -301,6 +310,7 @@ impl Node {
         requires_token: bool,
         equipment: &EquipmentArgs,
         owner_group: Option<String>,
+        required_founders: Vec<NodeId>,
         connections_max: usize,
     ) -> Result<Self, Stop> {
         // Register signals first, so that none is missed while the data loads.
@@ -327,6 +337,7 @@ impl Node {
         let view = initial_view(config.id, &boot);
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
+        replica.require_for_bootstrap(required_founders);
         replica.set_credential_lookup(ReplyTo::credential);
         replica.set_submitter_lookup(ReplyTo::submitter);
         let auth = Arc::new(build_auth(&config, requires_token)?);

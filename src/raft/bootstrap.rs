@@ -7,7 +7,7 @@
 //! To prevent this loss, a node waits if its log has no cluster id. Every other node must first
 //! report that it knows of no cluster. The waiting node does not campaign, and does not vote for a
 //! candidate with an empty log. The node stops waiting for unreachable nodes after
-//! [`FOUNDING_PATIENCE_TICKS`] in total.
+//! [`FOUNDING_PATIENCE_TICKS`] in total, but a node with a ticket keeps waiting for its inviter.
 //!
 //! The node may still vote for a candidate with a non-empty log. A leader wrote the first entry of
 //! that log, and its voters had already passed this check. Denying the vote could leave a new
@@ -21,22 +21,26 @@ use crate::raft::status::FoundingStatus;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, NodeId};
 
-/// Records whether each peer knew of a cluster at its latest handshake. A record remains after the
-/// peer disconnects.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BootstrapPeers(BTreeMap<NodeId, bool>);
+pub(super) struct BootstrapPeers {
+    /// Whether each peer knew of a cluster at its latest handshake. A record remains after the peer
+    /// disconnects.
+    met: BTreeMap<NodeId, bool>,
+    /// The peers for which this node waits without limit.
+    required: Vec<NodeId>,
+}
 
 impl Raft {
     /// Records whether a peer knows of a cluster. Ignored if this node's own log has a cluster id.
     pub fn met(&mut self, id: NodeId, knows_cluster: bool) {
         // The peer list lacks members that were added after bootstrap. If such a member reports a
         // cluster, this node still must not bootstrap.
-        let is_veto = knows_cluster && !self.bootstrap_peers.0.values().any(|knows| *knows);
+        let is_veto = knows_cluster && !self.bootstrap_peers.met.values().any(|knows| *knows);
         if (self.peer(id).is_none() && !is_veto) || self.log_has_cluster_id() {
             return;
         }
         let had_to_wait = !self.has_cluster_or_may_bootstrap();
-        self.bootstrap_peers.0.insert(id, knows_cluster);
+        self.bootstrap_peers.met.insert(id, knows_cluster);
         match (self.role, self.has_cluster_or_may_bootstrap()) {
             (Role::PreCandidate | Role::Candidate, false) => {
                 self.become_follower(self.hard.term, None);
@@ -60,7 +64,7 @@ impl Raft {
         if self.log_has_cluster_id() {
             return None;
         }
-        let words = &self.bootstrap_peers.0;
+        let words = &self.bootstrap_peers.met;
         Some(FoundingStatus {
             unheard: self
                 .peers
@@ -73,6 +77,18 @@ impl Raft {
         })
     }
 
+    /// Forbids a bootstrap until this node has met each of these peers.
+    #[cfg(feature = "server")]
+    pub(crate) fn require_for_bootstrap(&mut self, ids: Vec<NodeId>) {
+        self.bootstrap_peers.required = ids;
+    }
+
+    /// Returns the required peers that this node has not met.
+    pub(crate) fn missing_founders(&self, founding: &FoundingStatus) -> Vec<NodeId> {
+        let unheard = founding.unheard.iter().copied();
+        unheard.filter(|id| self.bootstrap_peers.required.contains(id)).collect()
+    }
+
     /// Returns whether this node's log has a cluster id, committed or not.
     fn log_has_cluster_id(&self) -> bool {
         !self.configuration().cluster.is_unknown()
@@ -81,7 +97,8 @@ impl Raft {
     /// Returns whether this node already has a cluster, or may help to bootstrap one.
     pub(super) fn has_cluster_or_may_bootstrap(&self) -> bool {
         let is_free = |founding: &FoundingStatus| {
-            founding.members.is_empty() && (founding.unheard.is_empty() || founding.ticks_left == 0)
+            let has_waited = founding.ticks_left == 0 && self.missing_founders(founding).is_empty();
+            founding.members.is_empty() && (founding.unheard.is_empty() || has_waited)
         };
         is_planted(Bug::FoundUnasked) || self.founding().as_ref().is_none_or(is_free)
     }
@@ -90,5 +107,50 @@ impl Raft {
     /// `last_index`.
     pub(super) fn bootstrap_allows_vote(&self, last_index: Index) -> bool {
         last_index > Index(0) || self.has_cluster_or_may_bootstrap()
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "server")]
+mod tests {
+    use super::*;
+    use crate::raft::config::{Boot, Config};
+    use crate::raft::message::{Configuration, Message, Voter};
+    use crate::types::Ticks;
+
+    const INVITER: NodeId = NodeId(1);
+
+    /// Returns node 2 of three, whose patience has ended after it met one empty peer.
+    fn invited_node(met: NodeId) -> Raft {
+        let voter = |id| Voter { id: NodeId(id), addr: format!("node-{id}:7101"), dir: None };
+        let voters = (1..=3).map(voter).collect();
+        let boot = Boot::empty(Configuration { voters, ..Configuration::default() });
+        let mut raft = Raft::new(Config::new(NodeId(2)), boot, 1);
+        raft.require_for_bootstrap(vec![INVITER]);
+        raft.met(met, false);
+        (0..FOUNDING_PATIENCE_TICKS).for_each(|_| raft.tick(Ticks(1)));
+        raft
+    }
+
+    fn campaigns(raft: &mut Raft) -> bool {
+        (0..FOUNDING_PATIENCE_TICKS).for_each(|_| raft.tick(Ticks(1)));
+        raft.effects().send.iter().any(|(_, it)| matches!(it, Message::PreVote { .. }))
+    }
+
+    #[test]
+    fn invited_node_neither_campaigns_nor_votes_before_it_meets_its_inviter() {
+        let mut raft = invited_node(NodeId(3));
+        assert!(!campaigns(&mut raft) && !raft.bootstrap_allows_vote(Index(0)));
+        assert!(raft.bootstrap_allows_vote(Index(1)), "that candidate's cluster exists");
+        raft.met(INVITER, true);
+        assert!(!campaigns(&mut raft));
+        raft.met(INVITER, false);
+        assert!(campaigns(&mut raft));
+    }
+
+    #[test]
+    fn invited_node_and_its_inviter_bootstrap_without_the_third() {
+        let mut raft = invited_node(INVITER);
+        assert!(campaigns(&mut raft) && raft.bootstrap_allows_vote(Index(0)));
     }
 }

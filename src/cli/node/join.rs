@@ -17,6 +17,7 @@ use crate::cli::support::owned_files::create_private_dir;
 use crate::cli::support::user_settings::save_credentials_or_warn;
 use crate::client::http::one_request;
 use crate::format::ticket::{Asked, BEGINNING, Given, Ticket, digits};
+use crate::format::values;
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::transport::certificates;
 use crate::transport::inspection::fetch_node_cert_expiries;
@@ -80,6 +81,10 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     add("--listen", listen.clone().into());
     if !joins {
         add("--peers", ticket.peers.clone().into());
+        let peers = given("--peers");
+        if let Some(ids) = required_founders(&ticket, peers.as_ref().and_then(|it| it.to_str())) {
+            add("--bootstrap-with", ids.into());
+        }
     }
     if let Some(data) = given("--data") {
         // Strip a trailing slash.
@@ -105,6 +110,18 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         add("--tls", tls);
     }
     Ok(whole)
+}
+
+/// Returns the inviter's id. A ticket has only its address, so if the inviter has moved or has
+/// joined later, all initial members stand in for it.
+fn required_founders(ticket: &Ticket, given_peers: Option<&str>) -> Option<String> {
+    let initial = values::peers(&ticket.peers).ok()?.0;
+    let given = given_peers.and_then(|it| values::peers(it).ok()).map_or(Vec::new(), |it| it.0);
+    let ids: Vec<String> = match initial.iter().chain(&given).find(|(_, at)| *at == ticket.at) {
+        Some((inviter, _)) => vec![inviter.to_string()],
+        None => initial.iter().map(|(id, _)| id.to_string()).collect(),
+    };
+    Some(ids.join(","))
 }
 
 /// Removes every `--join` from a command line. Returns the other arguments and the `--join` values.
@@ -247,6 +264,19 @@ fn await_certificate_reload(addr: &str, tls: &Connector) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ticket_requires_its_inviter_or_else_all_initial_members() {
+        let required = |at: &str, given| {
+            let (peers, at) = ("1=a:7101,2=b:7101,3=c:7101".into(), at.into());
+            let (authority, secret) = (Vec::new(), Vec::new());
+            let ticket = Ticket { node: 2, peers, at, authority, secret, joins_at: None };
+            required_founders(&ticket, given).unwrap()
+        };
+        assert_eq!(required("c:7101", None), "3");
+        assert_eq!(required("d:7101", None), "1,2,3");
+        assert_eq!(required("d:7101", Some("1=d:7101,2=b:7101,3=c:7101")), "1");
+    }
 
     #[test]
     fn subcommand_and_listen_address_are_found_in_arguments() {

@@ -20,6 +20,9 @@ const NO_LOG_WARNING_TICKS: u64 = 3_000 / TICK_MS;
 /// How often the node repeats that warning.
 const NO_LOG_REPEAT_TICKS: u64 = 30_000 / TICK_MS;
 
+/// How often a node warns that it has not met its inviter.
+const NO_INVITER_REPEAT_TICKS: u64 = 10_000 / TICK_MS;
+
 /// What a peer reports about itself in the handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Met {
@@ -59,6 +62,7 @@ pub(in crate::replica) struct DiscoveredPeers {
     /// The next time to print each of the two periodic log messages.
     waiting_at: Option<Ticks>,
     no_log_warning_at: Option<Ticks>,
+    has_ticket: bool,
 }
 
 /// A periodic timer. The timer fires `first` ticks after the first call, and then every `again`
@@ -96,6 +100,12 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Makes a node with a ticket wait for these peers, which include its inviter.
+    pub(crate) fn require_for_bootstrap(&mut self, ids: Vec<NodeId>) {
+        self.cluster.discovered.has_ticket = !ids.is_empty();
+        self.raft.require_for_bootstrap(ids);
+    }
+
     /// Periodically logs why a node without a cluster does not bootstrap one.
     pub(in crate::replica) fn log_bootstrap_state(&mut self) {
         if self.raft.configuration().voters.is_empty() {
@@ -117,8 +127,9 @@ impl<W> Replica<W> {
         let Some(founding) = self.raft.founding().filter(|_| !self.raft.is_healing()) else {
             return;
         };
-        let now = self.now;
-        let DiscoveredPeers { met, waiting_at, no_log_warning_at } = &mut self.cluster.discovered;
+        let (now, missing) = (self.now, self.raft.missing_founders(&founding));
+        let DiscoveredPeers { met, waiting_at, no_log_warning_at, .. } =
+            &mut self.cluster.discovered;
         let members = founding.members.iter().filter_map(|id| Some((*id, met.get(id)?.clone())));
         // Mention the peer with the longest log.
         if let Some((id, met)) =
@@ -132,6 +143,10 @@ impl<W> Replica<W> {
             ) {
                 log::warn!("{}", self.empty_data_dir_warning(id, &met));
             }
+        } else if !missing.is_empty() {
+            if poll_periodic_timer(waiting_at, now, NO_LOG_WARNING_TICKS, NO_INVITER_REPEAT_TICKS) {
+                log::warn!("{}", self.missing_inviter_warning(&missing));
+            }
         } else if founding.ticks_left > 0
             && !founding.unheard.is_empty()
             && poll_periodic_timer(waiting_at, now, WAITING_TICKS, WAITING_TICKS)
@@ -140,17 +155,30 @@ impl<W> Replica<W> {
         }
     }
 
+    fn list_nodes(&self, ids: &[NodeId]) -> String {
+        let nodes = ids.iter().map(|id| format!("node {id} at {}", self.address_of(*id)));
+        nodes.collect::<Vec<_>>().join(" and ")
+    }
+
+    fn missing_inviter_warning(&self, missing: &[NodeId]) -> String {
+        format!(
+            "the data directory of this node is empty. A node with a ticket creates no cluster \
+             before it has met its inviter, so this node is waiting for {}.\n  \
+             at the first start: start that node\n  \
+             after a restore or recovery: add the address of the restored node, as in  \
+             --join TICKET --join ADDR  or  join = [\"TICKET\", \"ADDR\"]\n  \
+             if the inviter was moved or removed: add the address of any member in the same way, \
+             and --replace if this node has lost its data",
+            self.list_nodes(missing)
+        )
+    }
+
     fn bootstrap_wait_message(&self, founding: &FoundingStatus) -> String {
-        let unheard: Vec<String> = founding
-            .unheard
-            .iter()
-            .map(|id| format!("node {id} at {}", self.address_of(*id)))
-            .collect();
         let seconds = (founding.ticks_left * TICK_MS).div_ceil(1000);
         format!(
             "the data directory of this node is empty. This node is waiting for {}, in case a \
              cluster already exists. After {seconds} s more, a majority will create a new cluster",
-            unheard.join(" and ")
+            self.list_nodes(&founding.unheard)
         )
     }
 
@@ -169,12 +197,20 @@ impl<W> Replica<W> {
             true => "a cluster".to_owned(),
             false => format!("cluster {}", met.cluster),
         };
+        // The flag replaces the config file's `join`, and so the ticket.
+        let (join, in_file) = match self.cluster.discovered.has_ticket {
+            true => (
+                format!("--join TICKET --join {addr}"),
+                format!("\n  in a config file, write  join = [\"TICKET\", \"{addr}\"]"),
+            ),
+            false => (format!("--join {addr}"), String::new()),
+        };
         if !met.knows_other_dir {
             return format!(
                 "node {id} at {addr} belongs to {cluster}{reach}, and the data directory of this \
                  node is empty. This node does not create a new cluster, and is waiting for a \
                  leader to send the log. Check that a majority of the nodes are running with their \
-                 original directories. If this node is not a member, start it with --join {addr}"
+                 original directories. If this node is not a member, start it with {join}{in_file}"
             );
         }
         format!(
@@ -184,10 +220,10 @@ impl<W> Replica<W> {
              start it with its original directory, as it was when node {me} last ran. \
              Otherwise:\n  \
              if most nodes still have their data: add to this node's command line  \
-             --join {addr} --replace\n  \
+             {join} --replace\n  \
              if most have lost it permanently: stop all nodes, run  raftq recover DIR  on node \
              {id} and start it again, then add to the command line of each empty node  \
-             --join {addr}"
+             {join}{in_file}"
         )
     }
 

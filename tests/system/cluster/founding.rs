@@ -1,9 +1,10 @@
 //! Nodes that restart with empty directories do not bootstrap a new cluster if they reach a node
-//! that still has the data.
+//! that still has the data, or if they have tickets and have not met their inviter.
 
 use std::fs;
 
 use crate::support::harness::{Cluster, until};
+use crate::support::hosts::{Hosts, NODE_HOSTS};
 
 const JOBS: usize = 5;
 
@@ -114,4 +115,46 @@ fn node_with_old_data_keeps_it_and_does_not_join_a_new_cluster() {
     cluster.spawn(3);
     cluster.wait_connected();
     assert_eq!((cluster_id(&cluster), jobs(&cluster, &[])), (other, 0));
+}
+
+#[test]
+fn nodes_with_tickets_wait_for_their_inviter_during_a_restore() {
+    let mut hosts = Hosts::on_loopback();
+    hosts.bootstrap();
+    let job = hosts.run("queue-a", "raftq submit --queue kept --payload x 2> hints");
+    hosts.run("queue-a", "raftq backup save queue.backup");
+    hosts.kill_all();
+    for host in NODE_HOSTS {
+        hosts.run(host, "mv data old-data; rm log");
+    }
+    [2, 3].into_iter().for_each(|id| hosts.start(id));
+    let (inviter, invited) = (hosts.addr(1).to_owned(), ["queue-b", "queue-c"]);
+    // The second warning comes 3 s after a node without a ticket would have bootstrapped.
+    let warning = format!("its inviter, so this node is waiting for node 1 at {inviter}");
+    for host in invited {
+        until("two warnings", || (hosts.log(host).matches(&warning).count() >= 2).then_some(()));
+        assert!(!hosts.log(host).contains("leads, in term"));
+    }
+
+    hosts.run(
+        "queue-a",
+        &format!("raftq backup restore queue.backup --data data --advertise {inviter}"),
+    );
+    let flags = "--slots 0 --segment 1MiB --data data --tls tls";
+    let _restored = hosts.spawn("queue-a", &format!("raftq node --listen {inviter} {flags}"));
+    let advice = format!("join = [\"TICKET\", \"{inviter}\"]");
+    until("the advice", || hosts.log("queue-b").contains(&advice).then_some(()));
+    [2, 3].into_iter().for_each(|id| hosts.kill(id));
+    let _joined = invited.map(|host| {
+        let config = advice.replace("TICKET", "@ticket");
+        fs::write(hosts.dir(host).join("raftq.toml"), config).unwrap();
+        hosts.spawn(host, &format!("raftq node --config raftq.toml {flags}"))
+    });
+    for id in [2, 3] {
+        let list = format!("raftq --addrs {} --timeout 30s list --json", hosts.addr(id));
+        until("the restored job", || {
+            let listed = hosts.try_run("queue-a", &format!("{list} --stale")).stdout;
+            String::from_utf8_lossy(&listed).contains(job.trim()).then_some(())
+        });
+    }
 }
