@@ -119,6 +119,22 @@ impl DiskRoom {
         self.snapshot_bytes.saturating_add(self.reserve_bytes)
     }
 
+    /// Returns the free space with which a follower can catch up and then keep up. The catch-up's
+    /// log may leave two segments partly unused. Added space may also enlarge the disk's reserve.
+    pub(in crate::replica) fn bytes_to_keep_up(
+        &self,
+        catch_up_bytes: u64,
+        queue_bytes: u64,
+    ) -> u64 {
+        let total_bytes = self.total_bytes.unwrap_or(u64::MAX);
+        let needed_on = |total_bytes| {
+            min_free_bytes(total_bytes, queue_bytes)
+                .saturating_add(catch_up_bytes)
+                .saturating_add(2 * SEGMENT_BYTES)
+        };
+        needed_on(total_bytes.saturating_add(needed_on(total_bytes)))
+    }
+
     /// Returns whether there is too little space for more jobs. Purging jobs frees no inodes, so a
     /// lack of them does not count as missing space.
     pub(in crate::replica) fn lacks_space_or_inodes(&self) -> bool {
@@ -208,6 +224,7 @@ impl OwnDisk {
             lacks_inodes: self.lacks_inodes,
             log: None,
             partial_bytes: None,
+            total_bytes: Some(space.total_bytes),
         })
     }
 
@@ -423,6 +440,15 @@ mod tests {
         let disk = disk(min_free_bytes(100 * GIB, 100), 0, 100);
         assert!(!is_short(&disk, 100));
         assert!(is_short(&disk, 101));
+    }
+
+    #[test]
+    fn space_to_keep_up_depends_on_the_size_of_the_disk() {
+        let needed_mib = |total_bytes| {
+            let room = DiskRoom { total_bytes, ..DiskRoom::default() };
+            room.bytes_to_keep_up(205 * MIB, 189 * MIB) / MIB
+        };
+        assert_eq!([Some(600 * MIB), Some(100 * GIB), None].map(needed_mib), [493, 1182, 1182]);
     }
 
     #[test]

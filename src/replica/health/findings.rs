@@ -4,7 +4,6 @@ use crate::collections;
 use crate::jobs::duration::format_ms;
 use crate::raft::configuration::Member;
 use crate::raft::quorum::majority;
-use crate::replica::capacity::disk::min_free_bytes;
 use crate::replica::core::Replica;
 use crate::replica::health::SLOW_SYNC_MS;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -163,7 +162,7 @@ impl<W> Replica<W> {
     }
 
     fn no_room_to_catch_up_finding(&self, id: NodeId, required_bytes: u64) -> Finding {
-        let free_bytes = self.condition_of(id).and_then(|it| it.disk).map_or(0, |it| it.free_bytes);
+        let room = self.condition_of(id).and_then(|it| it.disk).unwrap_or_default();
         let (effect, remedy) = match self.has_in_sync_majority_where(|other| other != id) {
             true => (
                 ", so the cluster tolerates one failure less",
@@ -172,13 +171,11 @@ impl<W> Replica<W> {
             false => (", so nothing commits", "Or start the nodes that are down."),
         };
         let effect = if self.is_voter(id) { effect } else { "" };
-        // The size of its disk is unknown here, so this assumes the largest reserve.
-        let total_bytes =
-            required_bytes.saturating_add(min_free_bytes(u64::MAX, self.machine.bytes()));
+        let total_bytes = room.bytes_to_keep_up(required_bytes, self.machine.bytes());
         let cause = format!(
             "The disk of node {id} is too full for it to catch up: {} MiB are free, and it needs \
              at least {} MiB, or up to {} MiB to keep up afterwards. It gets no entries{effect}.",
-            free_bytes >> 20,
+            room.free_bytes >> 20,
             required_bytes.div_ceil(1 << 20),
             total_bytes.div_ceil(1 << 20)
         );

@@ -32,6 +32,16 @@ const FASTER_FACTOR: u64 = 4;
 /// The pause between two attempts to hand over, each of which rejects writes for a moment.
 const HAND_OVER_TICKS: u64 = 5_000 / TICK_MS;
 
+/// A finding whose amount has changed is logged again, but no sooner than this.
+const LOG_AGAIN_TICKS: u64 = 10_000 / TICK_MS;
+
+/// When a finding was logged, and how many MiB it then asked for to catch up.
+#[derive(Clone, Copy, Debug)]
+struct Logged {
+    at: Ticks,
+    required_mib: Option<u64>,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Report {
     pub(super) condition: Condition,
@@ -56,7 +66,7 @@ pub(super) struct HealthState {
     reported_levels: (bool, bool),
     outgoing: Option<Condition>,
     /// The findings of the last check, and whether each was logged.
-    known: BTreeMap<(String, Option<NodeId>), bool>,
+    known: BTreeMap<(String, Option<NodeId>), Option<Logged>>,
     links: LinkHealth,
     /// What this node knew when it last stopped leading, and when that was.
     handover: Option<(Handover, Ticks)>,
@@ -193,7 +203,8 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Logs each finding when it begins and ends. A follower leaves other nodes to the leader.
+    /// Logs each finding when it begins and ends, and when it asks for another amount of space. A
+    /// follower leaves other nodes to the leader.
     fn log_finding_changes(&mut self) {
         let (own, is_follower) =
             (self.raft.id(), self.leader.is_none() && self.raft.leader().is_some());
@@ -204,18 +215,24 @@ impl<W> Replica<W> {
             // A saturated link waits for one node after another, which is still one condition.
             let node = finding.node.filter(|_| finding.kind != kinds::SATURATED);
             let key = (finding.kind.clone(), node);
-            let is_logged = match former.remove(&key) {
-                Some(true) => true,
+            let full = node.filter(|_| finding.kind == kinds::DISK_FULL);
+            let required_bytes = full.and_then(|id| self.bytes_required_to_catch_up(id));
+            let required_mib = required_bytes.map(|it| it.div_ceil(1 << 20));
+            let is_current = |it: Logged| {
+                it.required_mib == required_mib || self.now.0 - it.at.0 < LOG_AGAIN_TICKS
+            };
+            let logged = match former.remove(&key) {
+                Some(Some(logged)) if is_current(logged) => Some(logged),
                 // An election or a restart is normal, unless it lasts.
-                None if is_often_transient(&finding) => false,
-                Some(false) | None => {
+                None if is_often_transient(&finding) => None,
+                Some(_) | None => {
                     log::warn!("{}: {finding}", finding.severity());
-                    true
+                    Some(Logged { at: self.now, required_mib })
                 }
             };
-            self.health.known.insert(key, is_logged);
+            self.health.known.insert(key, logged);
         }
-        for ((kind, node), _) in former.into_iter().filter(|(_, is_logged)| *is_logged) {
+        for ((kind, node), _) in former.into_iter().filter(|(_, logged)| logged.is_some()) {
             let whose = node.map_or(String::new(), |id| format!(" of node {id}"));
             if !is_follower || node.is_none_or(|id| id == own) {
                 log::info!("the finding {kind}{whose} has ended");

@@ -93,6 +93,9 @@ pub(crate) struct DiskRoom {
     /// to 0.7.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partial_bytes: Option<u64>,
+    /// The size of its disk. Nodes up to 0.7.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) total_bytes: Option<u64>,
 }
 
 /// How a node's log takes disk space.
