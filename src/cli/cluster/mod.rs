@@ -306,7 +306,7 @@ fn print_status(
     out: &mut Out,
 ) -> Result<(), Failure> {
     let certificates = Certificates::fetch_from_members(status);
-    let notes = shared_accounts::fetch_notes(status, session);
+    let notes = shared_accounts::fetch_notes(status, findings, session);
     if session.json() {
         let cluster = ClusterShape::new(status, behind).with_findings(findings);
         out.json(&StatusShape { cluster, certificates: certificates.to_json_shapes(), notes })?;

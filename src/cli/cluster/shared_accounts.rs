@@ -11,10 +11,14 @@ use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
 use crate::jobs::job::owners::{CommandAccount, CommandWorker};
 use crate::types::{Level, WorkerId};
+use crate::wire::health::{Finding, kinds};
 use crate::wire::message::{ClusterStatus, Code, Reply, Request};
 
 /// The status must also appear while the cluster cannot serve reads.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// While commits stall, a leader responds at once, or not at all if its term has no commit.
+const STALLED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
 pub(super) struct Note {
@@ -42,15 +46,23 @@ impl Note {
 }
 
 /// Returns no notes unless owners are on, and the caller may list workers.
-pub(super) fn fetch_notes(status: &ClusterStatus, session: &Session) -> Vec<Note> {
+pub(super) fn fetch_notes(
+    status: &ClusterStatus,
+    findings: &[Finding],
+    session: &Session,
+) -> Vec<Note> {
     if !status.from_leader || status.level < Level::SHARING {
         return Vec::new();
     }
-    match session.client().call(Request::GetOwners, CallOptions::timeout(LOOKUP_TIMEOUT)) {
+    let is_stalled = findings.iter().any(|it| it.kind == kinds::COMMITS_STALLED);
+    let timeout = if is_stalled { STALLED_LOOKUP_TIMEOUT } else { LOOKUP_TIMEOUT };
+    match session.client().call(Request::GetOwners, CallOptions::timeout(timeout)) {
         Ok(Reply::Owners(settings)) if settings.enabled => {
             return settings.workers.into_iter().filter_map(Note::for_worker).collect();
         }
         Ok(_) => {}
+        // The finding explains the failure.
+        Err(_) if is_stalled => {}
         Err(error) => {
             let is_denied = |code| matches!(code, Code::PermissionDenied | Code::Unauthenticated);
             if !error.refusal().is_some_and(|it| is_denied(it.code)) {
