@@ -40,7 +40,7 @@
 //!   this node never acknowledged it. The node discards the record, and starts normally, with its
 //!   right to vote.
 //! - **If there is one, synced data is damaged,** and the node refuses to start. So does a node
-//!   that finds a segment missing, or truncated inside a record.
+//!   that finds a segment truncated inside a record, or misses one that it has recorded.
 //!
 //! Headers are hashed with a secret salt, so a job's payload cannot imitate a record
 //! (`payload_resembling_a_record_is_not_parsed_as_one`).
@@ -48,10 +48,14 @@
 //! Damage to the last record would look like a torn write. After 200 ms of idleness, the log
 //! therefore appends an empty record if the segment has room
 //! (`sealed_log_distinguishes_corruption_from_a_torn_write`). A clean stop also records the log's
-//! end in `identity`. **Two losses go undetected.** After a crash, startup cannot tell that the
-//! disk has also lost the last synced records. Nor can it recognize an older copy of the whole
-//! directory. Such a node votes as if it were intact, so the cluster can lose committed entries, or
-//! elect two leaders in a term. See `docs/disks.md`.
+//! end in `identity`. **Three losses go undetected:**
+//!
+//! - the last synced records, after a crash or a stop on a full disk;
+//! - the newest segments, if the disk was too full to record them in `identity`;
+//! - everything since an older copy of the whole directory was made.
+//!
+//! Such a node votes as if it were intact, so the cluster can lose committed entries, or elect two
+//! leaders in a term. See `docs/disks.md`.
 //!
 //! # A snapshot
 //!
