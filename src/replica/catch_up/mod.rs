@@ -199,7 +199,10 @@ impl<W> Replica<W> {
         if !sizes.is_short() && !is_applied {
             return Err(Wait::UnappliedEntries);
         }
-        let way = sizes.choose(follower.failed_transfers >= FAILED_TRANSFERS_MAX);
+        // A follower without room declines every file, which says nothing about the link.
+        let has_snapshot_failed =
+            follower.failed_transfers >= FAILED_TRANSFERS_MAX && catch_up.required_bytes.is_none();
+        let way = sizes.choose(has_snapshot_failed);
         let lacks_room = way.is_none_or(|way| !sizes.fits(way));
         let required_bytes = sizes.least_required_bytes().filter(|_| lacks_room);
         let may_find_room = catch_up.poll_room_wait(required_bytes, self.now);
