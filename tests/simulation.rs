@@ -142,6 +142,7 @@ trials! {
     all_729_link_states_of_three_nodes: "link-states",
     bulk_operations_are_compared_and_releases_checked_under_faults: "bulk-coverage",
     every_bulk_operation_of_the_scenario_is_compared: "bulk-scenario",
+    catch_up_follows_each_of_its_rules: "catch-up-rules",
     restarted_voter_catches_up_on_a_full_uplink: "full-uplink",
     slow_follower_costs_at_most_half_the_throughput: "slow-follower",
     slow_link_causes_no_election: "slow-link",

@@ -18,6 +18,7 @@ pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Viol
         "token-coverage" => check_token_coverage(),
         "bulk-scenario" => scenarios::check_every_bulk_action_is_compared(),
         "catch-up" => hosts::catch_up::run_random_trials_for(seed, minutes),
+        "catch-up-rules" => hosts::catch_up::run_every_rule(seed),
         "host-conditions" => hosts::run_every_host_fault(),
         "link-states" => matrix::run_every_fault_combination(),
         "random-links" => links::run_random_trials_for(seed, minutes),

@@ -52,6 +52,8 @@ pub(in crate::sim) struct Node {
     pub(in crate::sim) replica: Option<Replica<Requester>>,
     pub(in crate::sim) store: Option<Store>,
     pub(in crate::sim) settings: Settings,
+    /// Replaces that limit of the settings, from the next start on.
+    pub(in crate::sim) inflight_bytes_max: Option<usize>,
     pub(in crate::sim) dir: DirId,
     /// The highest level that the node's binary supports.
     pub(super) level_max: Level,
@@ -111,6 +113,7 @@ impl Node {
             disk: SimDisk::default(),
             settings: Settings::random(id, &mut rng),
             rng,
+            inflight_bytes_max: None,
             replica: None,
             store: None,
             dir: DirId::default(),

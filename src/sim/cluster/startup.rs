@@ -42,6 +42,10 @@ impl World {
         if self.is_scaled {
             node.settings = node.settings.clone().with_scaled_down_defaults();
         }
+        if let Some(bytes) = node.inflight_bytes_max {
+            let raft = &mut node.settings.raft;
+            (raft.inflight_bytes_max, raft.append_bytes_max) = (bytes, bytes / 16);
+        }
         match Store::open(&node.disk, id, &node.settings.storage, heals) {
             Ok(opened) => self.start_from_recovered(id, opened),
             Err(refused) => self.on_start_failed(id, heals, refused),

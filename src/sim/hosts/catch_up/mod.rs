@@ -3,10 +3,15 @@
 //! No catch-up may take that follower's last segment. If the follower has room for a snapshot and
 //! one segment, a purge must commit. Otherwise a finding must name it, and more space must help.
 //! Some trials instead choose a backlog that only the log can deliver, or that is slightly larger.
+//! Others interrupt a transfer, or add space late.
+
+mod delays;
+mod rules;
 
 use std::ops::Range;
 
 use fastrand::Rng;
+pub(in crate::sim) use rules::run_every_rule;
 
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
@@ -29,6 +34,9 @@ const ONE_IN: u64 = 3;
 
 /// One in this many trials has a replay that barely fits, or barely does not.
 const TIGHT_ONE_IN: u64 = 4;
+
+/// Of this many other trials, one interrupts a transfer, and one adds space late.
+const DELAYED_ONE_IN: u64 = 6;
 
 /// Corresponds to 1 MiB.
 const JOB_BYTES: u64 = SCALED_SEGMENT_BYTES / 16;
@@ -69,6 +77,8 @@ pub(in crate::sim) fn run_random_trials_for(mut seed: u64, minutes: u64) -> Resu
     Ok(())
 }
 
+type Case = fn(&mut CatchUpTrial) -> Result<(), Violation>;
+
 struct CatchUpTrial {
     world: World,
     rng: Rng,
@@ -78,19 +88,30 @@ struct CatchUpTrial {
 
 impl CatchUpTrial {
     fn run(seed: u64, nodes: u64) -> Result<Report, Violation> {
+        let is_tight = mix(0x74_6967_6874, seed).is_multiple_of(TIGHT_ONE_IN);
+        Self::new(seed, nodes).run_case(match mix(0x6c61_7465, seed) % DELAYED_ONE_IN {
+            _ if is_tight => Self::run_tight_replay,
+            0 => Self::run_interrupted_transfer,
+            1 => Self::run_late_space,
+            _ => Self::run_phases,
+        })
+    }
+
+    fn new(seed: u64, nodes: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let plan = Plan { seed: rng.u64(..), nodes, groups: Groups::NONE, only: None };
         let mut world = World::without_workload(plan);
         world.actors = Actors::with_workers(&[], &mut rng, nodes);
         world.last_segments = Some(LastSegments::default());
         HostFault::grant_ample_disk_capacity(&mut world);
-        let mut trial = Self { world, rng, small: NodeId(1) };
-        let is_tight = mix(0x74_6967_6874, seed).is_multiple_of(TIGHT_ONE_IN);
-        let outcome = if is_tight { trial.run_tight_replay() } else { trial.run_phases() };
-        outcome.map_err(|why| {
-            format!("{why} (node {} has the small disk)\n{}", trial.small, trial.describe())
+        Self { world, rng, small: NodeId(1) }
+    }
+
+    fn run_case(mut self, case: Case) -> Result<Report, Violation> {
+        case(&mut self).map_err(|why| {
+            format!("{why} (node {} has the small disk)\n{}", self.small, self.describe())
         })?;
-        Ok(trial.world.report())
+        Ok(self.world.report())
     }
 
     fn choose_small_node(&mut self) -> Result<(), Violation> {
@@ -103,10 +124,14 @@ impl CatchUpTrial {
     /// Leaves a random amount of the small disk free, and returns that amount.
     fn fill_small_disk(&mut self, free_bytes: Range<u64>) -> Result<u64, Violation> {
         let free_bytes = self.rng.u64(free_bytes);
-        if let Some(node) = self.world.node_mut(self.small) {
+        self.leave_free(self.small, free_bytes);
+        self.run_for(1_000).map(|()| free_bytes)
+    }
+
+    fn leave_free(&mut self, id: NodeId, free_bytes: u64) {
+        if let Some(node) = self.world.node_mut(id) {
             node.disk.set_capacity(node.disk.used_bytes() + free_bytes);
         }
-        self.run_for(1_000).map(|()| free_bytes)
     }
 
     /// The backlog is about as large as all room but the last segment. That room may include the
@@ -172,27 +197,36 @@ impl CatchUpTrial {
         if self.try_call(&Request::CancelJobs { ids: ids.clone() })? {
             return self.purge(ids);
         }
-        let findings = self.world.leader().and_then(|id| self.world.replica(id));
-        let findings = findings.map(|it| it.cluster_health().findings).unwrap_or_default();
-        if !findings.iter().any(|it| it.kind == kinds::DISK_FULL && it.node == Some(self.small)) {
+        if !self.is_full_disk_named() {
             return Err("nothing commits, and no finding names the full disk; expected one".into());
         }
         HostFault::grant_ample_disk_capacity(&mut self.world);
         self.purge(ids)
     }
 
-    fn wait_for_healthy_cluster(&mut self) -> Result<(), Violation> {
+    fn is_full_disk_named(&self) -> bool {
+        let findings = self.world.leader().and_then(|id| self.world.replica(id));
+        let findings = findings.map(|it| it.cluster_health().findings).unwrap_or_default();
+        findings.iter().any(|it| it.kind == kinds::DISK_FULL && it.node == Some(self.small))
+    }
+
+    fn wait_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), Violation> {
         for _ in 0..DEADLINE_MS / STEP_MS {
-            let leader = self.world.leader().and_then(|id| self.world.replica(id));
-            if leader.is_some_and(|it| {
-                it.machine().level() == Level::NEWEST
-                    && it.voters_in_sync().count() as u64 == self.world.plan.nodes
-            }) {
+            if holds(self) {
                 return Ok(());
             }
             self.run_for(STEP_MS)?;
         }
-        Err("the cluster did not form; expected it to".into())
+        Err(format!("{DEADLINE_MS} ms have passed; expected that {what}"))
+    }
+
+    fn wait_for_healthy_cluster(&mut self) -> Result<(), Violation> {
+        self.wait_until("the cluster forms", |Self { world, .. }| {
+            world.leader().and_then(|id| world.replica(id)).is_some_and(|it| {
+                it.machine().level() == Level::NEWEST
+                    && it.voters_in_sync().count() as u64 == world.plan.nodes
+            })
+        })
     }
 
     fn run_for(&mut self, ms: u64) -> Result<(), Violation> {
