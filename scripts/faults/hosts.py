@@ -19,6 +19,7 @@ from contextlib import ExitStack
 from datetime import datetime, timezone
 
 import hosts_catch_up
+import hosts_catch_up_rules
 from hosts_catch_up import filled_by_older_release, purge, wait_until_caught_up
 from hosts_world import (
     MIB,
@@ -431,6 +432,7 @@ TRIALS: list[Callable[[str], None]] = [
     full_follower,
     small_follower,
     *hosts_catch_up.TRIALS,
+    *hosts_catch_up_rules.TRIALS,
     already_filled,
     slow_links,
     slow_syncs,
@@ -444,7 +446,16 @@ TRIALS: list[Callable[[str], None]] = [
 def main() -> int:
     parser = trial_parser(__doc__)
     parser.add_argument("--minutes", type=float, default=30, help="the length of the soak")
+    parser.add_argument(
+        "--node",
+        nargs=2,
+        action="append",
+        default=[],
+        metavar=("ID", "BINARY"),
+        help="run another release on this node; node 1 leads first, and node 2 catches up",
+    )
     args = parser.parse_args()
+    Cluster.other_binaries = {int(node): os.path.abspath(binary) for node, binary in args.node}
     trials = {trial.__name__: trial for trial in TRIALS}
     trials["soak"] = lambda binary: soak(binary, args.minutes)
     return run_trials(args, trials)

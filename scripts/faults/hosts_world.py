@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import shutil
 import struct
 import subprocess
@@ -14,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
@@ -23,6 +24,13 @@ import cluster
 SHIM = Path(__file__).resolve().parents[2] / "tests/shims/cheap_host.c"
 NAME_SERVER = SHIM.with_name("name_server.py")
 MIB = 1 << 20
+
+HTTP_GET = """
+import http.client, sys
+connection = http.client.HTTPConnection(sys.argv[1], timeout=30)
+connection.request("GET", sys.argv[2])
+print(connection.getresponse().read().decode())
+"""
 
 # raftq did not do what the trial requires.
 Violation = cluster.Failure
@@ -74,6 +82,8 @@ class Cluster(cluster.Cluster):
 
     # Each trial sets its own deadlines.
     timeout_s = 3600
+    # The nodes that run another binary. Such a mixed cluster starts with node 1 as its leader.
+    other_binaries: ClassVar[dict[int, str]] = {}
 
     def __init__(self, binary: str, nodes: int = 3, disk_mib: int = 1000) -> None:
         super().__init__(binary, nodes)
@@ -236,7 +246,14 @@ class Cluster(cluster.Cluster):
 
     def node_command(self, node: int) -> list[object]:
         env = ["env", f"LD_PRELOAD={self.folder / 'shim.so'}", f"CHEAP_HOST={self._settings(node)}"]
-        return [*self._enter(node), *env, *super().node_command(node), *self.node_flags(node)]
+        binary, *words = super().node_command(node)
+        binary = self.other_binaries.get(node, binary)
+        return [*self._enter(node), *env, binary, *words, *self.node_flags(node)]
+
+    def start_nodes(self, *nodes: int) -> None:
+        super().start_nodes(*nodes)
+        if self.other_binaries and not nodes and self.leader() != 1:
+            self.cli("cluster", "transfer", "--to", 1)
 
     def node_flags(self, node: int) -> list[object]:
         return ["--insecure", "--slots", self.slots]
@@ -252,6 +269,16 @@ class Cluster(cluster.Cluster):
 
     def status(self) -> Any:
         return json.loads(self.call("--json", "cluster", "status").stdout or "{}")
+
+    def http_get(self, node: int, path: str) -> str:
+        command = [*self._enter(0), sys.executable, "-c", HTTP_GET, self.peers[node], path]
+        return self.execute(command).stdout
+
+    def metric(self, node: int, name: str) -> int:
+        found = re.search(rf"^raftq_{name} (\d+)", self.http_get(node, "/metrics"), re.MULTILINE)
+        if not found:
+            raise Violation(f"node {node} has no metric {name}")
+        return int(found[1])
 
     def followers(self) -> list[int]:
         leader = self.leader()
