@@ -31,6 +31,7 @@ impl Browser {
         let session = idle.unwrap_or_else(Session::start);
         session.devtools("Network.clearBrowserCookies", &json!({}));
         session.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
+        session.allow_scripts(true);
         session.console_errors();
         Self { session: Some(session), _turn: turn }
     }
@@ -131,6 +132,11 @@ impl Session {
     pub(crate) fn emulate_phone(&self, width: u32) {
         let screen = json!({"width": width, "height": 740, "deviceScaleFactor": 1, "mobile": true});
         self.devtools("Emulation.setDeviceMetricsOverride", &screen);
+    }
+
+    /// Decides whether the pages' own scripts run, until the next test.
+    pub(crate) fn allow_scripts(&self, is_allowed: bool) {
+        self.devtools("Emulation.setScriptExecutionDisabled", &json!({"value": !is_allowed}));
     }
 
     pub(crate) fn open(&self, url: &str) {

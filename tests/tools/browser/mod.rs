@@ -1,12 +1,17 @@
 //! The web pages in a real browser: live updates, stale data, failover, forms and escaping.
 
 mod driver;
+mod waits;
 
 use serde_json::{Value, json};
 
 use self::driver::Browser;
 pub(crate) use self::driver::stop;
 
+use self::waits::{
+    parent_leads_to_its_children_and_a_retry_keeps_their_failure,
+    wait_is_answered_with_and_without_scripts,
+};
 use crate::needs::{BROWSER, Test, tests};
 use crate::support::harness::{Cluster, until};
 use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};
@@ -28,6 +33,8 @@ pub(crate) fn tests() -> Vec<Test> {
             page_refresh_keeps_typed_text_and_follows_output,
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
             long_payload_is_copied_whole_and_a_unique_key_conflict_is_shown,
+            wait_is_answered_with_and_without_scripts,
+            parent_leads_to_its_children_and_a_retry_keeps_their_failure,
             pages_warn_without_a_quorum_and_on_a_frozen_node,
             browser_stall_shows_no_node_warning_and_a_double_click_acts_once,
         }

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::jobs::job::Status;
 use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
@@ -30,7 +31,10 @@ pub(super) fn render_awaited_signal_or_sleep(
     };
     html! {
         section #wait .card {
-            h2 { (if wait.sleep { "Sleeping: " } else { "Waiting for " }) bdi { (wait.name) } }
+            h2 {
+                (if wait.sleep { "Sleeping: " } else { "Waiting for " }) bdi { (wait.name) }
+                @if *round != wait.name { " " span .dim { "in " bdi { (round) } } }
+            }
             @if let Some(until) = wait.until_ms { p {
                 (if wait.sleep { "Wakes at " } else { "Times out at " })
                 (frame.render_time_with_age(until)) "."
@@ -45,9 +49,11 @@ pub(super) fn render_awaited_signal_or_sleep(
                 p { "Its child, job " (job_link(frame, child)) ", has not finished." }
             } @else if frame.may_change(job) {
                 @let has_buttons = is_task(job) && !wait.sleep;
-                // The buttons have their own form, so that the Enter key cannot press one.
+                // The buttons have their own form, so that the Enter key cannot press one. A new
+                // round replaces the form, so that a focused button does not answer that round too.
                 @if has_buttons {
-                    form #answer .inline method="post" action={ (frame.root_path) "do" } data-key=(round) {
+                    form .inline .answer method="post" action={ (frame.root_path) "do" }
+                        data-key={ "answer " (round) } {
                         (target)
                         input type="hidden" name="do" value=(SEND_SIGNAL);
                         button name="signal-value" value="true" { "Yes" }
@@ -106,10 +112,17 @@ pub(super) fn render_retry_notice(seen: &PageState<'_>, frame: &PageContext, job
     let may_keep = frame.may_change(job)
         && seen.machine.level() >= Level::REPEATS
         && !seen.machine.has_stale_checkpoints(job);
+    let call = seen.machine.signals_of(job).into_iter().rfind(|it| it.is_wait_named(name));
+    let child = call.and_then(|it| it.child).and_then(|id| seen.machine.job(id));
+    let failed = child.filter(|it| matches!(it.status, Status::Failed | Status::Cancelled));
     html! {
         section #keep-waits .card {
             h2 { "A retry waits again" }
             p { "The wait " bdi .task { (name) } " starts again, with its full timeout." }
+            @if let Some(child) = failed { p {
+                "It reads the same failure, unless you also retry its child, job "
+                (job_link(frame, child.id)) "."
+            } }
             @if may_keep { form method="post" action={ (frame.root_path) "do" } {
                 input type="hidden" name="id" value=(job.id);
                 input type="hidden" name="keep-waits" value="yes";
@@ -194,7 +207,9 @@ fn signal_row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
             td data-label="sender" { @if let Some(sender) = &signal.sender { bdi { (sender) } } }
             td .nowrap {
                 @if let Some(sent) = signal.sent_ms { (frame.render_time_with_age(sent)) }
-                @else if let Some(until) = signal.until_ms { "until " (frame.render_time_with_age(until)) }
+                @else if let Some(until) = signal.until_ms.filter(|_| signal.child_status.is_none()) {
+                    "until " (frame.render_time_with_age(until))
+                }
             }
         }
     }

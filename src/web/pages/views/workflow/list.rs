@@ -67,7 +67,7 @@ fn workflow_row(frame: &PageContext, graph: &WorkflowGraph<'_>) -> Markup {
                     }
                 }
             }
-            td .nowrap { (status_badge(counts, !graph.stale.is_empty())) }
+            td .nowrap { (status_badge(graph)) }
             td .nowrap data-label="completed" {
                 (number(counts.completed)) " of " (number(counts.total()))
                 @if graph.is_too_large { "+" }

@@ -93,8 +93,8 @@ fn page_content(
         (breadcrumb(frame, &format!("jobs/{id}"), &format!("Job {}", short_id(id)), "Workflow"))
         div .title {
             h1 { (name) }
-            (status_badge(counts, !graph.stale.is_empty()))
-            @if !graph.is_too_large { (action_buttons(frame, id, &graph)) }
+            (status_badge(graph))
+            @if !graph.is_too_large { (action_buttons(frame, id, graph)) }
         }
         @if graph.is_too_large {
             p .notice {
@@ -107,6 +107,12 @@ fn page_content(
             (failure_box::render_for_other_job(frame, job, "First failure"))
             @if job.status == Status::Failed && job.ended_waiting_for_inputs() {
                 p .notice { "This job never ran, and none of its stored inputs is failed now." }
+            }
+        }
+        @if !graph.abandoned.is_empty() {
+            p #abandoned .notice {
+                "A parent has given up on " (format_job_count(graph.abandoned.len() as u64))
+                " that did not complete. A retry of the workflow skips such jobs."
             }
         }
         @if !graph.stale.is_empty() {
@@ -131,16 +137,24 @@ fn page_content(
     Content::auto_refreshing(format!("Workflow {name}"), body)
 }
 
-/// Names a workflow after its first and last stages.
+/// Names a workflow after its first and last stages. A parent's stage follows those of its
+/// children, but the workflow starts with the parent.
 fn workflow_name(graph: &WorkflowGraph<'_>) -> String {
+    let parent = graph.jobs.first().filter(|job| job.is_parent()).map(|job| job.stage_name());
     let [first, last] = [graph.stages.first(), graph.stages.last()].map(|it| Some(it?.name));
-    let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
+    let (first, last) = (parent.or(first).unwrap_or_default(), last.unwrap_or_default());
     if first == last { first.into() } else { format!("{first} \u{2192} {last}") }
 }
 
-fn status_badge(counts: StatusCounts, is_stale: bool) -> Markup {
+fn status_badge(graph: &WorkflowGraph<'_>) -> Markup {
+    let is_abandoned = |job: &Job| graph.abandoned.contains(&job.id);
+    // If the oldest job is abandoned, its parent was purged, and may not have handled the failure.
+    let has_parent = graph.jobs.first().is_some_and(|job| !is_abandoned(job));
+    let mut jobs = graph.jobs.clone();
+    jobs.retain(|job| !has_parent || !is_abandoned(job));
+    let counts = status_counts(&jobs);
     match (counts.pending + counts.running, counts.failed, counts.cancelled) {
-        (0, 0, 0) if is_stale => badge("warn", "Completed, with stale results"),
+        (0, 0, 0) if !graph.stale.is_empty() => badge("warn", "Completed, with stale results"),
         (0, 0, 0) => badge("completed", "Completed"),
         (0, 0, _) => badge("cancelled", "Cancelled"),
         (0, ..) => badge("failed", "Failed"),
