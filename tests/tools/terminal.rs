@@ -14,6 +14,7 @@ pub(crate) fn tests() -> Vec<Test> {
         [SCRIPT] => {
             purge_asks_for_confirmation_on_a_terminal,
             payload_is_shown_only_on_a_terminal,
+            arguments_of_a_task_are_shown_on_a_terminal,
         }
     }
 }
@@ -71,5 +72,25 @@ fn payload_is_shown_only_on_a_terminal() {
             let text = String::from_utf8(terminal.output().unwrap().stdout).unwrap();
             assert!(text.contains(&format!("{size}{shown}\r\n")), "{text}");
         }
+    }
+}
+
+fn arguments_of_a_task_are_shown_on_a_terminal() {
+    let cluster = Cluster::start("shown-arguments", 1, &["--slots", "0"]);
+    let longest = format!(r#"{{"note":"{}","order":42}}"#, "x".repeat(1978));
+    let celery = r#"{"body":"secret","headers":{"argsrepr":"(2, ...)","kwargsrepr":"{'a': 1}"}}"#;
+    for (payload, meta, shown) in [
+        (longest.clone(), "a=b", format!(": {longest}")),
+        (format!("{longest}x"), "a=b", format!(": {longest}\u{2026}")),
+        (celery.into(), "celery_id=1", ", with the arguments: (2, ...) {'a': 1}".into()),
+        ("{}".into(), "celery_id=1", ": {}".into()),
+    ] {
+        let id = cluster.ok(&["submit", "--meta", "task=t", "--meta", meta, "--payload", &payload]);
+        assert!(cluster.ok(&["show", id.trim()]).contains("bytes of payload\n"));
+        let line = format!("raftq --addrs {} show {}", cluster.addrs(), id.trim());
+        let mut terminal = Command::new("script");
+        terminal.args(["-qec", &line, "/dev/null"]).env("PATH", path_with_raftq());
+        let text = String::from_utf8(terminal.output().unwrap().stdout).unwrap();
+        assert!(text.contains(&format!("bytes of payload{shown}\r\n")), "{text}");
     }
 }

@@ -45,6 +45,9 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum characters of a payload that a terminal shows.
 const PAYLOAD_CHARS_MAX: usize = 200;
 
+/// The same for a task, where one long argument must not hide the others.
+const ARGUMENT_CHARS_MAX: usize = 2000;
+
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -160,7 +163,8 @@ pub fn body_in_words(job: &JobView) -> String {
     }
 }
 
-/// Like [`body_in_words`], which scripts read, but a terminal also gets the start of a payload.
+/// Like [`body_in_words`], which scripts read, but a terminal also gets a task's arguments, or
+/// the start of another payload.
 pub(super) fn describe_body(job: &JobView) -> String {
     let words = body_in_words(job);
     let Some(Body::Payload(bytes)) = &job.body else { return words };
@@ -168,9 +172,24 @@ pub(super) fn describe_body(job: &JobView) -> String {
     if text.is_empty() || !stdout().is_terminal() {
         return words;
     }
-    let start: String = text.chars().take(PAYLOAD_CHARS_MAX).collect();
+    let meta = &job.options.as_deref().unwrap_or(Options::NONE).meta;
+    let celery = meta.get("celery_id").and_then(|_| celery_arguments(text));
+    let (words, text) = match &celery {
+        Some(arguments) => (format!("{words}, with the arguments"), arguments.as_str()),
+        None => (words, text),
+    };
+    let limit = if meta.get("task").is_some() { ARGUMENT_CHARS_MAX } else { PAYLOAD_CHARS_MAX };
+    let start: String = text.chars().take(limit).collect();
     let rest = if start.len() < text.len() { "\u{2026}" } else { "" };
     format!("{words}: {}{rest}", plain(&start.replace(['\n', '\t'], " ")))
+}
+
+/// Returns the arguments that a Celery message names for display. Its body may be a pickle, or hold
+/// secrets that the sender has left out of these headers.
+fn celery_arguments(message: &str) -> Option<String> {
+    let message: serde_json::Value = serde_json::from_str(message).ok()?;
+    let header = |name: &str| message.get("headers")?.get(name)?.as_str();
+    Some(format!("{} {}", header("argsrepr")?, header("kwargsrepr")?))
 }
 
 /// Options that [`options_in_words`] or [`in_words`] describe. Others are shown raw.
