@@ -210,6 +210,13 @@ fn post_restore_notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Ve
         format!("New fences are above {}.", rebased.fence_floor),
         "Expiry, retention and missed cron slots take effect immediately.".into(),
     ];
+    if machine.wait_counts(None).waiting > 0 {
+        notes.push(
+            "Signals that were sent after that time are lost, and waits time out even in paused \
+             queues. See: raftq list --status waiting"
+                .into(),
+        );
+    }
     if !machine.keys().is_empty() {
         let tokens = machine.keys().iter().map(|it| format!("{} ({})", it.new.name, it.new.id));
         let tokens = plain(&tokens.collect::<Vec<_>>().join(", "));

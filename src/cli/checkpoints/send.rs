@@ -82,10 +82,14 @@ pub(in crate::cli) fn run(args: &SendArgs, session: &Session, out: &mut Out) -> 
         narrate("raftq: the value is taken literally; to read a file or stdin, use --file");
     }
     let options = SendOptions { key: args.key.clone(), replace: args.replace, wait: None };
+    let json_hint = invalid_json_hint(&value, args.file.as_deref());
     let request = Request::sending_signal(id, args.name.clone(), value, false, options)
         .map_err(Failure::usage)?;
     let result = session.retry_on_outage_if_inside_job(request, |request| session.call(request));
-    let reply = session.told(result, Effect::Writes)?;
+    let reply = session.told(result, Effect::Writes).map_err(|mut failure| {
+        failure.hints.extend(json_hint.filter(|_| failure.exit == Exit::Usage));
+        failure
+    })?;
     let Reply::SignalSent(receipt) = reply else { return Err(unexpected_reply_error(&reply)) };
     print_notices(id, args, receipt, session);
     match session.json() {
@@ -93,6 +97,15 @@ pub(in crate::cli) fn run(args: &SendArgs, session: &Session, out: &mut Out) -> 
         false => out.line(&format!("{id}  {}", receipt.status.as_str()))?,
     }
     out.flush().map(|()| Exit::Ok)
+}
+
+/// Returns advice for a value that a task would reject.
+fn invalid_json_hint(value: &[u8], file: Option<&Path>) -> Option<String> {
+    let error = serde_json::from_slice::<serde::de::IgnoredAny>(value).err()?;
+    Some(match file {
+        Some(path) => format!("{} is not JSON: {error}", path.display()),
+        None => r#"In a shell, write JSON text as '"text"'."#.into(),
+    })
 }
 
 fn read_value(path: &Path) -> Result<Bytes, Failure> {

@@ -10,13 +10,13 @@ use crate::support::shell::shell;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 
-fn submit(cluster: &Cluster, options: &[&str], script: &str) -> String {
+pub(super) fn submit(cluster: &Cluster, options: &[&str], script: &str) -> String {
     let path = format!("PATH={}", path_with_raftq());
     let common = ["--env", &path, "--chdir", cluster.dir().to_str().unwrap()];
     gate::submit(cluster, &[&common[..], options].concat(), script)
 }
 
-fn await_wait(cluster: &Cluster, id: &str, name: &str) -> Value {
+pub(super) fn await_wait(cluster: &Cluster, id: &str, name: &str) -> Value {
     until("the job waits", || {
         let job: Value =
             serde_json::from_slice(&cluster.raftq(&["get", id, "--json"]).stdout).ok()?;
@@ -186,4 +186,25 @@ fn value_from_a_file_is_the_same_in_any_encoding_and_shown_whole() {
         assert_eq!([send(bytes, "value"), send(bytes, "- <value")], [0, 0]);
     }
     assert_eq!(cluster.json(&["show", &id])["signals"][0]["value"], largest);
+}
+
+#[test]
+fn send_accepts_a_key_that_starts_with_a_hyphen() {
+    let cluster = Cluster::start("send hyphen", 1, &["--slots", "0"]);
+    let id = submit(&cluster, &[], "true");
+    for (at, key) in ["-x", "--Qz_9", "-"].into_iter().enumerate() {
+        assert_eq!(cluster.json(&["send", &id, "say", "hi", "--key", key])["duplicate"], false);
+        assert_eq!(cluster.json(&["show", &id])["signals"][at]["key"], key);
+    }
+}
+
+#[test]
+fn invalid_json_for_a_task_gets_advice_for_its_source() {
+    let cluster = Cluster::start("send invalid", 1, &["--slots", "0"]);
+    let id = cluster.ok(&["submit", "--meta", "task=t", "--payload", "{}"]);
+    fs::write(cluster.dir().join("value"), "{\n\"a\": 1,\n}\n").unwrap();
+    for (source, advice, other) in [("yes", "shell", "line"), ("--file value", "line 3", "shell")] {
+        let (code, _, stderr) = shell(&cluster, &format!("raftq send {} go {source}", id.trim()));
+        assert!(code == 2 && stderr.contains(advice) && !stderr.contains(other), "{stderr}");
+    }
 }
