@@ -275,6 +275,15 @@ fn check_options(cluster: &Cluster) -> Vec<String> {
             let array = new_job(Options { hold: true, ..with_setup(setup) });
             Forms::default().frame(Request::SubmitJob(array))
         }),
+        ("children of a call", 1000, &|n| {
+            let parent = Some(ids[0]);
+            let setup = Setup { array_size: Some(n as u32), parent, ..Setup::default() };
+            let array = json!({"id": new_id().to_string(), "parent": ids[0].to_string()});
+            let jobs = vec![json!({"queue": QUEUE, "command": ["true"]}); n];
+            Forms::default()
+                .frame(Request::SubmitJob(new_job(Options { hold: true, ..with_setup(setup) })))
+                .http("POST", "jobs:batch", json!({"array": array, "jobs": jobs}))
+        }),
         ("retries", 1000, &|n| plain_option("retries", &json!(n), |it| it.retries = n as u32)),
         ("interruptions", 1000, &|n| {
             plain_option("interruptions", &json!(n), |it| it.interruptions = Some(n as u32))
@@ -341,6 +350,7 @@ fn check_requests(cluster: &Cluster) -> Vec<String> {
         ("ids to wait for", 1024, &|n| frame(Request::WaitJobs { ids: ids(n), wait_ms: 0 })),
         ("ids to cancel", 1024, &|n| frame(Request::CancelJobs { ids: ids(n) })),
         ("ids to purge", 1024, &|n| frame(Request::PurgeJobs { ids: ids(n) })),
+        ("ids to check for a retry", 1024, &|n| frame(Request::CheckRetry { ids: ids(n) })),
         ("ids over HTTP", 10_000, &|n| {
             let ids: Vec<String> = ids(n).iter().map(JobId::to_string).collect();
             Forms::default().http("POST", "jobs:purge", json!({"ids": ids}))

@@ -1,5 +1,6 @@
 //! Access control on real nodes: every caller, in every state of a node, through every protocol.
 
+mod children;
 mod commands;
 mod node_states;
 mod owners;

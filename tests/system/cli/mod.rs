@@ -20,6 +20,7 @@ mod program;
 mod queue;
 mod reference;
 mod results;
+mod retried_waits;
 mod script;
 mod show;
 mod signals;

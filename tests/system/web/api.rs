@@ -86,6 +86,9 @@ fn sample_calls(ids: &[String], worker: &str) -> Vec<(&'static str, String, Valu
         ("GET", format!("workflows/{held}"), NONE),
         ("POST", format!("workflows/{held}:retry"), json!({})),
         ("POST", format!("workflows/{held}:cancel"), json!({})),
+        ("POST", format!("workflows/{held}:retry"), json!({"keep_waits": true})),
+        ("POST", format!("workflows/{held}:cancel"), json!({})),
+        ("POST", "jobs:retry".into(), json!({"ids": [job], "keep_waits": true})),
         ("POST", "jobs:retry".into(), json!({"ids": [failed], "restart": true, "priority": 7})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),
         ("GET", "queues".into(), NONE),
@@ -242,6 +245,16 @@ fn every_route_matches_the_openapi_document() {
     let [step, cursor] = saved["checkpoints"].as_array().unwrap().as_slice() else { panic!() };
     assert_eq!((&step["value_base64"], &cursor["value"]), (&json!("/w=="), &json!("2")));
     assert_eq!(cursor["version"], 8);
+    let child = check("POST", "jobs", &json!({"payload": "x", "queue": "idle", "parent": id}));
+    let child = child["id"].as_str().unwrap();
+    let array = json!({"id": new_id().to_string(), "parent": id});
+    let elements = json!([{"payload": "x", "queue": "idle"}]);
+    check("POST", "jobs:batch", &json!({"jobs": elements, "array": array}));
+    check("POST", "jobs:cancel", &json!({"ids": [child]}));
+    let wait = json!({"fence": fence, "name": "call", "timeout_ms": 1000, "child": child});
+    assert_eq!(check("POST", &format!("jobs/{id}:wait-for"), &wait)["child_status"], "cancelled");
+    assert_eq!(check("GET", &format!("jobs/{child}"), &NONE)["parent"], id);
+    check("GET", &format!("jobs/{}/why", array["id"].as_str().unwrap()), &NONE);
     check("POST", "workers/tourist:await-log-reads", &json!({"wait": "10ms"}));
     check("POST", "workers/tourist:answer-log-read", &json!({"ticket": "1", "log_base64": ""}));
     check("GET", &format!("jobs/{id}"), &NONE);
@@ -253,6 +266,9 @@ fn every_route_matches_the_openapi_document() {
     let reported = check("POST", "workers/tourist:report", &report);
     assert_eq!(reported["jobs"][0]["taken"], true);
     assert_eq!(reported["reserved"][0]["id"], next["id"]);
+    let repaired = check("POST", &format!("workflows/{id}:retry"), &json!({}));
+    assert_eq!(repaired["abandoned"], json!([child]));
+    check("GET", &format!("workflows/{id}"), &NONE);
     check("POST", "workers/tourist:release", &json!({"incarnation": start, "leaving": true}));
     drop(heartbeats);
     check("POST", "workers/tourist:forget", &NONE);

@@ -263,7 +263,7 @@ fn every_interface_lists_and_counts_only_the_jobs_in_a_wait() {
     assert_eq!(rows(addr, "/jobs?status=pending").len(), 4);
     assert!(leader_metrics(addr).contains("raftq_jobs_waiting{kind=\"signal\"} 2\n"));
     assert_eq!(cluster.text_value(1, "status", "jobs_sleeping").unwrap(), "1");
-    assert!(cluster.ok(&["top", "--count", "1"]).contains("2 waiting for a signal, 1 sleeping"));
+    assert!(cluster.ok(&["top", "--count", "1"]).contains("2 waiting for a signal or a child, 1 sleeping"));
     for invalid in ["signal=", "status=failed&signal=approval"] {
         assert_eq!(get(addr, &format!("/api/v1/jobs?{invalid}")).status, 400);
     }
@@ -325,4 +325,78 @@ fn progress_in_a_report_precedes_the_outcome_and_appears_once() {
         assert!(events.lines().last().unwrap().contains("completed"), "{events}");
         assert_eq!(rig.cluster.json(&["get", &id])["progress"]["percent"], last);
     }
+}
+
+#[test]
+fn form_answers_only_the_round_that_it_names() {
+    let rig = Rig::start("stale forms");
+    let job = json!({"queue": "q", "payload": "{}", "meta": {"task": "chat"}});
+    let (addr, id) =
+        (rig.cluster.addr(1), rig.post("jobs", &job)["id"].as_str().unwrap().to_owned());
+    let round = |name: &str, timeout_ms: u64| {
+        let fence = rig.reserve(&id);
+        let wait = json!({"fence": fence, "name": name, "signal": "say", "timeout_ms": timeout_ms});
+        rig.post(&format!("jobs/{id}:wait-for"), &wait)
+    };
+    let send = |fields: &str| post(addr, &format!("do=send&id={id}&signal=say&{fields}"));
+    assert_eq!(round("missed", 0)["state"], "timed_out");
+    assert_eq!(round("first", DAY_MS)["state"], "open");
+    rig.fail(&id, &rig.reserve(&id));
+    let page = rig.page(&format!("/jobs/{id}"));
+    assert_eq!(page.matches(r#"name="signal-wait" value="first""#).count(), 2, "{page}");
+    let typed = send("signal-wait=first&signal-value=yes");
+    assert!(typed.status == 400 && !typed.text().contains("shell"), "{}", typed.text());
+    // A program has answered, with the key that the next round's form has.
+    rig.cluster.ok(&["send", &id, "say", "true", "--key", "second"]);
+    assert_eq!(round("first", DAY_MS)["value"], "true");
+    assert_eq!(round("second", DAY_MS)["state"], "open");
+    for (wait, value, status) in
+        [("missed", true, 409), ("first", false, 409), ("first", true, 303), ("third", true, 409)]
+    {
+        let answer = send(&format!("signal-wait={wait}&signal-value={value}"));
+        assert_eq!(answer.status, status, "{wait} {value}: {}", answer.text());
+    }
+    assert_eq!(round("second", DAY_MS)["state"], "open");
+    assert_eq!(send("signal-wait=second&signal-key=second&signal-value=false").status, 303);
+    assert_eq!(round("second", DAY_MS)["value"], "false");
+
+    // Without the field, the route queues a value for any later round.
+    let statuses = [1, 1, 2].map(|it| send(&format!("signal-key=k&signal-value={it}")).status);
+    assert_eq!(statuses, [303, 303, 409]);
+    assert_eq!(round("third", DAY_MS)["value"], "1");
+    assert_eq!(round("fourth", 0)["state"], "timed_out");
+}
+
+#[test]
+fn parent_is_listed_as_waiting_but_not_as_an_approval() {
+    let rig = Rig::start("waiting parent");
+    let (cluster, addr, id) = (&rig.cluster, rig.cluster.addr(1), rig.submit());
+    let fence = rig.reserve(&id);
+    let child = rig.post("jobs", &json!({"queue": "other", "payload": "x", "parent": id}));
+    let child = child["id"].as_str().unwrap();
+    let wait = |fence: &Value| {
+        let wait = json!({"fence": fence, "name": "label", "timeout_ms": DAY_MS, "child": child});
+        rig.post(&format!("jobs/{id}:wait-for"), &wait)
+    };
+    assert_eq!(wait(&fence)["state"], "open");
+    rig.fail(&id, &fence);
+    cluster.ok(&["send", &id, "label", "1"]);
+    let assert_parents = |count: u32| {
+        let metrics = leader_metrics(addr);
+        for (kind, count) in [("child", count), ("signal", 0), ("sleep", 0)] {
+            let line = format!("raftq_jobs_waiting{{kind=\"{kind}\"}} {count}\n");
+            assert!(metrics.contains(&line), "{line} in {metrics}");
+        }
+    };
+    assert_parents(1);
+    assert_eq!(cluster.json(&["list", "--status", "waiting"])["waiting_for"]["child"], child);
+    assert_eq!(cluster.ok(&["list", "--signal", "label", "--json"]), "");
+    for (job, other) in [(&*id, child), (child, &*id)] {
+        assert!(["show", "why"].iter().all(|verb| cluster.ok(&[verb, job]).contains(other)));
+        let page = rig.page(&format!("/jobs/{job}"));
+        assert!(page.contains(&format!("jobs/{other}")) && !page.contains(r#"value="send""#));
+    }
+    cluster.ok(&["cancel", child]);
+    assert_eq!(wait(&rig.reserve(&id))["child_status"], "cancelled");
+    assert_parents(0);
 }
