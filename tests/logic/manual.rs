@@ -50,10 +50,19 @@ fn blocks(page: &str) -> Vec<Block<'_>> {
 }
 
 /// The limit for all of `docs/`, as `wc -w` counts, without code blocks and exempt pages.
-const WORDS_MAX: usize = 42_000;
+const WORDS_MAX: usize = 38_500;
 
-/// The first two pages are generated, and the third must grow with every release.
-const EXEMPT_PAGES: [&str; 3] = ["cli.md", "metrics.md", "levels.md"];
+/// The first two pages are generated, the third must grow with every release, and the others are for
+/// contributors.
+const EXEMPT_PAGES: [&str; 7] = [
+    "cli.md",
+    "metrics.md",
+    "levels.md",
+    "contributing.md",
+    "design.md",
+    "decisions.md",
+    "raft-rules.md",
+];
 
 #[test]
 fn manual_stays_within_its_word_limit() {
