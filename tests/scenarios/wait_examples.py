@@ -20,16 +20,22 @@ PAGE = HERE.parents[1] / "docs/waits.md"
     REPLACE,
     UNIT_TEST,
     LOOP,
+    KEEP_WAITS,
+    CHECK,
     POLL,
     FALLBACK,
     SHELL_FALLBACK,
-    BATCH,
     KEYS,
+    CHAT,
     NODE,
     RUST,
 ) = re.findall(r"^```\S+\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
 
+# A wait with this limit times out in the first attempt, and would hold a later one for a day.
+ONCE_SHORT = "$((RAFTQ_ATTEMPT - 1))d"
+
 APPLICATION = f"""
+import contextlib
 import raftq
 
 app, effects = raftq.App(name="examples"), []
@@ -37,6 +43,13 @@ app, effects = raftq.App(name="examples"), []
 class Declined(Exception): pass
 def ask_manager(order): effects.append(f"ask {{order}}"); open("asked", "a").write("x")
 def pay_back(order): effects.append(f"pay {{order}}")
+def render_scene(n):
+    effects.append(f"scene {{n}}")
+    if n == 1: handle.send("stop", True, key="late")
+def reply(text): effects.append(text)
+def archive(ticket):
+    try: handle.send("message", "too late", key="late")
+    except raftq.Refused: effects.append("rejected")
 def mail_invoice(order): effects.append("invoice")
 def charge(order): effects.append("charge"); raise Declined
 def is_ready(export): effects.append("poll"); return len(effects) == 1100
@@ -44,6 +57,8 @@ def is_ready(export): effects.append("poll"); return len(effects) == 1100
 {REFUND}
 {POLL}
 {FALLBACK}
+{CHECK}
+{CHAT}
 """
 
 PYTHON_CHECKS = f"""
@@ -56,9 +71,23 @@ with app.testing() as jobs:
     effects.clear()
     handle = collect.submit(1)
     jobs.run("1d")
-    handle.send("transfer")
+    handle.send("transfer", True)
     handle.result()
     assert effects == ["charge", "invoice"], effects
+    handle = collect.submit(2)
+    handle.send("transfer", False)
+    with contextlib.suppress(raftq.JobFailed):
+        raise SystemExit(f"No was accepted as a payment: {{handle.result()}}")
+
+    effects.clear()
+    handle = render.submit(5)
+    handle.send("stop", False)
+    assert handle.result() == "stopped" and effects == ["scene 0", "scene 1"], effects
+    effects.clear()
+    handle = chat.submit(1)
+    handle.send("message", "hello", key="first")
+    handle.result()
+    assert effects == ["hello", "rejected"], effects
 """
 
 
@@ -119,10 +148,25 @@ def approval_and_conversation(world: World) -> None:
     expect(chat.result(), ["hello", "bye", "timeout"])
 
 
+def reminder_after_a_plain_retry(world: World) -> None:
+    """The second mail fails, and the plain retry must send it instead of waiting again."""
+    start(world)
+    code = APPLICATION.replace('timeout="1d")', 'timeout=0 if job.attempt == 1 else "1d")', 1)
+    code += "def ask_manager(order): effects.append('ask'); assert len(effects) != 2"
+    (world.folder / "examples.py").write_text(code)
+    command = [sys.executable, "-m", "raftq", "worker", "examples:app"]
+    world.spawn("examples", command, world.library.env)
+    job = ClusterJob(world, world.submit("refund", {"order": 1}).id)
+    job.error()
+    job.retry()
+    waits_in(job, 2)
+    expect(job.info()["waiting_for"]["wait"], "round-1")
+
+
 def scripts(world: World) -> None:
     start(world)
-    for name, code in [("bill", 0), ("charge", 1), ("render", 0)]:
-        (world.folder / name).write_text(f'#!/bin/sh\necho "${{1:-x}}" >>{name}.calls\nexit {code}')
+    for name, end in [("bill", "[ ! -e broken-$1 ]"), ("charge", "false")]:
+        (world.folder / name).write_text(f'#!/bin/sh\necho "${{1:-x}}" >>{name}.calls\n{end}')
         (world.folder / name).chmod(0o755)
     world.worker(slots=1)
 
@@ -134,13 +178,24 @@ def scripts(world: World) -> None:
         return (world.folder / f"{program}.calls").read_text().split()
 
     job = submit(LOOP)
-    for month, answer in enumerate(["no", "no", "yes"], 1):  # "no" is also a timeout's answer.
-        waits_in(job, month)
-        job.send("cancel", answer, key=str(month))
-    expect(calls(job, "bill"), ["0", "1", "2"])
+    waits_in(job, 1)
+    job.send("cancel", "no")
+    job.error()
+    job.send("cancel", "yes", replace=True)
+    job.retry()
+    expect(calls(job, "bill"), ["0"])
+
+    (world.folder / "broken-1").touch()
+    job = submit(LOOP.replace("30d", "0s"))
+    job.error()
+    assert "retry_reopens" not in job.info(), "a plain retry would skip a month"
+    without_save = submit(f"raftq wait-for a --within {ONCE_SHORT}; raftq step b -- ./bill 1")
+    without_save.error()
+    (world.folder / "broken-1").unlink()
+    execute(world, "sh", "-ec", KEEP_WAITS, ID=without_save.id)
+    expect(calls(without_save, "bill"), ["0", "0", "1", "1", "1"])
     job = submit(f'{SHELL_FALLBACK}raftq sleep nap 50ms; [ "$paid" = no ]')
     expect(calls(job, "charge"), ["x"])
-    expect(sorted(calls(submit(BATCH), "render")), ["1", "2", "3"])
 
 
 def node(world: World) -> None:
@@ -181,4 +236,7 @@ def table(library: str) -> dict[str, Callable[[World], None]]:
         "node": node,
         "rust": rust,
     }
-    return {"waits/examples": rows[library]} if library in rows else {}
+    found = {"waits/examples": rows[library]} if library in rows else {}
+    if library == "python":
+        found["waits/examples-retried"] = reminder_after_a_plain_retry
+    return found
