@@ -10,11 +10,12 @@ use std::sync::Arc;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::children::child_array;
-use crate::jobs::job::signals::WaitRequest;
+use crate::jobs::job::signals::{SignalState, WaitRequest};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::options::Options;
 use crate::queue::job::Job;
+use crate::sim::actors::guard::Script;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level};
@@ -52,7 +53,13 @@ impl Calls {
                 self.jobs.push(job.id);
                 Request::SubmitJob(job)
             }
-            3 | 4 => Request::CancelJobs { ids: vec![id?] },
+            3 => Request::CancelJobs { ids: vec![id?] },
+            // The parent must then wake once the child has stopped.
+            4 => {
+                let machine = scenario.world.leader_machine()?;
+                let child = recent.iter().find_map(|id| machine.job(*id)?.awaited_child());
+                Request::CancelJobs { ids: vec![child.or(id)?] }
+            }
             5 => Request::RetryJobs { ids: vec![id?] },
             6 => Request::RetryJobsKeepingWaits { ids: vec![id?], ignore_after: false },
             7 => Request::RunNow { ids: vec![id?] },
@@ -65,14 +72,22 @@ impl Calls {
         let is_running = |job: &&Arc<Job>| job.status == Status::Running;
         let running: Vec<_> =
             recent.iter().filter_map(|id| machine.job(*id)).filter(is_running).collect();
-        let (parent, name) = (scenario.rng.choice(running)?, scenario.rng.choice(CALLS)?);
+        let parent = scenario.rng.choice(running)?;
+        let waits = machine.signals_of(parent);
+        let is_over = |name: &&str| {
+            waits.iter().any(|it| it.is_wait_named(name) && it.state != SignalState::Open)
+        };
+        // A program makes its calls in order, and replays those that are over.
+        let next =
+            CALLS.into_iter().find(|name| !is_over(name)).filter(|_| scenario.rng.u32(0..4) > 0);
+        let name = next.or_else(|| scenario.rng.choice(CALLS))?;
         let jobs = self.submits.entry((parent.id, name)).or_insert_with(|| {
             let jobs = new_children(scenario, parent.id);
             self.jobs.extend(jobs.iter().map(|job| job.id));
             jobs
         });
         let child = jobs.first()?.id;
-        let has_record = machine.signals_of(parent).iter().any(|it| it.is_wait_named(name));
+        let has_record = waits.iter().any(|it| it.is_wait_named(name));
         if !has_record && (!machine.is_known(child) || scenario.rng.u32(0..3) == 0) {
             return Some(Request::SubmitAtomic(jobs.clone()));
         }
@@ -87,7 +102,9 @@ impl Calls {
 
 fn new_job(scenario: &mut Scenario, options: Options) -> NewJob {
     let retries = scenario.rng.u32(0..2);
-    scenario.new_short_job(Options { retries, backoff_ms: 50, ..options })
+    // A child must often outlast the attempt of its parent.
+    let body = Script { runs_ms: scenario.rng.u64(20..500), kills_guard: false }.to_body();
+    NewJob { body, ..scenario.new_short_job(Options { retries, backoff_ms: 50, ..options }) }
 }
 
 /// Returns one child, or an array and its elements.
