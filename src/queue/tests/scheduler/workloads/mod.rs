@@ -151,14 +151,15 @@ fn owners_share_generated_workloads_within_the_bounds() {
     for (name, bugs) in sample_or_full(&[][..], &OLDER_RULES) {
         let older: Vec<_> = reports.iter().map(|it| Report::new(it.workload.seed, bugs)).collect();
         print_differences(&reports, &older, name);
-        summary += &format!("; {name}: {:.1}%", Averages::of(&older).gpu_use);
-        // A rule can keep the GPUs busy by starving a job, so such workloads do not count.
+        let older_use = Averages::of(&older).gpu_use;
+        summary += &format!("; {name}: {older_use:.1}%");
+        // A rule can keep the GPUs busy by starving a job, so the other workloads are compared too.
         let pairs = reports.iter().zip(&older).filter(|(_, old)| old.violations().is_empty());
         let uses = pairs.filter_map(|(new, old)| new.gpu_use().zip(old.gpu_use()));
         let gains: Vec<_> = uses.map(|(new, old)| new - old).collect();
         let gain = gains.iter().sum::<f64>() / gains.len() as f64;
         summary += &format!(" ({gain:+.1} today, in the {} within the bounds)", gains.len());
-        if gain < 0.0 {
+        if averages.gpu_use < older_use || gain < 0.0 {
             failures.push(format!("the rules of {name} use more of the GPUs"));
         }
     }
