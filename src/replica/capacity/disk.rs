@@ -11,8 +11,8 @@
 //! | reserve | the leader rejects submits |
 //! | 1 segment | the leader stops assigning jobs, after a small allowance |
 //!
-//! *The last segment* means one segment of free space, 16 MiB by default. That space, and the space
-//! of the log's next segment, remain for elections and purges.
+//! *The last segment* means 16 MiB of free space, whatever `--segment` is. That space, and the
+//! space of the log's next segment, remain for elections and purges.
 //! `quorum_disk.rs` combines the nodes' reports into the leader's decisions.
 
 use crate::replica::core::Replica;

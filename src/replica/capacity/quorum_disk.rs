@@ -42,7 +42,7 @@ impl<W> Replica<W> {
         self.raft.configuration().voters.iter().map(|voter| voter.id)
     }
 
-    fn is_short_of_disk(&self, id: NodeId) -> bool {
+    pub(in crate::replica) fn is_short_of_disk(&self, id: NodeId) -> bool {
         self.disk_headroom_of(id).is_some_and(|room| room.lacks_space_or_inodes())
             || self.bytes_required_to_catch_up(id).is_some()
     }

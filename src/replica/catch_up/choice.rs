@@ -46,8 +46,10 @@ pub(super) struct Sizes {
     pub(super) can_write_file: bool,
     /// Without a report, everything is assumed to fit.
     pub(super) space: Option<Space>,
-    /// The other voters cannot commit without this follower.
+    /// The other voters cannot accept jobs without this follower.
     pub(super) is_needed: bool,
+    /// They cannot commit without it either, so the state does not change.
+    pub(super) blocks_commits: bool,
 }
 
 impl Sizes {
@@ -80,7 +82,11 @@ impl Sizes {
             return Some(Way::NewestFile);
         }
         // While the state does not fit, a growing log alone must not cause one file after another.
-        let fresh = fresh.filter(|_| self.fits(Way::FreshFile) || self.is_outdated(newest.bytes));
+        // Stalled writes cause at most one, and only that file shows how far the state has shrunk.
+        let may_fit =
+            self.blocks_commits && self.state_bytes < newest.bytes && !self.file_fits(newest.bytes);
+        let fresh = fresh
+            .filter(|_| self.fits(Way::FreshFile) || self.is_outdated(newest.bytes) || may_fit);
         // The follower would accept this file, and then have room for neither way.
         let is_dead_end = self.space.is_some_and(|space| {
             let freed_bytes = space.file_room_bytes().saturating_add(space.state_bytes);
@@ -181,6 +187,7 @@ mod tests {
             can_write_file: true,
             space: Some(space),
             is_needed: true,
+            blocks_commits: true,
         }
     }
 
@@ -281,6 +288,15 @@ mod tests {
         assert!(!with_partial(sizes(220, Some(90), None, 40), 100).fits(Log));
         let no_way = Sizes { can_write_file: false, ..sizes(220, None, None, 40) };
         assert_eq!(with_partial(no_way, 100).least_required_bytes(), None);
+    }
+
+    /// The prediction may still include the excess of jobs that are gone.
+    #[test]
+    fn needed_follower_is_offered_a_state_that_has_shrunk() {
+        let shrunk = sizes(14, None, Some((16, 1)), 28);
+        assert_eq!(shrunk.choose(false), Some(FreshFile));
+        assert_eq!(Sizes { blocks_commits: false, ..shrunk }.choose(false), Some(NewestFile));
+        assert_eq!(Sizes { can_write_file: false, ..shrunk }.choose(false), Some(NewestFile));
     }
 
     #[test]

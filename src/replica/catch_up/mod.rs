@@ -1,9 +1,9 @@
 //! The leader decides what each follower gets: entries, a snapshot, or only heartbeats.
 //!
-//! *The last segment* means 16 MiB of free space (one `--segment`), and not the newest log file. A
-//! follower needs that space to vote and to store a purge. The log or a snapshot *fits* if it
-//! leaves the last segment. A catch-up never takes it, even if the quorum needs that follower: only
-//! the whole log restores a quorum, so a part would gain nothing.
+//! *The last segment* means 16 MiB of free space (one default `--segment`), and not the newest log
+//! file. A follower needs that space to vote and to store a purge. The log or a snapshot *fits* if
+//! it leaves the last segment. A catch-up never takes it, even if the quorum needs that follower:
+//! only the whole log restores a quorum, so a part would gain nothing.
 //!
 //! The leader chooses when a catch-up begins, after a probe, a silence or a pause. During a long
 //! replay, it chooses once more when the quorum begins to need that follower. Each report of free
@@ -67,7 +67,7 @@ pub(super) struct CatchUp {
     began: Option<(Ticks, Index)>,
     /// The follower's disk is full, and the others form a majority with room.
     is_paused_as_full: bool,
-    /// The other voters could not commit without this follower when it was last directed.
+    /// The other voters could not accept jobs without this follower when it was last directed.
     is_needed: bool,
     /// The free space that the follower needs, if it has room for neither way.
     required_bytes: Option<u64>,
@@ -169,7 +169,13 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Another follower's full disk counts as an absence, because it stops submits.
     fn is_needed(&self, id: NodeId) -> bool {
+        let has_room = |other| other == self.raft.id() || !self.is_short_of_disk(other);
+        self.is_voter(id) && !self.has_in_sync_majority_where(|it| it != id && has_room(it))
+    }
+
+    fn blocks_commits(&self, id: NodeId) -> bool {
         self.is_voter(id) && !self.has_in_sync_majority_where(|other| other != id)
     }
 
@@ -325,6 +331,7 @@ impl<W> Replica<W> {
                 && !is_planted(Bug::CatchUpKeepsOldFile),
             space: room.map(|it| it.space),
             is_needed: self.is_needed(follower.id),
+            blocks_commits: self.blocks_commits(follower.id),
         }
     }
 }

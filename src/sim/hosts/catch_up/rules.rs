@@ -16,7 +16,7 @@ use crate::wire::message::Request;
 const INFLIGHT_BYTES_MAX: usize = 64 << 10;
 
 /// Each case, with its number of nodes.
-const CASES: [(&str, u64, Case); 15] = [
+const CASES: [(&str, u64, Case); 16] = [
     ("interrupted transfer", 3, CatchUpTrial::run_interrupted_transfer),
     ("repeated outages", 3, transfer_resumes_after_each_outage),
     ("late space", 3, CatchUpTrial::run_late_space),
@@ -31,6 +31,7 @@ const CASES: [(&str, u64, Case); 15] = [
     ("short absence", 3, follower_that_is_not_needed_gets_the_log),
     ("needed at once", 3, needed_follower_gets_the_shorter_snapshot),
     ("needed later", 3, snapshot_replaces_a_replay_once_it_is_needed),
+    ("needed for submits", 3, snapshot_replaces_a_replay_that_submits_wait_for),
     ("failing transfers", 3, log_replaces_failed_transfers),
 ];
 
@@ -216,6 +217,17 @@ fn snapshot_replaces_a_replay_once_it_is_needed(trial: &mut CatchUpTrial) -> Res
     trial.stop(trial.other_follower()?, FOREVER_MS);
     trial.call(&Request::CancelJobs { ids: vec![id] })?;
     require(trial.world.report.installs == 1, "the follower gets a snapshot")
+}
+
+/// The other follower still commits, but its disk has no room for submits.
+fn snapshot_replaces_a_replay_that_submits_wait_for(
+    trial: &mut CatchUpTrial,
+) -> Result<(), Violation> {
+    trial.start_long_replay()?;
+    trial.run_for(2_000)?;
+    require(trial.world.report.installs == 0, "the replay begins")?;
+    trial.leave_free(trial.other_follower()?, 30 * JOB_BYTES);
+    trial.wait_until("the follower gets a snapshot", |it| it.world.report.installs == 1)
 }
 
 /// A leader that chose at every tick would abandon the log for the next failing transfer.
