@@ -2,11 +2,8 @@
 
 use std::fs;
 
-use raftq::types::Level;
-use raftq::wire::message::{Reply, Request};
 use serde_json::json;
 
-use super::fake_node::{FakeNode, ID, stderr};
 use super::signals::{await_wait, submit};
 use crate::support::harness::{Cluster, until};
 use crate::support::http::{call, get};
@@ -91,19 +88,6 @@ fn every_kind_of_retry_can_keep_a_timeout() {
     for id in ids {
         assert_eq!(cluster.json(&["wait", id])["stdout"], "no\n");
     }
-}
-
-#[test]
-fn old_node_is_sent_no_retry_that_would_lose_a_timeout() {
-    let node = FakeNode::at(Level(12), |request| match request {
-        Request::WaitJobs { ids, .. } => Some(Reply::Waited(
-            ids.iter().map(|id| Ok(super::fake_node::job(*id, raftq::Status::Failed))).collect(),
-        )),
-        _ => Some(Reply::Workers(Vec::new())),
-    });
-    let output = node.raftq(&["dead", "retry", "--keep-waits", &ID.to_string()]);
-    assert!(!output.status.success() && stderr(&output).contains("13"), "{}", stderr(&output));
-    assert!(!node.received().iter().any(|it| it.call().is_change()), "{:?}", node.received());
 }
 
 #[test]

@@ -357,6 +357,7 @@ fn form_answers_only_the_round_that_it_names() {
         assert_eq!(answer.status, status, "{wait} {value}: {}", answer.text());
     }
     assert_eq!(round("second", DAY_MS)["state"], "open");
+    rig.fail(&id, &rig.reserve(&id));
     assert_eq!(send("signal-wait=second&signal-key=second&signal-value=false").status, 303);
     assert_eq!(round("second", DAY_MS)["value"], "false");
 
