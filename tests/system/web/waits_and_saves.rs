@@ -263,7 +263,11 @@ fn every_interface_lists_and_counts_only_the_jobs_in_a_wait() {
     assert_eq!(rows(addr, "/jobs?status=pending").len(), 4);
     assert!(leader_metrics(addr).contains("raftq_jobs_waiting{kind=\"signal\"} 2\n"));
     assert_eq!(cluster.text_value(1, "status", "jobs_sleeping").unwrap(), "1");
-    assert!(cluster.ok(&["top", "--count", "1"]).contains("2 waiting for a signal or a child, 1 sleeping"));
+    assert!(
+        cluster
+            .ok(&["top", "--count", "1"])
+            .contains("2 waiting for a signal or a child, 1 sleeping")
+    );
     for invalid in ["signal=", "status=failed&signal=approval"] {
         assert_eq!(get(addr, &format!("/api/v1/jobs?{invalid}")).status, 400);
     }
