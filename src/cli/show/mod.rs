@@ -31,6 +31,7 @@ use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::duration::format_ms;
 use crate::jobs::intake::Progress;
 use crate::jobs::job::record::{JobRecord, RunningLease};
+use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::reason::roughly;
@@ -318,7 +319,11 @@ pub(super) fn option_and_usage_fields(
     fields.extend(record.wait.as_ref().and_then(|it| it.child).map(|id| ("child", id.to_string())));
     fields.extend(record.parent.map(|id| ("parent", id.to_string())));
     fields.extend(record.retry_reopens.as_ref().map(|name| {
-        let advice = "to continue after that wait instead, use `dead retry --keep-waits`";
+        let is_failed_call = |it: &&Signal| it.is_wait_named(name) && it.child_status.is_some();
+        let advice = match record.signals.iter().find(is_failed_call) {
+            Some(_) => "to run its child again too, use `workflow retry`",
+            None => "to continue after that wait instead, use `dead retry --keep-waits`",
+        };
         ("on retry", format!("it waits again in '{name}', with the full timeout; {advice}"))
     }));
     if record.stale_inputs {
