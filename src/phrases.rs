@@ -259,6 +259,11 @@ pub(crate) fn ends_with_exit_code(error: &str, code: impl fmt::Display) -> bool 
     error.ends_with(&format!("code {code}"))
 }
 
+/// Returns whether an error contains a job's id.
+pub(crate) fn mentions_job(error: &str, id: impl fmt::Display) -> bool {
+    error.contains(&id.to_string())
+}
+
 /// Returns the name in a [`STEP_FAILED`] line.
 pub(crate) fn parse_failed_step_name(line: &str) -> Option<&str> {
     line.split_once("raftq: step \"")?.1.strip_suffix("\" failed")

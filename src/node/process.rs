@@ -275,6 +275,8 @@ fn start_replica(
         seed: fastrand::u128(..),
     };
     let mut replica = Replica::new(replica_config, boot, machine, turn);
+    replica.set_credential_lookup(ReplyTo::credential);
+    replica.set_submitter_lookup(ReplyTo::submitter);
     replica
         .set_commands_run_as_admin(config.slots > 0 && command_user_if_different(config).is_none());
     let [former_bytes, _newest] = storage.snapshots().two_newest_sizes();
@@ -338,8 +340,6 @@ impl Node {
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
         replica.require_for_bootstrap(required_founders);
-        replica.set_credential_lookup(ReplyTo::credential);
-        replica.set_submitter_lookup(ReplyTo::submitter);
         let auth = Arc::new(build_auth(&config, requires_token)?);
         auth.publish_members(&view.configuration);
 

@@ -278,8 +278,8 @@ impl Signals {
         self.insert(index.unwrap_or(self.records.len()), record);
     }
 
-    /// Discards a wait's outcome and deadline. A call keeps its record, which tells the next attempt
-    /// not to submit the child again.
+    /// Discards a wait's outcome and deadline. A call keeps its record, which tells the next
+    /// attempt not to submit the child again.
     pub(in crate::queue) fn reopen(&mut self, index: usize) {
         let former = Arc::unwrap_or_clone(self.remove(index));
         if let Some(child) = former.child() {

@@ -197,7 +197,8 @@ impl Call<'_> {
         jobs.map_err(|failure| Failure { exit: failure.exit, ..self.fail(&failure.message) })
     }
 
-    /// Returns whether an earlier attempt has waited under this name, and so has submitted the child.
+    /// Returns whether an earlier attempt has waited under this name, and so has submitted the
+    /// child.
     fn has_wait_record(&self) -> Result<bool, Failure> {
         let OwnAttempt { session, id: (id, fence) } = self.attempt;
         let read = Request::ReadCheckpoints { id, fence: Some(fence), name: None };

@@ -3,7 +3,8 @@
 use crate::jobs::job::Status;
 use crate::types::JobId;
 
-/// Why a [call](crate::Context::call) has no result. Passing it on with `?` fails the job without a retry.
+/// Why a [call](crate::Context::call) has no result. Passing it on with `?` fails the job without a
+/// retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {

@@ -26,10 +26,10 @@ use crate::wire::message::{Code, Reply, Request};
 impl Context {
     /// Submits `child` once, and returns its result as JSON. Requires cluster level 13.
     ///
-    /// A call is a [step](Context::step) followed by a [wait](Context::wait_for), both named `name`.
-    /// Until the child has finished, this returns a failure that suspends the job: pass it on with
-    /// `?`. **When the job wakes, its handler starts again from the top.** `client` submits the child
-    /// and reads its result, so it needs a submitter's token.
+    /// A call is a [step](Context::step) followed by a [wait](Context::wait_for), both named
+    /// `name`. Until the child has finished, this returns a failure that suspends the job: pass it
+    /// on with `?`. **When the job wakes, its handler starts again from the top.** `client` submits
+    /// the child and reads its result, so it needs a submitter's token.
     ///
     /// ```
     /// use std::time::Duration;
@@ -143,7 +143,8 @@ impl Context {
         Ok(Err(CallError::ChildFailed { job_id, status, error }))
     }
 
-    /// Returns whether an earlier attempt has waited under this name, and so has submitted the child.
+    /// Returns whether an earlier attempt has waited under this name, and so has submitted the
+    /// child.
     async fn has_wait_record(&self, worker: &Client, name: &str) -> Result<bool, Failure> {
         let read =
             Request::ReadCheckpoints { id: self.id(), fence: Some(self.fence()), name: None };

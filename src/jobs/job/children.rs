@@ -118,15 +118,15 @@ pub struct RetryCheck {
 }
 
 impl RetryCheck {
-    /// Returns the jobs that a repair of failed jobs must not run. It leaves cancelled jobs alone, so
-    /// those would not read their children's results either.
+    /// Returns the jobs that a repair of failed jobs must not run. It leaves cancelled jobs alone,
+    /// so those would not read their children's results either.
     #[cfg(feature = "server")]
     pub(crate) fn unwanted_failed_jobs(&self, keeps: KeptProgress) -> BTreeSet<JobId> {
         self.unwanted_jobs(keeps).into_iter().chain(self.cancelled.iter().copied()).collect()
     }
 
-    /// Returns the jobs that a repair of a workflow must not run, because no parent would read their
-    /// results.
+    /// Returns the jobs that a repair of a workflow must not run, because no parent would read
+    /// their results.
     pub(crate) fn unwanted_jobs(&self, keeps: KeptProgress) -> BTreeSet<JobId> {
         let kept = self.kept.iter().filter(|_| keeps != KeptProgress::Steps);
         self.abandoned.iter().chain(kept).copied().collect()

@@ -37,13 +37,15 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 enum FirstMessage {
     Snapshot(BulkMessage),
     Repair(RepairMessage),
-    Control(Condition),
+    Control(Box<Condition>),
 }
 
 impl FirstMessage {
     fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         match kind::is_repair(frame.kind) {
-            _ if frame.kind == kind::CONDITION => Condition::from_frame(frame).map(Self::Control),
+            _ if frame.kind == kind::CONDITION => {
+                Condition::from_frame(frame).map(Box::new).map(Self::Control)
+            }
             true => RepairMessage::from_frame(frame).map(Self::Repair),
             false => BulkMessage::from_frame(frame).map(Self::Snapshot),
         }
@@ -65,7 +67,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
             };
         }
         Ok(FirstMessage::Control(first)) => {
-            let ended = control::serve_incoming_link(ctx, frames, first, node, dir).await;
+            let ended = control::serve_incoming_link(ctx, frames, *first, node, dir).await;
             return log::debug!("the control link from node {node} ended: {ended:?}");
         }
         Err(error) => Err(error),

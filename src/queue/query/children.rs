@@ -21,7 +21,8 @@ pub(crate) enum Demand {
     Wanted,
     /// An ancestor has read a failure or a timeout, and only its plain retry waits again.
     UnlessWaitsAreKept,
-    /// An ancestor has continued without the result. Running the job could repeat a fallback's work.
+    /// An ancestor has continued without the result. Running the job could repeat a fallback's
+    /// work.
     Abandoned,
 }
 
@@ -125,15 +126,14 @@ impl Machine {
     /// Describes a wait for a child. `before` is said first.
     pub(super) fn child_reason(&self, job: &Job, wait: &Signal, before: &str) -> Option<JobReason> {
         let (id, until_ms) = (wait.child?, wait.until_ms?);
-        let state = self.find_child(job, id).map_or("purged", |child| match child.status {
-            Status::Pending if child.is_array() => "an array with unfinished elements",
-            status if status.is_final() && self.has_stopping_attempt(id) => "stopping",
-            status @ (Status::Pending
-            | Status::Running
-            | Status::Completed
-            | Status::Failed
-            | Status::Cancelled) => status.as_str(),
-        });
+        let state = match self.find_child(job, id) {
+            None => "purged",
+            Some(it) if it.status == Status::Pending && it.is_array() => {
+                "an array with unfinished elements"
+            }
+            Some(it) if it.status.is_final() && self.has_stopping_attempt(id) => "stopping",
+            Some(it) => it.status.as_str(),
+        };
         let text = format!(
             "{before}{} The child is job {id}, which is {state}: see `raftq why {id}`.",
             describe_call(&wait.name, until_ms)

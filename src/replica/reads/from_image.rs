@@ -167,11 +167,7 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
                 Some(_) | None => Reply::Reserved(assignments),
             }
         }
-        Request::CheckRetry { ids } => {
-            let jobs = ids.iter().filter_map(|id| machine.job(*id));
-            let jobs = jobs.filter(|job| pass.is_none_or(|it| it.is_for(&job.queue)));
-            Reply::RetryChecked(Box::new(machine.check_retry(jobs.map(|job| &**job))))
-        }
+        Request::CheckRetry { ids } => check_retry(machine, ids, pass),
         Request::WaitJobs { ids, .. } => wait_reply(machine, ids, pass),
         Request::WhyJob { id } => match machine.explain_job(*id) {
             Some(explanation) => Reply::ExplainedInDetail(Box::new(explanation)),
@@ -182,6 +178,12 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
         }
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
+}
+
+fn check_retry(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
+    let jobs = ids.iter().filter_map(|id| machine.job(*id));
+    let jobs = jobs.filter(|job| pass.is_none_or(|it| it.is_for(&job.queue)));
+    Reply::RetryChecked(Box::new(machine.check_retry(jobs.map(|job| &**job))))
 }
 
 /// Returns a job's record, which includes its body.

@@ -3,14 +3,12 @@
 import type { ChildLink, NewJob, StoredJob } from '../backend.js';
 import { sleep } from '../clock.js';
 import { Final, RaftqError } from '../errors.js';
+import { UNKNOWN_FIELD } from '../phrases.js';
 import { jobLine, stored } from './job-format.js';
 import { type RequestOptions, type Transport, isTemporary, needsUpgrade } from './transport.js';
 import type { Waited } from './waiters.js';
 
 const RETRY_MS = 250;
-
-/** How nodes up to release 0.7.0 reject a child. Their wording can no longer change. */
-const OLD_NODE = /unknown (?:field|option|key) [`"](?:parent|array)[`"]/;
 
 /** Repeats a request until its signal aborts. A full cluster's rejection of a write is definite. */
 async function post<T>(
@@ -43,7 +41,8 @@ export async function submitChildren(
     const message = `cannot submit child ${id}: ${error.message}`;
     if (error.code !== 'INVALID_ARGUMENT') throw new RaftqError(error.code, message, error);
     // A retry after the node's upgrade can succeed.
-    throw OLD_NODE.test(error.message) ? needsUpgrade('child jobs', 13) : new Final(message);
+    const isOld = UNKNOWN_FIELD.with(isArray ? 'array' : 'parent').isIn(error.message);
+    throw isOld ? needsUpgrade('child jobs', 13) : new Final(message);
   }
 }
 

@@ -16,6 +16,7 @@ use crate::jobs::command::{SubmitOutcome, Untied};
 use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::{ERROR_BYTES_MAX, NewJob, Status};
 use crate::jobs::options::Options;
+use crate::phrases::mentions_job;
 use crate::queue::job::{End, Job, truncate};
 use crate::queue::machine::Machine;
 use crate::queue::signals::{CHILD_ERROR_BYTES_MAX, ChildOutcome};
@@ -48,7 +49,7 @@ impl Job {
         let name = self.signals().and_then(|it| it.latest.timed_out.as_ref());
         let call = name.and_then(|name| self.find_wait(name)?.1.call.as_deref());
         let error = end.error.as_deref().unwrap_or_default();
-        let Some(call) = call.filter(|it| !error.contains(&it.child.to_string())) else {
+        let Some(call) = call.filter(|it| !mentions_job(error, it.child)) else {
             return end;
         };
         let fate = match &call.outcome {

@@ -28,6 +28,8 @@ const PARENT: u64 = 1;
 const CHILD: u64 = 2;
 const CALL: &str = "label";
 
+type Change = fn(&mut Rig);
+
 fn child_options(parent: u64) -> Options {
     let setup = Setup { parent: Some(id(parent)), ..Setup::default() }.shared();
     Options { setup, ..Options::default() }
@@ -115,7 +117,7 @@ fn run_element(rig: &mut Rig, at: u64, completed: bool) {
 
 #[test]
 fn parent_wakes_however_and_whenever_its_child_ends() {
-    let ends: [(fn(&mut Rig), ChildStatus); 3] = [
+    let ends: [(Change, ChildStatus); 3] = [
         (|rig| rig.run(CHILD, true), Completed),
         (|rig| rig.run(CHILD, false), Failed),
         (|rig| _ = rig.cancel(CHILD), Cancelled),
@@ -260,7 +262,7 @@ fn repaired_child_changes_the_outcome_only_after_a_plain_retry() {
 
 #[test]
 fn retention_keeps_children_until_their_parent_completes_or_is_cancelled() {
-    let ends: [(fn(&mut Rig), bool); 3] = [
+    let ends: [(Change, bool); 3] = [
         (|rig| rig.finish(PARENT, false), true),
         (|rig| rig.finish(PARENT, true), false),
         (|rig| _ = rig.cancel(PARENT), false),
@@ -297,7 +299,7 @@ fn array_fails_once_all_elements_have_finished_and_names_the_first_failure() {
 
 #[test]
 fn repair_skips_the_children_that_a_parent_has_given_up_on() {
-    let cases: [(fn(&mut Rig), Demand); 6] = [
+    let cases: [(Change, Demand); 6] = [
         (|rig| rig.finish(PARENT, false), Demand::UnlessWaitsAreKept),
         // The parent is running its fallback.
         (|_| {}, Demand::Abandoned),
