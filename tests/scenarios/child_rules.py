@@ -163,6 +163,7 @@ def retention_keeps_the_children_that_a_parent_needs(queue: ClusterQueue) -> Non
 
     def start(actions: str) -> tuple[ClusterJob, str]:
         parent = submit(queue, actions, {"c": [Child(queue, queue="brief")]})
+        parent.suspended()
         worker.report(child := worker.reserve(), output='["a"]')
         parent.wait_for_event("finally", 2)
         return parent, child["id"]

@@ -24,7 +24,7 @@ from repeats import LONG_BACKOFF
 from replays import NO_BACKOFF
 from wait_queues import SCRIPT, ClusterJob, ClusterQueue
 from waits import SHORT_MS, Queue, row
-from world import World, expect
+from world import World, expect, until
 
 CHILDREN_MAX = 1000
 # Longer than the cluster remembers the id of a purged job.
@@ -97,7 +97,7 @@ def failed_child_fails_its_parent_until_it_is_repaired(queue: Queue) -> None:
 
 
 def handled_failure(queue: Queue, parent: ClusterJob) -> str:
-    expect(parent.result(attempt=2), ["failed"])
+    expect(parent.result(attempt=None), ["failed"])
     return (queue.world.folder / f"{parent.id}.error").read_text()
 
 
@@ -249,7 +249,7 @@ def expect_rejected(queue: Queue, action: str, call: Call, **options: object) ->
 
 def unfit_child_is_final(queue: Queue) -> None:
     earlier = queue.submit().id
-    options = [({"unique": "key"}, "unique"), ({"after": earlier}, "prerequisite|chain|--after")]
+    options = [({"unique": "key"}, "unique"), ({"after": earlier}, "prerequisite|chain|without then|--after")]
     if queue.world.library.name != "http":  # There, the caller chooses the id.
         options.append(({"id": os.urandom(16).hex()}, r"(\b|_)id\b"))
     for option, reason in options:
@@ -375,15 +375,19 @@ def retention_keeps_a_child_whose_wait_has_not_begun(queue: ClusterQueue) -> Non
 
 
 def full_cluster_fails_the_attempt(queue: ClusterQueue) -> None:
-    children = [Child(queue, "hold:" + "x" * 30_000) for _ in range(60)]
-    queue.world.raftq("cluster", "limits", "--resident-max", "1MiB")
-    parent = submit(queue, "call:c", {"c": children}, retries=1, **NO_BACKOFF)
-    final_error(parent, 2)
+    world, child = queue.world, Child(queue, "say:a")
+    world.raftq("cluster", "limits", "--resident-max", "1MiB")
+    filler = {"jobs": [{"queue": "unserved", "payload": ""}] * 500}
+    world.raftq("queue", "pause", "unserved")
+    with queue.paused():
+        parent = submit(queue, "call:c", {"c": child}, retries=1, **NO_BACKOFF)
+        until("the cluster is full", lambda: "EXHAUSTED" in str(world.post("jobs:batch", filler)))
+    error = final_error(parent, 2) + world.log_tails("*.error")
+    assert "resident" in error, error
     id = called_id(parent)
-    change_calls(queue, parent, c=[Child(queue, "say:a")] * 60)
+    world.raftq("cluster", "limits", "--resident-max", "1GiB")
     parent.retry()
-    expect((parent.result(attempt=None), called_id(parent)), (["a"] * 60, id))
-    expect_runs(0, *children)
+    expect((parent.result(attempt=None), child.ids()), (["a"], [id]))
 
 
 def worker_token_cannot_call(world: World) -> None:

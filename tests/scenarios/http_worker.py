@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import sys
 import threading
 import time
 from http.client import HTTPConnection, HTTPException
@@ -11,7 +12,7 @@ from pathlib import Path
 from signal import SIGTERM, signal
 from typing import Any
 
-SLOTS = 8
+SLOTS = int(sys.argv[2]) if sys.argv[1:2] == ["--slots"] else 8
 HEADERS = {"Content-Type": "application/json"}
 WORKER = f"workers/http-{os.getpid()}"
 
