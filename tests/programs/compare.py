@@ -219,7 +219,7 @@ def differences_with_waits(
     programs = [wait_generator.program(f"{options.seed}/{name}", n, False) for n in range(count)]
 
     def traces(version: argparse.Namespace) -> list[list[str]]:
-        with waits.Site(existing(options.raftq), runtime(name, version)) as site:
+        with waits.Site(existing(version.raftq), runtime(name, version)) as site:
             runs = site.run_timings(programs)
             return [[it for job in each for it in [*job.events(), job.result]] for each in runs]
 
@@ -237,7 +237,8 @@ def compare(name: str, options: argparse.Namespace, released: argparse.Namespace
     programs = [handlers.program(f"{options.seed}/{name}", number) for number in range(count)]
     is_oldest = options.release == "0.3.0"
     with ThreadPoolExecutor(1) as pool:
-        reference = pool.submit(run_side, binary, runtime(name, released), programs, is_oldest)
+        old_side = existing(released.raftq), runtime(name, released)
+        reference = pool.submit(run_side, *old_side, programs, is_oldest)
         new, old = run_side(binary, runtime(name, options), programs, False), reference.result()
     faults, corrected = [], Counter()
     for each in programs:
@@ -277,6 +278,7 @@ def main() -> int:
     add("--node-package", type=Path, help="overrides --packages")
     add("--rust-interpreter", type=Path, help="default: in ../debug/examples, from the server")
     add("--released-rust", type=Path, help="the interpreter with the library of that release")
+    add("--released-server", type=Path, help="that release's server; default: today's")
     add("--verbose", action="store_true", help="print every difference")
     options = parser.parse_args()
     isolate()
@@ -292,7 +294,8 @@ def main() -> int:
         subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
         os.environ.setdefault("PYTHONPYCACHEPREFIX", f"{folder}/bytecode")
         paths = {"packages": Path(folder), "rust_interpreter": options.released_rust}
-        released = argparse.Namespace(raftq=options.raftq, node_package=None, **paths)
+        server = options.released_server or options.raftq
+        released = argparse.Namespace(raftq=server, node_package=None, **paths)
         with ThreadPoolExecutor(options.jobs) as pool:
             return int(not all(list(pool.map(lambda it: compare(it, options, released), names))))
 
