@@ -16,6 +16,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import child_examples
 import child_rules
 import children
 import repeats
@@ -42,7 +43,7 @@ TABLES = {
     "python-testing-async": waits.TEST_QUEUE_TABLE,
     "node-testing": {},
 }
-for module in (repeats, replays, rounds, wait_examples, children, child_rules):
+for module in (repeats, replays, rounds, wait_examples, children, child_rules, child_examples):
     TABLES = {name: table | module.table(name) for name, table in TABLES.items()}
 
 
