@@ -249,7 +249,8 @@ def expect_rejected(queue: Queue, action: str, call: Call, **options: object) ->
 
 def unfit_child_is_final(queue: Queue) -> None:
     earlier = queue.submit().id
-    options = [({"unique": "key"}, "unique"), ({"after": earlier}, "prerequisite|chain|without then|--after")]
+    options = [({"unique": "key"}, "unique")]
+    options.append(({"after": earlier}, "prerequisite|chain|without then|--after"))
     if queue.world.library.name != "http":  # There, the caller chooses the id.
         options.append(({"id": os.urandom(16).hex()}, r"(\b|_)id\b"))
     for option, reason in options:
