@@ -59,7 +59,7 @@ class Board:
 
     def read(self, place: int) -> Any:
         """The value in a place, the same object until there is another; None at first."""
-        known, value = self._values.get(place, (bytes(self.HEAD.size), None))
+        known, value = self._values.get(place) or (bytes(self.HEAD.size), None)
         start = place + self.HEAD.size
         head = self._memory[place:start]
         if head != known:

@@ -175,6 +175,19 @@ class Job:
     refuse a lower one than it has seen: `UPDATE ... SET fence = ? WHERE id = ? AND fence < ?`.
     """
 
+    # These defaults are immutable, and on the class: CPython shares the keys of at most 30 attributes between instances.
+    _last_progress: Optional[Map] = None  # for the report to carry
+    _thread: Optional[threading.Thread] = None
+    _started_at = _dropped_at = math.inf
+    _is_dropped = _is_stack_logged = False
+    _is_withdrawn = False  # whether the cluster is known to have taken it away
+    _reason = ""  # why the worker stopped it
+    _due = math.inf  # while it waits, when to give it back; while it stops, when to report it anyway
+    _log: Callable[[], bytes] = bytes  # the log so far, for a report that precedes the handler's return
+    _kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before such a report
+    _steps_end = -math.inf  # until when its steps can delay an abort at the end of the grace period
+    _has_outcome = False  # whether its task has ended in time, and only waits for steps
+
     def __init__(self, worker: Worker, sent: Map) -> None:
         self.id: bytes = sent["id"]
         self.queue: str = sent["queue"]
@@ -186,7 +199,6 @@ class Job:
         self.retries_left: int = sent.get("retries_left", 0)
         self._counts_delays: bool = sent.get("counts_delays", False)
         self._extended_reports: bool = sent.get("extended_reports", False)
-        self._last_progress: Optional[Map] = None  # for the report to carry
         self.meta: Dict[str, str] = sent.get("meta") or {}
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
         self.keep_output: int = sent.get("keep_output") or OUTPUT_BYTES_MAX
@@ -201,21 +213,11 @@ class Job:
         delays = self.attempt - 1 - (self.retries - self.retries_left)
         self._can_postpone = delays < RETRY_AFTERS_MAX and not self.at_most_once
         timeout_ms = sent.get("timeout_ms")
-        self._worker, self._is_dropped = worker, False
+        self._worker = worker
         self._timeout = math.inf if timeout_ms is None else timeout_ms / 1000
         self._times_out = clock() + self._timeout
         self._kill_after = (sent.get("setup") or {}).get("kill_after_ms", KILL_AFTER_MS) / 1000
-        self._thread: Optional[threading.Thread] = None
-        self._started_at = math.inf
-        self._dropped_at, self._is_stack_logged = math.inf, False
-        self._is_withdrawn = False  # whether the cluster is known to have taken it away
         self._lease_ms: int = sent.get("lease_ms") or LEASE_MS_MIN
-        self._reason = ""  # why the worker stopped it
-        self._due = math.inf  # while it waits, when to give it back; while it stops, when to report it anyway
-        self._log: Callable[[], bytes] = bytes  # the log so far, for a report that precedes the handler's return
-        self._kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before such a report
-        self._steps_end = -math.inf  # until when its steps can delay an abort at the end of the grace period
-        self._has_outcome = False  # whether its task has ended in time, and only waits for steps
         self._incarnation = worker._incarnation
 
     def cancelled(self) -> bool:
@@ -509,7 +511,8 @@ class Worker:
         self._stuck_error: Optional[HandlersStuck] = None
         self.finished = self.abandoned = 0  # attempts whose end was recorded; attempts dropped before their end
         self._handlers: Dict[str, Handler] = {}
-        self._changed = threading.Condition()  # guards all below; waited on by the lanes
+        self.__lock = threading.RLock()  # of `_changed`; entering it directly saves two calls for each use
+        self._changed = threading.Condition(self.__lock)  # guards all below; waited on by the lanes
         self._incarnation = _first_incarnation()
         self._gave_up: Optional[int] = None  # the start before, which dropped what it held
         self._is_registered = self._was_registered = self._is_leaving = self._is_over = self._is_drained = False
@@ -1045,7 +1048,7 @@ class Worker:
                     log.debug("worker %s: %s", self.name, error)
                     time.sleep(random.random() * WORKER_PAUSE_MAX)
                     jobs = []
-                with self._changed:
+                with self.__lock:
                     if self._incarnation != incarnation or self._is_leaving:
                         return
                     for job in jobs:
@@ -1111,7 +1114,7 @@ class Worker:
         with self._changed:
             self._is_waking = False
         while True:
-            with self._changed:
+            with self.__lock:
                 job = self._next_job()
                 if job is None:
                     if self._is_over:
@@ -1122,7 +1125,7 @@ class Worker:
                     self._wake_handler_thread()
             if job is None:
                 wakeup.wait(IDLE_THREAD_SECONDS)
-                with self._changed:
+                with self.__lock:
                     if wakeup in self._idle:
                         self._idle.remove(wakeup)
                         return
@@ -1190,7 +1193,7 @@ class Worker:
                 is_last = (isinstance(fault, Final) or not job.retries_left) and not job.cancelled()
                 log.log(logging.ERROR if is_last else logging.WARNING, "job %s, attempt %d failed", job.id.hex(),
                         job.attempt, exc_info=True)
-        with self._changed:
+        with self.__lock:
             now = clock()
             self._look(now)
             if now >= job._times_out:
@@ -1226,7 +1229,7 @@ class Worker:
         """Reports what has ended, again and again until it is answered."""
         while not self._reports and not self._is_over:
             self._has_reports.wait()
-        with self._changed:
+        with self.__lock:
             part = self._reports[:REPORTS_MAX]
             while len(part) > 1 and sum(len(update["output"]) for update in part) > REPORTS_MAX * OUTPUT_BYTES_MAX:
                 part.pop()
@@ -1258,7 +1261,7 @@ class Worker:
             results = [{"refused": {"code": error.code, "name": error.name, "message": error.args[0]}}] * len(part)
         if len(results) != len(part):
             raise RaftqError(f"{len(results)} results for {len(part)} reports")
-        with self._changed:
+        with self.__lock:
             del self._reports[:len(part)]  # the others only append
             has_open = False
             for update, result in zip(part, results):

@@ -101,7 +101,10 @@ class Context:
     _failed_before_wait: frozenset[str] = field(default=frozenset(), repr=False, compare=False)
     """The steps whose errors the task had caught before it called that wait."""
     _caught_steps: CaughtSteps | None = field(default=None, repr=False, compare=False)
-    """None if the task gets no warning."""
+    """None until the first step or wait, and if the task gets no warning."""
+    _warn_of_caught_step: Callable[[str], None] | None = field(
+        default=None, repr=False, compare=False
+    )
 
     @property
     def waiting_for(self) -> str | None:
@@ -302,7 +305,10 @@ class Context:
     def _ledger(self) -> Ledger:
         """Created at first use, because most jobs have no steps. `setdefault` is atomic."""
         known = vars(self)
-        ledger: Ledger = known.get("_steps") or known.setdefault("_steps", Ledger(self))
+        ledger: Ledger | None = known.get("_steps")
+        if ledger is None:
+            ledger = known.setdefault("_steps", Ledger(self))
+            self._caught_steps = ledger.caught_steps
         return ledger
 
     def _is_sealed(self) -> bool:
@@ -314,7 +320,7 @@ class Context:
     def _end_steps(self) -> None:
         """Waits for the steps that outlive the task, and rejects new ones."""
         self._has_returned = True
-        if "_steps" in self.__dict__:
+        if hasattr(self, "_steps"):  # Reading `__dict__` would create it.
             self._steps_left_running = self._ledger.scope.close()
             if not self._steps_left_running:
                 # The cycle would keep the arguments and saved values.

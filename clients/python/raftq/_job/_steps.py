@@ -20,6 +20,7 @@ from .._cluster._signals import KIND, Wait, has_outcome
 from .._core import RETRY_AFTERS_MAX, Final, Map, RaftqError
 from .._core._phrases import _STEP_FAILED
 from .._errors import AttemptEnded, Suspended
+from ._caught_steps import CaughtSteps
 from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
@@ -48,6 +49,8 @@ class Ledger:
     def __init__(self, context: Context) -> None:
         self._context = context
         self.job_id, self.caught_steps = context.id, context._caught_steps
+        if context._warn_of_caught_step and not self.caught_steps:
+            self.caught_steps = CaughtSteps(context._warn_of_caught_step)
         self.scope = Scope(context)
         # One thread, so that coroutines get their results in the order of the saves.
         self.sender = Threads(1)

@@ -37,7 +37,6 @@ from .._core._phrases import (
     _without_awaited_version,
 )
 from .._errors import AttemptEnded, Suspended
-from .._job._caught_steps import CaughtSteps
 from .._job._context import Context, activated, active
 from .._job._event_loop import EventLoop
 from .._job._steps import failed_step, failed_step_line
@@ -171,13 +170,13 @@ def run_attempt(
     """Calls the task inside the hooks. Returns the outcome, and the exception behind a failure."""
     hooks, pid = task.app._run_hooks, os.getpid()
     if task._warns_of_caught_steps:
-        context._caught_steps = CaughtSteps(functools.partial(_warn, task, context.id, write_log))
+        context._warn_of_caught_step = functools.partial(_warn, task, context.id, write_log)
     tokens = active.set(context), sink.set(write_log)
     try:
         with hooks.around(context) if hooks else _NO_HOOKS:
             args, kwargs = _arguments(task, context, previous)
             try:
-                value = _call(task, context, loop, args, kwargs)
+                value = _call(task, context, loop, args, kwargs, pid)
             except BaseException as error:
                 if not context._waiting_for or os.getpid() != pid:
                     raise
@@ -204,7 +203,8 @@ def run_attempt(
             return Outcome(error=error_text(error)), error
         return failure(error, task._is_final, _has_retry(context)), error
     finally:
-        context._late_errors, context._wait_error = (), None
+        if context._late_errors or context._wait_error is not None:
+            context._late_errors, context._wait_error = (), None
         active.reset(tokens[0])
         sink.reset(tokens[1])
         context._has_returned = True
@@ -229,10 +229,14 @@ def _warn(task: BaseTask[..., Any], job: str, write_log: Callable[[str], None], 
 
 
 def _call(
-    task: BaseTask[..., Any], context: Context, loop: EventLoop, args: Sequence[object], kwargs: Map
+    task: BaseTask[..., Any],
+    context: Context,
+    loop: EventLoop,
+    args: Sequence[object],
+    kwargs: Map,
+    pid: int,
 ) -> object:
     """Calls the task's function, and waits for the steps that outlive it."""
-    pid = os.getpid()
     try:
         value = task.function(*args, **kwargs)
         if isinstance(value, CoroutineType):

@@ -149,33 +149,7 @@ class TaskWorker:
 
     def _run_job(self, job: Job, job_log: JobLog) -> Report:
         progress = ProgressReporter(self._client, job)
-        context = Context(
-            id=job.id.hex(),
-            task=job.meta.get("task", ""),
-            queue=job.queue,
-            attempt=job.attempt,
-            retries_left=job.retries_left,
-            fence=job.fence,
-            group=job.group,
-            meta=visible(job.meta),
-            slots=job.slots,
-            resources=job.resources,
-            _is_cancelled=job.cancelled,
-            _report_progress=progress.report,
-            _timeout_error=job._timeout_error,
-            _payload=job.payload,
-            _stored_meta=job.meta,
-            _can_postpone=job._can_postpone,
-            _retries=job.retries,
-            _counts_delays=job._counts_delays,
-            _at_most_once=job.at_most_once,
-            _store=ClusterStore(self._client, job, self._saves),
-            _kill_after=job._kill_after,
-            _is_stopping=job._is_stopping,
-            _is_overdue=job._is_overdue,
-            _note_steps=job._note_steps,
-            _keep_outcome=job._keep_outcome,
-        )
+        context = self._context_of(job, progress)
         try:
             outcome, error = self._attempt(job, context, job_log)
         finally:
@@ -212,6 +186,38 @@ class TaskWorker:
             report.error, report._step_failed = outcome.step_error, True
         return report
 
+    def _context_of(self, job: Job, progress: ProgressReporter) -> Context:
+        """The constructor would store every default. Here the other private fields keep those
+        of the class, so they must be immutable."""
+        context = object.__new__(Context)
+        context.id = job.id.hex()
+        context.task = job.meta.get("task", "")
+        context.queue = job.queue
+        context.attempt = job.attempt
+        context.retries_left = job.retries_left
+        context.fence = job.fence
+        context.group = job.group
+        context.meta = visible(job.meta)
+        context.failure = None
+        context.slots = job.slots
+        context.resources = job.resources
+        context._is_cancelled = job.cancelled
+        context._report_progress = progress.report
+        context._timeout_error = job._timeout_error
+        context._payload = job.payload
+        context._stored_meta = job.meta
+        context._can_postpone = job._can_postpone
+        context._retries = job.retries
+        context._counts_delays = job._counts_delays
+        context._at_most_once = job.at_most_once
+        context._store = ClusterStore(self._client, job, self._saves)
+        context._kill_after = job._kill_after
+        context._is_stopping = job._is_stopping
+        context._is_overdue = job._is_overdue
+        context._note_steps = job._note_steps
+        context._keep_outcome = job._keep_outcome
+        return context
+
     def _may_read_progress(self) -> bool:
         """Whether a hook of the application runs between a task and its report."""
         return any(getattr(it, "__module__", "") != "raftq.django" for it in self._app._after_hooks)
@@ -221,7 +227,8 @@ class TaskWorker:
     ) -> tuple[Outcome, BaseException | None]:
         if context.task == RELAY_TASK:
             return relay(context, lambda: self._inputs(job)), None
-        if ORIGIN in job.meta and not job.meta[ORIGIN].startswith(self._own_origin):
+        origin = job.meta.get(ORIGIN, "python")  # Only the shared queue names an owner.
+        if origin != "python" and not origin.startswith(self._own_origin):
             label, implementation = owner_of(job.meta)
             if self._neighbours.should_leave(context.task, label, implementation):
                 error = f"{_OTHER_APPLICATION} ({label}): give each its own queue"

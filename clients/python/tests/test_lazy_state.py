@@ -1,0 +1,62 @@
+"""An attempt creates its objects at first use, and shares none with another attempt."""
+
+import dataclasses
+import threading
+import unittest
+from unittest import mock
+
+import raftq
+from raftq._job import _steps
+from raftq._running._worker import TaskWorker
+from support import DEADLINE_S
+
+ASSIGNMENT = {"id": bytes(16), "queue": "q", "body": {}, "attempt": 1, "fence": 1}
+
+
+def new_attempt():
+    job = raftq.Job(raftq.Worker("127.0.0.1:1"), ASSIGNMENT)
+    return job, TaskWorker._context_of(mock.Mock(), job, mock.Mock())
+
+
+class LazyState(unittest.TestCase):
+    def test_attempts_share_no_mutable_value(self):
+        for first, second in zip(new_attempt(), new_attempt()):
+            for name in (it for it in dir(first) if not it.startswith("__")):
+                if isinstance(value := getattr(first, name), (list, dict, set, bytearray)):
+                    self.assertIsNot(value, getattr(second, name), name)
+
+    def test_context_of_a_worker_has_every_field(self):
+        context = new_attempt()[1]
+        self.assertEqual(dataclasses.replace(context), context)
+        for field in dataclasses.fields(context):
+            if not field.name.startswith("_") or callable(field.default):
+                self.assertIn(field.name, vars(context))
+
+    def test_threads_that_start_their_first_steps_together_share_the_warnings(self):
+        context, both, ledgers = new_attempt()[1], threading.Barrier(2, timeout=DEADLINE_S), []
+        context._warn_of_caught_step, create = print, _steps.CaughtSteps
+
+        def create_together(warn):
+            both.wait()
+            return create(warn)
+
+        with mock.patch.object(_steps, "CaughtSteps", create_together):
+            other = threading.Thread(target=lambda: ledgers.append(context._ledger))
+            other.start()
+            ledger = context._ledger
+            other.join()
+        self.assertEqual(ledgers, [ledger])
+        self.assertIsInstance(ledger.caught_steps, create)
+        self.assertIs(context._caught_steps, ledger.caught_steps)
+
+    def test_subclass_of_worker_may_have_its_own_lock(self):
+        worker = raftq.Worker("127.0.0.1:1")
+        worker._lock, worker._is_over = None, True
+        worker._report(mock.Mock())
+        self.assertEqual(worker._reports, [])
+
+    def test_plain_report_equals_a_general_one(self):
+        for size in 0, 4:
+            report = raftq.report_body(bytes(16), 1, raftq.Report(b"x" * size), 4)
+            self.assertEqual(report, raftq.update_body(bytes(16), 1, b"x" * size, None))
+        self.assertTrue(raftq.report_body(bytes(16), 1, raftq.Report(b"x" * 5), 4)["output_cut"])
