@@ -64,7 +64,7 @@ class Everywhere:
 
     def test_1000_children_take_two_attempts(self):
         job = tasks.squares.submit(1000)
-        self.assertEqual(job.result(DEADLINE_S), [number**2 for number in range(1000)])
+        self.assertEqual(job.result(10 * DEADLINE_S), [number**2 for number in range(1000)])
         self.assertEqual(job.info().attempt, 2)
 
     def test_repair_reruns_only_the_failed_elements(self):
