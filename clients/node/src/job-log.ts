@@ -42,6 +42,7 @@ export class JobLog {
 
   /** Empties the log, and returns its content for another log's `append()`. */
   take(): { text: string; omitted: number } {
+    if (this.#bytes === 0 && this.#omitted === 0) return { text: '', omitted: 0 };
     const part = { text: Buffer.concat(this.#chunks).toString(), omitted: this.#omitted };
     this.#chunks = [];
     this.#bytes = this.#omitted = this.#tailBytes = 0;
@@ -50,6 +51,7 @@ export class JobLog {
 
   /** Returns the log in at most `room` bytes. */
   text(room: number): string {
+    if (this.#bytes === 0 && this.#omitted === 0) return '';
     const limit = Math.min(room, LOG_BYTES_MAX);
     if (this.#omitted === 0 && this.#bytes <= limit) return Buffer.concat(this.#chunks).toString();
     const kept = limit - NOTICE_BYTES;

@@ -222,7 +222,7 @@ export class Attempts {
       }
       const why = attempt.aborted?.why;
       if (stands && (why === 'timeout' || why === 'shutdown')) delete attempt.aborted;
-      this.#returned.set(key, { ...attempt, outcome, deadline: now + PULSE_MS });
+      this.#returned.set(key, Object.assign(attempt, { outcome, deadline: now + PULSE_MS }));
     } else if (attempt) {
       this.#skip(attempt, 'error' in outcome ? outcome.error : 'not started');
     }
@@ -372,8 +372,8 @@ export class Attempts {
     }
     // `raftq logs` shows the log directly after the result.
     const hasLog = stderr && !attempt.isOnlyAdvice;
-    const ending = hasLog && 'output' in outcome ? { output: `${outcome.output}\n` } : {};
-    this.#reporter.report(job, { ...outcome, ...ending }, stderr, isLeased(attempt));
+    const ended = hasLog && 'output' in outcome ? { output: `${outcome.output}\n` } : outcome;
+    this.#reporter.report(job, ended, stderr, isLeased(attempt));
     const hasFailed = isFailure(job, outcome) || 'step_failed' in outcome;
     if ('error' in outcome && hasFailed && aborted?.why !== 'cancelled') {
       const message = `${label(job)} failed in attempt ${job.attempt}: ${outcome.error}`;

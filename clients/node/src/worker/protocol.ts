@@ -482,7 +482,8 @@ export class Protocol {
   /** Concurrent responses can repeat jobs, but each lists its jobs in order and without gaps. */
   #accept(session: Session, assigned: Assignment[]): void {
     this.#checkLeases();
-    const jobs = assigned.filter(({ fence }) => BigInt(fence) > BigInt(session.after));
+    const after = BigInt(session.after);
+    const jobs = assigned.filter(({ fence }) => BigInt(fence) > after);
     session.after = jobs.at(-1)?.fence ?? session.after;
     if (session.isOver) return this.#giveBack(jobs, 'its worker lost contact');
     for (const job of jobs) this.#noteLease(job.lease_ms ?? ORDINARY_LEASE_MS);

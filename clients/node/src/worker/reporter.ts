@@ -122,7 +122,9 @@ export class Reporter {
   /** Without leases, a `Requeue` is dropped. Registering again or leaving then requeues the job. */
   report(job: Assignment, outcome: Outcome | Requeue, stderr = '', isLeased = false): void {
     const { id, fence } = job;
-    const report = { id, fence, ...outcome, ...(stderr ? { stderr } : {}) };
+    // `Object.assign` is several times faster than a spread.
+    const report: Report = Object.assign({ id, fence }, outcome);
+    if (stderr) report.stderr = stderr;
     if (!this.#isSupported(report) || this.#unacknowledged.has(fence)) return this.forget(job);
     this.#unacknowledged.set(fence, { id, fence, isLeased });
     const sender = this.#progress.get(fence);
