@@ -36,6 +36,7 @@ class MemoryJob:
     checkpoints: dict[str, Map] = field(default_factory=dict)
     finish_order: int = 0
     signals: MemorySignals = field(default_factory=MemorySignals)
+    suspended_in: str | None = None  # the wait that ended the last attempt
     parent: MemoryJob | None = None
     array: MemoryJob | None = None  # of an element
     children: dict[bytes, MemoryJob] = field(default_factory=dict)

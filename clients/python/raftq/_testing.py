@@ -188,6 +188,10 @@ class MemoryQueue:
     def _attempt(self, job: MemoryJob, loop: EventLoop) -> None:
         request, log = job.request, JobLog()
         at_most_once = request.get("at_most_once", False)
+        with self._lock:
+            name, job.suspended_in = job.suspended_in, None
+            if name is not None and not self._open_wait(job, name):
+                job.failures = job.postponements = 0
         store = MemoryStore(job, self._lock, lambda: self._now_ms)
         context = Context(
             id=job.state["id"].hex(),
@@ -275,9 +279,14 @@ class MemoryQueue:
             delay_ms = job.use_retry()
         self._requeue(job, outcome.error, self._now_ms + delay_ms)
 
-    def _suspend(self, job: MemoryJob, name: str, step_error: str | None) -> None:
+    def _open_wait(self, job: MemoryJob, name: str) -> Map | None:
+        """Returns a wait, unless its signal, its child or its deadline has ended it."""
         wait = job.signals.unanswered(name, self._now_ms)
-        wait = job.state["wait"] = None if wait and job.child_ending(wait["child"]) else wait
+        return None if wait and job.child_ending(wait["child"]) else wait
+
+    def _suspend(self, job: MemoryJob, name: str, step_error: str | None) -> None:
+        job.suspended_in = name
+        wait = job.state["wait"] = self._open_wait(job, name)
         due_ms = wait["until_ms"] if wait else self._now_ms
         if step_error and job.failures < job.request.get("retries", 0):
             self._requeue(job, step_error, min(due_ms, self._now_ms + job.use_retry()))
@@ -462,6 +471,7 @@ class MemoryQueue:
         job.state.update(status="pending", past=[{"error": job.state["error"]}])
         job.state.update(attempt=job.state["attempt"] + 1, error=None, finished_ms=None)
         job.failures, job.postponements, job.exception = 0, 0, None
+        job.suspended_in = None
         if "unique" in job.request:
             self._keys[job.request["queue"], job.request["unique"]] = job
         if restart:
