@@ -362,6 +362,14 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::OldDiskCounts
         | Bug::NonVoterCampaigns
         | Bug::BelowLevel
+        | Bug::PartialFileTakesRoom
+        | Bug::FollowerFileReleasesLog
+        | Bug::SmallerJobTakesReservation
+        | Bug::DevicesBeforeJobCounts
+        | Bug::ShareIgnoresDevices
+        | Bug::LostAttemptWaits
+        | Bug::ParentNeverWakes
+        | Bug::ChildSubmittedTwice
         | Bug::LevelUnasked => return None,
     };
     Some(Scope { sights: &[], ..scope })
