@@ -1,5 +1,6 @@
 """An attempt creates its objects at first use, and shares none with another attempt."""
 
+import contextlib
 import dataclasses
 import threading
 import unittest
@@ -51,9 +52,33 @@ class LazyState(unittest.TestCase):
 
     def test_subclass_of_worker_may_have_its_own_lock(self):
         worker = raftq.Worker("127.0.0.1:1")
-        worker._lock, worker._is_over = None, True
+        worker._lock = worker._Worker__lock = None  # A subclass may be named `Worker` too.
+        worker._is_over = True
         worker._report(mock.Mock())
         self.assertEqual(worker._reports, [])
+
+    def test_report_copies_a_buffer(self):
+        report = raftq.Report()
+        report.stdout = bytearray(b"first")
+        body = raftq.report_body(bytes(16), 1, report, 100)
+        report.stdout[:] = b"second"
+        self.assertEqual(body["output"], b"first")
+
+    def test_steps_end_in_the_process_that_a_hook_has_forked(self):
+        app, ended = raftq.App(), []
+
+        @app.around_run
+        @contextlib.contextmanager
+        def fork(job):
+            with mock.patch("os.getpid", return_value=0):
+                yield
+            ended.append(job._has_returned)
+
+        task = app.task(lambda: None, name="empty")
+        with app.testing() as jobs:
+            task.submit()
+            jobs.run()
+        self.assertEqual(ended, [True])
 
     def test_plain_report_equals_a_general_one(self):
         for size in 0, 4:

@@ -728,7 +728,8 @@ def report_body(job: bytes, fence: int, report: Report, keep_output: int) -> Map
     """Like `update_body`, for a report whose stdout fits in `keep_output`."""
     is_plain = report.error is None and report.retry_after_ms is None and not (report.final or report._step_failed)
     if is_plain and not report.stderr and len(report.stdout) <= keep_output:
-        return {"job": job, "fence": fence, "completed": True, "output": report.stdout, "output_cut": False}
+        output = b"" + report.stdout  # copies only a buffer, which the handler may reuse
+        return {"job": job, "fence": fence, "completed": True, "output": output, "output_cut": False}
     body = update_body(job, fence, b"", report.error)
     omitted = max(0, len(report.stdout) + len(report.stderr) - keep_output)
     stderr = report.stderr[omitted:]

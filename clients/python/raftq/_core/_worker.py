@@ -511,8 +511,8 @@ class Worker:
         self._stuck_error: Optional[HandlersStuck] = None
         self.finished = self.abandoned = 0  # attempts whose end was recorded; attempts dropped before their end
         self._handlers: Dict[str, Handler] = {}
-        self.__lock = threading.RLock()  # of `_changed`; entering it directly saves two calls for each use
-        self._changed = threading.Condition(self.__lock)  # guards all below; waited on by the lanes
+        self._changed_lock = threading.RLock()  # entering it directly saves two calls for each use
+        self._changed = threading.Condition(self._changed_lock)  # guards all below; waited on by the lanes
         self._incarnation = _first_incarnation()
         self._gave_up: Optional[int] = None  # the start before, which dropped what it held
         self._is_registered = self._was_registered = self._is_leaving = self._is_over = self._is_drained = False
@@ -1048,7 +1048,7 @@ class Worker:
                     log.debug("worker %s: %s", self.name, error)
                     time.sleep(random.random() * WORKER_PAUSE_MAX)
                     jobs = []
-                with self.__lock:
+                with self._changed_lock:
                     if self._incarnation != incarnation or self._is_leaving:
                         return
                     for job in jobs:
@@ -1114,7 +1114,7 @@ class Worker:
         with self._changed:
             self._is_waking = False
         while True:
-            with self.__lock:
+            with self._changed_lock:
                 job = self._next_job()
                 if job is None:
                     if self._is_over:
@@ -1125,7 +1125,7 @@ class Worker:
                     self._wake_handler_thread()
             if job is None:
                 wakeup.wait(IDLE_THREAD_SECONDS)
-                with self.__lock:
+                with self._changed_lock:
                     if wakeup in self._idle:
                         self._idle.remove(wakeup)
                         return
@@ -1193,7 +1193,7 @@ class Worker:
                 is_last = (isinstance(fault, Final) or not job.retries_left) and not job.cancelled()
                 log.log(logging.ERROR if is_last else logging.WARNING, "job %s, attempt %d failed", job.id.hex(),
                         job.attempt, exc_info=True)
-        with self.__lock:
+        with self._changed_lock:
             now = clock()
             self._look(now)
             if now >= job._times_out:
@@ -1229,7 +1229,7 @@ class Worker:
         """Reports what has ended, again and again until it is answered."""
         while not self._reports and not self._is_over:
             self._has_reports.wait()
-        with self.__lock:
+        with self._changed_lock:
             part = self._reports[:REPORTS_MAX]
             while len(part) > 1 and sum(len(update["output"]) for update in part) > REPORTS_MAX * OUTPUT_BYTES_MAX:
                 part.pop()
@@ -1261,7 +1261,7 @@ class Worker:
             results = [{"refused": {"code": error.code, "name": error.name, "message": error.args[0]}}] * len(part)
         if len(results) != len(part):
             raise RaftqError(f"{len(results)} results for {len(part)} reports")
-        with self.__lock:
+        with self._changed_lock:
             del self._reports[:len(part)]  # the others only append
             has_open = False
             for update, result in zip(part, results):

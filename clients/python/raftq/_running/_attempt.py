@@ -176,7 +176,7 @@ def run_attempt(
         with hooks.around(context) if hooks else _NO_HOOKS:
             args, kwargs = _arguments(task, context, previous)
             try:
-                value = _call(task, context, loop, args, kwargs, pid)
+                value = _call(task, context, loop, args, kwargs)
             except BaseException as error:
                 if not context._waiting_for or os.getpid() != pid:
                     raise
@@ -229,14 +229,10 @@ def _warn(task: BaseTask[..., Any], job: str, write_log: Callable[[str], None], 
 
 
 def _call(
-    task: BaseTask[..., Any],
-    context: Context,
-    loop: EventLoop,
-    args: Sequence[object],
-    kwargs: Map,
-    pid: int,
+    task: BaseTask[..., Any], context: Context, loop: EventLoop, args: Sequence[object], kwargs: Map
 ) -> object:
     """Calls the task's function, and waits for the steps that outlive it."""
+    pid = os.getpid()  # A hook may have forked.
     try:
         value = task.function(*args, **kwargs)
         if isinstance(value, CoroutineType):
