@@ -456,7 +456,7 @@ async function withSteps<T>(
     throwIfSealed(life, task, host, thrown);
     if (!reason && isInHooks && ending === 'returned' && !life.scope?.isInTime(ending)) {
       // The hooks must not see a success that is discarded.
-      host.aborter.throwIfAborted();
+      host.signal.throwIfAborted();
     }
   }
 }
@@ -481,7 +481,7 @@ function newDurableState(
   }));
   const order = new StepOrder(scope, host.quickTurn);
   const caught = (life.caught = new CaughtSteps((message) => {
-    if (!task.warnCaughtSteps || host.aborter.isAborted) return;
+    if (!task.warnCaughtSteps || host.signal.aborted) return;
     host.log(`[raftq: ${message}]\n`, true);
     advise(host, 'caught', message);
   }));
@@ -518,7 +518,7 @@ function newDurableState(
     sealed: (request) => {
       Object.assign(context, { waitingFor: signalOf(request) });
       if (job.extended_reports && !request.sleep) {
-        life.canRetryStep = () => job.retries_left > 0 && !host.aborter.isAborted;
+        life.canRetryStep = () => job.retries_left > 0 && !host.signal.aborted;
       }
       job.isSealed = true;
       if (scope.runningSteps > 0) host.log(STEPS_DELAY_WAIT);
@@ -538,9 +538,8 @@ function newDurableState(
 
 function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): CallingJob {
   let opened: ReturnType<typeof newDurableState> | undefined;
-  const durable = (): NonNullable<typeof opened> =>
-    (opened ??= newDurableState(job, task, host, life, context));
-  const members: Omit<CallingJob, 'signal'> = {
+  const durable = () => (opened ??= newDurableState(job, task, host, life, context));
+  const context: CallingJob = {
     id: job.id,
     task: task.name,
     queue: job.queue,
@@ -560,9 +559,10 @@ function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): 
     call: (name, child, options) => durable().calls().call(name, child, options) as never,
     callAll: (name: string, children: unknown, options: unknown) =>
       durable().calls().callAll(name, children, options) as never,
+    signal: host.signal,
     throwIfAborted: () => {
       host.poll();
-      host.aborter.throwIfAborted();
+      host.signal.throwIfAborted();
     },
     log: (...values) => host.log(`${formatLog(values)}\n`),
     progress: (percent: unknown, note: unknown = '') => {
@@ -573,7 +573,6 @@ function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): 
       host.progress(Math.floor(Math.min(Math.max(percent || 0, 0), 100)), note.slice(0, read));
     },
   };
-  const context = host.aborter.addSignalTo(members);
   return context;
 }
 
@@ -653,7 +652,7 @@ async function callHandler(task: Served, job: Assignment, context: CallingJob, h
   const { parse } = task;
   const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
   // A hook or `parse` may have waited, and another worker may have the job by now.
-  host.aborter.throwIfAborted();
+  host.signal.throwIfAborted();
   const result = await task.handler(argument, context);
   // The result of an aborted attempt is discarded, so the hooks must not see a success.
   context.throwIfAborted();
@@ -698,7 +697,7 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     }
     // The code that aborted the attempt reports the reason.
     const stands = life.hasAbandonedStep ?? life.scope?.isInTime('threw');
-    if ((stands === true || !host.aborter.isAborted) && isFailure(job, outcome)) {
+    if ((stands === true || !host.signal.aborted) && isFailure(job, outcome)) {
       app.monitor.notify(error, failedAttempt(job, outcome));
     }
     return outcome;

@@ -17,7 +17,6 @@ import { afterMicrotasks, nextTurn } from './clock.js';
 import { type Duration, durationMs } from './duration.js';
 import { Aborted, Final, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';
-import { LazyAbort } from './lazy-abort.js';
 import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
 import { PREREQUISITE, TIMED_OUT } from './phrases.js';
@@ -67,7 +66,7 @@ interface Entry extends Vertex {
   retryAfters: number;
   checkpoints: Map<string, Checkpoint>;
   signals: MemorySignals;
-  abort?: LazyAbort | undefined;
+  abort?: AbortController | undefined;
 }
 
 function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
@@ -480,9 +479,7 @@ export class MemoryQueue implements Backend, TestQueue {
       slots: job.slots ?? 1, resources: this.#grant(job), extended_reports: true,
       has_checkpoints: entry.checkpoints.size > 0 || signals.length > 0, kill_after_ms: killAfterMs,
     };
-    const abort = (entry.abort = new LazyAbort());
-    // This makes `job.signal` an ordinary property, which any mock can replace.
-    const { signal } = abort;
+    const abort = (entry.abort = new AbortController());
     const deadline = performance.now() + (job.timeout ?? Infinity);
     let timeout: Aborted | undefined;
     const expire = () => {
@@ -495,7 +492,7 @@ export class MemoryQueue implements Backend, TestQueue {
     const log = new JobLog();
     let steps: StepScope | undefined;
     const running = runAttempt(this.#app, assignment, {
-      aborter: abort,
+      signal: abort.signal,
       poll,
       abort: (reason) => abort.abort(reason),
       log: (text) => log.append(text),
@@ -515,7 +512,7 @@ export class MemoryQueue implements Backend, TestQueue {
         };
       },
     });
-    const outcome = await unlessStuck(running, signal, killAfterMs);
+    const outcome = await unlessStuck(running, abort.signal, killAfterMs);
     clearTimeout(timer);
     poll();
     info.logs = log.text(DATA_BYTES_MAX);
