@@ -35,7 +35,9 @@ impl ChildWatch {
         let waits = machine.signals_of(parent);
         let is_resolved =
             waits.iter().any(|it| it.child == Some(*child) && it.state != SignalState::Open);
-        if !is_resolved && !parent.last_attempt_reached_unresolved_wait() {
+        // A late request of an attempt that has ended gets that attempt's result again.
+        let is_current = parent.fence() == Some(request.fence);
+        if is_current && !is_resolved && !parent.last_attempt_reached_unresolved_wait() {
             self.expected = Some(status_if_ended(machine, *child));
         }
     }
