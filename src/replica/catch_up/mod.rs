@@ -67,7 +67,7 @@ pub(super) struct CatchUp {
     began: Option<(Ticks, Index)>,
     /// The follower's disk is full, and the others form a majority with room.
     is_paused_as_full: bool,
-    /// The other voters could not accept jobs without this follower when it was last directed.
+    /// When the follower was last directed, it was behind, and the others could not do without it.
     is_needed: bool,
     /// The free space that the follower needs, if it has room for neither way.
     required_bytes: Option<u64>,
@@ -147,9 +147,11 @@ impl<W> Replica<W> {
 
     /// Returns `None` if the last direction still holds.
     fn next_direction(&mut self, follower: &Follower, catch_up: &mut CatchUp) -> Option<Direction> {
-        let was_needed = std::mem::replace(&mut catch_up.is_needed, self.is_needed(follower.id));
+        let is_needed =
+            follower.sent_index < self.raft.commit_index() && self.is_needed(follower.id);
+        let was_needed = std::mem::replace(&mut catch_up.is_needed, is_needed);
         // A choice at every tick would abandon the log that has replaced a failed transfer.
-        let is_urgent = catch_up.is_needed && !was_needed && self.is_unsent_log_long(follower);
+        let is_urgent = is_needed && !was_needed && self.is_unsent_log_long(follower);
         match follower.stage {
             Stage::Streaming if !follower.is_paused && !is_urgent => {
                 Some(self.continue_log(follower, catch_up))
