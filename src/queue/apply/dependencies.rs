@@ -159,13 +159,12 @@ impl Machine {
         &mut self,
         job: JobId,
         status: Status,
+        parent: Option<JobId>,
     ) {
         if self.dependencies.has_waiters(job) {
             self.enqueue_notification(Due::Ended { job, status, below: self.next_sequence });
         }
-        if let Some(parent) = self.jobs.get(&job).and_then(|it| it.options().parent())
-            && !is_planted(Bug::ParentNeverWakes)
-        {
+        if let Some(parent) = parent.filter(|_| !is_planted(Bug::ParentNeverWakes)) {
             self.wake_parent(parent, job);
         }
     }

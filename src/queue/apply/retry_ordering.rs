@@ -169,7 +169,7 @@ impl Machine {
             return;
         }
         if self.stopping.get(job.id).is_none() {
-            self.schedule_dependents_notification(job.id, job.status);
+            self.schedule_dependents_notification(job.id, job.status, None);
         }
         let Some(id) = job.options().batch else { return };
         let is_affected = |callback: &Job| {

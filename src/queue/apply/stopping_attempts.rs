@@ -300,11 +300,15 @@ impl Machine {
         self.allocations.remove(id);
         self.registry.invalidate_cached_capacity(&attempt.worker);
         self.update_stopping_counts(&attempt, |count| count - 1);
-        match self.status_of(id).unwrap_or(Status::Cancelled) {
+        let (status, parent) = match self.jobs.get(&id) {
+            Some(job) => (job.status, job.options().parent()),
+            None => (self.status_of(id).unwrap_or(Status::Cancelled), None),
+        };
+        match status {
             // The job was retried, so its dependents wait for the new attempt.
             Status::Pending | Status::Running => self.refresh_job_blocked_state(id),
-            status @ (Status::Completed | Status::Failed | Status::Cancelled) => {
-                self.schedule_dependents_notification(id, status);
+            Status::Completed | Status::Failed | Status::Cancelled => {
+                self.schedule_dependents_notification(id, status, parent);
             }
         }
         if let Some(holder) = attempt.unique_key().and_then(|it| self.uniques.holder(&it, self.now))

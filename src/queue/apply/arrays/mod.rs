@@ -133,7 +133,7 @@ impl Machine {
         let array = self.jobs.get(&id).filter(|it| it.is_array() && it.status.is_final());
         let Some(array) = array.filter(|_| !self.is_stopping_array(id)) else { return };
         let (status, batch) = (array.status, array.options().batch);
-        self.schedule_dependents_notification(id, status);
+        self.schedule_dependents_notification(id, status, array.options().parent());
         if let Some(callback) = batch {
             self.schedule_callback_if_batch_done(callback);
         }

@@ -3,7 +3,7 @@
 use crate::jobs::access::{By, KeyChange, NewToken, Role};
 use crate::jobs::bulk::KeptProgress;
 use crate::jobs::checkpoints::Operation;
-use crate::jobs::command::{Command, Limits, Outcome, RetryOutcome, SubmitOutcome, Untied};
+use crate::jobs::command::{Command, Limits, Outcome, Pair, RetryOutcome, SubmitOutcome, Untied};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::dependencies::array::element_id;
@@ -16,7 +16,8 @@ use crate::jobs::job::{NewJob, Status, StatusUpdate};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
 use crate::queue::query::children::{Demand, Demands};
-use crate::queue::tests::builders::{command, command_with, id, payload, verdict};
+use crate::queue::step_counter;
+use crate::queue::tests::builders::{command, command_with, id, pair, payload, verdict};
 use crate::queue::tests::jobs::signals::{
     self, TIMEOUT_MS, assert_fails, is_written, request, send, try_wait,
 };
@@ -295,6 +296,38 @@ fn array_fails_once_all_elements_have_finished_and_names_the_first_failure() {
     let signal = try_call(&mut rig, CALL, id(CHILD)).unwrap();
     assert_eq!(signal.child_status, Some(Failed));
     assert!(signal.child_error.unwrap().contains(&element_id(id(CHILD), 1).to_string()));
+}
+
+/// Returns the most steps that finishing one child takes. The last one also wakes the parent.
+fn steps_to_finish_a_child(children: u64, other_parents: u64) -> u64 {
+    let mut rig = running_parent(Options::default()).unchecked();
+    submit_array(&mut rig, elements(children, Options::NONE)).unwrap();
+    suspend(&mut rig);
+    for parent in (0..other_parents).map(|at| 10_000 + 2 * at) {
+        rig.submit(command(parent));
+        assert!(rig.try_assign(parent));
+        rig.submit(command_with(parent + 1, child_options(parent)));
+        let wait = WaitRequest::new(rig.attempt(parent), CALL, TIMEOUT_MS, 1);
+        rig.apply(Command::WaitForChild(Box::new(wait), id(parent + 1)));
+        rig.fail(parent, NextStep::Usual);
+        assert!(rig.job(parent).is_held());
+    }
+    let each = (0..children).map(|at| element_id(id(CHILD), at)).map(|job| {
+        assert_eq!(rig.assign(vec![Pair { job, ..pair(0, "w", rig.incarnation("w").0) }]), 1);
+        let fence = rig.machine.job(job).unwrap().fence().unwrap();
+        let before = step_counter::total_steps();
+        rig.report(StatusUpdate { job, fence, verdict: verdict(true) });
+        step_counter::total_steps() - before
+    });
+    let most = each.max().unwrap();
+    assert_eq!(outcome(&mut rig), Some(Completed));
+    most
+}
+
+#[test]
+fn cost_of_finishing_a_child_is_independent_of_siblings_and_other_parents() {
+    let (few, many) = (steps_to_finish_a_child(10, 2), steps_to_finish_a_child(1000, 500));
+    assert!(few > 0 && many <= few + few / 4, "{few} steps among few jobs, {many} among many");
 }
 
 #[test]
