@@ -207,18 +207,29 @@ class Operator:
         self.resume(old_cluster)
 
     def restore_on_new_hosts(self) -> None:
+        self.resume(self.restore_after_losing_all_hosts(block("backup", "restore-new")))
+
+    def restore_without_the_archive(self) -> None:
+        script = without_lines(block("backup", "restore-new"), "tar")
+        init = "raftq cert init $TLS --peers 1=queue-a.internal:7101"
+        old_cluster = self.restore_after_losing_all_hosts(edit(script, "\nsed ", f"\n{init}\nsed "))
+        self.hosts.run("queue-a", block("certificates", "connect").splitlines()[0])
+        self.resume(old_cluster)
+
+    def restore_after_losing_all_hosts(self, script: str) -> str:
+        """Returns the id of the lost cluster."""
         self.follow("queue-a", "backup", "save")
         shutil.copy(self.hosts.home("queue-a") / "queue.backup", self.safe)
-        old_cluster = self.status()["cluster_id"]
+        old_cluster: str = self.status()["cluster_id"]
         for host in NODES:
             self.hosts.destroy(host)
-        self.new_host("queue-a")
+        for host in NODES:
+            self.new_host(host)
         shutil.copytree(self.safe, self.hosts.home("queue-a"), dirs_exist_ok=True)
-        self.hosts.run("queue-a", block("members", "replace-ca-host").partition("\necho ")[0])
-        self.hosts.run("queue-a", without_lines(block("backup", "restore"), "ssh"))
-        self.add_host("queue-b", 2)
-        self.add_host("queue-c", 3)
-        self.resume(old_cluster)
+        self.hosts.run("queue-a", script)
+        for host in NODES[1:]:
+            self.follow(host, "operations", "finish")
+        return old_cluster
 
     def recover(self) -> None:
         old_cluster = self.status()["cluster_id"]
@@ -284,6 +295,7 @@ PROCEDURES = [
     Operator.recover,
     Operator.renew_certificates,
     Operator.restore_on_new_hosts,
+    Operator.restore_without_the_archive,
     Operator.rotate_ca,
     Operator.replace_ca_host_without_archive,
     Operator.move_all_nodes,
