@@ -27,7 +27,7 @@ const OFFERED_TAG: Flag = ("tag", "A tag that jobs can require");
 const RESOURCE: Flag = ("resource", "Offer a resource: mem=auto, gpu=0,1");
 const RUN_AS: Flag = ("run-as", "Run commands as this user");
 
-const SHORT_HELPS: [ShortHelp; 7] = [
+const SHORT_HELPS: [ShortHelp; 8] = [
     ShortHelp {
         paths: &["raftq submit"],
         flags: &[
@@ -74,6 +74,25 @@ Examples:
 The command runs in your current directory, which must exist on the worker, and with your \
 environment variables, except likely secrets. The exit code is the command's. Ctrl-C cancels the \
 job.",
+    },
+    ShortHelp {
+        paths: &["raftq call"],
+        flags: &[
+            ("within", "The time limit; the child keeps running after it"),
+            ("array", "One child per {index}, such as 1-100"),
+            ("each-line", "One child per line"),
+            QUEUE,
+            RETRIES,
+            CHDIR,
+            PAYLOAD,
+        ],
+        examples: "\
+Examples:
+  label=$(raftq call label --within 1h --retries 3 -- ./render 42)
+  raftq call parts --within 1d --array 1-100 -- ./resize {index}
+
+When the child finishes, the script starts again from the top, so put earlier work in `raftq step`. \
+The exit code is 8 if the child failed, and 124 after the time limit.",
     },
     ShortHelp {
         paths: &["raftq batch open"],
