@@ -238,7 +238,7 @@ impl JobWaits {
         let is_open = is_open && answered.is_none_or(|wait| self.takes_next_value(name, wait, now));
         let known = match answered {
             Some(wait) => self.value_of_wait(name, wait),
-            None => self.values.iter().position(|it| it.signal == *name && it.key == *key),
+            None => self.value_with_same_key(signal),
         };
         let known = known.and_then(|at| self.values.get_mut(at));
         let may_replace =
@@ -277,6 +277,19 @@ impl JobWaits {
     fn takes_next_value(&self, signal: &str, wait: &str, now: Millis) -> bool {
         let last = self.last_wait_for(signal).filter(|_| !self.has_unread_value(signal));
         last.is_some_and(|(name, it)| name == wait && !it.has_outcome && it.deadline > now)
+    }
+
+    /// Returns the index of the value that a send repeats or replaces. The key of an answer is not
+    /// compared, so several values can have it.
+    fn value_with_same_key(&self, sent: &NewSignal) -> Option<usize> {
+        let has_key = |it: &Value| it.signal == sent.name && it.key == sent.options.key;
+        let first = self.values.iter().position(has_key)?;
+        if !sent.options.replace || self.values.get(first)?.text == sent.text {
+            return Some(first);
+        }
+        let is_last =
+            |it: &Value| has_key(it) && it.reader.is_some() && it.reader == self.last_reader;
+        self.values.iter().position(is_last).or(Some(first))
     }
 
     /// Returns the index of the value that a wait has received, or is about to.
