@@ -4,7 +4,7 @@
 //! cargo test --lib workloads:: -- --nocapture    # the sample
 //! RAFTQ_TEST_FULL_SIZE=1 ...                     # all, also under the rules of earlier releases
 //! RAFTQ_TEST_RECORD=1 ...                        # rewrites that size's averages in recorded.txt
-//! RAFTQ_SEED=7 ...                               # describes one workload under each rule
+//! RAFTQ_TEST_SEED=7 ...                          # describes one workload under each rule
 //! ```
 
 mod generate;
@@ -131,7 +131,7 @@ fn describe(seed: u64) {
 #[test]
 fn owners_share_generated_workloads_within_the_bounds() {
     enable_bug_from_env();
-    if let Ok(seed) = env::var("RAFTQ_SEED") {
+    if let Ok(seed) = env::var("RAFTQ_TEST_SEED") {
         describe(seed.parse().unwrap());
     }
     let (key, seeds) = sample_or_full(
