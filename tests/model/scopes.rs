@@ -272,13 +272,10 @@ pub(crate) fn custom(words: &str) -> Scope {
 pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
     use raftq::seeded_bugs::Bug;
     // These bugs must be detected by their consequences, not by the premature message.
+    let one_term = Scope { terms: 1, watches_words: false, ..MINIMAL };
     let scope = match bug {
-        Bug::AckBeforeSync => {
-            Scope { start: Start::Led, terms: 1, proposes: true, watches_words: false, ..MINIMAL }
-        }
-        Bug::VoteNotPersisted => {
-            Scope { terms: 1, entries: 1, messages: 3, crashes: 1, watches_words: false, ..MINIMAL }
-        }
+        Bug::AckBeforeSync => Scope { start: Start::Led, proposes: true, ..one_term },
+        Bug::VoteNotPersisted => Scope { entries: 1, messages: 3, crashes: 1, ..one_term },
         Bug::OldTermCommit => FIGURE_8,
         Bug::CommitUnverified => CHANGE,
         Bug::TruncateWithoutConflict => {
