@@ -355,18 +355,23 @@ test('the test queue allows 1,000 waits', async () => {
   assert.match(await errorOf(job), /"1001", because a job may have at most 1000/);
 });
 
-test('a deploy during the cleanup of a sealed attempt leaves the job waiting', async (t) => {
+test('a deploy during the cleanup of a sealed attempt repeats it before the wait', async (t) => {
   const { app, submit, suspended, errors } = newFixture(new App({ logger: quiet }), 'deploy');
   const caught = latch();
-  const job = await submit((it) => it.sleep('a', '1d').catch(() => {
+  const held = async () => (await app.queue('deploy').counts()).held;
+  let cleanups = 0;
+  const job = await submit((it) => it.sleep('a', '1d').catch(async () => {
     it.log('cleaning');
     caught.open();
-    return once(it.signal, 'abort');
+    if (++cleanups === 1) await once(it.signal, 'abort');
   }));
   const stop = work(t, app, { grace: 0 });
   await caught.opened.then(stop);
   await suspended(job);
-  assert.deepEqual([(await app.queue('deploy').counts()).held, errors], [1, []]);
+  assert.equal(await held(), 0);
+  work(t, app);
+  await suspended(job, 2);
+  assert.deepEqual([await held(), cleanups, errors], [1, 2, []]);
 });
 
 test('a deploy requeues the job, before or after a rejected wait', async (t) => {
