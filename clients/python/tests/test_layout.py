@@ -24,7 +24,6 @@ OWNERS = {
     ("raftq._tasks._task", "raftq._app"),
     ("raftq._tasks._workflow", "raftq._tasks._task"),
     ("raftq._testing", "raftq._app"),
-    ("raftq._job._calls", "raftq._job._context"),
     ("raftq._job._scope", "raftq._job._context"),
     ("raftq._job._steps", "raftq._job._context"),
     ("raftq._tasks._graph", "raftq._tasks._workflow"),

@@ -36,7 +36,7 @@ from ._waits import WaitCall
 from ._wakeups import completion
 
 if TYPE_CHECKING:
-    from ._context import Context
+    from ._steps import Ledger
 
 T = TypeVar("T")
 
@@ -51,10 +51,10 @@ class ChildCall(WaitCall):
     the order of replay sees only a wait."""
 
     def __init__(
-        self, context: Context, name: str, children: Any, timeout: Duration, is_array: bool
+        self, ledger: Ledger, name: str, children: Any, timeout: Duration, is_array: bool
     ) -> None:
-        super().__init__(context._ledger, name, timeout)
-        self._context = context
+        super().__init__(ledger, name, timeout)
+        context = self._context = ledger._context
         with self._sealing():
             self._steps = _checked(name, children if is_array else [children])
             self._count = len(self._steps) if is_array else None

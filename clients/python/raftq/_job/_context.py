@@ -271,14 +271,14 @@ class Context:
         A child cannot have `job_id`, `unique`, `then` or `on_failure`, and cannot join this job's
         ordered group.
         """
-        result: T = ChildCall(self, name, child, timeout, is_array=False).run()[0]
+        result: T = ChildCall(self._ledger, name, child, timeout, is_array=False).run()[0]
         return result
 
     async def acall(self, name: str, child: Step[T], *, timeout: Duration) -> T:
         """Like `call`, without blocking the event loop. Cancelling it ends neither the wait nor the
         child. Await one call at a time: a second fails the job, and a race with a step may have
         another winner in the next attempt."""
-        call = ChildCall(self, name, child, timeout, is_array=False)
+        call = ChildCall(self._ledger, name, child, timeout, is_array=False)
         result: T = (await self._ledger.scope.abort_once(call.arun()))[0]
         return result
 
@@ -292,13 +292,13 @@ class Context:
         A call has at most 1,000 children, and 2 MiB of arguments and options. Every attempt must
         pass the same number of children, so compute a list that can change in a step.
         """
-        return ChildCall(self, name, children, timeout, is_array=True).run()
+        return ChildCall(self._ledger, name, children, timeout, is_array=True).run()
 
     async def acall_all(
         self, name: str, children: Iterable[Step[T]] | Parallel[T], *, timeout: Duration
     ) -> list[T]:
         """Like `call_all`, without blocking the event loop. See `acall`."""
-        call = ChildCall(self, name, children, timeout, is_array=True)
+        call = ChildCall(self._ledger, name, children, timeout, is_array=True)
         return await self._ledger.scope.abort_once(call.arun())
 
     @property
