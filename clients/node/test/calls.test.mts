@@ -330,8 +330,11 @@ test('a call that cannot be made or read fails the attempt', async (t) => {
 
   const old = 'unknown field `parent`';
   relay.rejection = ({ body }) => (body.includes('"parent"') ? old : undefined);
+  assert.match(await run(), /^Final: cannot submit child .*unknown field/);
+  relay.response = ({ url }) => (url.endsWith('/cluster') ? [200, '{"level":12}'] : undefined);
   assert.match(await run(), /^RaftqError: child jobs need cluster level 13/);
   delete relay.rejection;
+  delete relay.response;
 
   await cluster.cli('queue', 'drain', 'closed');
   const closed = app.declare('closed', { queue: 'closed' });

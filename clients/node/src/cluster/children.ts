@@ -3,12 +3,12 @@
 import type { ChildLink, NewJob, StoredJob } from '../backend.js';
 import { sleep } from '../clock.js';
 import { Final, RaftqError } from '../errors.js';
-import { UNKNOWN_FIELD } from '../phrases.js';
 import { jobLine, stored } from './job-format.js';
 import { type RequestOptions, type Transport, isTemporary, needsUpgrade } from './transport.js';
 import type { Waited } from './waiters.js';
 
 const RETRY_MS = 250;
+const CHILDREN_LEVEL = 13;
 
 /** Repeats a request until its signal aborts. A full cluster's rejection of a write is definite. */
 async function post<T>(
@@ -40,9 +40,9 @@ export async function submitChildren(
     if (error.code === 'ALREADY_EXISTS') return;
     const message = `cannot submit child ${id}: ${error.message}`;
     if (error.code !== 'INVALID_ARGUMENT') throw new RaftqError(error.code, message, error);
-    // A retry after the node's upgrade can succeed.
-    const isOld = UNKNOWN_FIELD.with(isArray ? 'array' : 'parent').isIn(error.message);
-    throw isOld ? needsUpgrade('child jobs', 13) : new Final(message);
+    // An older node rejects the new keys with this code too. A retry after its upgrade can succeed.
+    const { level } = await transport.request<{ level: number }>('GET', 'cluster', { signal });
+    throw level < CHILDREN_LEVEL ? needsUpgrade('child jobs', CHILDREN_LEVEL) : new Final(message);
   }
 }
 
