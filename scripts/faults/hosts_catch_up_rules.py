@@ -36,6 +36,16 @@ def wait_until_log_is_gone(cluster: Cluster, stopped: int) -> None:
     until("the log is released", 120, lambda: not any(it.exists() for it in segments))
 
 
+def wait_for_snapshot_file(cluster: Cluster, mib: int) -> None:
+    """Grows the log, but not the queue. The leader may otherwise send an older, smaller file."""
+
+    def is_written() -> bool:
+        purge(cluster, submit_payloads(cluster, "big", 2))
+        return cluster.metric(cluster.leader(), "snapshot_bytes") >= mib * MIB
+
+    until(f"the leader has a snapshot of {mib} MiB", 120, is_written)
+
+
 def wait_for_finding(cluster: Cluster, node: int) -> None:
     until("the finding", 30, lambda: f"node {node} is too full for it" in str(cluster.status()))
 
@@ -98,6 +108,7 @@ def repeated_outages(binary: str) -> None:
         cluster.start_nodes()
         follower = stop_follower(cluster, 100)
         submit_payloads(cluster, "big", 68)
+        wait_for_snapshot_file(cluster, 60)
         wait_until_log_is_gone(cluster, follower)
         cluster.limit_downlink(follower, 40)
         cluster.start_node(follower)
