@@ -40,7 +40,7 @@ def parse_arguments(tier: str, words: list[str]) -> argparse.Namespace:
     add("--list", action="store_true", help="print the names of the parts, one a line")
     add("--fresh", action="store_true", help="use no earlier result")
     if tier == "long":
-        add("--publish", action="store_true", help=f"copy the recorded passes to {results.PAGE}")
+        add("--publish", action="store_true", help=f"copy the recorded results to {results.PAGE}")
     return parser.parse_intermixed_args(words, argparse.Namespace(publish=False))
 
 
@@ -143,7 +143,7 @@ def main(tier: str, words: list[str]) -> int:
     records = Records(target / "ci/records")
     if arguments.publish:
         if arguments.names:
-            raise UsageError("--publish takes no parts: it publishes every recorded pass")
+            raise UsageError("--publish takes no parts: it publishes every recorded result")
         print(f"published: {', '.join(results.publish(ROOT, parts, records)) or 'nothing new'}")
         return 0
 

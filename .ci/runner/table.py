@@ -36,7 +36,6 @@ class Part:
     after: Iterable[str] = ()
     load: str = "heavy"
     totals: str = ""
-    publish: str = ""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -91,8 +90,6 @@ def _fault(table: Table, part: Part) -> str:
     setup = {name for name, it in table.parts.items() if it.tier == "setup"}
     if not set(part.after) <= setup or (part.tier == "setup" and part.after):
         return "may run only after setup parts, and only if it is not one itself"
-    if part.publish and not part.totals:
-        return "is published, so it needs `totals`"
     try:
         re.compile(part.totals)
     except re.error as error:

@@ -1,5 +1,6 @@
 """Tests the runner on small tables in temporary repositories, and checks the real table."""
 
+import dataclasses
 import json
 import os
 import re
@@ -11,6 +12,7 @@ import time
 import unittest
 from pathlib import Path
 
+import records
 import results
 import table
 
@@ -209,16 +211,36 @@ class Runner(unittest.TestCase):
             self.assertEqual(self.run_ci("run")[:2], (0, ".ci/run: 2 passed"))
 
     def test_publishes_passes_of_committed_source_and_rotates(self):
-        fields = {"tier": "long", "publish": "Title", "totals": r"^total: (.*)"}
+        fields = {"tier": "long", "totals": r"^total: (.*)"}
         self.repository(*(part(name, "echo total: 7 jobs", **fields) for name in "ab"))
         self.run_ci("long a")
         self.assertEqual(self.run_ci("long --publish")[1], "published: a")
         page = (self.root / results.PAGE).read_text()
-        self.assertRegex(page, r"\| `a` \| 9\.9\.9, \w{8,} \|\n\nNo pass is recorded for `b`")
-        self.assertEqual(results.read(self.root)["a"]["totals"], "7 jobs")
+        self.assertRegex(
+            page, r"\| passed \| 9\.9\.9, \w{8,} \| `a` \|\n\| no result \|  \| `b` \|"
+        )
+        self.assertEqual(results.read(self.root)["a"]["detail"], "7 jobs")
         # Publishing has changed the source.
         self.assertEqual(self.run_ci("long")[2], ["b", "a"])
         self.assertEqual(self.run_ci("long --publish")[1], "published: nothing new")
+
+    def test_only_a_newer_pass_or_failure_replaces_a_published_pass(self):
+        self.repository(part("a", ":", "long"), part("b", "echo no ARM; exit 77", "long"))
+        self.run_ci("long")
+        self.assertEqual(self.run_ci("long --publish")[1], "published: a, b")
+        self.assertRegex((self.root / results.PAGE).read_text(), r"\| skipped: no ARM \|.*`b` \|")
+        parts = table.load(self.root / ".ci/checks.toml").select("long")
+        store = records.Records(self.root / "target/ci/records")
+        passed = store.get("a")
+        for outcome, date, expected in (
+            ("skipped", "9999", "passed"),
+            ("interrupted", "9999", "passed"),
+            ("failed", "1999", "passed"),
+            ("failed", "9999", "failed"),
+        ):
+            store.put("a", dataclasses.replace(passed, outcome=outcome, date=date))
+            results.publish(self.root, parts, store)
+            self.assertEqual(results.read(self.root)["a"]["outcome"], expected)
 
 
 class RealTable(unittest.TestCase):
@@ -229,7 +251,7 @@ class RealTable(unittest.TestCase):
         page, parts = (ROOT / results.PAGE).read_text(), self.table.select("long")
         recorded = results.read(ROOT)
         self.assertEqual(page, results.render(page, parts, recorded), "run .ci/long --publish")
-        self.assertLessEqual(set(recorded), {it.name for it in parts if it.publish})
+        self.assertLessEqual(set(recorded), {it.name for it in parts})
 
     def test_no_gate_part_is_above_ten_minutes(self):
         self.assertEqual([it.name for it in self.table.select("gate") if it.minutes > 10], [])
