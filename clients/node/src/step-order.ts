@@ -48,6 +48,10 @@ export class StepOrder {
   #isTakingTurns = false;
   /** Saves that wait for the steps about to return, so that the next steps share a request. */
   readonly #held: (() => void)[] = [];
+  /** The number of saves that are held, or were released but have not been sent yet. */
+  #unsent = 0;
+  /** The job has checkpoints of an earlier attempt, or a cursor. */
+  #hasHistory = false;
   /** Set during the request of a wait, which may precede the steps that are saved meanwhile. */
   #heldByWait: (() => void)[] | undefined;
 
@@ -59,6 +63,7 @@ export class StepOrder {
 
   /** Records the position of a cursor, or of a step of an earlier attempt. */
   noteTaken(position: Position): void {
+    this.#hasHistory = true;
     this.#advance(position);
     if (this.#waiting.length > 0) this.#startTurns();
   }
@@ -94,7 +99,16 @@ export class StepOrder {
 
   /** Saves a running step with `send`, and resolves when the step may return. */
   async save(send: () => Promise<Position>): Promise<void> {
-    if (this.#isTakingTurns) await new Promise<void>((resolve) => this.#held.push(resolve));
+    // After a quick turn, a branch can get here before the saves that the turn has released.
+    const mayOvertake = this.#quickTurn && this.#hasHistory && this.#unsent > 0;
+    if (this.#isTakingTurns || mayOvertake) {
+      this.#unsent++;
+      await new Promise<void>((resolve) => {
+        if (this.#isTakingTurns) this.#held.push(resolve);
+        else resolve();
+      });
+      this.#unsent--;
+    }
     const number = ++this.#lastSave;
     this.#saving.add(number);
     let position: Position;
@@ -147,6 +161,7 @@ export class StepOrder {
   /** A replayed step may have been slow, so other branches may need more than their microtasks. */
   #nextTurn(): Promise<void> {
     if (!this.#quickTurn) return nextTurn();
+    if (!this.#hasHistory) return this.#quickTurn();
     if (this.#isReplaying()) return this.#realTurn();
     return this.#quickTurn().then(() => {
       if (this.#isReplaying()) return this.#realTurn();

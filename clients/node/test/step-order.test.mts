@@ -325,6 +325,22 @@ test('steps that overlap no other wait for no turn, even after others have', asy
   assert.equal(await (await task.submit()).result(), 'steps');
 });
 
+test('in the test queue, a save after a tick overtakes no earlier save', async () => {
+  const app = new App({ logger: quiet });
+  const task = app.task('tick', { retries: 1, backoff: 1 }, async (_: void, job) => {
+    await job.step('replayed', () => null);
+    if (job.attempt === 1) throw new Error('retry');
+    const branch = async (name: string) => {
+      await job.step(`${name}1`, () => null);
+      if (name === 'b') await new Promise((resolve) => process.nextTick(resolve));
+      return job.step(`${name}2`, () => name);
+    };
+    return Promise.race([branch('a'), branch('b')]);
+  });
+  app.testing();
+  assert.equal(await (await task.submit()).result(), 'a');
+});
+
 test('a cancellation ends the wait for the order', async (t) => {
   const { delay, stored, overtaken } = overtaking();
   const relay = Object.assign(await startRelay(t, cluster.addrs[0] ?? ''), { delay });
