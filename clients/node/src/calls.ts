@@ -5,7 +5,7 @@ import { checked, wrong } from './check.js';
 import { checkName, orFinal } from './checkpoints.js';
 import { type Duration, remainingMs } from './duration.js';
 import { ChildFailed, Final, WaitTimeout } from './errors.js';
-import type { Flow, Parallel } from './flow.js';
+import { PARTS, type Parts } from './flow.js';
 import { elementId, newJobId } from './ids.js';
 import { fromJson } from './json.js';
 import type { Step } from './plan.js';
@@ -57,15 +57,20 @@ interface Owner {
   step(name: string, value: () => unknown): Promise<string>;
 }
 
+function partsOf(given: unknown): Parts | undefined {
+  const hasParts = typeof given === 'object' && given !== null && PARTS in given;
+  return hasParts ? (given as { [PARTS](): Parts })[PARTS]() : undefined;
+}
+
 function oneChild(given: unknown, name: string): Children {
-  const { step, submitter } = (given ?? {}) as Partial<Flow<unknown>>;
-  if (!step || !submitter) throw wrong(name, given, 'the result of task.with()');
-  return { steps: [step], submitter };
+  const parts = partsOf(given);
+  if (!parts || parts.count !== undefined) throw wrong(name, given, 'the result of task.with()');
+  return parts;
 }
 
 function manyChildren(given: unknown, name: string): Children {
-  const { steps, submitter } = (given ?? {}) as Partial<Parallel<[]>>;
-  if (steps && submitter) return { steps, submitter, count: steps.length };
+  const parts = partsOf(given);
+  if (parts?.count !== undefined) return parts;
   if (!Array.isArray(given)) throw wrong(name, given, 'an array, or the result of task.map()');
   const all = Array.from(given, (each, index) => oneChild(each, `${name}[${index}]`));
   return { steps: all.flatMap((it) => it.steps), submitter: all[0]?.submitter, count: all.length };

@@ -22,6 +22,17 @@ function pipe<R>(
 
 // The method is not called `then`, because `await` would mistake a flow for a promise.
 
+/** @internal A symbol, so that it collides with no property that a program adds to a flow. */
+export const PARTS = Symbol.for('raftq.parts');
+
+/** @internal */
+export interface Parts {
+  steps: Step[];
+  submitter: Submitter;
+  /** Set for parallel jobs. */
+  count?: number;
+}
+
 /**
  * Jobs that are not submitted yet, and that end in one result of type `R`.
  *
@@ -40,8 +51,8 @@ export class Flow<out R> {
   }
 
   /** @internal */
-  get submitter(): Submitter {
-    return this.#submitter;
+  [PARTS](): Parts {
+    return { steps: [this.step], submitter: this.#submitter };
   }
 
   /**
@@ -71,13 +82,8 @@ export class Parallel<R extends readonly unknown[]> {
   }
 
   /** @internal */
-  get steps(): Step[] {
-    return this.#steps;
-  }
-
-  /** @internal */
-  get submitter(): Submitter {
-    return this.#submitter;
+  [PARTS](): Parts {
+    return { steps: this.#steps, submitter: this.#submitter, count: this.#steps.length };
   }
 
   /**

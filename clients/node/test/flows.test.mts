@@ -149,3 +149,11 @@ test('a chain of 20,000 jobs is submitted and cancelled in few requests', async 
   app.testing();
   assert.equal((await (await chain.submit()).workflow()).omittedStages, 19_500);
 });
+
+test('a program can add its own properties to a flow', () => {
+  const echo = new App().declare<number, number>('echo');
+  for (const flow of [echo.with(1), echo.map([1])]) {
+    const { submitter, steps } = Object.assign(flow, { submitter: 'ada', steps: 2 });
+    assert.deepEqual([submitter, steps], ['ada', 2]);
+  }
+});
