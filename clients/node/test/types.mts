@@ -133,6 +133,10 @@ export function handBuilt(app: App, base: RunningJob, handler: DurableHandler<nu
   app.task('a', handler);
   app.declare<number, number>('b').handle(handler);
   app.cron('c', { schedule: '@daily' }, (it: DurableJob) => it.sleep('a', 1));
+  const declared = app.declare<number, number>('d');
+  const captured: Parameters<typeof declared.handle>[0] = handler;
+  void captured(1, job);
+  declared.handle((n, inline) => inline.call('a', declared.with(n), { timeout: '1h' }));
   return handler(1, job);
 }
 
