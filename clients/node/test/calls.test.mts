@@ -332,9 +332,12 @@ test('a call that cannot be made or read fails the attempt', async (t) => {
   relay.rejection = ({ body }) => (body.includes('"parent"') ? old : undefined);
   assert.match(await run(), /^Final: cannot submit child .*unknown field/);
   relay.response = ({ url }) => (url.endsWith('/cluster') ? [200, '{"level":12}'] : undefined);
-  assert.match(await run(), /^RaftqError: child jobs need cluster level 13/);
-  delete relay.rejection;
+  assert.match(await run(), /^RaftqError: .*child jobs need cluster level 13/);
   delete relay.response;
+  let rejections = 0;
+  relay.rejection = ({ body }) => (body.includes('"parent"') && !rejections++ ? old : undefined);
+  await (await submit(handler)).result();
+  delete relay.rejection;
 
   await cluster.cli('queue', 'drain', 'closed');
   const closed = app.declare('closed', { queue: 'closed' });

@@ -32,17 +32,22 @@ export async function submitChildren(
   const body = isArray
     ? { array: { id, parent }, jobs: jobs.map((job) => jobLine(job)) }
     : { atomic: true, jobs: jobs.map((job) => ({ ...jobLine(job, id), parent })) };
+  const submit = () => post(transport, 'jobs:batch', { body, signal });
   try {
-    await post(transport, 'jobs:batch', { body, signal });
+    await submit().catch(async (error: unknown) => {
+      if (!(error instanceof RaftqError && error.code === 'INVALID_ARGUMENT')) throw error;
+      // An older node rejects the new keys with this code too, and may have been upgraded since.
+      const { level } = await transport.request<{ level: number }>('GET', 'cluster', { signal });
+      if (level < CHILDREN_LEVEL) throw needsUpgrade('child jobs', CHILDREN_LEVEL);
+      await submit();
+    });
   } catch (error) {
     if (!(error instanceof RaftqError)) throw error;
     // An earlier attempt has submitted the child, with other arguments.
     if (error.code === 'ALREADY_EXISTS') return;
     const message = `cannot submit child ${id}: ${error.message}`;
-    if (error.code !== 'INVALID_ARGUMENT') throw new RaftqError(error.code, message, error);
-    // An older node rejects the new keys with this code too. A retry after its upgrade can succeed.
-    const { level } = await transport.request<{ level: number }>('GET', 'cluster', { signal });
-    throw level < CHILDREN_LEVEL ? needsUpgrade('child jobs', CHILDREN_LEVEL) : new Final(message);
+    if (error.code === 'INVALID_ARGUMENT') throw new Final(message);
+    throw new RaftqError(error.code, message, error);
   }
 }
 
