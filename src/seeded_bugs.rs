@@ -195,6 +195,8 @@ pub enum Bug {
     DevicesBeforeJobCounts,
     /// Owners are compared only by their running jobs, so one of them can hold every device.
     ShareIgnoresDevices,
+    /// Other owners take over a large job's reservation without end, so smaller jobs starve too.
+    EndlessTakeovers,
     /// A lost or interrupted attempt is not repeated if its wait is open.
     LostAttemptWaits,
     /// A child that stops after it has finished does not wake its parent.
@@ -204,7 +206,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 92] = [
+    pub const ALL: [Self; 93] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -294,6 +296,7 @@ impl Bug {
         Self::SmallerJobTakesReservation,
         Self::DevicesBeforeJobCounts,
         Self::ShareIgnoresDevices,
+        Self::EndlessTakeovers,
         Self::LostAttemptWaits,
         Self::ParentNeverWakes,
         Self::ChildSubmittedTwice,
@@ -391,6 +394,7 @@ impl Bug {
             Self::SmallerJobTakesReservation => "smaller-job-takes-reservation",
             Self::DevicesBeforeJobCounts => "devices-before-job-counts",
             Self::ShareIgnoresDevices => "share-ignores-devices",
+            Self::EndlessTakeovers => "endless-takeovers",
             Self::LostAttemptWaits => "lost-attempt-waits",
             Self::ParentNeverWakes => "parent-never-wakes",
             Self::ChildSubmittedTwice => "child-submitted-twice",

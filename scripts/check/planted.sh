@@ -31,7 +31,7 @@ for bug in "${bugs[@]}"; do
     grep -qx -- "$bug" <<<"$all" || { say "no bug is called $bug; there are:" $all; exit 2; }
 done
 
-workload_bugs=" smaller-job-takes-reservation devices-before-job-counts share-ignores-devices "
+workload_bugs=" smaller-job-takes-reservation devices-before-job-counts share-ignores-devices endless-takeovers "
 targets=()
 for bug in "${bugs[@]}"; do
     case $workload_bugs in

@@ -364,6 +364,7 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::SmallerJobTakesReservation
         | Bug::DevicesBeforeJobCounts
         | Bug::ShareIgnoresDevices
+        | Bug::EndlessTakeovers
         | Bug::LostAttemptWaits
         | Bug::ParentNeverWakes
         | Bug::ChildSubmittedTwice

@@ -8,7 +8,7 @@ use crate::queue::machine::Machine;
 use crate::queue::scheduler::Choice;
 use crate::queue::scheduler::candidates::Demand;
 use crate::queue::scheduler::fair_share::{
-    Contender, fair_share_winner, firmness_of_latest_reservation,
+    Contender, fair_share_winner, firmness_of_latest_reservation, note_takeovers,
 };
 use crate::queue::scheduler::memory::KeptTurn;
 use crate::queue::scheduler::open_line::{Key, ReadyJobScan, ScanContext};
@@ -217,6 +217,9 @@ impl<'a> Backlog<'a> {
         let worker = workers.best_non_declining_worker(pool, job, &size).unwrap_or(target.worker);
         let number = workers.allocate_capacity(pool, worker, &size)?;
         quota.record_start(group);
+        if let Some(all) = &self.contenders {
+            note_takeovers(all, job, self.machine, workers.memory);
+        }
         if !is_plain && self.contenders.is_some() {
             quota.record_held_resources(self.machine.job(job)?);
         }

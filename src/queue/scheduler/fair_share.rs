@@ -1,6 +1,7 @@
 //! Chooses among the owners of one backlog: the owner with the fewest running jobs goes first. If
 //! that job needs a shared resource, the start goes to the contender who holds least of it. Owners
-//! who hold none of it take turns.
+//! who hold none of it take turns. Between owners who run equally many jobs, a job that can start
+//! on an idle shared resource goes first.
 //!
 //! Otherwise turns only break ties. The chosen owner then competes with the jobs that have no owner
 //! by its own turn, so the unused turns of busy owners starve no one. Two rules protect large jobs:
@@ -9,7 +10,8 @@
 //!   would otherwise lose what it has collected, because the other owners' counts fall meanwhile.
 //!   It may yield to a less busy owner whose job is at least as large, because nothing is lost
 //!   then. Until it has blocked a job that needs a shared resource, an owner who holds less of that
-//!   resource may also take it over with fewer slots or less memory.
+//!   resource may also take it over with fewer slots or less memory. A large job yields only once,
+//!   because its reservation would otherwise block the small jobs of all owners without end.
 //! - A large job keeps its turn whatever the counts, unless its owner already runs a similar one.
 //!
 //! `queue/tests/scheduler/workloads/` measures what a change of these rules costs.
@@ -23,6 +25,7 @@ use crate::queue::scheduler::memory::{Firmness, RoundHints};
 use crate::queue::scheduler::open_line::Key;
 use crate::queue::scheduler::workers::{FreeWorkers, StartOrReserve};
 use crate::seeded_bugs::Bug;
+use crate::types::JobId;
 
 /// How many groups of a line are compared, in turn order. An index by running jobs would have to
 /// change at every start and end.
@@ -66,6 +69,18 @@ impl<'a> Contender<'a> {
         self.held.iter().any(|(name, own)| rival.amount_held(name).is_some_and(|it| it < *own))
     }
 
+    /// Returns whether this job can use an idle shared resource, and the job of an equally busy
+    /// owner needs none. An owner's own jobs take turns, and so do owners who run nothing. They
+    /// would otherwise lose every tie, and never start.
+    fn wins_tie_with(&self, rival: &Self) -> bool {
+        rival.held.is_empty()
+            && !self.held.is_empty()
+            && !self.target.is_reserving
+            && self.active == rival.active
+            && self.active > 0
+            && self.job.owner() != rival.job.owner()
+    }
+
     /// Returns whether this is a large job whose turn comes before that of `rival`.
     fn is_larger_and_ahead_of(&self, rival: &Self, machine: &Machine) -> bool {
         let fits_worse = self.target.is_reserving && !rival.target.is_reserving;
@@ -78,7 +93,10 @@ impl<'a> Contender<'a> {
     fn may_take_over_from(&self, firm: &Self, memory: &RoundHints) -> bool {
         let size = self.job.slots_and_needs();
         let is_as_large = || size.is_at_least(&firm.job.slots_and_needs());
-        let is_protected = memory.firmness_of(firm.job.id) == Some(Firmness::IdlesSharedResource);
+        let is_protected = match memory.firmness_of(firm.job.id) {
+            None | Some(Firmness::TakenOver) => return false,
+            Some(firmness) => firmness == Firmness::IdlesSharedResource,
+        };
         let (is_protected, holds_none) = match memory.has_bug(Bug::SmallerJobTakesReservation) {
             true => (false, false),
             false => (is_protected, firm.holds_none()),
@@ -107,6 +125,27 @@ pub(super) fn firmness_of_latest_reservation<'a>(
         return Some(Firmness::IdlesSharedResource);
     }
     blocks_any(false).then_some(Firmness::Firm)
+}
+
+/// Records that a starting job takes over the firm reservations of large jobs.
+pub(super) fn note_takeovers(
+    all: &[Contender<'_>],
+    started: JobId,
+    machine: &Machine,
+    memory: &mut RoundHints,
+) {
+    let has_no_limit =
+        || memory.has_bug(Bug::EndlessTakeovers) || memory.has_bug(Bug::SmallerJobTakesReservation);
+    if !memory.has_firm_reservations() || has_no_limit() {
+        return;
+    }
+    let owners = || all.iter().filter(|it| it.job.fair_share_owner().is_some());
+    let Some(heir) = owners().find(|it| it.job.id == started) else { return };
+    for firm in owners() {
+        if heir.may_take_over_from(firm, memory) && is_larger_than_running_jobs(firm.job, machine) {
+            memory.make_reservation_firm(firm.job.id, Firmness::TakenOver);
+        }
+    }
 }
 
 /// Returns the contender that goes first.
@@ -151,6 +190,7 @@ fn least_busy<'a, 'b>(
         return all.into_iter().min_by_key(order);
     }
     let first = all.clone().min_by_key(order)?;
+    let first = all.clone().filter(|it| it.wins_tie_with(first)).min_by_key(order).unwrap_or(first);
     if first.held.is_empty() {
         return Some(first);
     }

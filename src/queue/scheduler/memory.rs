@@ -29,6 +29,8 @@ pub(super) enum Firmness {
     Firm,
     /// It has blocked a job that needs a shared resource.
     IdlesSharedResource,
+    /// It belongs to a large job, and another owner has already taken it over once.
+    TakenOver,
 }
 
 /// The turns of overtaken jobs, and the workers that jobs have reserved or must avoid.
@@ -113,6 +115,10 @@ impl RoundHints {
         if self.restorable_turns.len() < KEPT_MAX / 2 {
             self.restorable_turns.insert(job, (now, turn));
         }
+    }
+
+    pub(super) fn has_firm_reservations(&self) -> bool {
+        !self.firm.is_empty()
     }
 
     pub(super) fn has_firm_reservation(&self, job: JobId) -> bool {

@@ -158,7 +158,12 @@ pub(crate) fn simulate_reservations(machine: &Machine, job: JobId) -> (Vec<Reser
     // The job could start, but is still pending. Only the leader knows which reservations are firm.
     let mut memory = RoundHints::for_explanation();
     for reservation in &all {
-        memory.make_reservation_firm(reservation.job, Firmness::IdlesSharedResource);
+        let job = machine.job(reservation.job);
+        let firmness = match job.is_some_and(|it| is_larger_than_running_jobs(it, machine)) {
+            true => Firmness::TakenOver,
+            false => Firmness::IdlesSharedResource,
+        };
+        memory.make_reservation_firm(reservation.job, firmness);
     }
     simulate_round(machine, job, memory)
 }

@@ -9,6 +9,7 @@ use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::tests::builders::{number, registration, tags, worker};
 use crate::queue::tests::rig::NONE;
 use crate::queue::tests::scheduler::fleet::{Fleet, Host, host, in_group, owned_by, sized_options};
+use crate::seeded_bugs::Bug;
 
 fn gpus(count: u64) -> Options {
     sized_options(1, &[("gpu", count)])
@@ -138,6 +139,42 @@ fn larger_job_of_an_owner_with_less_takes_a_reservation_that_has_idled_a_device(
     assert_eq!(finish_one(fleet, "bob"), NONE);
     let larger = submit(fleet, "eve", 1, size(800));
     assert_eq!(finish_one(fleet, "bob"), [larger]);
+}
+
+#[test]
+fn large_job_yields_its_reservation_only_once() {
+    for bugs in [&[][..], &[Bug::EndlessTakeovers]] {
+        let (fleet, large) = (&mut lab(8, 4), sized_options(5, &[("gpu", 1)]));
+        fleet.memory.bugs = bugs;
+        submit(fleet, "ann", 1, gpus(1));
+        submit(fleet, "bob", 8, large.clone());
+        fleet.start();
+        let own = submit(fleet, "ann", 1, large);
+        submit(fleet, "eve", 8, Options::default());
+        assert_eq!(fleet.start(), NONE);
+        assert_eq!(finish_one(fleet, "bob"), [3], "Bob holds fewer GPUs");
+        assert_eq!(finish_one(fleet, "bob").contains(&own), bugs.is_empty());
+    }
+}
+
+#[test]
+fn idle_device_breaks_a_tie_between_busy_owners() {
+    let fleet = &mut lab(3, 4);
+    submit(fleet, "ann", 4, Options::default());
+    let first = submit(fleet, "bob", 4, gpus(1)) - 3;
+    assert_eq!(fleet.start(), [1, first, first + 1]);
+}
+
+/// Preferring the device in these ties would starve the jobs that need none.
+#[test]
+fn idle_device_breaks_no_tie_within_an_owner_or_between_idle_owners() {
+    for (slots, other) in [(1, "bob"), (3, "ann")] {
+        let fleet = &mut lab(slots, 4);
+        submit(fleet, other, 12, gpus(1));
+        fleet.start();
+        let plain = submit(fleet, "ann", 1, Options::default());
+        assert!((0..2).any(|_| finish_one(fleet, other) == [plain]), "{other}");
+    }
 }
 
 #[test]

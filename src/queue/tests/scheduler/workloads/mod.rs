@@ -28,7 +28,7 @@ const LOSS_PERCENT_MAX: f64 = 1.0;
 
 const OLDER_RULES: [(&str, &[Bug]); 2] = [
     ("0.7.0", &[Bug::SmallerJobTakesReservation, Bug::DevicesBeforeJobCounts]),
-    ("0.6.0", &[Bug::ShareIgnoresDevices]),
+    ("0.6.0", &[Bug::ShareIgnoresDevices, Bug::EndlessTakeovers]),
 ];
 
 #[derive(Clone, Copy)]
