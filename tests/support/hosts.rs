@@ -118,7 +118,7 @@ impl Hosts {
         fs::read_to_string(self.dir(host).join("log")).unwrap_or_default()
     }
 
-    fn peers(&self) -> String {
+    pub fn peers(&self) -> String {
         let peers = self.addrs.iter().zip(1..).map(|(addr, id)| format!("{id}={addr}"));
         peers.collect::<Vec<_>>().join(",")
     }

@@ -118,6 +118,26 @@ fn node_with_old_data_keeps_it_and_does_not_join_a_new_cluster() {
 }
 
 #[test]
+fn node_with_a_ticket_bootstraps_with_a_renamed_inviter_alone() {
+    let mut hosts = Hosts::on_loopback();
+    let (_, port) = hosts.addr(1).rsplit_once(':').unwrap();
+    let (renamed, peers) = (format!("localhost:{port}"), hosts.peers());
+    hosts.run(
+        "queue-a",
+        &format!(
+            "raftq cert init --peers {peers} tls
+             raftq cluster invite 1 --at {renamed} --tls tls > /dev/null
+             raftq cert reissue tls"
+        ),
+    );
+    hosts.start(1);
+    hosts.run("queue-a", "raftq cluster invite 2 --tls tls > ../queue-b/ticket");
+    hosts.start(2);
+    let addr = hosts.addr(2);
+    hosts.run("queue-b", &format!("raftq --addrs {addr} cluster ready --wait --timeout 60s"));
+}
+
+#[test]
 fn nodes_with_tickets_wait_for_their_inviter_during_a_restore() {
     let mut hosts = Hosts::on_loopback();
     hosts.bootstrap();
