@@ -114,7 +114,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: raftq}
       containers:
         - name: raftq
-          image: raftq:0.7.0
+          image: raftq:0.8.0
           # No commands here: when one process of a container runs out of memory, Kubernetes kills them all.
           command: [sh, -e, /etc/raftq/start.sh, --slots, "0"]
           env:
@@ -196,7 +196,7 @@ spec:
       containers:
         # No probes: a worker has no port, and `raftq health` cannot start while a command leaks processes.
         - name: raftq
-          image: raftq:0.7.0
+          image: raftq:0.8.0
           command: [raftq, worker, --config, /etc/raftq/worker.toml]
           env:
             - {name: RAFTQ_CA, value: /secret/ca.crt}
