@@ -8,7 +8,7 @@ use crate::queue::machine::Machine;
 use crate::queue::scheduler::Choice;
 use crate::queue::scheduler::candidates::Demand;
 use crate::queue::scheduler::fair_share::{
-    Contender, fair_share_winner, firmness_of_latest_reservation, note_takeovers,
+    Contender, fair_share_winner, firmness_of_latest_reservation, note_takeovers, note_yielded_tie,
 };
 use crate::queue::scheduler::memory::KeptTurn;
 use crate::queue::scheduler::open_line::{Key, ReadyJobScan, ScanContext};
@@ -220,7 +220,8 @@ impl<'a> Backlog<'a> {
         if let Some(all) = &self.contenders {
             note_takeovers(all, job, self.machine, workers.memory);
         }
-        if !is_plain && self.contenders.is_some() {
+        if !is_plain && let Some(all) = &self.contenders {
+            note_yielded_tie(all, job, workers.memory);
             quota.record_held_resources(self.machine.job(job)?);
         }
         if let Some(turns) = &turns

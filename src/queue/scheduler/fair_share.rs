@@ -1,7 +1,7 @@
 //! Chooses among the owners of one backlog: the owner with the fewest running jobs goes first. If
 //! that job needs a shared resource, the start goes to the contender who holds least of it. Owners
-//! who hold none of it take turns. Between owners who run equally many jobs, a job that can start
-//! on an idle shared resource goes first.
+//! who hold none of it take turns. At equal counts, a job that needs none yields once to a job that
+//! can start on an idle one. It could starve if it lost every tie.
 //!
 //! Otherwise turns only break ties. The chosen owner then competes with the jobs that have no owner
 //! by its own turn, so the unused turns of busy owners starve no one. Two rules protect large jobs:
@@ -69,16 +69,10 @@ impl<'a> Contender<'a> {
         self.held.iter().any(|(name, own)| rival.amount_held(name).is_some_and(|it| it < *own))
     }
 
-    /// Returns whether this job can use an idle shared resource, and the job of an equally busy
-    /// owner needs none. An owner's own jobs take turns, and so do owners who run nothing. They
-    /// would otherwise lose every tie, and never start.
-    fn wins_tie_with(&self, rival: &Self) -> bool {
-        rival.held.is_empty()
-            && !self.held.is_empty()
-            && !self.target.is_reserving
-            && self.active == rival.active
-            && self.active > 0
-            && self.job.owner() != rival.job.owner()
+    /// Returns whether this job can use an idle shared resource, and its owner runs as many jobs as
+    /// that of `rival`.
+    fn can_use_resource_in_tie_with(&self, rival: &Self) -> bool {
+        !self.held.is_empty() && !self.target.is_reserving && self.active == rival.active
     }
 
     /// Returns whether this is a large job whose turn comes before that of `rival`.
@@ -125,6 +119,17 @@ pub(super) fn firmness_of_latest_reservation<'a>(
         return Some(Firmness::IdlesSharedResource);
     }
     blocks_any(false).then_some(Firmness::Firm)
+}
+
+/// Records that the job whose turn it was has yielded to a starting job.
+pub(super) fn note_yielded_tie(all: &[Contender<'_>], started: JobId, memory: &mut RoundHints) {
+    let owners = all.iter().filter(|it| it.job.fair_share_owner().is_some());
+    if let Some(first) = owners.min_by_key(|it| (it.active, it.key))
+        && first.held.is_empty()
+        && first.job.id != started
+    {
+        memory.record_yielded_tie(first.job.id);
+    }
 }
 
 /// Records that a starting job takes over the firm reservations of large jobs.
@@ -189,8 +194,11 @@ fn least_busy<'a, 'b>(
         }
         return all.into_iter().min_by_key(order);
     }
-    let first = all.clone().min_by_key(order)?;
-    let first = all.clone().filter(|it| it.wins_tie_with(first)).min_by_key(order).unwrap_or(first);
+    let mut first = all.clone().min_by_key(order)?;
+    if first.held.is_empty() && memory.may_yield_tie(first.job.id) {
+        let tied = all.clone().filter(|it| it.can_use_resource_in_tie_with(first));
+        first = tied.min_by_key(order).unwrap_or(first);
+    }
     if first.held.is_empty() {
         return Some(first);
     }

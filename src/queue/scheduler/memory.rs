@@ -1,6 +1,6 @@
 //! What a leader's scheduler remembers between rounds. A new leader starts without it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::index::sharing::accounts::RETURN_MS;
@@ -46,6 +46,8 @@ pub(crate) struct RoundHints {
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
     /// The jobs of owners whose reservations have been in the way of another job.
     firm: BTreeMap<JobId, Firmness>,
+    /// The jobs that have yielded their turn to a job that needs a shared resource.
+    yielded: BTreeSet<JobId>,
     pub(super) returns: DeclineHistory,
     /// See [`RoundHints::for_explanation`].
     is_for_explanation: bool,
@@ -81,6 +83,9 @@ impl RoundHints {
         if !self.firm.is_empty() {
             self.firm.retain(|id, _| machine.job(*id).is_some_and(|job| job.is_ready()));
         }
+        if !self.yielded.is_empty() {
+            self.yielded.retain(|id| machine.job(*id).is_some_and(|job| job.is_ready()));
+        }
         self.restorable_turns.retain(|_, (at, _)| machine.now().since(*at) <= RETURN_MS);
         for (id, (_, turn)) in &self.restorable_turns {
             if self.kept_turns.len() < KEPT_MAX {
@@ -114,6 +119,17 @@ impl RoundHints {
     pub(super) fn restore_turn_if_returned(&mut self, job: JobId, turn: KeptTurn, now: Millis) {
         if self.restorable_turns.len() < KEPT_MAX / 2 {
             self.restorable_turns.insert(job, (now, turn));
+        }
+    }
+
+    /// A job yields once, and not at all if that cannot be remembered.
+    pub(super) fn may_yield_tie(&self, job: JobId) -> bool {
+        self.yielded.len() < KEPT_MAX && !self.yielded.contains(&job)
+    }
+
+    pub(super) fn record_yielded_tie(&mut self, job: JobId) {
+        if self.may_yield_tie(job) {
+            self.yielded.insert(job);
         }
     }
 

@@ -157,23 +157,20 @@ fn large_job_yields_its_reservation_only_once() {
     }
 }
 
+/// Each owner has an endless job, so every start is a tie. Preferring the device in all of them
+/// would starve the job that needs none.
 #[test]
-fn idle_device_breaks_a_tie_between_busy_owners() {
-    let fleet = &mut lab(3, 4);
-    submit(fleet, "ann", 4, Options::default());
-    let first = submit(fleet, "bob", 4, gpus(1)) - 3;
-    assert_eq!(fleet.start(), [1, first, first + 1]);
-}
-
-/// Preferring the device in these ties would starve the jobs that need none.
-#[test]
-fn idle_device_breaks_no_tie_within_an_owner_or_between_idle_owners() {
-    for (slots, other) in [(1, "bob"), (3, "ann")] {
-        let fleet = &mut lab(slots, 4);
-        submit(fleet, other, 12, gpus(1));
+fn job_yields_one_tie_to_an_idle_device() {
+    for sweepers in [&["bob"][..], &["ann"], &["ann", "bob"]] {
+        let fleet = &mut lab(3, 4);
+        ["ann", "bob"].into_iter().for_each(|it| _ = submit(fleet, it, 1, Options::default()));
         fleet.start();
         let plain = submit(fleet, "ann", 1, Options::default());
-        assert!((0..2).any(|_| finish_one(fleet, other) == [plain]), "{other}");
+        sweepers.iter().for_each(|it| _ = submit(fleet, it, 8, gpus(1)));
+        let [first] = fleet.start()[..] else { panic!("one slot is free") };
+        assert_ne!(first, plain, "{sweepers:?}");
+        fleet.finish(first);
+        assert_eq!(fleet.start(), [plain], "{sweepers:?}");
     }
 }
 
