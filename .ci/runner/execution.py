@@ -95,6 +95,7 @@ class Execution:
 
     def omit(self, part: Part, outcome: str, reason: str) -> None:
         self.finished[part.name] = self._record(outcome, reason)
+        self._records.put(part.name, self.finished[part.name])
         print(f"== {part.name}: {outcome}, because {reason}", flush=True)
 
     def abandon(self) -> None:

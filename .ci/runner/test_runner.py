@@ -225,9 +225,11 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.run_ci("long --publish")[1], "published: nothing new")
 
     def test_only_a_newer_pass_or_failure_replaces_a_published_pass(self):
-        self.repository(part("a", ":", "long"), part("b", "echo no ARM; exit 77", "long"))
+        skipped = part("b", "echo no ARM; exit 77", "long")
+        lacks_tool = part("c", ":", "long", tools=["no-such-tool"])
+        self.repository(part("a", ":", "long"), skipped, lacks_tool)
         self.run_ci("long")
-        self.assertEqual(self.run_ci("long --publish")[1], "published: a, b")
+        self.assertEqual(self.run_ci("long --publish")[1], "published: a, b, c")
         self.assertRegex((self.root / results.PAGE).read_text(), r"\| skipped: no ARM \|.*`b` \|")
         parts = table.load(self.root / ".ci/checks.toml").select("long")
         store = records.Records(self.root / "target/ci/records")
