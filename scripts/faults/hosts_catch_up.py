@@ -37,6 +37,13 @@ def wait_for_prepared_segment(cluster: Cluster, node: int) -> None:
     until("the next segment is prepared", 30, is_prepared)
 
 
+def leave_reported_free(cluster: Cluster, node: int, mib: int) -> None:
+    wait_for_prepared_segment(cluster, node)
+    cluster.fill(node, mib)
+    # The node reports its free space every second.
+    time.sleep(2)
+
+
 def kill_leader_and_require_writes(cluster: Cluster, seconds: float) -> None:
     cluster.kill(cluster.leader())
     began = time.monotonic()
@@ -67,7 +74,7 @@ def pause_follower_with_backlog(cluster: Cluster, free_mib: int) -> tuple[int, l
     """Returns the paused follower, and the jobs of the backlog."""
     cluster.start_nodes()
     follower = cluster.followers()[0]
-    cluster.fill(follower, free_mib)
+    leave_reported_free(cluster, follower, free_mib)
     jobs = submit_payloads(cluster, "big", 110)
     until("the backlog fills the small disk", 10, lambda: cluster.finds("disk_full", follower))
     return follower, jobs
@@ -189,10 +196,7 @@ def spare_files_before_catch_up(binary: str) -> None:
 def stop_follower(cluster: Cluster, free_mib: int) -> int:
     wait_until_caught_up(cluster)
     follower = cluster.followers()[0]
-    wait_for_prepared_segment(cluster, follower)
-    cluster.fill(follower, free_mib)
-    # The follower reports its free space every second.
-    time.sleep(2)
+    leave_reported_free(cluster, follower, free_mib)
     cluster.kill(follower)
     return follower
 
