@@ -118,8 +118,8 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     Ok(whole)
 }
 
-/// Returns the inviter's id. A ticket has only its address, so a moved inviter's id is `saved`.
-/// If it is unknown, or the inviter has joined later, all initial members stand in for it.
+/// Returns the inviter's id. If no list of peers has the ticket's address, that is `saved`, from
+/// the file [`INVITER`]. Unless it is a known initial member, all of those stand in for it.
 fn required_founders(ticket: &Ticket, peers: Option<&str>, saved: Option<&str>) -> Option<String> {
     let initial = values::peers(&ticket.peers).ok()?.0;
     let given = peers.and_then(|it| values::peers(it).ok()).map_or(Vec::new(), |it| it.0);
