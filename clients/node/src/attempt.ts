@@ -15,6 +15,7 @@ import { Aborted, Final, RetryAfter, Suspended, messageOf } from './errors.js';
 import type { Flow, Parallel } from './flow.js';
 import { around } from './hooks.js';
 import { type IfStorable, fromJson, toJson } from './json.js';
+import { type LazyAbort, withLazySignal } from './lazy-abort.js';
 import { formatLog } from './log-format.js';
 import { META_VERSION, RELAY_TASK, readInternal, visibleMeta } from './meta.js';
 import type { FailedAttempt } from './monitor.js';
@@ -456,7 +457,7 @@ async function withSteps<T>(
     throwIfSealed(life, task, host, thrown);
     if (!reason && isInHooks && ending === 'returned' && !life.scope?.isInTime(ending)) {
       // The hooks must not see a success that is discarded.
-      host.signal.throwIfAborted();
+      host.aborter.throwIfAborted();
     }
   }
 }
@@ -481,7 +482,7 @@ function newDurableState(
   }));
   const order = new StepOrder(scope, host.quickTurn);
   const caught = (life.caught = new CaughtSteps((message) => {
-    if (!task.warnCaughtSteps || host.signal.aborted) return;
+    if (!task.warnCaughtSteps || host.aborter.isAborted) return;
     host.log(`[raftq: ${message}]\n`, true);
     advise(host, 'caught', message);
   }));
@@ -518,7 +519,7 @@ function newDurableState(
     sealed: (request) => {
       Object.assign(context, { waitingFor: signalOf(request) });
       if (job.extended_reports && !request.sleep) {
-        life.canRetryStep = () => job.retries_left > 0 && !host.signal.aborted;
+        life.canRetryStep = () => job.retries_left > 0 && !host.aborter.isAborted;
       }
       job.isSealed = true;
       if (scope.runningSteps > 0) host.log(STEPS_DELAY_WAIT);
@@ -538,8 +539,9 @@ function newDurableState(
 
 function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): CallingJob {
   let opened: ReturnType<typeof newDurableState> | undefined;
-  const durable = () => (opened ??= newDurableState(job, task, host, life, context));
-  const context: CallingJob = {
+  const durable = (): NonNullable<typeof opened> =>
+    (opened ??= newDurableState(job, task, host, life, context));
+  const members: Omit<CallingJob, 'signal'> & { signal: LazyAbort } = {
     id: job.id,
     task: task.name,
     queue: job.queue,
@@ -559,10 +561,10 @@ function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): 
     call: (name, child, options) => durable().calls().call(name, child, options) as never,
     callAll: (name: string, children: unknown, options: unknown) =>
       durable().calls().callAll(name, children, options) as never,
-    signal: host.signal,
+    signal: host.aborter,
     throwIfAborted: () => {
       host.poll();
-      host.signal.throwIfAborted();
+      host.aborter.throwIfAborted();
     },
     log: (...values) => host.log(`${formatLog(values)}\n`),
     progress: (percent: unknown, note: unknown = '') => {
@@ -573,6 +575,7 @@ function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): 
       host.progress(Math.floor(Math.min(Math.max(percent || 0, 0), 100)), note.slice(0, read));
     },
   };
+  const context: CallingJob = withLazySignal(members);
   return context;
 }
 
@@ -652,7 +655,7 @@ async function callHandler(task: Served, job: Assignment, context: CallingJob, h
   const { parse } = task;
   const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
   // A hook or `parse` may have waited, and another worker may have the job by now.
-  host.signal.throwIfAborted();
+  host.aborter.throwIfAborted();
   const result = await task.handler(argument, context);
   // The result of an aborted attempt is discarded, so the hooks must not see a success.
   context.throwIfAborted();
@@ -697,7 +700,7 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     }
     // The code that aborted the attempt reports the reason.
     const stands = life.hasAbandonedStep ?? life.scope?.isInTime('threw');
-    if ((stands === true || !host.signal.aborted) && isFailure(job, outcome)) {
+    if ((stands === true || !host.aborter.isAborted) && isFailure(job, outcome)) {
       app.monitor.notify(error, failedAttempt(job, outcome));
     }
     return outcome;

@@ -5,13 +5,14 @@ import { setMaxListeners } from 'node:events';
 
 import { nextTurn } from './clock.js';
 import { Aborted, type Suspended } from './errors.js';
+import type { LazyAbort } from './lazy-abort.js';
 
 /** What the steps need from the worker or the test queue. */
 export interface StepHost {
-  signal: AbortSignal;
+  aborter: LazyAbort;
   /** Delivers a pending abort without waiting for the event loop. */
   poll(): void;
-  /** Aborts `signal`. The handler's outcome stands. */
+  /** Aborts the attempt. The handler's outcome stands. */
   abort(reason: Aborted): void;
   /** Called when the first step starts, and when the last running one ends. */
   noteSteps?(isRunning: boolean): void;
@@ -80,9 +81,9 @@ export class StepScope {
     this.#killAfterMs = killAfterMs;
     // Parallel steps each add a listener.
     setMaxListeners(0, this.#storing.signal);
-    const forward = () => this.#close(host.signal.reason);
-    if (host.signal.aborted) forward();
-    else host.signal.addEventListener('abort', forward);
+    const forward = () => this.#close(host.aborter.signal.reason);
+    if (host.aborter.isAborted) forward();
+    else host.aborter.signal.addEventListener('abort', forward);
   }
 
   /** Aborts once nothing can be read or saved any more. */
@@ -147,13 +148,13 @@ export class StepScope {
     }
     // Until then, an abandoned handler can still reach its `finally` blocks.
     if (isEndless) await new Promise(() => undefined);
-    this.#host.signal.throwIfAborted();
+    this.#host.aborter.throwIfAborted();
     throw (this.#rejection ?? this.#suspension) as Error;
   }
 
   /** Returns whether an outcome counts despite a timeout or shutdown, because it came first. */
   isInTime(ending: Ending): boolean {
-    const { why } = (this.#host.signal.reason ?? {}) as Partial<Aborted>;
+    const { why } = (this.#host.aborter.signal.reason ?? {}) as Partial<Aborted>;
     if (this.#hasHeldStep || why === 'cancelled' || why === 'lost') return false;
     return this.#endedInTime === ending;
   }
@@ -161,7 +162,7 @@ export class StepScope {
   /** Throws if the attempt was aborted or has ended. */
   checkRunning(): void {
     this.#host.poll();
-    this.#host.signal.throwIfAborted();
+    this.#host.aborter.throwIfAborted();
     this.signal.throwIfAborted();
   }
 

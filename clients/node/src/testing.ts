@@ -17,6 +17,7 @@ import { afterMicrotasks, nextTurn } from './clock.js';
 import { type Duration, durationMs } from './duration.js';
 import { Aborted, Final, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';
+import { LazyAbort } from './lazy-abort.js';
 import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
 import { PREREQUISITE, TIMED_OUT } from './phrases.js';
@@ -66,7 +67,7 @@ interface Entry extends Vertex {
   retryAfters: number;
   checkpoints: Map<string, Checkpoint>;
   signals: MemorySignals;
-  abort?: AbortController | undefined;
+  abort?: LazyAbort | undefined;
 }
 
 function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
@@ -479,7 +480,8 @@ export class MemoryQueue implements Backend, TestQueue {
       slots: job.slots ?? 1, resources: this.#grant(job), extended_reports: true,
       has_checkpoints: entry.checkpoints.size > 0 || signals.length > 0, kill_after_ms: killAfterMs,
     };
-    const abort = (entry.abort = new AbortController());
+    const abort = (entry.abort = new LazyAbort());
+    const { signal } = abort;
     const deadline = performance.now() + (job.timeout ?? Infinity);
     let timeout: Aborted | undefined;
     const expire = () => {
@@ -492,7 +494,7 @@ export class MemoryQueue implements Backend, TestQueue {
     const log = new JobLog();
     let steps: StepScope | undefined;
     const running = runAttempt(this.#app, assignment, {
-      signal: abort.signal,
+      aborter: abort,
       poll,
       abort: (reason) => abort.abort(reason),
       log: (text) => log.append(text),
@@ -512,7 +514,7 @@ export class MemoryQueue implements Backend, TestQueue {
         };
       },
     });
-    const outcome = await unlessStuck(running, abort.signal, killAfterMs);
+    const outcome = await unlessStuck(running, signal, killAfterMs);
     clearTimeout(timer);
     poll();
     info.logs = log.text(DATA_BYTES_MAX);

@@ -14,6 +14,7 @@ import {
 import { nextTurn, realNow, sleep } from '../clock.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError, Suspended } from '../errors.js';
+import { LazyAbort } from '../lazy-abort.js';
 import { META_APP, readInternal } from '../meta.js';
 import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
 import { WORKER_STOPPED } from '../phrases.js';
@@ -73,9 +74,9 @@ class Runner {
   readonly #transport: Transport;
   readonly #merger: SaveMerger;
   readonly #channel = new MessageChannel();
-  readonly #aborts = new Map<string, AbortController>();
+  readonly #aborts = new Map<string, LazyAbort>();
   /** The attempts that use steps or cursors. */
-  readonly #scopes = new WeakMap<AbortController, StepScope>();
+  readonly #scopes = new WeakMap<LazyAbort, StepScope>();
   readonly #warnings = new Set<string>();
   readonly #starts = new StartQueue();
   /** Handlers call `#poll`, and their context must not reach the code of other attempts. */
@@ -138,7 +139,7 @@ class Runner {
     switch (message.type) {
       case 'start':
         for (const job of message.jobs) {
-          const [key, abort] = [String(job.fence), new AbortController()];
+          const [key, abort] = [String(job.fence), new LazyAbort()];
           this.#aborts.set(key, abort);
           this.#starts.add(() => void this.#attempt(key, job, abort));
         }
@@ -184,9 +185,9 @@ class Runner {
     }
   }
 
-  async #attempt(key: string, job: Assignment, abort: AbortController): Promise<void> {
+  async #attempt(key: string, job: Assignment, abort: LazyAbort): Promise<void> {
     this.#poll();
-    const outcome = this.#unstarted(abort.signal) ?? (await this.#run(key, job, abort));
+    const outcome = this.#unstarted(abort) ?? (await this.#run(key, job, abort));
     this.#aborts.delete(key);
     const stands = isInTime(outcome, this.#scopes.get(abort));
     this.send({ type: 'finished', key, outcome, stands });
@@ -200,28 +201,27 @@ class Runner {
   }
 
   /** Returns an outcome if the handler must not start. */
-  #unstarted(signal: AbortSignal): Outcome | undefined {
+  #unstarted(abort: LazyAbort): Outcome | undefined {
     if (this.#isStopping) return { error: WORKER_STOPPED.text };
-    return signal.aborted ? { error: 'not started' } : undefined;
+    return abort.isAborted ? { error: 'not started' } : undefined;
   }
 
-  async #run(key: string, job: Assignment, abort: AbortController): Promise<Outcome> {
-    const { signal } = abort;
-    const inputs = () => this.#inputs(job, signal);
+  async #run(key: string, job: Assignment, abort: LazyAbort): Promise<Outcome> {
+    const inputs = () => this.#inputs(job, abort.signal);
     // Asking for a retry would fail this job, so it waits here and is returned as unstarted.
     const reason = job.at_most_once && (await whyDeclined(this.#app, job, inputs));
     if (reason) {
       this.#noteDeclined(job, reason);
-      await sleep(DECLINED_MS, { signal }).catch(() => undefined);
+      await sleep(DECLINED_MS, { signal: abort.signal }).catch(() => undefined);
       return { error: reason };
     }
-    const unstarted = this.#unstarted(signal);
+    const unstarted = this.#unstarted(abort);
     if (unstarted) return unstarted;
     this.#noteOtherApp(job);
     this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
     const outcome = await runAttempt(this.#app, job, {
-      signal,
+      aborter: abort,
       poll: () => this.#poll(),
       abort: (reason) => {
         this.#app.monitor.warn(`${label(job)}: ${reason.message}`);
