@@ -44,7 +44,9 @@ export class LazyAbort {
 }
 
 function filled(target: Holder, key: PropertyKey): Holder {
-  if (key === 'signal' && target.signal instanceof LazyAbort) target.signal = target.signal.signal;
+  // The property may have become a mock's getter, which must not be called here.
+  const value: unknown = key === 'signal' && Object.getOwnPropertyDescriptor(target, key)?.value;
+  if (value instanceof LazyAbort) target.signal = value.signal;
   return target;
 }
 

@@ -76,6 +76,15 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
     assert.deepEqual(await job.result(), [true, ordinary]);
   },
 
+  'a mocked getter is called once for each read': async ({ submit }) => {
+    const job = await submit((it) => {
+      let calls = 0;
+      Object.defineProperty(it, 'signal', { get: () => ++calls });
+      return [it.signal, it.signal] as unknown[];
+    });
+    assert.deepEqual(await job.result(), [1, 2]);
+  },
+
   'a frozen or printed job has its signal': async ({ submit }) => {
     const frozen = await submit((it) => Object.freeze(it).signal instanceof AbortSignal);
     assert.equal(await frozen.result(), true);
