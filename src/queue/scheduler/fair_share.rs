@@ -1,7 +1,7 @@
 //! Chooses among the owners of one backlog: the owner with the fewest running jobs goes first. If
 //! that job needs a shared resource, the start goes to the contender who holds least of it. Owners
 //! who hold none of it take turns. At equal counts, a job that needs none yields once to a job that
-//! can start on an idle one. It could starve if it lost every tie.
+//! can start on an idle one, unless its owner runs nothing. It could starve if it lost every tie.
 //!
 //! Otherwise turns only break ties. The chosen owner then competes with the jobs that have no owner
 //! by its own turn, so the unused turns of busy owners starve no one. Two rules protect large jobs:
@@ -121,14 +121,15 @@ pub(super) fn firmness_of_latest_reservation<'a>(
     blocks_any(false).then_some(Firmness::Firm)
 }
 
-/// Records that the job whose turn it was has yielded to a starting job.
+/// Records that a job without shared needs has yielded its turn to a starting job.
 pub(super) fn note_yielded_tie(all: &[Contender<'_>], started: JobId, memory: &mut RoundHints) {
-    let owners = all.iter().filter(|it| it.job.fair_share_owner().is_some());
-    if let Some(first) = owners.min_by_key(|it| (it.active, it.key))
-        && first.held.is_empty()
-        && first.job.id != started
+    let owners = || all.iter().filter(|it| it.job.fair_share_owner().is_some());
+    if let Some(started) = owners().find(|it| it.job.id == started && !it.held.is_empty())
+        && let Some(first) = owners().min_by_key(|it| (it.active, it.key))
+        && let Some(plain) = next_without_shared_needs(owners(), first.active)
+        && plain.key <= first.key.max(started.key)
     {
-        memory.record_yielded_tie(first.job.id);
+        memory.record_yielded_tie(plain.job.id);
     }
 }
 
@@ -195,7 +196,9 @@ fn least_busy<'a, 'b>(
         return all.into_iter().min_by_key(order);
     }
     let mut first = all.clone().min_by_key(order)?;
-    if first.held.is_empty() && memory.may_yield_tie(first.job.id) {
+    let plain = next_without_shared_needs(all.clone(), first.active);
+    let may_yield = plain.is_some_and(|it| it.active > 0 && memory.may_yield_tie(it.job.id));
+    if first.held.is_empty() && may_yield {
         let tied = all.clone().filter(|it| it.can_use_resource_in_tie_with(first));
         first = tied.min_by_key(order).unwrap_or(first);
     }
@@ -210,7 +213,18 @@ fn least_busy<'a, 'b>(
         all.retain(|it| it.amount_held(resource) <= least);
     }
     // With fewer devices than owners, the counts would leave the busiest owner without any.
-    all.into_iter().min_by_key(|it| (if it.holds_none() { 0 } else { it.active }, it.key))
+    let order = |it: &&Contender<'_>| (if it.holds_none() { 0 } else { it.active }, it.key);
+    let winner = all.into_iter().min_by_key(order)?;
+    // A job that passes its start on keeps its turn, so it could stay ahead of `plain` for ever.
+    plain.filter(|it| !may_yield && it.key < winner.key).or(Some(winner))
+}
+
+/// Returns the next job that needs no shared resource, among the owners with this many jobs.
+fn next_without_shared_needs<'a, 'b>(
+    all: impl Iterator<Item = &'b Contender<'a>>,
+    active: u64,
+) -> Option<&'b Contender<'a>> {
+    all.filter(|it| it.held.is_empty() && it.active == active).min_by_key(|it| it.key)
 }
 
 pub(in crate::queue) fn is_much_larger(job: &Job, other: &Job) -> bool {

@@ -175,6 +175,35 @@ fn job_yields_one_tie_to_an_idle_device() {
 }
 
 #[test]
+fn job_of_an_idle_owner_yields_no_tie() {
+    let fleet = &mut lab(1, 4);
+    let plain = submit(fleet, "ann", 1, Options::default());
+    submit(fleet, "ann", 1, gpus(1));
+    submit(fleet, "bob", 1, gpus(1));
+    assert_eq!(fleet.start(), [plain]);
+}
+
+/// Bob's job has the oldest turn, but passes every start on to Ann, who holds fewer GPUs.
+#[test]
+fn job_without_devices_starts_while_another_passes_its_starts_on() {
+    for (slots, owner) in [(3, "ann"), (4, "eve")] {
+        let fleet = &mut lab(slots, 4);
+        submit(fleet, "bob", 1, gpus(1));
+        submit(fleet, "ann", 1, Options::default());
+        submit(fleet, "eve", usize::from(owner == "eve"), Options::default());
+        fleet.start();
+        ["ann", "bob"].into_iter().for_each(|it| _ = submit(fleet, it, 8, gpus(1)));
+        let mut started = fleet.start();
+        let plain = submit(fleet, owner, 1, Options::default());
+        for _ in 0..3 {
+            fleet.finish(*started.last().unwrap());
+            started.extend(fleet.start());
+        }
+        assert!(started.contains(&plain), "{owner}: {started:?}");
+    }
+}
+
+#[test]
 fn equal_jobs_of_a_less_busy_owner_do_not_take_a_reservation_again_and_again() {
     let fleet = &mut lab(8, 4);
     submit(fleet, "ann", 2, Options::default());
