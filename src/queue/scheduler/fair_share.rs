@@ -16,6 +16,9 @@
 //!
 //! `queue/tests/scheduler/workloads/` measures what a change of these rules costs.
 
+use std::cmp::min_by_key;
+use std::collections::BTreeSet;
+
 use crate::collections::CollectExt;
 use crate::jobs::resources::Size;
 use crate::queue::index::sharing::owned_jobs::shared_needs;
@@ -57,6 +60,11 @@ impl<'a> Contender<'a> {
     /// Returns how much the owner holds of a resource, if the job needs it.
     fn amount_held(&self, resource: &str) -> Option<u128> {
         self.held.iter().find(|(name, _)| *name == resource).map(|(_, amount)| *amount)
+    }
+
+    /// Returns whether both jobs need the same shared resource.
+    fn competes_with(&self, rival: &Self) -> bool {
+        self.held.iter().any(|(name, _)| rival.amount_held(name).is_some())
     }
 
     /// Returns whether the job needs shared resources, and its owner holds none of them.
@@ -205,18 +213,32 @@ fn least_busy<'a, 'b>(
     if first.held.is_empty() {
         return Some(first);
     }
+    let mut winner = holder_of_least(first, all.clone())?;
+    // A job that passes its start on keeps its turn, so it could stay ahead of other jobs for ever.
+    if winner.job.id != first.job.id {
+        let mut resources = BTreeSet::new();
+        let others = all.clone().filter(|it| it.active == first.active && !it.competes_with(first));
+        // One job stands for each resource, so that the cost is not quadratic in the contenders.
+        let others = others.filter(|it| it.held.first().is_some_and(|it| resources.insert(it.0)));
+        let winners = others.filter_map(|it| holder_of_least(it, all.clone()));
+        winner = winners.fold(winner, |one, other| min_by_key(one, other, |it| it.key));
+    }
+    plain.filter(|it| !may_yield && it.key < winner.key).or(Some(winner))
+}
+
+/// Returns the contender who holds least of the shared resources that `first` needs.
+fn holder_of_least<'a, 'b>(
+    first: &Contender<'a>,
+    all: impl Iterator<Item = &'b Contender<'a>>,
+) -> Option<&'b Contender<'a>> {
     // The resources narrow the choice one after another, so that a contender always remains.
-    let competes = |it: &&Contender<'_>| it.held.iter().any(|it| first.amount_held(it.0).is_some());
-    let mut all: Vec<_> = all.filter(competes).collect();
+    let mut all: Vec<_> = all.filter(|it| it.competes_with(first)).collect();
     for (resource, _) in &first.held {
         let least = all.iter().filter_map(|it| it.amount_held(resource)).min();
         all.retain(|it| it.amount_held(resource) <= least);
     }
     // With fewer devices than owners, the counts would leave the busiest owner without any.
-    let order = |it: &&Contender<'_>| (if it.holds_none() { 0 } else { it.active }, it.key);
-    let winner = all.into_iter().min_by_key(order)?;
-    // A job that passes its start on keeps its turn, so it could stay ahead of `plain` for ever.
-    plain.filter(|it| !may_yield && it.key < winner.key).or(Some(winner))
+    all.into_iter().min_by_key(|it| (if it.holds_none() { 0 } else { it.active }, it.key))
 }
 
 /// Returns the next job that needs no shared resource, among the owners with this many jobs.

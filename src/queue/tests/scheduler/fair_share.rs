@@ -203,6 +203,29 @@ fn job_without_devices_starts_while_another_passes_its_starts_on() {
     }
 }
 
+/// Bob and Eve have the oldest turns, and pass their starts on to Ann and Joe.
+#[test]
+fn two_resources_take_turns_while_both_starts_are_passed_on() {
+    let fleet = &mut Fleet::with_round_trips().at_newest_level();
+    fleet.register("w", &host(5, &[("gpu", 4), ("license", 4)]));
+    let license = || sized_options(1, &[("license", 1)]);
+    submit(fleet, "bob", 1, gpus(1));
+    submit(fleet, "eve", 1, license());
+    ["ann", "joe"].into_iter().for_each(|it| _ = submit(fleet, it, 1, Options::default()));
+    fleet.start();
+    for (owner, needs) in [("bob", gpus(1)), ("eve", license()), ("ann", gpus(1))] {
+        submit(fleet, owner, 8, needs);
+    }
+    submit(fleet, "joe", 8, license());
+    let mut owners = Vec::new();
+    for _ in 0..6 {
+        let [job] = fleet.start()[..] else { panic!("one slot is free") };
+        owners.push(fleet.rig.job(job).group().unwrap().as_str().to_owned());
+        fleet.finish(job);
+    }
+    assert_eq!(owners, ["ann", "joe", "ann", "joe", "ann", "joe"]);
+}
+
 #[test]
 fn equal_jobs_of_a_less_busy_owner_do_not_take_a_reservation_again_and_again() {
     let fleet = &mut lab(8, 4);
