@@ -126,6 +126,8 @@ fn catch_up_leaves_the_last_segment_and_lets_a_purge_commit() {
 #[test]
 fn random_scenario_simulation_preserves_invariants() {
     sim("--trial random-scenarios --seed 0 --minutes 10");
+    // The guard fails to start a job whose wait is on its way.
+    sim("--seed 270104009 --nodes 5 --minutes 60 --faults all --world 2 --only 0 --no-shrink");
 }
 
 /// Declares a test for each of the other workloads in `src/sim/trials.rs`.

@@ -43,12 +43,18 @@ fn lose_attempts_beside_waits(scenario: &mut Scenario) -> Result<(), Violation> 
     scenario.wait_until("the job to start", &|machine| running_fence(machine).is_some())?;
     let fence = scenario.world.leader_machine().and_then(running_fence);
     let fence = fence.ok_or("the job has stopped; expected it to run")?;
-    scenario.call_leader(Request::waiting(WaitRequest::new((id, fence), SIGNAL, 5000, 1), None))?;
+    let has_ended = |machine: &Machine| running_fence(machine) != Some(fence);
+    let wait = Request::waiting(WaitRequest::new((id, fence), SIGNAL, 5000, 1), None);
+    let response = scenario.call_leader(wait);
+    // The guard fails some starts, and the wait of an attempt that has ended is rightly rejected.
+    if !scenario.world.leader_machine().is_some_and(has_ended) {
+        response?;
+    }
     for _ in 0..WORKER_FAULTS {
         scenario.world.inject_fault(FaultAction::Worker { seed: scenario.rng.u64(..) });
     }
     scenario.world.schedule_actor_run();
-    scenario.wait_until("the attempt to end", &|machine| running_fence(machine) != Some(fence))?;
+    scenario.wait_until("the attempt to end", &has_ended)?;
     scenario.send_random_requests(REQUESTS / 5, &mut |it| random_request(it, &[id], false))
 }
 
