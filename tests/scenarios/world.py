@@ -39,6 +39,14 @@ def expect(actual: object, expected: object) -> None:
     assert actual == expected, f"expected {expected!r:.300}, got {actual!r:.300}"
 
 
+def try_connect(connection: HTTPConnection) -> bool:
+    try:
+        connection.connect()
+    except ConnectionRefusedError:
+        return False
+    return True
+
+
 class Proxy:
     """A TCP proxy that can break its open connections. New connections always work."""
 
@@ -185,6 +193,8 @@ class World(Cluster):
         """Returns the body of the first node's response, whatever its status."""
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         with contextlib.closing(HTTPConnection(self.addr(1), timeout=DEADLINE_S)) as connection:
+            # `cluster` returns before its nodes listen.
+            until("the first node listens", lambda: try_connect(connection))
             connection.request("GET" if body is None else "POST", path, body, headers)
             return connection.getresponse().read().decode()
 
