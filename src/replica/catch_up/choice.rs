@@ -117,6 +117,13 @@ impl Sizes {
         bytes.is_some_and(|it| is_up_to_date(it, self.segment_bytes))
     }
 
+    /// Returns whether even a short log may find no space. The write would then block all later
+    /// ones, so that the follower could neither vote nor install a small snapshot.
+    pub(super) fn may_short_log_block(&self) -> bool {
+        let sizes = self.missing.zip(self.space).filter(|_| self.is_short());
+        sizes.is_some_and(|(missing, space)| !space.can_store(missing.all_bytes))
+    }
+
     fn transfer_bytes(&self, way: Way) -> u64 {
         match way {
             Way::Log => self.missing.map_or(u64::MAX, |it| it.all_bytes),
@@ -160,6 +167,7 @@ impl Sizes {
         let free_bytes = self.space.map_or(u64::MAX, |it| it.free_bytes);
         match way {
             Way::Log if self.missing.is_none() => false,
+            Way::Log if self.may_short_log_block() => self.is_needed,
             Way::Log => self.is_short() || self.required_bytes(way) <= free_bytes,
             Way::NewestFile | Way::FreshFile => self.file_fits(self.transfer_bytes(way)),
         }
@@ -253,6 +261,23 @@ mod tests {
         assert_eq!(sizes(100, Some(8), None, 0).choose(false), Some(Log));
         assert_ne!(sizes(100, Some(9), None, 31).choose(false), Some(Log));
         assert_eq!(sizes(100, Some(16), None, 32).choose(false), Some(Log));
+    }
+
+    #[test]
+    fn short_log_without_space_goes_only_to_a_needed_follower() {
+        for (lacks, free, unused, has_space) in [
+            (0, 0, 0, true),
+            (1, 0, 0, false),
+            (1, 0, 2, true),
+            (4, 4, 4, true),
+            (4, 4, 3, false),
+            (8, 16, 0, true),
+        ] {
+            let needed = with_unused_log(sizes(100, Some(lacks), None, free), unused);
+            assert_eq!(needed.choose(false), Some(Log), "{needed:?}");
+            let spare = Sizes { is_needed: false, blocks_commits: false, ..needed };
+            assert_eq!(spare.choose(false) == Some(Log), has_space, "{spare:?}");
+        }
     }
 
     #[test]

@@ -12,7 +12,8 @@
 //! | situation | the follower gets |
 //! |---|---|
 //! | its disk is full, and the others are a majority with room | a smaller state, or nothing |
-//! | it lacks at most 8 MiB | the log, so that a cluster of full disks can still purge |
+//! | it lacks at most 8 MiB, and has space for that | the log, so that full disks can still purge |
+//! | it lacks at most 8 MiB, and the quorum has needed it for 2 s | the log |
 //! | its free space or the state's size is not known yet | nothing |
 //! | the log fits, and two transfers have failed | the log |
 //! | the log barely fits, and a snapshot may take less room | the snapshot |
@@ -197,10 +198,16 @@ impl<W> Replica<W> {
             let relief = self.choose_relief(follower.id, sizes).filter(|_| is_current);
             return relief.ok_or(Wait::FullDisk);
         }
-        let lacks_report = !sizes.is_short() && self.is_report_missing(follower.id);
+        // A short log waits for the report only if that delays no write.
+        let exceeds_step =
+            sizes.missing.is_some_and(|it| it.all_bytes > self.log_size_step_bytes());
+        let needs_report = !sizes.is_short() || exceeds_step && !sizes.is_needed;
+        let lacks_report = needs_report && self.is_report_missing(follower.id);
         // The next report may show that the log fits.
         let is_undecided = !sizes.fits(Way::Log) && !sizes.is_log_long() && !is_current;
-        if catch_up.poll_report_wait(lacks_report, self.now) || is_undecided {
+        // A new leader needs every follower until the others have responded.
+        let awaits_others = sizes.is_needed && sizes.may_short_log_block();
+        if catch_up.poll_report_wait(lacks_report || awaits_others, self.now) || is_undecided {
             return Err(Wait::Report);
         }
         let is_applied = self.is_near(self.machine.applied_index(), self.raft.commit_index());

@@ -57,6 +57,12 @@ impl Space {
         self.free_bytes.saturating_add(log.unused_bytes).saturating_sub(kept_bytes)
     }
 
+    /// Returns whether these entries are sure to find space, if they may take the last segment.
+    pub(super) fn can_store(&self, entry_bytes: u64) -> bool {
+        let space_bytes = |log: LogRoom| self.free_bytes.saturating_add(log.unused_bytes);
+        self.log.is_none_or(|log| entry_bytes * WASTE_FACTOR <= space_bytes(log))
+    }
+
     /// Returns the most room that these entries can take.
     pub(super) fn bytes_with_waste(&self, entry_bytes: u64, segment_bytes: u64) -> u64 {
         let bytes_max = entry_bytes * WASTE_FACTOR;

@@ -16,7 +16,7 @@ use crate::wire::message::Request;
 const INFLIGHT_BYTES_MAX: usize = 64 << 10;
 
 /// Each case, with its number of nodes.
-const CASES: [(&str, u64, Case); 16] = [
+const CASES: [(&str, u64, Case); 19] = [
     ("interrupted transfer", 3, CatchUpTrial::run_interrupted_transfer),
     ("repeated outages", 3, transfer_resumes_after_each_outage),
     ("late space", 3, CatchUpTrial::run_late_space),
@@ -33,6 +33,9 @@ const CASES: [(&str, u64, Case); 16] = [
     ("needed later", 3, snapshot_replaces_a_replay_once_it_is_needed),
     ("needed for submits", 3, snapshot_replaces_a_replay_that_submits_wait_for),
     ("failing transfers", 3, log_replaces_failed_transfers),
+    ("no space", 3, short_log_does_not_block_a_full_disk),
+    ("no space, new leader", 3, new_leader_awaits_others_before_blocking_a_disk),
+    ("little space, needed", 3, needed_follower_gets_a_short_log_that_may_not_fit),
 ];
 
 pub(in crate::sim) fn run_every_rule(seed: u64) -> Result<(), Violation> {
@@ -247,7 +250,62 @@ fn log_replaces_failed_transfers(trial: &mut CatchUpTrial) -> Result<(), Violati
     trial.call(&Request::CancelJobs { ids: vec![id] })
 }
 
+/// A leader that sent every short log would block the follower's disk, and with it its votes.
+fn short_log_does_not_block_a_full_disk(trial: &mut CatchUpTrial) -> Result<(), Violation> {
+    trial.miss_short_log_with_free(JOB_BYTES / 2)?;
+    trial.start_small_node();
+    trial.require_no_blocked_write()?;
+    trial.leave_free(trial.small, 100 * JOB_BYTES);
+    trial.wait_until_caught_up()
+}
+
+/// A leader that did not wait would need whichever follower responds first.
+fn new_leader_awaits_others_before_blocking_a_disk(
+    trial: &mut CatchUpTrial,
+) -> Result<(), Violation> {
+    trial.miss_short_log_with_free(JOB_BYTES / 2)?;
+    let (leader, other) = (trial.leader()?, trial.other_follower()?);
+    trial.stop(other, FOREVER_MS);
+    trial.stop(leader, 500);
+    trial.start_small_node();
+    trial.wait_until("a leader is elected", |it| it.world.leader().is_some())?;
+    trial.world.schedule_node_start(other, trial.world.now + 500);
+    trial.require_no_blocked_write()
+}
+
+/// A leader that insisted on room for the largest waste would never commit the purge.
+fn needed_follower_gets_a_short_log_that_may_not_fit(
+    trial: &mut CatchUpTrial,
+) -> Result<(), Violation> {
+    let id = trial.miss_short_log_with_free(6 * JOB_BYTES)?;
+    trial.stop(trial.other_follower()?, FOREVER_MS);
+    trial.start_small_node();
+    trial.purge(vec![id])
+}
+
 impl CatchUpTrial {
+    /// The small node's log has no room for a job, and it misses four jobs. Returns one of them.
+    fn miss_short_log_with_free(&mut self, free_bytes: u64) -> Result<JobId, Violation> {
+        self.choose_small_node()?;
+        // A segment holds 15 jobs.
+        self.submit_backlog(30..31)?;
+        self.run_for(200)?;
+        self.stop(self.small, FOREVER_MS);
+        let disk = &self.world.node_mut(self.small).ok_or("there is no such node")?.disk;
+        let segments = disk.files().into_iter().filter(|(name, _)| name.starts_with("log-"));
+        disk.lose(&segments.max().ok_or("there is no prepared segment")?.0);
+        self.leave_free(self.small, free_bytes);
+        // The last report, which shows ample space, expires.
+        self.run_for(6_000)?;
+        self.submit_backlog(4..5)?.pop().ok_or_else(|| "there is no job".into())
+    }
+
+    fn require_no_blocked_write(&mut self) -> Result<(), Violation> {
+        self.run_for(10_000)?;
+        let small = self.world.replica(self.small).ok_or("the follower is down")?;
+        require(small.raft().pending_write_age_ticks() == 0, "no write waits for space")
+    }
+
     fn stop_small_node_with_free(&mut self, jobs: u64) -> Result<(), Violation> {
         self.choose_small_node()?;
         self.fill_small_disk(jobs * JOB_BYTES..jobs * JOB_BYTES + 1)?;
