@@ -44,7 +44,7 @@ const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
 
 /// With fewer than [`TIGHT_SEGMENTS`] free, a batch has at most this fraction of a segment: 1 MiB.
 /// A batch that does not fit into a segment wastes the rest of that segment.
-const SMALL_BATCH_DIVISOR: u64 = 16;
+pub(in crate::replica) const SMALL_BATCH_DIVISOR: u64 = 16;
 
 /// A node expects more space for this long after it last gained some or began to delete files.
 const RECLAIM_TICKS: u64 = 2_000 / TICK_MS;

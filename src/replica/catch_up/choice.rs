@@ -1,6 +1,7 @@
 //! Chooses between the log and a snapshot for one follower, from sizes alone.
 
 use crate::replica::capacity::disk::received_snapshot_fits;
+use crate::replica::catch_up::SIZE_STEP_DIVISOR;
 use crate::replica::catch_up::room::{Space, WASTE_FACTOR, is_up_to_date};
 
 /// A snapshot must save at least this fraction of a segment, 4 MiB. It costs a write and an
@@ -110,18 +111,25 @@ impl Sizes {
         2 * bytes > 3 * self.state_bytes + self.segment_bytes / SAVING_DIVISOR
     }
 
-    /// Returns whether the catch-up is too short to depend on the follower's free space.
+    /// Returns whether the catch-up is so short that it may take the follower's last segment.
     pub(super) fn is_short(&self) -> bool {
         let file_bytes = self.newest.map(|it| it.bytes_with_log);
         let bytes = self.missing.map(|it| it.all_bytes).or(file_bytes);
         bytes.is_some_and(|it| is_up_to_date(it, self.segment_bytes))
     }
 
+    /// Returns whether the follower lacks more than the error of the log's sizes.
+    pub(super) fn is_log_measurable(&self) -> bool {
+        self.missing.is_some_and(|it| it.all_bytes > self.segment_bytes / SIZE_STEP_DIVISOR)
+    }
+
     /// Returns whether even a short log may find no space. The write would then block all later
     /// ones, so that the follower could neither vote nor install a small snapshot.
     pub(super) fn may_short_log_block(&self) -> bool {
-        let sizes = self.missing.zip(self.space).filter(|_| self.is_short());
-        sizes.is_some_and(|(missing, space)| !space.can_store(missing.all_bytes))
+        let Some((missing, space)) = self.missing.zip(self.space) else { return false };
+        self.is_short()
+            && self.is_log_measurable()
+            && !space.can_store(missing.all_bytes, self.segment_bytes)
     }
 
     fn transfer_bytes(&self, way: Way) -> u64 {
@@ -267,11 +275,11 @@ mod tests {
     fn short_log_without_space_goes_only_to_a_needed_follower() {
         for (lacks, free, unused, has_space) in [
             (0, 0, 0, true),
-            (1, 0, 0, false),
+            (1, 0, 1, false),
             (1, 0, 2, true),
-            (4, 4, 4, true),
-            (4, 4, 3, false),
-            (8, 16, 0, true),
+            (6, 4, 2, false),
+            (6, 4, 3, true),
+            (8, 9, 0, true),
         ] {
             let needed = with_unused_log(sizes(100, Some(lacks), None, free), unused);
             assert_eq!(needed.choose(false), Some(Log), "{needed:?}");

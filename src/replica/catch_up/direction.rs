@@ -31,6 +31,7 @@ pub(super) enum Direction {
 pub(super) enum Wait {
     FullDisk,
     Report,
+    OtherVoters,
     UnappliedEntries,
     Room,
     File,
@@ -61,6 +62,7 @@ impl fmt::Display for Wait {
         f.write_str(match self {
             Self::FullDisk => "its disk is full, and the others form a majority",
             Self::Report => "it has not reported its current free space",
+            Self::OtherVoters => "its disk is full, and the other voters may still respond",
             Self::UnappliedEntries => "the size of the state depends on unapplied entries",
             Self::Room => "it has no room to catch up",
             Self::File => "this node has no snapshot for it",

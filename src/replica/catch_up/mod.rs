@@ -12,8 +12,9 @@
 //! | situation | the follower gets |
 //! |---|---|
 //! | its disk is full, and the others are a majority with room | a smaller state, or nothing |
-//! | it lacks at most 8 MiB, and has space for that | the log, so that full disks can still purge |
-//! | it lacks at most 8 MiB, and the quorum has needed it for 2 s | the log |
+//! | it lacks at most 256 KiB | the log |
+//! | it lacks at most 8 MiB, and has that much space | the log, so that full disks can purge |
+//! | it lacks at most 8 MiB, and is needed | the log, once a new leader has waited for the others |
 //! | its free space or the state's size is not known yet | nothing |
 //! | the log fits, and two transfers have failed | the log |
 //! | the log barely fits, and a snapshot may take less room | the snapshot |
@@ -199,16 +200,15 @@ impl<W> Replica<W> {
             return relief.ok_or(Wait::FullDisk);
         }
         // A short log waits for the report only if that delays no write.
-        let exceeds_step =
-            sizes.missing.is_some_and(|it| it.all_bytes > self.log_size_step_bytes());
-        let needs_report = !sizes.is_short() || exceeds_step && !sizes.is_needed;
+        let needs_report = !sizes.is_short() || sizes.is_log_measurable() && !sizes.is_needed;
         let lacks_report = needs_report && self.is_report_missing(follower.id);
         // The next report may show that the log fits.
         let is_undecided = !sizes.fits(Way::Log) && !sizes.is_log_long() && !is_current;
         // A new leader needs every follower until the others have responded.
-        let awaits_others = sizes.is_needed && sizes.may_short_log_block();
+        let awaits_others =
+            sizes.is_needed && sizes.may_short_log_block() && self.has_unheard_voter();
         if catch_up.poll_report_wait(lacks_report || awaits_others, self.now) || is_undecided {
-            return Err(Wait::Report);
+            return Err(if awaits_others { Wait::OtherVoters } else { Wait::Report });
         }
         let is_applied = self.is_near(self.machine.applied_index(), self.raft.commit_index());
         if !sizes.is_short() && !is_applied {
@@ -236,6 +236,10 @@ impl<W> Replica<W> {
         let sizes =
             Sizes { newest: sizes.newest.filter(|it| relieves(it.bytes_with_log)), ..sizes };
         sizes.choose_file().filter(|way| relieves(self.machine.bytes()) && sizes.fits(*way))
+    }
+
+    fn has_unheard_voter(&self) -> bool {
+        self.raft.configuration().voters.iter().any(|it| !self.raft.has_acknowledged_entries(it.id))
     }
 
     fn is_report_missing(&self, id: NodeId) -> bool {

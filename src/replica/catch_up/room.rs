@@ -1,7 +1,7 @@
 //! How many entries a follower can store, judging by its last report.
 
 use crate::raft::UNLIMITED;
-use crate::replica::capacity::disk::TIGHT_SEGMENTS;
+use crate::replica::capacity::disk::{SMALL_BATCH_DIVISOR, TIGHT_SEGMENTS};
 use crate::replica::catch_up::log_sizes::LogSizes;
 use crate::replica::health::Report;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -57,10 +57,12 @@ impl Space {
         self.free_bytes.saturating_add(log.unused_bytes).saturating_sub(kept_bytes)
     }
 
-    /// Returns whether these entries are sure to find space, if they may take the last segment.
-    pub(super) fn can_store(&self, entry_bytes: u64) -> bool {
-        let space_bytes = |log: LogRoom| self.free_bytes.saturating_add(log.unused_bytes);
-        self.log.is_none_or(|log| entry_bytes * WASTE_FACTOR <= space_bytes(log))
+    /// Returns whether these entries find space if they may take the last segment. The unused end
+    /// of the current log file may be too short for their first batch.
+    pub(super) fn can_store(&self, entry_bytes: u64, segment_bytes: u64) -> bool {
+        let end_bytes = entry_bytes.min(segment_bytes / SMALL_BATCH_DIVISOR);
+        let bytes = self.bytes_with_waste(entry_bytes, segment_bytes).max(entry_bytes + end_bytes);
+        self.log.is_none_or(|log| bytes <= self.free_bytes.saturating_add(log.unused_bytes))
     }
 
     /// Returns the most room that these entries can take.

@@ -263,21 +263,22 @@ fn short_log_does_not_block_a_full_disk(trial: &mut CatchUpTrial) -> Result<(), 
 fn new_leader_awaits_others_before_blocking_a_disk(
     trial: &mut CatchUpTrial,
 ) -> Result<(), Violation> {
-    trial.miss_short_log_with_free(JOB_BYTES / 2)?;
+    let id = trial.miss_short_log_with_free(JOB_BYTES / 2)?;
     let (leader, other) = (trial.leader()?, trial.other_follower()?);
     trial.stop(other, FOREVER_MS);
     trial.stop(leader, 500);
     trial.start_small_node();
     trial.wait_until("a leader is elected", |it| it.world.leader().is_some())?;
     trial.world.schedule_node_start(other, trial.world.now + 500);
-    trial.require_no_blocked_write()
+    trial.require_no_blocked_write()?;
+    trial.purge(vec![id])
 }
 
 /// A leader that insisted on room for the largest waste would never commit the purge.
 fn needed_follower_gets_a_short_log_that_may_not_fit(
     trial: &mut CatchUpTrial,
 ) -> Result<(), Violation> {
-    let id = trial.miss_short_log_with_free(6 * JOB_BYTES)?;
+    let id = trial.miss_short_log_with_free(JOB_BYTES * 9 / 2)?;
     trial.stop(trial.other_follower()?, FOREVER_MS);
     trial.start_small_node();
     trial.purge(vec![id])
