@@ -73,6 +73,8 @@ class Actions:
         self.is_slow_running.set()
         self.hold()
         if self.has("fail"):
+            while not self.job.waiting_for:  # The handler would discard an earlier error.
+                time.sleep(0.02)
             raise raftq.Final("slow failed")
 
     @contextlib.contextmanager

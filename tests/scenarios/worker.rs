@@ -302,14 +302,22 @@ impl Waits {
 
     async fn need_beside_step(&self, job: &Context, label: &str) -> Result<String, Failure> {
         let (not_started, started) = futures::channel::oneshot::channel::<()>();
+        let (not_suspended, suspended) = futures::channel::oneshot::channel::<()>();
         let slow = job.step("slow", || async move {
             drop(not_started);
             self.hold().await?;
-            if self.has_file("fail") { Err(Failure::final_("slow failed")) } else { Ok(()) }
+            if !self.has_file("fail") {
+                return Ok(());
+            }
+            // The handler would discard an earlier error.
+            let (Ok(()) | Err(_)) = suspended.await;
+            Err(Failure::final_("slow failed"))
         });
         let need = async {
             let (Ok(()) | Err(_)) = started.await;
-            self.need(job, label).await
+            let value = self.need(job, label).await;
+            drop(not_suspended);
+            value
         };
         let (slow, value) = tokio::join!(slow, need);
         value.and_then(|value| slow.map(|()| value))
