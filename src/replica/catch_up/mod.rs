@@ -199,7 +199,7 @@ impl<W> Replica<W> {
             let relief = self.choose_relief(follower.id, sizes).filter(|_| is_current);
             return relief.ok_or(Wait::FullDisk);
         }
-        // A short log waits for the report only if that delays no write.
+        // A short log waits for the report only while the other voters seem to form a majority.
         let needs_report = !sizes.is_short() || sizes.is_log_measurable() && !sizes.is_needed;
         let lacks_report = needs_report && self.is_report_missing(follower.id);
         // The next report may show that the log fits.
