@@ -68,8 +68,9 @@
 //! and results (`Task`, `Job::json`, `Client::submit_fan_in`) to the feature `client`.
 //! `docs/rust.md` shows a complete application.
 //!
-//! This documentation shows the supported API. `docs/design.md` describes the hidden modules, and
-//! `docs/contributing.md` states the compatibility rules for both.
+//! This documentation shows the supported API. The hidden modules are public only because the
+//! binary and the tests import them. They change freely in any release, so do not use them.
+//! `docs/design.md` describes them.
 
 #![cfg_attr(
     not(feature = "server"),
@@ -133,14 +134,10 @@ pub mod wire;
 pub mod worker;
 
 mod collections;
-mod compat;
 #[cfg(test)]
 mod mutations;
 mod phrases;
 mod tasks;
-
-#[doc(hidden)]
-pub use crate::compat::root::*;
 
 #[doc(inline)]
 pub use crate::{
@@ -156,7 +153,6 @@ pub use crate::{
     client::worker::failure::Failure,
     client::worker::test_attempt::TestAttempt,
     client::worker_protocol::{StopReason, StopReport},
-    compat::reason::{Explanation, Reason},
     jobs::checkpoints::{Checkpoint, CheckpointKind},
     jobs::cron::{CronOrigin, CronOutcome, CronView, Missed},
     jobs::dependencies::inputs::Input,
@@ -168,6 +164,7 @@ pub use crate::{
     jobs::lease::{Lease, LeaseView},
     jobs::metadata::Metadata,
     jobs::options::{Options, UniqueUntil},
+    jobs::reason::{Explanation, Reason},
     types::{
         CronName, Fence, GroupName, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
     },

@@ -13,5 +13,3 @@ pub mod purging;
 pub mod stop;
 pub mod submits;
 pub(crate) mod workloads;
-
-pub use crate::compat::bench::*;

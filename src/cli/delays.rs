@@ -28,7 +28,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
         Example:\n  \
         raftq retry-after 30s --hold-group; exit 1")]
 #[non_exhaustive]
-pub struct RetryAfterArgs {
+pub(crate) struct RetryAfterArgs {
     /// The delay, such as 30s or 2h; at most 30d.
     #[arg(value_name = "DUR", allow_hyphen_values = true)]
     delay: Pause,
@@ -46,7 +46,7 @@ pub struct RetryAfterArgs {
         Prints one line per job, in the order given. Exit codes: 1 if a job is not pending, 3 if a \
         job does not exist, 6 if the outcome is unknown.")]
 #[non_exhaustive]
-pub struct RunNowArgs {
+pub(crate) struct RunNowArgs {
     /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
     /// output of `raftq list`.
     #[arg(value_name = "ID", required = true)]

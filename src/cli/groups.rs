@@ -27,7 +27,7 @@ use crate::wire::message::{Reply, Request};
         named on stderr, and in `queue list --json`."
 )]
 #[non_exhaustive]
-pub struct GroupsArgs {
+pub(crate) struct GroupsArgs {
     /// The queue.
     #[arg(value_name = "Q")]
     queue: QueueName,

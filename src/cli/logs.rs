@@ -1,6 +1,5 @@
 //! The `logs` subcommand: prints a job's output during and after its run.
 
-pub use crate::compat::cli_logs::*;
 use std::time::Duration;
 
 use clap::Args;

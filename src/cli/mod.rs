@@ -56,8 +56,6 @@ pub mod worker;
 pub mod workers;
 pub(crate) mod workflows;
 
-pub use crate::compat::cli::*;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -124,9 +122,9 @@ use crate::worker::user::User;
 #[command(arg_required_else_help = true, propagate_version = false, subcommand_required = true)]
 // `run::fast_parse_run_or_submit` must repeat any parsing attribute of this type, or of `Submit` or
 // `Run`.
-pub(crate) struct CommandLine {
+pub struct CommandLine {
     #[command(flatten)]
-    global: GlobalArgs,
+    pub global: GlobalArgs,
 
     #[command(subcommand)]
     verb: MainCommand,

@@ -1,6 +1,5 @@
 //! The `progress` and `result` subcommands.
 
-pub use crate::compat::cli_result::*;
 use clap::Args;
 
 use crate::cli::arrays::advice;

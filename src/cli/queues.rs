@@ -1,6 +1,5 @@
 //! The `queue` subcommand: lists queues and changes their rules.
 
-pub use crate::compat::cli_queues::*;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -511,6 +510,7 @@ fn describe_remaining_jobs(view: &QueueView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::queue_rules::{limit, rate};
 
     #[test]
     fn limit_and_rate_parsers_accept_only_valid_values() {

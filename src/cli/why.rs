@@ -1,6 +1,5 @@
 //! The `why` subcommand: explains a job's status, one sentence per reason.
 
-pub use crate::compat::cli_why::*;
 use clap::Args;
 
 use crate::cli::support::exit::{Exit, Outcome};

@@ -34,7 +34,7 @@ use crate::types::JobId;
     raftq workflow retry ID     run the failed and cancelled jobs again\n  \
     raftq workflow cancel ID    cancel the unfinished jobs")]
 #[non_exhaustive]
-pub struct WorkflowArgs {
+pub(crate) struct WorkflowArgs {
     #[command(subcommand)]
     verb: WorkflowVerb,
 }

@@ -265,8 +265,7 @@ impl Client {
     pub fn builder() -> Builder {
         Builder {
             seeds: Vec::new(),
-            // The suffix tells nodes that this client can read maps with more than 64 entries.
-            agent: concat!("raftq client/", env!("CARGO_PKG_VERSION"), " (level 7)").into(),
+            agent: concat!("raftq client/", env!("CARGO_PKG_VERSION")).into(),
             connect_timeout: CONNECT_TIMEOUT,
             request_timeout: REQUEST_TIMEOUT,
             seed: None,

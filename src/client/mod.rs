@@ -41,5 +41,3 @@ pub(crate) mod wait;
 pub mod watch;
 pub mod worker;
 pub mod worker_protocol;
-
-pub use crate::compat::client::*;

@@ -27,5 +27,3 @@ pub mod times;
 pub mod values;
 pub mod variable;
 pub mod why;
-
-pub use crate::compat::format::*;

@@ -9,8 +9,6 @@ use crate::format::number::{EXACT_MAX, Number};
 use crate::jobs::job::Status;
 use crate::jobs::reason::{DetailedExplanation, JobReason, ReasonKeys, roughly};
 
-pub use crate::compat::server::lines;
-
 /// The reasons why a job has its status, most important first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Why")]

@@ -31,5 +31,3 @@ pub mod terminal;
 pub mod text_search;
 #[cfg(feature = "server")]
 pub mod token_format;
-
-pub use crate::compat::jobs::*;

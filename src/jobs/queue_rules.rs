@@ -5,8 +5,6 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::duration;
 use crate::jobs::options::DURATION_MS_MAX;
 
-pub use crate::compat::jobs_queue_rules::*;
-
 /// The highest concurrency limit.
 pub const LIMIT_MAX: u32 = 1 << 24;
 

@@ -392,6 +392,7 @@ async fn admit_caller(
     reserved: bool,
 ) -> Result<AcceptedCaller, Reject> {
     let hello = Hello::from_frame(frame).map_err(|error| Reject::from(&error))?;
+    handshake::check_client_release(&hello)?;
     let token = hello.token.clone();
     let pass = match &hello.peer {
         None => {

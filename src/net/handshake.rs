@@ -55,6 +55,20 @@ pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Re
     check_hello(hello, config, view).map_err(|reject| Reject { log, ..reject })
 }
 
+/// Rejects the command line and the Rust library of release 0.1.0. Both fail to decode a list in
+/// which any job has more than 64 variables. The command line also takes an awaited job that did
+/// not fit in the response for an error.
+pub(super) fn check_client_release(hello: &Hello) -> Result<(), Reject> {
+    const AGENTS: [&str; 2] = ["raftq cli/0.1.0", "raftq client/0.1.0"];
+    if !AGENTS.contains(&hello.agent.as_str()) {
+        return Ok(());
+    }
+    Err(precondition_error(format!(
+        "this client is raftq 0.1.0, which cannot read the responses of raftq {}: upgrade the client",
+        env!("CARGO_PKG_VERSION")
+    )))
+}
+
 /// Returns the caller's retirement record, if the caller has left this cluster. The record must
 /// match the caller's directory, or the caller must report this cluster's id.
 fn caller_removal_record<'a>(

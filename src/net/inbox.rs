@@ -1,6 +1,5 @@
 //! The bounded, prioritized channels ("lanes") from the sessions to the Raft thread.
 
-pub use crate::compat::net_inbox::*;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -340,7 +339,6 @@ pub struct Inbox {
     has_new_link: Arc<AtomicBool>,
     notifier: Notifier,
     pending: Arc<AtomicUsize>,
-    pub(crate) inline: Arc<OnceLock<Box<dyn InlineRunner>>>,
 }
 
 /// The Raft thread's ends of the lanes.
@@ -434,7 +432,6 @@ pub fn lanes() -> (Inbox, Outlets) {
             has_new_link: Arc::default(),
             notifier: notifier.clone(),
             pending: Arc::default(),
-            inline: Arc::default(),
         },
         Outlets {
             events: events_out,
@@ -487,11 +484,7 @@ impl Inbox {
     /// Enqueues a peer's message. Returns `false` and drops the message if the lane is full.
     #[must_use]
     pub fn peer_message(&self, from: NodeId, dir: DirId, message: PeerMessage) -> bool {
-        self.enqueue_peer_event(PeerEvent::Message { from, dir, message })
-    }
-
-    pub(crate) fn enqueue_peer_event(&self, event: PeerEvent) -> bool {
-        self.send_and_wake(&self.peers, event)
+        self.send_and_wake(&self.peers, PeerEvent::Message { from, dir, message })
     }
 
     /// Enqueues an event, and returns whether there was room. Links produce few events, so the lane

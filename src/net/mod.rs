@@ -33,5 +33,3 @@ pub mod shared;
 pub(crate) mod stalls;
 pub mod text;
 pub mod tls;
-
-pub use crate::compat::net::*;

@@ -18,5 +18,3 @@ mod repair;
 pub(crate) mod snapshots;
 pub(crate) mod systemd;
 pub(crate) mod worker_host;
-
-pub use crate::compat::node::*;

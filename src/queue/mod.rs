@@ -85,5 +85,3 @@ pub(crate) mod task_counts;
 mod tests;
 pub mod tokens;
 mod wait_counts;
-
-pub use crate::compat::queue::*;

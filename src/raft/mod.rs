@@ -111,5 +111,3 @@ pub(crate) use catch_up::{Follower, PAUSED, Stage, UNLIMITED};
 pub(crate) use flow::{METERED_TICKS, RateMeter};
 #[cfg(feature = "server")]
 pub(crate) use progress::ReceiveReport;
-
-pub use crate::compat::raft::*;

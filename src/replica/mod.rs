@@ -102,5 +102,3 @@ pub(crate) mod task_rates;
 pub(crate) mod task_totals;
 pub mod view;
 pub mod waiters;
-
-pub use crate::compat::replica::*;

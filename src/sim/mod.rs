@@ -24,5 +24,3 @@ mod submitter;
 pub(crate) mod trials;
 pub mod violation;
 pub mod world;
-
-pub use crate::compat::sim::*;

@@ -98,5 +98,3 @@ pub(crate) mod permissions;
 pub mod recover;
 pub mod snapshot;
 pub mod threads;
-
-pub use crate::compat::storage::*;

@@ -25,5 +25,3 @@ pub mod stream;
 pub mod tls;
 #[cfg(all(feature = "server", feature = "tls"))]
 mod verification;
-
-pub use crate::compat::transport::*;

@@ -18,5 +18,3 @@ pub mod request;
 pub mod response;
 pub mod site;
 pub mod state;
-
-pub use crate::compat::web::*;

@@ -24,6 +24,7 @@ pub mod message;
 pub mod named;
 pub mod output;
 pub mod peer;
+mod plain_forms;
 pub mod positional;
 pub mod reads;
 pub mod reasons;
@@ -31,5 +32,3 @@ pub mod refusal;
 pub mod reply;
 pub mod request;
 pub mod rights;
-
-pub use crate::compat::wire::*;

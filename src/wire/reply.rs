@@ -784,13 +784,6 @@ fn wait_response_bytes_max(count: usize) -> usize {
     LIST_BYTES_MAX.saturating_sub(count * 2 * ITEM_OVERHEAD_BYTES)
 }
 
-/// Returns by how many bytes these results of a wait can grow and still fit in one response.
-#[cfg(feature = "server")]
-pub(crate) fn wait_response_bytes_remaining(results: &[Result<JobView, Refusal>]) -> usize {
-    let used: usize = results.iter().flatten().map(job_bytes_max).sum();
-    wait_response_bytes_max(results.len()).saturating_sub(used)
-}
-
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
 fn fit_wait_results_in_response(
     results: &[Result<JobView, Refusal>],

@@ -389,7 +389,7 @@ mod tests {
             clean: false,
             body: Body::Command(vec!["true".into()]),
         };
-        let frame = encode_frame(&Start::of(assignment, None).unwrap()).unwrap();
+        let frame = encode_frame(&Start::for_attempt(assignment.into(), None).unwrap()).unwrap();
         let start: Start = read_frame(&mut frame.as_slice()).unwrap().unwrap();
         assert_eq!(start.setup.env.len(), ENV_COUNT_MAX);
         assert_eq!(start.variables["RAFTQ_META_TASK"], "charge");

@@ -72,5 +72,3 @@ pub mod supervisor;
 mod system_tool;
 pub mod user;
 pub(crate) mod working_directory;
-
-pub use crate::compat::worker::*;

@@ -1,6 +1,5 @@
 //! Runs a command worker: one task that executes its supervisor's actions.
 
-pub use crate::compat::worker_runner::*;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -17,6 +16,7 @@ use rustix::process::{getpid, set_child_subreaper};
 
 use crate::client::clock;
 use crate::client::error::Error;
+use crate::client::worker_protocol::StopReport;
 use crate::client::worker_protocol::{JobSource, ProtocolConfig, RunnerKind, Timing};
 use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;

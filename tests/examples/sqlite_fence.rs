@@ -17,10 +17,8 @@ use std::thread;
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use raftq::client::blocking::{Client, run_worker};
-use raftq::client::worker::Worker;
-use raftq::client::worker::context::Context;
-use raftq::client::worker_protocol::StopReport;
+use raftq::blocking::{Client, run_worker};
+use raftq::{Context, StopReport, Worker};
 use rusqlite::{Connection, params};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;

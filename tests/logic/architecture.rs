@@ -17,7 +17,7 @@ const LAYERS: [&[&str]; 11] = [
     &["web"],
     &["node", "sim", "bench"],
     &["cli"],
-    &["main", "lib", "compat"],
+    &["main", "lib"],
 ];
 
 /// The imports that are allowed within a layer.
@@ -33,26 +33,6 @@ const SAME_LAYER: [(&str, &str); 6] = [
 /// The modules that the simulator runs unchanged.
 const DETERMINISTIC: [&str; 9] =
     ["types", "collections", "phrases", "msgpack", "raft", "jobs", "queue", "wire", "replica"];
-
-/// The conversions that those modules call.
-const DETERMINISTIC_COMPAT: [&str; 3] =
-    ["compat/assignment.rs", "compat/messages.rs", "compat/reason.rs"];
-
-/// Text that shows a detour around a released type, and the files outside `compat` that need it.
-const DETOURS: [(&str, &[&str]); 3] = [
-    ("Reason::Other", &[]),
-    (".details()", &["wire/reply.rs", "sim/"]),
-    // `config` lists the values of all flags, and clap's traits name the type.
-    (
-        "&ArgMatches",
-        &[
-            "cli/config/",
-            "cli/submit/placement.rs",
-            "cli/support/added_args.rs",
-            "cli/worker/commands.rs",
-        ],
-    ),
-];
 
 /// Clocks, threads, sockets, files, random sources, and maps with a random order.
 const NONDETERMINISTIC: [&str; 16] = [
@@ -165,8 +145,7 @@ fn modules_import_only_from_lower_layers() {
         sources().iter().filter(|source| source.module != "lib" && !source.is_queue_test())
     {
         let own = layer(&source.module).unwrap_or_else(|| panic!("{} has no layer", source.module));
-        let lines = source.code().filter(|(_, line)| !line.starts_with("pub use crate::compat::"));
-        for (location, line) in lines {
+        for (location, line) in source.code() {
             for module in modules_named(line).into_iter().filter(|it| *it != source.module) {
                 let is_allowed = layer(module).is_some_and(|other| other < own)
                     || SAME_LAYER.contains(&(source.module.as_str(), module));
@@ -218,7 +197,7 @@ fn imports_resolve_to_files_including_grouped_use_statements() {
 #[test]
 fn files_have_no_import_cycles() {
     let mut sources = sources();
-    sources.retain(|it| it.module != "compat" && !MAY_HAVE_CYCLES.contains(&it.module.as_str()));
+    sources.retain(|it| !MAY_HAVE_CYCLES.contains(&it.module.as_str()));
     let files: BTreeSet<&Path> = sources.iter().map(|it| it.path.as_path()).collect();
     let mut imports: BTreeMap<&Path, BTreeSet<PathBuf>> =
         sources.iter().map(|it| (it.path.as_path(), imported_files(it, &files))).collect();
@@ -241,21 +220,9 @@ fn files_have_no_import_cycles() {
 #[test]
 fn deterministic_modules_use_no_clock_io_or_randomness() {
     let uses = uses_of(&NONDETERMINISTIC, |it| {
-        let is_conversion = DETERMINISTIC_COMPAT.iter().any(|path| it.path == Path::new(path));
-        is_conversion || DETERMINISTIC.contains(&&*it.module) && !it.is_queue_test()
+        DETERMINISTIC.contains(&&*it.module) && !it.is_queue_test()
     });
     assert_none(uses, "the simulator must be able to repeat a history");
-}
-
-#[test]
-fn released_api_types_are_used_only_through_the_compat_module() {
-    for (text, exempt) in DETOURS {
-        let uses = uses_of(&[text], |it| {
-            let is_exempt = exempt.iter().any(|path| it.path.starts_with(path));
-            it.module != "compat" && !it.is_queue_test() && !is_exempt
-        });
-        assert_none(uses, "use the private type, and convert it in `compat`");
-    }
 }
 
 #[test]

@@ -3,8 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use clap::Parser;
-use raftq::cli::{Cli, Verb, node};
+use raftq::cli::node;
 use raftq::jobs::command::Limits;
 use raftq::jobs::job::{Body, NewJob};
 use raftq::jobs::options::Options;
@@ -140,8 +139,7 @@ fn loading_state_too_large_for_memory_reports_the_amount_needed() {
 
 #[test]
 fn raft_buffers_shrink_with_the_memory_limit() {
-    let cli = Cli::try_parse_from("raftq node --listen h:1 --data d".split(' ')).unwrap();
-    let Verb::Node(args) = cli.verb else { panic!("{:?}", cli.verb) };
+    let args = crate::cli_parsing::subcommand_args("raftq node --listen h:1 --data d");
     let mut raft = RaftConfig::new(NodeId(1));
     fit(64 * MIB, &mut node::config(args), &mut raft);
     // The debug text lists every field, including any that is added later.

@@ -34,7 +34,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     // Only rewords advice for people.
     ("cli/worker/commands.rs", "\"the worker\""),
     // Not messages: user agents, markers, keys, a line of /proc, and the patterns for secrets.
-    ("compat/old_clients.rs", "AGENT"),
+    ("net/handshake.rs", "AGENT"),
     ("sim/cluster/operator.rs", "node.down_reason"),
     ("worker/guard/process_mark.rs", "LIMIT"),
     ("_core/_selftest.py", "hex of bytes"),

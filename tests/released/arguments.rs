@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Arg, ArgAction, Command, CommandFactory};
-use raftq::cli::args::Cli;
+use raftq::cli::CommandLine;
 
 use crate::support::binary::raftq_binary;
 use crate::support::harness::Cluster;
@@ -60,7 +60,7 @@ fn properties(arg: &Arg) -> BTreeSet<String> {
 
 /// Returns the grammar of the current command line.
 pub(crate) fn grammar() -> Grammar {
-    let mut cli = Cli::command().disable_help_subcommand(true);
+    let mut cli = CommandLine::command().disable_help_subcommand(true);
     cli.build();
     let mut grammar = Grammar::new();
     describe(&cli, "raftq", &mut grammar);

@@ -16,7 +16,6 @@ mod arguments;
 mod directory;
 mod frames;
 mod logs;
-mod paths;
 mod stored;
 mod table;
 mod values;

@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftq::jobs::after::{AfterFailed, JobIds};
 use raftq::jobs::command::{
     AddCron, Command, CronFire, Limits, Pair, Registration, Release, Stamped, StatusUpdate,
 };
 use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
+use raftq::jobs::dependencies::{AfterFailed, JobIds};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
-use raftq::jobs::layout::Layout;
 use raftq::jobs::options::{Options, Tags};
-use raftq::jobs::rules::{QueueChange, Rate, Retain};
+use raftq::jobs::output_layout::Layout;
+use raftq::jobs::queue_rules::{QueueChange, Rate, Retain};
 use raftq::raft::configuration;
 use raftq::raft::message::{Configuration, Entry, EntryKind, HardState, SnapshotMeta, Voter};
 use raftq::storage::format::{Item, Place};

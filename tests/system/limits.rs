@@ -17,7 +17,6 @@ use raftq::jobs::queue_rules::{QueueChange, Rate};
 use raftq::types::{
     CronName, Fence, Incarnation, JobId, Level, QueueName, Tag, UniqueKey, WorkerId,
 };
-use raftq::wire::hello::Hello;
 use raftq::wire::message::{Code, Filter, Reply, Request};
 use serde_json::{Value, json};
 
@@ -450,7 +449,7 @@ fn every_limit_is_accepted_at_its_value_and_rejected_above() {
 }
 
 #[test]
-fn command_gets_128_env_variables_and_old_clients_see_a_truncated_list() {
+fn command_gets_128_env_variables_and_clients_see_all_of_them() {
     let cluster = Cluster::start("many variables", 1, &[]);
     let flags = env_flags(&variables(128));
     let flags: Vec<&str> = flags.split(' ').collect();
@@ -467,57 +466,33 @@ fn command_gets_128_env_variables_and_old_clients_see_a_truncated_list() {
     assert_eq!(cluster.json(&["cron", "show", "wide"])["options"]["env"], all);
 
     let id = id.parse().unwrap();
-    for (agent, count) in [("raftq cli/0.1.0", 64), ("raftq client/0.1.0", 64), ("mine/1", 128)] {
-        let mut client = Client::greeting(cluster.addr(1).parse().unwrap(), &Hello::client(agent));
-        client.read_greeting();
-        let list = Request::ListJobs(Box::new(Filter { limit: 1, ..Filter::default() }));
-        for request in
-            [Request::GetJob { id }, Request::WaitJobs { ids: vec![id], wait_ms: 0 }, list]
-        {
-            let job = match ask(&mut client, &request) {
-                Reply::Job(job) => *job,
-                Reply::Waited(mut jobs) => jobs.remove(0).unwrap(),
-                Reply::Jobs { mut jobs, .. } => jobs.remove(0),
-                other => panic!("{other:?}"),
-            };
-            let env = &job.options.as_ref().unwrap().setup.as_ref().unwrap().env;
-            assert_eq!((env.len(), env.contains_key("RAFTQ_ENV_OMITTED")), (count, count == 64));
-        }
+    let mut client = Client::connect(cluster.addr(1).parse().unwrap());
+    let list = Request::ListJobs(Box::new(Filter { limit: 1, ..Filter::default() }));
+    for request in [Request::GetJob { id }, Request::WaitJobs { ids: vec![id], wait_ms: 0 }, list] {
+        let job = match ask(&mut client, &request) {
+            Reply::Job(job) => *job,
+            Reply::Waited(mut jobs) => jobs.remove(0).unwrap(),
+            Reply::Jobs { mut jobs, .. } => jobs.remove(0),
+            other => panic!("{other:?}"),
+        };
+        let env = &job.options.as_ref().unwrap().setup.as_ref().unwrap().env;
+        assert_eq!(env.len(), 128);
     }
 }
 
 #[test]
-fn old_cli_gets_every_awaited_job_with_oversized_output_marked_omitted() {
+fn awaited_job_that_does_not_fit_in_the_response_is_deferred() {
     let cluster = Cluster::start("large results", 1, &[]);
-    // The large outputs take 3 MiB at most, and leave the rest of the frame to the small ones.
-    let submit = |bytes: usize, count: usize| {
-        let command = ["head", "-c", &bytes.to_string(), "/dev/zero"];
-        let id = cluster.ok(&[&["submit", "--keep-output", "1MiB", "--"], &command[..]].concat());
-        cluster.ok(&["wait", id.trim()]);
-        vec![id.trim().parse::<JobId>().unwrap(); count]
-    };
-    let (large, small) = (submit(1 << 20, 4), submit(16_384, 100));
-    let wait = |agent: &str, ids: Vec<JobId>| {
-        let mut client = Client::greeting(cluster.addr(1).parse().unwrap(), &Hello::client(agent));
-        client.read_greeting();
-        let reply = ask(&mut client, &Request::WaitJobs { ids, wait_ms: 0 });
-        let Reply::Waited(jobs) = reply else { panic!("{reply:?}") };
-        jobs
-    };
-    for (ids, whole) in [(large.clone(), 3), ([large.clone(), small].concat(), 2)] {
-        for (at, job) in wait("raftq cli/0.1.0", ids).into_iter().enumerate() {
-            let job = job.unwrap();
-            let is_omitted = (whole..4).contains(&at);
-            assert_eq!((job.output_cut, job.is_stdout_cut()), (is_omitted, is_omitted), "{at}");
-            if is_omitted {
-                assert!(job.stdout().is_empty() && job.output.starts_with(b"[raftq: output too"));
-            } else {
-                assert_eq!(job.stdout().len(), if at < 4 { 1 << 20 } else { 16_384 });
-            }
-        }
-    }
-    let deferred = wait("raftq client/0.1.0", large).pop().unwrap().unwrap_err();
-    assert_eq!(deferred.code, Code::ResourceExhausted, "a library requests the job again");
+    let command = ["head", "-c", "1048576", "/dev/zero"];
+    let id = cluster.ok(&[&["submit", "--keep-output", "1MiB", "--"], &command[..]].concat());
+    cluster.ok(&["wait", id.trim()]);
+    let mut client = Client::connect(cluster.addr(1).parse().unwrap());
+    let ids = vec![id.trim().parse::<JobId>().unwrap(); 4];
+    let reply = ask(&mut client, &Request::WaitJobs { ids, wait_ms: 0 });
+    let Reply::Waited(mut jobs) = reply else { panic!("{reply:?}") };
+    // The large outputs of one response take 3 MiB at most.
+    assert_eq!(jobs.pop().unwrap().unwrap_err().code, Code::ResourceExhausted);
+    assert!(jobs.into_iter().all(|job| job.unwrap().stdout().len() == 1 << 20));
 }
 
 #[test]

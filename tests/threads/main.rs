@@ -52,24 +52,11 @@ mod tasks {
     }
 }
 
-/// Stands in for the library's aliases of old paths.
-mod compat {
-    pub(crate) mod net_inbox {
-        pub(crate) use raftq::net::inbox::InlineRunner;
-    }
-    pub(crate) mod storage {}
-}
-
 #[path = "../../src/collections.rs"]
 mod collections;
 mod disk;
 #[path = "../../src/net/inbox.rs"]
-#[expect(
-    dead_code,
-    unreachable_pub,
-    unused_imports,
-    reason = "only a part of it is called from here"
-)]
+#[expect(dead_code, unreachable_pub, reason = "only a part of it is called from here")]
 mod inbox;
 mod lanes;
 #[cfg(test)]
@@ -83,7 +70,6 @@ mod sessions;
 #[expect(
     dead_code,
     unreachable_pub,
-    unused_imports,
     unused_qualifications,
     reason = "only a part of it is called from here, and both kinds of channel are the same"
 )]

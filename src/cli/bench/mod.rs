@@ -5,7 +5,6 @@ pub mod cleanup;
 pub mod job_loads;
 pub mod report;
 
-pub use crate::compat::cli_bench::*;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,6 +23,7 @@ use crate::cli::bench::args::{
     BatchArgs, BenchArgs, BenchVerb, FloorArgs, FloorNodeArgs, LoadArgs, RoundArgs,
 };
 use crate::cli::bench::cleanup::{Run, measured};
+use crate::cli::bench::report::{median, shown, warn_of_memory};
 use crate::cli::support::addresses::Origin;
 use crate::cli::support::credentials;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};

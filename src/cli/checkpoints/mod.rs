@@ -54,7 +54,7 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         dump=$(raftq step dump -- ./dump-to-storage)\n  \
         raftq step verify --stream -- ./verify \"$dump\"")]
 #[non_exhaustive]
-pub struct StepArgs {
+pub(crate) struct StepArgs {
     /// 1 to 128 bytes. An attempt may use each name only once.
     #[arg(value_name = "NAME", value_parser = parse_name)]
     name: String,
@@ -84,7 +84,7 @@ pub struct StepArgs {
         done"
 )]
 #[non_exhaustive]
-pub struct CursorArgs {
+pub(crate) struct CursorArgs {
     /// 1 to 128 bytes.
     #[arg(value_name = "NAME", value_parser = parse_name)]
     name: String,

@@ -1,6 +1,5 @@
 //! The `cron import` and `cron apply` subcommands.
 
-pub use crate::compat::cli_cron_import::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};

@@ -5,8 +5,6 @@ mod matching;
 mod options_comment;
 mod shell_command;
 
-pub use crate::compat::cli_cron::*;
-
 use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
 

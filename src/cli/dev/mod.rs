@@ -66,7 +66,7 @@ const EXIT_CANNOT_RUN: u8 = 126;
 /// Options of `dev`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct DevArgs {
+pub(crate) struct DevArgs {
     /// Keep the jobs in this directory, which is created if missing [default: a temporary
     /// directory, deleted at exit].
     #[arg(long, value_name = "DIR")]

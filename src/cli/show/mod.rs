@@ -2,7 +2,6 @@
 
 mod checkpoints;
 
-pub use crate::compat::cli_show::*;
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
@@ -25,6 +24,7 @@ use crate::format::json::JobShape;
 use crate::format::number::Number;
 use crate::format::resources::format_usage;
 use crate::format::shapes::signals::describe_wait;
+use crate::format::timeline::{Event, timeline};
 use crate::format::timeline::{asked_until, view_without_cancelled_wait};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};

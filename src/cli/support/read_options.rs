@@ -103,18 +103,14 @@ impl ReadArgs {
     }
 
     /// Fetches a job with its lease and usage, and with its `checkpoints` if they will be shown.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other response has a job")]
     pub(in crate::cli) fn fetch_record(
         &self,
         id: JobId,
         checkpoints: bool,
         session: &Session,
     ) -> Result<JobRecord, Failure> {
-        match self.send_read(Request::GetJobRecord { id, checkpoints }, session)? {
-            Reply::JobRecord(record) => Ok(*record),
-            Reply::Job(job) => Ok(self.fetch_record_from_old_node(*job, checkpoints, session)),
-            other => Err(unexpected_reply_error(&other)),
-        }
+        let reply = self.send_read(Request::GetJobRecord { id, checkpoints }, session)?;
+        if let Reply::JobRecord(it) = reply { Ok(*it) } else { Err(unexpected_reply_error(&reply)) }
     }
 
     pub(crate) fn fetch_explanation(

@@ -6,7 +6,6 @@ pub mod exec;
 mod forget;
 mod lifecycle;
 
-pub use crate::compat::cli_worker::*;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

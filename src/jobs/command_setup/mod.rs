@@ -19,7 +19,7 @@ use crate::types::{GroupName, JobId, Level};
 use shared_env::{SharedEnv, ValidVariables};
 use variables::{VARIABLE_BYTES, deserialize_variables, text_bytes};
 
-pub use crate::compat::assignment::JobDetails;
+pub use crate::jobs::job::attempt::JobDetails;
 pub use variables::{ENV_COUNT_MAX, ENV_RESERVED, variable_fault};
 
 /// The longest path that Linux accepts.

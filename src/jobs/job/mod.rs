@@ -1,5 +1,6 @@
 //! Jobs as they are submitted, assigned, reported and shown.
 
+mod assignment;
 pub(crate) mod attempt;
 #[cfg(feature = "server")]
 pub(crate) mod cause;
@@ -28,7 +29,7 @@ use crate::msgpack::unpack::list;
 use crate::phrases::EXITED_WITH;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 
-pub use crate::compat::assignment::Assignment;
+pub use crate::jobs::job::assignment::Assignment;
 pub use crate::jobs::output_limit::OUTPUT_BYTES_MAX;
 pub use crate::jobs::status::Status;
 

@@ -1,13 +1,14 @@
 //! The reasons why a job is in its current state.
 
 mod explanation;
+mod exported;
 mod keys;
 mod kinds;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::reason::{Explanation, Reason};
 pub(crate) use crate::jobs::reason::explanation::DetailedExplanation;
+pub use crate::jobs::reason::exported::{Explanation, Reason};
 pub(crate) use crate::jobs::reason::keys::ReasonKeys;
 pub(crate) use crate::jobs::reason::kinds::{JobReason, worded_reason};
 

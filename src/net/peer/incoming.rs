@@ -44,9 +44,8 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
                 return;
             }
         };
-        let is_last = frames.read_buffer().is_empty();
         match message {
-            Ok(message) => deliver_to_raft_thread(ctx, node, dir, message, is_last),
+            Ok(message) => deliver_to_raft_thread(ctx, node, dir, message),
             Err(error) if error.is_skippable() => {}
             Err(error) => {
                 ctx.metrics().frames_bad.raise();
@@ -75,21 +74,9 @@ async fn next_frame(frames: &mut Frames, partial: &mut Counter) -> Result<Frame,
     frame.await?.ok_or_else(|| FrameError::Io(ErrorKind::UnexpectedEof.into()))
 }
 
-/// Queues a message for the Raft thread. `is_last` matters only to an embedder's `InlineRunner`.
-fn deliver_to_raft_thread(
-    ctx: &Ctx,
-    node: NodeId,
-    dir: DirId,
-    message: PeerMessage,
-    is_last: bool,
-) {
+fn deliver_to_raft_thread(ctx: &Ctx, node: NodeId, dir: DirId, message: PeerMessage) {
     ctx.metrics().peer_messages_received.raise();
-    let inbox = &ctx.shared.inbox;
-    let is_taken = match is_last {
-        true => inbox.last_peer_message(node, dir, message),
-        false => inbox.peer_message(node, dir, message),
-    };
-    if !is_taken {
+    if !ctx.shared.inbox.peer_message(node, dir, message) {
         ctx.metrics().peer_messages_refused.raise();
     }
 }

@@ -11,7 +11,6 @@ use socket2::SockRef;
 use crate::net::connection;
 use crate::net::inbox::{FastPath, ReplyTo};
 use crate::net::metrics::Metrics;
-use crate::net::old_clients;
 use crate::net::session::in_flight::InFlight;
 use crate::replica::view::Answer;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec};
@@ -126,8 +125,6 @@ impl Direct {
 impl FastPath for Direct {
     fn write(&self, answers: &[(ReplyTo, Answer)]) -> bool {
         let bytes = answers.iter().try_fold(0_usize, |sum, (_, answer)| match answer {
-            // Only the session knows whether the client is from an earlier release.
-            Answer::Reply(reply) if old_clients::has_env_too_large_for_old_client(reply) => None,
             Answer::Reply(reply) => sum.checked_add(reply.bytes_max()),
             Answer::Image { .. } | Answer::Look(_) | Answer::Changes(_) => None,
         });

@@ -34,7 +34,6 @@ use crate::net::inbox::{
     Ask, Back, FastPath, NotTaken, ReplyTo, SUBMITS_SHARED_BYTES_MAX, SUBMITS_SHARED_MAX,
 };
 use crate::net::job_output;
-use crate::net::old_clients;
 use crate::net::session::access::{Authorized, authorize, is_write_ack_without_data};
 use crate::net::session::cost::{requested_wait, response_bytes_estimate, submitted_job_count};
 use crate::net::session::direct_responses::Direct;
@@ -126,10 +125,6 @@ pub(super) async fn serve_connection(
         pass,
         direct: Arc::clone(&direct),
         submits: Submits::default(),
-        frames_left: 0,
-        has_sent_to_raft: false,
-        is_old_client: old_clients::client_cannot_decode_large_maps(&guest.agent),
-        is_old_cli: old_clients::is_old_cli(&guest.agent),
         queued_reads: VecDeque::new(),
         running_reads: BTreeMap::new(),
         out: Vec::new(),
@@ -311,12 +306,6 @@ struct Session {
     forwarder: forward::Forwarder,
     direct: Arc<Direct>,
     submits: Submits,
-    /// Frames of this turn that are not handled yet.
-    frames_left: usize,
-    /// A request was sent to the Raft thread in this turn.
-    has_sent_to_raft: bool,
-    is_old_client: bool,
-    is_old_cli: bool,
     /// Requests waiting to read an image.
     queued_reads: VecDeque<ImageRead>,
     /// The memory reserved for each image read that is running or has a queued response.
@@ -414,10 +403,7 @@ impl Session {
             let view = self.ctx.shared.view.load();
             let count = u64::try_from(turn.frames.len()).unwrap_or(u64::MAX);
             self.ctx.metrics().frames_received.add(count);
-            self.has_sent_to_raft = false;
-            self.frames_left = turn.frames.len();
             for frame in turn.frames {
-                self.frames_left -= 1;
                 self.handle_frame(&frame, &view, arrived, &fresh);
             }
             self.flush_submits(arrived);
@@ -473,9 +459,6 @@ impl Session {
     fn queue_reply(&mut self, corr: u32, reply: &Reply) {
         if let Reply::Refused(refusal) = reply {
             self.ctx.metrics().refused(refusal.code);
-        }
-        if self.is_old_client && old_clients::has_env_too_large_for_old_client(reply) {
-            return self.out.push(old_clients::with_env_var_count_capped(reply).to_frame(corr));
         }
         self.out.push(reply.to_frame_marking_interruption_limits(corr));
     }
@@ -624,14 +607,9 @@ impl Session {
         }
     }
 
-    /// Sends a request to the Raft thread, or rejects it if the lane is full. Whether it arrived
-    /// alone matters only to an embedder's `InlineRunner`.
+    /// Sends a request to the Raft thread, or rejects it if the lane is full.
     fn send_to_raft(&mut self, ask: Ask) {
-        let inbox = &self.ctx.shared.inbox;
-        let is_alone = self.frames_left == 0 && !self.has_sent_to_raft;
-        self.has_sent_to_raft = true;
-        let asked = if is_alone { inbox.ask_alone(ask) } else { inbox.ask(ask) };
-        let (ask, refusal) = match asked {
+        let (ask, refusal) = match self.ctx.shared.inbox.ask(ask) {
             Ok(()) => return,
             Err(NotTaken::Full(ask)) => {
                 (ask, admission::full("the Raft thread's inbox is full; wait a moment"))
@@ -714,15 +692,11 @@ impl Session {
         };
         let reply = self.reply_handle(number);
         let ctx = Arc::clone(&self.ctx);
-        let (pass, is_old_cli) = (Arc::clone(&self.pass), self.is_old_cli);
+        let pass = Arc::clone(&self.pass);
         tasks::spawn(async move {
             let working = ctx.images.of(&request).work(place).await;
             let read = move || {
-                let machine = image.machine();
-                match is_old_cli {
-                    true => old_clients::respond_to_old_cli(&machine, &request, &pass),
-                    false => from_image::build_reply_for_caller(&machine, &request, Some(&*pass)),
-                }
+                from_image::build_reply_for_caller(&image.machine(), &request, Some(&*pass))
             };
             let answer = spawn_blocking(read).await;
             drop(working);

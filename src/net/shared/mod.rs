@@ -9,7 +9,6 @@ mod shutdown;
 mod snapshot_files;
 mod view;
 
-pub use crate::compat::net_shared::*;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 
@@ -35,6 +34,7 @@ use crate::net::inbox::Inbox;
 use crate::net::metrics::Metrics;
 use crate::net::output_source::Outputs;
 use crate::net::peer::duplicate_nodes::Copies;
+use crate::net::permits::Places;
 use crate::net::permits::Readers;
 use crate::net::tls::Tls;
 use crate::transport::dns::Names;

@@ -10,5 +10,3 @@ pub mod responses;
 pub mod session;
 pub mod table;
 mod why;
-
-pub use crate::compat::net_text::*;

@@ -54,6 +54,13 @@ pub(crate) enum Checks {
 }
 
 /// Construction and configuration.
+impl Machine {
+    /// Explains a job's state as `Client::why` does.
+    pub(crate) fn why(&self, id: JobId) -> Option<crate::Explanation> {
+        self.explain_job(id).map(Into::into)
+    }
+}
+
 impl Rig {
     /// Creates a rig at the first level, in which time passes only when the test advances it.
     pub(crate) fn new() -> Self {

@@ -25,7 +25,6 @@ mod stale_inputs;
 pub(super) mod worker_conduct;
 pub(super) mod worker_leases;
 
-pub use crate::compat::sim_checks::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::command::Limits;
@@ -48,6 +47,7 @@ use crate::sim::history::job_model::{JobModel, Op, Seen};
 use crate::sim::history::linearizability::STEPS_MAX;
 use crate::sim::history::recorder::Recorder;
 use crate::sim::history::rules::{self, End};
+use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId, Level, NodeId};
 
 /// The client id that reads every job at the end of a round.

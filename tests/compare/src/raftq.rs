@@ -6,12 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftq::client::client::Client;
-use raftq::client::error::Error;
-use raftq::client::job::{Job, new_id};
-use raftq::client::worker::Worker;
-use raftq::types::JobId;
-use raftq::wire::message::{Code, Refusal};
+use raftq::{Client, Code, Error, Job, JobId, Refusal, Worker, new_id};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;

@@ -1,6 +1,5 @@
 //! Parsing and error messages of the command line: values, batch lines, JSON and help.
 
-mod embedded;
 mod files;
 
 use std::cell::RefCell;
@@ -10,15 +9,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 use raftq::Lease;
+use raftq::cli::CommandLine;
 use raftq::cli::node;
+use raftq::cli::node::NodeArgs;
+use raftq::cli::submit::SubmitArgs;
 use raftq::cli::submit::batch_lines::{Defaults, Items, parse_line};
 use raftq::cli::support::addresses::{Origin, Target};
 use raftq::cli::support::exit::{Effect, Exit, exit_of, worse};
 use raftq::cli::support::output::{Column, Out, Table};
 use raftq::cli::support::text_stream::LINE_BYTES_MAX;
-use raftq::cli::{Cli, Verb};
 use raftq::format::json::JobShape;
 use raftq::format::new_job::{WORD_BYTES_MAX, fault};
 use raftq::format::number::{EXACT_MAX, Number};
@@ -31,6 +32,12 @@ use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::output_layout::Layout;
 use raftq::types::{Fence, JobId, Millis, NodeId, QueueName, Tag, UniqueKey, WorkerId};
 use raftq::wire::message::{Code, Refusal};
+
+/// Parses a command line, and returns the arguments of its subcommand.
+pub(crate) fn subcommand_args<T: FromArgMatches>(line: &str) -> T {
+    let matches = CommandLine::command().try_get_matches_from(line.split_whitespace()).unwrap();
+    T::from_arg_matches(matches.subcommand().unwrap().1).unwrap()
+}
 
 #[test]
 fn duration_parser_requires_a_valid_unit() {
@@ -179,9 +186,7 @@ fn batch_line_keys_match_submit_flags() {
         --backoff 1s --backoff-max 1m --tag zone=a --tag gpu --group a --unique k \
         --unique-for 2m --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a,0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
         --lease auto --after-failed cancel --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c -- true";
-    let Verb::Submit(args) = Cli::try_parse_from(words.split_whitespace()).unwrap().verb else {
-        panic!("not a submit")
-    };
+    let args: SubmitArgs = subcommand_args(words);
     let asked = args.options.options().unwrap();
     let item = parse_line(1, text.as_bytes(), &Defaults::default()).unwrap().unwrap();
     assert_eq!(item.job.options, asked);
@@ -564,7 +569,7 @@ fn addresses_fall_back_to_the_local_cluster_then_the_default() {
 
 #[test]
 fn cli_defines_the_core_subcommands_and_its_help_hides_the_guard() {
-    let mut command = Cli::command();
+    let mut command = CommandLine::command();
     command.clone().debug_assert();
     let verbs: Vec<String> =
         command.get_subcommands().map(|verb| verb.get_name().to_owned()).collect();
@@ -580,20 +585,9 @@ fn cli_defines_the_core_subcommands_and_its_help_hides_the_guard() {
 
 #[test]
 fn node_flag_defaults_match_the_default_limits() {
-    let cli = Cli::try_parse_from([
-        "raftq",
-        "node",
-        "--id",
-        "1",
-        "--listen",
-        "127.0.0.1:7101",
-        "--peers",
-        "1=127.0.0.1:7101",
-        "--data",
-        "d",
-    ])
-    .unwrap();
-    let Verb::Node(args) = cli.verb else { panic!("{:?}", cli.verb) };
+    let args = subcommand_args(
+        "raftq node --id 1 --listen 127.0.0.1:7101 --peers 1=127.0.0.1:7101 --data d",
+    );
     let config = node::config(args);
     assert_eq!(config.limits, Limits::default());
     assert_eq!((config.id, config.slots, config.insecure), (NodeId(1), 4, false));
@@ -609,9 +603,7 @@ fn log_keep_scales_segment_and_snapshot_sizes() {
         let words = format!(
             "raftq node --id 1 --listen 127.0.0.1:1 --peers 1=127.0.0.1:1 --data d --log-keep {keep}"
         );
-        let Verb::Node(args) = Cli::try_parse_from(words.split_whitespace()).unwrap().verb else {
-            panic!("not a node")
-        };
+        let args: NodeArgs = subcommand_args(&words);
         let config = node::config(args);
         let sizes = (config.segment_bytes >> 20, config.snapshot_bytes_min >> 20);
         assert_eq!(sizes, (segment, snapshot_at), "--log-keep {keep}");
@@ -624,9 +616,7 @@ fn node_flags_set_their_config_fields() {
         --insecure --log-keep 1KiB --segment 2KiB --snapshot-at 3KiB --finished-keep 4 \
         --finished-age 5s --finished-bytes 6KiB --dead-age 9s --dead-bytes 10KiB \
         --resident-max 7KiB --grace 8s";
-    let Verb::Node(args) = Cli::try_parse_from(words.split_whitespace()).unwrap().verb else {
-        panic!("not a node")
-    };
+    let args: NodeArgs = subcommand_args(words);
     let config = node::config(args);
     let fields = BTreeMap::from([
         ("log_keep", (config.log_keep_bytes, 1 << 10)),
@@ -652,7 +642,7 @@ fn global_options_work_before_or_after_the_subcommand() {
         "raftq --json --addrs a:1 --timeout 3s workers",
         "raftq workers --json --addrs a:1 --timeout 3s",
     ] {
-        let cli = Cli::try_parse_from(words.split_whitespace()).unwrap();
+        let cli = CommandLine::try_parse_from(words.split_whitespace()).unwrap();
         assert!(cli.global.json, "{words}");
         assert_eq!(cli.global.addrs, Some(Addresses(vec!["a:1".into()])), "{words}");
         assert_eq!(cli.global.timeout, Some(Duration::from_secs(3)), "{words}");
@@ -661,10 +651,10 @@ fn global_options_work_before_or_after_the_subcommand() {
 
 #[test]
 fn words_after_two_dashes_belong_to_the_command() {
-    let words = ["raftq", "submit", "--wait", "--", "echo", "--json", "--wait"];
-    let cli = Cli::try_parse_from(words).unwrap();
+    let words = "raftq submit --wait -- echo --json --wait";
+    let cli = CommandLine::try_parse_from(words.split_whitespace()).unwrap();
     assert!(!cli.global.json);
-    let Verb::Submit(args) = cli.verb else { panic!("not a submit") };
+    let args: SubmitArgs = subcommand_args(words);
     assert!(args.wait);
     assert_eq!(args.command, ["echo", "--json", "--wait"]);
 }

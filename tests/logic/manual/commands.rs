@@ -4,7 +4,7 @@ use std::fs;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Command, CommandFactory};
-use raftq::cli::Cli;
+use raftq::cli::CommandLine;
 
 use super::shell::{self, EXPANSION};
 use super::{Block, blocks, book_pages};
@@ -147,7 +147,7 @@ fn check(page: &str, grammar: &mut Command) -> (usize, usize, Vec<String>) {
 
 #[test]
 fn commands_in_the_manual_parse() {
-    let mut grammar = Cli::command();
+    let mut grammar = CommandLine::command();
     let (mut examples, mut mentions, mut faults) = (0, 0, Vec::new());
     for page in book_pages() {
         let found = check(&fs::read_to_string(&page).unwrap(), &mut grammar);
@@ -162,7 +162,7 @@ fn commands_in_the_manual_parse() {
 
 #[test]
 fn checker_detects_invalid_commands() {
-    let mut grammar = Cli::command();
+    let mut grammar = CommandLine::command();
     for page in [
         "Run `raftq retry ID`.",
         "Run `raftq submit\n--retry`.",

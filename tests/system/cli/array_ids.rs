@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use clap::{Command, CommandFactory};
-use raftq::cli::Cli;
+use raftq::cli::CommandLine;
 
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, until};
@@ -82,7 +82,7 @@ fn answer(cluster: &Cluster, line: &str) -> String {
 #[test]
 fn array_id_test_table_covers_every_id_argument() {
     let mut found = BTreeSet::new();
-    id_arguments(&Cli::command(), "", &mut found);
+    id_arguments(&CommandLine::command(), "", &mut found);
     let listed = ANSWERS.iter().map(|row| row.0).chain(NO_ANSWER).map(String::from).collect();
     assert_eq!(found, listed);
 }

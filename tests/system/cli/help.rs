@@ -5,7 +5,7 @@ use std::{fs, process};
 
 use clap::{Arg, Command, CommandFactory};
 use raftq::Status;
-use raftq::cli::Cli;
+use raftq::cli::CommandLine;
 
 use super::fake_node::{ID, node_that_ends_jobs_as, stderr, stdout};
 use crate::support::binary::raftq_binary;
@@ -30,7 +30,7 @@ fn printed(line: &str, columns: Option<usize>) -> String {
 
 /// Returns the program and all its visible subcommands, each with its path.
 fn all_commands() -> Vec<(String, Command)> {
-    let (mut all, mut left) = (Vec::new(), vec![("raftq".to_owned(), Cli::command())]);
+    let (mut all, mut left) = (Vec::new(), vec![("raftq".to_owned(), CommandLine::command())]);
     while let Some((path, command)) = left.pop() {
         let children = subcommands(&command);
         left.extend(children.map(|it| (format!("{path} {}", it.get_name()), it.clone())));

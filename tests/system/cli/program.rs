@@ -75,7 +75,7 @@ fn version_prints_the_release_and_highest_level() {
 #[test]
 fn help_lists_every_subcommand_once_under_a_heading() {
     let help = stdout(&raftq(&["--help"]));
-    let command = <raftq::cli::Cli as clap::CommandFactory>::command();
+    let command = <raftq::cli::CommandLine as clap::CommandFactory>::command();
     for subcommand in command.get_subcommands() {
         let rows = help.matches(&format!("\n  {:<10}", subcommand.get_name())).count();
         assert_eq!(rows, usize::from(!subcommand.is_hide_set()), "{}", subcommand.get_name());

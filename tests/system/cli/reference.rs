@@ -7,7 +7,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use clap::{Command, CommandFactory};
-use raftq::cli::Cli;
+use raftq::cli::CommandLine;
 
 use crate::support::harness::Cluster;
 use crate::support::http;
@@ -54,7 +54,7 @@ fn describe(command: &Command, path: &str, page: &mut String) {
 fn command_line_reference_is_current() {
     let mut page = format!("# Command line reference\n\n{GENERATED}\n\n");
     page += "This page has the same text as `--help`. Every subcommand also accepts the global options.\n";
-    describe(&Cli::command(), "raftq", &mut page);
+    describe(&CommandLine::command(), "raftq", &mut page);
     assert_current("cli.md", &page);
 }
 

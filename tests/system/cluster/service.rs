@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::CommandFactory;
-use raftq::cli::Cli;
+use raftq::cli::CommandLine;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -245,7 +245,7 @@ fn every_subcommand_has_a_man_page_and_completion() {
         .unwrap();
     let tab = ". ./bash; COMP_WORDS=(raftq ''); COMP_CWORD=1; _raftq raftq '' raftq; echo ${COMPREPLY[*]}";
     let offered = assert_exit(0, Command::new("bash").args(["-c", tab]).current_dir(&folder.0));
-    for verb in Cli::command().get_subcommands() {
+    for verb in CommandLine::command().get_subcommands() {
         let (name, is_public) = (verb.get_name(), !verb.is_hide_set());
         assert_eq!(folder.0.join(format!("pages/raftq-{name}.1")).exists(), is_public, "{name}");
         assert_eq!(offered.split_whitespace().any(|word| word == name), is_public, "{name}");

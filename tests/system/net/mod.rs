@@ -5,7 +5,6 @@ mod backpressure;
 mod bulk;
 mod direct;
 mod http;
-mod inline;
 mod opening;
 mod peers;
 mod session;

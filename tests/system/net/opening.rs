@@ -188,6 +188,21 @@ fn node_at_its_connection_limit_rejects_clients_but_accepts_peers() {
 
 /// Otherwise the node's jobs could not finish, and monitoring would report the node as down.
 #[test]
+fn only_rust_clients_of_release_0_1_0_are_rejected_for_their_version() {
+    let node = Plan::default().start();
+    for agent in ["raftq cli/0.1.0", "raftq client/0.1.0"] {
+        let Reject { code, message, .. } =
+            Client::greeting(node.addr, &Hello::client(agent)).rejected();
+        assert_eq!(code, Code::FailedPrecondition);
+        assert!(message.contains("is raftq 0.1.0") && message.contains("upgrade"), "{message}");
+    }
+    for agent in ["raftq cli/0.2.0 (level 7)", "raftq client/0.8.0", "raftq.py/1", "mine/0.1.0"] {
+        let greeting = Client::greeting(node.addr, &Hello::client(agent)).read_greeting();
+        assert!(matches!(greeting, Greeting::Welcome(_)), "{agent}: {greeting:?}");
+    }
+}
+
+#[test]
 fn connection_limit_reserves_room_for_workers_and_operators() {
     let patience = Patience { first_byte: LONG, text_pause: LONG, ..Patience::default() };
     let node = Plan { connections_max: 1, patience, ..Plan::of_two() }.start();

@@ -47,9 +47,8 @@ pub const REQUEST_TIME: Duration = Duration::from_secs(10);
 /// The timeout for looking up the problems that may explain a wait.
 const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The agent string. The suffix tells nodes that this client can read maps with more than 64
-/// entries.
-const AGENT: &str = concat!("raftq cli/", env!("CARGO_PKG_VERSION"), " (level 7)");
+/// The name by which the command line introduces itself to nodes.
+const AGENT: &str = concat!("raftq cli/", env!("CARGO_PKG_VERSION"));
 
 /// The client and the global options.
 pub struct Session {

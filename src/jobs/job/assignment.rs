@@ -8,10 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Body;
-use crate::jobs::job::attempt::{Attempt, AttemptBody};
+use crate::jobs::job::attempt::{Attempt, AttemptBody, JobDetails};
 use crate::types::{Fence, JobId, QueueName};
-
-pub use crate::jobs::job::attempt::JobDetails;
 
 /// One job handed to a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
-//! The released form of an explanation.
+//! An explanation as [`Client::why`](crate::Client::why) returns it.
 //!
-//! [`Reason`] is exhaustive, so every reason that was added later becomes a [`Reason::Other`].
+//! [`Reason`] is exhaustive, so a reason that has no variant there becomes a [`Reason::Other`].
 
 use crate::jobs::job::Status;
 use crate::jobs::options::Tags;
