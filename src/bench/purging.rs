@@ -78,12 +78,8 @@ pub struct Sweeper {
 }
 
 impl Sweeper {
-    pub fn start(client: Client, ended: Ended) -> Result<Self, String> {
-        Self::start_with_purge_callback(client, ended, |_| {})
-    }
-
     /// Calls `count` with the number of jobs that each sweep has dealt with.
-    pub(crate) fn start_with_purge_callback(
+    pub(crate) fn start(
         client: Client,
         ended: Ended,
         count: impl Fn(usize) + Send + 'static,

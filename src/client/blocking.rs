@@ -207,6 +207,7 @@ impl Client {
     ///
     /// # Errors
     /// Same as the async version.
+    #[doc(hidden)]
     pub fn read(
         &self,
         read: Request,
@@ -555,6 +556,7 @@ impl Client {
     ///
     /// # Errors
     /// Same as the async version.
+    #[doc(hidden)]
     pub fn call(&self, request: Request, options: client::CallOptions) -> Result<Reply, Error> {
         block_on(self.inner.call(request, options))
     }

@@ -95,7 +95,7 @@ pub struct Builder {
     local_auth: bool,
 }
 
-/// Options for [`Client::call`].
+/// The timeout and the target node of a single request.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
     timeout: Duration,
@@ -649,6 +649,7 @@ impl Client {
     ///
     /// # Errors
     /// Any [`Error`].
+    #[doc(hidden)]
     pub async fn call(&self, request: Request, options: CallOptions) -> Result<Reply, Error> {
         let deadline = clock::now().after(options.timeout);
         let only = options.node.map(|addr| Addr::from(addr.as_str()));

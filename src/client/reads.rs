@@ -26,6 +26,7 @@ impl Page {
     ///
     /// # Errors
     /// [`Error::Refused`] if the response has another type.
+    #[doc(hidden)]
     pub fn of(reply: Reply) -> Result<Self, Error> {
         let (reply, index) = told_index(reply);
         let Reply::Jobs { jobs, more, after } = reply else { return Err(unexpected_reply()) };
@@ -72,6 +73,7 @@ impl Client {
     ///   concerns [`Consistency::MinIndex`] and [`Consistency::AtIndex`].
     /// - `FAILED_PRECONDITION` if every node has discarded the history for
     ///   [`Consistency::AtIndex`].
+    #[doc(hidden)]
     pub async fn read(
         &self,
         read: Request,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::jobs::duration;
-use crate::jobs::job::{BODY_BYTES_MAX, Status};
+use crate::jobs::job::BODY_BYTES_MAX;
 use crate::jobs::resources::parse_amount;
 use crate::types::NodeId;
 pub use crate::wire::address::{ADDRESSES_MAX, Addresses, address, addresses};
@@ -100,11 +100,4 @@ pub fn payload(text: &str) -> Result<usize, String> {
         return Err(format!("a payload can have at most {} bytes", BODY_BYTES_MAX));
     }
     Ok(bytes)
-}
-
-pub fn status(text: &str) -> Result<Status, String> {
-    Status::ALL.into_iter().find(|status| status.as_str() == text).ok_or_else(|| {
-        let known = Status::ALL.map(Status::as_str).join(", ");
-        format!("unknown status: expected one of {known}")
-    })
 }

@@ -343,16 +343,6 @@ pub fn encode_named<T: Serialize + ?Sized>(value: &T, out: &mut BytesMut) -> Res
     value.serialize(&mut serializer).map_err(|error| PackError::Encode(error.to_string()))
 }
 
-/// Like [`encode_named`], but writes structs as arrays in field order. The result is smaller, but
-/// is tied to this version of the type.
-pub fn encode_positional<T: Serialize + ?Sized>(
-    value: &T,
-    out: &mut BytesMut,
-) -> Result<(), PackError> {
-    let mut serializer = rmp_serde::Serializer::new(out.writer());
-    value.serialize(&mut serializer).map_err(|error| PackError::Encode(error.to_string()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -60,16 +60,11 @@ struct Link {
 }
 
 /// Binds the port, and starts the accept loop and a link to each other node.
-pub fn start(config: NetConfig, shared: Arc<Shared>) -> io::Result<Net> {
-    start_with(config, shared, Names::default())
-}
-
-/// Like [`start`], with a custom name resolver.
-pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
+pub fn start(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
     start_with_budgets(config, shared, names, BudgetSizes::for_memory(None))
 }
 
-/// Like [`start_with`], for a node with limited memory.
+/// Like [`start`], for a node with limited memory.
 pub(crate) fn start_with_budgets(
     config: NetConfig,
     shared: Arc<Shared>,
@@ -90,7 +85,7 @@ pub(crate) fn start_with_budgets(
             Err(error) => log::warn!("local callers must use a token or raftq.sock: {error}"),
         }
     }
-    let ctx = Arc::new(Ctx::with_budgets(config, shared, names, sizes));
+    let ctx = Arc::new(Ctx::new(config, shared, names, sizes));
     let (alive, tasks_ended) = channel::bounded(1);
     for bound in std::iter::once(first).chain(others) {
         bound.set_nonblocking(true)?;

@@ -90,14 +90,8 @@ const PROBE_PAUSE: Duration = Duration::from_millis(20);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node and returns its exit code, which is 0 after SIGTERM or SIGINT. A fatal error is
-/// logged and determines the exit code.
-#[must_use]
-pub fn run(config: Config) -> i32 {
-    run_node(config, false, &EquipmentArgs::default(), None, Vec::new())
-}
-
-/// Like `run`. If `requires_token` is set, the node trusts no TCP caller based on its uid. It
-/// does not bootstrap before it has met all of `required_founders`.
+/// logged and determines the exit code. If `requires_token` is set, the node trusts no TCP caller
+/// based on its uid. It does not bootstrap before it has met all of `required_founders`.
 pub(crate) fn run_node(
     config: Config,
     requires_token: bool,

@@ -192,11 +192,6 @@ pub struct Rates {
 }
 
 impl Rates {
-    /// Counts the changes of one entry.
-    pub fn note(&mut self, now: Millis, changes: &[Change]) {
-        self.record_queue_changes(now, changes, &BTreeSet::new());
-    }
-
     /// Counts the changes of the entry that `machine` has just applied, and its submits by task.
     pub(super) fn record_applied(&mut self, machine: &Machine, changes: &[Change]) {
         self.record_queue_changes(
@@ -234,6 +229,7 @@ impl Rates {
         &self.tasks
     }
 
+    /// Counts the changes of one entry.
     fn record_queue_changes(
         &mut self,
         now: Millis,
@@ -328,7 +324,7 @@ mod tests {
         let mut rates = Rates::default();
         for second in 0..1000_u64 {
             let jobs = vec![change("mail", What::Submitted); usize::try_from(second % 7).unwrap()];
-            rates.note(Millis(second * 1000 + 999), &jobs);
+            rates.record_queue_changes(Millis(second * 1000 + 999), &jobs, &BTreeSet::new());
         }
         let mail = rates.queue(&QueueName::new("mail").unwrap()).unwrap();
         let expected: Vec<u32> = (997..1000).map(|second| second % 7).collect();
@@ -357,13 +353,21 @@ mod tests {
         let mut rates = Rates::default();
         let name = |number: usize| format!("q{number}");
         for number in 0..=QUEUES_MAX {
-            rates.note(Millis(1000 + number as u64), &[change(&name(number), What::Completed)]);
+            rates.record_queue_changes(
+                Millis(1000 + number as u64),
+                &[change(&name(number), What::Completed)],
+                &BTreeSet::new(),
+            );
         }
         let has =
             |rates: &Rates, number| rates.queue(&QueueName::new(&name(number)).unwrap()).is_some();
         assert!(has(&rates, 0) && !has(&rates, QUEUES_MAX));
         assert_eq!(rates.all().last(Step::Second, 1, Millis(1000))[0].completed, 65);
-        rates.note(Millis(1000 + IDLE_MS), &[change(&name(QUEUES_MAX), What::Completed)]);
+        rates.record_queue_changes(
+            Millis(1000 + IDLE_MS),
+            &[change(&name(QUEUES_MAX), What::Completed)],
+            &BTreeSet::new(),
+        );
         assert!(!has(&rates, 0) && has(&rates, QUEUES_MAX));
     }
 }

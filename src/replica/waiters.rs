@@ -180,11 +180,6 @@ impl<W> Waiters<W> {
         }
         expired
     }
-
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Ticks> {
-        self.deadlines.front().map(|(deadline, ..)| *deadline)
-    }
 }
 
 #[must_use]

@@ -438,14 +438,9 @@ impl<D: Disk> Storage<D> {
         self.events.waker.get_or_init(|| waker);
     }
 
-    /// Reads old entries, then sends [`Event::LogRead`].
-    pub fn read_log(&self, read: ReadLog) {
-        self.request_log_read(read, false);
-    }
-
-    /// If an optional read finds damage, the segment is reported for repair and the result is
-    /// empty.
-    pub(crate) fn request_log_read(&self, read: ReadLog, is_optional: bool) {
+    /// Reads old entries, then sends [`Event::LogRead`]. If an optional read finds damage, the
+    /// segment is reported for repair and the result is empty.
+    pub fn read_log(&self, read: ReadLog, is_optional: bool) {
         let sent = self.reads.try_send(Read { read, is_optional });
         if let Err(TrySendError::Full(Read { read, .. })) = sent {
             let event = Event::LogRead { token: read.token, result: Ok(Vec::new()) };

@@ -11,7 +11,7 @@ use crate::net::replica_queries;
 use crate::net::shared::Ctx;
 use crate::web::response::misplaced;
 use crate::wire::health::Health;
-use crate::wire::message::{ClusterStatus, Refusal, Request};
+use crate::wire::message::{Refusal, Request};
 
 /// How long a cached status is used.
 const CACHE_TTL: Duration = Duration::from_millis(500);
@@ -27,11 +27,6 @@ pub struct Cluster(Mutex<Option<(Duration, Health)>>);
 impl Cluster {
     /// Returns the leader's view of the cluster. Falls back to this node's view if no leader
     /// responds in time.
-    pub async fn status(&self, client: &Client, ctx: &Ctx) -> Result<ClusterStatus, Refusal> {
-        Ok(self.cached_or_fetched_health(client, ctx).await?.status)
-    }
-
-    /// Like [`Cluster::status`], with the findings.
     pub(super) async fn cached_or_fetched_health(
         &self,
         client: &Client,

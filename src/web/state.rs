@@ -6,7 +6,7 @@ use crate::net::shared::Ctx;
 use crate::web::cluster::Cluster;
 use crate::web::origin_check::Hosts;
 use crate::wire::health::Health;
-use crate::wire::message::{ClusterStatus, Refusal};
+use crate::wire::message::Refusal;
 
 #[derive(Debug)]
 pub struct Inner {
@@ -20,12 +20,7 @@ pub struct Inner {
 }
 
 impl Inner {
-    /// Returns the leader's view of the cluster, or this node's if no leader responds in time.
-    pub async fn status(&self, ctx: &Ctx) -> Result<ClusterStatus, Refusal> {
-        self.cluster.status(&self.client, ctx).await
-    }
-
-    /// Like [`Inner::status`], with the findings.
+    /// Returns the leader's view of the cluster, with the findings.
     pub(crate) async fn cached_or_fetched_health(&self, ctx: &Ctx) -> Result<Health, Refusal> {
         self.cluster.cached_or_fetched_health(&self.client, ctx).await
     }

@@ -91,7 +91,7 @@ pub(super) struct Settings {
     pub(super) worker: String,
 }
 
-/// A further message from a guard. [`Event`] cannot gain variants, because it was released.
+/// A message from a guard that is not an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Measurement {
     /// What a command has used. Its [`Event::Ended`] follows.

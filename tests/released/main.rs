@@ -16,6 +16,7 @@ mod arguments;
 mod directory;
 mod frames;
 mod logs;
+mod names;
 mod stored;
 mod table;
 mod values;

@@ -146,7 +146,7 @@ impl Plan {
         // The port of a node that has just stopped may still be in use.
         let start = now();
         let net = loop {
-            match server::start_with(config.clone(), Arc::clone(&shared), self.names.clone()) {
+            match server::start(config.clone(), Arc::clone(&shared), self.names.clone()) {
                 Ok(net) => break net,
                 Err(error) => assert!(start.elapsed() < LONG, "{error}"),
             }

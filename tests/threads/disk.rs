@@ -147,7 +147,7 @@ fn act_as_raft_thread(
         if seq > 1 && thread_rng().gen_bool(0.5) {
             tokens += 1;
             let (from, to) = (Index(1), Index(seq - 1));
-            storage.read_log(ReadLog { token: tokens, from, to, bytes_max: 1 << 20 });
+            storage.read_log(ReadLog { token: tokens, from, to, bytes_max: 1 << 20 }, false);
         }
         if seq == 3 {
             storage.write_snapshot(
@@ -283,7 +283,7 @@ fn shutdown_stops_all_threads_in_any_interleaving() {
         // deadlocks.
         storage.persist(batch(batches + 1));
         let (from, to) = (Index(1), Index(1));
-        storage.read_log(ReadLog { token: 9, from, to, bytes_max: 1 });
+        storage.read_log(ReadLog { token: 9, from, to, bytes_max: 1 }, false);
         if thread_rng().gen_bool(0.5) {
             drop(events);
             drop(storage);

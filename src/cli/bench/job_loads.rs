@@ -142,8 +142,7 @@ impl Workers {
         let builder = credentials::client()?.seeds(addrs.iter().cloned());
         let client = builder.clone().build().map(Client::from).map_err(to_failure)?;
         let ended = Ended::default();
-        let sweeper = Sweeper::start_with_purge_callback(client, ended.clone(), count_purged)
-            .map_err(to_failure)?;
+        let sweeper = Sweeper::start(client, ended.clone(), count_purged).map_err(to_failure)?;
         let (mut stops, mut threads) = (Vec::new(), Vec::new());
         for _ in 0..count {
             let client = builder.clone().build().map_err(to_failure)?;

@@ -194,13 +194,8 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-/// Returns the reason why the cluster is unhealthy, or `None` if it is healthy.
-#[must_use]
-pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, String)> {
-    unhealthy_exit_and_reason(&Health::from_status(status.clone()), alive_min)
-}
-
-/// Like [`fault`], with all findings. An unreachable node counts only towards `alive_min`.
+/// Returns why the cluster is unhealthy, if it is. An unreachable node counts only towards
+/// `alive_min`.
 fn unhealthy_exit_and_reason(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)> {
     let Health { status, findings } = health;
     if !status.from_leader {
@@ -578,6 +573,10 @@ fn parse_readiness(status: u16, body: &str) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::types::{ClusterId, Index, Term};
+
+    fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, String)> {
+        unhealthy_exit_and_reason(&Health::from_status(status.clone()), alive_min)
+    }
 
     fn node(id: u64, is_alive: bool, digest_index: u64, digest: &str) -> NodeStatus {
         NodeStatus {

@@ -192,11 +192,6 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     out.flush().map(|()| Exit::Ok)
 }
 
-#[must_use]
-pub fn table() -> Table {
-    Table::new(&job_table_columns(false, false))
-}
-
 fn job_table_columns(with_owner: bool, with_wait: bool) -> Vec<Column> {
     let mut columns = vec![
         Column::Left("ID"),
@@ -252,17 +247,8 @@ pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Fetches up to `limit` jobs and passes each page to `each`. Only the first page may be empty.
-/// Returns the cursor if more jobs may follow.
-pub fn pages(
-    args: &ListArgs,
-    limit: u64,
-    session: &Session,
-    mut each: impl FnMut(&[JobView]) -> Result<(), Failure>,
-) -> Result<Option<JobId>, Failure> {
-    pages_with_waits(args, limit, session, |jobs, _| each(jobs))
-}
-
-/// Like [`pages`], with the wait of each job if the jobs are selected by their waits.
+/// Returns the cursor if more jobs may follow. `each` also gets the wait of each job, if the jobs
+/// are selected by their waits.
 pub(super) fn pages_with_waits(
     args: &ListArgs,
     limit: u64,
@@ -455,16 +441,6 @@ fn exit_code_for_result(result: Result<&JobView, &Failure>) -> Exit {
 
 /// Waits for each job in order, and passes the finished job or the failure to `show`. Stops at the
 /// first error. After the deadline, `show` receives each unfinished job's last known state.
-pub fn wait_for_all(
-    session: &Session,
-    ids: &[JobId],
-    deadline: Deadline,
-    show: impl FnMut(JobId, Result<&JobView, &Failure>) -> Result<(), Failure>,
-) -> Outcome {
-    show_collected_results(&Collector::start(session, ids, true, deadline), show)
-}
-
-/// Like [`wait_for_all`], for the jobs of a running collector.
 pub(super) fn show_collected_results(
     collector: &Collector,
     mut show: impl FnMut(JobId, Result<&JobView, &Failure>) -> Result<(), Failure>,

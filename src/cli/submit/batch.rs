@@ -11,7 +11,7 @@ use crate::cli::submit::atomic;
 use crate::cli::submit::batch_lines::{Defaults, Form, Item, Items};
 use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::submit::past_start_times::PastStartTimes;
-use crate::cli::submit::placement::{NO_PLACEMENT, TemplatedFlags};
+use crate::cli::submit::placement::TemplatedFlags;
 use crate::cli::submit::template::check_non_csv_placeholders;
 use crate::cli::submit::unique_conflicts::Keys;
 use crate::cli::submit::{self, SubmitArgs};
@@ -48,10 +48,6 @@ const AWAITED_MAX: usize = 10_000_000;
 
 /// Limits the search for matching workers to this many distinct requirements.
 pub(super) const NEEDS_SHOWN_MAX: usize = 16;
-
-pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
-    submit_batch_file(source, args, &NO_PLACEMENT, session, out)
-}
 
 pub(in crate::cli) fn submit_batch_file(
     source: &Path,

@@ -7,7 +7,6 @@ use crate::cli::support::session::Session;
 use crate::client::reads::Page;
 use crate::format::values;
 use crate::jobs::groups::{GroupException, GroupRules, QueueGroups};
-use crate::jobs::job::JobView;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::reason::DetailedExplanation;
 use crate::types::{Index, JobId, QueueName};
@@ -95,11 +94,6 @@ impl ReadArgs {
         let (reply, index) = session.read(read, self.consistency())?;
         self.tell(Seen { first: index, last: index });
         Ok(reply)
-    }
-
-    pub fn job(&self, id: JobId, session: &Session) -> Result<JobView, Failure> {
-        let reply = self.send_read(Request::GetJob { id }, session)?;
-        if let Reply::Job(job) = reply { Ok(*job) } else { Err(unexpected_reply_error(&reply)) }
     }
 
     /// Fetches a job with its lease and usage, and with its `checkpoints` if they will be shown.

@@ -73,17 +73,8 @@ const TURN_MS_MAX: u64 = 3_000;
 /// text-mode command. This stops a web page from sending such commands through a browser.
 ///
 /// If `is_reserved` is true, the node is full and serves only the monitoring endpoints.
-pub async fn serve(
-    ctx: &Arc<Ctx>,
-    stream: Stream,
-    caller: Caller,
-    received: Vec<u8>,
-    is_reserved: bool,
-) {
-    serve_connection(ctx, stream, StallEpoch::current(), caller, received, is_reserved).await;
-}
-
-/// Like [`serve`], for input that may have waited `since` an earlier epoch.
+///
+/// The input may have waited `since` an earlier epoch.
 pub(super) async fn serve_connection(
     ctx: &Arc<Ctx>,
     stream: Stream,

@@ -16,14 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A shortage is reported on every tenth check (5 s). The leader honours a report for 15 s.
 const CHECKS_PER_REPORT: u32 = 10;
 
-/// Runs until the node stops.
-pub async fn tell(ctx: Arc<Ctx>) {
-    loop {
-        report_until_shortage_ends(&ctx).await;
-    }
-}
-
-/// Like [`tell`], but sleeps between shortages. Each message on `shortages` starts the reports.
+/// Runs until the node stops. Sleeps between shortages: each message on `shortages` starts the
+/// reports.
 pub(in crate::net) async fn run_shortage_reporter(ctx: Arc<Ctx>, shortages: Receiver<()>) {
     while shortages.recv().await.is_ok() {
         report_until_shortage_ends(&ctx).await;

@@ -86,18 +86,7 @@ const RESPONSES_MAX: usize = 2 * IN_FLIGHT_MAX;
 
 /// Serves a client until the node stops or the client disconnects. The session also ends if the
 /// client violates the protocol, reads too slowly or loses access. A client that only closes its
-/// sending side still gets every response.
-pub async fn serve(
-    ctx: Arc<Ctx>,
-    frames: Frames,
-    guest: &Guest,
-    pass: Arc<Pass>,
-    ended: Option<BoxFuture<'static, ()>>,
-) {
-    serve_connection(ctx, frames, StallEpoch::current(), guest, pass, ended).await;
-}
-
-/// Like [`serve`], for input that may have waited `since` an earlier epoch.
+/// sending side still gets every response. The input may have waited `since` an earlier epoch.
 pub(super) async fn serve_connection(
     ctx: Arc<Ctx>,
     frames: Frames,

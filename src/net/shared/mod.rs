@@ -145,12 +145,7 @@ pub struct Ctx {
 }
 
 impl Ctx {
-    #[must_use]
-    pub fn new(config: NetConfig, shared: Arc<Shared>, names: Names) -> Self {
-        Self::with_budgets(config, shared, names, BudgetSizes::for_memory(None))
-    }
-
-    pub(super) fn with_budgets(
+    pub(super) fn new(
         config: NetConfig,
         shared: Arc<Shared>,
         names: Names,

@@ -35,15 +35,7 @@ const OUTPUT_CHARS_MAX: usize = 4096;
 const COMMAND_CHARS_MAX: usize = 1024;
 
 /// Responds to a command. The last line is `OK` or `ERR CODE message`.
-pub async fn answer(ctx: &Arc<Ctx>, command: Command) -> String {
-    answer_with_wait_filter(ctx, command, None).await
-}
-
-pub(super) async fn answer_with_wait_filter(
-    ctx: &Arc<Ctx>,
-    command: Command,
-    wait: Option<WaitFilter>,
-) -> String {
+pub(super) async fn answer(ctx: &Arc<Ctx>, command: Command, wait: Option<WaitFilter>) -> String {
     match execute(ctx, command, wait).await {
         Ok(text) => format!("{text}OK\n"),
         Err(error) => format!("ERR {error}\n"),

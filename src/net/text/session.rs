@@ -66,14 +66,8 @@ enum Protocol {
     Http(Vec<u8>),
 }
 
-/// Serves a text or HTTP connection. If `is_reserved` is true, the node is full and HTTP is limited
-/// to the monitoring endpoints.
-pub async fn serve(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
-    serve_connection(ctx, stream, StallEpoch::current(), false, is_reserved).await;
-}
-
-/// Like [`serve`], for input that may have waited `since` an earlier epoch. `is_typed` means that a
-/// person is typing at a terminal.
+/// Serves a connection whose input may have waited `since` an earlier epoch. `is_typed` means that
+/// a person is typing at a terminal.
 pub(in crate::net) async fn serve_connection(
     ctx: &Arc<Ctx>,
     stream: Stream,
@@ -211,7 +205,7 @@ impl<'a> TextSession<'a> {
                 self.is_shell = true;
                 "raftq, read-only; type help for the commands, quit to exit\nOK\n".into()
             }
-            Ok(command) => responses::answer_with_wait_filter(self.ctx, command, wait).await,
+            Ok(command) => responses::answer(self.ctx, command, wait).await,
             Err(fault) => format!("ERR INVALID_ARGUMENT {fault}\n"),
         };
         self.write_text(&answer).await?;

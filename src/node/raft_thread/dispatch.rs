@@ -48,7 +48,7 @@ impl RaftThread {
         for read in output.read_log {
             // Applied entries are read only for peers and clients, so a failed read is not fatal.
             let is_optional = read.from <= self.replica.machine().applied_index();
-            self.storage.request_log_read(read, is_optional);
+            self.storage.read_log(read, is_optional);
         }
         if let Some((meta, machine)) = output.write_snapshot {
             // The thread that writes the snapshot also drops this copy of the state machine.

@@ -70,10 +70,6 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    pub fn clear(&mut self) {
-        self.leases.clear();
-    }
-
     /// Renews the lease of every live worker, after an election or a stall of the leader. A worker
     /// still gets no jobs until it has contacted this leader.
     pub fn fresh_window(&mut self, machine: &Machine, now: Ticks) {

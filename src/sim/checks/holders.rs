@@ -14,7 +14,6 @@ use crate::types::{Fence, JobId};
 pub struct Holders {
     held: BTreeMap<JobId, (u64, Fence)>,
     started: BTreeSet<Fence>,
-    started_total: u64,
     /// The first fence at which a retry must wait for the cancelled attempt to stop. The cluster's
     /// level enables this rule.
     exclusive_from: Option<Fence>,
@@ -30,7 +29,6 @@ impl Holders {
                  one start per fence"
             ));
         }
-        self.started_total += 1;
         self.hold(worker, job, fence)
     }
 
@@ -69,12 +67,6 @@ impl Holders {
     /// Records that a worker has stopped all its jobs, or is paused.
     pub fn leave_all(&mut self, worker: u64) {
         self.held.retain(|_, (holder, _)| *holder != worker);
-    }
-
-    /// Returns the total number of assignments started.
-    #[must_use]
-    pub fn begun(&self) -> u64 {
-        self.started_total
     }
 
     /// Drops old fences, so that memory stays bounded.

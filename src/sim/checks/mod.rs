@@ -186,22 +186,10 @@ impl Checks {
         self.total
     }
 
-    /// Returns the number of assignments checked.
-    #[must_use]
-    pub fn assignments(&self) -> u64 {
-        self.reference.assignments()
-    }
-
     /// Returns the number of fired cron slots checked.
     #[must_use]
     pub fn crons_fired(&self) -> u64 {
         self.reference.crons_fired()
-    }
-
-    /// Returns the number of assignments that workers started.
-    #[must_use]
-    pub fn begun(&self) -> u64 {
-        self.holders.begun()
     }
 }
 

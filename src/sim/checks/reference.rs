@@ -128,7 +128,6 @@ pub struct Reference {
     unique: BTreeMap<Place, JobId>,
     /// The known members of each batch and their sequence numbers, keyed by callback.
     members: BTreeMap<JobId, Vec<(JobId, u64)>>,
-    assignments: u64,
     bulk_comparisons: u64,
     crons: CronWatch,
     order: OrderChecker,
@@ -165,12 +164,6 @@ impl Reference {
     #[must_use]
     pub fn told(&self) -> &Told {
         &self.event_history
-    }
-
-    /// Returns the number of assignments checked.
-    #[must_use]
-    pub fn assignments(&self) -> u64 {
-        self.assignments
     }
 
     /// Returns the number of fired cron slots checked.
@@ -531,7 +524,6 @@ impl Reference {
         let knew = self.proposed.get(&index).filter(|(by, _)| *by == term).map(|(_, knew)| *knew);
         for event in events {
             let Event::Assigned { worker, job, fence, .. } = event else { continue };
-            self.assignments += 1;
             if *fence <= self.newest_fence {
                 return Err(format!(
                     "fence {fence} was assigned after fence {}; expected fences to increase",

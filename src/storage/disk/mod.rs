@@ -7,7 +7,6 @@ pub(super) mod stopwatch;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -125,9 +124,6 @@ pub trait DiskFile: Send + Sync + fmt::Debug + 'static {
     fn allocate(&self, _bytes: u64) -> io::Result<bool> {
         Ok(false)
     }
-
-    /// Does nothing, and is never called. Programs written for 0.2.0 may use it.
-    fn evict(&self, _bytes: NonZeroU64) {}
 }
 
 /// The number of file descriptors that a [`Directory`] holds in reserve. If the process or the

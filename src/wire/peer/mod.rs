@@ -11,7 +11,7 @@ use crate::msgpack::{PackError, Reader};
 use crate::raft::message::{AppendOutcome, Entry, EntryKind, Message};
 use crate::types::{Index, Millis, Term};
 use crate::wire::error::{WireError, check_flags, checked_kind_name};
-use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HEADER_BYTES};
+use crate::wire::frame::{Frame, FrameCodec, FrameError, HEADER_BYTES};
 use crate::wire::kind;
 use crate::wire::positional::{
     BodyWriter, expect_array, read_bytes16, read_log_index, read_snapshot_meta, read_term,
@@ -19,11 +19,6 @@ use crate::wire::positional::{
 
 /// Maximum entries accepted in one `AppendEntries`. The leader sends far fewer.
 pub const ENTRIES_MAX: usize = 1 << 16;
-
-/// Limits the total [`Entry::weight`] of one `AppendEntries`, so that the message fits in a frame.
-/// A client request always produces a much smaller entry (see
-/// [`crate::wire::request::BATCH_BYTES_MAX`]).
-pub const ENTRIES_BYTES_MAX: usize = BODY_BYTES_MAX - (64 << 10);
 
 /// Maximum digests attached to a message.
 pub const DIGESTS_MAX: usize = 4;

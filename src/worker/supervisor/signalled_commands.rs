@@ -64,12 +64,6 @@ pub(in crate::worker) fn stop_signal_from_exit(
     signal.filter(|signal| STOP_SIGNALS.contains(signal))
 }
 
-/// The error starts with this text if a signal killed the command. The signal number follows.
-pub const KILLED_BY: &str = phrases::KILLED_BY.text();
-
-/// The error starts with this text if the command timed out. The timeout follows.
-pub const TIMED_OUT: &str = phrases::TIMED_OUT.text();
-
 #[cfg(test)]
 mod tests {
     use super::*;

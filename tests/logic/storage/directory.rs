@@ -311,7 +311,7 @@ fn log_and_snapshot_survive_compaction_and_restart() {
     assert_eq!(node.storage.stats().syncs.load(std::sync::atomic::Ordering::Relaxed), 61);
 
     let read = ReadLog { token: 9, from: Index(5), to: Index(50), bytes_max: 1 << 20 };
-    node.storage.read_log(read);
+    node.storage.read_log(read, false);
     match next_event(&node.events) {
         Event::LogRead { token: 9, result: Ok(found) } => {
             assert_eq!(found, (5..=50).map(entry).collect::<Vec<_>>());
@@ -346,7 +346,7 @@ fn log_and_snapshot_survive_compaction_and_restart() {
     };
     assert!(first > Index(10) && first <= Index(41), "{first}");
     assert!(node.storage.log_bytes() < before);
-    node.storage.read_log(ReadLog { token: 10, ..read });
+    node.storage.read_log(ReadLog { token: 10, ..read }, false);
     let event = next_event(&node.events);
     let gone = matches!(&event, Event::LogRead { token: 10, result: Err(gone) } if gone.first_index == first);
     assert!(gone, "{event:?}");

@@ -24,7 +24,7 @@ use crate::jobs::change::Event;
 use crate::jobs::command::Limits;
 use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
 use crate::jobs::groups::RejectedGroups;
-use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::intake::Intake;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::{JobView, NewJob, Status};
@@ -136,14 +136,6 @@ impl Session {
             self.retry_on_outage_if_inside_job(job, |job| self.client.submit(job)),
             Effect::Writes,
         )
-    }
-
-    /// Submits jobs that are accepted or rejected individually.
-    pub fn submit_batch(
-        &self,
-        jobs: Vec<NewJob>,
-    ) -> Result<Vec<Result<Submitted, Failure>>, Failure> {
-        self.submit_batch_part(jobs, &mut RejectedGroups::new())
     }
 
     /// Submits one part of a longer batch. All parts share `rejected`.
@@ -300,11 +292,6 @@ impl Session {
         )
     }
 
-    /// Retries failed jobs and returns their results, in order.
-    pub fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Failure>>, Failure> {
-        self.convert_write_results(self.client.retry(ids))
-    }
-
     pub(in crate::cli) fn retry_jobs(
         &self,
         ids: &[JobId],
@@ -359,10 +346,6 @@ impl Session {
     /// Starts or stops assigning jobs to a worker. Returns the worker's number of running jobs.
     pub fn change_worker(&self, worker: &WorkerId, intake: Intake) -> Result<u32, Failure> {
         self.told(self.client.change_worker(worker.clone(), intake), Effect::Writes)
-    }
-
-    pub fn report_progress(&self, report: ProgressReport) -> Result<(), Failure> {
-        self.told(self.client.report_progress(report), Effect::Writes)
     }
 
     /// Returns the async client, for concurrent work.
