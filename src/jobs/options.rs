@@ -507,7 +507,6 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         owner_is_admin: _,
         parent: _,
         shared_env: _,
-        job: _,
     } = setup;
     let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));
     let stdin_bytes = stdin.as_ref().map_or(0, |stdin| stdin.len() as u64);

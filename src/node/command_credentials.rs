@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::jobs::job::Assignment;
+use crate::jobs::job::attempt::Attempt;
 use crate::net::auth::Auth;
 use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, TOKEN_VARIABLE};
 use crate::net::local_socket::connectable_addr;
@@ -28,7 +28,7 @@ pub(super) fn add_credentials_to_assignments(notice: &mut Notice, auth: &Auth, l
     }
 }
 
-fn set_env_var(assignment: &mut Assignment, name: &str, value: &str) {
+fn set_env_var(assignment: &mut Attempt, name: &str, value: &str) {
     let setup = Arc::make_mut(assignment.setup.get_or_insert_default());
     setup.env.insert(name.into(), value.into());
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{
@@ -600,7 +601,7 @@ impl Job {
             attempt: self.attempt,
             fence,
             timeout_ms: options.timeout_ms,
-            setup: options.setup_with_full_env(),
+            setup: options.setup_with_full_env().and_then(Setup::for_worker),
             clean: clean && self.kind == Kind::Command,
             details: JobDetails { lease_ms, has_checkpoints, ..details },
             body: self.unpack_body(whole),

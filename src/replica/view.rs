@@ -1,6 +1,6 @@
 //! What a replica publishes: the view that sessions read, responses, and worker notices.
 
-use crate::jobs::job::Assignment;
+use crate::jobs::job::attempt::Attempt;
 use crate::queue::machine::Machine;
 use crate::raft::core::Role;
 use crate::raft::message::Configuration;
@@ -103,16 +103,17 @@ pub struct Deaths {
 
 /// A notification for the built-in worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for every job")]
 pub enum Notice {
     /// Start a job.
-    Begin { incarnation: Incarnation, assignment: Assignment, deaths: Deaths },
+    Begin { incarnation: Incarnation, assignment: Attempt, deaths: Deaths },
     /// All of the worker's assignments. The replica sends this list when the worker attaches, and
     /// after installing a snapshot. The worker must start the new assignments, and stop any running
     /// job that is not listed.
     Held {
         incarnation: Incarnation,
         /// Ordered by fence.
-        assignments: Vec<Assignment>,
+        assignments: Vec<Attempt>,
     },
     /// Stop a job that was cancelled or reassigned.
     End {

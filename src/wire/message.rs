@@ -14,12 +14,13 @@ use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::duration::format_ms;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::attempt::Attempt;
 use crate::jobs::job::children::RetryCheck;
 use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
 use crate::jobs::job::waiting::WaitingPage;
-use crate::jobs::job::{Assignment, JobView, Serves, Status};
+use crate::jobs::job::{JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{Rate, Retain};
@@ -86,7 +87,7 @@ pub enum Reply {
         count: u32,
     },
     /// New assignments; empty after a timeout.
-    Reserved(Vec<Assignment>),
+    Reserved(Vec<Attempt>),
     Job(Box<JobView>),
     /// The response to a [`Request::GetJobRecord`].
     JobRecord(Box<JobRecord>),

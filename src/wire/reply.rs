@@ -7,13 +7,15 @@ use tokio_util::codec::Encoder;
 
 use crate::jobs::access::TokenView;
 use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
 use crate::jobs::groups::QueueGroups;
+use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::waiting::WaitingJob;
-use crate::jobs::job::{Assignment, JobView, Status};
+use crate::jobs::job::{JobView, Status};
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, NodeId};
@@ -308,21 +310,6 @@ impl Reply {
         self.encode(corr, codec, out)
     }
 
-    /// Like [`Reply::decode`], but assumes that every assignment from an older node has an
-    /// interruption limit, because such a node does not mark the jobs that have one.
-    pub(crate) fn decode_assuming_interruption_limits(frame: &Frame) -> Result<Self, WireError> {
-        if frame.kind != kind::RESERVED {
-            return Self::decode(frame);
-        }
-        let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
-        check_header(frame)?;
-        let Assignments { jobs, marks_limits } = named::decode(name, &frame.body)?;
-        if marks_limits {
-            return Ok(Self::Reserved(jobs));
-        }
-        Ok(Self::Reserved(jobs.into_iter().map(Assignment::mark_has_interruption_limit).collect()))
-    }
-
     /// Decodes a response with all of its keys.
     pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
         let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
@@ -366,7 +353,7 @@ impl Reply {
                 named::decode(name, body).map(|CountBody { count }| Self::Released { count })
             }
             kind::RESERVED => {
-                named::decode(name, body).map(|Assignments { jobs, .. }| Self::Reserved(jobs))
+                named::decode(name, body).map(|Assignments { jobs }| Self::Reserved(jobs))
             }
             kind::JOB => read_job(name, body),
             kind::JOBS => named::decode(name, body)
@@ -760,9 +747,12 @@ fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
     ITEM_OVERHEAD_BYTES + each.sum::<usize>()
 }
 
-fn assignment_bytes_max(job: &Assignment) -> usize {
-    let setup = job.setup.as_ref().map_or(0, |it| it.memory() + it.job.meta.encoded_bytes_max());
-    let names = job.details().group.iter().chain(&job.details().run_as_owner).count();
+fn assignment_bytes_max(job: &Attempt) -> usize {
+    // The fixed size of a setup also covers the details that are not counted here.
+    let is_plain = job.setup.is_none() && job.details == JobDetails::NONE;
+    let setup = job.setup.as_deref().unwrap_or(Setup::NONE);
+    let setup = if is_plain { 0 } else { setup.memory() + job.details.meta.encoded_bytes_max() };
+    let names = job.details.group.iter().chain(&job.details.run_as_owner).count();
     ITEM_OVERHEAD_BYTES
         + setup
         + names * GroupName::BYTES_MAX
@@ -912,15 +902,13 @@ struct CountBody {
 #[derive(Deserialize)]
 struct Assignments {
     #[serde(deserialize_with = "list")]
-    jobs: Vec<Assignment>,
-    #[serde(default)]
-    marks_limits: bool,
+    jobs: Vec<Attempt>,
 }
 
 #[cfg(feature = "server")]
 #[derive(Serialize)]
 struct ReservedOut<'a> {
-    jobs: &'a [Assignment],
+    jobs: &'a [Attempt],
     marks_limits: bool,
 }
 

@@ -350,7 +350,7 @@ mod tests {
     use super::*;
     use crate::collections::CollectExt;
     use crate::jobs::command_setup::ENV_COUNT_MAX;
-    use crate::jobs::job::Assignment;
+    use crate::jobs::job::attempt::JobDetails;
     use crate::mutations::for_each_mutation;
 
     fn start(words: &[&str]) -> Order {
@@ -377,9 +377,10 @@ mod tests {
     #[test]
     fn job_with_metadata_and_maximum_variables_reaches_the_guard() {
         let env = (0..ENV_COUNT_MAX).map(|n| (format!("V{n}"), String::new())).collect_map();
-        let mut setup = Setup { env, ..Setup::default() };
-        setup.job.meta.insert("task", "charge");
-        let assignment = Assignment {
+        let setup = Setup { env, ..Setup::default() };
+        let mut details = JobDetails::NONE;
+        details.meta.insert("task", "charge");
+        let assignment = Attempt {
             id: JobId([7; 16]),
             queue: QueueName::default(),
             attempt: 1,
@@ -387,9 +388,10 @@ mod tests {
             timeout_ms: None,
             setup: setup.shared(),
             clean: false,
+            details,
             body: Body::Command(vec!["true".into()]),
         };
-        let frame = encode_frame(&Start::for_attempt(assignment.into(), None).unwrap()).unwrap();
+        let frame = encode_frame(&Start::for_attempt(assignment, None).unwrap()).unwrap();
         let start: Start = read_frame(&mut frame.as_slice()).unwrap().unwrap();
         assert_eq!(start.setup.env.len(), ENV_COUNT_MAX);
         assert_eq!(start.variables["RAFTQ_META_TASK"], "charge");

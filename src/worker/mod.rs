@@ -20,11 +20,11 @@
 //! # One command, from assignment to report
 //!
 //! 1. A node applies an `AssignJob` entry. If the job is for its own worker, the replica emits
-//!    `Notice::Begin`. The notice has an `Attempt` packed into the released type `Assignment`, and
-//!    the node adds the job's credentials. `raftq worker` gets its assignments by long poll.
+//!    `Notice::Begin`. The node adds the job's credentials to the notice's `Attempt`.
+//!    `raftq worker` gets its assignments by long poll.
 //! 2. The runner passes the notice to the `Supervisor`, which passes the assignment down to
 //!    `WorkerProtocol`.
-//! 3. The protocol unpacks the `Attempt`, and holds it until the worker has a free slot and a valid
+//! 3. The protocol holds the `Attempt` until the worker has a free slot and a valid
 //!    lease. It then returns the attempt to the supervisor as an order to start.
 //! 4. The supervisor converts the attempt into a `Start`. The runner sends that through
 //!    [`guard_link`] as `guard_protocol::Order::Start`, which is not the protocol's order type.

@@ -10,7 +10,8 @@ use raftq::client::client::{CallOptions, Client};
 use raftq::client::error::Error;
 use raftq::client::worker::Worker;
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
-use raftq::jobs::job::{Assignment, Serves, Verdict};
+use raftq::jobs::job::attempt::Attempt;
+use raftq::jobs::job::{Serves, Verdict};
 use raftq::jobs::options::Tags;
 use raftq::jobs::output_layout::Layout;
 use raftq::sim::history::job_model::{Op, Reported};
@@ -112,7 +113,7 @@ pub struct LateWorker {
     last_heartbeat: Option<Instant>,
     silent_until: Option<Instant>,
     rng: Rng,
-    held: Vec<(Assignment, Instant)>,
+    held: Vec<(Attempt, Instant)>,
 }
 
 impl LateWorker {
@@ -239,7 +240,7 @@ impl LateWorker {
         let (due, held) =
             std::mem::take(&mut self.held).into_iter().partition(|(_, at)| *at <= now);
         self.held = held;
-        let due: Vec<(Assignment, Instant)> = due;
+        let due: Vec<(Attempt, Instant)> = due;
         for (assignment, at) in due {
             let fence = assignment.fence;
             match self.rng.u32(0..100) {
@@ -268,7 +269,7 @@ impl LateWorker {
     }
 
     /// Reports an attempt, and returns whether there was a response.
-    async fn report(&self, assignment: &Assignment, fence: Fence) -> bool {
+    async fn report(&self, assignment: &Attempt, fence: Fence) -> bool {
         let record = &self.load.record;
         let (outcome, _) = decide(assignment.fence);
         let completed = outcome.is_ok();

@@ -11,7 +11,8 @@ use clap::ValueEnum;
 use crate::bench::workloads::cluster::Cluster;
 use crate::client::job::Job;
 use crate::jobs::command::{Registration, StatusUpdate};
-use crate::jobs::job::{Assignment, Serves, Verdict};
+use crate::jobs::job::attempt::Attempt;
+use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
 use crate::types::{Fence, Incarnation, JobId, Millis, QueueName, TICK_MS, WorkerId};
@@ -135,7 +136,7 @@ fn submit_and_complete_all(cluster: &mut Cluster, job: &Job, serves: Serves, slo
     }
 }
 
-fn success_report(job: &Assignment) -> StatusUpdate {
+fn success_report(job: &Attempt) -> StatusUpdate {
     let verdict = Verdict {
         completed: true,
         exit_code: None,

@@ -393,8 +393,7 @@ impl Shared {
     }
 
     pub(super) fn decode_reply(&self, frame: &Frame) -> Result<Reply, ConnectionLost> {
-        Reply::decode_assuming_interruption_limits(frame)
-            .map_err(|error| self.invalid_response_error(error))
+        Reply::from_frame(frame).map_err(|error| self.invalid_response_error(error))
     }
 
     fn invalid_response_error(&self, why: impl Display) -> ConnectionLost {

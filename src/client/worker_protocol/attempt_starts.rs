@@ -9,7 +9,6 @@ use crate::client::worker_protocol::{
     AttemptState, CALL_TIMEOUT, CallTag, DriverAction, JobSource, RunnerKind, RunningAttempt,
     WaitingAttempt, WorkerProtocol,
 };
-use crate::jobs::job::Assignment;
 use crate::jobs::job::attempt::Attempt;
 use crate::jobs::resources::Resources;
 use crate::wire::message::{RESERVE_JOBS_MAX, Reply, Request};
@@ -64,8 +63,7 @@ impl WorkerProtocol {
     }
 
     /// Accepts an assignment for this incarnation, unless it is a duplicate.
-    pub(crate) fn accept_new_assignment(&mut self, assignment: Assignment) {
-        let assignment = Attempt::from(assignment);
+    pub(crate) fn accept_new_assignment(&mut self, assignment: Attempt) {
         if assignment.fence <= self.session.received {
             return;
         }

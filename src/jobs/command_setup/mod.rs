@@ -19,7 +19,6 @@ use crate::types::{GroupName, JobId, Level};
 use shared_env::{SharedEnv, ValidVariables};
 use variables::{VARIABLE_BYTES, deserialize_variables, text_bytes};
 
-pub use crate::jobs::job::attempt::JobDetails;
 pub use variables::{ENV_COUNT_MAX, ENV_RESERVED, variable_fault};
 
 /// The longest path that Linux accepts.
@@ -63,7 +62,7 @@ const OWNER_BYTES: usize = 64;
 /// - `alias`: another key that the value may have.
 /// - `payloads`: whether a payload job may set the option.
 /// - `cluster`: whether the cluster applies the option. A worker then does not get the option, but
-///   what the cluster has granted: see [`JobDetails`].
+///   what the cluster has granted: see [`JobDetails`](crate::jobs::job::attempt::JobDetails).
 /// - `level`: the lowest level that supports the option.
 macro_rules! setup {
     ($(
@@ -82,9 +81,6 @@ macro_rules! setup {
                 $(#[serde(deserialize_with = $read)])? $(#[serde(alias = $alias)])?
                 pub $name: $type,
             )*
-            /// Set only in an assignment, which serializes these details as keys of its own.
-            #[serde(skip)]
-            pub job: JobDetails,
             /// More variables, whose names are not in `env`. Set only inside the state machine.
             #[serde(skip)]
             pub shared_env: Option<Arc<SharedEnv>>,
@@ -92,8 +88,7 @@ macro_rules! setup {
 
         impl Setup {
             /// The default setup.
-            pub const NONE: &Self =
-                &Self { $($name: $none,)* job: JobDetails::NONE, shared_env: None };
+            pub const NONE: &Self = &Self { $($name: $none,)* shared_env: None };
 
             /// The name of each option, and its `payloads` and `cluster` columns.
             #[cfg(all(test, feature = "server"))]
@@ -101,20 +96,18 @@ macro_rules! setup {
                 &[$((stringify!($name), $payloads, $cluster),)*];
 
             /// Returns whether any option differs from its default.
+            #[cfg(feature = "server")]
             pub(crate) fn has_non_default_options(&self) -> bool {
                 $(self.$name != Self::NONE.$name)||*
             }
 
-            /// Returns whether the setup has an option that the cluster applies.
-            pub(crate) fn has_cluster_applied_options(&self) -> bool {
-                $(($cluster && self.$name != Self::NONE.$name))||*
-            }
-
-            /// Resets the options that the cluster applies.
-            pub(crate) fn clear_cluster_applied_options(&mut self) {
-                $(if $cluster {
-                    self.$name = $none;
+            /// Removes the options that the cluster applies. Returns `None` if no option is left.
+            #[cfg(feature = "server")]
+            pub(crate) fn for_worker(mut self: Arc<Self>) -> Option<Arc<Self>> {
+                $(if $cluster && self.$name != Self::NONE.$name {
+                    Arc::make_mut(&mut self).$name = $none;
                 })*
+                self.has_non_default_options().then_some(self)
             }
 
             /// Returns the settings that a payload job may use. The directory and the variables
@@ -164,8 +157,6 @@ macro_rules! setup {
         #[serde(remote = "Setup", default = "Setup::default", deny_unknown_fields)]
         struct KnownSetup {
             $($(#[serde(deserialize_with = $read)])? $(#[serde(alias = $alias)])? $name: $type,)*
-            #[serde(skip)]
-            job: JobDetails,
             #[serde(skip)]
             shared_env: Option<Arc<SharedEnv>>,
         }
@@ -329,9 +320,6 @@ impl Setup {
         }
         if let Some(fault) = self.need.validation_error() {
             return Some(format!("need: {fault}"));
-        }
-        if self.job != JobDetails::NONE {
-            return Some("`setup.job` is set by the cluster: use the job's options instead".into());
         }
         if let Some(shared) = self.shared_variables()
             && self.env.keys().any(|name| shared.as_map().contains_key(name))

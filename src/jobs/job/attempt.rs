@@ -13,22 +13,23 @@ use crate::jobs::resources::Resources;
 use crate::types::{Fence, GroupName, JobId, QueueName};
 
 /// One attempt of a job, with all that its worker needs to run it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Attempt {
-    pub(crate) id: JobId,
-    pub(crate) queue: QueueName,
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "AttemptBody", into = "AttemptBody")]
+pub struct Attempt {
+    pub id: JobId,
+    pub queue: QueueName,
     /// The attempt's number, starting at 1.
-    pub(crate) attempt: u32,
+    pub attempt: u32,
     /// The fencing token that every report on this attempt must carry.
-    pub(crate) fence: Fence,
+    pub fence: Fence,
     /// After this time, the worker stops the attempt and reports a failure.
-    pub(crate) timeout_ms: Option<u64>,
-    /// `None` means the default setup.
-    pub(crate) setup: Option<Arc<Setup>>,
+    pub timeout_ms: Option<u64>,
+    /// `None` means the default setup. It has none of the options that the cluster applies.
+    pub setup: Option<Arc<Setup>>,
     /// Set if this job is a command and the cluster's default is a clean environment.
-    pub(crate) clean: bool,
-    pub(crate) details: JobDetails,
-    pub(crate) body: Body,
+    pub clean: bool,
+    pub details: JobDetails,
+    pub body: Body,
 }
 
 /// A directory that cannot exist. A worker quotes it in the attempt's error.
@@ -49,18 +50,17 @@ macro_rules! details {
     ($($(#[$doc:meta])* $name:ident: $type:ty = $none:expr, $is_none:literal;)*) => {
         /// What a worker is told about a job, apart from how to run its command.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        #[non_exhaustive]
         pub struct JobDetails {
             $($(#[$doc])* pub $name: $type,)*
         }
 
         impl JobDetails {
-            pub(crate) const NONE: Self = Self { $($name: $none,)* };
+            pub const NONE: Self = Self { $($name: $none,)* };
         }
 
         /// The encoded form of an [`Attempt`], in which each detail is a key of its own.
         #[derive(Serialize, Deserialize)]
-        pub(crate) struct AttemptBody {
+        struct AttemptBody {
             id: JobId,
             queue: QueueName,
             attempt: u32,

@@ -1,7 +1,6 @@
 //! Jobs as they are submitted, assigned, reported and shown.
 
-mod assignment;
-pub(crate) mod attempt;
+pub mod attempt;
 #[cfg(feature = "server")]
 pub(crate) mod cause;
 pub(crate) mod children;
@@ -29,7 +28,6 @@ use crate::msgpack::unpack::list;
 use crate::phrases::EXITED_WITH;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 
-pub use crate::jobs::job::assignment::Assignment;
 pub use crate::jobs::output_limit::OUTPUT_BYTES_MAX;
 pub use crate::jobs::status::Status;
 

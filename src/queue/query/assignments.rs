@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use crate::jobs::job::Assignment;
+use crate::jobs::job::attempt::Attempt;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::Whole;
@@ -20,7 +20,7 @@ impl Machine {
         incarnation: Incarnation,
         after: Fence,
         max: usize,
-    ) -> Vec<Assignment> {
+    ) -> Vec<Attempt> {
         self.assignments_within(worker, incarnation, after, max, usize::MAX)
     }
 
@@ -34,7 +34,7 @@ impl Machine {
         after: Fence,
         max: usize,
         bytes_max: usize,
-    ) -> Vec<Assignment> {
+    ) -> Vec<Attempt> {
         self.collect_assignments(worker, incarnation, after, max, bytes_max, |job| job.whole()).0
     }
 
@@ -48,7 +48,7 @@ impl Machine {
         after: Fence,
         max: usize,
         bytes_max: usize,
-    ) -> Option<Vec<Assignment>> {
+    ) -> Option<Vec<Attempt>> {
         let (assignments, is_all) =
             self.collect_assignments(worker, incarnation, after, max, bytes_max, |job| {
                 job.body.here()
@@ -83,7 +83,7 @@ impl Machine {
         max: usize,
         bytes_max: usize,
         body: impl Fn(&Job) -> Option<Whole<'_>>,
-    ) -> (Vec<Assignment>, bool) {
+    ) -> (Vec<Attempt>, bool) {
         let mut assignments = Vec::new();
         let mut bytes = 0usize;
         for (fence, job) in self.assigned_jobs(worker, incarnation, after).take(max) {
@@ -109,7 +109,7 @@ impl Machine {
             attempt.details.extended_reports = job.kind == Kind::Payload
                 && job.task_name().is_some()
                 && self.level >= Level::SIGNAL_QUEUES;
-            assignments.push(attempt.into());
+            assignments.push(attempt);
         }
         (assignments, true)
     }

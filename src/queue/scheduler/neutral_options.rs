@@ -55,7 +55,6 @@ fn is_scheduling_neutral_setup(setup: &Setup) -> bool {
         lease_min_ms: _,
         at_most_once: _,
         parent: _,
-        job: _,
         slots: None | Some(1),
         array_size: None,
         array_digest: None,

@@ -11,7 +11,8 @@ use crate::collections::CollectExt;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
-use crate::jobs::job::{Assignment, Body, NewJob};
+use crate::jobs::job::attempt::Attempt;
+use crate::jobs::job::{Body, NewJob};
 use crate::jobs::lease::Lease;
 use crate::jobs::options::Options;
 use crate::sim::actors::workflows;
@@ -110,9 +111,9 @@ pub(super) struct StepRunner {
 }
 
 impl StepRunner {
-    pub(super) fn on_assigned(&mut self, assignment: &Assignment) {
+    pub(super) fn on_assigned(&mut self, assignment: &Attempt) {
         if is_checkpointing_job(assignment.id) {
-            self.has_checkpoints.insert(assignment.fence, assignment.details().has_checkpoints);
+            self.has_checkpoints.insert(assignment.fence, assignment.details.has_checkpoints);
             trim_to_highest_keys(&mut self.has_checkpoints, RUNS_MAX);
         }
     }

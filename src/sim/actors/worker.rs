@@ -9,7 +9,8 @@ use crate::client::moment::Moment;
 use crate::client::worker_protocol::{CallTag, JobSource, ProtocolConfig, RunnerKind, Timing};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
-use crate::jobs::job::{Assignment, Serves};
+use crate::jobs::job::Serves;
+use crate::jobs::job::attempt::Attempt;
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
@@ -707,13 +708,13 @@ impl Worker {
 
     fn record_assignments(
         &mut self,
-        assignments: &[Assignment],
+        assignments: &[Attempt],
         began: u64,
         now: u64,
         recorder: &mut Recorder,
     ) {
-        for assignment @ Assignment { id, attempt, fence, .. } in assignments {
-            self.leases.record_lease(*fence, assignment.details().lease_ms.unwrap_or_default());
+        for assignment @ Attempt { id, attempt, fence, .. } in assignments {
+            self.leases.record_lease(*fence, assignment.details.lease_ms.unwrap_or_default());
             self.steps.on_assigned(assignment);
             let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
             recorder.write(self.history_client_id(), *id, began, Some(now), op);

@@ -78,7 +78,7 @@ impl ResourceChecker {
                 // The payload may be on a simulated disk that the reference cannot read.
                 let granted = || Some(machine.allocations().grant_of(*job)?.resources.clone());
                 let resources =
-                    assignments.first().map(|it| it.details().resources.clone()).or_else(granted);
+                    assignments.first().map(|it| it.details.resources.clone()).or_else(granted);
                 let resources = resources.unwrap_or_default();
                 if !resources.iter().map(|(name, it)| (name, it.amount())).eq(size.needs.iter()) {
                     return Err(format!(

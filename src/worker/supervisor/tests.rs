@@ -2,9 +2,8 @@
 
 use super::*;
 use crate::client::worker_protocol::{RunnerKind, Timing};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
-use crate::jobs::job::Assignment;
+use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{Body, Serves};
 use crate::jobs::lease::{AttemptLease, ProcessSecret};
 use crate::jobs::next_step::NextStep;
@@ -46,15 +45,14 @@ fn registered_worker(
     worker.step(now);
     worker.handle_input(Input::Response(CallTag::Register { incarnation, sent: now }, reply), now);
     for (number, lease_ms) in (7..).zip(leases) {
-        let mut setup = Setup::default();
-        setup.job.lease_ms = *lease_ms;
-        worker.protocol.accept_new_assignment(Assignment {
+        worker.protocol.accept_new_assignment(Attempt {
             id: JobId([number; 16]),
             queue: QueueName::default(),
             attempt: 1,
             fence: Fence(number.into()),
             timeout_ms: None,
-            setup: setup.shared(),
+            setup: None,
+            details: JobDetails { lease_ms: *lease_ms, ..JobDetails::NONE },
             clean: false,
             body: Body::Command(vec!["true".into()]),
         });

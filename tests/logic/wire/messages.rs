@@ -5,7 +5,8 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use raftq::jobs::command::{Release, StatusUpdate};
-use raftq::jobs::job::{Assignment, Body, JobView, NewJob, Serves, Status, Verdict};
+use raftq::jobs::job::attempt::{Attempt, JobDetails};
+use raftq::jobs::job::{Body, JobView, NewJob, Serves, Status, Verdict};
 use raftq::jobs::options::Tags;
 use raftq::jobs::output_layout::Layout;
 use raftq::msgpack;
@@ -165,7 +166,7 @@ fn oversized_page_is_truncated_and_flagged() {
 
 #[test]
 fn oversized_reserve_response_keeps_the_lowest_fences() {
-    let assignment = |fence| Assignment {
+    let assignment = |fence| Attempt {
         id: JobId([1; 16]),
         queue: QueueName::default(),
         attempt: 1,
@@ -173,6 +174,7 @@ fn oversized_reserve_response_keeps_the_lowest_fences() {
         timeout_ms: None,
         body: Body::Payload(vec![0; 1 << 20].into()),
         setup: None,
+        details: JobDetails::NONE,
         clean: false,
     };
     let Reply::Reserved(read) =

@@ -17,7 +17,8 @@ use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
 use raftq::jobs::dependencies::{AfterFailed, JobIds, Members};
 use raftq::jobs::intake::{Intake, ProgressReport};
-use raftq::jobs::job::{Assignment, AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
+use raftq::jobs::job::attempt::{Attempt, JobDetails};
+use raftq::jobs::job::{AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
 use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::output_layout::Layout;
 use raftq::jobs::queue_rules::{QueueChange, Rate, Retain};
@@ -905,7 +906,7 @@ fn workers() -> Vec<(&'static str, u32, Any)> {
         (
             "RESERVED",
             22,
-            Any::Reply(Reply::Reserved(vec![Assignment {
+            Any::Reply(Reply::Reserved(vec![Attempt {
                 id: other_job(),
                 queue: mail(),
                 attempt: 1,
@@ -913,6 +914,7 @@ fn workers() -> Vec<(&'static str, u32, Any)> {
                 timeout_ms: None,
                 body: payload(),
                 setup: None,
+                details: JobDetails::NONE,
                 clean: false,
             }])),
         ),

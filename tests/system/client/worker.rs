@@ -17,7 +17,8 @@ use raftq::client::worker::Worker;
 use raftq::client::worker_protocol::{StopReason, StopReport, Timing};
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::intake::Intake;
-use raftq::jobs::job::{Assignment, Body};
+use raftq::jobs::job::Body;
+use raftq::jobs::job::attempt::{Attempt, JobDetails};
 use raftq::types::{Fence, Incarnation, JobId, QueueName, Term};
 use raftq::wire::message::{Refusal, Reply, Request, Withdrawn};
 
@@ -30,7 +31,7 @@ struct SharedState {
     heartbeats: usize,
     draining: bool,
     /// Unreported jobs of the current incarnation.
-    assigned: BTreeMap<Fence, Assignment>,
+    assigned: BTreeMap<Fence, Attempt>,
     updates: Vec<StatusUpdate>,
     releases: Vec<Release>,
     /// Sent in heartbeat responses.
@@ -70,7 +71,7 @@ impl World {
                 let queue = QueueName::new("mail").unwrap();
                 let id = JobId::new(raftq::types::Millis(fence), 0);
                 let body = Body::Payload(Bytes::from(fence.to_string()));
-                let assignment = Assignment {
+                let assignment = Attempt {
                     id,
                     queue,
                     attempt: 1,
@@ -78,6 +79,7 @@ impl World {
                     timeout_ms: None,
                     body,
                     setup: None,
+                    details: JobDetails::NONE,
                     clean: false,
                 };
                 known.assigned.insert(Fence(fence), assignment);
@@ -139,7 +141,7 @@ impl World {
         line.reply(corr, reply);
     }
 
-    fn reserve(&self, by: Incarnation, after: Fence, max: u32, wait_ms: u64) -> Vec<Assignment> {
+    fn reserve(&self, by: Incarnation, after: Fence, max: u32, wait_ms: u64) -> Vec<Attempt> {
         let is_his =
             |known: &SharedState| known.registrations.last().is_some_and(|r| r.incarnation == by);
         let known = self.known.lock().unwrap();

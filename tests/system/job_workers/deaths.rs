@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_std::task;
-use raftq::jobs::job::Assignment;
+use raftq::jobs::job::attempt::Attempt;
 use raftq::replica::view::Deaths;
 use raftq::types::{Fence, Incarnation};
 use raftq::worker::clock::Moment;
@@ -132,7 +132,7 @@ fn replace_frozen_guard() -> Result<(), String> {
 
     // The job runs again and the next guard freezes too. This time the job loses an attempt.
     let again = world.assignment(1, "echo $PPID > next; exec sleep 600");
-    world.offer(Assignment { fence: Fence(3), ..again }, Deaths::default());
+    world.offer(Attempt { fence: Fence(3), ..again }, Deaths::default());
     world.begin(4, "echo $$ > fourth; exec sleep 600");
     world.pid_in("fourth");
     kill_process(world.pid_in("next"), Signal::STOP).unwrap();

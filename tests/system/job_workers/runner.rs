@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use async_std::channel;
 use async_std::task;
-use raftq::jobs::job::{Assignment, Body, Serves};
+use raftq::jobs::job::attempt::Attempt;
+use raftq::jobs::job::{Body, Serves};
 use raftq::replica::view::{Deaths, Notice};
 use raftq::types::{Fence, Incarnation, JobId, WorkerId};
 use raftq::wire::message::Code;
@@ -101,7 +102,7 @@ fn repeatedly_superseded_registration_is_retried_with_backoff() {
 fn built_in_worker_fails_a_payload_job_with_a_reason() {
     let world = World::new("payload", 1, GRACE);
     let body = Body::Payload("bytes".into());
-    let assignment = Assignment { body, ..world.assignment(1, "") };
+    let assignment = Attempt { body, ..world.assignment(1, "") };
     world.notify(Notice::Begin {
         incarnation: world.worker().incarnation(),
         assignment,

@@ -12,7 +12,8 @@ use futures::future::{BoxFuture, FutureExt, ready};
 use raftq::client::error::Error;
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::intake::Intake;
-use raftq::jobs::job::{Assignment, Body};
+use raftq::jobs::job::Body;
+use raftq::jobs::job::attempt::{Attempt, JobDetails};
 use raftq::replica::view::{Deaths, Notice};
 use raftq::types::{Fence, Incarnation, JobId, QueueName, Term, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request};
@@ -264,9 +265,9 @@ impl World {
         task::block_on(self.notices.send(notice)).unwrap();
     }
 
-    pub(crate) fn assignment(&self, fence: u64, script: &str) -> Assignment {
+    pub(crate) fn assignment(&self, fence: u64, script: &str) -> Attempt {
         let script = format!("cd '{}'; {script}", self.folder.display());
-        Assignment {
+        Attempt {
             id: JobId([u8::try_from(fence).unwrap(); 16]),
             queue: QueueName::default(),
             attempt: 1,
@@ -274,6 +275,7 @@ impl World {
             timeout_ms: None,
             body: Body::Command(vec!["sh".into(), "-c".into(), script]),
             setup: None,
+            details: JobDetails::NONE,
             clean: false,
         }
     }
@@ -283,7 +285,7 @@ impl World {
         self.offer(assignment, Deaths::default());
     }
 
-    pub(crate) fn offer(&self, assignment: Assignment, deaths: Deaths) {
+    pub(crate) fn offer(&self, assignment: Attempt, deaths: Deaths) {
         let incarnation = self.worker().incarnation();
         self.notify(Notice::Begin { incarnation, assignment, deaths });
     }

@@ -139,7 +139,7 @@ fn worker_delegates_command_timeouts_to_the_guard() {
     let (tag, _) = find_call(&protocol.poll_actions(at(0)), "REGISTER_WORKER").unwrap();
     protocol.on_response(tag, Ok(Reply::Registered), at(1));
     let (reserve, _) = find_call(&protocol.poll_actions(at(1)), "RESERVE").unwrap();
-    let limited = Assignment { timeout_ms: Some(50), ..assignment(7) };
+    let limited = Attempt { timeout_ms: Some(50), ..assignment(7) };
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![limited])), at(100));
     assert_eq!(count_starts(&protocol.poll_actions(at(100))), 1);
     assert!(!request_names(&protocol.poll_actions(at(900))).contains(&"abandon"));

@@ -7,13 +7,12 @@ use crate::jobs::next_step::NextStep;
 /// An attempt with this lease stops at 14.3 s, and is killed at 19.3 s.
 const LEASE_MS: u64 = 20_000;
 
-fn assignment_with(fence: u64, lease_ms: Option<u64>, at_most_once: bool) -> Assignment {
-    let mut setup = Setup::default();
-    (setup.job.lease_ms, setup.job.at_most_once) = (lease_ms, at_most_once);
-    Assignment { setup: setup.shared(), ..assignment(fence) }
+fn assignment_with(fence: u64, lease_ms: Option<u64>, at_most_once: bool) -> Attempt {
+    let details = JobDetails { lease_ms, at_most_once, ..JobDetails::NONE };
+    Attempt { details, ..assignment(fence) }
 }
 
-fn leased_assignment(fence: u64) -> Assignment {
+fn leased_assignment(fence: u64) -> Attempt {
     assignment_with(fence, Some(LEASE_MS), false)
 }
 
@@ -24,7 +23,7 @@ fn adoption_reply(withdrawn: &[(u64, Status)]) -> Result<Reply, Error> {
 }
 
 /// A worker that registered with a cluster that supports leases at time 0, and runs these jobs.
-fn worker_running(runs: RunnerKind, jobs: Vec<Assignment>) -> WorkerProtocol {
+fn worker_running(runs: RunnerKind, jobs: Vec<Attempt>) -> WorkerProtocol {
     let mut protocol = protocol(1);
     (protocol.profile.runs, protocol.profile.process) = (runs, Some(ProcessSecret([1; 16])));
     let (tag, _) = registration(&protocol.poll_actions(at(0))).unwrap();
@@ -218,11 +217,9 @@ fn new_attempt_waits_for_the_previous_one_to_stop() {
     for earlier_stops in [true, false] {
         let mut protocol = worker_running(RunnerKind::Handlers, vec![assignment(7)]);
         respond_to_heartbeat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Pending))]));
-        protocol.accept_new_assignment(Assignment { fence: Fence(8), ..assignment(7) });
+        protocol.accept_new_assignment(Attempt { fence: Fence(8), ..assignment(7) });
         protocol.accept_new_assignment(assignment(9));
-        assert!(
-            protocol.poll_actions(at(1000)).contains(&DriverAction::Start(assignment(9).into()))
-        );
+        assert!(protocol.poll_actions(at(1000)).contains(&DriverAction::Start(assignment(9))));
         (2..=10).for_each(|_| drop(respond_to_heartbeat(&mut protocol, ack())));
         assert!(!protocol.running.contains_key(&Fence(8)) && !protocol.has_pending_reports());
         if earlier_stops {

@@ -13,7 +13,7 @@ use crate::client::error::Story;
 use crate::jobs::command::Registration;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
-use crate::jobs::job::Assignment;
+use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{Body, Status, Verdict};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::resources::{Resources, Selection};
@@ -45,8 +45,8 @@ fn protocol(seed: u64) -> WorkerProtocol {
     WorkerProtocol::new(profile, Incarnation(1), seed)
 }
 
-fn assignment(fence: u64) -> Assignment {
-    Assignment {
+fn assignment(fence: u64) -> Attempt {
+    Attempt {
         id: JobId(u128::from(fence).to_be_bytes()),
         queue: QueueName::new("mail").unwrap(),
         attempt: 1,
@@ -54,6 +54,7 @@ fn assignment(fence: u64) -> Assignment {
         timeout_ms: None,
         body: Body::Payload(Bytes::new()),
         setup: None,
+        details: JobDetails::NONE,
         clean: false,
     }
 }
@@ -122,7 +123,7 @@ fn registering_worker() -> (WorkerProtocol, CallTag) {
 }
 
 /// A worker that registered at time 0 and received these jobs at `now`.
-fn worker_with_assignments(jobs: Vec<Assignment>, now: Moment) -> WorkerProtocol {
+fn worker_with_assignments(jobs: Vec<Attempt>, now: Moment) -> WorkerProtocol {
     let (mut protocol, tag) = registering_worker();
     protocol.on_response(tag, Ok(Reply::Registered), at(1));
     let (reserve, _) = find_call(&protocol.poll_actions(at(1)), "RESERVE").unwrap();
@@ -504,7 +505,7 @@ fn random_runs_preserve_invariants() {
 
 #[test]
 fn timeout_is_reported_if_the_worker_stops_before_its_handler_does() {
-    let limited = Assignment { timeout_ms: Some(100), ..assignment(7) };
+    let limited = Attempt { timeout_ms: Some(100), ..assignment(7) };
     let mut protocol = worker_with_assignments(vec![limited], at(100));
     protocol.poll_actions(at(100));
     protocol.poll_actions(at(200));
@@ -518,7 +519,7 @@ fn timeout_is_reported_if_the_worker_stops_before_its_handler_does() {
 fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
     for handler_stops in [true, false] {
         let setup = Setup { kill_after_ms: Some(200), ..Setup::default() }.shared();
-        let limited = Assignment { timeout_ms: Some(500), setup, ..assignment(7) };
+        let limited = Attempt { timeout_ms: Some(500), setup, ..assignment(7) };
         let mut protocol = worker_with_assignments(vec![limited, assignment(8)], at(100));
         protocol.poll_actions(at(100));
         assert_eq!(protocol.wake_at(), at(600));
@@ -674,9 +675,9 @@ fn report_carries_the_last_progress_unless_the_cluster_has_confirmed_it() {
         (true, Some(90), Some(90)),
         (false, Some(90), Some(90)),
     ] {
-        let mut attempt = Attempt::from(assignment(7));
+        let mut attempt = assignment(7);
         attempt.details.extended_reports = true;
-        let mut protocol = worker_with_assignments(vec![attempt.into()], at(1));
+        let mut protocol = worker_with_assignments(vec![attempt], at(1));
         protocol.poll_actions(at(1));
         protocol.queue_progress(Fence(7), (40, String::new()), at(10));
         let orders = protocol.poll_actions(at(10));
@@ -696,7 +697,7 @@ fn report_carries_the_last_progress_unless_the_cluster_has_confirmed_it() {
 
 #[test]
 fn extension_postpones_the_timeout() {
-    let limited = Assignment { timeout_ms: Some(500), ..assignment(7) };
+    let limited = Attempt { timeout_ms: Some(500), ..assignment(7) };
     let mut protocol = worker_with_assignments(vec![limited], at(100));
     protocol.poll_actions(at(100));
     protocol.extend_timeout(Fence(7), Duration::from_millis(200));

@@ -91,7 +91,7 @@ fn assignments_advertise_that_delays_can_use_retries_from_level_9() {
         rig.submit(member_with(1, "", Options { retries: 1, ..Options::default() }));
         assert_eq!(rig.start_scheduled_jobs(), [1]);
         let sent = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 1);
-        assert_eq!(sent[0].details().counts_delays, expected);
+        assert_eq!(sent[0].details.counts_delays, expected);
     }
 }
 

@@ -81,7 +81,7 @@ fn is_detached(rig: &Rig, number: u64) -> bool {
 fn lost_worker_keeps_only_its_leased_attempts() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options(), Options::default()]);
     let given = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 9);
-    let leases: Vec<_> = given.iter().map(|it| it.details().lease_ms).collect();
+    let leases: Vec<_> = given.iter().map(|it| it.details.lease_ms).collect();
     assert_eq!(leases, [Some(MINUTE_MS), None]);
     lose_worker(&mut rig);
     assert_eq!(

@@ -61,7 +61,7 @@ fn received_attempt(options: Options) -> Attempt {
         panic!("not a list of assignments")
     };
     assert_eq!(jobs.len(), 1);
-    Attempt { fence: Fence(0), ..jobs.remove(0).into() }
+    Attempt { fence: Fence(0), ..jobs.remove(0) }
 }
 
 /// Sets one option and any option that it requires, and changes `actual` to what the worker must

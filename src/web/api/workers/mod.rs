@@ -381,7 +381,7 @@ async fn wait_for_assignments(
     else {
         return Err(misplaced());
     };
-    Ok(jobs.into_iter().map(|job| AssignedShape::from(&Attempt::from(job))).collect())
+    Ok(jobs.iter().map(AssignedShape::from).collect())
 }
 
 /// Sends a heartbeat, and returns the worker's intake setting, withdrawn jobs and long leases.

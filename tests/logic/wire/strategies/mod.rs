@@ -18,7 +18,8 @@ use raftq::jobs::command_setup::Setup;
 use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
 use raftq::jobs::dependencies::{AfterFailed, JobIds, Members};
 use raftq::jobs::intake::{Intake, PERCENT_MAX, Progress, ProgressReport};
-use raftq::jobs::job::{Assignment, AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
+use raftq::jobs::job::attempt::{Attempt, JobDetails};
+use raftq::jobs::job::{AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
 use raftq::jobs::options::{DURATION_MS_MAX, Options, PRIORITY_MAX, RETRIES_MAX, Tags};
 use raftq::jobs::output_layout::{Layout, Span, Stream};
 use raftq::jobs::queue_rules::{LIMIT_MAX, QueueChange, RATE_COUNT_MAX, Rate, Retain};
@@ -565,11 +566,11 @@ fn events() -> impl Strategy<Value = Event> {
     )
 }
 
-fn assignments() -> impl Strategy<Value = Vec<Assignment>> {
+fn assignments() -> impl Strategy<Value = Vec<Attempt>> {
     let one = (job_id(), queue(), any::<u32>(), body());
     (0..1_000_000_u64, vec(one, 0..5)).prop_map(|(first, jobs)| {
         let jobs = jobs.into_iter().zip(first..);
-        let assignment = |((id, queue, attempt, body), fence)| Assignment {
+        let assignment = |((id, queue, attempt, body), fence)| Attempt {
             id,
             queue,
             attempt,
@@ -577,6 +578,7 @@ fn assignments() -> impl Strategy<Value = Vec<Assignment>> {
             timeout_ms: None,
             body,
             setup: None,
+            details: JobDetails::NONE,
             clean: false,
         };
         jobs.map(assignment).collect()
