@@ -100,15 +100,13 @@ pub struct Builder {
 pub struct CallOptions {
     timeout: Duration,
     node: Option<String>,
-    /// Whether the response may have a private type, such as [`Reply::ExplainedInDetail`].
-    pub(crate) keeps_details: bool,
 }
 
 impl CallOptions {
     /// Creates options with a timeout for the call, including retries.
     #[must_use]
     pub fn timeout(timeout: Duration) -> Self {
-        Self { timeout, node: None, keeps_details: false }
+        Self { timeout, node: None }
     }
 
     /// Sends the request only to the node at `addr` (`HOST:PORT`).
@@ -478,18 +476,14 @@ impl Client {
         self.close_batch_with_status(callback).await.map(|(members, _)| members)
     }
 
-    /// Like [`Client::close_batch`], and returns the callback's status, unless the leader runs
-    /// 0.5.0 or earlier.
+    /// Like [`Client::close_batch`], and returns the callback's status.
     pub(crate) async fn close_batch_with_status(
         &self,
         callback: JobId,
     ) -> Result<(Members, Option<Status>), Error> {
         let reply = self.request(Request::CloseBatch { id: callback }).await?;
-        if let Reply::BatchClosedWithStatus(members, status) = reply {
-            return Ok((members, Some(status)));
-        }
-        let Reply::BatchClosed(members) = reply else { return Err(unexpected_reply()) };
-        Ok((members, None))
+        let Reply::BatchClosed(members, status) = reply else { return Err(unexpected_reply()) };
+        Ok((members, status))
     }
 
     /// Reports progress for a running attempt. Worker handlers use
@@ -653,11 +647,10 @@ impl Client {
     pub async fn call(&self, request: Request, options: CallOptions) -> Result<Reply, Error> {
         let deadline = clock::now().after(options.timeout);
         let only = options.node.map(|addr| Addr::from(addr.as_str()));
-        let reply = match only.is_none() && matches!(request.plain(), Request::Heartbeat { .. }) {
-            true => Box::pin(self.send_hedged_heartbeat(Arc::new(request), deadline)).await?,
-            false => self.call_with_deadline(request, only, deadline).await?,
-        };
-        Ok(if options.keeps_details { reply } else { reply.into_legacy_form() })
+        match only.is_none() && matches!(request.plain(), Request::Heartbeat { .. }) {
+            true => Box::pin(self.send_hedged_heartbeat(Arc::new(request), deadline)).await,
+            false => self.call_with_deadline(request, only, deadline).await,
+        }
     }
 
     async fn send_hedged_heartbeat(

@@ -55,7 +55,7 @@ impl InputSource {
                 let Reply::AttemptRead { kind, body } = client.request(request).await? else {
                     return Err(unexpected_reply());
                 };
-                Reply::decode(&Frame::new(kind, 0, body)).ok().ok_or_else(unexpected_reply)?
+                Reply::from_frame(&Frame::new(kind, 0, body)).ok().ok_or_else(unexpected_reply)?
             }
             Self::Fixed(all) => {
                 return Ok(InputPage { inputs: all.to_vec(), next: None, purged: 0 });

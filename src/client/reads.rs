@@ -48,7 +48,7 @@ impl Client {
         else {
             return Err(unexpected_reply());
         };
-        Ok(*explanation)
+        Ok((*explanation).into())
     }
 
     /// Returns a page of jobs and the start of the next page.
@@ -86,10 +86,9 @@ impl Client {
         let request = Request::ReadAt { consistency, read: Box::new(read) };
         let is_past =
             matches!(consistency, Consistency::AtIndex(_)) && !options.is_pinned_to_node();
-        let keeps_details = options.keeps_details;
         let reply = match self.call(request.clone(), options).await {
             Err(error) if is_past && is_history_discarded(&error) => {
-                self.try_all_nodes(request, keeps_details, error).await?
+                self.try_all_nodes(request, error).await?
             }
             answer => answer?,
         };
@@ -100,15 +99,9 @@ impl Client {
     }
 
     /// Tries every node, because nodes discard history at different times.
-    async fn try_all_nodes(
-        &self,
-        request: Request,
-        keeps_details: bool,
-        error: Error,
-    ) -> Result<Reply, Error> {
+    async fn try_all_nodes(&self, request: Request, error: Error) -> Result<Reply, Error> {
         for addr in self.known_node_addrs() {
-            let mut options = CallOptions::timeout(LOOKUP_TIMEOUT).node(addr.to_string());
-            options.keeps_details = keeps_details;
+            let options = CallOptions::timeout(LOOKUP_TIMEOUT).node(addr.to_string());
             if let Ok(reply) = self.call(request.clone(), options).await {
                 return Ok(reply);
             }

@@ -227,10 +227,7 @@ pub(super) fn not_a_batch_error(id: JobId) -> Refusal {
 
 pub(super) fn close_batch_reply(outcome: CloseOutcome, status: Option<Status>) -> Reply {
     match outcome {
-        CloseOutcome::Closed(members) => match status {
-            Some(status) => Reply::BatchClosedWithStatus(members, status),
-            None => Reply::BatchClosed(members),
-        },
+        CloseOutcome::Closed(members) => Reply::BatchClosed(members, status),
         CloseOutcome::NotFound => Reply::Refused(Refusal::not_found("no such job (any more)")),
         CloseOutcome::NotABatch => Reply::Refused(Refusal::failed_precondition(format!(
             "the job is not a batch callback: {OPEN_BATCH_HINT}"

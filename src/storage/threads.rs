@@ -165,7 +165,6 @@ enum LogTask<D: Disk> {
     Check(Sender<()>),
     /// Records the end of the log in the identity, and then responds.
     RecordEnd(Sender<io::Result<()>>),
-    SetInline(InlineHandler),
 }
 
 struct Read {
@@ -173,10 +172,6 @@ struct Read {
     /// The node can continue without these entries.
     is_optional: bool,
 }
-
-/// Called on the log thread for each [`Event::Persisted`], and must not block. The handler returns
-/// `None` if it handled the event. A returned event goes to the event channel.
-pub type InlineHandler = Box<dyn Fn(Event) -> Option<Event> + Send>;
 
 /// The Raft thread's handle. Every method queues a task and returns immediately.
 #[derive(Debug)]
@@ -349,7 +344,6 @@ fn start_storage_threads<D: Disk>(
         check_at: now(),
         stats: Arc::clone(&parts.stats),
         guard: life.clone(),
-        inline: None,
         blocked: None,
     };
     D::spawn("disk-log", move || writer.run())?;
@@ -422,14 +416,6 @@ impl<D: Disk> Storage<D> {
         if self.log.try_send(LogTask::Persist(batch)).is_err() {
             // The thread has already reported a failure, or more than one batch is outstanding.
             self.report_disk_failure(format!("the log thread did not accept batch {seq}"));
-        }
-    }
-
-    /// Sets the handler for durable batches. Call this method once, before the first batch. It
-    /// exists only for compatibility: a node sets no handler.
-    pub fn set_inline(&self, handler: InlineHandler) {
-        if self.log.try_send(LogTask::SetInline(handler)).is_err() {
-            self.report_disk_failure("the log thread did not accept the inline handler".into());
         }
     }
 
@@ -586,7 +572,6 @@ struct LogThread<D: Disk> {
     guard: ThreadGuard,
     watch: Option<Box<dyn FileChecker<D>>>,
     check_at: Instant,
-    inline: Option<InlineHandler>,
     /// A batch that waits for disk space, and when to try it again.
     blocked: Option<(Persist, Instant)>,
 }
@@ -650,7 +635,6 @@ impl<D: Disk> LogThread<D> {
                         .and_then(|()| self.persist_current_segment_number());
                     retired.map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
-                Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
                 Some(LogTask::Watch(watch)) => self.watch = Some(watch),
                 Some(LogTask::Check(done)) => {
                     self.check_and_restore_files(true).map_err(file_check_error_message)?;
@@ -779,14 +763,7 @@ impl<D: Disk> LogThread<D> {
         self.stats.log_bytes.store(self.log.used_bytes(), Ordering::Relaxed);
         self.background.record_append(cost.bytes, self.log.filled());
         self.background.request_segment(self.log.segment() + 1, self.log.parked());
-        let persisted = Event::Persisted { seq: batch.seq, sync: cost.sync };
-        let left = match &self.inline {
-            Some(handler) => handler(persisted),
-            None => Some(persisted),
-        };
-        if let Some(persisted) = left {
-            self.guard.send_event(persisted);
-        }
+        self.guard.send_event(Event::Persisted { seq: batch.seq, sync: cost.sync });
         Ok(())
     }
 }

@@ -181,7 +181,7 @@ impl Request {
     /// Decodes a request and enforces every limit of `wire-spec.md` §3. An excessive value is
     /// either rejected or capped. Later code does not check the limits again. As an exception, each
     /// job of a batch is validated when it is applied.
-    pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
+    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         let name = checked_kind_name(frame, kind::is_request, "a request")?;
         check_header(frame)?;
         if frame.kind == kind::SUBMIT_JOB

@@ -24,7 +24,7 @@ use crate::jobs::job::{JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{Rate, Retain};
-use crate::jobs::reason::{DetailedExplanation, Explanation};
+use crate::jobs::reason::DetailedExplanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
 use crate::types::{
@@ -153,9 +153,8 @@ pub enum Reply {
     WorkerChanged {
         running: u32,
     },
-    BatchClosed(Members),
-    /// Like `BatchClosed`, with the callback's status.
-    BatchClosedWithStatus(Members, Status),
+    /// The status is the callback's, unless that job has been purged.
+    BatchClosed(Members, Option<Status>),
     BulkState(BulkState),
     ProgressNoted,
     CronAdded(CronAdded),
@@ -189,10 +188,7 @@ pub enum Reply {
         body: Bytes,
     },
     Inputs(Box<InputPage>),
-    Explained(Box<Explanation>),
-    /// The same frame as `Explained`, with keys that [`Explanation`] cannot hold. Public functions
-    /// return `Explained` instead.
-    ExplainedInDetail(Box<DetailedExplanation>),
+    Explained(Box<DetailedExplanation>),
     /// The response to a `Request::ReadAt`.
     ReadAt {
         /// The last entry that the read saw.

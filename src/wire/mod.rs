@@ -24,7 +24,6 @@ pub mod message;
 pub mod named;
 pub mod output;
 pub mod peer;
-mod plain_forms;
 pub mod positional;
 pub mod reads;
 pub mod reasons;

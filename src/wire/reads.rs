@@ -100,13 +100,9 @@ pub fn told_index(reply: Reply) -> (Reply, Option<Index>) {
     )]
     match reply {
         Reply::ReadAt { index, reply } => (*reply, Some(index)),
-        Reply::Explained(explanation) => {
-            let index = explanation.index;
-            (Reply::Explained(explanation), Some(index))
-        }
-        Reply::ExplainedInDetail(why) => {
+        Reply::Explained(why) => {
             let index = why.index;
-            (Reply::ExplainedInDetail(why), Some(index))
+            (Reply::Explained(why), Some(index))
         }
         other => (other, None),
     }

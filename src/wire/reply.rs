@@ -88,12 +88,12 @@ impl Reply {
             Self::Watched(_) => kind::WATCHED,
             Self::WorkerChanged { .. } => kind::WORKER_CHANGED,
             Self::BulkState(_) => kind::BULK_STATE,
-            Self::BatchClosed(_) | Self::BatchClosedWithStatus(..) => kind::BATCH_CLOSED,
+            Self::BatchClosed(..) => kind::BATCH_CLOSED,
             Self::ProgressNoted => kind::PROGRESS_NOTED,
             Self::CronAdded(_) => kind::CRON_ADDED,
             Self::CronChanged(_) => kind::CRON_CHANGED,
             Self::Crons { .. } => kind::CRONS,
-            Self::Explained(_) | Self::ExplainedInDetail(_) => kind::EXPLAINED,
+            Self::Explained(_) => kind::EXPLAINED,
             Self::Output(_) => kind::OUTPUT,
             Self::OutputWanted(_) => kind::OUTPUT_WANTED,
             Self::Usage(_) => kind::USAGE,
@@ -213,7 +213,6 @@ impl Reply {
             }
             Self::Crons { crons, .. } => crons.iter().map(cron_bytes_max).sum(),
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
-            Self::ExplainedInDetail(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
             Self::Checkpoints(it) => {
@@ -310,8 +309,7 @@ impl Reply {
         self.encode(corr, codec, out)
     }
 
-    /// Decodes a response with all of its keys.
-    pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
+    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
         check_header(frame)?;
         let reply = Self::read_body(name, frame)?;
@@ -413,7 +411,7 @@ impl Reply {
                 .map(|FrameBody { kind, body }| Self::AttemptRead { kind, body }),
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
             kind::EXPLAINED => {
-                reasons::decode_explanation(name, body).map(Box::new).map(Self::ExplainedInDetail)
+                reasons::decode_explanation(name, body).map(Box::new).map(Self::Explained)
             }
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
             _ => Err(unexpected_kind("a reply", frame)),
@@ -512,14 +510,13 @@ impl Reply {
             Self::LevelHeld { hold } => named::encode(&HoldBody { hold: *hold }),
             Self::Watched(watched) => named::encode(watched),
             Self::BulkState(state) => named::encode(state),
-            Self::BatchClosed(members) => named::encode(members),
-            &Self::BatchClosedWithStatus(members, status) => {
+            Self::BatchClosed(members, None) => named::encode(members),
+            &Self::BatchClosed(members, Some(status)) => {
                 named::encode(&ClosedBody::new(members, status))
             }
             Self::WorkerChanged { running } => named::encode(&RunningBody { running: *running }),
             Self::Refused(refusal) => named::encode(refusal),
-            Self::Explained(why) => reasons::encode_explanation(&why.to_detailed()),
-            Self::ExplainedInDetail(why) => reasons::encode_explanation(why),
+            Self::Explained(why) => reasons::encode_explanation(why),
             Self::Output(output) => named::encode(&**output),
             Self::OutputWanted(wanted) => named::encode(wanted),
             Self::Checkpoints(listing) => named::encode(listing),
@@ -568,7 +565,6 @@ impl Reply {
                 | Self::Watched(_)
                 | Self::Crons { .. }
                 | Self::Explained(_)
-                | Self::ExplainedInDetail(_)
                 | Self::Output(_)
                 | Self::Inputs(_)
                 | Self::ReadAt { .. }
@@ -996,10 +992,7 @@ impl ClosedBody {
     fn into_reply(self) -> Reply {
         let Self { open, completed, failed, cancelled, closed, released, status } = self;
         let members = Members { open, completed, failed, cancelled, closed, released };
-        match status {
-            Some(status) => Reply::BatchClosedWithStatus(members, status),
-            None => Reply::BatchClosed(members),
-        }
+        Reply::BatchClosed(members, status)
     }
 }
 

@@ -251,9 +251,6 @@ pub fn shown(pass: &Pass, mut reply: Reply) -> Reply {
             ))),
         },
         Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(job_not_found(why.id)),
-        Reply::ExplainedInDetail(why) if !pass.is_for(&why.queue) => {
-            Reply::Refused(job_not_found(why.id))
-        }
         Reply::Waited(results) => {
             let seen = results.into_iter();
             let seen = seen.map(|it| {

@@ -150,7 +150,7 @@ impl Server {
         while let Some(frame) = frames.next().await.transpose()? {
             // A command that pipelines requests must not delay the worker's heartbeats.
             async_std::task::yield_now().await;
-            let response = match Request::decode(&frame) {
+            let response = match Request::from_frame(&frame) {
                 Ok(request) => self.authorize_and_respond(attempt, request).await,
                 Err(error) if error.is_skippable() => continue,
                 Err(error) => Err(error.into()),

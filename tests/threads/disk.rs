@@ -169,74 +169,18 @@ fn act_as_raft_thread(
     tokens
 }
 
-/// Lets the disk thread submit the next batch inline or, at random, leave it to the Raft thread.
-/// Returns the batches handled inline, and a channel that holds the idle storage handle. The caller
-/// must remove that handle at the end, because a thread that owns a handle never exits.
-fn handle_inline(
-    storage: &Storage<ShuttleDisk>,
-) -> (Receiver<u64>, Receiver<Storage<ShuttleDisk>>) {
-    let (told, handled) = bounded(usize::try_from(BATCHES).unwrap());
-    let (leave, free) = bounded(1);
-    leave.try_send(storage.clone()).unwrap();
-    let taken = free.clone();
-    storage.set_inline(Box::new(move |event| {
-        let Event::Persisted { seq, .. } = event else { panic!("nothing else is handled") };
-        if thread_rng().gen_bool(0.5) {
-            return Some(event);
-        }
-        let disk = taken.try_recv().unwrap();
-        if seq < BATCHES {
-            disk.persist(batch(seq + 1));
-        }
-        leave.try_send(disk).unwrap();
-        told.try_send(seq).unwrap();
-        None
-    }));
-    (handled, free)
-}
-
-#[test]
-fn each_persisted_batch_is_reported_once_by_callback_or_channel() {
-    explore(|| {
-        let disk = Memory::default();
-        let (storage, events, _) = open(&disk, true);
-        let (handled, handle) = handle_inline(&storage);
-        storage.persist(batch(1));
-        let mut told = Vec::new();
-        while told.len() < usize::try_from(BATCHES).unwrap() {
-            told.extend(handled.try_iter());
-            for event in events.try_iter() {
-                let Event::Persisted { seq, .. } = event else { panic!("{event:?}") };
-                told.push(seq);
-                if seq < BATCHES {
-                    storage.persist(batch(seq + 1));
-                }
-            }
-            shuttle::thread::yield_now();
-        }
-        drop(handle.recv().unwrap());
-        told.sort_unstable();
-        assert_eq!(told, (1..=BATCHES).collect::<Vec<_>>());
-    });
-}
-
 #[test]
 fn failing_disk_reports_only_durable_writes_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);
-        let (told, handled) = bounded(1);
-        storage.set_inline(Box::new(move |_| {
-            told.try_send(()).unwrap();
-            None
-        }));
         disk.fail_at(thread_rng().gen_range(0..4), Fault::Io);
         storage.persist(batch(1));
         drop(storage);
         // The iterator ends only when every thread has exited.
-        let has_failed = events.iter().any(|event| matches!(event, Event::Failed { .. }));
-        events.iter().for_each(drop);
-        let is_told = !handled.is_empty();
+        let reported: Vec<Event> = events.iter().collect();
+        let has_failed = reported.iter().any(|event| matches!(event, Event::Failed { .. }));
+        let is_told = reported.iter().any(|event| matches!(event, Event::Persisted { .. }));
         assert!(has_failed || is_told, "silence");
         let (storage, events, last_index) = open(&disk.after_power_cut(), false);
         assert!(last_index == Index(1) || !is_told, "what is not durable was told");

@@ -85,6 +85,6 @@ mod tests {
         let note = Note::for_worker(settings.workers[0].clone()).unwrap();
         assert!(note.text.starts_with("Worker w is too old to say"), "{}", note.text);
         let reply = Reply::Owners(settings);
-        assert_eq!(Reply::decode(&reply.to_frame(1)).unwrap(), reply);
+        assert_eq!(Reply::from_frame(&reply.to_frame(1)).unwrap(), reply);
     }
 }

@@ -59,10 +59,9 @@ impl PendingNotices {
 /// Returns what `why` says about the account of a job's owner. A failed request is left to the next
 /// check.
 fn account_problem(id: JobId, deadline: Deadline, session: &Session) -> Option<String> {
-    let mut options = CallOptions::timeout(deadline.left_at_most(ACCOUNT_CHECK_TIMEOUT));
-    options.keeps_details = true;
+    let options = CallOptions::timeout(deadline.left_at_most(ACCOUNT_CHECK_TIMEOUT));
     let reply = session.client().call(Request::WhyJob { id }, options);
-    let Ok(Reply::ExplainedInDetail(why)) = reply else { return None };
+    let Ok(Reply::Explained(why)) = reply else { return None };
     why.reasons.iter().find_map(|reason| {
         let JobReason::OwnerAccount { text, .. } = reason else { return None };
         Some(plain(text))

@@ -43,10 +43,9 @@ pub(in crate::cli) fn fetch_page(
 
 /// Returns the signal that a job waits for, and a sentence about it. Any failure gives `None`.
 pub(in crate::cli) fn awaited_signal(id: JobId, session: &Session) -> Option<(String, String)> {
-    let mut options = CallOptions::timeout(NOTICE_TIMEOUT);
-    options.keeps_details = true;
+    let options = CallOptions::timeout(NOTICE_TIMEOUT);
     let reply = session.client().call(Request::WhyJob { id }, options);
-    let Ok(Reply::ExplainedInDetail(why)) = reply else { return None };
+    let Ok(Reply::Explained(why)) = reply else { return None };
     why.reasons.into_iter().find_map(|reason| {
         let JobReason::Waiting { name, text, .. } = reason else { return None };
         Some((name, text))

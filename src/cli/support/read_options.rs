@@ -112,9 +112,9 @@ impl ReadArgs {
         id: JobId,
         session: &Session,
     ) -> Result<DetailedExplanation, Failure> {
-        let (reply, index) = session.read_detailed(Request::WhyJob { id }, self.consistency())?;
+        let (reply, index) = session.read(Request::WhyJob { id }, self.consistency())?;
         self.tell(Seen { first: index, last: index });
-        if let Reply::ExplainedInDetail(why) = reply {
+        if let Reply::Explained(why) = reply {
             Ok(*why)
         } else {
             Err(unexpected_reply_error(&reply))

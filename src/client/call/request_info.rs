@@ -20,9 +20,7 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         (_, Reply::Refused(_)) => true,
         (Request::By { request, .. }, reply) => is_valid_reply(request, reply),
         (Request::ReadAt { read, .. }, Reply::ReadAt { reply, .. }) => is_valid_reply(read, reply),
-        (Request::ReadAt { read, .. }, Reply::Explained(_) | Reply::ExplainedInDetail(_)) => {
-            is_valid_reply(read, reply)
-        }
+        (Request::ReadAt { read, .. }, Reply::Explained(_)) => is_valid_reply(read, reply),
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
         _ if request.call().reply != reply.kind() => false,
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => {
@@ -34,7 +32,6 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         (Request::GetJobRecord { id, .. }, Reply::JobRecord(record)) => *id == record.job.id,
         (Request::GetJob { .. }, Reply::JobRecord(_)) => false,
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
-        (Request::WhyJob { id }, Reply::ExplainedInDetail(it)) => *id == it.id,
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()
                 && jobs.iter().zip(results).all(|(job, result)| {

@@ -37,7 +37,6 @@ impl DetailedExplanation {
             .map(|it| ReasonKeys { text: self.format_reason(it), ..it.clone().into() })
     }
 
-    /// A name also matches the released form of its reason.
     fn has_reason(&self, name: &str) -> bool {
         self.reasons.iter().any(|it| it.name() == name)
     }

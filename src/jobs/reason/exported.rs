@@ -239,14 +239,16 @@ impl From<DetailedExplanation> for Explanation {
     }
 }
 
-impl Explanation {
-    /// Returns the private form. Its newer reasons have only their names and sentences.
-    pub(crate) fn to_detailed(&self) -> DetailedExplanation {
-        let Self { id, ref queue, status, now_ms, index, ref reasons } = *self;
-        let reasons = reasons.iter().cloned().map(JobReason::from).collect();
-        DetailedExplanation { id, queue: queue.clone(), status, now_ms, index, reasons }
+/// A [`Reason::Other`] keeps only its name and its sentence.
+impl From<Explanation> for DetailedExplanation {
+    fn from(why: Explanation) -> Self {
+        let Explanation { id, queue, status, now_ms, index, reasons } = why;
+        let reasons = reasons.into_iter().map(JobReason::from).collect();
+        Self { id, queue, status, now_ms, index, reasons }
     }
+}
 
+impl Explanation {
     /// Advances `now_ms` for display, but never moves it back. The log clock stops while no entries
     /// are applied, so durations based on that clock would be out of date.
     #[must_use]
@@ -257,7 +259,7 @@ impl Explanation {
     /// Formats a reason as a sentence, with times relative to `now_ms`.
     #[must_use]
     pub fn sentence(&self, reason: &Reason) -> String {
-        self.to_detailed().format_reason(&reason.clone().into())
+        DetailedExplanation::from(self.clone()).format_reason(&reason.clone().into())
     }
 }
 

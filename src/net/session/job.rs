@@ -46,7 +46,7 @@ pub(super) async fn serve_job_token_session(
         let epoch = arrivals.input_epoch();
         // A command that pipelines requests must not monopolize the thread.
         async_std::task::yield_now().await;
-        let reply = match (Request::decode(&frame), epoch.ensure_no_stall_since()) {
+        let reply = match (Request::from_frame(&frame), epoch.ensure_no_stall_since()) {
             (Ok(request @ Request::Ping), _) | (Ok(request), Ok(())) => {
                 respond(ctx, attempt, request).await.unwrap_or_else(Reply::Refused)
             }

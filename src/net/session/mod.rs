@@ -472,7 +472,7 @@ impl Session {
         arrived: Ticks,
         fresh: &Result<StallEpoch, Refusal>,
     ) {
-        let request = match Request::decode(frame) {
+        let request = match Request::from_frame(frame) {
             Ok(request) => request,
             Err(error) if error.is_skippable() => return,
             Err(error) => return self.reject(frame.corr, Refusal::from(error)),

@@ -102,7 +102,7 @@ async fn execute_request(
             .await
         }
         Request::ReadAsAttempt { job, fence, kind, body, wait_ms } => {
-            let read = Request::decode(&Frame::new(kind, 0, body))?;
+            let read = Request::from_frame(&Frame::new(kind, 0, body))?;
             // A worker sends writes itself, so that the leader checks its token again.
             if read.is_change() {
                 return Err(login::job_token_scope_error());

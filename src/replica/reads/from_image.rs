@@ -41,7 +41,7 @@ const LIST_JOBS_DEFAULT: usize = 100;
 /// Responds to a request that needs only an image.
 #[must_use]
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
-    build_reply_for_caller(machine, request, None).into_legacy_form()
+    build_reply_for_caller(machine, request, None)
 }
 
 /// Like [`answer`], but a wait treats the jobs outside the queues of `pass` as unknown. The caller
@@ -65,7 +65,7 @@ fn hide_unreadable_links(machine: &Machine, request: &Request, pass: &Pass, repl
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other response follows a link")]
     match reply {
         Reply::JobRecord(record) => machine.hide_unreadable_links(pass, record),
-        Reply::ExplainedInDetail(why) => machine.hide_unreadable_reasons(pass, why),
+        Reply::Explained(why) => machine.hide_unreadable_reasons(pass, why),
         Reply::WaitingJobs(page) => {
             for job in &mut page.jobs {
                 machine.hide_unreadable_child(pass, &mut job.wait);
@@ -170,7 +170,7 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
         Request::CheckRetry { ids } => check_retry(machine, ids, pass),
         Request::WaitJobs { ids, .. } => wait_reply(machine, ids, pass),
         Request::WhyJob { id } => match machine.explain_job(*id) {
-            Some(explanation) => Reply::ExplainedInDetail(Box::new(explanation)),
+            Some(explanation) => Reply::Explained(Box::new(explanation)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
         Request::ReadAt { read, .. } => {
@@ -301,7 +301,7 @@ fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> 
 /// unchanged.
 #[must_use]
 pub fn read_at(machine: &Machine, reply: Reply) -> Reply {
-    if matches!(reply, Reply::Refused(_) | Reply::Explained(_) | Reply::ExplainedInDetail(_)) {
+    if matches!(reply, Reply::Refused(_) | Reply::Explained(_)) {
         return reply;
     }
     Reply::ReadAt { index: machine.applied_index(), reply: Box::new(reply) }

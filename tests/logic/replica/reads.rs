@@ -19,7 +19,7 @@ impl World {
         assert!(heard.len() <= 1, "{heard:?}");
         heard.into_iter().next().map(|reply| match reply {
             Reply::ReadAt { index, .. } => Ok(index),
-            Reply::Explained(explanation) => Ok(explanation.index),
+            Reply::Explained(explanation) => Ok(raftq::Explanation::from(*explanation).index),
             Reply::Refused(refusal) => Err(refusal.code),
             other => panic!("{other:?}"),
         })

@@ -16,7 +16,7 @@ fn explained(status: Status, queue: QueueName, reasons: Vec<Reason>) -> Any {
     let id = if status == Status::Running { job() } else { other_job() };
     let (now_ms, index) = (Millis(NOW), Index(130));
     let explanation = Explanation { id, queue, status, now_ms, index, reasons };
-    Any::Reply(Reply::Explained(Box::new(explanation)))
+    Any::Reply(Reply::Explained(Box::new(explanation.into())))
 }
 
 pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {

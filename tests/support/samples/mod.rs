@@ -839,7 +839,7 @@ fn worker_controls() -> Vec<(&'static str, u32, Any)> {
             Any::Request(Request::ChangeWorker { worker: worker(), intake: Intake::Quiet }),
         ),
         ("CLOSE_BATCH", 50, Any::Request(Request::CloseBatch { id: job() })),
-        ("BATCH_CLOSED", 50, Any::Reply(Reply::BatchClosed(batch_members()))),
+        ("BATCH_CLOSED", 50, Any::Reply(Reply::BatchClosed(batch_members(), None))),
         ("WORKER_CHANGED", 48, Any::Reply(Reply::WorkerChanged { running: 2 })),
         (
             "REPORT_PROGRESS",

@@ -24,7 +24,7 @@ fn node() -> FakeNode {
         Request::SubmitJob(NewJob { id, .. }) => {
             Some(Reply::Submitted(Submitted { id: *id, created: true, index: None }))
         }
-        Request::CloseBatch { id: ID } => Some(Reply::BatchClosed(members())),
+        Request::CloseBatch { id: ID } => Some(Reply::BatchClosed(members(), None)),
         Request::CloseBatch { .. } => {
             Some(Reply::Refused(Refusal::failed_precondition("the job is no callback of a batch")))
         }

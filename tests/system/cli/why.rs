@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::cli::fake_node::{FakeNode, ID, job, json, node_that_ends_jobs_as, stderr, stdout};
 
 fn explained(status: Status, reasons: Vec<Reason>) -> Reply {
-    Reply::Explained(Box::new(Explanation {
+    let explanation = Explanation {
         id: ID,
         queue: QueueName::new("mail").unwrap(),
         status,
@@ -21,7 +21,8 @@ fn explained(status: Status, reasons: Vec<Reason>) -> Reply {
         now_ms: Millis(4_102_444_800_000),
         index: Index(130),
         reasons,
-    }))
+    };
+    Reply::Explained(Box::new(explanation.into()))
 }
 
 fn node(status: Status, reasons: Vec<Reason>) -> FakeNode {
@@ -197,7 +198,7 @@ fn why_at_an_index_computes_durations_as_of_that_log_entry() {
         status: Status::Pending,
         index: Index(69),
     };
-    let node = FakeNode::new(move |_| Some(Reply::Explained(Box::new(paused.clone()))));
+    let node = FakeNode::new(move |_| Some(Reply::Explained(Box::new(paused.clone().into()))));
     let id = ID.to_string();
     let then = stdout(&node.raftq(&["why", &id, "--at-index", "69"]));
     assert!(then.contains("has been paused for 10.0s"), "{then}");

@@ -187,16 +187,6 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
-        self.read_detailed(read, consistency)
-            .map(|(reply, index)| (reply.into_legacy_form(), index))
-    }
-
-    /// Like [`Session::read`], but the response may be [`Reply::ExplainedInDetail`].
-    pub(in crate::cli) fn read_detailed(
-        &self,
-        read: Request,
-        consistency: Option<Consistency>,
-    ) -> Result<(Reply, Option<Index>), Failure> {
         self.map_read_error_with_lag_hint(self.send_read(read, consistency), consistency)
     }
 
@@ -221,8 +211,7 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Error> {
-        let mut options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
-        options.keeps_details = true;
+        let options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
         let Some(consistency) = consistency else {
             let send = |(read, options)| self.client.call(read, options);
             return self.retry_on_outage_if_inside_job((read, options), send).map(told_index);

@@ -156,7 +156,7 @@ pub(super) fn explanations() -> impl Strategy<Value = Reply> {
         |(id, queue, status, now, index, reasons)| {
             let (now_ms, index) = (Millis(now), Index(index));
             let explanation = Explanation { id, queue, status, now_ms, index, reasons };
-            Reply::Explained(Box::new(explanation))
+            Reply::Explained(Box::new(explanation.into()))
         },
     )
 }

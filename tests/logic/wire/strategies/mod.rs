@@ -662,7 +662,7 @@ fn replies() -> impl Strategy<Value = Reply> {
         ),
         any::<u32>().prop_map(|running| Reply::WorkerChanged { running }),
         (number(), number(), any::<bool>()).prop_map(|(open, failed, closed)| {
-            Reply::BatchClosed(Members { open, failed, closed, ..Members::default() })
+            Reply::BatchClosed(Members { open, failed, closed, ..Members::default() }, None)
         }),
         Just(Reply::ProgressNoted),
         results(Just(())).prop_map(Reply::Updated),
