@@ -58,7 +58,7 @@ fn fetch_job_table(
         listed.extend_from_slice(jobs);
         Ok(())
     })?;
-    let waits = args.wait.is_set().then_some(listed_waits.as_slice());
+    let waits = args.selects_waits().then_some(listed_waits.as_slice());
     Ok((job_table(&listed, waits, needs_owner_column(&listed)), next.is_some()))
 }
 

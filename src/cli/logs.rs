@@ -6,7 +6,6 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::arrays::advice;
-use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::job_ids;
@@ -44,28 +43,7 @@ const ATTEMPT_POLL_PAUSE: Duration = Duration::from_millis(250);
 
 /// Options of `logs`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct LogsOptions {
-    #[command(flatten)]
-    pub(crate) args: LogsArgs,
-
-    #[command(flatten)]
-    pub(crate) added: ExtraArgs<LogsFlags>,
-}
-
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct LogsFlags {
-    /// Print the complete output of the last attempt, which its worker keeps in a file.
-    #[arg(long)]
-    full: bool,
-
-    /// Print the complete output of this attempt. With -f, follow it until it ends.
-    #[arg(long, value_name = "N")]
-    attempt: Option<u32>,
-}
-
-/// The released options of `logs`.
-#[derive(Clone, Debug, Args)]
-#[command(after_help = EXAMPLES, args = ExtraArgs::<LogsFlags>::args())]
+#[command(after_help = EXAMPLES)]
 pub struct LogsArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
@@ -74,6 +52,14 @@ pub struct LogsArgs {
     /// Follow the output until the job finishes.
     #[arg(short, long)]
     pub follow: bool,
+
+    /// Print the complete output of the last attempt, which its worker keeps in a file.
+    #[arg(long)]
+    full: bool,
+
+    /// Print the complete output of this attempt. With -f, follow it until it ends.
+    #[arg(long, value_name = "N")]
+    attempt: Option<u32>,
 }
 
 /// One object of `logs --json`.
@@ -96,17 +82,16 @@ struct PartShape {
 
 /// Runs `logs` until the job finishes or stdout is closed. After the first response, an outage is
 /// an error only if `--timeout` is set.
-pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -> Outcome {
-    let (args, is_full) = (&options.args, options.added.full);
+pub(crate) fn execute(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_for_read(&args.id, session)?;
     let mut printer =
         Printer { id, session, out, attempt: 0, unfinished: Vec::new(), is_array: None };
-    if let Some(attempt) = options.added.attempt {
+    if let Some(attempt) = args.attempt {
         return print_attempt_output(attempt, args.follow, &mut printer);
     }
     let reader = session.output(id, args.follow);
-    let mut reader = if is_full { reader.full() } else { reader };
-    let mut follower = (args.follow && !is_full).then(|| Follower::new(id, session));
+    let mut reader = if args.full { reader.full() } else { reader };
+    let mut follower = (args.follow && !args.full).then(|| Follower::new(id, session));
     let mut gaps = OutputGaps::default();
     let mut knows_state = false;
     loop {
@@ -127,7 +112,7 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
             Err(failure) => return Err(failure),
         };
         knows_state = false;
-        if is_full {
+        if args.full {
             gaps.record(&event);
             if matches!(event, Heard::Lost { .. }) {
                 continue;

@@ -72,23 +72,22 @@ use crate::cli::checkpoints::send::{self, SendArgs};
 use crate::cli::checkpoints::waits::{self, SleepArgs, WaitForArgs};
 use crate::cli::checkpoints::{CursorArgs, StepArgs};
 use crate::cli::cluster::ClusterArgs;
-use crate::cli::cron::CronOptions;
+use crate::cli::cron::CronArgs;
 use crate::cli::dead::DeadArgs;
 use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
 use crate::cli::dev::DevArgs;
 use crate::cli::doctor::DoctorArgs;
 use crate::cli::foreground::RunArgs;
 use crate::cli::inputs::InputsArgs;
-use crate::cli::jobs::by_owner::CancelOptions;
-use crate::cli::jobs::{GetArgs, ListArgs, WaitArgs};
+use crate::cli::jobs::{CancelArgs, GetArgs, ListArgs, WaitArgs};
 use crate::cli::log::LogArgs;
-use crate::cli::logs::LogsOptions;
+use crate::cli::logs::LogsArgs;
 use crate::cli::node::NodeArgs;
-use crate::cli::progress_and_result::{ProgressArgs, ResultOptions};
-use crate::cli::queues::QueueOptions;
+use crate::cli::progress_and_result::{ProgressArgs, ResultArgs};
+use crate::cli::queues::QueueArgs;
 use crate::cli::service::ServiceVerb;
 use crate::cli::show::ShowArgs;
-use crate::cli::sim::SimOptions;
+use crate::cli::sim::SimArgs;
 use crate::cli::status::StatusArgs;
 use crate::cli::submit::placement::SubmitOptions;
 use crate::cli::support::addresses::Target;
@@ -97,12 +96,12 @@ use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::attempt_from_env;
 use crate::cli::support::session::Session;
 use crate::cli::token::TokenArgs;
-use crate::cli::token::owners::AuthOptions;
+use crate::cli::token::owners::AuthArgs;
 use crate::cli::top::TopArgs;
 use crate::cli::update::UpdateArgs;
 use crate::cli::watch::WatchArgs;
 use crate::cli::why::WhyArgs;
-use crate::cli::worker::WorkerOptions;
+use crate::cli::worker::WorkerArgs;
 use crate::cli::workers::WorkersArgs;
 use crate::cli::workflows::WorkflowArgs;
 use crate::format::job_references::Named;
@@ -212,7 +211,7 @@ enum MainCommand {
     /// timestamp. If any id is malformed or ambiguous, no job is changed.
     ///
     /// Without ids, --mine and --owner cancel all of that person's unfinished commands.
-    Cancel(CancelOptions),
+    Cancel(CancelArgs),
     /// Skip the remaining delay or backoff of pending jobs.
     RunNow(RunNowArgs),
     /// Change the needs, slots, timeout, priority or tags of pending jobs.
@@ -220,9 +219,9 @@ enum MainCommand {
     /// Send a signal to a job that waits for it, now or later.
     Send(SendArgs),
     /// Print or follow a job's output.
-    Logs(LogsOptions),
+    Logs(LogsArgs),
     /// Print a completed job's stdout, byte for byte.
-    Result(ResultOptions),
+    Result(ResultArgs),
     /// Print the results of a job's prerequisites or batch.
     Inputs(InputsArgs),
     /// Show a job's history, attempt by attempt.
@@ -234,13 +233,13 @@ enum MainCommand {
     /// Show, retry or cancel all jobs that are connected to a job.
     Workflow(WorkflowArgs),
     /// List, pause, drain or limit queues.
-    Queue(QueueOptions),
+    Queue(QueueArgs),
     /// Submit jobs on a schedule.
-    Cron(CronOptions),
+    Cron(CronArgs),
     /// Run a callback when all jobs of a batch have finished.
     Batch(BatchArgs),
     /// Run a worker for commands or payload jobs, or drain or pause a worker.
-    Worker(WorkerOptions),
+    Worker(WorkerArgs),
     /// List workers.
     Workers(WorkersArgs),
     /// Run a command inside a job, unless an earlier attempt has finished it.
@@ -282,14 +281,14 @@ enum MainCommand {
     /// Create, list or revoke tokens.
     Token(TokenArgs),
     /// Show or set whether other local users need a token, and whether commands have owners.
-    Auth(AuthOptions),
+    Auth(AuthArgs),
     /// Create and manage TLS certificates.
     #[cfg(feature = "tls")]
     Cert(CertArgs),
     /// Benchmark a cluster against a minimal baseline.
     Bench(BenchArgs),
     /// Simulate clusters under faults and check their guarantees.
-    Sim(SimOptions),
+    Sim(SimArgs),
     /// Run one node for development, or for the duration of a command.
     Dev(DevArgs),
     #[command(flatten)]
@@ -409,11 +408,11 @@ fn open_job_token_session(cli: &CommandLine) -> Option<Session> {
         | MainCommand::Call(_)
         | MainCommand::Cursor(_) => (&[][..], false),
         MainCommand::Inputs(args) => (&[][..], !args.is_for_own_job()),
-        MainCommand::Result(options) => (std::slice::from_ref(&options.args.id), false),
+        MainCommand::Result(args) => (std::slice::from_ref(&args.id), false),
         MainCommand::Status(args) => (&args.ids[..], false),
         MainCommand::Wait(args) => (&args.ids[..], false),
         MainCommand::Get(args) => (std::slice::from_ref(&args.id), true),
-        MainCommand::Logs(options) => (std::slice::from_ref(&options.args.id), true),
+        MainCommand::Logs(args) => (std::slice::from_ref(&args.id), true),
         MainCommand::Show(args) => (std::slice::from_ref(&args.id), true),
         _ => return None,
     };

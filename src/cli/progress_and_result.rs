@@ -4,7 +4,6 @@ use clap::Args;
 
 use crate::cli::arrays::advice;
 use crate::cli::submit::print_result;
-use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
@@ -39,36 +38,22 @@ pub struct ProgressArgs {
 
 /// Options of `result`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ResultOptions {
-    #[command(flatten)]
-    pub(crate) args: ResultArgs,
-
-    #[command(flatten)]
-    pub(crate) added: ExtraArgs<ResultFlags>,
-}
-
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct ResultFlags {
-    /// Print only the part of a long result that is in the job's record, with a warning on stderr.
-    #[arg(long)]
-    partial: bool,
-}
-
-/// The released options of `result`.
-#[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Prints the result's bytes unchanged; for a command, that is its stdout. A job \
         keeps 16 KiB of output, or up to 1 MiB with submit --keep-output. A command's longer \
         result is read from its worker's disk. If a part of the result is missing, the exit code \
         is 1.\n\n\
         Exit codes: 0 if the job completed, 8 if it failed or was cancelled, 6 if it has not \
-        finished (use raftq wait ID), 3 if it does not exist.",
-    args = ExtraArgs::<ResultFlags>::args()
+        finished (use raftq wait ID), 3 if it does not exist."
 )]
 pub struct ResultArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
     pub id: Named,
+
+    /// Print only the part of a long result that is in the job's record, with a warning on stderr.
+    #[arg(long)]
+    partial: bool,
 }
 
 pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
@@ -83,11 +68,11 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
     Ok(Exit::Ok)
 }
 
-pub(crate) fn run_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
-    let job = session.get(job_ids::resolve_for_read(&options.args.id, session)?)?;
+pub(crate) fn run_result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {
+    let job = session.get(job_ids::resolve_for_read(&args.id, session)?)?;
     advice::print_elements_hint(&job, session);
     match job.status {
-        Status::Completed if job.is_stdout_cut() && !options.added.partial => {
+        Status::Completed if job.is_stdout_cut() && !args.partial => {
             print_full_result(&job, session, out)
         }
         Status::Completed => {

@@ -8,7 +8,6 @@ use serde::Serialize;
 
 use crate::cli::cluster::limits;
 use crate::cli::groups::{self, GroupsArgs};
-use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
@@ -45,7 +44,7 @@ use crate::wire::message::{QueueChanged, QueueView};
         raftq queue retain mail --count 1000 --age 7d    limit the finished jobs kept\n\n\
         A rule applies until it is removed, even if the queue has no jobs yet. Changes are \
         idempotent: after exit code 6 (outcome unknown), repeat the command.")]
-pub(crate) struct QueueOptions {
+pub(crate) struct QueueArgs {
     /// What to do.
     #[command(subcommand)]
     pub(crate) verb: QueueCommand,
@@ -69,7 +68,7 @@ pub(crate) enum QueueCommand {
     /// Limit the rate at which a queue's jobs start.
     Rate(RateArgs),
     /// Limit how many finished jobs a queue keeps, and for how long.
-    Retain(RetainOptions),
+    Retain(RetainArgs),
 }
 
 /// Options of `queue list`.
@@ -158,28 +157,11 @@ pub struct RateArgs {
 
 /// Options of `queue retain`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct RetainOptions {
-    #[command(flatten)]
-    args: RetainArgs,
-
-    #[command(flatten)]
-    purge: ExtraArgs<PurgeFlags>,
-}
-
-impl From<RetainArgs> for RetainOptions {
-    fn from(args: RetainArgs) -> Self {
-        Self { args, purge: ExtraArgs::default() }
-    }
-}
-
-/// The released options of `queue retain`.
-#[derive(Clone, Debug, Args)]
 #[command(
     after_help = "The cluster's limits (raftq cluster limits) always apply, so a rule can only \
         reduce what a queue keeps. A job is kept for at least 5 s, so that a waiting client can \
         still read its result. A new rule replaces the previous rule. The command says how many \
-        jobs the rule purges, and asks first on a terminal.",
-    args = ExtraArgs::<PurgeFlags>::args()
+        jobs the rule purges, and asks first on a terminal."
 )]
 #[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
 pub struct RetainArgs {
@@ -210,6 +192,9 @@ pub struct RetainArgs {
     /// Remove the rule.
     #[arg(long, group = "rule", conflicts_with_all = ["count", "age", "dead_count", "dead_age"])]
     pub clear: bool,
+
+    #[command(flatten)]
+    purge: PurgeFlags,
 }
 
 impl RetainArgs {
@@ -260,9 +245,7 @@ pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> 
         }
         QueueCommand::Limit(args) => change_queue_rule(&args.queue, args.limit, session, out),
         QueueCommand::Rate(args) => change_queue_rule(&args.queue, args.rate, session, out),
-        QueueCommand::Retain(options) => {
-            change_queue_retention(&options.args, *options.purge, session, out)
-        }
+        QueueCommand::Retain(args) => change_queue_retention(args, session, out),
         QueueCommand::Drain(args) => drain_queue(args, session, out),
     }
 }
@@ -275,13 +258,8 @@ struct DryRunShape<'a> {
     dry_run: bool,
 }
 
-fn change_queue_retention(
-    args: &RetainArgs,
-    flags: PurgeFlags,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    let (queue, asked) = (&args.queue, args.change());
+fn change_queue_retention(args: &RetainArgs, session: &Session, out: &mut Out) -> Outcome {
+    let (queue, asked, flags) = (&args.queue, args.change(), args.purge);
     asked.fault().map_or(Ok(()), |fault| Err(Failure::usage(fault)))?;
     let rule = if let QueueChange::Retain(rule) = asked { rule } else { None };
     let preview =

@@ -14,7 +14,7 @@ use signal_hook::consts::SIGHUP;
 use crate::cli::batches::{BatchArgs, BatchVerb};
 use crate::cli::checkpoints::waits;
 use crate::cli::config::flags;
-use crate::cli::cron::{CronCommand, CronOptions};
+use crate::cli::cron::{CronArgs, CronCommand};
 use crate::cli::foreground::RunArgs;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
@@ -162,7 +162,7 @@ fn warn_if_timeout_flag_misplaced(verb: &MainCommand, args: &[OsString]) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others wait, or create no job")]
     let (name, job) = match verb {
         MainCommand::Submit(submit) if !submit.args.wait => ("submit", &submit.args.options),
-        MainCommand::Cron(CronOptions { verb: CronCommand::Add(add) }) => ("cron", &add.options),
+        MainCommand::Cron(CronArgs { verb: CronCommand::Add(add) }) => ("cron", &add.options),
         MainCommand::Batch(BatchArgs { verb: BatchVerb::Open(open) }) => {
             ("batch", &open.submit.options)
         }
@@ -197,7 +197,7 @@ fn only_displays_data(verb: &MainCommand) -> bool {
         MainCommand::Cluster(args) => args.is_shown(),
         MainCommand::Dead(args) => args.is_shown(),
         MainCommand::Queue(options) => options.verb.is_read_only(),
-        MainCommand::Worker(options) => options.args.is_shown(),
+        MainCommand::Worker(args) => args.is_shown(),
         MainCommand::Cron(options) => options.verb.is_read_only(),
         MainCommand::Batch(args) => args.is_shown(),
         MainCommand::Token(args) => args.is_shown(),

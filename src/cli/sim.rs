@@ -92,13 +92,6 @@ pub struct SimArgs {
     #[cfg(debug_assertions)]
     #[arg(long, value_name = "NAME", hide = true)]
     pub bug: Option<String>,
-}
-
-/// Options of `sim`, including those that the released struct has no field for.
-#[derive(Clone, Debug, Args)]
-pub(super) struct SimOptions {
-    #[command(flatten)]
-    args: SimArgs,
 
     /// Run a fixed workload of raftq's own tests.
     #[arg(long, value_name = "NAME", hide = true)]
@@ -172,17 +165,13 @@ fn install_panic_hook() {
     }));
 }
 
-pub(super) fn execute(
-    SimOptions { args, trial, workload }: &SimOptions,
-    json: bool,
-    out: &mut Out,
-) -> Outcome {
-    if let Some(workload) = workload {
+pub(super) fn execute(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
+    if let Some(workload) = &args.workload {
         out.line(&workload.run().to_string())?;
         out.flush()?;
         return Ok(Exit::Ok);
     }
-    let Some(name) = trial else { return run(args, json, out) };
+    let Some(name) = &args.trial else { return run(args, json, out) };
     trials::run(name, args.seed, args.minutes)
         .ok_or_else(|| Failure::usage(format!("unknown trial {name}")))?
         .map_err(Failure::other)?;

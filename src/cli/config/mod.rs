@@ -18,7 +18,7 @@ use crate::cli::config::flags::{
 use crate::cli::node::{self, NodeArgs};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::{Column, Out, Table};
-use crate::cli::worker::{self, WorkerOptions};
+use crate::cli::worker::{self, WorkerArgs};
 use crate::net::tls::{CERTIFICATE, Tls, node_id_from_certificate};
 use crate::transport::plaintext::OrPlain;
 use crate::types::NodeId;
@@ -167,7 +167,7 @@ fn error_without_usage(error: clap::Error) -> String {
 /// Performs the checks that clap cannot express.
 fn validate_args(name: &str, found: &ArgMatches) -> Result<(), String> {
     if name == "worker" {
-        let args = WorkerOptions::from_arg_matches(found).map_err(error_without_usage)?;
+        let args = WorkerArgs::from_arg_matches(found).map_err(error_without_usage)?;
         return worker::validate_options(&args).map_err(|failure| failure.message);
     }
     let args = NodeArgs::from_arg_matches(found).map_err(error_without_usage)?;

@@ -15,7 +15,6 @@ use crate::cli::cron::matching::{CronLine, Similarity};
 use crate::cli::cron::options_comment;
 use crate::cli::cron::options_comment::{Settings, SpecifiedSettings};
 use crate::cli::cron::shell_command::sanitize_name;
-use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
@@ -62,25 +61,7 @@ Examples:
 
 /// Options of `cron import` and `cron apply`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ImportOptions {
-    #[command(flatten)]
-    pub(crate) args: FileArgs,
-
-    #[command(flatten)]
-    pub(crate) added: ExtraArgs<ImportFlags>,
-}
-
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct ImportFlags {
-    /// Run this command when a cron fails or stalls, unless its `# options:` name another.
-    #[arg(id = "on-failure", long = "on-failure")]
-    #[arg(value_name = "SHELL_COMMAND", value_parser = parse_on_failure_command)]
-    on_failure: Option<String>,
-}
-
-/// The released options of `cron import` and `cron apply`.
-#[derive(Clone, Debug, Args)]
-#[command(after_help = HELP, args = ExtraArgs::<ImportFlags>::args())]
+#[command(after_help = HELP)]
 pub struct FileArgs {
     /// The crontab file, or - for stdin.
     #[arg(value_name = "FILE|-")]
@@ -118,6 +99,11 @@ pub struct FileArgs {
     /// Run the jobs only on nodes with this tag [default: none; an existing cron keeps its tags].
     #[arg(long = "tag", value_name = "TAG")]
     pub tags: Vec<Tag>,
+
+    /// Run this command when a cron fails or stalls, unless its `# options:` name another.
+    #[arg(id = "on-failure", long = "on-failure")]
+    #[arg(value_name = "SHELL_COMMAND", value_parser = parse_on_failure_command)]
+    on_failure: Option<String>,
 }
 
 fn parse_on_failure_command(text: &str) -> Result<String, String> {
@@ -126,10 +112,10 @@ fn parse_on_failure_command(text: &str) -> Result<String, String> {
 
 /// Options of `cron apply`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ApplyOptions {
+pub(crate) struct ApplyArgs {
     /// The crontab file and its parsing options.
     #[command(flatten)]
-    pub(crate) read: ImportOptions,
+    pub(crate) read: FileArgs,
 
     /// Also change and remove crons that were created by `cron add` or from other files.
     #[arg(long)]
@@ -141,15 +127,8 @@ pub(crate) struct ApplyOptions {
 }
 
 /// Runs `cron import`, which never changes or removes a cron.
-pub(super) fn run_import(options: &ImportOptions, session: &Session, out: &mut Out) -> Outcome {
-    let (args, on_failure) = (&options.args, options.added.on_failure.as_deref());
-    let plan = ImportPlan::new(
-        &read_crontab(&args.file)?,
-        args,
-        on_failure,
-        ImportScope::Nothing,
-        session,
-    )?;
+pub(super) fn run_import(args: &FileArgs, session: &Session, out: &mut Out) -> Outcome {
+    let plan = ImportPlan::new(&read_crontab(&args.file)?, args, ImportScope::Nothing, session)?;
     plan.execute(session, out)?;
     if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
         narrate("raftq: nothing to import: the file has no schedules");
@@ -172,11 +151,11 @@ pub(super) fn run_import(options: &ImportOptions, session: &Session, out: &mut O
     }
 }
 
-pub(super) fn run_apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Outcome {
-    let (file, on_failure) = (&args.read.args, args.read.added.on_failure.as_deref());
+pub(super) fn run_apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outcome {
+    let file = &args.read;
     let text = read_crontab(&file.file)?;
     let scope = if args.all { ImportScope::All } else { ImportScope::Own };
-    let mut plan = ImportPlan::new(&text, file, on_failure, scope, session)?;
+    let mut plan = ImportPlan::new(&text, file, scope, session)?;
     report_and_fail_if_rejected(plan.rejected_changes(), session, out)?;
     let (gone, others) = (plan.unmatched_crons(true), plan.unmatched_crons(false));
     let lost = [gone.as_slice(), &plan.rewritten].concat();
@@ -267,7 +246,6 @@ enum ParsedLine {
 fn parse_crontab(
     text: &str,
     args: &FileArgs,
-    on_failure: Option<&str>,
 ) -> Vec<(usize, Result<ParsedLine, String>, Vec<String>)> {
     // Check both paths, because either the argument or /etc/crontab itself may be a symbolic link.
     let paths =
@@ -283,12 +261,14 @@ fn parse_crontab(
         queue: args.queue.clone(),
         missed: args.missed,
         tags: (!args.tags.is_empty()).then(|| Tags::new(args.tags.iter().cloned())),
-        on_failure: on_failure.map(|command| Arc::new(command.into())),
+        on_failure: args.on_failure.clone().map(Arc::new),
         options: None,
     };
     let lines = crontab::parse_with_options_comments(text, users, is_in_cron_d).into_iter();
     let lines = lines.map(|(Line { number, read, mut notes }, comment)| {
-        if on_failure.is_some() && matches!(&read, Ok(Item::Variable(name)) if name == "MAILTO") {
+        if args.on_failure.is_some()
+            && matches!(&read, Ok(Item::Variable(name)) if name == "MAILTO")
+        {
             // Do not recommend a flag that is already given.
             notes.retain(|note| !NO_MAIL.occurs_in(note));
         }
@@ -328,11 +308,10 @@ impl<'a> ImportPlan<'a> {
     fn new(
         text: &str,
         args: &'a FileArgs,
-        on_failure: Option<&str>,
         scope: ImportScope,
         session: &Session,
     ) -> Result<Self, Failure> {
-        let mut lines = parse_crontab(text, args, on_failure);
+        let mut lines = parse_crontab(text, args);
         let file = args.file.file_name().filter(|name| *name != "-");
         let file = sanitize_name(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
         let mut plan = Self {

@@ -8,7 +8,7 @@ mod shell_command;
 use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
 
-use crate::cli::cron::import::{ApplyOptions, ImportOptions};
+use crate::cli::cron::import::{ApplyArgs, FileArgs};
 use crate::cli::submit;
 use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::support::deadline::Deadline;
@@ -69,7 +69,7 @@ the command. A different cron with the same name is rejected without --replace."
 /// Options of `cron`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub(crate) struct CronOptions {
+pub(crate) struct CronArgs {
     /// What to do.
     #[command(subcommand)]
     pub(crate) verb: CronCommand,
@@ -81,9 +81,9 @@ pub(crate) enum CronCommand {
     /// Submit a job on a schedule.
     Add(Box<AddArgs>),
     /// Add the lines of a crontab, and report the result of each.
-    Import(ImportOptions),
+    Import(FileArgs),
     /// Add, change and remove crons to match a crontab.
-    Apply(ApplyOptions),
+    Apply(ApplyArgs),
     /// List the crons.
     List,
     /// Show the details of a cron.

@@ -1,12 +1,10 @@
 //! Selects the jobs of `cancel` by their owner.
 
-use clap::Args;
-
 use crate::cli::jobs::{self, ASKED_AT_ONCE_MAX, CancelArgs, print_status_changes};
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
-use crate::cli::support::owner_filter::{self, OwnerFilter, owner_of};
+use crate::cli::support::owner_filter::{self, owner_of};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{Session, convert_item_result};
 use crate::format::display::format_job_count;
@@ -15,30 +13,15 @@ use crate::phrases::HAS_OPEN_ELEMENTS;
 use crate::types::{GroupName, JobId, QueueName};
 use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Refusal};
 
-/// Options of `cancel`.
-#[derive(Clone, Debug, Args)]
-#[command(mut_arg("ids", |ids| ids.required(false).required_unless_present_any(["mine", "owner"])))]
-pub(in crate::cli) struct CancelOptions {
-    #[command(flatten)]
-    args: CancelArgs,
-
-    #[command(flatten)]
-    owner: OwnerFilter,
-}
-
-pub(in crate::cli) fn run_cancel(
-    options: &CancelOptions,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    let Some(owner) = options.owner.resolve(session)? else {
-        return jobs::cancel(&options.args, session, out);
+pub(in crate::cli) fn run_cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
+    let Some(owner) = args.owner.resolve(session)? else {
+        return jobs::cancel(args, session, out);
     };
-    if options.args.ids.is_empty() {
+    if args.ids.is_empty() {
         return cancel_owned_jobs(&owner, session, out);
     }
     let (named, mut ids) =
-        (job_ids::resolve_all(&options.args.ids, LookupPurpose::Change, session)?, Vec::new());
+        (job_ids::resolve_all(&args.ids, LookupPurpose::Change, session)?, Vec::new());
     for part in named.chunks(ASKED_AT_ONCE_MAX) {
         for (id, job) in part.iter().zip(session.get_jobs(part)?) {
             // A job may be too large for a response that has several.

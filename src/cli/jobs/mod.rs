@@ -8,7 +8,6 @@ use clap::Args;
 use crate::cli::arrays;
 use crate::cli::jobs::waiting::SignalNotices;
 use crate::cli::show;
-use crate::cli::support::added_args::WaitFlags;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -28,6 +27,7 @@ use crate::format::timeline;
 use crate::format::{times, values};
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::Signal;
+use crate::jobs::job::waiting::{WaitFilter, WaitKind, parse_list_status};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
@@ -60,14 +60,14 @@ pub struct GetArgs {
         raftq list --since 10m --text thumbnail        recent jobs that mention thumbnail\n\n\
         Each page is a consistent snapshot. With --at-index, all pages show the same snapshot.")]
 pub struct ListArgs {
-    // This must precede `status`, whose parser removes the word from the matches.
-    #[command(flatten)]
-    pub wait: WaitFlags,
+    /// Only jobs that this signal would wake.
+    #[arg(long, value_name = "SIGNAL")]
+    signal: Option<String>,
 
     /// Only jobs with this status: pending, running, completed, failed or cancelled. Of the pending
     /// jobs, waiting selects those that wait for a signal, and sleeping those in a sleep.
-    #[arg(long, value_name = "STATUS", value_parser = waiting::parse_status)]
-    pub status: Option<Status>,
+    #[arg(long, value_name = "STATUS", value_parser = parse_list_status)]
+    status: Option<(Status, Option<WaitKind>)>,
 
     /// Only jobs of this queue.
     #[arg(long, value_name = "Q")]
@@ -142,6 +142,13 @@ pub struct ListArgs {
     pub reads: ReadArgs,
 }
 
+impl ListArgs {
+    /// Returns whether the jobs are selected by their waits.
+    pub(super) fn selects_waits(&self) -> bool {
+        self.signal.is_some() || matches!(self.status, Some((_, Some(_))))
+    }
+}
+
 /// Options of `wait`.
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -170,8 +177,11 @@ pub struct WaitArgs {
 pub struct CancelArgs {
     /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
     /// output of `raftq list`.
-    #[arg(value_name = "ID", required = true)]
+    #[arg(value_name = "ID", required_unless_present_any = ["mine", "owner"])]
     pub ids: Vec<Named>,
+
+    #[command(flatten)]
+    owner: OwnerFilter,
 }
 
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -234,7 +244,7 @@ pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
         } else {
             let with_owner = header_has_owner == Some(true) || needs_owner_column(jobs);
             let needs_header = header_has_owner.replace(with_owner) != Some(with_owner);
-            job_table(jobs, args.wait.is_set().then_some(waits), with_owner)
+            job_table(jobs, args.selects_waits().then_some(waits), with_owner)
                 .write(out, needs_header)?;
         }
         out.flush()
@@ -255,7 +265,7 @@ pub(super) fn pages_with_waits(
     session: &Session,
     mut each: impl FnMut(&[JobView], &[Signal]) -> Result<(), Failure>,
 ) -> Result<Option<JobId>, Failure> {
-    let wait = args.wait.to_filter(args.status)?;
+    let wait = WaitFilter::new(args.status, args.signal.clone()).map_err(Failure::usage)?;
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
     let (mut after, mut left) = (args.after, limit);
     let mut is_first = true;
@@ -269,7 +279,7 @@ pub(super) fn pages_with_waits(
     let mut seen = Seen::default();
     let next = loop {
         let filter = Filter {
-            status: args.status,
+            status: args.status.map(|(status, _)| status),
             queue: args.queue.clone(),
             worker: args.worker.clone(),
             after,

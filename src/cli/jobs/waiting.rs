@@ -10,9 +10,8 @@ use crate::cli::support::read_options::{ReadArgs, unexpected_reply_error};
 use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
 use crate::client::reads::Page;
-use crate::jobs::job::Status;
 use crate::jobs::job::signals::Signal;
-use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
+use crate::jobs::job::waiting::WaitFilter;
 use crate::jobs::reason::JobReason;
 use crate::types::{GroupName, JobId};
 use crate::wire::message::{Filter, Reply, Request};
@@ -21,10 +20,6 @@ use crate::wire::message::{Filter, Reply, Request};
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
-
-pub(in crate::cli) fn parse_status(word: &str) -> Result<Status, String> {
-    parse_list_status(word).map(|(status, _)| status)
-}
 
 /// Returns a page of jobs, and the wait of each.
 pub(in crate::cli) fn fetch_page(

@@ -1,6 +1,5 @@
 //! What the subcommands share: the connection to the cluster, output, input files and exit codes.
 
-pub(crate) mod added_args;
 pub mod addresses;
 pub(super) mod change_wait;
 pub(super) mod container_init;

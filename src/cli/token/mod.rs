@@ -85,25 +85,6 @@ pub struct AddArgs {
     pub expires: Option<Duration>,
 }
 
-/// Options of `auth`.
-#[derive(Clone, Debug, Args)]
-pub struct AuthArgs {
-    /// What to do.
-    #[command(subcommand)]
-    pub verb: Option<AuthVerb>,
-}
-
-/// The subcommands of `auth`.
-#[derive(Clone, Copy, Debug, Subcommand)]
-pub enum AuthVerb {
-    /// Require a token from local users other than root and the node's own user.
-    ///
-    /// A node with --insecure still admits other hosts, unless it also has --require-token.
-    On,
-    /// Give every user of a node's host full access without a token.
-    Off,
-}
-
 impl TokenArgs {
     /// Returns whether the subcommand is read-only.
     #[must_use]
@@ -233,9 +214,9 @@ struct AuthShape {
     tokens: usize,
 }
 
-pub fn auth(args: &AuthArgs, session: &Session, out: &mut Out) -> Outcome {
-    if let Some(verb) = args.verb {
-        session.change_keys(KeyChange::Required(matches!(verb, AuthVerb::On)))?;
+fn auth(required: Option<bool>, session: &Session, out: &mut Out) -> Outcome {
+    if let Some(required) = required {
+        session.change_keys(KeyChange::Required(required))?;
     }
     let (required, tokens) = session.tokens()?;
     if session.json() {

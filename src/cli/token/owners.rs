@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
-use crate::cli::token::{self, AuthArgs, AuthVerb};
+use crate::cli::token::{self};
 use crate::clock;
 use crate::jobs::access::Role;
 use crate::wire::health::kinds;
@@ -14,15 +14,19 @@ use crate::wire::message::Request;
 
 /// Options of `auth`.
 #[derive(Clone, Debug, Args)]
-pub(in crate::cli) struct AuthOptions {
+pub(in crate::cli) struct AuthArgs {
     #[command(subcommand)]
     verb: Option<AuthCommand>,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 enum AuthCommand {
-    #[command(flatten)]
-    Tokens(AuthVerb),
+    /// Require a token from local users other than root and the node's own user.
+    ///
+    /// A node with --insecure still admits other hosts, unless it also has --require-token.
+    On,
+    /// Give every user of a node's host full access without a token.
+    Off,
     /// Show or set whether new commands get an owner.
     ///
     /// The owner is the name of the submitter's token. Only the owner or an admin can change such a
@@ -41,7 +45,7 @@ enum Switch {
     Off,
 }
 
-impl AuthOptions {
+impl AuthArgs {
     pub(in crate::cli) fn is_read_only(&self) -> bool {
         matches!(self.verb, None | Some(AuthCommand::Owners { switch: None }))
     }
@@ -52,12 +56,11 @@ struct OwnersShape {
     owners: bool,
 }
 
-pub(in crate::cli) fn run_auth(options: &AuthOptions, session: &Session, out: &mut Out) -> Outcome {
-    match options.verb {
-        None => token::auth(&AuthArgs { verb: None }, session, out),
-        Some(AuthCommand::Tokens(verb)) => {
-            token::auth(&AuthArgs { verb: Some(verb) }, session, out)
-        }
+pub(in crate::cli) fn run_auth(args: &AuthArgs, session: &Session, out: &mut Out) -> Outcome {
+    match args.verb {
+        None => token::auth(None, session, out),
+        Some(AuthCommand::On) => token::auth(Some(true), session, out),
+        Some(AuthCommand::Off) => token::auth(Some(false), session, out),
         Some(AuthCommand::Owners { switch }) => run_owners(switch, session, out),
     }
 }

@@ -14,7 +14,6 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use signal_hook::consts::SIGINT;
 
-use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -51,54 +50,8 @@ use crate::worker::working_directory;
 
 /// Options of `worker`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct WorkerOptions {
-    #[command(flatten)]
-    pub(super) args: WorkerArgs,
-
-    #[command(flatten)]
-    commands: ExtraArgs<CommandOptions>,
-
-    #[command(flatten)]
-    equipment: ExtraArgs<EquipmentArgs>,
-
-    #[command(flatten)]
-    added: ExtraArgs<AddedVerbs>,
-}
-
-#[derive(Clone, Debug, Default, Args)]
-struct AddedVerbs {
-    #[command(subcommand)]
-    verb: Option<AddedVerb>,
-}
-
-impl From<WorkerArgs> for WorkerOptions {
-    fn from(args: WorkerArgs) -> Self {
-        let (commands, equipment) = (ExtraArgs::default(), ExtraArgs::default());
-        Self { args, commands, equipment, added: ExtraArgs::default() }
-    }
-}
-
-impl WorkerOptions {
-    /// Returns whether these options run a worker, instead of managing one.
-    pub(super) fn runs_worker(&self) -> bool {
-        self.args.verb.is_none() && self.added.verb.is_none()
-    }
-}
-
-/// The subcommands of `worker` that the released [`WorkerVerb`] lacks.
-#[derive(Clone, Debug, Subcommand)]
-enum AddedVerb {
-    /// End the attempts of a dead worker now, instead of waiting for their leases.
-    Forget(ForgetArgs),
-}
-
-/// The released options of `worker`.
-#[derive(Clone, Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    args = ExtraArgs::<CommandOptions>::args(),
-    args = ExtraArgs::<EquipmentArgs>::args(),
-    subcommands = ExtraArgs::<AddedVerbs>::subcommands(),
     after_help = "Examples:\n  \
         raftq worker --commands --slots 8 --data /var/lib/builder\n  \
         raftq worker --commands --dedicated --resource gpu=0,1\n  \
@@ -134,7 +87,7 @@ enum AddedVerb {
 pub struct WorkerArgs {
     /// A management subcommand, instead of running a worker.
     #[command(subcommand)]
-    pub verb: Option<WorkerVerb>,
+    verb: Option<WorkerVerb>,
 
     /// Read options from a TOML file whose keys are the long flags. Flags and environment variables
     /// override the file.
@@ -183,11 +136,17 @@ pub struct WorkerArgs {
     /// The command to run for each job, and its arguments (must come last).
     #[arg(long, value_name = "CMD", num_args = 1.., allow_hyphen_values = true)]
     pub exec: Vec<String>,
+
+    #[command(flatten)]
+    commands: CommandOptions,
+
+    #[command(flatten)]
+    equipment: EquipmentArgs,
 }
 
 /// The subcommands of `worker`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum WorkerVerb {
+enum WorkerVerb {
     /// List the workers, like `raftq workers`.
     List(WorkersArgs),
     /// Stop assigning jobs to a worker, and make it exit when its running jobs finish.
@@ -199,6 +158,8 @@ pub enum WorkerVerb {
     Quiet(NameArgs),
     /// Assign jobs to a worker again.
     Resume(NameArgs),
+    /// End the attempts of a dead worker now, instead of waiting for their leases.
+    Forget(ForgetArgs),
 }
 
 /// Options of the subcommands that take one worker.
@@ -232,6 +193,11 @@ struct IntakeShape {
 }
 
 impl WorkerArgs {
+    /// Returns whether these options run a worker, instead of managing one.
+    pub(super) fn runs_worker(&self) -> bool {
+        self.verb.is_none()
+    }
+
     /// Returns whether the subcommand is read-only.
     #[must_use]
     pub fn is_shown(&self) -> bool {
@@ -239,12 +205,10 @@ impl WorkerArgs {
     }
 }
 
-pub(crate) fn execute(options: &WorkerOptions, session: &Session, out: &mut Out) -> Outcome {
-    match &options.args.verb {
-        None => match &options.added.verb {
-            Some(AddedVerb::Forget(args)) => forget::run(&args.worker, session, out),
-            None => run_worker(options, session),
-        },
+pub(crate) fn execute(args: &WorkerArgs, session: &Session, out: &mut Out) -> Outcome {
+    match &args.verb {
+        None => run_worker(args, session),
+        Some(WorkerVerb::Forget(args)) => forget::run(&args.worker, session, out),
         Some(WorkerVerb::List(args)) => workers::run(args, session, out),
         Some(WorkerVerb::Drain(args)) => drain_worker(args, session, out),
         Some(WorkerVerb::Quiet(name)) => {
@@ -371,10 +335,10 @@ fn drain_state_of(worker: &WorkerId, workers: &[WorkerView]) -> DrainState {
 }
 
 /// Performs the checks that clap cannot express.
-pub(super) fn validate_options(options: &WorkerOptions) -> Result<(), Failure> {
-    let (args, flags) = (&options.args, options.commands.validated_flags()?);
+pub(super) fn validate_options(args: &WorkerArgs) -> Result<(), Failure> {
+    let flags = args.commands.validated_flags()?;
     let of_kind = if flags.commands {
-        command_options_error(options, flags)
+        command_options_error(args, flags)
     } else {
         payload_worker_args_error(args)
     };
@@ -384,11 +348,11 @@ pub(super) fn validate_options(options: &WorkerOptions) -> Result<(), Failure> {
         fault
     } else if !(1..=WORKER_SLOTS_MAX).contains(&args.slots) {
         format!("cannot use {} slots: expected 1 to {WORKER_SLOTS_MAX}", args.slots)
-    } else if let Some(fault) = options.equipment.validation_error(args.slots) {
+    } else if let Some(fault) = args.equipment.validation_error(args.slots) {
         fault
-    } else if options.equipment.never_cloned && args.data.is_none() {
+    } else if args.equipment.never_cloned && args.data.is_none() {
         "--never-cloned needs a directory that outlasts a reboot: add --data DIR".into()
-    } else if flags.dedicated && args.tags.is_empty() && !options.equipment.has_resources() {
+    } else if flags.dedicated && args.tags.is_empty() && !args.equipment.has_resources() {
         "--dedicated needs a --tag or a --resource, or no job could ask for this worker".into()
     } else if let Some(Err(why)) = args.exec.first().map(|program| look_up(program)) {
         why
@@ -402,8 +366,8 @@ fn queue_selection(args: &WorkerArgs, flags: &CommandFlags) -> Selection {
     Selection { queues: args.queues.clone(), dedicated: flags.dedicated }
 }
 
-fn command_options_error(options: &WorkerOptions, flags: &CommandFlags) -> Option<String> {
-    let (args, output_dir) = (&options.args, options.equipment.output_dir.as_deref());
+fn command_options_error(args: &WorkerArgs, flags: &CommandFlags) -> Option<String> {
+    let output_dir = args.equipment.output_dir.as_deref();
     Some(if !args.exec.is_empty() {
         "--commands cannot be combined with --exec, which runs payloads: start a separate worker \
          for each"
@@ -469,25 +433,25 @@ fn start_payload_worker(
 }
 
 /// Runs a worker until it is stopped.
-fn run_worker(options: &WorkerOptions, session: &Session) -> Outcome {
-    await_required_file_systems(options);
+fn run_worker(args: &WorkerArgs, session: &Session) -> Outcome {
+    await_required_file_systems(args);
     let mut lifecycle = Lifecycle::start().map_err(startup_error)?;
-    let outcome = start_worker_and_wait(options, &mut lifecycle, session);
+    let outcome = start_worker_and_wait(args, &mut lifecycle, session);
     outcome.inspect_err(|failure| lifecycle.notify_systemd_of_failure(&failure.message))
 }
 
 /// Waits for the paths without which the worker could finish no job. [`validate_options`] reports
 /// errors.
-fn await_required_file_systems(options: &WorkerOptions) {
-    if let Some(dir) = &options.args.data {
+fn await_required_file_systems(args: &WorkerArgs) {
+    if let Some(dir) = &args.data {
         hung_paths::wait_for_file_system("--data", dir);
     }
     if let Some(dir) =
-        options.commands.validated_flags().ok().and_then(CommandFlags::default_working_dir)
+        args.commands.validated_flags().ok().and_then(CommandFlags::default_working_dir)
     {
         hung_paths::wait_for_file_system("--command-dir", dir);
     }
-    if let Some(program) = options.args.exec.first() {
+    if let Some(program) = args.exec.first() {
         let _is_found = hung_paths::run_and_warn_if_slow("--exec", Path::new(program), || {
             look_up(program).is_ok()
         });
@@ -499,12 +463,12 @@ fn startup_error(why: String) -> Failure {
 }
 
 fn start_worker_and_wait(
-    options: &WorkerOptions,
+    args: &WorkerArgs,
     lifecycle: &mut Lifecycle,
     session: &Session,
 ) -> Outcome {
-    validate_options(options)?;
-    let (args, flags) = (&options.args, options.commands.validated_flags()?);
+    validate_options(args)?;
+    let flags = args.commands.validated_flags()?;
     warn_if_oom_kills_cgroup("Use --slots 1, or limit the command's memory");
     let _lock = args.data.as_deref().map(create_and_lock_dir).transpose().map_err(startup_error)?;
     let name = args.name.clone().unwrap_or_else(|| match flags.commands {
@@ -529,7 +493,7 @@ fn start_worker_and_wait(
     };
     let is_named = args.name.is_some() || args.data.is_some();
     let (data, memory_bytes) = (args.data.as_deref(), process_tree_memory_limit_bytes());
-    let equipment = options
+    let equipment = args
         .equipment
         .build_worker_setup(&name, is_named, data, memory_bytes)
         .map_err(startup_error)?;
