@@ -199,8 +199,6 @@ phrases! {
     UNIQUE_UNTIL_FLAG = Anywhere("--unique-until started");
     UNIQUE_FOR_FLAG = Anywhere("`unique-for`");
     NEEDS_LEVEL = Anywhere("needs level");
-    /// A node that cannot decode a worker's selection of commands names this field.
-    SELECTION_FIELD = Anywhere("selected_commands");
     /// Some worker is large enough, but rejects the job for another reason.
     NO_WORKER_ACCEPTS = Anywhere("accepts the job");
     TOO_MANY_BATCHES = Anywhere("fewer batches");

@@ -150,6 +150,9 @@ impl Level {
     /// A job can have children, and wait for them.
     pub(crate) const CHILDREN: Self = Self(13);
 
+    /// The lowest level at which a cluster accepts changes. Lower levels are only replayed.
+    pub const FLOOR: Self = Self(13);
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::REPEATS;
 

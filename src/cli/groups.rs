@@ -166,8 +166,7 @@ pub(super) fn change_group_exception(
 
 fn has_ordered_groups(queue: &QueueName, session: &Session) -> Result<bool, Failure> {
     let read = Request::ListGroups { queues: vec![queue.clone()], limit: 0 };
-    let Some(Reply::Groups(queues)) = session.read_if_supported(read, None)? else {
-        return Ok(false);
-    };
+    let (reply, _) = session.read(read, None)?;
+    let Reply::Groups(queues) = reply else { return Err(unexpected_reply_error(&reply)) };
     Ok(queues.iter().any(|it| it.rules.ordered))
 }

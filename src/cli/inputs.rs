@@ -14,7 +14,7 @@ use crate::format::job_references::Named;
 use crate::format::json::InputShape;
 use crate::jobs::dependencies::inputs::{Input, ReadInputs};
 use crate::jobs::job::Status;
-use crate::types::{Fence, JobId, Level};
+use crate::types::{Fence, JobId};
 use crate::wire::message::{Code, Request};
 
 const EXAMPLES: &str = "\
@@ -62,7 +62,7 @@ impl InputsArgs {
     pub(super) fn is_read_denied_for(&self, session: &Session) -> bool {
         let Some(Ok(&[id])) = self.id.as_ref().map(Named::whole) else { return false };
         let read = Request::ReadInputs(ReadInputs::purged_count_request(id));
-        session.read_if_supported(read, None).is_err_and(|failure| failure.exit == Exit::Denied)
+        session.read(read, None).is_err_and(|failure| failure.exit == Exit::Denied)
     }
 }
 
@@ -144,10 +144,7 @@ impl InputPrinter<'_> {
             return self.open_and_read_first_input(id, None);
         }
         // A worker's token can read an array only on behalf of a job that waits for that array.
-        let attempt = attempt_from_env("inputs")
-            .ok()
-            .filter(|_| client.has_seen_cluster_level(Level::PLACEMENT));
-        let Some(attempt) = attempt else { return Err(denial) };
+        let Ok(attempt) = attempt_from_env("inputs") else { return Err(denial) };
         match open(InputSource::Attempt(client.clone(), attempt)) {
             Err(Error::Refused { refusal, .. }) if refusal.code != Code::FailedPrecondition => {
                 Err(denial)

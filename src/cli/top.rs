@@ -360,11 +360,11 @@ fn node_table(status: &ClusterStatus) -> Table {
     table
 }
 
-/// Says how many pending jobs are in a wait, unless there are none, or the node is too old to say.
+/// Says how many pending jobs are in a wait, unless there are none or the read fails.
 fn describe_waits(session: &Session) -> Option<String> {
     let filter = Box::new(Filter { limit: 1, ..Filter::default() });
     let request = Request::ListWaitingJobs { wait: WaitFilter::default(), owner: None, filter };
-    let Reply::WaitingJobs(page) = session.read_if_supported(request, None).ok()?? else {
+    let (Reply::WaitingJobs(page), _) = session.read(request, None).ok()? else {
         return None;
     };
     let WaitCounts { waiting, sleeping, .. } = page.counts;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::cli::support::deadline::Deadline;
-use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::leases;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::read_options::ReadArgs;
@@ -20,13 +20,12 @@ use crate::format::display::{format_account, moment};
 use crate::format::json::WorkerShape;
 use crate::format::lease::count_detached_by_worker;
 use crate::format::resources::format_free_resources;
-use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::format_count;
 use crate::jobs::resources::{DeviceHolder, Size, WorkerResources};
 use crate::phrases::NO_WORKER_ACCEPTS;
-use crate::types::{Level, QueueName};
+use crate::types::QueueName;
 use crate::wire::message::WorkerView;
 use crate::wire::message::{Reply, Request};
 use crate::wire::reads::Consistency;
@@ -55,7 +54,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     let workers = args.reads.workers(session)?;
     // Only the current leases can be read, and only while there is a leader.
     let is_current = args.reads.consistency().is_none_or(|it| it == Consistency::Linearizable);
-    let leases = if is_current { leases::fetch_leases(None, session)? } else { None };
+    let leases = is_current.then(|| leases::fetch_leases(None, session)).transpose()?;
     let is_cut = |it: &Leases| it.more && it.attempts.iter().all(|it| it.detached_ms.is_some());
     if leases.as_ref().is_some_and(is_cut) {
         narrate("raftq: there are too many detached attempts to count them all");
@@ -64,7 +63,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     let detached_of = |worker: &WorkerView| detached.get(&worker.id).copied().unwrap_or_default();
     let free =
         if is_current { resources::fetch_worker_resources(session)? } else { BTreeMap::new() };
-    let settings = if is_current { fetch_owner_settings(session)? } else { None };
+    let settings = is_current.then(|| session.fetch_owner_settings()).transpose()?;
     let declared = settings.iter().flat_map(|it| &it.workers);
     let accounts = declared.map(|it| (&it.worker, it.account.as_ref())).collect_map();
     if session.json() {
@@ -140,15 +139,6 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-/// Returns the settings for owners, if the cluster has the accounts of its workers.
-fn fetch_owner_settings(session: &Session) -> Result<Option<OwnerSettings>, Failure> {
-    let read =
-        session.async_client().has_seen_cluster_level(Level::SHARING).then_some(Request::GetOwners);
-    let reply = read.map(|read| session.read_if_supported(read, None)).transpose()?.flatten();
-    let Some(Reply::Owners(settings)) = reply else { return Ok(None) };
-    Ok(Some(settings))
-}
-
 /// Formats a held device as in `gpu 1: 9c41d7e2 (alice)`. Every subcommand accepts such a short id.
 fn format_device_holder(holder: &DeviceHolder) -> String {
     let last_digits = u128::from_be_bytes(holder.job.0) & u128::from(u32::MAX);
@@ -185,9 +175,7 @@ impl Need {
     /// Returns a warning if no worker is large enough, or if the workers are kept for other jobs.
     fn worker_capacity_warning(&self, deadline: Deadline, session: &Session) -> Option<String> {
         let (queue, size) = (self.queue.clone(), self.size.clone());
-        let may_be_refused = self.payloads_of.is_none()
-            && session.async_client().has_seen_cluster_level(Level::PLACEMENT);
-        if size.is_one_slot_without_needs() && !may_be_refused {
+        if size.is_one_slot_without_needs() && self.payloads_of.is_some() {
             return None;
         }
         let (command, tags, slots) =

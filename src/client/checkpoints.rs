@@ -16,7 +16,6 @@ use crate::wire::message::{Refusal, Reply, Request};
 
 impl Client {
     /// Returns the steps and cursors that a job has saved, in the order of their first saves.
-    /// Requires cluster level 8.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist.
@@ -25,7 +24,7 @@ impl Client {
     }
 
     /// Like [`Client::retry`], but discards the jobs' checkpoints, so that all their steps run
-    /// again. Requires cluster level 8.
+    /// again.
     ///
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been retried.

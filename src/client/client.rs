@@ -32,7 +32,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::queue_rules::QueueChange;
 use crate::transport::dns::Names;
 use crate::transport::tls::Connector;
-use crate::types::{JobId, Level, QueueName, WorkerId};
+use crate::types::{JobId, QueueName, WorkerId};
 use crate::wire::health::Health;
 use crate::wire::message::{
     ClusterStatus, Code, Filter, QueueChanged, QueueFilter, QueueView, Refusal, Reply, Request,
@@ -379,9 +379,8 @@ impl Client {
 
     /// Cancels jobs, including running ones, and returns the resulting status of each, in order.
     ///
-    /// From cluster level 8 on, all jobs are cancelled as one operation: the result does not depend
-    /// on the number or the order of the ids. The same holds for retries, [`Client::run_now`] and
-    /// [`Client::purge`].
+    /// All jobs are cancelled as one operation: the result does not depend on the number or the
+    /// order of the ids. The same holds for retries, [`Client::run_now`] and [`Client::purge`].
     ///
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been cancelled.
@@ -412,7 +411,7 @@ impl Client {
 
     /// Ends the delay or backoff of pending jobs, and any hold on their groups. The jobs still wait
     /// for their prerequisites and for the rules of their queues. Returns a result for each job, in
-    /// order. Requires cluster level 7.
+    /// order.
     ///
     /// # Errors
     /// [`Error::Unknown`] lists the jobs whose delay may have been skipped.
@@ -627,15 +626,12 @@ impl Client {
         until: Moment,
     ) -> Result<Health, Error> {
         let local = node.is_some();
-        let ask = async |request| {
-            let reply = self.call_with_deadline(request, node.clone(), until).await?;
-            Health::from_reply(reply).ok_or_else(unexpected_reply)
+        let request = match with_findings {
+            true => Request::GetHealth { local },
+            false => Request::GetClusterStatus { local },
         };
-        let health = ask(Request::GetClusterStatus { local }).await?;
-        match with_findings && health.status.level_max >= Level::RESILIENCE {
-            true => ask(Request::GetHealth { local }).await,
-            false => Ok(health),
-        }
+        let reply = self.call_with_deadline(request, node, until).await?;
+        Health::from_reply(reply).ok_or_else(unexpected_reply)
     }
 
     /// Sends any request to a node that can serve it, and retries until the timeout. Never returns
@@ -685,15 +681,6 @@ impl Client {
 
     pub(crate) fn known_node_addrs(&self) -> Vec<Addr> {
         self.pool.lock_cluster().addrs()
-    }
-
-    /// Returns whether an open connection was told that the cluster has at least this level.
-    #[cfg(feature = "server")]
-    pub(crate) fn has_seen_cluster_level(&self, level: Level) -> bool {
-        self.known_node_addrs()
-            .iter()
-            .filter_map(|addr| self.pool.existing_connection(addr))
-            .any(|it| it.cluster_level_at_handshake() >= level)
     }
 
     /// Returns the address at which the leader was last found.

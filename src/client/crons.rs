@@ -57,7 +57,7 @@ impl Cron {
     }
 
     /// Sets a shell command that a node runs whenever one of the cron's jobs has failed. Its stdin
-    /// is the job's error and output. Requires cluster level 7.
+    /// is the job's error and output.
     #[must_use]
     pub fn on_failure(mut self, command: impl Into<String>) -> Self {
         self.on_failure = Some(command.into());

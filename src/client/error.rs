@@ -74,10 +74,7 @@ impl Story {
                 "Check RAFTQ_CA and RAFTQ_CERT here, and run raftq config check on the node",
             )
         } else if LEADER_UNREACHABLE.occurs_in(&self.last) {
-            (
-                "the leader is unreachable",
-                "Make its address reachable, or upgrade the nodes so that followers forward requests",
-            )
+            ("the leader is unreachable", "Make its address reachable")
         } else {
             (summary, advice)
         };

@@ -7,8 +7,7 @@ use crate::types::QueueName;
 use crate::wire::message::{QueueChanged, Reply, Request};
 
 impl Client {
-    /// Changes the rules that apply to each group of a queue. This call is idempotent, and requires
-    /// cluster level 7.
+    /// Changes the rules that apply to each group of a queue. This call is idempotent.
     ///
     /// ```no_run
     /// use raftq::admin::GroupRuleChange;

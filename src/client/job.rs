@@ -73,7 +73,7 @@ impl Job {
     }
 
     /// Sets the customer, tenant or resource that the job belongs to: 1 to 256 bytes of text
-    /// without control characters. Requires cluster level 7.
+    /// without control characters.
     ///
     /// The groups of a queue take turns, and the queue can limit each of them. See
     /// [`Client::change_group_rules`](crate::client::client::Client::change_group_rules).
@@ -127,7 +127,7 @@ impl Job {
         self
     }
 
-    /// Fails the job if it is interrupted more than `max` times. Requires cluster level 2.
+    /// Fails the job if it is interrupted more than `max` times.
     ///
     /// A running job is interrupted when its worker or node is stopped. By default, the job
     /// restarts after every interruption.
@@ -138,34 +138,34 @@ impl Job {
     }
 
     /// Sets how long an attempt may run without contact with a leader, from 3 s to 24 h. If its
-    /// host dies, the job also waits this long to restart. Requires cluster level 8.
+    /// host dies, the job also waits this long to restart.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
         self.modify_setup(|setup| setup.lease = Some(Lease::Fixed(clock::ceil_ms(lease))))
     }
 
     /// Lets the [lease](Job::lease) grow with the attempt's running time, whatever the cluster's
-    /// default. See [`Lease::Auto`]. Requires cluster level 8.
+    /// default. See [`Lease::Auto`].
     #[must_use]
     pub fn auto_lease(self) -> Self {
         self.modify_setup(|setup| setup.lease = Some(Lease::Auto))
     }
 
     /// Fails the job with "outcome unknown" wherever it would be restarted, for example when its
-    /// worker is lost. Conflicts with [`Job::retries`]. Requires cluster level 8.
+    /// worker is lost. Conflicts with [`Job::retries`].
     #[must_use]
     pub fn at_most_once(self) -> Self {
         self.modify_setup(|setup| setup.at_most_once = true)
     }
 
-    /// Makes the job take this many of its worker's slots. Requires cluster level 8.
+    /// Makes the job take this many of its worker's slots.
     #[must_use]
     pub fn slots(self, slots: u32) -> Self {
         self.modify_setup(|setup| setup.slots = Some(slots).filter(|slots| *slots != 1))
     }
 
     /// Makes the job wait for an amount of a resource that workers declare. The amount of `mem` is
-    /// in bytes, and is also a command's limit. Requires cluster level 8.
+    /// in bytes, and is also a command's limit.
     ///
     /// ```
     /// let job = raftq::Job::command(["./train"]).slots(8).need("gpu", 1).need("mem", 24 << 30);
@@ -200,7 +200,7 @@ impl Job {
     }
 
     /// Cancels the job that currently holds the [`Job::unique`] key, and gives the key to this job.
-    /// The old job must be waiting to start or to retry. Requires cluster level 6.
+    /// The old job must be waiting to start or to retry.
     ///
     /// The submit is rejected if the old job is running or has dependents.
     #[must_use]
@@ -218,7 +218,7 @@ impl Job {
     }
 
     /// Like [`Job::unique`], but releases the key when the job starts. One more job with the key
-    /// can then be submitted, and runs after this one has finished. Requires cluster level 7.
+    /// can then be submitted, and runs after this one has finished.
     #[must_use]
     pub fn unique_until_started(self, key: UniqueKey) -> Self {
         let mut job = self.unique(key);
@@ -263,7 +263,7 @@ impl Job {
     }
 
     /// Sets a metadata entry, which the handler reads with [`crate::Context::meta`]. A job has at
-    /// most 16 entries of 2 KiB in total. Requires cluster level 7.
+    /// most 16 entries of 2 KiB in total.
     ///
     /// Metadata is not part of the job's identity, so a repeated submit may have other metadata.
     #[must_use]
@@ -273,7 +273,7 @@ impl Job {
     }
 
     /// Sets the maximum size of the job's result or output, from 1 KiB to 1 MiB. The default is
-    /// 16 KiB. Requires cluster level 7.
+    /// 16 KiB.
     #[must_use]
     pub fn keep_output(mut self, bytes: usize) -> Self {
         self.options.keep_output = Some(u32::try_from(bytes).unwrap_or(u32::MAX));
@@ -305,7 +305,7 @@ impl Job {
         self.modify_setup(|setup| setup.ok_codes.extend(codes))
     }
 
-    /// Sets the exit codes that fail the job without a retry. Requires cluster level 7.
+    /// Sets the exit codes that fail the job without a retry.
     #[must_use]
     pub fn final_codes(self, codes: impl IntoIterator<Item = u8>) -> Self {
         self.modify_setup(|setup| setup.final_codes.extend(codes))
@@ -320,7 +320,7 @@ impl Job {
 
     /// Writes the command's stdout to a file on its host, instead of storing it with the job. The
     /// path is relative to the command's directory, and may contain `{id}` and `{attempt}`. Write
-    /// `{{` or `}}` for a brace. Requires cluster level 9.
+    /// `{{` or `}}` for a brace.
     #[must_use]
     pub fn stdout(self, path: impl Into<String>) -> Self {
         self.modify_setup(|setup| setup.stdout_path = Some(path.into()))

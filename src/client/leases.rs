@@ -20,7 +20,7 @@ pub struct Leases {
 
 impl Client {
     /// Lists the attempts whose lease is longer than 3 s, optionally only those of one job or one
-    /// worker. Requires cluster level 8.
+    /// worker.
     ///
     /// # Errors
     /// Any [`Error`].
@@ -37,8 +37,7 @@ impl Client {
         Ok(Leases { default, attempts, more })
     }
 
-    /// Expires the leases of a worker that is out of contact, and returns their number. Requires
-    /// cluster level 8.
+    /// Expires the leases of a worker that is out of contact, and returns their number.
     ///
     /// Call this only if the worker is known to be dead. Otherwise its attempts keep running beside
     /// their replacements.

@@ -144,7 +144,7 @@ impl OutputReader {
 
     /// Reads all of the last attempt's output, from the files on its worker. [`Heard::Dropped`]
     /// reports any part that is no longer there. [`Heard::Lost`] names the worker if the attempt
-    /// has ended without a report, so that its end may be missing. Requires cluster level 8.
+    /// has ended without a report, so that its end may be missing.
     #[must_use]
     pub fn full(mut self) -> Self {
         self.is_full = true;

@@ -30,9 +30,7 @@ impl Page {
     pub fn of(reply: Reply) -> Result<Self, Error> {
         let (reply, index) = told_index(reply);
         let Reply::Jobs { jobs, more, after } = reply else { return Err(unexpected_reply()) };
-        // Older nodes omit `after`, but they never send an empty page when more jobs follow.
-        let next = after.or_else(|| jobs.last().map(|job| job.id)).filter(|_| more);
-        Ok(Self { jobs, next, index })
+        Ok(Self { jobs, next: after.filter(|_| more), index })
     }
 }
 

@@ -7,7 +7,7 @@ use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
 
 impl Client {
-    /// Returns what a job's attempts have used. Requires cluster level 8.
+    /// Returns what a job's attempts have used.
     ///
     /// # Errors
     /// Returns [`Error::Refused`] with `NOT_FOUND` if the job does not exist.
@@ -18,8 +18,7 @@ impl Client {
         Ok(*usage)
     }
 
-    /// Lists the live workers that have declared resources, and what they have free. Requires
-    /// cluster level 8.
+    /// Lists the live workers that have declared resources, and what they have free.
     ///
     /// # Errors
     /// Any [`Error`].

@@ -13,8 +13,7 @@ use crate::wire::message::{Reply, Request};
 impl Client {
     /// Sends a value to a job's [`wait_for`](crate::Context::wait_for), or ends its sleep of that
     /// name. An early signal is stored until the job waits. Sending the same value again succeeds.
-    /// Its JSON may have up to 16 KiB, and a command receives a string without its quotes. Requires
-    /// cluster level 11.
+    /// Its JSON may have up to 16 KiB, and a command receives a string without its quotes.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the value cannot be serialized. [`Error::Refused`] with `NOT_FOUND` if
@@ -32,7 +31,6 @@ impl Client {
 
     /// Sends one of many values to a job's [`wait_for_next`](crate::Context::wait_for_next). The
     /// key has 1 to 128 bytes. Derive it from the event, so that a repeated event counts once.
-    /// Requires cluster level 12.
     ///
     /// # Errors
     /// As for [`Client::send`]. `ALREADY_EXISTS` if the key has another value, or

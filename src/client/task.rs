@@ -25,7 +25,7 @@ const DEFAULT_QUEUE: &str = "tasks";
 /// A task's name, queue and default options, with its argument type `A` and its result type `R`.
 ///
 /// The declaration does not include the handler, so a program that only submits jobs does not need
-/// the handler's code. Requires cluster level 7.
+/// the handler's code.
 ///
 /// ```no_run
 /// use raftq::{Client, Task, Worker};

@@ -198,7 +198,7 @@ pub struct JobOptions {
     #[schemars(description = "Add the job to the batch with this id.")]
     pub in_batch: Option<Named>,
 
-    /// The unfinished job that calls this one, and may wait for it. Requires level 13.
+    /// The unfinished job that calls this one, and may wait for it.
     #[arg(skip)]
     #[serde(deserialize_with = "deserialize_from_str")]
     pub parent: Option<JobId>,

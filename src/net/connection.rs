@@ -317,12 +317,6 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
         Some(Err(error)) => Err(Reject::new(Code::InvalidArgument, error.to_string())),
         Some(Ok(frame)) => {
             let judged = admit_caller(ctx, &frame, &caller, reserved).await;
-            if judged
-                .as_ref()
-                .is_err_and(|reject| must_close_instead_of_reject(ctx, reject, &frame))
-            {
-                return Err(io::Error::other("this node has not caught up yet"));
-            }
             judged.map(|judged| (judged, frame.corr))
         }
     };
@@ -370,15 +364,6 @@ struct AcceptedCaller {
     claim: Option<Arc<str>>,
     pass: Arc<Pass>,
     token: Option<Secret>,
-}
-
-/// Returns whether to close the connection instead of sending a temporary rejection. Released
-/// versions of `raftq.py` retry after a disconnect, but give up if every node returns
-/// `UNAVAILABLE`.
-fn must_close_instead_of_reject(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
-    reject.code == Code::Unavailable
-        && login::is_member_with_intact_log(ctx)
-        && Hello::from_frame(hello).is_ok_and(|hello| hello.agent == "raftq.py/1")
 }
 
 fn is_built_in_worker(pass: &Pass) -> bool {

@@ -247,13 +247,6 @@ impl Server {
         {
             Ok(Reply::AttemptRead { kind, body }) => Ok(Frame::new(kind, 0, body)),
             Ok(_) => Err(Refusal::internal("unexpected response from the cluster")),
-            // The node is too old. After a denial, clients try their other credentials.
-            Err(no)
-                if no.code == Code::FailedPrecondition
-                    && matches!(read, Request::GetJob { .. } | Request::GetJobRecord { .. }) =>
-            {
-                Err(Refusal { code: Code::PermissionDenied, ..no })
-            }
             Err(no) => Err(no),
         }
     }

@@ -195,7 +195,6 @@ impl BackupDownload {
         Err(match status {
             401 => FetchError::Unauthenticated(why),
             403 => FetchError::Final(Failure::new(Exit::Denied, format!("{addr}: {why}"))),
-            404 => FetchError::Retry("its version has no backup support: upgrade it".into()),
             _ => FetchError::Retry(why),
         })
     }

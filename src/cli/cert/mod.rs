@@ -91,8 +91,7 @@ pub enum CertVerb {
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Permanently revoke all client certificates with the given name, including future ones
-    /// (requires cluster level 7).
+    /// Permanently revoke all client certificates with the given name, including future ones.
     ///
     /// Names ignore case. You cannot revoke the certificate that you are using. `cert init`,
     /// `reissue` and `rotate switch` name your certificate after your user. If you revoke that

@@ -11,7 +11,7 @@ use crate::collections::CollectExt;
 use crate::format::display::{format_job_count, plain};
 use crate::jobs::job::{JobView, Status};
 use crate::types::{JobId, NodeId, WorkerId};
-use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Reply, Request};
+use crate::wire::message::{Filter, LIST_JOBS_MAX, Reply, Request};
 
 /// Maximum number of jobs that one warning names.
 const NAMED_MAX: usize = 10;
@@ -70,14 +70,10 @@ fn fetch_running_jobs(worker: Option<WorkerId>, session: &Session) -> Result<Pag
     session.told(reply.and_then(Page::of), Effect::Reads)
 }
 
-/// Returns the jobs that have a long lease. A cluster below level 8 has none.
+/// Returns the jobs that have a long lease.
 fn fetch_long_lease_jobs(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
     let request = Request::ListLeases { job: None, worker: None };
     let reply = session.client().call(request, CallOptions::timeout(LOOKUP_TIMEOUT));
-    let refusal = reply.as_ref().err().and_then(|error| error.refusal());
-    if refusal.is_some_and(|it| it.code == Code::FailedPrecondition) {
-        return Ok(BTreeSet::new());
-    }
     let Reply::Leases { attempts, .. } = session.told(reply, Effect::Reads)? else {
         return Err(Failure::other("a node sent an unexpected response"));
     };

@@ -191,7 +191,7 @@ pub(crate) fn memory_limit_warning(limits: &Limits) -> Option<String> {
 
 /// Warns wherever a cluster limit overrides a queue's retention rule.
 pub(in crate::cli) fn warn_if_retention_overridden(rule: &Retain, session: &Session) {
-    // Earlier releases do not support this request.
+    // The rule is already set, and a token may not be allowed to read the limits.
     let Ok(limits) = session.fetch_limits() else { return };
     let count: fn(u64) -> String = |count| count.to_string();
     for (asked, limit, flag, write) in [

@@ -80,14 +80,8 @@ pub(in crate::cli) fn run_remove(args: &RemoveArgs, session: &Session, out: &mut
     out.flush().map(|()| Exit::Ok)
 }
 
-/// Runs `cluster may-stop`. Older leaders do not report which nodes are in sync. In that case,
-/// `is_ready` asks each node directly.
-pub(super) fn run_may_stop(
-    args: &MayStopArgs,
-    is_ready: &dyn Fn(&str) -> bool,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
+/// Runs `cluster may-stop`.
+pub(super) fn run_may_stop(args: &MayStopArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let ids: Vec<NodeId> = args.ids.iter().copied().map(NodeId).collect();
     let (mut looks, mut looks_min, mut goal) = (0, CHECKS_MIN, Index(0));
@@ -102,7 +96,7 @@ pub(super) fn run_may_stop(
             if voters().all(|it| it.is_alive) && health.status.in_sync.len() < voters().count() {
                 looks_min = CHECKS_MIN_IF_ALIVE;
             }
-            check_quorum_without_nodes(&health, &ids, goal, is_ready)
+            check_quorum_without_nodes(&health, &ids, goal)
         });
         let keeps_quorum = quorum.as_ref().ok().map(Result::is_ok);
         let verdict = quorum.and_then(|verdict| verdict);
@@ -137,7 +131,6 @@ fn check_quorum_without_nodes(
     health: &Health,
     ids: &[NodeId],
     goal: Index,
-    is_ready: &dyn Fn(&str) -> bool,
 ) -> Result<Result<String, Failure>, Failure> {
     let Health { status, findings } = health;
     if !status.from_leader {
@@ -160,10 +153,7 @@ fn check_quorum_without_nodes(
     }
     let rest = || status.voters().filter(|node| !ids.contains(&node.id));
     let has_all = |node: &NodeStatus| node.match_index >= goal || status.leader == Some(node.id);
-    let up: Vec<NodeId> = match status.in_sync.as_slice() {
-        [] => rest().filter(|it| it.is_alive && is_ready(&it.addr)).map(|it| it.id).collect(),
-        _ => health.largest_healthy_voter_set_without(ids, &has_all),
-    };
+    let up = health.largest_healthy_voter_set_without(ids, &has_all);
     let down: Vec<NodeId> = rest().map(|node| node.id).filter(|id| !up.contains(id)).collect();
     let voters = status.voters().count();
     let count = format!(

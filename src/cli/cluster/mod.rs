@@ -174,19 +174,7 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
         ClusterVerb::Ready(args) => run_ready(args, session, out),
         ClusterVerb::Transfer(args) => run_transfer(args, session, out),
         ClusterVerb::Remove(args) => members::run_remove(args, session, out),
-        ClusterVerb::MayStop(args) => {
-            let tls = credentials::encryption()?;
-            let (names, deadline) = (Names::default(), Deadline::after(session.limit()));
-            let is_ready = |addr: &str| {
-                one_request::resolve_host_names(
-                    &names,
-                    &[addr.to_owned()],
-                    deadline.left_at_most(LOOKUP_TIMEOUT_MAX),
-                );
-                check_ready(&names, addr, tls.as_ref(), READY_TIMEOUT_MAX).is_ok()
-            };
-            members::run_may_stop(args, &is_ready, session, out)
-        }
+        ClusterVerb::MayStop(args) => members::run_may_stop(args, session, out),
         ClusterVerb::Limits(args) => limits::run(args, session, out),
         ClusterVerb::Level(args) => run_level(args, session, out),
         #[cfg(feature = "tls")]

@@ -10,7 +10,7 @@ use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
 use crate::jobs::job::owners::{CommandAccount, CommandWorker};
-use crate::types::{Level, WorkerId};
+use crate::types::WorkerId;
 use crate::wire::health::{Finding, kinds};
 use crate::wire::message::{ClusterStatus, Code, Reply, Request};
 
@@ -51,7 +51,7 @@ pub(super) fn fetch_notes(
     findings: &[Finding],
     session: &Session,
 ) -> Vec<Note> {
-    if !status.from_leader || status.level < Level::SHARING {
+    if !status.from_leader {
         return Vec::new();
     }
     let is_stalled = findings.iter().any(|it| it.kind == kinds::COMMITS_STALLED);

@@ -7,7 +7,7 @@ use crate::format::shapes::workflow::format_stale_input_notice;
 use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
 use crate::tasks::block_on;
-use crate::types::{JobId, Level};
+use crate::types::JobId;
 
 /// Maximum number of retried jobs that are checked for failed dependencies.
 const EXPLAINED_MAX: usize = 16;
@@ -33,11 +33,7 @@ pub(in crate::cli) fn report_jobs_with_stale_inputs(
     retried: &[JobId],
     session: &Session,
 ) -> Vec<JobId> {
-    let client = session.async_client();
-    if !client.has_seen_cluster_level(Level::PLACEMENT) {
-        return Vec::new();
-    }
-    let stale = block_on(client.jobs_with_stale_inputs(retried));
+    let stale = block_on(session.async_client().jobs_with_stale_inputs(retried));
     if let Some(text) = format_stale_input_notice(&stale) {
         narrate(&format!("raftq: {text}. Completed jobs do not run again: submit new ones"));
     }

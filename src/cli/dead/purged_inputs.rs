@@ -32,8 +32,8 @@ pub(super) fn warn_about_purged_inputs<'a>(
             return Some("that would take too long".into());
         }
         let read = ReadInputs::purged_count_request(id);
-        match session.read_if_supported(Request::ReadInputs(read), None) {
-            Ok(Some(Reply::Inputs(page))) if page.purged > 0 => narrate(&format!(
+        match session.read(Request::ReadInputs(read), None) {
+            Ok((Reply::Inputs(page), _)) if page.purged > 0 => narrate(&format!(
                 "raftq: {} of job {id} {} purged. If the job reads its inputs, it will fail again: \
                  submit its workflow again",
                 format_count(page.purged, "input", "inputs"),

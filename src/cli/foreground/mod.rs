@@ -27,8 +27,8 @@ use crate::jobs::command_setup::{KILL_AFTER_MS_DEFAULT, Setup};
 use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Status};
 use crate::jobs::options::Options;
 use crate::phrases::{
-    BAD_DIRECTORY, BAD_OUTPUT_FILE, CANNOT_START, KILLED_BY, MEMORY_KILL, NEEDS_LEVEL,
-    NO_SUCH_FILE, OUT_OF_MEMORY, TIMED_OUT,
+    BAD_DIRECTORY, BAD_OUTPUT_FILE, CANNOT_START, KILLED_BY, MEMORY_KILL, NO_SUCH_FILE,
+    OUT_OF_MEMORY, TIMED_OUT,
 };
 use crate::types::{JobId, QueueName};
 use crate::wire::message::Submitted;
@@ -176,14 +176,7 @@ fn submit_with_min_lease(
     let lease_min_ms = Some(LEASE_MS + kill_after_ms.min(LEASE_MS));
     let setup = Setup { lease_min_ms, ..setup.clone() }.shared();
     let options = Options::shared(Options { setup, ..options.clone() });
-    // A cluster below level 10 rejects the bound.
-    let is_too_new = |failure: &Failure| {
-        failure.exit == Exit::Failure && NEEDS_LEVEL.occurs_in(&failure.message)
-    };
-    match session.submit(NewJob { options, ..job.clone() }) {
-        Err(failure) if is_too_new(&failure) => session.submit(job),
-        submitted => submitted,
-    }
+    session.submit(NewJob { options, ..job })
 }
 
 /// Cancels the job. Returns whether it has certainly been cancelled or has finished.

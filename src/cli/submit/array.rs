@@ -32,7 +32,7 @@ use crate::jobs::dependencies::array::{INDEX, element_id};
 use crate::jobs::job::{Body, JobView, NewJob};
 use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
-use crate::types::{JobId, Level, QueueName};
+use crate::types::{JobId, QueueName};
 use crate::wire::message::{Code, Submitted};
 use crate::wire::request::job_bytes_max;
 
@@ -229,8 +229,6 @@ pub(in crate::cli) fn run(
     // A token may not be allowed to read the limits.
     let bytes_max =
         LazyCell::new(|| session.fetch_limits().map_or(u64::MAX, |it| it.resident_bytes_max));
-    let shares_env =
-        LazyCell::new(|| session.async_client().has_seen_cluster_level(Level::SHARED_ENV));
     let (mut previous, mut repeated_bytes) = (None, 0);
     for (count, element) in (1..).zip(plan.elements_from(0)) {
         let element = element?;
@@ -241,8 +239,7 @@ pub(in crate::cli) fn run(
         bytes += element.options.as_ref().map_or(0, |options| options.memory()) as u64;
         repeated_bytes += common_env_bytes(element.options.as_deref(), previous.as_deref());
         previous.clone_from(&element.options);
-        // The level is known only after the request for the limits.
-        if count > CHUNK_JOBS_MAX && bytes > *bytes_max && *shares_env {
+        if count > CHUNK_JOBS_MAX && bytes > *bytes_max {
             bytes -= std::mem::take(&mut repeated_bytes);
         }
         if count > CHUNK_JOBS_MAX && bytes > *bytes_max {

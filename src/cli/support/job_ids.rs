@@ -160,8 +160,7 @@ fn fetch_jobs_matching_partial_id(
     let mut jobs = Vec::new();
     loop {
         let page = reads.page(filter.clone(), session)?;
-        // An older node does not know the filter, and lists every job.
-        jobs.extend(page.jobs.into_iter().filter(|job| part.fits(job.id)));
+        jobs.extend(page.jobs);
         if page.next <= filter.after || jobs.len() > SHOWN_MAX {
             return Ok(jobs);
         }

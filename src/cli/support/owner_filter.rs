@@ -63,9 +63,6 @@ pub(in crate::cli) fn fetch_page(
     let request = Request::ListOwnedJobs { owner: owner.clone(), filter: Box::new(filter) };
     let (reply, index) = session.read(request, reads.consistency())?;
     let page = session.told(Page::of(reply), Effect::Reads)?;
-    if page.jobs.iter().any(|job| owner_of(job) != Some(owner)) {
-        return Err(Failure::other("a node cannot select jobs by owner: upgrade all nodes"));
-    }
     Ok(Page { index, ..page })
 }
 

@@ -7,6 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::support::exit::{Exit, Failure, narrate};
+use crate::cli::support::read_options::unexpected_reply_error;
 use crate::cli::support::session::Session;
 use crate::format::number::Number;
 use crate::jobs::limits::LimitsChange;
@@ -47,12 +48,9 @@ impl Purge {
         let (queue, retain) = rule.map(|(queue, rule)| (queue, Box::new(rule))).unzip();
         let request =
             Request::PreviewPurge { limits: Box::new(limits), queue, retain, at_ms: None };
-        let Some(Reply::PurgePreview { completed, cancelled, failed, more }) =
-            session.read_if_supported(request, None)?
-        else {
-            return Err(Failure::other(
-                "cannot count the jobs that this change purges: the node runs an older raftq",
-            ));
+        let (reply, _) = session.read(request, None)?;
+        let Reply::PurgePreview { completed, cancelled, failed, more } = reply else {
+            return Err(unexpected_reply_error(&reply));
         };
         let [completed, cancelled, failed] = [completed, cancelled, failed].map(Number);
         Ok(Self { completed, cancelled, failed, more })

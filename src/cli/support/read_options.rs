@@ -162,14 +162,9 @@ impl ReadArgs {
         for page in queues.chunks(LIST_QUEUES_MAX) {
             let names = page.iter().map(|queue| queue.name.clone()).collect();
             let read = Request::ListGroups { queues: names, limit: 0 };
-            match session.read_if_supported(read, self.consistency())? {
-                Some(Reply::Groups(page)) => {
-                    rules.extend(page.into_iter().map(|queue| (queue.rules, queue.exceptions)))
-                }
-                Some(reply) => return Err(unexpected_reply_error(&reply)),
-                // A cluster that has an older node cannot have these rules.
-                None => return Ok(vec![Default::default(); queues.len()]),
-            }
+            let (reply, _) = session.read(read, self.consistency())?;
+            let Reply::Groups(page) = reply else { return Err(unexpected_reply_error(&reply)) };
+            rules.extend(page.into_iter().map(|queue| (queue.rules, queue.exceptions)));
         }
         Ok(rules)
     }

@@ -1,9 +1,9 @@
-//! Reads the resources of workers, where the cluster has them.
+//! Reads the resources of workers.
 
 use std::collections::BTreeMap;
 
 use crate::cli::support::exit::Failure;
-use crate::cli::support::leases::cluster_supports_leases;
+use crate::cli::support::read_options::unexpected_reply_error;
 use crate::cli::support::session::Session;
 use crate::collections::CollectExt;
 use crate::jobs::resources::WorkerResources;
@@ -14,8 +14,7 @@ use crate::wire::message::{Reply, Request};
 pub(in crate::cli) fn fetch_worker_resources(
     session: &Session,
 ) -> Result<BTreeMap<WorkerId, WorkerResources>, Failure> {
-    let read = cluster_supports_leases(session).then_some(Request::ListResources { worker: None });
-    let reply = read.map(|read| session.read_if_supported(read, None)).transpose()?.flatten();
-    let Some(Reply::Resources(all)) = reply else { return Ok(BTreeMap::new()) };
+    let (reply, _) = session.read(Request::ListResources { worker: None }, None)?;
+    let Reply::Resources(all) = reply else { return Err(unexpected_reply_error(&reply)) };
     Ok(all.into_iter().map(|it| (it.worker.clone(), it)).collect_map())
 }

@@ -26,7 +26,6 @@ use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, create_and_lock_dir, l
 use crate::cli::worker::forget::ForgetArgs;
 use crate::cli::worker::lifecycle::Lifecycle;
 use crate::cli::workers::{self, WorkersArgs};
-use crate::client::error::Error;
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
 use crate::clock;
@@ -37,7 +36,6 @@ use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
 use crate::node::memory::{process_tree_memory_limit_bytes, warn_if_oom_kills_cgroup};
-use crate::phrases::{NEEDS_LEVEL, SELECTION_FIELD};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
 use crate::worker::equipment::{self, EquipmentArgs, WorkerSetup};
@@ -82,7 +80,7 @@ use crate::worker::working_directory;
         If the worker dies or stalls, a guard process kills its commands, and the jobs are \
         reassigned within about 3 s, or after their --lease.\n\n\
         With --commands, a worker exits with code 2 if a running worker has its name. Otherwise, \
-        and below cluster level 9, the newer worker takes the name, and the older exits with 1."
+        the newer worker takes the name, and the older exits with 1."
 )]
 pub struct WorkerArgs {
     /// A management subcommand, instead of running a worker.
@@ -312,7 +310,7 @@ fn fetch_drain_state(worker: &WorkerId, session: &Session) -> Result<DrainState,
     if !matches!(left, DrainState::Done(_)) {
         return Ok(left);
     }
-    Ok(match leases::fetch_leases(Some(worker), session)?.map_or(0, |it| it.attempts.len()) {
+    Ok(match leases::fetch_leases(Some(worker), session)?.attempts.len() {
         0 => left,
         attempts => DrainState::Leases(attempts),
     })
@@ -524,7 +522,7 @@ fn start_worker_and_wait(
          gracefully{runs_as}"
     ));
     match lifecycle.run_until_stopped(runner) {
-        Ok(report) => report_stop_reason(name.as_str(), &report, args, flags, session),
+        Ok(report) => report_stop_reason(name.as_str(), &report, flags, session),
         // Exit without notifying the cluster, as if killed. The guard kills the commands.
         Err(signal) => {
             log::warn!(
@@ -536,18 +534,10 @@ fn start_worker_and_wait(
     }
 }
 
-/// Returns whether a registration was rejected for its selection. Released nodes cannot decode it.
-fn is_selection_unsupported(error: &Error, selection: &Selection) -> bool {
-    let message = error.to_string();
-    !selection.is_empty()
-        && (SELECTION_FIELD.occurs_in(&message) || NEEDS_LEVEL.occurs_in(&message))
-}
-
 /// Reports why the worker stopped.
 fn report_stop_reason(
     name: &str,
     report: &StopReport,
-    args: &WorkerArgs,
     flags: &CommandFlags,
     session: &Session,
 ) -> Outcome {
@@ -569,14 +559,6 @@ fn report_stop_reason(
                 format!("another worker named {name} has started and replaces this one ({count})");
             let advice = "Give each worker its own --name, or omit both --name and --data.";
             return Err(displaced(Failure::other(text).hint(advice)));
-        }
-        StopReason::Refused(error)
-            if is_selection_unsupported(error, &queue_selection(args, flags)) =>
-        {
-            return Err(failure_of(error, Effect::Reads, session.target()).hint(
-                "--queue and --dedicated with --commands need cluster level 9: upgrade all nodes, \
-                 and see raftq cluster level",
-            ));
         }
         StopReason::Refused(error) => {
             let failure = failure_of(error, Effect::Reads, session.target());

@@ -6,20 +6,16 @@ mod blocked_retries;
 #[cfg(feature = "server")]
 mod corrections;
 mod owners;
-mod retry_order;
 mod workflows;
 
 use std::time::Duration;
 
-use crate::client::bulk_changes::retry_order::retry_order;
 use crate::client::call::request_info::describe_request;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::client::job::new_id;
-use crate::collections;
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::job::{JobView, Status};
-use crate::jobs::options::Options;
 use crate::phrases::WRONG_STATUS;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
@@ -37,8 +33,7 @@ const FETCHED_MAX: usize = 128;
 type Results = Vec<Result<(), Refusal>>;
 
 impl Client {
-    /// Applies an action to jobs. From level 8 on, the result does not depend on the number or the
-    /// order of the ids.
+    /// Applies an action to jobs. The result does not depend on the number or the order of the ids.
     pub(crate) async fn apply_action_to_jobs(
         &self,
         action: Action,
@@ -57,11 +52,6 @@ impl Client {
                 .await
             {
                 Ok(_) => {}
-                Err(error)
-                    if offset == 0 && has_rejection_code(&error, Code::FailedPrecondition) =>
-                {
-                    return self.apply_action_in_chunks(action, ids).await;
-                }
                 // Staging changes no job, whether or not the request took effect.
                 Err(error @ Error::Unknown(_)) => {
                     return Err(Error::Timeout(operation_failure_context(&error, action, ids)));
@@ -131,49 +121,6 @@ impl Client {
             Reply::Retried(results) | Reply::Purged(results) => Ok(results),
             _ => Err(unexpected_reply()),
         }
-    }
-
-    /// Applies an action below level 8, where jobs may start between two requests. The jobs are
-    /// ordered to make that as harmless as their timestamps allow.
-    async fn apply_action_in_chunks(
-        &self,
-        action: Action,
-        ids: &[JobId],
-    ) -> Result<Results, Error> {
-        let mut jobs: Vec<_> = ids.iter().copied().enumerate().collect();
-        if action != Action::Purge {
-            let found = self
-                .fetch_and_map_jobs(ids, |job| {
-                    ((job.members.is_some(), job.created_ms), job.options)
-                })
-                .await?;
-            let found = |at: usize| found.get(at).and_then(Option::as_ref);
-            // A callback is older than its members, but must be cancelled before them.
-            let key = |(is_callback, at_ms)| (is_callback && action == Action::Cancel, at_ms);
-            collections::sort_by_key(&mut jobs, |(at, _)| found(*at).map(|it| key(it.0)));
-            if action == Action::Cancel {
-                jobs.reverse();
-            } else if action == Action::Retry {
-                let options =
-                    |at| found(at).and_then(|it| it.1.as_deref()).unwrap_or(Options::NONE);
-                let listed: Vec<_> = jobs.iter().map(|(at, id)| (*id, options(*at))).collect();
-                let order = retry_order(&listed, self.cluster_status().await?.level);
-                jobs = order.into_iter().filter_map(|at| jobs.get(at).copied()).collect();
-            }
-        }
-        let mut results = Vec::with_capacity(ids.len());
-        for part in jobs.chunks(WAIT_JOBS_MAX) {
-            let (positions, part): (Vec<usize>, Vec<JobId>) = part.iter().copied().unzip();
-            match self.send_action_request(action, &part).await {
-                Ok(changed) => results.extend(positions.into_iter().zip(changed)),
-                Err(error) if results.is_empty() => return Err(error),
-                Err(error) => {
-                    return Err(Error::Unknown(operation_failure_context(&error, action, ids)));
-                }
-            }
-        }
-        results.sort_unstable_by_key(|(at, _)| *at);
-        Ok(results.into_iter().map(|(_, result)| result).collect())
     }
 
     /// Fetches jobs, and returns what `keep` takes from each job that exists.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 #[cfg(feature = "server")]
 use std::collections::BTreeSet;
 
-use crate::client::bulk_changes::{ChangeCounts, has_rejection_code};
+use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::collections::CollectExt;
@@ -13,7 +13,7 @@ use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::jobs::job::children::RetryCheck;
 use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
-use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
+use crate::wire::message::{Refusal, Reply, Request, WAIT_JOBS_MAX};
 
 /// Running jobs can add jobs, so a workflow is read again until nothing is left to cancel. This is
 /// the maximum number of passes.
@@ -25,7 +25,7 @@ const SEARCHED_MAX: usize = 32;
 
 impl Client {
     /// Returns the jobs that prerequisites, batches and calls connect to this one, in either
-    /// direction. Requires cluster level 8.
+    /// direction.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist, or with `PERMISSION_DENIED`
@@ -87,17 +87,12 @@ impl Client {
         Ok((ChangeCounts::unless_all_skipped(count as u64, &skipped)?, abandoned))
     }
 
-    /// Finds out what a retry of these jobs would mean for their waits and their parents. A node
-    /// below level 13 cannot tell, but its cluster has no children either.
+    /// Finds out what a retry of these jobs would mean for their waits and their parents.
     pub(crate) async fn check_retry(&self, ids: &[JobId]) -> Result<RetryCheck, Error> {
         let mut all = RetryCheck::default();
         for part in ids.chunks(WAIT_JOBS_MAX) {
-            let check = match self.request(Request::CheckRetry { ids: part.to_vec() }).await {
-                Ok(Reply::RetryChecked(check)) => check,
-                Ok(_) => return Err(unexpected_reply()),
-                Err(error) if has_rejection_code(&error, Code::FailedPrecondition) => break,
-                Err(error) => return Err(error),
-            };
+            let reply = self.request(Request::CheckRetry { ids: part.to_vec() }).await?;
+            let Reply::RetryChecked(check) = reply else { return Err(unexpected_reply()) };
             all.waits.extend(check.waits);
             all.abandoned.extend(check.abandoned);
             all.kept.extend(check.kept);

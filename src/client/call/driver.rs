@@ -134,7 +134,7 @@ struct Driver<'a> {
     rejected_at: Option<Moment>,
     /// The leader that the latest response reported. Set only if that leader is unreachable.
     unreached_leader: Option<LeaderHint>,
-    /// The follower redirected a request instead of forwarding it, so it runs an older release.
+    /// The follower redirected a request instead of forwarding it.
     is_not_forwarded: bool,
     veto: Option<&'a dyn RelayCheck>,
 }
@@ -205,8 +205,9 @@ impl<'a> Driver<'a> {
                     Some(Ok(connection)) => connection,
                     Some(Err(failures)) => {
                         let why: Vec<&str> = failures.iter().map(|it| &*it.why).collect();
-                        let is_final =
-                            failures.iter().all(|it| it.kind == DialErrorKind::Incompatible);
+                        let is_final = failures.iter().all(|it| {
+                            matches!(it.kind, DialErrorKind::Incompatible | DialErrorKind::TooOld)
+                        });
                         return self.on_no_node_reached(why.join("; "), is_final, now).map(Err);
                     }
                     None => {

@@ -26,11 +26,10 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => {
             submit_reply_matches_job(job, submitted)
         }
-        (Request::GetJob { id } | Request::GetJobRecord { id, .. }, Reply::Job(job)) => {
-            *id == job.id
-        }
+        (Request::GetJob { id }, Reply::Job(job)) => *id == job.id,
         (Request::GetJobRecord { id, .. }, Reply::JobRecord(record)) => *id == record.job.id,
-        (Request::GetJob { .. }, Reply::JobRecord(_)) => false,
+        (Request::GetJob { .. }, Reply::JobRecord(_))
+        | (Request::GetJobRecord { .. }, Reply::Job(_)) => false,
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()

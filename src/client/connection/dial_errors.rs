@@ -1,8 +1,7 @@
 //! Records failed connection attempts, and decides when a rejection of the credentials is final.
 //!
 //! An `UNAUTHENTICATED` response from a single node is not conclusive. For example, a follower may
-//! not have applied a new token yet. In older releases, a node without data also rejects every
-//! token. Rejection by a majority of the nodes is conclusive.
+//! not have applied a new token yet. Rejection by a majority of the nodes is conclusive.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,6 +37,8 @@ pub(crate) enum DialErrorKind {
     Busy,
     /// The node belongs to another cluster or speaks another protocol version.
     Incompatible,
+    /// The node runs a release that this client does not support.
+    TooOld,
     /// The node rejected the credentials, which included `token`.
     Unauthenticated { refusal: Box<Refusal>, token: Option<Secret> },
 }

@@ -5,13 +5,8 @@
 //! response. Retries are not affected, because they happen above the connection.
 
 use crate::jobs::job::{Body, NewJob};
-use crate::types::Level;
 use crate::wire::message::{BATCH_JOBS_MAX, Refusal, Reply, Request};
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
-
-/// Submits are merged only from this cluster level on. Older clusters get the requests that their
-/// own clients would send.
-pub(super) const LEVEL_MIN: Level = Level(7);
 
 /// Maximum submits per connection that travel in another submit's request. The leader counts a
 /// batch as one proposal, so this limit keeps a client subject to backpressure.

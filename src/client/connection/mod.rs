@@ -43,7 +43,7 @@ use crate::transport::local_auth::{self, Proof};
 use crate::transport::plaintext::is_here;
 use crate::transport::stream::{self, Stream};
 use crate::transport::tls::Connector;
-use crate::types::NodeId;
+use crate::types::{Level, NodeId};
 use crate::wire::calls::Lane;
 use crate::wire::frame::{
     BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HELLO_BYTES_MAX, PREAMBLE,
@@ -191,6 +191,15 @@ impl Connection {
                 return Err(DialError::new(addr, kind, why));
             }
         };
+        // The cluster's level says nothing about the node: it is low until the leader raises it.
+        if welcome.level_max < Level::FLOOR {
+            let why = format!(
+                "this client needs raftq 0.8.0 or later, but the node runs an older release \
+                 (highest level {}): upgrade the node, or use a client of its release",
+                welcome.level_max
+            );
+            return Err(DialError::new(addr, DialErrorKind::TooOld, why));
+        }
         // The node may belong to another cluster, because an early `HELLO` has no cluster id.
         if !cluster.lock().unwrap_or_else(PoisonError::into_inner).welcomed(addr, &welcome) {
             let why = "the node belongs to another cluster";
@@ -235,12 +244,6 @@ impl Connection {
         )
     }
 
-    /// Returns the cluster's level at the time when the connection was opened.
-    #[cfg(feature = "server")]
-    pub(crate) fn cluster_level_at_handshake(&self) -> crate::types::Level {
-        self.handle.shared.welcome.level
-    }
-
     /// Closes the connection and fails all waiting requests.
     pub(crate) fn close(&self) {
         self.handle.shared.close_with_error("closed by the client");
@@ -271,8 +274,7 @@ impl Connection {
         // A submit that will be merged waits for a permit too, so that it overtakes no other.
         let permit =
             if is_proposal { Some(shared.acquire_proposal_permit(until).await) } else { None };
-        let may_merge =
-            is_proposal && route == Route::Mergeable && shared.welcome.level >= merging::LEVEL_MIN;
+        let may_merge = is_proposal && route == Route::Mergeable;
         let outcome = match may_merge.then(|| shared.try_merge_submit(request, until)).flatten() {
             Some(outcome) => {
                 drop(permit);

@@ -52,7 +52,7 @@ pub enum ResultError {
 
 impl Job {
     /// Creates a job whose payload is `value` as JSON, for [`Worker::json`](crate::Worker::json).
-    /// Its result may have up to 1 MiB. Requires cluster level 7.
+    /// Its result may have up to 1 MiB.
     ///
     /// # Errors
     /// [`Error::Invalid`], which names the field that cannot be serialized.

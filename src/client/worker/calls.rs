@@ -24,7 +24,7 @@ use crate::types::JobId;
 use crate::wire::message::{Code, Reply, Request};
 
 impl Context {
-    /// Submits `child` once, and returns its result as JSON. Requires cluster level 13.
+    /// Submits `child` once, and returns its result as JSON.
     ///
     /// A call is a [step](Context::step) followed by a [wait](Context::wait_for), both named
     /// `name`. Until the child has finished, this returns a failure that suspends the job: pass it

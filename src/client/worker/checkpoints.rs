@@ -53,7 +53,7 @@ impl Drop for NameGuard<'_> {
 
 impl Context {
     /// Runs `work` and saves its result, unless an earlier attempt has done so. Either way, returns
-    /// the value as it is decoded from JSON. An error is not saved. Requires cluster level 8.
+    /// the value as it is decoded from JSON. An error is not saved.
     ///
     /// A step runs **at least once**: if the worker dies before the save, the step runs again. A
     /// blocking handler can call this through any `block_on`. When a stopping worker's grace period
@@ -116,7 +116,7 @@ impl Context {
         decode_value(name, &value)
     }
 
-    /// Opens a cursor, which has the last saved value, or else `initial`. Requires cluster level 8.
+    /// Opens a cursor, which has the last saved value, or else `initial`.
     ///
     /// ```
     /// # async fn import(job: raftq::Context) -> Result<(), raftq::Failure> {

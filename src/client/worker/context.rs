@@ -282,15 +282,14 @@ impl Context {
         self.state.details.group.as_ref()
     }
 
-    /// Returns the job's `retries` option. Nodes of earlier releases always report 0.
+    /// Returns the job's `retries` option.
     #[must_use]
     pub fn retries(&self) -> u32 {
         self.state.details.retries
     }
 
     /// Returns how many retries remain if this attempt fails. If it is 0, an ordinary failure fails
-    /// the job. Saving a step or changing a cursor restores all retries. Nodes of earlier releases
-    /// always report 0.
+    /// the job. Saving a step or changing a cursor restores all retries.
     #[must_use]
     pub fn retries_left(&self) -> u32 {
         #[cfg(feature = "json")]
@@ -386,8 +385,8 @@ impl Context {
             .queue_update(|updates| updates.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
-    /// Adds a line to the job's log, which keeps its last 16 KiB. From level 8 on, `raftq logs`
-    /// shows the log of a running attempt, and a cancelled or interrupted attempt stores its log.
+    /// Adds a line to the job's log, which keeps its last 16 KiB. `raftq logs` shows the log of a
+    /// running attempt, and a cancelled or interrupted attempt stores its log.
     ///
     /// A completed job keeps its log only if it has [`Job::keep_output`](crate::Job::keep_output),
     /// as every job of `Job::json` does.
@@ -402,7 +401,6 @@ impl Context {
 
     /// Copies the log into the attempt's verdict.
     pub(super) fn copy_log_to_verdict(&self, verdict: &mut Verdict) {
-        // An old cluster would merge the log into the result. `keep_output` proves level 7.
         if !verdict.completed || self.state.details.keep_output.is_some() {
             let log = self.state.lock_log().clone();
             log.prepend_to_verdict(verdict, self.result_bytes_max());

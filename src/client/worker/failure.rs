@@ -35,9 +35,6 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// }
 /// # assert_eq!(check("402").unwrap_err().message(), "card declined");
 /// ```
-///
-/// The constructors other than [`Failure::new`] require cluster level 7. In an older cluster, the
-/// job's `retries` and backoff apply instead, and the job's error says so.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Failure {
@@ -73,9 +70,6 @@ impl Failure {
     }
 
     /// Makes a delayed retry use up one of the job's `retries`. If none is left, the job fails.
-    ///
-    /// Below cluster level 9, the job fails once it has had more attempts than `retries` since its
-    /// last saved step.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn log_is_not_appended_to_a_result_on_an_old_cluster() {
+    fn completed_job_without_keep_output_drops_its_log() {
         let handler = wrap_blocking_handler(|job: Context, payload: Bytes| {
             job.log("hello");
             if payload.is_empty() { Err("empty") } else { Ok(payload) }

@@ -137,8 +137,8 @@ fn task_dispatcher(tasks: Tasks) -> Handler {
     })
 }
 
-/// Leaves a job to another worker. The leader recognizes this by the text of `why`. An older leader
-/// does not, and with a fixed delay, two jobs could each return to the wrong worker forever.
+/// Leaves a job to another worker. The leader recognizes this by the text of `why`. With a fixed
+/// delay, two jobs could each return to the wrong worker forever.
 fn retry_on_other_worker_error(why: String) -> Failure {
     Failure::retry_after(RETRY_DELAY.mul_f64(0.5 + fastrand::f64()), why)
 }

@@ -232,7 +232,7 @@ impl Worker {
     }
 
     /// Offers a quantity that jobs can request with [`Job::need`](crate::Job::need). The cluster
-    /// only counts it: a handler's memory is not limited. Requires cluster level 8.
+    /// only counts it: a handler's memory is not limited.
     #[must_use]
     pub fn resource(mut self, name: &str, amount: u64) -> Self {
         self.resources.insert(name.into(), Resource::Amount(amount));
@@ -240,7 +240,7 @@ impl Worker {
     }
 
     /// Offers devices, such as the GPUs `0` and `1`. A handler finds its own in its context's
-    /// `resources`. Requires cluster level 8.
+    /// `resources`.
     #[must_use]
     pub fn devices(mut self, name: &str, devices: impl IntoIterator<Item: Into<String>>) -> Self {
         let devices = devices.into_iter().map(Into::into).collect();

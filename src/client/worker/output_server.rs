@@ -15,7 +15,7 @@ use crate::client::error::Error;
 use crate::jobs::output_layout::Layout;
 use crate::tasks;
 use crate::types::WorkerId;
-use crate::wire::message::{Code, Reply, Request, WAIT_MS_MAX};
+use crate::wire::message::{Reply, Request, WAIT_MS_MAX};
 use crate::wire::output::relay::{OutputAnswer, OutputRead};
 
 /// Maximum reads in progress. The leader times out on further reads.
@@ -42,9 +42,6 @@ const CHUNK_BYTES_MIN: usize = 4 << 10;
 /// The pause after a failed poll doubles from the first of these values to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// The pause after a poll that the leader is too old for.
-const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The interval between checks for a new leader. These checks send nothing.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -108,7 +105,7 @@ async fn poll_for_reads_forever(client: &Client, reader: &Arc<Reader>) -> Infall
             Ok(_) => pause = PAUSE_MIN,
             Err(error) => {
                 log::debug!("cannot serve live output: {error}");
-                tasks::sleep(if is_unsupported(&error) { UPGRADE_PAUSE } else { pause }).await;
+                tasks::sleep(pause).await;
                 pause = PAUSE_MAX.min(pause * 2);
             }
         }
@@ -128,10 +125,6 @@ async fn poll_and_serve_reads(client: Client, reader: Arc<Reader>) -> Result<usi
         tasks::spawn(Arc::clone(&reader).serve_output_read(read));
     }
     Ok(count)
-}
-
-fn is_unsupported(error: &Error) -> bool {
-    error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
 }
 
 /// The state that the reads in progress share.

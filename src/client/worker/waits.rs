@@ -39,7 +39,7 @@ impl Context {
     }
 
     /// Returns the value that [`Client::send`] has sent to this job under `name`, or `None` if none
-    /// arrived within `timeout` of the first call. Requires cluster level 11.
+    /// arrived within `timeout` of the first call.
     ///
     /// Until then, this returns a failure that suspends the job: pass it on with `?`. The job holds
     /// no slot and uses no retry. **When it wakes, its handler starts again from the top,** so put
@@ -76,7 +76,7 @@ impl Context {
 
     /// Like [`Context::wait_for`], for one round of a signal that the job may await again under
     /// another `name`. Returns the oldest value that no other wait has received. See
-    /// [`Client::send_with_key`]. Requires cluster level 12.
+    /// [`Client::send_with_key`].
     ///
     /// ```
     /// # async fn ask(job: raftq::Context) -> Result<bool, raftq::Failure> {

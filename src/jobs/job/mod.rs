@@ -6,7 +6,7 @@ pub(crate) mod cause;
 pub(crate) mod children;
 pub(crate) mod correction;
 pub(crate) mod owners;
-pub(crate) mod record;
+pub mod record;
 pub(crate) mod signals;
 pub(crate) mod waiting;
 

@@ -37,7 +37,8 @@ pub struct JobRecord {
 #[cfg(feature = "server")]
 impl JobRecord {
     /// Creates a record that has only the job's view.
-    pub(crate) fn from_view(job: JobView) -> Self {
+    #[must_use]
+    pub fn from_view(job: JobView) -> Self {
         Self {
             job,
             lease: None,

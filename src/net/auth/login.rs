@@ -47,8 +47,7 @@ pub(in crate::net) async fn authenticate(
 }
 
 /// Authenticates a client during its handshake. If this node has just restarted, the handshake
-/// waits briefly for it to catch up. Catching up usually takes one election. Older clients would
-/// give up if every node rejected them.
+/// waits briefly for it to catch up. Catching up usually takes one election.
 pub(in crate::net) async fn authenticate_hello(
     ctx: &Ctx,
     caller: &Caller,
@@ -65,7 +64,7 @@ pub(in crate::net) async fn authenticate_hello(
 }
 
 /// Returns whether this node is a member with an intact log. Such a node catches up quickly.
-pub(in crate::net) fn is_member_with_intact_log(ctx: &Ctx) -> bool {
+fn is_member_with_intact_log(ctx: &Ctx) -> bool {
     let view = ctx.shared.view.load();
     !view.configuration.cluster.is_unknown() && !view.healing
 }

@@ -75,7 +75,7 @@ pub(super) struct BatchBody {
     #[serde(default)]
     atomic: bool,
     /// Submit the jobs atomically, as the elements of an array that is the child of a job. They
-    /// get their ids from the array. Requires level 13.
+    /// get their ids from the array.
     array: Option<ChildArray>,
 }
 

@@ -168,7 +168,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     .await
 }
 
-/// Unlike a parameter, this header (RFC 7240) is ignored by older nodes.
+/// Returns whether the `Prefer` header (RFC 7240) has this value.
 pub(super) fn prefers(call: &Call, preference: &str) -> bool {
     call.headers.get_all("prefer").iter().any(|value| value == preference)
 }

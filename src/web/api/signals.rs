@@ -27,7 +27,7 @@ pub(super) struct SendBody {
     /// string without its quotes.
     #[schemars(with = "Option<serde_json::Value>")]
     value: Bytes,
-    /// Identifies one of the signal's many values, in 1 to 128 bytes. Requires level 12.
+    /// Identifies one of the signal's many values, in 1 to 128 bytes.
     key: Option<String>,
     /// Correct the last value that a failed job received, which must have the same `key`.
     replace: Option<bool>,
@@ -99,10 +99,10 @@ pub(super) struct WaitBody {
     /// the name in one attempt is rejected.
     call: Option<Number>,
     /// Take the oldest unread value of this signal, which the job may await again under another
-    /// `name`. Requires level 12.
+    /// `name`.
     signal: Option<String>,
     /// Wait until this job has finished, instead of for a signal. It must have been submitted with
-    /// the waiting job as its `parent`. Requires level 13.
+    /// the waiting job as its `parent`.
     #[serde(default, deserialize_with = "deserialize_from_str")]
     child: Option<JobId>,
 }

@@ -3,13 +3,8 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use raftq::jobs::access::Secret;
-use raftq::wire::hello::Hello;
-
 use crate::support::harness::{Cluster, until};
-use crate::support::probe::{
-    Caller, Connection, Outcome, Probe, add_token, is_root, revoke, wait_listening,
-};
+use crate::support::probe::{Caller, Outcome, Probe, add_token, is_root, revoke, wait_listening};
 
 /// Jobs submitted between a token's creation and its revocation, to slow down log replay.
 const FILLER_JOBS: usize = 3000;
@@ -181,25 +176,6 @@ fn node_restarted_without_a_quorum_enforces_tokens_from_its_log() {
         cluster.spawn(2);
         table.check(&addr, Serves::StaleReads);
     });
-}
-
-/// That client fails immediately if every node rejects it, even with `UNAVAILABLE`.
-#[test]
-fn a_released_python_client_is_not_rejected_by_a_restarting_node() {
-    let mut cluster = Cluster::start("python agent", 3, &["--slots", "0"]);
-    let app = Caller::with("app", &add_token(&cluster, "app", &[]));
-    until("the node has the token in its log", || {
-        (app.probe(cluster.addr(1), Probe::Backup) == Outcome::Denied).then_some(())
-    });
-    cluster.wait_durable(1);
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    cluster.spawn(1);
-    let token = app.token.as_deref().map(Secret::new);
-    let hello = Hello { token, ..Hello::client("raftq.py/1") };
-    let greeting = until("a greeting", || {
-        Connection::new(Caller::owner().connect(cluster.addr(1)).ok()?).greet(&hello).ok()
-    });
-    assert_eq!(greeting, Ok(()));
 }
 
 #[test]

@@ -266,7 +266,8 @@ fn list_paginates_up_to_the_limit() {
         Request::ListJobs(filter) => {
             let after = filter.after.map_or(0, |id| id.0[0]);
             let jobs: Vec<_> = page(after).into_iter().take(filter.limit as usize).collect();
-            Some(Reply::Jobs { jobs, more: after < 20, after: None })
+            let last = jobs.last().map(|job| job.id);
+            Some(Reply::Jobs { jobs, more: after < 20, after: last })
         }
         _ => None,
     });
@@ -308,7 +309,9 @@ fn cluster(from_leader: bool, digests: [&str; 2]) -> ClusterStatus {
 
 fn node_of(status: ClusterStatus) -> FakeNode {
     FakeNode::new(move |request| match request {
-        Request::GetClusterStatus { .. } => Some(Reply::ClusterStatus(Box::new(status.clone()))),
+        Request::GetClusterStatus { .. } | Request::GetHealth { .. } => {
+            Some(Reply::ClusterStatus(Box::new(status.clone())))
+        }
         _ => None,
     })
 }

@@ -37,7 +37,7 @@ fn node() -> FakeNode {
             let limit = u8::try_from(filter.limit.min(2)).unwrap();
             let last = (first + limit - 1).min(FAILED);
             let jobs = (first..=last).map(failed).collect();
-            Some(Reply::Jobs { jobs, more: last < FAILED, after: None })
+            Some(Reply::Jobs { jobs, more: last < FAILED, after: Some(JobId([last; 16])) })
         }
         Request::WaitJobs { ids, wait_ms: 0 } => {
             Some(Reply::Waited(ids.iter().map(view).collect()))
@@ -150,31 +150,15 @@ fn many(count: u32, answer: impl Fn(&[JobId]) -> Reply + Send + Sync + 'static) 
                 (0..count).map(nth).filter(|id| Some(*id) > filter.after).collect();
             let page = ids.iter().take(filter.limit as usize);
             let more = ids.len() > filter.limit as usize;
-            Some(Reply::Jobs { jobs: page.map(|id| seen(*id)).collect(), more, after: None })
+            let after = page.clone().next_back().copied();
+            Some(Reply::Jobs { jobs: page.map(|id| seen(*id)).collect(), more, after })
         }
         Request::WaitJobs { ids, .. } => {
             Some(Reply::Waited(ids.iter().map(|id| Ok(seen(*id))).collect()))
         }
         Request::RetryJobs { ids } | Request::PurgeJobs { ids } => Some(answer(ids)),
-        Request::StageJobs { .. } => {
-            Some(Reply::Refused(Refusal::failed_precondition("this request needs level 8")))
-        }
-        Request::GetClusterStatus { .. } => Some(Reply::ClusterStatus(Box::default())),
         _ => None,
     })
-}
-
-#[test]
-fn retry_all_uses_several_requests_below_feature_level_8() {
-    let node = many(3001, |ids| Reply::Retried(vec![Ok(()); ids.len()]));
-    let output = node.raftq(&["dead", "retry", "--all"]);
-    let (code, text) = (output.status.code(), stdout(&output));
-    assert_eq!((code, text.as_str()), (Some(0), "3001\n"), "{}", stderr(&output));
-    assert_eq!(
-        retried_or_purged(&node),
-        (0..3001).map(nth).collect::<Vec<_>>(),
-        "each of them once"
-    );
 }
 
 #[test]

@@ -4,8 +4,11 @@ use std::process::{Command, Output, Stdio};
 
 use bytes::Bytes;
 use raftq::jobs::change::Position;
+use raftq::jobs::job::record::JobRecord;
 use raftq::jobs::job::{Body, JobView, NewJob, Status};
 use raftq::jobs::output_layout::Layout;
+use raftq::queue::machine::Machine;
+use raftq::replica::reads::from_image;
 use raftq::types::{Fence, Index, JobId, Level, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
 
@@ -23,17 +26,19 @@ pub(crate) struct FakeNode {
 
 impl FakeNode {
     /// `answer` returns the response to a request, or `None` to close the connection.
+    ///
+    /// The node responds to [side lookups](is_side_lookup) itself, and builds the record of a job
+    /// from the script's response to `GetJob`.
     pub(crate) fn new(answer: impl Fn(&Request) -> Option<Reply> + Send + Sync + 'static) -> Self {
-        Self::at(Level::FIRST, answer)
+        Self::unassisted(move |request| match is_side_lookup(request) {
+            true => Some(side_lookup_reply(request)),
+            false => answer_with_record(request, &answer),
+        })
     }
 
-    /// Like [`FakeNode::new`], for a cluster at this level.
-    pub(crate) fn at(
-        level: Level,
-        answer: impl Fn(&Request) -> Option<Reply> + Send + Sync + 'static,
-    ) -> Self {
-        let mut node = Node::bind();
-        node.welcome.level = level;
+    /// Like [`FakeNode::new`], but `answer` gets every request as it is.
+    pub(crate) fn unassisted(answer: impl Fn(&Request) -> Option<Reply> + Send + 'static) -> Self {
+        let node = Node::bind();
         let addr = node.addr.clone();
         let seen = node.serve(move |line, corr, request| match answer(&request) {
             Some(reply) => line.reply(corr, reply),
@@ -69,9 +74,56 @@ impl FakeNode {
         command
     }
 
+    /// Returns the requests received, except side lookups.
     pub(crate) fn received(&self) -> Vec<Request> {
-        self.seen.requests()
+        self.seen.requests().into_iter().filter(|request| !is_side_lookup(request)).collect()
     }
+}
+
+/// Returns whether a request only adds a detail or a warning to the output of a subcommand.
+fn is_side_lookup(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::CheckNeeds { .. }
+            | Request::GetOwners
+            | Request::GetWorkflow { .. }
+            | Request::ListLeases { .. }
+            | Request::ListResources { .. }
+    )
+}
+
+/// Responds as an empty cluster would, but warns of no job's needs.
+fn side_lookup_reply(request: &Request) -> Reply {
+    if let Request::CheckNeeds { .. } = request {
+        return Reply::NeedsChecked(None);
+    }
+    let mut machine = Machine::new();
+    machine.apply_level(Index(1), Level::NEWEST);
+    from_image::answer(&machine, request)
+}
+
+fn answer_with_record(
+    request: &Request,
+    answer: impl Fn(&Request) -> Option<Reply>,
+) -> Option<Reply> {
+    fn into_record(reply: Reply) -> Reply {
+        match reply {
+            Reply::Job(job) => Reply::JobRecord(Box::new(JobRecord::from_view(*job))),
+            Reply::ReadAt { index, reply } => {
+                Reply::ReadAt { index, reply: Box::new(into_record(*reply)) }
+            }
+            other => other,
+        }
+    }
+    let &Request::GetJobRecord { id, .. } = request.plain() else { return answer(request) };
+    let read = Request::GetJob { id };
+    let read = match *request {
+        Request::ReadAt { consistency, .. } => {
+            Request::ReadAt { consistency, read: Box::new(read) }
+        }
+        _ => read,
+    };
+    answer(&read).map(into_record)
 }
 
 pub(crate) fn job(id: JobId, status: Status) -> JobView {

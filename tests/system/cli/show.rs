@@ -1,14 +1,13 @@
-//! `show` reads a job with its lease, usage and steps, from a current node and from an older one.
+//! `show` reads a job with its lease, usage and steps.
 
 use std::time::{Duration, Instant};
 
+use raftq::CallOptions;
 use raftq::blocking::Client;
-use raftq::types::Level;
-use raftq::wire::message::{Code, Refusal, Reply, Request};
-use raftq::{CallOptions, Error};
+use raftq::wire::message::Request;
 use serde_json::Value;
 
-use super::fake_node::{FakeNode, json, stderr, stdout};
+use super::fake_node::FakeNode;
 use crate::support::harness::{Cluster, until};
 use crate::support::http::get;
 use crate::support::repeat::repeat;
@@ -43,19 +42,6 @@ fn requests(cluster: &Cluster) -> u64 {
     let metrics = get(cluster.addr(1), "/metrics").text();
     let value = metrics.lines().find_map(|line| line.strip_prefix("raftq_requests_total "));
     value.unwrap().parse().unwrap()
-}
-
-/// Returns a node that, like release 0.3.0, ignores the `record` key. It passes each request on to
-/// the cluster, unless `rejects` selects it.
-fn old_node(cluster: &Cluster, rejects: fn(&Request) -> bool) -> FakeNode {
-    let client = Client::from(raftq::Client::builder().seeds([cluster.addr(1)]).build().unwrap());
-    FakeNode::at(Level::RESILIENCE, move |request| {
-        if rejects(request) {
-            return Some(Reply::Refused(Refusal::new(Code::Internal, "out of order")));
-        }
-        let reply = client.call(request.clone(), CallOptions::timeout(Duration::from_secs(30)));
-        Some(reply.unwrap_or_else(|error: Error| Reply::Refused(Refusal::from(&error))))
-    })
 }
 
 #[test]
@@ -108,32 +94,6 @@ fn show_needs_one_request_at_any_consistency_level() {
 }
 
 #[test]
-fn show_falls_back_to_separate_requests_on_an_older_node() {
-    let cluster = Cluster::start("show on an older node", 1, &[]);
-    // The library, through which the old node reads, omits the length of a longer lease.
-    let id = start(&cluster, "3s");
-    let assert_same = |parts: &[&str]| {
-        let node = old_node(&cluster, |_| false);
-        let output = node.raftq(&["show", &id, "--json"]);
-        assert_eq!((json(&output), stderr(&output)), (cluster.json(&["show", &id]), String::new()));
-        assert_eq!(node.received().iter().map(Request::name).collect::<Vec<_>>(), parts);
-    };
-    assert_same(&["GET_JOB", "WHY_JOB", "GET_USAGE", "READ_CHECKPOINTS"]);
-    finish(&cluster, &id);
-    assert_same(&["GET_JOB", "GET_USAGE", "READ_CHECKPOINTS"]);
-
-    let output = old_node(&cluster, |_| false).raftq(&["show", &id, "--stale"]);
-    assert!(output.status.success() && stdout(&output).contains("completed"), "{output:?}");
-    assert!(stderr(&output).contains("too old to show usage and steps"), "{output:?}");
-
-    let node = old_node(&cluster, |request| matches!(request, Request::GetUsage { .. }));
-    let output = node.raftq(&["show", &id, "--json"]);
-    assert!(output.status.success() && has_step(&json(&output)), "{output:?}");
-    let warning = stderr(&output);
-    assert!(warning.contains("cannot show the job's usage") && warning.contains("out of order"));
-}
-
-#[test]
 fn plain_get_downloads_no_checkpoints() {
     let cluster = Cluster::start("get without steps", 1, &[]);
     let id = start(&cluster, "1m");
@@ -146,10 +106,10 @@ fn plain_get_downloads_no_checkpoints() {
     };
     assert!(bytes(false) < bytes(true));
 
-    let node = old_node(&cluster, |_| false);
+    let node = FakeNode::unassisted(move |request| {
+        client.call(request.clone(), CallOptions::timeout(Duration::from_secs(30))).ok()
+    });
     assert!(node.raftq(&["get", &id]).status.success());
-    assert_eq!(
-        node.received().iter().map(Request::name).collect::<Vec<_>>(),
-        ["GET_JOB", "GET_USAGE"]
-    );
+    let read = Request::GetJobRecord { id: id.parse().unwrap(), checkpoints: false };
+    assert_eq!(node.received(), [read]);
 }

@@ -15,7 +15,9 @@ use raftq::client::error::Error;
 use raftq::client::job::Job;
 use raftq::jobs::job::{JobView, Status};
 use raftq::jobs::output_layout::Layout;
-use raftq::types::{ClusterId, Fence, Index, JobId, Millis, NodeId, QueueName, Term, WorkerId};
+use raftq::types::{
+    ClusterId, Fence, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,
+};
 use raftq::wire::frame::{Frame, IGNORABLE};
 use raftq::wire::hello::Reject;
 use raftq::wire::message::{ClusterStatus, Code, Filter, Refusal, Reply, Request, Submitted};
@@ -37,6 +39,11 @@ fn client(seeds: &[&str]) -> Client {
 fn client_with_timeout(seeds: &[&str], request_timeout: Duration) -> Client {
     let builder = Client::builder().seeds(seeds.iter().copied()).dice(1);
     builder.request_timeout(request_timeout).build().unwrap()
+}
+
+/// Returns a job that never shares its request with concurrent submits.
+fn unmerged_job() -> Job {
+    Job::command(["true"])
 }
 
 fn run<T>(what: impl Future<Output = T>) -> T {
@@ -350,13 +357,29 @@ fn read_timeout_is_a_definite_failure() {
 }
 
 #[test]
+fn node_is_rejected_only_if_its_highest_level_is_below_the_floor() {
+    let submit = |level_max| {
+        let mut node = Node::bind();
+        (node.welcome.level, node.welcome.level_max) = (Level::FIRST, level_max);
+        let client = client_with_timeout(&[&node.addr], LONG * 2);
+        let seen = node.serve(accept_submits);
+        (run(client.submit(Job::payload("mail", "x"))), seen.requests())
+    };
+    assert!(submit(Level::FLOOR).0.is_ok());
+    let (result, requests) = submit(Level(Level::FLOOR.0 - 1));
+    let error = result.unwrap_err();
+    assert!(error.is_definite() && requests.is_empty(), "{error}");
+    assert!(error.to_string().contains("needs raftq 0.8.0 or later"), "{error}");
+}
+
+#[test]
 fn requests_above_the_in_flight_limit_time_out_without_being_sent() {
     let mut node = Node::bind();
     node.welcome.in_flight_max = 2;
     let addr = node.addr.clone();
     let seen = node.serve(|_, _, _| {});
     let client = client_with_timeout(&[&addr], SHORT);
-    let errors = run(join_all((0..5).map(|_| client.submit(Job::payload("mail", "x")))));
+    let errors = run(join_all((0..5).map(|_| client.submit(unmerged_job()))));
     let unknown = errors.iter().filter(|error| matches!(error, Err(Error::Unknown(_)))).count();
     let definite = errors.iter().filter(|error| matches!(error, Err(Error::Timeout(_)))).count();
     assert_eq!((unknown, definite), (2, 3), "{errors:?}");
@@ -476,7 +499,7 @@ fn submit_ten_thousand() -> Result<(), String> {
     let client = client(&[&addr]);
     let ids: Vec<JobId> =
         (0..10_000_u32).map(|at| JobId::new(Millis(u64::from(at)), u128::from(at))).collect();
-    let submits = ids.iter().map(|id| client.submit(Job::payload("mail", "x").id(*id)));
+    let submits = ids.iter().map(|id| client.submit(unmerged_job().id(*id)));
     let start = Instant::now();
     let submitted = block_on(join_all(submits));
     let took = start.elapsed();
@@ -508,7 +531,7 @@ fn connection_closed_midway_loses_no_submit() {
         }
     });
     let client = client(&[&addr]);
-    let submits = (0..1000).map(|_| client.submit(Job::payload("mail", "x")));
+    let submits = (0..1000).map(|_| client.submit(unmerged_job()));
     let submitted = run(join_all(submits));
     assert!(submitted.iter().all(Result::is_ok), "{submitted:?}");
     assert_eq!(seen.connections(), 2);

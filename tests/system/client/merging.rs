@@ -11,7 +11,7 @@ use futures::{FutureExt, join};
 use raftq::client::client::{CallOptions, Client};
 use raftq::client::error::Error;
 use raftq::client::job::Job;
-use raftq::types::{JobId, Level};
+use raftq::types::JobId;
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted};
 
 use crate::support::scripted_node::{LONG, Node, Received, ScriptedConnection, accept_submits};
@@ -36,12 +36,8 @@ struct Stalled {
 
 impl Stalled {
     /// `script` gets the requests for the queue `mail`.
-    fn start(
-        level: Level,
-        mut script: impl FnMut(&ScriptedConnection, u32, Request) + Send + 'static,
-    ) -> Self {
-        let mut node = Node::bind();
-        node.welcome.level = level;
+    fn start(mut script: impl FnMut(&ScriptedConnection, u32, Request) + Send + 'static) -> Self {
+        let node = Node::bind();
         let builder = Client::builder().seeds([&node.addr]).request_timeout(LONG);
         let (release, released) = mpsc::channel();
         let mut released = Some(released);
@@ -90,7 +86,7 @@ fn ids(results: Vec<Result<Submitted, Error>>) -> Vec<JobId> {
 
 #[test]
 fn waiting_submits_share_a_request_and_keep_their_order() {
-    let node = Stalled::start(Level::NEWEST, accept_submits);
+    let node = Stalled::start(accept_submits);
     let results = node.submit([job(1), job(2), job(3).group("a"), job(4), job(5), job(6)]);
     assert_eq!(ids(results), [1, 2, 3, 4, 5, 6].map(id));
     assert_eq!(node.sent(), [vec![id(1), id(2)], vec![id(3)], vec![id(4), id(5), id(6)]]);
@@ -98,7 +94,7 @@ fn waiting_submits_share_a_request_and_keep_their_order() {
 
 #[test]
 fn submits_with_equal_options_share_a_request() {
-    let node = Stalled::start(Level::NEWEST, accept_submits);
+    let node = Stalled::start(accept_submits);
     let task = |number| job(number).task("send").retries(3);
     let results = node.submit([task(1), task(2), task(3).priority(9)]);
     assert_eq!(ids(results), [1, 2, 3].map(id));
@@ -106,15 +102,8 @@ fn submits_with_equal_options_share_a_request() {
 }
 
 #[test]
-fn submits_are_not_merged_for_an_older_cluster() {
-    let node = Stalled::start(Level::MEMBERS, accept_submits);
-    assert_eq!(ids(node.submit([job(1), job(2)])), [id(1), id(2)]);
-    assert_eq!(node.sent(), [[id(1)], [id(2)]]);
-}
-
-#[test]
 fn each_merged_submit_is_accepted_rejected_or_retried_separately() {
-    let node = Stalled::start(Level::NEWEST, |line, corr, request| {
+    let node = Stalled::start(|line, corr, request| {
         if request.jobs().len() == 1 {
             return accept_submits(line, corr, request);
         }
@@ -138,7 +127,7 @@ fn merged_submits_are_resent_after_a_lost_or_mismatched_response() {
         [|line, _| line.close(), |line, corr| line.reply(corr, Reply::SubmittedBatch(Vec::new()))];
     for fault in faults {
         let mut fault = Some(fault);
-        let node = Stalled::start(Level::NEWEST, move |line, corr, request| match fault.take() {
+        let node = Stalled::start(move |line, corr, request| match fault.take() {
             Some(fault) => fault(line, corr),
             None => accept_submits(line, corr, request),
         });
@@ -151,7 +140,7 @@ fn merged_submits_are_resent_after_a_lost_or_mismatched_response() {
 
 #[test]
 fn submit_that_was_dropped_or_timed_out_is_omitted_from_its_batch() {
-    let node = Stalled::start(Level::NEWEST, accept_submits);
+    let node = Stalled::start(accept_submits);
     let client = &node.client;
     let (late, others) = node.run(async {
         let request = Request::SubmitJob(job(3).into_new().unwrap());
@@ -177,7 +166,7 @@ fn submit_that_was_dropped_or_timed_out_is_omitted_from_its_batch() {
 fn submits_are_sent_singly_once_2048_merged_submits_are_in_flight() {
     const JOBS: u16 = 2200;
     let (mut held, mut count) = (Vec::new(), 0);
-    let node = Stalled::start(Level::NEWEST, move |line, corr, request| {
+    let node = Stalled::start(move |line, corr, request| {
         count += request.jobs().len();
         held.push((corr, request));
         if count >= usize::from(JOBS) {

@@ -36,8 +36,8 @@ use crate::wire::crons::{CronAdded, CronChanged};
 use crate::wire::health::{Finding, Health, kinds};
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{
-    ClusterStatus, Code, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request,
-    Submitted, WorkerView,
+    ClusterStatus, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request, Submitted,
+    WorkerView,
 };
 use crate::wire::reads::{Consistency, told_index};
 
@@ -188,22 +188,6 @@ impl Session {
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
         self.map_read_error_with_lag_hint(self.send_read(read, consistency), consistency)
-    }
-
-    /// Like [`Session::read`], but returns `None` if the node is too old for the request.
-    pub(crate) fn read_if_supported(
-        &self,
-        read: Request,
-        consistency: Option<Consistency>,
-    ) -> Result<Option<Reply>, Failure> {
-        match self.send_read(read, consistency) {
-            Err(Error::Refused { refusal, .. }) if refusal.code == Code::FailedPrecondition => {
-                Ok(None)
-            }
-            answer => {
-                self.map_read_error_with_lag_hint(answer, consistency).map(|(reply, _)| Some(reply))
-            }
-        }
     }
 
     fn send_read(

@@ -128,7 +128,7 @@ async fn write_checkpoint(call: &Call, write: CheckpointWrite) -> Result<Json<Em
     Ok(with_positions(call, &Empty {}, &[send_write(call, write).await?]))
 }
 
-/// Saves a checkpoint, and returns its index in the job's list, unless the leader is too old.
+/// Saves a checkpoint, and returns its index in the job's list.
 async fn send_write(call: &Call, write: CheckpointWrite) -> Result<Option<u64>, Refusal> {
     let reply = call.ask(Request::WriteCheckpoint(Box::new(write))).await?;
     let Reply::Checkpoints(saved) = reply else { return Err(misplaced()) };

@@ -120,7 +120,6 @@ pub(super) async fn change_rules(
     let changes = body.into_changes()?;
     let mut shape =
         ChangedShape { queue: queue.to_string(), pending: Number(0), running: Number(0) };
-    // These go first, so that a cluster below their level rejects the request as a whole.
     for mut change in changes.per_group {
         if let GroupRuleChange::Limit(Some(limit)) = change
             && changes.keeps_order

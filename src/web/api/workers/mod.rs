@@ -510,7 +510,7 @@ struct EndBody {
     /// Also delay the other jobs of the job's group. Requires `retry_after_ms`.
     #[serde(default)]
     hold_group: bool,
-    /// The retry uses an attempt. Requires `retry_after_ms`, and cluster level 9.
+    /// The retry uses an attempt. Requires `retry_after_ms`.
     #[serde(default)]
     counts: bool,
     /// The worker stopped the attempt, and `error` says why. The job is released.
@@ -519,11 +519,11 @@ struct EndBody {
     /// The attempt never started. The job is released, even if it runs at most once.
     #[serde(default)]
     unstarted: bool,
-    /// `error` comes from a step beside an open wait for a signal. From cluster level 12, the job
-    /// is then retried after its backoff, and keeps waiting meanwhile.
+    /// `error` comes from a step beside an open wait for a signal. The job is then retried after
+    /// its backoff, and keeps waiting meanwhile.
     #[serde(default)]
     step_failed: bool,
-    /// Recorded just before the result. Requires cluster level 12.
+    /// Recorded just before the result.
     #[serde(default)]
     progress: Option<LastProgressBody>,
 }

@@ -58,8 +58,7 @@ impl QueryParams {
         self
     }
 
-    /// Selects a state or `pending`. A node before 0.7.0 reads `status=waiting` as all pending
-    /// jobs, and could cancel them all, so waits have a parameter that such a node rejects.
+    /// Selects a state or `pending`. Waits have a parameter of their own.
     pub(crate) fn with_state(&self, name: &str) -> Self {
         match WaitKind::from_status(name) {
             Some(kind) => self.without_state().with("wait", kind.as_str()),
@@ -201,10 +200,6 @@ impl JobFilter {
 fn parse_state(name: &str) -> Result<Option<State>, String> {
     if name == "pending" {
         return Ok(None);
-    }
-    // The page of an older node has shown all pending jobs for this word.
-    if let Some(kind) = WaitKind::from_status(name) {
-        return Err(format!("reload the page, or use wait={}", kind.as_str()));
     }
     State::ALL.into_iter().find(|state| state.name() == name).map(Some).ok_or_else(|| {
         format!("expected one of pending, {}", State::ALL.map(State::name).join(", "))

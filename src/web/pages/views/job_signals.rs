@@ -6,7 +6,6 @@ use crate::jobs::job::Status;
 use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
-use crate::types::Level;
 use crate::web::pages::actions::{
     Operation, REPLACE_SIGNAL, RETRY_CORRECTED, SEND_SIGNAL, retry_dependents_checkbox,
 };
@@ -25,9 +24,7 @@ pub(super) fn render_awaited_signal_or_sleep(
     let key = job.has_value_for(&wait.name).then_some(round.as_str());
     let target = html! {
         (target_fields(job, &wait, key))
-        @if seen.machine.level() >= Level::REPEATS {
-            input type="hidden" name="signal-wait" value=(round);
-        }
+        input type="hidden" name="signal-wait" value=(round);
     };
     html! {
         section #wait .card {
@@ -109,9 +106,7 @@ pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job
 /// Says that a retry starts the last wait again, and offers one that does not.
 pub(super) fn render_retry_notice(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let Some(name) = job.wait_reopened_by_retry() else { return html! {} };
-    let may_keep = frame.may_change(job)
-        && seen.machine.level() >= Level::REPEATS
-        && !seen.machine.has_stale_checkpoints(job);
+    let may_keep = frame.may_change(job) && !seen.machine.has_stale_checkpoints(job);
     let call = seen.machine.signals_of(job).into_iter().rfind(|it| it.is_wait_named(name));
     let child = call.and_then(|it| it.child).and_then(|id| seen.machine.job(id));
     let failed = child.filter(|it| matches!(it.status, Status::Failed | Status::Cancelled));
