@@ -62,7 +62,7 @@ pub(crate) struct Prolong {
     pub(crate) lease_ms: u64,
 }
 
-/// A frame on the order pipe. [`Order`] cannot gain variants, because it was released.
+/// A frame on the order pipe.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "orders are handled one at a time")]
 pub(super) enum GuardRequest {
