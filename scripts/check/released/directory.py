@@ -14,7 +14,7 @@ from typing import Any
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
 
-from cluster import Cluster, Failure, until
+from cluster import Cluster, Failure, request, until
 
 # Small segments, so that the directory has a snapshot and a log. Nothing expires for ten years.
 FLAGS = (
@@ -31,6 +31,7 @@ LISTINGS = {
 }
 
 BULK_JOBS = 4000
+TEN_YEARS_MS = 3650 * 86_400_000
 
 
 class Node(Cluster):
@@ -57,6 +58,11 @@ class Node(Cluster):
     def script(self, text: str) -> str:
         """Submits a script in which `$r` is raftq: the parent of a command is raftq's guard."""
         return self.keep("-- sh -ec " + shlex.quote(f"r=/proc/$PPID/exe; {text}"))
+
+    def post(self, path: str, body: object) -> Any:
+        if (response := request(self.addr(1), "POST", path, body)) is None:
+            raise Failure(f"POST {path} failed")
+        return response
 
     def has_highest_level(self) -> bool:
         state = self.query("cluster", "level")[0]
@@ -189,6 +195,37 @@ def add_waits(node: Node) -> None:
     node.run(f"send {job} answer yes --replace")
 
 
+def add_repeats(node: Node) -> None:
+    wait = "$r wait-for --within"
+    job = node.script(f"{wait} 1s late --default none; exit 1")
+    node.expect("failed", job)
+    node.run(f"dead retry {job} --keep-waits")
+    node.expect("failed", job)
+
+    # Its worker leaves beside the open wait, and no other worker repeats the attempt.
+    job = node.keep("--queue repeats --payload x")
+    worker = node.post("workers/leaver:register", {"queues": ["repeats"], "slots": 1})
+    own = {"incarnation": worker["incarnation"]}
+    reserved = node.post("workers/leaver:reserve", own | {"after": 0, "max": 1, "wait": "5s"})
+    beside = {"fence": reserved["jobs"][0]["fence"], "name": "beside", "timeout_ms": TEN_YEARS_MS}
+    node.post(f"jobs/{job}:wait-for", beside)
+    node.post("workers/leaver:release", own | {"leaving": True})
+    node.expect("pending", job)
+
+
+def add_children(node: Node) -> None:
+    call = "$r call --within 3650d"
+    job = node.script(f"{call} label -- echo größe; {call} held --queue night -- ./render")
+    node.expect_wait("held", job)
+    job = node.script(f"{call} parts --queue night --array 1-3 -- ./resize {{index}}")
+    node.expect_wait("parts", job)
+    node.expect("completed", node.script(f"{call} parts --array 1-2 -- echo {{index}}"))
+    node.expect("failed", node.script(f"{call} card -- sh -c 'echo declined >&2; exit 3'"))
+    # This parent gives up on its first child.
+    job = node.script(f"{call} card -- false || {call} invoice --queue night -- ./invoice")
+    node.expect_wait("invoice", job)
+
+
 def add_snapshot(node: Node) -> None:
     """Fills the log until the node takes a snapshot, with a payload on disk before and after it."""
     payload = "".join(f"{n}\n" for n in range(9000))
@@ -225,6 +262,8 @@ def write(binary: Path, port: int, folder: Path) -> dict[str, object]:
         add_owners(node)
         add_arrays(node)
         add_waits(node)
+        add_repeats(node)
+        add_children(node)
         add_snapshot(node)
         if running := node.query("list", "--status", "running"):
             raise Failure(f"job {running[0]['id']} still runs, so its record would change")
