@@ -1,16 +1,16 @@
-//! Data directories and backups of earlier releases, each with one of everything, open intact.
+//! Data directories and backups of earlier releases, each with one of everything, open intact
+//! and reach the floor.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::support::binary::raftq_binary;
-use crate::support::harness::{scratch, until};
-use crate::support::ports::free_addr;
+use crate::node::{Node, PROBE_QUEUE};
+use crate::support::harness::scratch;
 use crate::support::released::{Release, check_each, release_dir, releases};
 
 /// The list commands, and the key that identifies a row of each.
@@ -31,12 +31,12 @@ const QUEUE_VOLATILE_FIELDS: [&str; 3] = ["pending", "running", "completed"];
 /// The rows of a list, by their key.
 type Rows = BTreeMap<String, Value>;
 
-/// The unpacked directory, and the node on it, if it runs.
+/// The node on the unpacked directory.
 struct World {
-    dir: PathBuf,
+    release: Release,
+    node: Node,
     /// The release's `counts.json`.
     counts: Value,
-    node: Option<Child>,
 }
 
 impl World {
@@ -46,71 +46,19 @@ impl World {
         tar.arg("xzf").arg(record.join("directory.tar.gz")).arg("-C").arg(&dir);
         assert!(tar.status().expect("tar runs").success());
         let counts = serde_json::from_slice(&fs::read(record.join("counts.json")).unwrap());
-        Self { dir, counts: counts.unwrap(), node: None }
+        Self { release, node: Node::recorded(dir), counts: counts.unwrap() }
     }
 
-    fn args(&self) -> Vec<String> {
-        let args = fs::read_to_string(self.dir.join("node.args")).unwrap();
-        args.lines().map(ToString::to_string).collect()
-    }
-
-    /// Starts the node with its original arguments. The directory records the node's port, so
-    /// concurrent runs of this test wait for each other.
     fn start(&mut self) {
-        until("the node has its port", || {
-            let log = self.dir.join("node.log");
-            let node = Command::new(raftq_binary())
-                .arg("node")
-                .args(self.args())
-                .arg("--data")
-                .arg(self.dir.join("data"))
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(File::create(&log).unwrap())
-                .spawn()
-                .expect("the node starts");
-            let node = self.node.insert(node);
-            let says = |text| fs::read_to_string(&log).unwrap().contains(text);
-            let ended = until("the node listens, or ends", || match node.try_wait().unwrap() {
-                None => says("listens on").then_some(None),
-                ended @ Some(_) => Some(ended),
-            });
-            assert!(ended.is_none() || says("already in use"), "{}", self.log());
-            ended.is_none().then_some(())
-        });
-        until("the node is ready", || {
-            self.raftq(&["cluster", "ready"]).status.success().then_some(())
-        });
-    }
-
-    fn stop(&mut self) {
-        let mut node = self.node.take().unwrap();
-        let asked = Command::new("kill").args(["-TERM", &node.id().to_string()]).status();
-        assert!(asked.unwrap().success());
-        let ended = until("the node ends", || node.try_wait().unwrap());
-        assert!(ended.success(), "{ended}: {}", self.log());
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.join("node.log")).unwrap_or_default()
-    }
-
-    fn raftq(&self, args: &[&str]) -> Output {
-        let args_of_node = self.args();
-        let listen = args_of_node.iter().position(|arg| arg == "--listen").unwrap();
-        Command::new(raftq_binary())
-            .args(args)
-            .env("RAFTQ_ADDRS", &args_of_node[listen + 1])
-            .stdin(Stdio::null())
-            .output()
-            .expect("raftq runs")
+        self.node.start();
+        self.node.check_upgraded(self.release);
     }
 
     /// Compares everything that a client can read with the expected values.
     fn check(&self) {
         // Until 2036, when the first ten-year delays and ages expire, time changes only the crons.
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
-        let expected = |name: &str| fs::read(self.dir.join(format!("expected/{name}.jsonl")));
+        let expected = |name: &str| fs::read(self.node.path(&format!("expected/{name}.jsonl")));
         let crons = rows(&expected("crons").unwrap(), "name");
         let has_fired = |cron: &&Value| {
             cron["next_ms"].as_u64().is_some_and(|next_ms| u128::from(next_ms) <= now_ms)
@@ -121,7 +69,7 @@ impl World {
         };
         let (fired, changed) = (names("name"), names("queue"));
         for (name, args, key) in LISTS {
-            let output = self.raftq(&[args, &["--json"]].concat());
+            let output = self.node.raftq(&[args, &["--json"]].concat());
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             let (mut found, expected) =
                 (rows(&output.stdout, key), rows(&expected(name).unwrap(), key));
@@ -138,6 +86,7 @@ impl World {
                 }
                 assert!(is_superset(&found, &row), "{name}: {found}\nwas {row}");
             }
+            found.retain(|_, row| row["queue"] != PROBE_QUEUE);
             found.retain(|_, row| row["queue"].as_str().is_none_or(|it| !changed.contains(it)));
             assert!(found.is_empty(), "{name}: {found:?} were not there");
         }
@@ -146,49 +95,25 @@ impl World {
     /// Compares the tokens, and the payloads that stay on disk.
     fn check_tokens_and_large_payloads(&self) {
         let expected = |name: &str| {
-            rows(&fs::read(self.dir.join(format!("expected/{name}.jsonl"))).unwrap(), "id")
+            rows(&fs::read(self.node.path(&format!("expected/{name}.jsonl"))).unwrap(), "id")
         };
         let (tokens, jobs) = (expected("tokens"), expected("large"));
         assert_eq!(tokens.len(), self.counts["backup"]["tokens"]);
         assert_eq!(jobs.len(), self.counts["large_jobs"]);
-        let found = rows(&self.stdout(&["token", "list", "--json"]), "id");
+        let found = rows(&self.node.stdout(&["token", "list", "--json"]), "id");
         assert!(found.keys().eq(tokens.keys()), "{found:?}");
         for (id, token) in &tokens {
             assert!(is_superset(&found[id], token), "{}\nwas {token}", found[id]);
         }
         for (id, job) in &jobs {
-            let found = rows(&self.stdout(&["get", "--json", id]), "id");
+            let found = rows(&self.node.stdout(&["get", "--json", id]), "id");
             assert!(is_superset(&found[id], job), "job {id} has changed");
         }
     }
 
-    /// Runs a subcommand that must succeed.
-    fn stdout(&self, args: &[&str]) -> Vec<u8> {
-        let output = self.raftq(args);
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        output.stdout
-    }
-
-    /// Replaces the data directory by one that is restored from the backup, on a free port.
-    fn restore(&self) {
-        let addr = free_addr();
-        let mut args = self.args();
-        let peers = args.iter().position(|arg| arg == "--peers").unwrap();
-        args.drain(peers..peers + 2);
-        let listen = args.iter().position(|arg| arg == "--listen").unwrap();
-        args[listen + 1].clone_from(&addr);
-        fs::write(self.dir.join("node.args"), args.join("\n")).unwrap();
-        let (backup, data) = (self.dir.join("backup"), self.dir.join("data"));
-        fs::remove_dir_all(&data).unwrap();
-        let restore = ["backup", "restore", backup.to_str().unwrap(), "--advertise", &addr];
-        // With a fence given, the restore does not depend on this machine's clock.
-        let options = ["--data", data.to_str().unwrap(), "--fences-above", "10000000"];
-        self.stdout(&[&restore[..], &options].concat());
-    }
-
     /// Updates the expected lists after a restore, which fails the pending at-most-once jobs.
     fn expect_at_most_once_jobs_to_fail(&self) {
-        let path = |name: &str| self.dir.join(format!("expected/{name}.jsonl"));
+        let path = |name: &str| self.node.path(&format!("expected/{name}.jsonl"));
         let [mut jobs, mut dead, mut queues] =
             [("jobs", "id"), ("dead", "id"), ("queues", "queue")]
                 .map(|(name, key)| rows(&fs::read(path(name)).unwrap(), key));
@@ -207,23 +132,6 @@ impl World {
         for (name, rows) in [("jobs", jobs), ("dead", dead), ("queues", queues)] {
             let lines: Vec<String> = rows.values().map(Value::to_string).collect();
             fs::write(path(name), lines.join("\n")).unwrap();
-        }
-    }
-}
-
-impl Drop for World {
-    fn drop(&mut self) {
-        if let Some(mut node) = self.node.take()
-            && node.kill().is_ok()
-            && node.wait().is_err()
-        {
-            eprintln!("the node has no end");
-        }
-        if std::thread::panicking() {
-            eprintln!("--- the node\n{}", self.log());
-        }
-        if let Err(error) = fs::remove_dir_all(&self.dir) {
-            eprintln!("{} is left behind: {error}", self.dir.display());
         }
     }
 }
@@ -271,7 +179,7 @@ fn directories_open_intact_across_restarts() {
             if release.has_backup() {
                 world.check_tokens_and_large_payloads();
             }
-            world.stop();
+            world.node.stop();
         }
     });
 }
@@ -280,17 +188,16 @@ fn directories_open_intact_across_restarts() {
 fn backups_are_restored_intact() {
     check_each(releases().filter(Release::has_backup), |release| {
         let mut world = World::new(release, "released backup");
-        let backup = world.dir.join("backup");
-        let summary = world.stdout(&["backup", "inspect", "--json", backup.to_str().unwrap()]);
-        let summary: Value = serde_json::from_slice(&summary).unwrap();
+        let backup = world.node.path("backup");
+        let summary = world.node.json(&["backup", "inspect", backup.to_str().unwrap()]);
         assert!(is_superset(&summary, &world.counts["backup"]), "{summary}");
         assert_eq!(summary["level"], release.level);
-        world.restore();
+        world.node.restore(&backup);
         world.expect_at_most_once_jobs_to_fail();
         world.start();
         world.check();
         world.check_tokens_and_large_payloads();
-        world.stop();
+        world.node.stop();
     });
 }
 
@@ -298,9 +205,9 @@ fn backups_are_restored_intact() {
 fn directories_pass_doctor_unchanged() {
     check_each(releases(), |release| {
         let world = World::new(release, "released and healthy");
-        let data = world.dir.join("data");
+        let data = world.node.path("data");
         let before = files(&data);
-        let output = world.raftq(&["doctor", "--json", "--data", data.to_str().unwrap()]);
+        let output = world.node.raftq(&["doctor", "--json", "--data", data.to_str().unwrap()]);
         let found: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert!(output.status.success() && found["healthy"] == true, "{found}");
         for key in ["first_index", "last_index"] {
