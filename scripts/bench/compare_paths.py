@@ -273,28 +273,11 @@ def array_rate(folder: Path, command: Sequence[str]) -> Figures:
     return figures
 
 
-def has_run_and_arrays(setup: Setup) -> bool:
-    """Both are new in 0.4.0, and --before can name an older binary."""
-    command = [setup.programs["raftq"], "run", "--help"]
-    return subprocess.run(command, capture_output=True).returncode == 0
-
-
 def raftq_array_rate(setup: Setup) -> Figures:
-    if not has_run_and_arrays(setup):
-        return batch_array_rate(setup)
     with raftq_cluster(setup) as cluster:
         flags = ["--here", "--array", f"0-{COMMANDS - 1}", "--stdout", "out/{index}"]
         element = ["sh", "-c", "echo $0", "{index}"]
         return array_rate(setup.folder, cluster.command("submit", "--wait", *flags, "--", *element))
-
-
-def batch_array_rate(setup: Setup) -> Figures:
-    """The same work for a release that has neither arrays nor output files."""
-    with raftq_cluster(setup) as cluster:
-        jobs = ({"command": [*WRITE_INDEX, str(index)]} for index in range(COMMANDS))
-        (setup.folder / "batch.jsonl").write_text("".join(f"{json.dumps(it)}\n" for it in jobs))
-        command = cluster.command("submit", "--wait", "--chdir", ".", "--batch", "batch.jsonl")
-        return array_rate(setup.folder, command)
 
 
 def xargs_array_rate(setup: Setup) -> Figures:
@@ -313,9 +296,8 @@ def result_latency(folder: Path, command: Sequence[str]) -> Figures:
 
 
 def raftq_result_latency(setup: Setup) -> Figures:
-    words = ["run"] if has_run_and_arrays(setup) else ["submit", "--wait"]
     with raftq_cluster(setup) as cluster:
-        return result_latency(setup.folder, cluster.command(*words, "--", "echo"))
+        return result_latency(setup.folder, cluster.command("run", "--", "echo"))
 
 
 def xargs_result_latency(setup: Setup) -> Figures:

@@ -32,7 +32,7 @@ from hosts_world import (
     trial_parser,
     until,
 )
-from upgrade import released as build_release
+from upgrade import released_binary
 
 DAY = 86_400
 YEAR = 365 * DAY
@@ -130,8 +130,7 @@ def bad_boot(binary: str) -> None:
 
 def already_ahead(binary: str) -> None:
     """A cluster of 0.2.0 is left a year ahead. Both its upgrade and its backup must recover."""
-    released = os.environ.get("RAFTQ_OLD_8e84b4f") or build_release("8e84b4f")  # noqa: SIM112
-    with Cluster(released, nodes=1) as cluster:
+    with Cluster(released_binary("8e84b4f"), nodes=1) as cluster:
         cluster.shift_clocks([1], YEAR)
         cluster.start_nodes()
         cluster.cli("cron", "add", "nightly", "0 3 * * *", "--", "true")
@@ -239,8 +238,7 @@ def purge_backlog(binary: str, submitted: int, kept: int, mbits: int | None = No
 
 
 def already_filled(binary: str) -> None:
-    released = os.environ.get("RAFTQ_OLD_26f3862") or build_release("26f3862")  # noqa: SIM112
-    filled_by_older_release(binary, released)
+    filled_by_older_release(binary, released_binary("26f3862"))
 
 
 def slow_links(binary: str) -> None:

@@ -245,8 +245,8 @@ def filled_by_older_release(binary: str, released: str) -> None:
         stop_for_six_seconds(cluster, next(it for it in cluster.followers() if it != follower))
         require(cluster.free_mib(follower) < SEGMENT_MIB, "the release has filled the disk")
         cluster.binary = binary
+        cluster.kill()
         for node in cluster.ids:
-            cluster.kill(node)
             cluster.start_node(node)
         until("jobs are accepted after the upgrade", 30, cluster.accepts)
         purge(cluster, jobs)

@@ -26,7 +26,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 from cluster import free_ports
 from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, held_by, program, say, until
 from releases import NEWEST
-from upgrade_packages import ROUND_S, Packages, missing_tool, packages_for
+from upgrade_packages import ROUND_S, Packages, missing_tool
 
 NODES = 3
 ORDERS = list(itertools.permutations(range(1, NODES + 1)))
@@ -71,12 +71,11 @@ in the middle of that, at another moment in each run. In the end the older progr
 leave them as they are. If both programs have the same highest level, nothing can rise: --kills is ignored, and one run
 checks that the newer program works at that level.
 
-Clients and workers of both versions run throughout, with tokens if the older version has tokens. From 0.2.0 on, so do
-the Python and Node.js packages of the older release, which need Node.js and msgpack (RAFTQ_PYTHON selects the interpreter).
-Exit code 77: one of these is missing.
+Clients and workers of both versions run throughout, with tokens. So do the Python and Node.js packages of the newest
+release, which need Node.js and msgpack (RAFTQ_PYTHON selects the interpreter). Exit code 77: one of these is missing.
 
-The older binary is the one given with --old, or else the one in the environment variable RAFTQ_OLD_<COMMIT> (for example
-RAFTQ_OLD_26f3862). Without either, it is built from its commit.
+The older binary is the one given with --old, or else that of the newest release: from the environment variable
+RAFTQ_OLD_<COMMIT>, or built from its commit.
 """
 
 
@@ -144,7 +143,7 @@ class Nodes(Cluster):
         return "newer" if self.programs[node] == self.newer else "older"
 
     def level(self) -> Optional[Dict[str, Any]]:
-        """Returns what `cluster level` says; nothing without a leader that knows levels."""
+        """Returns what `cluster level` says; nothing without a leader."""
         answer = self.ask(self.newer, "--timeout", "2s", "cluster", "level", "--json")
         return json.loads(answer.stdout) if answer.returncode == 0 else None
 
@@ -153,10 +152,8 @@ class Nodes(Cluster):
         words = ["worker", "--queue", "mail", "--name", name, "--tag", name, "--exec", "cat"]
         return self.spawn(f"worker-{name}", self.command(*words, binary=client), with_token(token))
 
-    def add_token(self, name: str, *options: str) -> Optional[str]:
-        """Creates a token with the older client. Returns None if that version has no tokens."""
-        if not has_subcommand(self.older, "token"):
-            return None
+    def add_token(self, name: str, *options: str) -> str:
+        """Creates a token with the older client."""
         return self.done(self.older, "token", "add", name, *options).strip()
 
     def stop(self, node: int) -> None:
@@ -333,7 +330,7 @@ class Run:
         self.packages = Packages(self.cluster)
         self.replaced = 0
         self.seed = seed
-        self.first_level = 1
+        self.first_level = level_max(older)
         self.token: Optional[str] = None
         self.revoked_token: Optional[str] = None
 
@@ -341,8 +338,7 @@ class Run:
         for node in self.cluster.ids:
             self.cluster.start_node(node)
         self.cluster.wait_leader()
-        if knows_levels(self.older):
-            self.first_level = until("the older version's highest level", self.highest_level)
+        until("the older version's highest level", lambda: (self.cluster.level() or {}).get("level") == self.first_level)
         self.token = self.cluster.add_token("load", "--commands", "--queue", "default", "--queue", "kept", "--queue", "mail")
         self.revoked_token = self.add_revoked_token("revoked-before")
         self.cluster.done(self.older, "cron", "add", "tick", "@every 1s", "--queue", "ticks", "--", "true")
@@ -350,9 +346,8 @@ class Run:
         for client, name in ((self.older, "older"), (self.newer, "newer")):
             token = self.cluster.add_token(name, "--role", "worker", "--queue", "mail")
             self.workers[name] = self.cluster.start_worker(client, name, token)
-        if commit := packages_for(level_max(self.older)):
-            self.packages.start(commit)
-            self.wait_for_tasks(1)
+        self.packages.start(NEWEST.commit)
+        self.wait_for_tasks(1)
         self.load, self.witness = Load(self.cluster, self.seed, self.token), Witness(self.cluster)
 
     def wait_for_tasks(self, rounds: int) -> None:
@@ -365,18 +360,11 @@ class Run:
 
         until("tasks of the released packages", has_advanced, ROUND_S)
 
-    def highest_level(self) -> Optional[int]:
-        """Returns the cluster's level if it is the highest one that the older version knows."""
-        answer = self.cluster.ask(self.older, "--timeout", "2s", "cluster", "level", "--json")
-        level = json.loads(answer.stdout) if answer.returncode == 0 else None
-        return int(level["level"]) if level and level["level"] == level["level_max"] else None
-
-    def add_revoked_token(self, name: str) -> Optional[str]:
+    def add_revoked_token(self, name: str) -> str:
         """Returns a token that the older client has created and revoked."""
         token = self.cluster.add_token(name)
-        if token:
-            tokens = map(json.loads, self.cluster.done(self.older, "token", "list", "--json").splitlines())
-            self.cluster.done(self.older, "token", "revoke", *(each["id"] for each in tokens if each["name"] == name))
+        tokens = map(json.loads, self.cluster.done(self.older, "token", "list", "--json").splitlines())
+        self.cluster.done(self.older, "token", "revoke", *(each["id"] for each in tokens if each["name"] == name))
         return token
 
     def check_clients(self) -> None:
@@ -384,15 +372,12 @@ class Run:
         cluster = self.cluster
         # The current round may have started below the new level.
         self.wait_for_tasks(2)
-        # Tokens are revoked in a different way from level 7 on, so try one of each kind.
         revoked = [self.revoked_token, self.add_revoked_token("revoked-after")]
         for client, worker in itertools.product((self.older, self.newer), self.workers):
             submit = ["submit", "--wait", "--queue", "mail", "--tag", worker, "--payload", worker]
             output = cluster.done(client, "--timeout", f"{READY_S}s", *submit, token=self.token)
             if output.strip() != worker:
                 raise Lost(f"the {worker} worker returned {output!r} instead of its payload")
-        if not self.token:
-            return
         attempts = [("a token for other queues", self.token), *(("a revoked token", token) for token in revoked)]
         for client, (what, token) in itertools.product((self.older, self.newer), attempts):
             answer = cluster.ask(client, "submit", "--queue", "forbidden", "--payload", "x", token=token)
@@ -482,7 +467,7 @@ class Run:
     def has_risen(self) -> bool:
         self.tend()
         answer = self.cluster.ask(self.newer, "--timeout", "2s", "cluster", "status", "--json")
-        return answer.returncode == 0 and json.loads(answer.stdout).get("level", 1) > self.first_level
+        return answer.returncode == 0 and json.loads(answer.stdout)["level"] > self.first_level
 
     def finish(self) -> Figures:
         """Ends the load and checks everything: all is there, all has ended as it should, all nodes are alike."""
@@ -658,11 +643,7 @@ def check_refused(run: Run, node: int) -> str:
     said = ended.stderr.strip().replace("\n", " | ")
     if changed:
         raise Lost(f"the older program has changed {changed} in a directory of a higher level, and says: {said}")
-    # One that knows no levels says it in words of its own. A panic is no refusal.
-    is_refused = 0 < ended.returncode < 100
-    if knows_levels(run.older):
-        is_refused = ended.returncode == TOO_NEW and "written by a newer raftq" in said
-    if not is_refused:
+    if ended.returncode != TOO_NEW or "written by a newer raftq" not in said:
         raise Lost(f"the older program ends with {ended.returncode} on a directory of a higher level, and says: {said}")
     shutil.rmtree(copy)
     return f"exit code {ended.returncode}: {said}"
@@ -674,18 +655,16 @@ def hashes(folder: Path) -> Dict[str, str]:
     return {str(path.relative_to(folder)): hashlib.sha256(path.read_bytes()).hexdigest() for path in files}
 
 
-def has_subcommand(raftq: str, *words: str) -> bool:
-    return subprocess.run([raftq, *words, "--help"], capture_output=True).returncode == 0
-
-
-def knows_levels(raftq: str) -> bool:
-    return has_subcommand(raftq, "cluster", "level")
-
-
 def level_max(raftq: str) -> int:
-    """Returns a binary's highest level, or 0 for the releases before 0.2.0, which do not print it."""
+    """Returns a binary's highest level."""
     level = re.search(r"highest level (\d+)", subprocess.check_output([raftq, "--version"], text=True))
-    return int(level[1]) if level else 0
+    return int(level[1]) if level else die(2, f"upgrade.py: {raftq} is too old for a rolling upgrade")
+
+
+def released_binary(commit: str) -> str:
+    """Returns the binary of a release: the one in RAFTQ_OLD_<COMMIT>, or one that is built from the commit."""
+    given = os.environ.get(f"RAFTQ_OLD_{commit}")
+    return raftq_at(given) if given else released(commit)
 
 
 def released(commit: str, profile: str = "release") -> str:
@@ -745,8 +724,7 @@ def number(text: str) -> int:
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="upgrade.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--from", dest="commit", metavar="COMMIT", default=NEWEST.commit, help="the commit of the older version (default %(default)s)")
-    add("--old", metavar="FILE", help="the older program itself, instead of --from")
+    add("--old", metavar="FILE", help=f"the older program (default: that of {NEWEST.version})")
     add("--new", metavar="FILE", help="the newer program (default: built now, as target/release/raftq)")
     add("--orders", metavar="N", type=number, default=6, help="runs there and back, by turns in each of the six orders (default 6)")
     add("--kills", metavar="N", type=number, default=3, help="leaders killed while the level rises, each in a run of its own (default 3)")
@@ -774,8 +752,7 @@ def cluster_of(older: str, newer: str, folder: Path, seed: str) -> Iterator[Run]
 
 def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> str:
     """Plays all runs, and returns what they came to."""
-    is_same_level = level_max(older) == level_max(newer) > 0
-    can_rise = knows_levels(newer) and not is_same_level
+    can_rise = level_max(older) < level_max(newer)
     figures: List[Figures] = []
     for turn in range(options.orders):
         order = ORDERS[turn % len(ORDERS)]
@@ -784,8 +761,8 @@ def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> s
             figures.append(there_and_back(run, order, can_rise))
         say(f"  {figures[-1]}")
     gap_s = max((some.gap_s for some in figures), default=0.0)
-    ending = f"{options.kills} leaders killed at the raise" if can_rise else "the newer program knows no levels"
-    if is_same_level:
+    ending = f"{options.kills} leaders killed at the raise"
+    if not can_rise:
         say(f"the level stays, nodes {ORDERS[-1]}")
         with cluster_of(older, newer, folder, f"{options.seed}-same") as run:
             figures.append(keep_level(run, ORDERS[-1]))
@@ -816,10 +793,9 @@ def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> s
 def main() -> None:
     options = parse()
     end_on_signals()
-    given = options.old or os.environ.get(f"RAFTQ_OLD_{options.commit}")
-    older = raftq_at(given) if given else released(options.commit)
+    older = raftq_at(options.old) if options.old else released_binary(NEWEST.commit)
     newer = raftq_at(options.new or program())
-    if packages_for(level_max(older)) and (tool := missing_tool()):
+    if tool := missing_tool():
         die(CANNOT_RUN, f"upgrade.py: CANNOT RUN: the released packages need {tool}")
     folder = Path(tempfile.mkdtemp(prefix="raftq-upgrade-", dir=options.dir))
     try:

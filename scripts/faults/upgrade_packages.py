@@ -12,7 +12,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
 from cluster import Cluster, Failure, Process
-from releases import TABLE, WITH_PACKAGES
+from releases import TABLE
 
 RELEASES = TABLE.parent
 
@@ -22,12 +22,6 @@ ROUND_S = 120
 PYTHON = os.environ.get("RAFTQ_PYTHON") or sys.executable
 # The programs run in another directory.
 PYTHON = os.path.abspath(shutil.which(PYTHON) or PYTHON)
-
-
-def packages_for(level: int) -> str | None:
-    """Returns the latest release with packages whose highest level is at most `level`."""
-    commits = [it.commit for it in WITH_PACKAGES.values() if it.level <= level]
-    return commits[-1] if commits else None
 
 
 def missing_tool() -> str | None:

@@ -1,16 +1,14 @@
 #!/usr/bin/env bash
-# Builds interpreter.rs with the client library of a release, by default 0.3.0, and prints its path.
+# Builds interpreter.rs with the client library of the newest release, and prints its path.
 set -euo pipefail
-folder=$(realpath -m "${1:?usage: $0 DIRECTORY [COMMIT]}") commit=${2:-4c6ec0e}
+folder=$(realpath -m "${1:?usage: $0 DIRECTORY}")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+read -r _ commit _ < <(tail -n 1 tests/released/releases.txt)
 
 mkdir -p "$folder/raftq" "$folder/src"
 git archive "$commit" | tar -x -C "$folder/raftq"
 cp tests/programs/interpreter.rs "$folder/src/main.rs"
 cp tests/programs/wait_interpreter.rs "$folder/src"
-if [ "$commit" = 4c6ec0e ]; then # It has no waits.
-    echo 'pub fn register<W>(worker: W, _: bool) -> W { worker }' >"$folder/src/wait_interpreter.rs"
-fi
 cp "$folder/raftq/Cargo.lock" "$folder"
 cat >"$folder/Cargo.toml" <<'EOF'
 [package]

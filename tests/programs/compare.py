@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Runs generated handlers with the libraries of a release and today's, and compares what they do.
+"""Runs generated handlers with the newest release's libraries and today's, and compares them.
 
-From 0.6.0 on, it also compares the sequential programs of `waits.py`, and allows no correction.
+It also compares the sequential programs of `waits.py`.
 
 It needs what `run.py` needs. Rust is compared only with --released-rust, whose argument
 `build-released.sh` builds.
@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -35,10 +35,7 @@ from run import HERE, SILENCE_S, SLOTS, Recorder, Runtime, existing, runtime
 sys.path.append(str(HERE.parent / "support"))
 
 from cluster import Failure, Process, end_on_signals, isolate, until  # noqa: E402
-from releases import WITH_PACKAGES  # noqa: E402
-
-# 0.4.0 and 0.5.0 had deploy rules of their own, which 0.6.0 (level 11) corrected.
-RELEASES = {name: it for name, it in WITH_PACKAGES.items() if name == "0.3.0" or it.level >= 11}
+from releases import NEWEST  # noqa: E402
 
 # Each runtime's percentage of its language's programs, and how many of them share two deploys.
 SHARES = {
@@ -64,9 +61,9 @@ Traces = dict[str, list[str]]
 class Side(Recorder):
     """Runs programs with one version of one library."""
 
-    def __init__(self, binary: str, library: Runtime, is_oldest: bool) -> None:
+    def __init__(self, binary: str, library: Runtime) -> None:
         super().__init__(binary, 1, library)
-        self.is_oldest, self.round_size = is_oldest, SHARES[library.name][1]
+        self.round_size = SHARES[library.name][1]
         self.serial = itertools.count(1)
         # The id of each program's latest job, which is also that job's name in the events.
         self.job_ids: dict[str, str] = {}
@@ -74,7 +71,7 @@ class Side(Recorder):
 
     def worker(self, grace_ms: int) -> Process:
         command = self.runtime.worker(2 * self.round_size, grace_ms)
-        return self.start(f"worker-{next(self.serial)}", *command, PROGRAM_LINGERS="1")
+        return self.start(f"worker-{next(self.serial)}", *command)
 
     def submit(self, programs: list[Program], timeout_s: int = 0) -> None:
         for each in programs:
@@ -125,10 +122,8 @@ class Side(Recorder):
         witness = Program("witness", "grace", "handler", [GATE], task)
         self.run_to_gates([*programs, witness])
         os.kill(worker.pid, signal.SIGTERM)
-        # In 0.3.0, the end of these steps would race with their abort.
-        if not self.is_oldest:
-            self.wait("the abort", lambda: self.has(witness, "exit") or worker.has_exited())
-            self.open(programs, LATE_GATE)
+        self.wait("the abort", lambda: self.has(witness, "exit") or worker.has_exited())
+        self.open(programs, LATE_GATE)
         worker.exit_code(SILENCE_S)
         self.open([*programs, witness], GATE, LATE_GATE)
 
@@ -194,23 +189,16 @@ class Side(Recorder):
         return [*lines, f"{info['status']} in attempt {info['attempt']}: {info['stdout']}"]
 
 
-def run_side(binary: str, library: Runtime, programs: list[Program], is_oldest: bool) -> Traces:
+def run_side(binary: str, library: Runtime, programs: list[Program]) -> Traces:
     traces = {}
-    with Side(binary, library, is_oldest) as side:
+    with Side(binary, library) as side:
         (side.folder / "held").mkdir()
         side.start_nodes()
         for first in range(0, len(programs), side.round_size):
             batch = programs[first : first + side.round_size]
-            if is_oldest:
-                twins = [handlers.corrected(each, library.name) for each in batch]
-                batch += [twin for twin, corrections in twins if corrections]
             side.run_round(batch)
             traces |= {each.name: side.trace(each) for each in batch}
     return traces
-
-
-def outputs(trace: list[str]) -> list[str]:
-    return [line for line in trace if line.startswith("commit")] + trace[-1:]
 
 
 def differences_with_waits(
@@ -226,41 +214,31 @@ def differences_with_waits(
     for each, old, new in zip(programs, traces(released), traces(options)):
         if old != new:
             title = f"{name} FAILED program {each.number} with waits, seed {options.seed}"
-            lines = difflib.unified_diff(old, new, options.release, "today", lineterm="")
+            lines = difflib.unified_diff(old, new, NEWEST.version, "today", lineterm="")
             yield "\n    ".join([f"{title}: {json.dumps(each.ops):.2000}", *lines])
 
 
 def compare(name: str, options: argparse.Namespace, released: argparse.Namespace) -> bool:
-    """Prints the differences of one runtime, and returns whether all are corrections."""
+    """Prints the differences of one runtime, and returns whether there are none."""
     started, binary = time.monotonic(), existing(options.raftq)
     count = -(-options.programs * SHARES[name][0] // 100)
     programs = [handlers.program(f"{options.seed}/{name}", number) for number in range(count)]
-    is_oldest = options.release == "0.3.0"
     with ThreadPoolExecutor(1) as pool:
         old_side = existing(released.raftq), runtime(name, released)
-        reference = pool.submit(run_side, *old_side, programs, is_oldest)
-        new, old = run_side(binary, runtime(name, options), programs, False), reference.result()
-    faults, corrected = [], Counter()
+        reference = pool.submit(run_side, *old_side, programs)
+        new, old = run_side(binary, runtime(name, options), programs), reference.result()
+    faults = []
     for each in programs:
-        twin, corrections = handlers.corrected(each, name) if is_oldest else (each, [])
-        if new[each.name] != old[twin.name]:
+        if new[each.name] != old[each.name]:
             title = f"{name} FAILED program {each.name}, seed {options.seed}"
             title += f" ({each.cause} in a {each.place}): {json.dumps(each.ops):.2000}"
-            sides = old[twin.name], new[each.name], options.release, "today"
+            sides = old[each.name], new[each.name], NEWEST.version, "today"
             faults.append("\n    ".join([title, *difflib.unified_diff(*sides, lineterm="")]))
-        elif new[each.name] != old[each.name]:
-            is_same = outputs(new[each.name]) == outputs(old[each.name])
-            note = "" if is_same else " (another result or commit)"
-            corrected[", and ".join(corrections) + note] += 1
-    if not is_oldest:
-        faults += differences_with_waits(name, count, options, released)
-        count *= 2
-    same = count - len(faults) - sum(corrected.values())
-    summary = f"{name}: {count} programs compared, {same} as in {options.release}, "
+    faults += differences_with_waits(name, count, options, released)
+    summary = f"{name}: {2 * count} programs compared with {NEWEST.version}, "
     summary += f"{len(faults)} violations"
     lines = faults[: None if options.verbose else SHOWN_MAX]
     lines.append(f"{summary}; {time.monotonic() - started:.0f} s")
-    lines += [f"  {number} corrected: {why}" for why, number in sorted(corrected.items())]
     print("\n".join(lines), flush=True)
     return not faults
 
@@ -271,7 +249,6 @@ def main() -> int:
     add("raftq", type=Path, help="the server's binary")
     add("--only", action="append", choices=["python", "rust", *SLOTS], help="default: all")
     add("--programs", type=int, default=50, help="per language, at least (default 50)")
-    add("--release", choices=RELEASES, default="0.3.0")
     add("--seed", type=int, default=1)
     add("--jobs", type=int, default=4, help="concurrent runtimes (default 4)")
     add("--packages", type=Path, help="has python/ and node_modules/raftq/; default: clients/")
@@ -290,7 +267,7 @@ def main() -> int:
         print("rust: skipped without --released-rust")
         names = [name for name in names if not name.startswith("rust")]
     with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
-        archive = RELEASES[options.release].folder / "packages.tar.gz"
+        archive = NEWEST.folder / "packages.tar.gz"
         subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
         os.environ.setdefault("PYTHONPYCACHEPREFIX", f"{folder}/bytecode")
         paths = {"packages": Path(folder), "rust_interpreter": options.released_rust}

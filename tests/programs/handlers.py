@@ -16,8 +16,7 @@ A program is interrupted only while it waits at a gate, so its effects do not de
 
 from __future__ import annotations
 
-import copy
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from generator import KILL_AFTER_MS, Builder
@@ -46,7 +45,6 @@ CASES = [
     ("cancel", "handler"),
     ("cancel", "scan"),
 ]
-ABORTS = ("grace", "timeout", "cancel")
 
 # For a step that never finishes. Half of this is the longest wait of a stopping worker.
 STUCK_KILL_AFTER_MS = 10_000
@@ -54,11 +52,8 @@ STUCK_KILL_AFTER_MS = 10_000
 GATE: Op = {"op": "gate", "name": "open"}
 # The driver opens this one as soon as the grace period has ended.
 LATE_GATE: Op = {"op": "gate", "name": "late"}
-# 0.3.0 keeps a failed attempt's memory, which is not an effect. `checker.py` checks that.
+# A failed attempt's memory is not an effect. `checker.py` checks that it is freed.
 FAIL: Op = {"op": "fail", "fails": 1, "checks_memory": False}
-
-SAVED_STEP = "a step that finishes just after the grace period is saved"
-PROCESS_CLEANUP = "an aborted process task cleans up like a thread"
 
 
 @dataclass(frozen=True)
@@ -112,26 +107,5 @@ def program(seed: str, number: int) -> Program:
     ops = [*builder.interruption(cause, place), *builder.work(1)]
     for kind in builder.rng.sample(GUARDS, builder.rng.randint(1, len(GUARDS))):
         ops = [builder.guard(kind, [*builder.work(), *ops, *builder.work()])]
-    # An aborted process is compared with a thread, which does not inherit the setting.
-    if cause not in ABORTS:
-        ops.append({"op": "setting"})
+    ops.append({"op": "setting"})
     return Program(str(number), cause, place, ops)
-
-
-def corrected(original: Program, runtime: str) -> tuple[Program, list[str]]:
-    """Returns the program that does in 0.3.0 what this one must do today, and the corrections."""
-    twin, corrections = replace(copy.deepcopy(original), name=f"{original.name}-twin"), []
-    if original.place == "finishing step":
-        remove_late_gate(twin.ops)
-        corrections.append(SAVED_STEP)
-    if runtime == "python-process" and original.cause in ABORTS:
-        twin = replace(twin, task="interpret_in_thread")
-        corrections.append(PROCESS_CLEANUP)
-    return (twin if corrections else original), corrections
-
-
-def remove_late_gate(ops: list[Op]) -> None:
-    if LATE_GATE in ops:
-        ops.remove(LATE_GATE)
-    for op in ops:
-        remove_late_gate(op.get("ops", []))

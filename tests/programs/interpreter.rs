@@ -1,7 +1,7 @@
 //! Interprets the programs of `generator.py` and `handlers.py`. With the arguments `SLOTS` and
 //! `GRACE_MS`, it is a worker. Without them, it submits the programs on stdin.
 //!
-//! It must also compile with the library of 0.3.0: see `build-released.sh`.
+//! It must also compile with the library of the newest release: see `build-released.sh`.
 
 mod wait_interpreter;
 
@@ -36,9 +36,6 @@ const INTERPRET: Task<(String, Vec<Op>), Vec<String>> = Task::new("interpret").q
 const GROUPED: Task<(String, String), ()> = Task::new("grouped").queue("groups");
 const KEYED: Task<(String, String), ()> = Task::new("keyed").queue("keys");
 const NODE: Task<Vec<String>, String> = Task::new("node").queue("programs");
-
-/// Each running handler holds a clone.
-static HANDLERS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
 type Fallible<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -377,7 +374,6 @@ impl Attempt {
 }
 
 async fn interpret(job: Context, (name, ops): (String, Vec<Op>)) -> Result<Vec<String>, Failure> {
-    let _running = Arc::clone(&HANDLERS);
     let attempt = Attempt { name, job, state: Arc::default() };
     attempt.record("start", Value::Null);
     let mut exit = Ending { attempt: &attempt, event: "exit", fields: Value::Null };
@@ -412,10 +408,6 @@ async fn work(client: &Client, slots: u32, grace: Duration) -> Fallible<()> {
         }),
     };
     worker.run(async { terminate.recv().await.unwrap_or_default() }).await?;
-    // 0.3.0 waits only 0.5 s for a blocking handler, which is too short on a loaded host.
-    while env::var("PROGRAM_LINGERS").is_ok() && Arc::strong_count(&HANDLERS) > 1 {
-        sleep(POLL_MS).await;
-    }
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Interprets the programs of `wait_generator.py`. It must compile with the library of 0.6.0.
+//! Interprets the programs of `wait_generator.py`. It must compile with the newest release.
 
 use std::fs::{self, File};
 use std::io::Write;

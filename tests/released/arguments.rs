@@ -1,14 +1,12 @@
-//! The command line accepts every subcommand, option and argument of 43d448b, requires no new ones,
-//! and still runs a script written for that release.
+//! The command line accepts every subcommand, option and argument of 43d448b, and requires no new
+//! ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use raftq::cli::args::Cli;
 
-use crate::support::binary::raftq_binary;
-use crate::support::harness::Cluster;
-use crate::support::released::{path, text};
+use crate::support::released::text;
 
 /// Maps an option such as `raftq submit --tag` to its properties, such as `value` and `many`. A
 /// subcommand maps to an empty set.
@@ -90,16 +88,4 @@ fn arguments_of_43d448b_are_accepted_and_no_new_one_is_required() {
         let is_needed = is_argument && !properties.contains("optional");
         assert!(!(is_needed && then.contains_key(command)), "{name} is needed, and was not");
     }
-}
-
-#[test]
-fn shell_script_for_43d448b_still_runs() {
-    let cluster = Cluster::start("released script", 1, &["--slots", "4"]);
-    let dir = cluster.dir().join("its own");
-    std::fs::create_dir(&dir).unwrap();
-    let mut sh = std::process::Command::new("sh");
-    let script = sh.arg(path("program.sh")).arg(raftq_binary()).arg(dir);
-    let output = script.env("RAFTQ_ADDRS", cluster.addrs()).output().unwrap();
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && output.stdout == b"all is well\n", "{told}");
 }

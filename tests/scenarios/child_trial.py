@@ -9,7 +9,7 @@ its own results, in order.
 log entry.
 
 `recovery` takes waiting parents through a restart, a snapshot, a backup and a restore. The workers
-of 0.6.0 and 0.7.0 then run their children. It finds their binaries as `wait_upgrade.py` does.
+of the newest release then run children. It finds that binary as `wait_upgrade.py` does.
 """
 
 import argparse
@@ -198,10 +198,10 @@ def restore(source: World, families: list[Family]) -> None:
             family.finish(world, "a restore")
 
 
-def run_children_on_old_workers(queue: ClusterQueue, version: str) -> None:
+def run_children_on_old_workers(queue: ClusterQueue) -> None:
     world, own = queue.world, queue.world.library
     with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
-        released = unpack_release(version, folder)
+        released = unpack_release(folder)
         for name in ["shell"] if queue.is_shell else ["python", "node"]:
             one, many = Child(queue, "need:go"), [Child(queue, "need:go") for _ in range(2)]
             parents = [submit(queue, "call:c", {"c": call}) for call in (one, many)]
@@ -213,9 +213,9 @@ def run_children_on_old_workers(queue: ClusterQueue, version: str) -> None:
                     done = world.execute(world.command(*words, binary=str(released.raftq)))
                     assert done.returncode == 0, done
             command = world.command("list", "--status", "waiting", binary=str(released.raftq))
-            assert version == "0.6.0" or parents[0].id[-8:] in world.execute(command).stdout
+            assert parents[0].id[-8:] in world.execute(command).stdout
 
-            # The parents are cancelled meanwhile, because an old worker cannot call.
+            # The parents are cancelled meanwhile, because only their own library can resume them.
             queue.worker.stop()
             for parent in parents:
                 parent.cancel()
@@ -230,7 +230,7 @@ def run_children_on_old_workers(queue: ClusterQueue, version: str) -> None:
             for parent, count in zip(parents, (1, 2)):
                 parent.retry()
                 expect(parent.result(attempt=None), [name] * count)
-            print(f"the {name} worker of {version} ran children")
+            print(f"the {name} worker of the newest release ran children")
 
 
 def recovery(world: World, options: argparse.Namespace) -> None:
@@ -249,8 +249,7 @@ def recovery(world: World, options: argparse.Namespace) -> None:
     print(f"waiting parents survived {', '.join(events)}")
     for family in families["a restore"]:
         world.raftq("workflow", "cancel", family.parent.id)
-    for version in ("0.6.0", "0.7.0"):
-        run_children_on_old_workers(queue, version)
+    run_children_on_old_workers(queue)
 
 
 def main() -> None:

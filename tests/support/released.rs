@@ -22,9 +22,9 @@ impl Release {
         self.level > 1
     }
 
-    /// 0.2.0 introduced the Python and Node.js packages.
+    /// Programs must keep working from 0.8.0 on, so only those releases have their packages here.
     pub fn has_packages(&self) -> bool {
-        self.level >= 7
+        self.level >= 13
     }
 }
 

@@ -10,9 +10,6 @@ from pathlib import Path
 
 TABLE = Path(__file__).resolve().parents[1] / "released/releases.txt"
 
-# 0.2.0 introduced the Python and Node.js packages, and the supported Rust API.
-FIRST_LEVEL_WITH_PACKAGES = 7
-
 
 @dataclass(frozen=True)
 class Release:
@@ -35,6 +32,3 @@ def _read() -> list[Release]:
 
 ALL = _read()
 NEWEST = ALL[-1]
-
-# The releases that have packages and API records, by their version.
-WITH_PACKAGES = {it.version: it for it in ALL if it.level >= FIRST_LEVEL_WITH_PACKAGES}

@@ -1,8 +1,7 @@
 #!/usr/bin/env python3
 """Compares raftq with Redis for every set-up of an exchange, a queue and a consumer.
 
-raftq must deliver Redis's messages, or log a warning. What worked in 0.5.0 must also work if only
-the publisher or only the consumer has that release. It needs redis-server and
+raftq must deliver Redis's messages, or log a warning. It needs redis-server and
 .ci/celery-requirements.txt.
 """
 
@@ -24,7 +23,7 @@ from cluster import end_on_signals  # isort: skip
 
 sys.path[:0] = [str(ROOT / "clients/python"), str(ROOT / "clients/python/tests/celery_tests")]
 
-from celery_exchanges import CASES, Case, import_released, run, unpack_released  # noqa: E402
+from celery_exchanges import CASES, Case, run  # noqa: E402
 
 THREADS = 12
 
@@ -46,35 +45,21 @@ def main() -> int:
         with ProcessPoolExecutor(THREADS, multiprocessing.get_context("spawn")) as processes:
             port = servers.start_redis()
             on_redis = dict(zip(CASES, processes.map(partial(run_on_redis, port), CASES)))
-        released = import_released(unpack_released(servers.folder))
-        new, old = (
-            partial(kombu.Connection, servers.url, transport=it, connect_timeout=60)
-            for it in (TRANSPORT, released)
-        )
+        connect = partial(kombu.Connection, servers.url, transport=TRANSPORT, connect_timeout=60)
 
         def problems(case: Case) -> Iterator[str]:
-            expected = case.on_redis()
-            if on_redis[case] != expected:
+            if on_redis[case] != case.on_redis():
                 yield f"Redis delivers {on_redis[case]}"
-            queue, seen = run(case, new, new, len(case.on_raftq()))
+            queue, seen = run(case, connect, connect, len(case.on_raftq()))
             is_warned = any(queue in it.getMessage() for it in list(warnings.buffer))
-            if not case.allows(seen) or case.is_lost() and not is_warned:
+            if seen != case.on_raftq() or case.is_lost() and not is_warned:
                 yield f"raftq delivers {seen}"
-            if not case.works_in_0_5_0():
-                if not case.is_lost() and run(case, old, old, 0)[1] == expected:
-                    yield "it worked in 0.5.0: correct `works_in_0_5_0`"
-                return
-            for side, pair in (("publisher", (old, new)), ("consumer", (new, old))):
-                _, seen = run(case, pair[0], pair[1], len(expected))
-                if not case.allows(seen, is_old_consumer=pair[1] is old):
-                    yield f"raftq delivers {seen} with a {side} of 0.5.0"
 
         found = list(pool.map(lambda case: [f"{case}: {it}" for it in problems(case)], CASES))
     for lines in filter(None, found):
         print(*lines, sep="\n")
-    lost, before = sum(map(Case.is_lost, CASES)), sum(map(Case.works_in_0_5_0, CASES))
-    failed = sum(map(bool, found))
-    print(f"{len(CASES)} set-ups: {failed} failed, {lost} only warn, {before} worked in 0.5.0")
+    lost, failed = sum(map(Case.is_lost, CASES)), sum(map(bool, found))
+    print(f"{len(CASES)} set-ups: {failed} failed, {lost} only warn")
     return 1 if failed else 0
 
 

@@ -1,13 +1,10 @@
 #!/usr/bin/env python3
 """Records a release: writes its folder in tests/released/, and its row in releases.txt.
 
-It takes the source from the commit, and ignores uncommitted changes. It needs Cargo, Node.js, npm,
-PostgreSQL, and the packages of .ci/requirements.txt in this interpreter or in RAFTQ_PYTHON.
+It takes the source from the commit, and ignores uncommitted changes. It needs Node.js and npm, and
+without --program also Cargo. Nothing in tests/released/ changes until all steps have passed.
 
-Finished steps are kept in target/released/, so the same command resumes after a failure. Nothing
-in tests/released/ changes until all steps have passed.
-
-Exit codes: 0 recorded, 1 a step failed, 2 a usage error, 77 the history is missing.
+Exit codes: 0 recorded, 1 a step failed, 2 a usage error.
 """
 
 from __future__ import annotations
@@ -15,39 +12,38 @@ from __future__ import annotations
 import argparse
 import gzip
 import json
-import os
 import re
 import shutil
 import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 import directory
-from history import CANNOT_RUN, ROOT, NoHistory, extract, git, resolve
-from run import LANGUAGES, run_tests
-from verdict import problems
+import tails
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
 
 from cluster import Failure, end_on_signals
 from releases import ALL, NEWEST, TABLE, Release
 
-TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "released").resolve()
+ROOT = Path(__file__).resolve().parents[3]
 
-# A data directory records its node's port. Each release gets its own, above those of the tests.
-FIRST_PORT = 22_000
+# A data directory records its nodes' ports. Each release gets its own, above those of the tests.
+DIRECTORY_PORT = 22_000 + len(ALL)
+FIRST_TAILS_PORT = 22_100 + tails.NODES * len(ALL)
 
-EXIT_CODES: dict[type[Exception], int] = {
-    Failure: 1,
-    OSError: 1,
-    subprocess.SubprocessError: 1,
-    ValueError: 2,
-    NoHistory: CANNOT_RUN,
-}
+
+def git(*arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True)
+
+
+def resolve(revision: str) -> str:
+    found = git("rev-parse", "--verify", "--end-of-options", f"{revision}^{{commit}}")
+    if found.returncode != 0:
+        raise ValueError(f"cannot find the commit {revision}: {found.stderr.strip()}")
+    return found.stdout.strip()
 
 
 def version_at(commit: str) -> str:
@@ -74,15 +70,15 @@ def level_of(program: Path, version: str) -> int:
     return int(found[1])
 
 
-def cargo_env() -> dict[str, str]:
-    """Keeps the builds of a release apart from today's, which they would replace."""
-    return {**os.environ, "CARGO_TARGET_DIR": str(TARGET / "build")}
+def extract(commit: str, folder: Path) -> None:
+    archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
+    subprocess.run(["tar", "-x", "--no-same-owner"], input=archive, cwd=folder, check=True)
 
 
-def build_program(source: Path, out: Path) -> None:
+def build_program(source: Path) -> Path:
     command = ["cargo", "build", "--release", "--locked", "--quiet", "--bin", "raftq"]
-    subprocess.run(command, cwd=source, env=cargo_env(), check=True)
-    shutil.copy(TARGET / "build/release/raftq", out)
+    subprocess.run([*command, "--target-dir", "target"], cwd=source, check=True)
+    return source / "target/release/raftq"
 
 
 def pack(folder: Path, archive: Path) -> None:
@@ -96,83 +92,56 @@ def pack(folder: Path, archive: Path) -> None:
             tar.add(path, path.name, filter=anonymous)
 
 
-def write_directory(program: Path, out: Path) -> None:
+def write_data(program: Path, out: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="raftq-record-") as folder:
-        counts = directory.write(program, FIRST_PORT + len(ALL), Path(folder))
+        counts = directory.write(program, DIRECTORY_PORT, Path(folder))
         pack(Path(folder), out / "directory.tar.gz")
-    (out / "counts.json").write_text(json.dumps(counts))
+    (out / "counts.json").write_text(json.dumps(counts, indent=2) + "\n")
+    with tempfile.TemporaryDirectory(prefix="raftq-record-") as folder:
+        tails.write(program, FIRST_TAILS_PORT, Path(folder))
+        pack(Path(folder), out / "tails.tar.gz")
 
 
 def write_packages(source: Path, out: Path) -> None:
     single_file = (source / "scripts/raftq.py").read_bytes()
     (out / "raftq.py.gz").write_bytes(gzip.compress(single_file, mtime=0))
+    node = source / "clients/node"
+    install = ["npm", "ci", "--include=dev", "--ignore-scripts", "--no-audit", "--no-fund"]
+    subprocess.run(install, cwd=node, check=True)
+    subprocess.run(["npm", "run", "--silent", "build"], cwd=node, check=True)
     with tempfile.TemporaryDirectory(prefix="raftq-record-") as folder:
-        built, packages = Path(folder, "built"), Path(folder, "packages")
+        packages = Path(folder)
         for marker in source.glob("clients/python/*/__init__.py"):
             shutil.copytree(marker.parent, packages / "python" / marker.parent.name)
-        subprocess.run([source / "scripts/check/build_nodejs.sh", built], check=True)
-        shutil.copytree(built / "dist", packages / "node_modules/raftq/dist")
+        shutil.copytree(node / "dist", packages / "node_modules/raftq/dist")
         for name in ("package.json", "README.md"):
-            shutil.copy(source / "clients/node" / name, packages / "node_modules/raftq")
+            shutil.copy(node / name, packages / "node_modules/raftq")
         pack(packages, out / "packages.tar.gz")
 
 
-def write_api(source: Path, out: Path) -> None:
-    command = [sys.executable, ROOT / "scripts/check/api/check.py", "--source", source]
-    subprocess.run([*map(str, command), "--record", out], env=cargo_env(), check=True)
-
-
-def count_tests(language: str, commit: str, program: Path, out: Path) -> None:
-    """Runs a package's tests as run.py will. A failed run may have lost some, so it is an error."""
-    results = run_tests(language, commit, program)
-    if found := list(problems(results, len(results), [])):
-        raise Failure("\n".join([f"{len(results)} tests ran, with these problems:", *found]))
-    (out / "count").write_text(str(len(results)))
-
-
-def step(work: Path, name: str, write: Callable[[Path], None]) -> Path:
-    """Returns the directory that `write` has filled, now or in an earlier run."""
-    done, unfinished = work / name, work / "unfinished"
-    print(f"{name}: kept from an earlier run" if done.exists() else name, flush=True)
-    if not done.exists():
-        shutil.rmtree(unfinished, ignore_errors=True)
-        unfinished.mkdir(parents=True)
-        write(unfinished)
-        unfinished.rename(done)
-    return done
-
-
-def install(release: Release, parts: list[Path], tests: dict[str, int]) -> None:
+def install(release: Release, files: Path) -> None:
     """Writes the folder, and then the row. The task programs start as the previous release's."""
-    for part in parts:
-        shutil.copytree(part, release.folder, dirs_exist_ok=True)
-    counts = json.loads((release.folder / "counts.json").read_text()) | {"tests": tests}
-    (release.folder / "counts.json").write_text(json.dumps(counts, indent=2) + "\n")
     for name in ("tasks.py", "tasks.cjs", "package.json"):
         text = (NEWEST.folder / name).read_text()
-        (release.folder / name).write_text(text.replace(NEWEST.version, release.version, 1))
+        (files / name).write_text(text.replace(NEWEST.version, release.version, 1))
+    shutil.copytree(files, release.folder)
     with TABLE.open("a") as table:
         table.write(release.row())
 
 
-def record(revision: str, program: Path | None, test_counts: list[int] | None) -> Release:
+def record(revision: str, program: Path | None) -> Release:
     commit = resolve(revision)
     version = version_at(commit)
-    work = TARGET / f"record-{commit}"
-    source = step(work, "source", partial(extract, commit))
-    program = program or step(work, "binary", partial(build_program, source)) / "raftq"
-    release = Release(version, commit[:7], level_of(program, version))
-    parts = [
-        step(work, "directory", partial(write_directory, program)),
-        step(work, "packages", partial(write_packages, source)),
-        step(work, "api", partial(write_api, source)),
-    ]
-    tests = dict(zip(LANGUAGES, test_counts or ()))
-    for language in () if tests else LANGUAGES:
-        counted = step(work, f"{language}-tests", partial(count_tests, language, commit, program))
-        tests[language] = int((counted / "count").read_text())
-    install(release, parts, tests)
-    shutil.rmtree(work)
+    with tempfile.TemporaryDirectory(prefix="raftq-record-") as folder:
+        source, files = Path(folder, "source"), Path(folder, "files")
+        source.mkdir()
+        files.mkdir()
+        extract(commit, source)
+        program = program or build_program(source)
+        release = Release(version, commit[:7], level_of(program, version))
+        write_packages(source, files)
+        write_data(program, files)
+        install(release, files)
     return release
 
 
@@ -183,20 +152,13 @@ def main() -> int:
     add = parser.add_argument
     add("commit", help="the commit of the release, such as HEAD")
     add("--program", type=Path, metavar="FILE", help="its binary (default: build it)")
-    add(
-        "--test-counts",
-        type=int,
-        nargs=2,
-        metavar=("PYTHON", "NODEJS"),
-        help="each package's number of tests, plus 1 for its type check (default: run them)",
-    )
     args = parser.parse_args()
     end_on_signals()
     try:
-        release = record(args.commit, args.program and args.program.resolve(), args.test_counts)
-    except tuple(EXIT_CODES) as error:
+        release = record(args.commit, args.program and args.program.resolve())
+    except (Failure, OSError, ValueError, subprocess.SubprocessError) as error:
         print(f"cannot record {args.commit}: {error}", file=sys.stderr)
-        return next(code for kind, code in EXIT_CODES.items() if isinstance(error, kind))
+        return 2 if isinstance(error, ValueError) else 1
     print(f"Recorded {release.version} (level {release.level}) in {release.folder}.")
     print("Add its new features to tasks.py and tasks.cjs there, run .ci/run, and commit.")
     return 0

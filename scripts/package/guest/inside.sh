@@ -114,7 +114,7 @@ group_upgrade() {
     same "$(dpkg-query --show --showformat '${Status}' raftq)" "install ok installed"
     sha256sum /etc/raftq/* | diff configs -
     same "$(stat -c '%U:%G %a' /etc/raftq/raftq.toml)" "root:raftq 640"
-    # The old workers neither handle SIGHUP nor feed a watchdog, and must survive the new units.
+    # The old processes must survive the new units.
     systemctl reload "${SERVICES[@]}"
     sleep 35
     same "$(pids)" "$before"

@@ -5,13 +5,12 @@
 #   run.sh --program FILE --old FILE [--cache DIR] [GROUP...]
 #   run.sh --list
 #
-# --old is the program of 0.3.0. The guest's image is built once, in --cache (default:
+# --old is the program of the newest release. The guest's image is built once, in --cache (default:
 # target/package/guest). Needs root, x86-64, debootstrap, e2fsprogs, dpkg-dev and qemu-system-x86.
 # The guest has no network.
 set -euo pipefail
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 repo=${here%/scripts/package/guest}
-RELEASE=4c6ec0e
 BOOT_SECONDS_MAX=5400
 
 usage() { sed -n '2,10s/^# \?//p' "$here/run.sh"; }
@@ -43,8 +42,9 @@ clean_up() {
 trap clean_up EXIT
 
 mkdir -p "$work/trial/source/scripts/package" "$work/old"
-git -C "$repo" archive $RELEASE scripts docs '*.md' 'LICENSE-*' | tar -x -C "$work/old"
-package=$("$work/old/scripts/package/deb.sh" --program "$old" --version 0.3.0 --out "$work")
+read -r version commit _ < <(tail -n 1 "$repo/tests/released/releases.txt")
+git -C "$repo" archive "$commit" scripts docs '*.md' 'LICENSE-*' | tar -x -C "$work/old"
+package=$("$work/old/scripts/package/deb.sh" --program "$old" --version "$version" --out "$work")
 mv "$package" "$work/trial/old.deb"
 package=$("$here/../deb.sh" --program "$program" --out "$work")
 mv "$package" "$work/trial/new.deb"

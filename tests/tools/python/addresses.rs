@@ -76,13 +76,13 @@ fn python_worker_and_idle_client_find_moved_nodes() {
 fn the_released_python_client_keeps_its_connection_and_follows_a_hint_to_a_new_node() {
     let mut cluster = Cluster::start("addresses released", 1, &["--slots", "0"]);
     let seed = cluster.addr(1).to_owned();
-    let released = unpack_python_file("43d448b", cluster.dir());
+    let released = unpack_python_file("3a795ca", cluster.dir());
     let mut client = Python::start(released, &["-c", SUBMITTER, &seed]);
     let before = client.submit(1);
     let id = cluster.add_node();
     cluster.spawn_bare(id, &["--join", &seed]);
     until("a learner", || cluster.status()?["nodes"].get(1).map(drop));
-    assert!(client.submit(1) > before, "the frame that it does not know has cost its connection");
+    assert!(client.submit(1) > before, "the change of members has cost its connection");
     until("a transfer", || {
         cluster.raftq(&["cluster", "transfer", "--to", "2"]).status.success().then_some(())
     });

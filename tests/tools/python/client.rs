@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{self, Cluster};
-use crate::support::released::unpack_python_file;
 use crate::support::shell::{ok, shell};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -128,9 +127,6 @@ fn python_supports_streams_options_and_full_exceptions() {
         shell(&cluster, &format!("{python} {root}/scripts/raftq.py {job}")),
         ok("a\nc\n", "b\n")
     );
-    let file = unpack_python_file("43d448b", cluster.dir()).join("raftq.py");
-    let released = format!("{python} {} {job}", harness::quoted(file.to_str().unwrap()));
-    assert_eq!(shell(&cluster, &released), ok("a\nb\nc\n", ""));
 }
 
 fn python_client_follows_job_output() {

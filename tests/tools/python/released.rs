@@ -1,21 +1,17 @@
-//! The Python files and task packages of each release run against this node, and programs written
-//! for them run with today's Python code.
+//! The Python files and task packages of each release from 0.8.0 on run against this node, and
+//! programs written for them run with today's Python code.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::needs::{NODE_JS, PYTHON, Test, python, python_path, tests};
+use crate::needs::{NODE_JS, PYTHON, Test, python, tests};
 use crate::support::harness::{Cluster, scratch};
-use crate::support::released::{
-    Release, check_each, path, release_dir, releases, unpack_python_file,
-};
+use crate::support::released::{Release, check_each, release_dir, releases, unpack_python_file};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            released_python_clients_work_with_the_current_node,
-            python_program_of_43d448b_works_with_the_current_client,
             released_python_command_lines_work_with_the_current_node,
             released_python_packages_run_tasks,
             released_python_tasks_run_with_the_current_package,
@@ -42,27 +38,8 @@ fn exit_and_output(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), text(&output.stdout) + &text(&output.stderr))
 }
 
-/// Runs the program of 43d448b with the `raftq.py` in the directory that `module` returns.
-/// `module` receives a temporary directory.
-fn run_program(module: impl FnOnce(&Path) -> PathBuf) {
-    let mut python = interpreter();
-    let cluster = started("released program");
-    let program = python.arg(path("program.py")).arg(cluster.addrs());
-    let output = program.env("PYTHONPATH", module(cluster.dir())).output().unwrap();
-    assert!(output.status.success(), "{}", exit_and_output(&output).1);
-    assert_eq!(output.stdout, b"all is well\n");
-}
-
-fn released_python_clients_work_with_the_current_node() {
-    check_each(releases(), |release| run_program(|dir| unpack_python_file(release.commit, dir)));
-}
-
-fn python_program_of_43d448b_works_with_the_current_client() {
-    run_program(|_| python_path().into());
-}
-
 fn released_python_command_lines_work_with_the_current_node() {
-    check_each(releases(), |release| run_subcommands(release.commit));
+    check_each(releases().filter(Release::has_packages), |release| run_subcommands(release.commit));
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
