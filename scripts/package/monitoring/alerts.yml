@@ -169,11 +169,10 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full."
           description: Make room, but delete nothing in its data directory. Submits need a majority with room.
 
-      # Older nodes do not report the lifetime. For them the threshold is 21 days.
       - alert: RaftqCertificateExpires
         expr: >
           (raftq_certificate_expires_seconds > 0) - time()
-          < (raftq_certificate_lifetime_seconds / 5 or raftq_certificate_expires_seconds * 0 + 21 * 86400)
+          < raftq_certificate_lifetime_seconds / 5
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires soon or has expired."
@@ -212,7 +211,6 @@ groups:
 
       # At least three jobs of a task, and over 5% of them, have failed within 15 minutes or an hour.
       # The third branch applies the rule to a whole queue, for failures spread over many tasks.
-      # The last is for nodes that do not serve these counters: 0.4.0, and 0.5.0 without a token.
       - alert: RaftqJobsFail
         expr: >
           (sum by (job, queue, task) (increase(raftq_jobs_finished_total{status="failed"}[15m])) >= 3)
@@ -226,18 +224,12 @@ groups:
           (sum by (job, queue) (increase(raftq_jobs_finished_total{status="failed"}[1h])) >= 3)
           / sum by (job, queue) (increase(raftq_jobs_finished_total{status!="cancelled"}[1h]))
           > 0.05
-          or on (job)
-          min by (job) (
-            min_over_time((raftq_jobs{status="failed"} - raftq_jobs{status="failed"} offset 15m)[30m:1m])
-            unless on (job, instance) count_over_time(raftq_jobs_finished_total[1h])
-          ) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ if $labels.queue }}{{ $value | humanizePercentage }} of the
-            {{ with $labels.task }}{{ . }} {{ end }}jobs in the queue {{ $labels.queue }}
-            fail.{{ else }}Jobs of {{ $labels.job }} keep failing.{{ end }}
+            {{ $value | humanizePercentage }} of the
+            {{ with $labels.task }}{{ . }} {{ end }}jobs in the queue {{ $labels.queue }} fail.
           description: See raftq dead list.
 
       - alert: RaftqCronFails

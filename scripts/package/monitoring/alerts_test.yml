@@ -259,9 +259,6 @@ tests:
       - {series: 'raftq_certificate_lifetime_seconds{job="raftq-bad",instance="year"}', values: 31536000x1}
       - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="year"}', values: 6393600x1}
       - {series: 'raftq_certificate_lifetime_seconds{job="raftq-good",instance="year"}', values: 31536000x1}
-      # An older node, with 20 and 22 days left.
-      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="old"}', values: 1728000x1}
-      - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="old"}', values: 1900800x1}
       - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="expired"}', values: 1x1}
       - {series: 'raftq_certificate_lifetime_seconds{job="raftq-bad",instance="expired"}', values: 86400x1}
       - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="plain"}', values: 0x1}
@@ -269,7 +266,7 @@ tests:
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="RaftqCertificateExpires",alertstate="firing"})
         eval_time: 1m
-        exp_samples: [{labels: '{job="raftq-bad"}', value: 4}]
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 3}]
 
   - name: RaftqCertificateRejected
     interval: 1m
@@ -352,31 +349,6 @@ tests:
       - expr: count by (queue, task) (ALERTS{alertname="RaftqJobsFail",alertstate="firing"})
         eval_time: 35m
         exp_samples: [{labels: '{queue="busy",task="rare"}', value: 1}, {labels: '{queue="spread"}', value: 1}]
-
-  # The number of failed jobs counts only on nodes without the counters, and adds no second alert.
-  - name: RaftqJobsFail
-    interval: 1m
-    input_series:
-      - {series: 'raftq_jobs{job="raftq-old",instance="a",status="failed"}', values: 0x20 10+10x80}
-      - {series: 'raftq_jobs{job="raftq-old-burst",instance="a",status="failed"}', values: 0x60 100x40}
-      - {series: 'raftq_jobs{job="raftq-mixed",instance="a",status="failed"}', values: 0x20 10+10x80}
-      - {series: 'raftq_jobs{job="raftq-mixed",instance="b",status="failed"}', values: 0x20 10+10x80}
-      - {series: 'raftq_jobs_finished_total{job="raftq-mixed",instance="b",queue="pay",task="(hidden 1)",status="failed"}', values: 0x20 10+10x80}
-      - {series: 'raftq_jobs{job="raftq-good",instance="a",status="failed"}', values: 0x20 1+1x30 stale}
-      - {series: 'raftq_jobs_finished_total{job="raftq-good",instance="a",queue="pay",status="failed"}', values: 0x20 1+1x30 stale}
-      - {series: 'raftq_jobs_finished_total{job="raftq-good",instance="a",queue="pay",status="completed"}', values: 0+100x51 stale}
-    alert_rule_test:
-      - alertname: RaftqJobsFail
-        eval_time: 70m
-        exp_alerts:
-          - exp_labels: {job: raftq-old, severity: warning}
-            exp_annotations:
-              summary: Jobs of raftq-old keep failing.
-              description: See raftq dead list.
-          - exp_labels: {job: raftq-mixed, queue: pay, task: (hidden 1), severity: warning}
-            exp_annotations:
-              summary: 100% of the (hidden 1) jobs in the queue pay fail.
-              description: See raftq dead list.
 
   - name: RaftqCronFails
     interval: 1m
