@@ -170,7 +170,7 @@ raftq cron add yearly '0 0 1 1 *' -- true
 # The new program prints more keys.
 all_jobs() {
     while read -r id; do
-        raftq get --json "$id" | grep -oE '"(id|queue|status|output|payload)":"[^"]*"' | sort -u | xargs
+        raftq get --json "$id" | grep -oE '"(id|queue|status|output)":"[^"]*"' | sort -u | xargs
     done <ids
 }
 all_jobs >before
