@@ -52,17 +52,9 @@ fn blocks(page: &str) -> Vec<Block<'_>> {
 /// The limit for all of `docs/`, as `wc -w` counts, without code blocks and exempt pages.
 const WORDS_MAX: usize = 38_500;
 
-/// The first two pages are generated, the third must grow with every release, and the others are for
-/// contributors.
-const EXEMPT_PAGES: [&str; 7] = [
-    "cli.md",
-    "metrics.md",
-    "levels.md",
-    "contributing.md",
-    "design.md",
-    "decisions.md",
-    "raft-rules.md",
-];
+/// The first two pages are generated, and the others are for contributors.
+const EXEMPT_PAGES: [&str; 6] =
+    ["cli.md", "metrics.md", "contributing.md", "design.md", "decisions.md", "raft-rules.md"];
 
 #[test]
 fn manual_stays_within_its_word_limit() {
