@@ -53,7 +53,7 @@ EVENTS_TIMEOUT_S = 50.0
 FLUSH_S = 2.0
 # Quoting at most doubles a part.
 PART_BYTES = JOB_BYTES_MAX // 2 - 1024
-# No binding matches these properties, so a subscriber of 0.5.0 skips a part.
+# No binding matches these properties, so no consumer receives an announcement.
 UNROUTABLE = {"delivery_info": {"exchange": None, "routing_key": ""}}
 INCOMPLETE_MESSAGES_MAX = 256
 # Has the properties of a large reply that follows, since Celery waits for only a second.
@@ -211,7 +211,7 @@ def _fits(message: bytes) -> bool:
 
 
 def _fitted(envelope: Envelope, is_announced: bool) -> Iterator[bytes]:
-    """Yields messages that each fit a job. Every release can read kombu's compression."""
+    """Yields messages that each fit a job."""
     if len(envelope["body"]) < JOB_BYTES_MAX and _fits(message := encode(envelope)):
         yield message
         return
@@ -225,7 +225,7 @@ def _fitted(envelope: Envelope, is_announced: bool) -> Iterator[bytes]:
         yield message
         return
     text, starts = message.decode("latin-1"), range(0, len(message), PART_BYTES)
-    part = {"properties": UNROUTABLE, "part_of": envelope["properties"][NONCE]}
+    part = {"part_of": envelope["properties"][NONCE]}
     for at in starts:
         yield encode(
             {**part, "count": len(starts), "start": at, "body": text[at : at + PART_BYTES]}

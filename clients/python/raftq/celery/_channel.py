@@ -291,7 +291,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         bindings, others = self._router.route(cluster, exchange, key, is_task)
         if any(binding.type == "fanout" for binding in bindings):
             broadcast(BROADCASTS, message, False)
-        elif others and not bindings and not is_task:  # 0.5.0 dropped it, and did not raise.
+        elif others and not bindings and not is_task:  # A rejected copy only logs a warning.
             self._publish_copies(message, {binding.queue for binding in others}, is_brief=False)
         elif queues := {binding.queue for binding in bindings or others}:
             for queue in sorted(queues):

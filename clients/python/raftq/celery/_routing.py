@@ -25,8 +25,8 @@ TYPES = frozenset({"direct", "topic", "fanout"})
 # Stored bindings are jobs of this queue that never start. Those of one exchange and kind form a
 # batch, so that listing them does not scan other jobs.
 QUEUE = "celery.bindings"
-# Consumers of durable queues store the first kind. It is the only one that 0.5.0 reads, which
-# would let the others displace an implied binding, and never expire.
+# Consumers of durable queues store the first kind. Only that kind displaces an implied binding,
+# and only the second can expire.
 KINDS = CONSUMED, DECLARED = "exchange", "declared"
 BINDINGS_MAX = 10_000
 DECLARED_MAX = 1_000
@@ -89,7 +89,7 @@ class Router:
     def route(
         self, cluster: Cluster, exchange: str, key: str, is_task: bool = False
     ) -> tuple[set[Binding], set[Binding]]:
-        """Returns the bindings that match: those that 0.5.0 also uses, and the others."""
+        """Returns the bindings that match: the own, consumed or implied ones, and the declared."""
         matching = functools.partial(self._matching, cluster, is_task=is_task)
         found = self._own(exchange, key)
         found |= {it.binding for it in matching(CONSUMED, exchange, key, found)}

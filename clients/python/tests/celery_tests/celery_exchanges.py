@@ -3,21 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import importlib
-import importlib.util
 import itertools
 import socket
-import sys
-import tarfile
 import time
 import uuid
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import kombu
 
-RELEASED = Path(__file__).resolve().parents[4] / "tests/released/e30625d/packages.tar.gz"
 MESSAGES = [0, 1, 2]
 DEADLINE_S = 60.0
 # How long a consumer waits for messages that should not come.
@@ -53,42 +47,13 @@ class Case(NamedTuple):
     def on_raftq(self) -> list[int]:
         return [] if self.is_lost() else self.on_redis()
 
-    def allows(self, seen: list[int], is_old_consumer: bool = False) -> bool:
-        """A consumer of 0.5.0 may get earlier broadcasts, if its process was already listening."""
-        if is_old_consumer and not self.on_raftq():
-            return seen == sorted(set(seen))
+    def allows(self, seen: list[int]) -> bool:
         return seen == self.on_raftq()
-
-    def works_in_0_5_0(self) -> bool:
-        if self.type == "fanout" or not self.consumes_first:
-            return self.type == "fanout"
-        if self.type == "topic" and (self.no_ack or self.is_broadcast()):
-            return self.no_ack and self.is_broadcast()
-        return not (self.auto_delete or self.exclusive)
 
 
 _FLAG = (False, True)
 _VALUES: list[Any] = [("direct", "topic", "fanout"), *[_FLAG] * 4, (1, 2), _FLAG, _FLAG]
 CASES = [Case(*values) for values in itertools.product(*_VALUES)]
-
-
-def unpack_released(folder: Path) -> Path:
-    """Returns the directory that has the Python package of 0.5.0."""
-    with tarfile.open(RELEASED) as archive:
-        vars(archive)["extraction_filter"] = getattr(tarfile, "data_filter", None)
-        archive.extractall(folder)
-    return folder / "python"
-
-
-def import_released(path: Path) -> str:
-    """Imports the package under another name. Returns the name of its transport."""
-    if "raftq_released" not in sys.modules:
-        spec = importlib.util.spec_from_file_location("raftq_released", path / "raftq/__init__.py")
-        assert spec and spec.loader
-        sys.modules[spec.name] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[spec.name])
-        importlib.import_module("raftq_released.celery")
-    return "raftq_released.celery:Transport"
 
 
 def listen(connection: Any, queue: Any, no_ack: bool) -> list[Any]:

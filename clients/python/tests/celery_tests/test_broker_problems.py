@@ -3,10 +3,8 @@
 import datetime
 import os
 import signal
-import tarfile
 import time
 import unittest
-from pathlib import Path
 from unittest import mock
 
 import celery
@@ -302,16 +300,6 @@ class Problems(unittest.TestCase):
             app.control.revoke(kept)
             self.assertEqual(pending(), [])
             scans.clear()
-
-    def test_worker_of_0_4_0_runs_no_revoked_task(self):
-        shop = self.start()
-        released = Path(__file__).parents[4] / "tests/released/87a25dc/packages.tar.gz"
-        with tarfile.open(released) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
-            archive.extractall(shop.folder)
-        shop.app.control.revoke([shop.send(task, task).id for task in ("buffered", "note")])
-        shop.worker("-P", "solo", PYTHONPATH=str(shop.folder / "python"))
-        self.assertEqual((value(shop.send("total", [1])), shop.all_runs()), (1, []))
 
     def test_revoke_spares_a_task_that_starts_while_it_reads_the_jobs(self):
         shop, get = self.start(), Client.get

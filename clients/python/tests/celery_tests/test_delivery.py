@@ -1,4 +1,4 @@
-"""Messages arrive once, as on Redis, also between this release and 0.5.0."""
+"""Messages arrive once, as on Redis."""
 
 import os
 import random
@@ -15,7 +15,7 @@ import kombu
 from celery.exceptions import Reject
 from celery.utils.collections import LimitedSet
 from celery.worker.state import Persistent
-from celery_exchanges import CASES, drain, import_released, listen, run, unpack_released
+from celery_exchanges import CASES, drain, listen, run
 from celery_support import DEADLINE_S, Shop, own_lines, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
@@ -48,32 +48,29 @@ class Case(unittest.TestCase):
     def setUpClass(cls):
         cls.shop = Shop()
         cls.addClassCleanup(cls.shop.close)
-        cls.released = unpack_released(cls.shop.folder)
-        cls.old = import_released(cls.released)
         patient = mock.patch.object(_cluster, "BRIEF_TIMEOUT_S", DEADLINE_S, create=True)
         cls.addClassCleanup(patient.stop)
         patient.start()
 
-    def connect(self, transport=TRANSPORT, token=""):
+    def connect(self, token=""):
         url = f"raftq://:{token}@{self.shop.addr(1)}"
-        connection = kombu.Connection(url, transport=transport, connect_timeout=DEADLINE_S)
+        connection = kombu.Connection(url, transport=TRANSPORT, connect_timeout=DEADLINE_S)
         self.addCleanup(connection.release)
         return connection
 
 
 class Exchanges(Case):
     def test_sample_gives_the_messages_of_redis_or_a_warning(self):
-        new, old = self.connect, partial(self.connect, self.old)
         sample = random.Random(SEED).sample([it for it in CASES if it.type != "fanout"], SAMPLE)
         sample += random.Random(SEED).sample([it for it in CASES if it.type == "fanout"], 3)
-        trials = [(case, new, new) for case in sample]
-        for pair in ((old, new), (new, old)):
-            trials += [(case, *pair) for case in sample if case.works_in_0_5_0()]
+
+        def deliver(case):
+            return run(case, self.connect, self.connect, len(case.on_raftq()))
 
         with self.assertLogs("raftq", "WARNING") as logs, ThreadPoolExecutor(12) as pool:
-            results = list(pool.map(lambda it: run(*it, len(it[0].on_raftq())), trials))
-        for (case, _, consumer), (queue, seen) in zip(trials, results):
-            self.assertTrue(case.allows(seen, consumer is old), (case, seen))
+            results = list(pool.map(deliver, sample))
+        for case, (queue, seen) in zip(sample, results):
+            self.assertTrue(case.allows(seen), (case, seen))
             self.assertTrue(not case.is_lost() or queue in str(logs.output), case)
 
     def test_each_queue_of_an_exchange_gets_each_message_once(self):
@@ -129,7 +126,7 @@ class Exchanges(Case):
         self.assertEqual((drain(reading, bodies, 2), len(released)), ([1, 2], 1))
 
     def test_implied_binding_is_not_displaced(self):
-        for transport, is_temporary in ((self.old, True), (TRANSPORT, True), (TRANSPORT, False)):
+        for is_temporary in (True, False):
             name, reading = unique("implied"), self.connect()
             exchange = kombu.Exchange(name)
             bodies = listen(reading, kombu.Queue(name, exchange, name), False)
@@ -137,7 +134,7 @@ class Exchanges(Case):
             listen(reading, other, False)
             publish(self.connect(), None, name, "first")
             drain(reading, bodies, 1)
-            publish(self.connect(transport), exchange, name, "second")
+            publish(self.connect(), exchange, name, "second")
             self.assertEqual(drain(reading, bodies, 2), ["first", "second"])
 
     def test_temporary_binding_expires_unless_it_is_consumed(self):
@@ -191,9 +188,8 @@ class Exchanges(Case):
             with mock.patch.dict(os.environ, RAFTQ_TOKEN=token), self.assertLogs("raftq") as logs:
                 bodies = listen(reading := self.connect(token=token), queue, True)
                 until(lambda: drain(reading, [], 0) or "only transient" in str(logs.output), "log")
-                for transport in (self.old, TRANSPORT):
-                    publish(self.connect(transport, token), exchange, "a", 1, delivery_mode=1)
-                self.assertEqual(drain(reading, bodies, 2), [1, 1])
+                publish(self.connect(token=token), exchange, "a", 1, delivery_mode=1)
+                self.assertEqual(drain(reading, bodies, 1), [1])
         token = shop.cli("token", "add", unique("token"), "--queue", "own*").strip()
         for name in ("own", "own-too"):  # The second queue has an implied binding.
             exchange, writing = kombu.Exchange(name), self.connect(token=token)
@@ -210,7 +206,6 @@ class Exchanges(Case):
             for writing, body in ((narrow, 1), (self.connect(), "x" * (1 << 20))):
                 queue = kombu.Queue(unique("q"), exchange, "k", auto_delete=is_temporary)
                 queue(self.connect()).declare()
-                publish(self.connect(self.old, token), exchange, "k", body)
                 with self.assertLogs("raftq", "WARNING") as logs:
                     publish(writing, exchange, "k", body)
                 self.assertIn(f"queue {queue.name} misses", str(logs.output))
@@ -220,12 +215,11 @@ class Exchanges(Case):
     def test_persistent_event_without_a_token_for_events_logs_a_warning(self):
         token = self.shop.cli("token", "add", unique("token"), "--queue", "celery").strip()
         exchange = kombu.Exchange("celeryev", "topic")
-        publish(self.connect(self.old, token), exchange, "a", 1, delivery_mode=2)
         with self.assertLogs("raftq", "WARNING"):
             publish(self.connect(token=token), exchange, "a", 1, delivery_mode=2)
 
     def test_copy_does_not_lower_the_size_limit_of_a_transient_message(self):
-        exchange, reading = kombu.Exchange(unique("x"), "topic"), self.connect(self.old)
+        exchange, reading = kombu.Exchange(unique("x"), "topic"), self.connect()
         send = partial(publish, self.connect(), exchange, "a", delivery_mode=1)
         with mock.patch.object(_broadcasts.Broadcaster, "_submit") as submit:
             send("")
@@ -370,7 +364,7 @@ class Renewals(Case):
 
 
 class Degraded(Case):
-    """What needed no request in 0.5.0 neither raises nor waits for long."""
+    """A request that a message or consumer can do without neither raises nor waits for long."""
 
     def setUp(self):
         self.shop = Shop()
@@ -386,7 +380,7 @@ class Degraded(Case):
         shop, exchange = self.shop, kombu.Exchange("orders")
         durable = kombu.Queue("durable", exchange, "a")
         temporary, polled = (kombu.Queue(it, exchange, it, auto_delete=True) for it in "bc")
-        with self.connect(self.old) as earlier:
+        with self.connect() as earlier:
             listen(earlier, durable, False)
         for queue in (durable, temporary, polled):
             publish(self.connect(), None, queue.name, queue.name)
@@ -438,9 +432,9 @@ class Degraded(Case):
         until(lambda: bodies, "the broadcast")
 
     def test_failed_copy_spares_the_other_routes(self):
-        exchange, reading = kombu.Exchange("orders", "topic"), self.connect(self.old)
+        exchange, reading = kombu.Exchange("orders", "topic"), self.connect()
         live = listen(reading, kombu.Queue("live", exchange, "#", auto_delete=True), True)
-        with self.connect(self.old) as earlier:
+        with self.connect() as earlier:
             for name in ("full", "other"):
                 listen(earlier, kombu.Queue(name, exchange, "#"), False)
         call = Client.call
@@ -471,7 +465,7 @@ class Publishing(Case):
                 self.assertEqual(len(self.shop.client.list(meta={"celery_id": name})), jobs)
 
     def test_broadcast_that_kombu_repeats_arrives_once(self):
-        exchange, reading = kombu.Exchange(unique("x"), "fanout"), self.connect(self.old)
+        exchange, reading = kombu.Exchange(unique("x"), "fanout"), self.connect()
         bodies = listen(reading, kombu.Queue(unique("q"), exchange, auto_delete=True), True)
         for _ in range(2):
             with lose_responses(1):
@@ -533,18 +527,16 @@ class Publishing(Case):
             publish(self.connect(), None, "celery", **sent)
         self.assertEqual(len(self.shop.client.list(meta={"celery_id": result.id})), 3)
 
-    def test_commands_have_no_size_limit_and_0_5_0_reads_compressed_ones(self):
-        app = self.shop.new_app(control_exchange=unique("control"))
-        readers = self.connect(), self.connect(self.old)
-        new, old = (listen(it, app.control.mailbox.get_queue(unique("q")), True) for it in readers)
+    def test_commands_have_no_size_limit(self):
+        app, reading = self.shop.new_app(control_exchange=unique("control")), self.connect()
+        bodies = listen(reading, app.control.mailbox.get_queue(unique("q")), True)
         texts = ['é"\\' * 500_000, os.urandom(1 << 20).hex(), "small"]
         for text in texts:
             app.control.broadcast("anything", {"text": text})
-        for reader, bodies, expected in zip(readers, (new, old), (texts, texts[::2])):
-            seen = [it["arguments"]["text"] for it in drain(reader, bodies, len(expected))]
-            self.assertTrue(seen == expected, [len(it) for it in seen])
+        seen = [it["arguments"]["text"] for it in drain(reading, bodies, len(texts))]
+        self.assertTrue(seen == texts, [len(it) for it in seen])
         with self.assertRaises(MessageTooLarge):
-            publish(readers[0], kombu.Exchange("users", "fanout"), "", "x" * (1 << 20))
+            publish(reading, kombu.Exchange("users", "fanout"), "", "x" * (1 << 20))
 
     def test_caller_waits_beyond_its_timeout_for_a_large_reply(self):
         mailbox, reading = self.shop.app.control.mailbox, self.connect()
@@ -577,17 +569,16 @@ class Workers(Case):
         super().setUpClass()
         flags = "-P", "solo", "--prefetch-multiplier", "1"
         with ThreadPoolExecutor() as pool:
-            path = str(cls.released)
-            old = pool.submit(cls.shop.worker, *flags, "-Q", "old", PYTHONPATH=path)
+            other = pool.submit(cls.shop.worker, *flags, "-Q", "other")
             cls.worker = cls.shop.worker(*flags, "-Q", "celery", settings={"task_protocol": 1})
-            cls.old_worker = old.result()
+            cls.other_worker = other.result()
 
     def test_requeued_task_slows_down(self):
         delays = list(map(_requests._requeue_delay_ms, range(_core.RETRY_AFTERS_MAX)))
         self.assertEqual((delays[:7], delays), ([0, 0, 0, 0, 0, 5, 20], sorted(delays)))
         self.assertEqual((delays[-1], round(sum(delays) / 3_600_000)), (60_000, 15))
         shop, name, start = self.shop, unique("requeue"), time.monotonic()
-        result = shop.new_app(broker_transport=self.old).tasks["requeue_until_open"].delay(name)
+        result = shop.send("requeue_until_open", name)
         until(lambda: shop.runs(name) > 13, "the first tries")
         self.assertGreater(time.monotonic() - start, sum(delays[:13]) / 1000)
         shop.open(name)
@@ -618,18 +609,15 @@ class Workers(Case):
         self.assertEqual(shop.runs(queue), 3)
 
     def test_delays_of_protocol_1_wait_in_the_cluster(self):
-        shop = self.shop
-        for transport in (TRANSPORT, self.old):
-            app = shop.new_app(task_protocol=1, broker_transport=transport)
-            result = app.tasks["count_down"].delay(1, countdown=3600)
-            until(lambda result=result: shop.job(result)["attempt"] == 2, "the retry is scheduled")
-            self.assertGreater(shop.job(result)["held_ms"] / 1000, time.time() + 1800)
-            self.assertEqual(value(shop.send("total", [1])), 1)
-            shop.cli("run-now", result.id)
-            self.assertEqual(value(result), 1)
-        app = shop.new_app(task_protocol=1)
+        shop, app = self.shop, self.shop.new_app(task_protocol=1)
+        result = app.tasks["count_down"].delay(1, countdown=3600)
+        until(lambda: shop.job(result)["attempt"] == 2, "the retry is scheduled")
+        self.assertGreater(shop.job(result)["held_ms"] / 1000, time.time() + 1800)
+        self.assertEqual(value(shop.send("total", [1])), 1)
+        shop.cli("run-now", result.id)
+        self.assertEqual(value(result), 1)
         self.assertEqual(
-            value(app.tasks["total"].apply_async([[2]], countdown=0.1, queue="old")), 2
+            value(app.tasks["total"].apply_async([[2]], countdown=0.1, queue="other")), 2
         )
 
     def test_worker_with_many_revoked_ids_starts_and_teaches_them(self):
@@ -641,4 +629,4 @@ class Workers(Case):
         inspect = shop.app.control.inspect([self.worker.hostname], timeout=DEADLINE_S)
         until(lambda: set(inspect.revoked()[self.worker.hostname]) == set(ids), "the ids arrive")
         starting.kill()
-        self.assertTrue(shop.app.control.ping([self.old_worker.hostname], timeout=DEADLINE_S))
+        self.assertTrue(shop.app.control.ping([self.other_worker.hostname], timeout=DEADLINE_S))
