@@ -66,10 +66,6 @@ class ChildFailed(_core.Final):
         return f"child {self.job_id} {ended}: {self.error}"
 
 
-class WorkerStopping(BaseException):
-    """Never raised. Programs written for 0.4.0 may import it."""
-
-
 class JobFailed(Exception):
     """A job finished without a result. `logs` has the log and traceback of its last attempt.
 

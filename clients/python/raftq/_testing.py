@@ -208,7 +208,6 @@ class MemoryQueue:
             _stored_meta=request["meta"],
             _can_postpone=job.postponements < RETRY_AFTERS_MAX and not at_most_once,
             _retries=request.get("retries", 0),
-            _counts_delays=True,
             _at_most_once=at_most_once,
             _store=store,
             _kill_after=request.get("kill_after_ms", KILL_AFTER_MS) / 1000,

@@ -232,23 +232,13 @@ class InCluster(Everywhere, Case):
         self.reach(job, "away")
         self.assertEqual(child.status, "pending")
 
-    def test_older_node_gets_no_child(self):
-        request, client = raftq.Connection.request, tasks.app.client
-
-        def as_older(connection, *args):
-            with mock.patch.dict(connection.welcome, level_max=12):
-                return request(connection, *args)
-
+    def test_rejected_child_opens_no_wait_and_seals_the_attempt(self):
         store = mock.Mock(is_new=True)
         job = raftq.Context(raftq.new_job_id().hex(), "task", "tasks", _store=store)
-        parent = tasks.WAITING[0].submit(self.new_path(), 1, "1d", "2d")
-        parent.cancel_workflow()
-        with mock.patch.object(raftq.Connection, "request", as_older):
-            with self.assertRaisesRegex(raftq.Refused, "call 'a'.* needs level 13"):
+        refusal = raftq.Refused("no", raftq.FAILED_PRECONDITION, "FAILED_PRECONDITION")
+        with mock.patch.object(raftq.Client, "submit_batch", side_effect=refusal):
+            with self.assertRaisesRegex(raftq.Refused, "call 'a'.*no"):
                 job.call("a", tasks.square.prepare(1), timeout=1)
-            with self.assertRaisesRegex(raftq.Refused, "needs level 13"):
-                client.submit(payload=b"", setup={"parent": bytes(16)})
-            self.assertGreater(parent.retry_workflow(restart=True), 0)
         store.wait.assert_not_called()
         self.assertRaises(raftq.Suspended, job.step, "b", self.fail)
 

@@ -2,12 +2,11 @@
 
 import os
 import sys
-import tarfile
 import types
 import unittest
 
 import raftq
-from support import DEADLINE_S, TESTS, Cluster, require, until
+from support import DEADLINE_S, Cluster, require, until
 
 require("pydantic")
 
@@ -160,11 +159,10 @@ class Versions(Case):
         lines = [line for line in SOURCE.splitlines() if not line.endswith(other)]
         return self.install(name, "\n".join(lines))
 
-    def released_package(self):
-        with tarfile.open(TESTS.parents[2] / "tests/released/8e84b4f/packages.tar.gz") as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
-            archive.extractall(self.cluster.folder)
-        return {"PYTHONPATH": str(self.cluster.folder / "python")}
+    def store_as_0_2_0(self, task, payload, job_id=None):
+        """Stores a job as that release did, and returns its id."""
+        options = {"meta": {"task": task}, "keep_output": 1 << 20}
+        return self.client.submit(None, payload, "tasks", job_id, **options).hex()
 
     def test_a_new_value_waits_for_a_new_worker(self):
         new, _ = self.version("new"), self.version("old")
@@ -208,23 +206,23 @@ class Versions(Case):
         self.start("new")
         self.assertEqual([self.result(job) for job in jobs], list(jobs.values()))
 
-    def test_jobs_of_the_released_package_run_in_a_changed_task(self):
-        new, _ = self.version("new"), self.version("old")
-        program = (
-            "from tasks import *\n"
-            "print(moved.submit(1, force=True).id, aliased.submit(Aliased(dry_run=True)).id)"
-        )
-        folder, env = self.cluster.folder / "old", self.released_package()
-        ids = self.cluster.run(sys.executable, "-c", program, cwd=folder, **env).split()
+    def test_jobs_of_0_2_0_run_in_a_changed_task(self):
+        new = self.version("new")
+        ids = [
+            self.store_as_0_2_0("moved", b'{"gone":1,"kwargs":{"force":true}}'),
+            self.store_as_0_2_0("aliased", b'{"value":{"dryRun":true}}'),
+        ]
         self.start("new")
         results = [new["app"].job(job_id).result(DEADLINE_S) for job_id in ids]
         self.assertEqual(results, [[True, {"gone": 1}], True])
 
-    def test_a_submit_and_an_apply_of_the_released_package_can_be_repeated(self):
-        new, env = self.version("new"), self.released_package()
+    def test_a_submit_and_an_apply_of_0_2_0_can_be_repeated(self):
+        new = self.version("new")
+        payload = b'{"square":{"side":3},"refund":{"order":1,"colour":null,"cents":0}}'
+        self.store_as_0_2_0("measure", payload, bytes.fromhex("2" * 32))
+        options = {"source": "python.tasks", "meta": {"task": "nightly"}, "keep_output": 1 << 20}
+        self.client.add_cron("nightly", "@daily", payload=b"{}", queue="tasks", **options)
         submit = "measure.options(job_id='2' * 32).submit(Square(3), Refund(order=1))"
-        program = f"from tasks import *; app.apply(); {submit}"
-        self.cluster.run(sys.executable, "-c", program, cwd=self.cluster.folder / "new", **env)
         self.assertEqual((eval(submit, new).id, new["app"].apply()), ("2" * 32, []))
 
     def test_the_applications_metadata_takes_precedence(self):
@@ -233,14 +231,6 @@ class Versions(Case):
         for meta in full, {"baggage": "x" * 2030}, {"task_origin": "api"}:
             job = new["measure"].options(meta=meta).submit(new["Square"](1), new["Refund"](order=1))
             self.assertEqual(job.info().meta, {**meta, "task": "measure"})
-
-    def test_a_released_worker_gets_aliases_right_and_postpones_failure_handlers(self):
-        new = self.version("new")
-        self.start("new", **self.released_package())
-        aliased = new["aliased"].prepare(new["Aliased"](dry_run=True))
-        handler = new["shortened"].options(job_id="1" * 32).prepare(1)
-        self.assertIs(aliased.on_failure(handler).submit().result(DEADLINE_S), True)
-        self.assert_waits(new["app"].job("1" * 32), "waiting for another version")
 
 
 class Applications(Case):

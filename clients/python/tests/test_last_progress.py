@@ -1,4 +1,4 @@
-"""An attempt's report carries its last progress, if the cluster accepts that."""
+"""An attempt's report carries its last progress."""
 
 import os
 import threading
@@ -22,7 +22,6 @@ class LastProgress(unittest.TestCase):
         self.addCleanup(self.app.client.close)
         self.sent, self.has_sent, self.gate = [], threading.Event(), threading.Event()
         self.addCleanup(self.gate.set)
-        self.is_offered = self.is_accepted = True
         # A report waits this long for a held request, and `sample_tasks` raises the value.
         brief = mock.patch("raftq._running._progress.TIMEOUT_S", 0.01)
         brief.start()
@@ -35,13 +34,7 @@ class LastProgress(unittest.TestCase):
             self.has_sent.set()
             self.gate.wait()
             return send(client, kind, body, DEADLINE_S)
-        if not self.is_accepted and any("progress" in it for it in body.get("updates", ())):
-            raise raftq.Refused("needs level 12", raftq.FAILED_PRECONDITION, "FAILED_PRECONDITION")
-        response = send(client, kind, body, *args, **kwargs)
-        if kind == raftq.RESERVE and not self.is_offered:
-            for job in response["jobs"]:
-                del job["extended_reports"]
-        return response
+        return send(client, kind, body, *args, **kwargs)
 
     def finish(self, last=None, error=None):
         @self.app.task(name="reports", lease="5m", retries=1)
@@ -89,17 +82,6 @@ class LastProgress(unittest.TestCase):
         with self.assertLogs("raftq"):
             info = self.finish(error=raftq.Final("no"))
         self.assertEqual((info.status, info.progress), ("failed", (1, None)))
-
-    def test_rejected_field_leaves_the_outcome_unchanged(self):
-        self.is_accepted = False
-        with self.assertLogs("raftq"):
-            info = self.finish((100,), raftq.Final("no"))
-        self.assertEqual((info.status, info.attempt, info.error), ("failed", 1, "no"))
-
-    def test_older_cluster_gets_a_request(self):
-        self.is_offered = False
-        self.gate.set()
-        self.assertEqual((self.finish((100,)).progress, self.sent), ((100, None), [1, 100]))
 
     def test_after_run_hook_can_read_the_last_value(self):
         seen = []

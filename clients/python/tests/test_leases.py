@@ -3,7 +3,6 @@
 import os
 import signal
 import sys
-import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -183,84 +182,6 @@ class Leases(Case):
                 self.assertEqual(job.cancelled(), is_cancelled)
 
 
-class Upgrades(Case):
-    """The worker runs in this process, so that the tests can alter its registrations."""
-
-    def setUp(self):
-        super().setUp()
-        self.registrations = []
-        self.starts = []
-        self.finish = threading.Event()
-        self.worker = raftq.Worker(self.cluster.addrs, name="worker")
-        self.worker.task("upgrade")(self.handle)
-
-    def handle(self, job):
-        self.starts.append(job)
-        until(lambda: self.finish.is_set() or job.cancelled(), "the end of the job")
-
-    def start_below_level_8(self, repeat):
-        """Starts a job. `repeat(send)` handles each repeat of the worker's first registration."""
-        call = raftq.Client.call
-
-        def intercept(client, kind, body, *args):
-            if kind != raftq.REGISTER_WORKER:
-                return call(client, kind, body, *args)
-            self.registrations.append((time.monotonic(), body))
-            if not self.starts:  # A cluster below level 8 ignores the secret.
-                body = {key: value for key, value in body.items() if key != "process"}
-            elif body["incarnation"] == self.registrations[0][1]["incarnation"]:
-                return repeat(lambda: call(client, kind, body, *args))
-            return call(client, kind, body, *args)
-
-        self.cluster.enter_context(mock.patch.object(raftq.Client, "call", intercept))
-        pool = self.cluster.enter_context(ThreadPoolExecutor(1))
-        self.addCleanup(pool.submit(self.worker.run).result)
-        self.addCleanup(self.worker.stop)
-        self.addCleanup(self.finish.set)
-        self.submitted = time.monotonic()
-        self.job_id = self.client.submit(payload=b"", queue="upgrade", lease="2m")
-        until(lambda: self.starts, "the job to start")
-
-    def assert_completes_once(self):
-        self.finish.set()
-        until(lambda: self.client.get(self.job_id)["status"] == "completed", "the result")
-        self.assertEqual(len(self.starts), 1)
-
-    def assert_survives_an_outage(self):
-        until(lambda: self.starts[0]._lease_ms == 120_000, "the lease")
-        (_, first), (_, repeat) = self.registrations
-        self.assertEqual(repeat, first)
-        self.kill_node()
-        until(lambda: len(self.registrations) > 2, "a new incarnation")
-        self.cluster.start_node(1)
-        until(lambda: self.worker._is_registered, "the adoption")
-        self.assertEqual(self.client.get(self.job_id)["fence"], self.starts[0].fence)
-        self.assert_completes_once()
-
-    def test_a_running_job_gets_its_lease_after_the_level_rises(self):
-        self.start_below_level_8(lambda send: send())
-        self.assert_survives_an_outage()
-
-    def test_a_lease_counts_though_the_response_to_the_repeat_is_lost(self):
-        def lose_response(send):
-            send()
-            raise raftq.OutcomeUnknown("no response")
-
-        self.start_below_level_8(lose_response)
-        self.assert_survives_an_outage()
-
-    def test_a_rejected_repeat_stops_nothing_and_is_retried_later(self):
-        def reject(send):
-            raise raftq.Refused("obsolete", raftq.FAILED_PRECONDITION, "FAILED_PRECONDITION")
-
-        self.cluster.enter_context(mock.patch.object(raftq, "ASK_SECONDS", 3.0))
-        self.start_below_level_8(reject)
-        until(lambda: len(self.registrations) > 2, "two repeats")
-        self.assertGreaterEqual(self.registrations[1][0] - self.submitted, 2)
-        self.assertGreaterEqual(self.registrations[2][0] - self.submitted, 5)
-        self.assert_completes_once()
-
-
 class Interruptions(Case):
     def test_a_cancelled_task_keeps_its_log(self):
         self.start_worker()
@@ -327,13 +248,15 @@ class Interruptions(Case):
         worker = raftq.Worker(self.cluster.addrs)
         worker.task("counted")(handle)
         with raftq.Client(self.cluster.addrs) as client, ThreadPoolExecutor(1) as pool:
-            job = client.submit(payload=b"", queue="counted", retries=1)
+            jobs = [client.submit(payload=b"", queue="counted", retries=n) for n in (0, 1)]
             pool.submit(worker.run)
             try:
-                ended = client.wait([job], 60)[job]
+                ended = client.wait(jobs, 60).values()
             finally:
                 worker.stop()
-        self.assertEqual((ended["status"], ended["attempt"]), ("failed", 3))
+        self.assertEqual(
+            [(job["status"], job["attempt"]) for job in ended], [("failed", 2), ("failed", 3)]
+        )
 
     def test_a_task_that_ends_its_worker_fails_alone(self):
         jobs = [tasks.healthy.submit() for _ in range(4)]
@@ -386,22 +309,3 @@ class Options(Case):
         ]:
             with self.subTest(options), self.assertRaisesRegex(ValueError, message):
                 self.client.submit(payload=b"", **options)
-
-    def test_an_older_node_is_never_sent_the_options(self):
-        connect = raftq.Connection.__init__
-
-        def connect_to_level_7(connection, *args, **kwargs):
-            connect(connection, *args, **kwargs)
-            connection.welcome["level_max"] = 7
-
-        self.cluster.enter_context(
-            mock.patch.object(raftq.Connection, "__init__", connect_to_level_7)
-        )
-        for options in ({"lease": "auto", "group": "a"}, {"at_most_once": True}):
-            with self.assertRaisesRegex(raftq.Refused, "needs level 8"):
-                self.client.submit(payload=b"", **options)
-            with self.assertRaisesRegex(raftq.Refused, "needs level 8"):
-                self.client.submit_batch([{"payload": b"", **options}], atomic=True)
-            with self.assertRaisesRegex(raftq.Refused, "needs level 8"):
-                self.client.add_cron("a", "@daily", payload=b"", **options)
-        self.client.submit(payload=b"", lease=None, at_most_once=False, kill_after=1)

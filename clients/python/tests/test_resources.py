@@ -25,10 +25,10 @@ class Options(unittest.TestCase):
             self.assertEqual(raftq._checked_need("need", {"cpu": "500m"}), {"cpu": 500 << 20})
         self.assertIn("m stands for MiB", logs.output[0])
 
-    def test_only_other_sizes_than_the_default_need_level_8(self):
+    def test_only_other_sizes_than_the_default_are_sent(self):
         self.assertEqual(raftq.checked_options({"slots": 1, "need": {}}), {})
         for options in {"slots": 4096}, {"need": {"a" * 32: 2**53 - 1, "mem": 1 << 20}}:
-            self.assertEqual(raftq.level_of({"options": raftq.checked_options(options)}), 8)
+            self.assertEqual(raftq.checked_options(options), {"setup": options})
 
     def test_invalid_options_are_rejected(self):
         amounts = [0, 2**53, True, 1.5, "0.5", "", "GiB", "1e3", "-1", ["0"]]
@@ -84,11 +84,6 @@ class Mocked(unittest.TestCase):
         with mock.patch.object(raftq, "WARNING_SECONDS", 0):
             client.submit(payload=b"", queue="frozen", slots=2)
         until(lambda: len(checks) == 257, "the check after a minute")
-
-    def test_only_a_worker_with_resources_registers_again_while_idle(self):
-        for resources in (None, {"gpu": 1}):
-            worker = raftq.Worker("127.0.0.1:1", resources=resources)
-            self.assertEqual(worker._should_ask_for_leases(raftq.clock()), bool(resources))
 
 
 class Workers(unittest.TestCase):

@@ -5,8 +5,6 @@ import os
 import pickle
 import runpy
 import sys
-import tarfile
-import tempfile
 import unittest
 from pathlib import Path
 from unittest import mock
@@ -16,13 +14,6 @@ import raftq
 from support import TESTS, Cluster, until
 
 ROOT = TESTS.parents[2]
-
-LIST_NAMES = """
-import pkgutil, raftq
-print(*(f"raftq:{name}" for name in dir(raftq) if not name.startswith("_")))
-print(*(f"raftq._core:{name}" for name in dir(raftq._core) if not name.startswith("_")))
-print(*(f"raftq.{module.name}" for module in pkgutil.iter_modules(raftq.__path__)))
-"""
 
 # What `from raftq import *` has always brought along. A further name could hide one of the program.
 FOREIGN_NAMES = """
@@ -64,15 +55,8 @@ class SingleFile(unittest.TestCase):
         self.assertEqual(raftq.error_text(raftq.Final("no")), "raftq._core.Final: no")
         self.assertIs(pickle.loads(b"craftq._core\nRefused\n."), raftq.Refused)
 
-    def test_released_names_selftest_and_heartbeat_process(self):
-        with Cluster(os.environ["RAFTQ"]) as cluster, tempfile.TemporaryDirectory() as folder:
-            with tarfile.open(ROOT / "tests/released/8e84b4f/packages.tar.gz") as archive:
-                archive.extraction_filter = getattr(tarfile, "data_filter", None)
-                archive.extractall(folder)
-            names = cluster.run(sys.executable, "-c", LIST_NAMES, PYTHONPATH=f"{folder}/python")
-            resolve = "import pkgutil, sys; [pkgutil.resolve_name(name) for name in sys.argv[1:]]"
-            cluster.run(sys.executable, "-c", resolve, *names.split())
-
+    def test_selftest_and_heartbeat_process(self):
+        with Cluster(os.environ["RAFTQ"]) as cluster:
             of_file = cluster.run(sys.executable, str(generate.TARGET), "selftest", cwd=ROOT)
             of_package = cluster.run(sys.executable, "-m", "raftq", "selftest", cwd=ROOT)
             self.assertEqual(of_package, of_file)

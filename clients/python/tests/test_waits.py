@@ -166,11 +166,6 @@ class InMemory(Everywhere, Case):
         job.send("message", 1)
         self.assertRaisesRegex(raftq.Refused, "1000 unread", job.send, "message", 2, key="2")
 
-    def test_double_of_send_needs_no_key(self):
-        job = tasks.CONVERSING[2].submit(self.new_path())
-        with mock.patch.object(self.jobs, "send", lambda _id, _name, _value: {"status": "failed"}):
-            self.assertEqual(job.send("message"), "failed")
-
     def test_duplicate_wakes_no_later_round(self):
         job = tasks.CONVERSING[2].submit(self.new_path())
         for _ in range(2):
@@ -216,23 +211,12 @@ class InCluster(Everywhere, Case):
             self.assertEqual(job.info().logs.count('step "card" failed, and'), 1)
         self.assertEqual(self.cluster.log("worker").count("falls_back, job"), 1)
 
-    def test_older_node_gives_an_error_that_names_the_level(self):
-        request = raftq.Connection.request
-
-        def as_older(connection, *args):
-            connection.welcome["level_max"] = 10
-            return request(connection, *args)
-
+    def test_rejected_wait_seals_the_attempt(self):
+        client = mock.Mock(**{"call.side_effect": raftq.Refused("no", raftq.FAILED_PRECONDITION)})
         attempt = mock.Mock(has_checkpoints=False, **{"cancelled.return_value": False})
-        with raftq.Client(self.cluster.addrs, DEADLINE_S) as client:
-            attempt._worker = mock.Mock(_leader=None, _stop_at=float("inf"))
-            job = raftq.Context("id", "task", "queue", _store=ClusterStore(client, attempt))
-            with mock.patch.object(raftq.Connection, "request", as_older):
-                self.assertRaisesRegex(raftq.Refused, "level 11", client.send, bytes(16), "a")
-                self.assertRaisesRegex(raftq.Refused, "level 11", job.sleep, "a", 1)
-                with self.assertRaisesRegex(raftq.Refused, "level 12"):
-                    client.send(bytes(16), "a", key="1")
-            self.assertRaises(raftq.Suspended, job.step, "b", self.fail)
+        job = raftq.Context("id", "task", "queue", _store=ClusterStore(client, attempt))
+        self.assertRaisesRegex(raftq.Refused, "no", job.sleep, "a", 1)
+        self.assertRaises(raftq.Suspended, job.step, "b", self.fail)
 
 
 class Calls(unittest.TestCase):
@@ -322,11 +306,6 @@ class Calls(unittest.TestCase):
         with app.testing():
             task.submit().result()
         self.assertEqual(seen, ["nap", None])
-
-    def test_application_may_have_its_own_waiting_for(self):
-        job = raftq.Context("id", "task", "queue")
-        job.waiting_for = "manager"
-        self.assertEqual(job.waiting_for, "manager")
 
     def test_unawaited_sleep_logs_no_error(self):
         app, errors = raftq.App(), []

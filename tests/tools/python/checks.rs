@@ -23,7 +23,6 @@ pub(crate) fn tests() -> Vec<Test> {
             timed_out_handler_still_counts_towards_the_queue_limit,
             job_queued_behind_a_stuck_handler_is_released,
             a_worker_with_stuck_handlers_logs_their_stacks_and_exits,
-            job_from_an_older_node_gets_the_whole_grace_period,
             reused_handler_threads_run_concurrently_and_leak_no_state,
             a_worker_starts_and_stops_without_polling,
             a_worker_polls_the_new_leader_while_the_old_one_is_frozen,
@@ -133,10 +132,6 @@ fn a_worker_polls_the_new_leader_while_the_old_one_is_frozen() {
     let cluster = Cluster::start("python poll", 3, &["--slots", "0"]);
     let pids = [1, 2, 3].map(|id| cluster.pid(id).to_string()).join(" ");
     check(&cluster, &format!("worker_checks frozen_leader {pids}"));
-}
-
-fn job_from_an_older_node_gets_the_whole_grace_period() {
-    check(&single_node(), "worker_checks older_node");
 }
 
 fn a_worker_with_stuck_handlers_logs_their_stacks_and_exits() {

@@ -257,24 +257,6 @@ def frozen_leader(*node_pids: str) -> None:
         run_beside(worker, check)
 
 
-def older_node():
-    """A stopping worker ends no job early if its node does not mark interruption limits."""
-    worker, call = raftq.Worker(ADDRS, grace=PATIENCE), raftq.Client.call
-
-    def unmarked(*args, **options):
-        return {key: it for key, it in call(*args, **options).items() if key != "marks_limits"}
-
-    @worker.task("unmarked")
-    def stop(job):
-        worker.stop()
-        return str(job._is_stopping())
-
-    job_id = client.submit(payload=b"", queue="unmarked")
-    with mock.patch.object(raftq.Client, "call", unmarked):
-        worker.run()
-    assert client.get(job_id)["output"] == b"False"
-
-
 def stuck_handlers():
     """Runs a worker whose handlers hang in an executor, which also blocks Python's shutdown."""
     worker = raftq.Worker(ADDRS, slots=2, stuck_timeout=0.5)

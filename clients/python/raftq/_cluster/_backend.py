@@ -341,13 +341,9 @@ class Cluster:
 
     def unwanted_after_restart(self, ids: Sequence[bytes]) -> set[bytes]:
         unwanted: set[bytes] = set()
-        try:
-            for start in range(0, len(ids), WAIT_JOBS_MAX):
-                check = self.client.call(_CHECK_RETRY, {"ids": ids[start : start + WAIT_JOBS_MAX]})
-                unwanted.update(check.get("abandoned", ()), check.get("kept", ()))
-        except Refused as error:
-            if error.code != FAILED_PRECONDITION:  # An older node has no children.
-                raise
+        for start in range(0, len(ids), WAIT_JOBS_MAX):
+            check = self.client.call(_CHECK_RETRY, {"ids": ids[start : start + WAIT_JOBS_MAX]})
+            unwanted.update(check.get("abandoned", ()), check.get("kept", ()))
         return unwanted
 
     def get(self, job_id: bytes) -> Map:
@@ -378,8 +374,7 @@ class Cluster:
         return self.client.checkpoints(job_id)
 
     def send(self, job_id: bytes, name: str, value: bytes, *, key: str | None = None) -> Map:
-        keyed = {} if key is None else {"key": key}  # A test double may lack the parameter.
-        return self.client.send(job_id, name, value, json=True, **keyed)
+        return self.client.send(job_id, name, value, json=True, key=key)
 
     def workflow(self, job_id: bytes) -> Map:
         return self.client.workflow(job_id)

@@ -70,6 +70,7 @@ PREAMBLE = bytes.fromhex("c1524a510d0a1a0a")
 HEADER = struct.Struct(">IBBHI")  # length, kind, flags, group, corr; the CRC follows
 IGNORABLE = 0x01
 NO_CLUSTER = bytes(16)
+_LEVEL_FLOOR = 13  # the lowest `level_max` that a node may have (§8): that of raftq 0.8.0
 _QUEUE_NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 # Limits (§3)
@@ -95,9 +96,6 @@ _PLAIN_OPTIONS = OPTIONS - SETUP  # sent as they are
 LIST_FILTERS = {"group", "tag", "text", "since_ms", "until_ms", "id_part", "newest", "previews", "consistency",
                 "batch", "cron", "meta"}
 RULE_KEYS = {"rate": {"count", "per_ms"}, "retain": {"count", "age_ms", "dead_count", "dead_age_ms"}}
-# The level that a node must support (§8). An older node would ignore the option.
-OPTION_LEVELS = {"interruptions": 2, "setup": 5, "replace": 6, "group": 7, "unique_until": 7, "meta": 7,
-                 "keep_output": 7, "on_failure": 7}
 # Kinds (Appendix A)
 HELLO, WELCOME, REJECT, NODES, REFUSED = 0x01, 0x02, 0x03, 0x04, 0x80
 SUBMIT_JOB, SUBMIT_BATCH, GET_JOB, LIST_JOBS, WAIT_JOBS = 0x11, 0x12, 0x13, 0x14, 0x15
@@ -126,17 +124,8 @@ _SHARED_ANSWERS = {BATCH_UPDATE_JOB_STATUS: UPDATED, RUN_NOW: RETRY_JOBS | ANSWE
                    RESTART_JOBS: RETRY_JOBS | ANSWER, WRITE_CHECKPOINT: READ_CHECKPOINTS | ANSWER,
                    _WAIT_FOR_NEXT_SIGNAL: _WAIT_FOR_SIGNAL | ANSWER, _SEND_KEYED_SIGNAL: _SEND_SIGNAL | ANSWER,
                    _WAIT_FOR_CHILD: _WAIT_FOR_SIGNAL | ANSWER}
-_KIND_LEVELS = {RUN_NOW: 7, CHANGE_GROUP_RULES: 7, LIST_GROUPS: 7, READ_INPUTS: 7, STAGE_JOBS: 8, RUN_STAGED: 8,
-                CHECK_NEEDS: 8, READ_CHECKPOINTS: 8, WRITE_CHECKPOINT: 8, RESTART_JOBS: 8, GET_WORKFLOW: 8, SERVE_OUTPUT: 8,
-                _READ_FULL_OUTPUT: 8, _WAIT_FOR_SIGNAL: 11, _SEND_SIGNAL: 11, _WAIT_FOR_NEXT_SIGNAL: 12,
-                _SEND_KEYED_SIGNAL: 12, _CHECK_RETRY: 13, _WAIT_FOR_CHILD: 13}
 _BULK_ACTIONS = {CANCEL_JOBS: "cancel", RETRY_JOBS: "retry", RUN_NOW: "run_now", PURGE_JOBS: "purge",
                  RESTART_JOBS: "restart"}
-_LEVEL_NEEDED_MAX = max(*OPTION_LEVELS.values(), *_KIND_LEVELS.values())  # `level_of` must not exceed it
-_BODY_LEVEL_MAX = 9  # of `level_of`, except for a submit
-_NEXT_STEP_KEYS = {"final", "retry_after_ms", "hold_group", "counts"}  # of a report (§12); from level 7
-_REQUEUE_KEYS = {"interrupted", "unstarted"}  # of a report; they need level 8
-_EXTENDED_KEYS = {"progress", "step_failed"}  # of a report; only if the assignment has `extended_reports`
 EXIT_TRY_LATER = 75
 # Errors (§10)
 INVALID_ARGUMENT, DEADLINE_EXCEEDED, NOT_FOUND, ALREADY_EXISTS, RESOURCE_EXHAUSTED = 3, 4, 5, 6, 8
@@ -179,7 +168,6 @@ HEDGE_SECONDS = 0.25  # a heartbeat that is unanswered this long is also sent to
 _FORWARD_SECONDS = 0.5  # after this much longer, followers are asked to forward it
 RESERVE_MS = 5_000  # of one look for jobs: so long one at a node that stands still may go on for nothing, and 6 s more
 REPORTS_MAX = 64  # ends of attempts in one frame, which are 1 MiB then; what is beyond waits for the next
-REPORTS_FIRST_SECONDS = 6.0  # how long reports go before a registration, which would make their jobs wait again
 LEAVE_SECONDS = 6.0  # how long a worker that stops tries to report and to say so, beyond its grace
 TURN_SECONDS = 0.05  # from one look at what is due to the next
 IDLE_THREAD_SECONDS = 1.0  # a handler thread exits after this long without a job
@@ -189,8 +177,6 @@ _STEP_WAIT_SECONDS_MAX = 5.0  # after the grace period, a running step delays th
 WITHDRAWN_SECONDS = 2.0  # added to `kill_after` for a withdrawn attempt, because the cluster waits this much longer anyway
 HURRY_SECONDS = 1.0  # replaces that after a second stop signal; also how long a failed worker tries to report
 OVERLAP_SECONDS = 10.0  # how long an attempt waits for the handler of an earlier attempt, or for its device
-LONG_ATTEMPT_SECONDS = 2.0  # a worker without leases asks for them again once an attempt has run this long
-ASK_SECONDS = 10.0  # at least between two such requests, because each is a log entry
 EAGER_SLOTS_MAX = 16  # a worker with up to this many slots lists a job in its heartbeats before the handler starts
 LATE_SECONDS = 0.5  # how much later than the worker its heartbeat process reports a timeout
 BEGIN_SECONDS = 30.0  # how long the heartbeat process may take to begin
@@ -225,7 +211,7 @@ class RaftqError(Exception):
 
     @classmethod
     def from_map(cls, body: Map) -> RaftqError:
-        """The error of a REFUSED, a REJECT or a `refused` in a list."""
+        """The error in a node's response or rejection, or in an item of a list."""
         after = body.get("retry_after_ms")
         error = cls(body.get("message", ""), body.get("code", INTERNAL), body.get("name", "INTERNAL"),
                     body.get("unknown") is True, None if after is None else after / 1000, body.get("leader"))
@@ -246,7 +232,7 @@ class Refused(RaftqError):
 
 
 class Rejected(RaftqError):
-    """A node ended the connection with REJECT."""
+    """A node rejected the connection, belongs to another cluster, or is too old."""
 
 
 class OutcomeUnknown(RaftqError):

@@ -167,6 +167,8 @@ class Client:
     A request that gets no connection within `timeout` fails with RESOURCE_EXHAUSTED. If an exception such as
     KeyboardInterrupt interrupts a request, the client remains usable, and the request may still take effect.
     While the cluster is full, a submit may exceed `timeout` by half a second to get the response to its last try.
+
+    A node older than 0.8.0 gets no request. If all nodes are, a call raises Rejected with FAILED_PRECONDITION.
     """
 
     _own_token = ""
@@ -236,16 +238,16 @@ class Client:
         `after=[ids]` waits for other jobs (`after_failed="fail"`, `"cancel"` or `"run"`); `hold=True` makes it the
         callback of a batch, and `batch=id` puts a job into that. How a command is run: `chdir="/srv/app"`,
         `env={"NAME": "value"}`, `stdin=b"..."`, `kill_after_ms=30_000`, `ok_codes=[0, 1]`, `final_codes=[2, 65]`.
-        `stdout="{id}.out"` and `stderr=...` write the command's output to files on its host, and need level 9.
+        `stdout="{id}.out"` and `stderr=...` write the command's output to files on its host.
         `group="customer 42"` puts the job into a group of its queue. `unique_until="started"` releases the unique key
         when the job starts. `meta={"name": "value"}` is metadata, and `keep_output=1 << 20` keeps a larger result.
 
         `lease="10m"` or `"auto"` is how long an attempt may run without contact with the cluster. `at_most_once=True`
-        fails the job wherever it would run again. Both need level 8. `kill_after="30s"` is the time that an attempt
-        has to stop. These durations are seconds, a `timedelta` or text; `lease_ms` and `kill_after_ms` also work.
+        fails the job wherever it would run again. `kill_after="30s"` is the time that an attempt has to stop.
+        These durations are seconds, a `timedelta` or text; `lease_ms` and `kill_after_ms` also work.
 
         `slots=4` takes that many of a worker's slots, and `need={"gpu": 1, "mem": "24GiB"}` waits for its resources.
-        Both need level 8. The logger `raftq` gets a warning if no live worker is large enough.
+        The logger `raftq` gets a warning if no live worker is large enough.
         """
         body = submit_body(_id_or_new(job_id), queue, command, payload, options and checked_options(options))
         accepted = self.call(SUBMIT_JOB, body)["id"]
@@ -391,7 +393,7 @@ class Client:
                 time.sleep(max(0.0, began + PAUSE_FIRST - time.monotonic()))  # do not spin on early responses
 
     def _read_relayed(self, job_id: bytes, located: Map, start: int, follow: bool) -> Optional[Map]:
-        """Like READ_OUTPUT, through any node. None if the cluster is below level 8, or cannot reach that node either."""
+        """Like READ_OUTPUT, through any node. None if the cluster cannot reach that node either."""
         try:
             body = {"id": job_id, "fence": located.get("fence"), "from": start}
             full = self.call(_READ_FULL_OUTPUT, body, min(self.timeout, TRY_SECONDS))
@@ -471,7 +473,7 @@ class Client:
         """Has jobs that failed or were cancelled tried again. `{}` or the error for each id; not to be repeated.
 
         With `ignore_after`, the jobs wait neither for their prerequisites nor for their start time. With `restart`,
-        they lose their checkpoints, which needs level 8. The id of an array stands for its failed elements.
+        they lose their checkpoints. The id of an array stands for its failed elements.
         """
         kind, more = RESTART_JOBS if restart else RETRY_JOBS, {"ignore_after": True} if ignore_after else None
         order = list(dict.fromkeys(ids))
@@ -499,14 +501,13 @@ class Client:
         return [element["id"] for status in statuses for element in self.list(status, limit=size, batch=job_id)]
 
     def checkpoints(self, job_id: bytes) -> List[Map]:
-        """A job's saved steps and cursors, in the order of their first saves. Needs level 8."""
+        """A job's saved steps and cursors, in the order of their first saves."""
         return self.call(READ_CHECKPOINTS, {"id": job_id})["checkpoints"]
 
     def send(self, job_id: bytes, name: str, value: Union[bytes, str] = b"", json: bool = False, *,
              key: Optional[str] = None) -> Map:
-        """Sends a signal, which the job keeps until it waits for that name. Needs level 11. A task needs JSON. A command
-        gets the value as it is or, with `json`, the text of a JSON string. From level 12, a signal can have a further value
-        for each `key`.
+        """Sends a signal, which the job keeps until it waits for that name. A task needs JSON. A command gets the value
+        as it is or, with `json`, the text of a JSON string. A signal can have a further value for each `key`.
 
         Returns the job's `status`, and `duplicate` if it already had this value. Refused with ALREADY_EXISTS if it has
         another, and with FAILED_PRECONDITION if it is too late."""
@@ -517,7 +518,7 @@ class Client:
         return self.call(_SEND_SIGNAL, body) if key is None else self.call(_SEND_KEYED_SIGNAL, {**body, "key": key})
 
     def workflow(self, job_id: bytes) -> Map:
-        """A summary of the jobs that prerequisites and batches connect to this one. Needs level 8."""
+        """A summary of the jobs that prerequisites and batches connect to this one."""
         return self.call(GET_WORKFLOW, {"id": job_id})
 
     def run_now(self, ids: Iterable[bytes]) -> Dict[bytes, Result]:
@@ -631,27 +632,15 @@ class Client:
         results = self._unless_bulk(kind, order, more)
         if results is not None:
             return results
-        results = {}
         operation = self._stage(_BULK_ACTIONS[kind] + ("_ignoring_after" if more else ""), order)
-        if operation:
-            return self._run_staged(operation, order, {"status": "cancelled"} if kind == CANCEL_JOBS else {})
-        if len(order) > WAIT_JOBS_MAX and kind in (CANCEL_JOBS, RETRY_JOBS):
-            log.warning("the cluster is below level 8, so jobs may start while these %d are changed", len(order))
-        for start in range(0, len(order), WAIT_JOBS_MAX):
-            results.update(self._each(kind, {"ids": order[start:start + WAIT_JOBS_MAX], **(more or {})}))
-        return results
+        return self._run_staged(operation, order, {"status": "cancelled"} if kind == CANCEL_JOBS else {})
 
-    def _stage(self, action: str, ids: List[bytes]) -> Optional[bytes]:
-        """Stages a bulk operation (§11) and returns its id, or None if the cluster is below level 8."""
+    def _stage(self, action: str, ids: List[bytes]) -> bytes:
+        """Stages a bulk operation (§11) and returns its id."""
         operation = new_job_id()
         for offset in range(0, len(ids), WAIT_JOBS_MAX):
-            try:
-                self.call(STAGE_JOBS, {"operation": operation, "action": action, "offset": offset,
-                                       "ids": ids[offset:offset + WAIT_JOBS_MAX]})
-            except Refused as error:
-                if offset == 0 and error.code == FAILED_PRECONDITION:
-                    return None
-                raise
+            self.call(STAGE_JOBS, {"operation": operation, "action": action, "offset": offset,
+                                   "ids": ids[offset:offset + WAIT_JOBS_MAX]})
         return operation
 
     def _run_staged(self, operation: bytes, ids: List[bytes], success: Map) -> Dict[bytes, Result]:
@@ -827,7 +816,7 @@ class Client:
         if not isinstance(last, Refused):
             last = faults.rejection(self._advertised or list(self._seeds), leader, True) or last
         if unreached and last.code in (UNAVAILABLE, NOT_LEADER):
-            last.args = (f"{unreached}: make its address reachable, or upgrade the nodes so that followers forward",)
+            last.args = (f"{unreached}: make its address reachable",)
         if not last.is_final():
             last = faults.explain(last)
         if unknown:  # a definite refusal speaks of its own try alone (§10)

@@ -12,11 +12,11 @@ import time
 from typing import Iterator, List, Optional, Sequence, Tuple
 
 from ._base import (
-    ANSWER, BODY_BYTES_MAX, CHANGES, CONNECT_SECONDS, ConnectionFailed, HEADER_BYTES, HELLO, IGNORABLE, Map, NODES,
-    NOT_LEADER, PAUSE_FIRST, PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected, SUBMIT_BATCH, SUBMIT_JOB,
-    TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME, _BODY_LEVEL_MAX, _BROKEN_SECONDS, _DIAL_SECONDS, _KIND_LEVELS,
-    _LEVEL_NEEDED_MAX, _PING, _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
-from ._frames import _prove, _tls_failure, _token, decode_frame, encode_frame, hello_body, is_here, level_of
+    ANSWER, BODY_BYTES_MAX, CHANGES, CONNECT_SECONDS, ConnectionFailed, FAILED_PRECONDITION, HEADER_BYTES, HELLO,
+    IGNORABLE, Map, NODES, NOT_LEADER, PAUSE_FIRST, PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected,
+    TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME, _BROKEN_SECONDS, _DIAL_SECONDS, _LEVEL_FLOOR, _PING,
+    _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
+from ._frames import _prove, _tls_failure, _token, decode_frame, encode_frame, hello_body, is_here
 from ._dial import _Dialer, _Wait, _host_and_port
 
 
@@ -71,16 +71,16 @@ class Connection:
             kind, _flags, _corr, self.welcome = self._read_frame(deadline)
         if kind != WELCOME or self.welcome.get("version") != 1:
             raise ConnectionFailed("invalid handshake response: expected WELCOME or REJECT")
+        # An older node would silently ignore the keys that it does not know. `level` is also low in a new cluster.
+        if (level_max := self.welcome.get("level_max") or 1) < _LEVEL_FLOOR:
+            raise Rejected(f"node {self.welcome.get('node')} is older than raftq 0.8.0: it supports only level {level_max}, and "
+                           f"this client needs {_LEVEL_FLOOR}. Upgrade the nodes, or use the client of their release",
+                           FAILED_PRECONDITION, "FAILED_PRECONDITION")
         self.limit = self.welcome.get("frame_bytes_max") or BODY_BYTES_MAX
         self._leader_hint: Optional[Map] = self.welcome.get("leader")  # until the first change, since it may be stale
 
     def request(self, kind: int, body: Map, deadline: float) -> Map:
         """Sends a request and returns the body of its reply; Refused if it was refused."""
-        known = self.welcome.get("level_max") or 1
-        if known < _LEVEL_NEEDED_MAX and (needed := _KIND_LEVELS.get(kind) or (
-                level_of(body) if known < _BODY_LEVEL_MAX or kind in (SUBMIT_JOB, SUBMIT_BATCH) else 1)) > known:
-            text = f"this node runs an older raftq: it supports up to level {known}, but this needs level {needed}"
-            raise Refused.from_map({"code": 9, "name": "FAILED_PRECONDITION", "message": text})
         self.corr = self.corr % (_PING_CORR - 1) + 1
         data = encode_frame(kind, self.corr, body)
         if len(data) - HEADER_BYTES > self.limit:
@@ -115,8 +115,6 @@ class Connection:
     def _request_together(self, kind: int, bodies: Sequence[Map], deadline: float) -> List[bool]:
         """Sends small requests in one write, and returns whether each has succeeded (§9)."""
         results, places = [False] * len(bodies), {}
-        if _KIND_LEVELS.get(kind, 1) > (self.welcome.get("level_max") or 1):
-            return results
         for place in range(min(len(bodies), self.welcome.get("in_flight_max") or 1)):
             self.corr = self.corr % (_PING_CORR - 1) + 1
             places[self.corr] = place

@@ -22,10 +22,9 @@ import msgpack
 
 from ._base import (
     AMOUNT_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, COMMAND_WORDS_MAX, ConnectionFailed, DEVICES_MAX, ERROR_BYTES_MAX,
-    EXIT_TRY_LATER, Final, HEADER, JOB_BYTES_MAX, KILL_AFTER_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, MEMORY_BYTES_MIN,
-    MESSAGE_CHARS_MAX, Map, NO_CLUSTER, OPTIONS, OPTION_LEVELS, OUTPUT_BYTES_MAX, RESOURCES_MAX, RETRY_AFTER_MS_MAX,
-    RaftqError, RetryAfter, SETUP, UNAVAILABLE, WARNING_SECONDS, WORKER_SLOTS_MAX, _BadCredentials, _NEXT_STEP_KEYS,
-    _PLAIN_OPTIONS, _QUEUE_NAME, _REQUEUE_KEYS, _TlsFailed, log)
+    Final, HEADER, JOB_BYTES_MAX, KILL_AFTER_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, MEMORY_BYTES_MIN, MESSAGE_CHARS_MAX,
+    Map, NO_CLUSTER, OPTIONS, OUTPUT_BYTES_MAX, RESOURCES_MAX, RETRY_AFTER_MS_MAX, RaftqError, RetryAfter, SETUP,
+    UNAVAILABLE, WARNING_SECONDS, WORKER_SLOTS_MAX, _BadCredentials, _PLAIN_OPTIONS, _QUEUE_NAME, _TlsFailed, log)
 
 
 # --- frames (§4, §6) and bodies (§8, §11) ---------------------------------------------------------------------------
@@ -365,7 +364,7 @@ def _convert_attempt_options(setup: Map, retries: object) -> None:
     if "kill_after" in setup:
         setup["kill_after_ms"] = _checked_kill_after("kill_after", setup.pop("kill_after"))
     _check_at_most_once(setup.get("at_most_once", False), retries)
-    if setup.get("at_most_once") is False:  # the default needs no newer cluster
+    if setup.get("at_most_once") is False:  # a default is not sent
         del setup["at_most_once"]
 
 
@@ -427,7 +426,7 @@ def _checked_resources(value: object) -> Map:
 
 
 def _convert_size(setup: Map) -> None:
-    """Checks `slots` and `need`, and removes their defaults, which need no newer cluster."""
+    """Checks `slots` and `need`, and removes their defaults."""
     slots, need = setup.pop("slots", 1), _checked_need("need", setup.pop("need", {}))
     if not isinstance(slots, int) or isinstance(slots, bool) or not 1 <= slots <= WORKER_SLOTS_MAX:
         raise ValueError(f"invalid slots {slots!r}: expected an integer from 1 to {WORKER_SLOTS_MAX}")
@@ -563,40 +562,6 @@ def error_text(fault: BaseException) -> str:
     return message.encode(errors="replace")[:room].decode(errors="ignore") + told
 
 
-def level_of(body: Map) -> int:
-    """The level that a node must know to understand the jobs of a request."""
-    if body.get("batch") or body.get("cron") or body.get("meta"):  # filters of a list
-        return 7
-    if body.get("ignore_after") or body.get("group") is not None:
-        return 7
-    if any(not _REQUEUE_KEYS.isdisjoint(update) for update in body.get("updates", ())):
-        return 8
-    if any(not _NEXT_STEP_KEYS.isdisjoint(update) for update in body.get("updates", ())):
-        return 7
-    if body.get("newest") or body.get("id_part"):
-        return 6
-    if "jobs" not in body and "options" not in body:
-        return 1
-    jobs = body.get("jobs") or [body]
-    options = [job["options"] for job in jobs if isinstance(job, dict) and job.get("options")]
-    setups = [each["setup"] for each in options if isinstance(each.get("setup"), dict)]
-    if any(setup.get("parent") is not None for setup in setups):
-        return 13
-    if any("stdout_path" in setup or "stderr_path" in setup or "env_list" in setup for setup in setups):
-        return 9
-    if any(setup.get("lease") is not None or setup.get("at_most_once") or setup.get("slots") or setup.get("need")
-           for setup in setups):
-        return 8
-    if any(each.get("group") is not None for each in options):  # saves three passes over a batch
-        return 7
-    if any(isinstance(each.get("env"), dict) and len(each["env"]) > 64 for each in options):
-        return 7
-    if any(setup.get("final_codes") for setup in setups):
-        return 7
-    asked = (name for each in options for name, value in each.items() if value is not None)
-    return max((OPTION_LEVELS.get(name, 1) for name in asked), default=1)
-
-
 def parts_of(jobs: Sequence[Map]) -> List[List[Map]]:
     """Jobs in requests of at most BATCH_JOBS_MAX jobs and, but for one large job alone, a quarter of the bytes."""
     parts: List[List[Map]] = []
@@ -671,25 +636,12 @@ def _unstarted_body(job: bytes, fence: int) -> Map:
     return {**update_body(job, fence, b"", "its worker did not start it"), "unstarted": True}
 
 
-def _next_step(fault: BaseException, can_count: bool) -> Map:
+def _next_step(fault: BaseException) -> Map:
     """The keys by which a report says what happens after a handler's exception."""
     if isinstance(fault, RetryAfter):
-        counts = getattr(fault, "counts", False)
-        if counts and not can_count:  # the usual backoff uses up a retry too, while a free delay could repeat for ever
-            return {}
         delay = {"retry_after_ms": math.ceil(fault.seconds * 1000), "hold_group": bool(fault.hold_group)}
-        return {**delay, "counts": True} if counts else delay
+        return {**delay, "counts": True} if getattr(fault, "counts", False) else delay
     return {"final": True} if isinstance(fault, Final) else {}
-
-
-def _without_next_step(update: Map) -> Map:
-    """The closest report that a cluster below level 7 accepts. Dropping the report would leave its job running."""
-    if _NEXT_STEP_KEYS.isdisjoint(update):
-        return update
-    error = f"the cluster is below level 7, so the usual retry rules apply: {update['error']}"
-    plain = {key: value for key, value in update.items() if key not in _NEXT_STEP_KEYS}
-    plain["error"] = update_body(update["job"], update["fence"], b"", error)["error"]
-    return {**plain, "exit_code": EXIT_TRY_LATER} if "retry_after_ms" in update else plain
 
 
 class Report:
@@ -698,7 +650,7 @@ class Report:
     `stdout` is the result, and must fit in the job's `keep_output`. `stderr` is a log, of which the end is kept.
     """
 
-    _counts = False  # whether the delay uses a retry; only for a job with `_counts_delays`
+    _counts = False  # whether the delay uses a retry
     _step_failed = False  # whether a step failed beside an open wait; only for a job with `_extended_reports`
 
     def __init__(self, stdout: bytes = b"", stderr: bytes = b"", error: Optional[str] = None, final: bool = False,

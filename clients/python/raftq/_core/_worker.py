@@ -25,19 +25,18 @@ from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Seque
 import msgpack
 
 from ._base import (
-    ASK_SECONDS, BATCH_UPDATE_JOB_STATUS, BEGIN_SECONDS, BRIEF_SECONDS, EAGER_SLOTS_MAX, ECHO_SECONDS, EXIT_SECONDS,
+    BATCH_UPDATE_JOB_STATUS, BEGIN_SECONDS, BRIEF_SECONDS, EAGER_SLOTS_MAX, ECHO_SECONDS, EXIT_SECONDS,
     FAILED_PRECONDITION, FAILURE, Final, HEARTBEAT, HEARTBEAT_SECONDS, HELD_MAX, HURRY_SECONDS, HandlersStuck,
-    IDLE_THREAD_SECONDS, KEPT_MAX, KILL_AFTER_MS, LEASE_MS_MIN, LEASE_SECONDS, LEAVE_SECONDS, LONG_ATTEMPT_SECONDS,
-    Map, OK, OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER,
-    RELEASE_JOBS, REPORTS_FIRST_SECONDS, REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RETRY_AFTERS_MAX,
-    RaftqError, Refused, RetryAfter, _EXTENDED_KEYS, _STEP_WAIT_SECONDS_MAX,
-    STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED,
-    WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
+    IDLE_THREAD_SECONDS, KEPT_MAX, KILL_AFTER_MS, LEASE_MS_MIN, LEASE_SECONDS, LEAVE_SECONDS, Map, OK,
+    OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER, RELEASE_JOBS,
+    REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RETRY_AFTERS_MAX, RaftqError, Refused, RetryAfter,
+    STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED, UNAVAILABLE,
+    WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _SECTIONS, _STEP_WAIT_SECONDS_MAX, clock,
     complain, log)
 from ._phrases import _WORKER_STOPPED
 from ._frames import (
-    Report, _checked_resources, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn,
-    _without_next_step, addresses, error_text, heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
+    Report, _checked_resources, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn, addresses, error_text,
+    heartbeat_body, register_body, report_body, reserve_body, update_body)
 from ._dial import _targets
 from ._client import Client, _detours
 from ._heartbeats import ADDRS, Board, NEWS, ORDERS, SOURCE, TIMEOUTS, WORDS, is_open, keep_beating, timeout_body
@@ -178,7 +177,7 @@ class Job:
     # These defaults are immutable, and on the class: CPython shares the keys of at most 30 attributes between instances.
     _last_progress: Optional[Map] = None  # for the report to carry
     _thread: Optional[threading.Thread] = None
-    _started_at = _dropped_at = math.inf
+    _dropped_at = math.inf
     _is_dropped = _is_stack_logged = False
     _is_withdrawn = False  # whether the cluster is known to have taken it away
     _reason = ""  # why the worker stopped it
@@ -197,7 +196,6 @@ class Job:
         self.group: Optional[str] = sent.get("group")
         self.retries: int = sent.get("retries", 0)
         self.retries_left: int = sent.get("retries_left", 0)
-        self._counts_delays: bool = sent.get("counts_delays", False)
         self._extended_reports: bool = sent.get("extended_reports", False)
         self.meta: Dict[str, str] = sent.get("meta") or {}
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
@@ -523,10 +521,8 @@ class Worker:
         self._contact = -math.inf  # when the last acknowledged heartbeat or registration that it knows of was sent
         self._is_lost = False  # whether a handler was told that its lease is over
         self._secret = b""  # proves to the cluster that a registration comes from the same process
-        self._has_leases = False  # whether the cluster accepted the secret, and so knows the reports of level 8
-        self._ask_due = 0.0  # when it may next repeat its registration to ask for leases
         self._registered_token: Optional[str] = None
-        self._due = self._reports_first = 0.0  # when to register, or to show itself; until when reports go before that
+        self._due = 0.0  # when to register, or to show itself
         self._failures = self._short_lives = 0
         self._poller: Optional[threading.Thread] = None  # the newest thread that polls for jobs
         self._leader: Optional[str] = None  # the address that `_poller` prefers
@@ -688,7 +684,7 @@ class Worker:
             return
         try:
             with self._client() as client:
-                if self._has_leases and self._is_registered and not self._fault:
+                if self._is_registered and not self._fault:
                     self._return_unstarted(client, start)
                 left = max(HEARTBEAT_SECONDS, self._leave_by() - clock())
                 body = {"worker": self.name, "incarnation": start, "leaving": True}
@@ -741,13 +737,8 @@ class Worker:
             if self._is_registered and not self._is_leaving:
                 self._show_orders(client)
                 self._due = clock() + HEARTBEAT_SECONDS
-                if self._should_ask_for_leases(clock()):
-                    self._ask_due = clock() + ASK_SECONDS
-                    with contextlib.suppress(RuntimeError):  # no thread can be started, so it asks later
-                        threading.Thread(target=self._ask_for_leases, args=(self._incarnation,), daemon=True).start()
                 return
-            self._changed.wait_for(lambda: not self._reports, max(0.0, self._reports_first - clock()))
-            is_needed = self._maybe_registered or self._has_leases and (self._running or self._reports)
+            is_needed = self._maybe_registered or self._running or self._reports
             is_closed = (len(self._stuck) >= self.slots or self._stops > 0) and not is_needed
             if self._is_leaving or self._fault or is_closed or not self._beats.is_ready():
                 self._changed.wait(TURN_SECONDS)
@@ -755,8 +746,12 @@ class Worker:
             former_maybe, self._maybe_registered = self._maybe_registered, True
             incarnation, gave_up, kept = self._incarnation, self._gave_up, self._kept()
         try:
-            body = self._registration(incarnation, gave_up, kept)
+            body = register_body(self.name, incarnation, self.slots, {"payloads": sorted(self._handlers)}, self.tags,
+                                 gave_up, self._secret, kept, self.resources)
             answer = client.call(REGISTER_WORKER, body, LEASE_SECONDS, HEARTBEAT_SECONDS)
+            if answer.get("leases") is not True:  # it has ignored the secret, `kept` and the resources
+                raise RaftqError("the cluster grants no leases, because its level is too low: finish its upgrade (see "
+                                 "`raftq cluster level`)", UNAVAILABLE, "UNAVAILABLE")
         except RaftqError as error:
             with self._changed:
                 if incarnation == self._incarnation and not self._is_leaving:
@@ -767,9 +762,7 @@ class Worker:
             if incarnation != self._incarnation:
                 return  # it has given up meanwhile
             self._look(clock())  # an attempt whose lease has expired stays lost
-            self._has_leases = answer.get("leases") is True
-            self._withdraw([each["fence"] for each in answer.get("withdrawn", ())] if self._has_leases else
-                           list(self._running))
+            self._withdraw([each["fence"] for each in answer.get("withdrawn", ())])
             if self._failures:
                 log.info("worker %s has connected to the cluster", self.name)
             self._contact, self._failures = client.try_began, 0
@@ -781,41 +774,13 @@ class Worker:
             self._show_orders(client)  # before there is a job that could hold the interpreter
             self._start_poller(client._leader)
 
-    def _registration(self, incarnation: int, gave_up: Optional[int] = None, kept: Sequence[Map] = ()) -> Map:
-        return register_body(self.name, incarnation, self.slots, {"payloads": sorted(self._handlers)}, self.tags,
-                             gave_up, self._secret, kept, self.resources)
-
     def _is_draining(self) -> bool:
         """Whether the leader should assign it no more jobs."""
         return len(self._stuck) >= self.slots or self._stops > 0
 
-    def _should_ask_for_leases(self, now: float) -> bool:
-        if self._has_leases or now < self._ask_due or self._is_draining() or self._is_drained:
-            return False
-        if self.resources:  # a job may be waiting for them
-            return True
-        return any(now - job._started_at >= LONG_ATTEMPT_SECONDS for job in self._running.values())
-
-    def _ask_for_leases(self, incarnation: int) -> None:
-        """Repeats the registration, because the cluster's level may have risen. The response neither renews nor ends
-        anything."""
-        with self._client() as client:
-            client._leader = self._leader
-            client._own_token = self._registered_token or ""  # reading a new token would end the incarnation
-            try:
-                answer = client.call(REGISTER_WORKER, self._registration(incarnation), LEASE_SECONDS, HEARTBEAT_SECONDS)
-            except RaftqError as error:
-                log.debug("worker %s: %s", self.name, error)
-                return
-        with self._changed:
-            if answer.get("leases") is True and incarnation == self._incarnation:
-                self._has_leases = True
-
     def _kept(self) -> List[Map]:
         """The attempts that a registration keeps: those whose report has not been acknowledged. The cluster ends all
         others."""
-        if not self._has_leases:
-            return []
         attempts = [(job.id, job.fence) for job in self._running.values()]
         attempts += [(update["job"], update["fence"]) for update in self._reports]
         attempts += [(job.id, job.fence) for job in self._stopping.values()]
@@ -862,7 +827,6 @@ class Worker:
             return  # it is about a former start
         self._news, self._contact = news, max(self._contact, news["sent"])
         for fence, lease_ms in news.get("leases", ()):
-            self._has_leases = True  # the response to `_ask_for_leases` may have been lost
             if job := self._running.get(fence):
                 job._lease_ms = max(job._lease_ms, lease_ms)
         if "refused" in news:
@@ -934,9 +898,8 @@ class Worker:
     def _give_up(self, pause: float, named: Optional[int]) -> None:
         """Ends this incarnation with its ordinary attempts, and draws a new one, above the one that was named."""
         self._interrupt([job for job in self._running.values() if job._lease_ms <= LEASE_MS_MIN], _expiry_reason)
-        if self._has_leases:  # otherwise the registration requeues them
-            for job in (*self._assigned, *self._waiting.values()):
-                self._give_back(job)
+        for job in (*self._assigned, *self._waiting.values()):
+            self._give_back(job)
         self._assigned.clear()
         self._waiting.clear()
         self._gave_up = self._incarnation if self._is_registered else None
@@ -945,7 +908,6 @@ class Worker:
         self._beats.board.show(ORDERS, None)  # the former start must not be kept alive
         self._news = None
         self._due = clock() + pause
-        self._reports_first = 0.0 if self._has_leases else clock() + REPORTS_FIRST_SECONDS  # `kept` protects them
         self._changed.notify_all()
 
     def _end_grace(self, now: float) -> None:
@@ -1012,10 +974,7 @@ class Worker:
         update = report_body(job.id, job.fence, Report(b"", job_log, job._reason), job.keep_output)
         if job._last_progress:
             update["progress"] = job._last_progress
-        if self._has_leases:
-            self._confirm({**update, "interrupted": True})
-        elif job._is_withdrawn:  # below level 8, the report would fail an attempt that is still current
-            self._confirm(update)
+        self._confirm({**update, "interrupted": True})
 
     def _confirm(self, update: Map) -> None:
         """Queues a report that carries no result."""
@@ -1039,11 +998,7 @@ class Worker:
                 try:
                     body = reserve_body(self.name, incarnation, self._after, min(self.slots, RESERVE_JOBS_MAX),
                                         RESERVE_MS)
-                    reserved = client.call(RESERVE, body)
-                    jobs = [Job(self, sent) for sent in reserved["jobs"]]
-                    if not reserved.get("marks_limits"):  # on an older node, any job may have a limit
-                        for job in jobs:
-                            job._has_interruption_limit = True
+                    jobs = [Job(self, sent) for sent in client.call(RESERVE, body)["jobs"]]
                 except Exception as error:
                     log.debug("worker %s: %s", self.name, error)
                     time.sleep(random.random() * WORKER_PAUSE_MAX)
@@ -1054,9 +1009,8 @@ class Worker:
                     for job in jobs:
                         if job.fence > self._after:
                             self._after = job.fence
-                            self._has_leases |= job._lease_ms > LEASE_MS_MIN  # as in `_hear`
                             self._assigned.append(job)
-                    if jobs and self._has_leases and self.slots <= EAGER_SLOTS_MAX:
+                    if jobs and self.slots <= EAGER_SLOTS_MAX:
                         self._show_orders(client)  # a lease grows only while it is listed, and a handler may keep the GIL
                     self._wake_handler_thread()
                     if self._poller is not threading.current_thread():
@@ -1070,25 +1024,7 @@ class Worker:
 
     def _give_back(self, job: Job) -> None:
         """Requeues a job that it has not started."""
-        if self._has_leases:
-            self._confirm(_unstarted_body(job.id, job.fence))
-            return
-        try:
-            threading.Thread(target=self._release, args=(job, self._incarnation), daemon=True).start()
-        except RuntimeError:  # no thread can be started, so a later turn tries again
-            self._waiting[job.fence] = job
-
-    def _release(self, job: Job, incarnation: int) -> None:
-        """Requeues a job at a cluster below level 8."""
-        body = {"worker": self.name, "incarnation": incarnation, "jobs": [{"job": job.id, "fence": job.fence}]}
-        with self._client(TRY_SECONDS) as client:
-            while self._incarnation == incarnation and not self._is_leaving:
-                try:
-                    client.call(RELEASE_JOBS, body)
-                    return
-                except RaftqError as error:
-                    log.debug("worker %s: %s", self.name, error)
-                    time.sleep(PAUSE_SOON)
+        self._confirm(_unstarted_body(job.id, job.fence))
 
     def _wake_handler_thread(self) -> None:
         """Makes sure that a thread is on its way to the assigned jobs.
@@ -1160,8 +1096,8 @@ class Worker:
 
     def _start(self, job: Job) -> None:
         """Notes that this thread runs a job."""
-        job._started_at, job._thread = clock(), threading.current_thread()
-        job._times_out, job._due = job._started_at + job._timeout, math.inf
+        job._thread = threading.current_thread()
+        job._times_out, job._due = clock() + job._timeout, math.inf
         self._running[job.fence] = self._active[job.id] = job
         if job._timeout < math.inf:
             self._has_timeouts = True
@@ -1186,7 +1122,7 @@ class Worker:
         except BaseException as fault:  # also SystemExit: it ends the attempt, not the worker
             if os.getpid() != self._pid:
                 _exit_forked_child(fault)
-            report, next_step = Report(error=error_text(fault)), _next_step(fault, job._counts_delays)
+            report, next_step = Report(error=error_text(fault)), _next_step(fault)
             if isinstance(fault, RetryAfter) and job._can_postpone:
                 log.info("job %s, attempt %d: %s", job.id.hex(), job.attempt, report.error)
             else:
@@ -1239,20 +1175,6 @@ class Worker:
         try:
             results = client.call(BATCH_UPDATE_JOB_STATUS, {"updates": part})["results"]
         except RaftqError as error:
-            if error.code == FAILED_PRECONDITION and not all(map(_EXTENDED_KEYS.isdisjoint, part)):
-                with self._changed:
-                    self._reports[:len(part)] = [{key: value for key, value in update.items()
-                                                  if key not in _EXTENDED_KEYS} for update in part]
-                return
-            if error.code == FAILED_PRECONDITION and level_of({"updates": part}) > 7:
-                with self._changed:  # the cluster was replaced by an older one: a registration requeues those jobs
-                    self._reports[:len(part)] = [update for update in part if _REQUEUE_KEYS.isdisjoint(update)]
-                return
-            if error.code == FAILED_PRECONDITION and level_of({"updates": part}) > 1:
-                log.warning("worker %s: %s; reporting ordinary failures", self.name, error)
-                with self._changed:
-                    self._reports[:len(part)] = map(_without_next_step, part)
-                return
             if not error.is_final() or error.code == UNAUTHENTICATED:  # the token may be replaced in a moment
                 _warn(f"reports of {self.name}", f"worker {self.name} cannot report {len(self._reports)} results, and "
                                                  f"keeps trying: {error}")
@@ -1275,7 +1197,5 @@ class Worker:
                 else:  # somebody else has the job, or it was cancelled: the result does not count
                     log.warning("worker %s: the result of job %s was rejected: %s", self.name, update["job"].hex(),
                                 Refused.from_map(result["refused"]))
-            if not self._is_registered:  # the registration waits for the reports
-                self._changed.notify_all()
         if has_open:
             time.sleep(random.uniform(0.5, 1.0) * PAUSE_SOON)

@@ -73,16 +73,10 @@ class Context:
     _at_most_once: bool = field(default=False, repr=False)
     _store: Store = field(default=NoStore(), repr=False, compare=False)
     _has_returned: bool = field(default=False, repr=False, compare=False)
-    _counts_delays: bool = field(default=False, repr=False)
-    """Whether the cluster can use a retry for a chosen delay. That needs level 9."""
     _kill_after: float = field(default=KILL_AFTER_MS / 1000, repr=False)
     _is_stopping: Callable[[], bool] = field(default=bool, repr=False)
     """Whether the grace period is over, so that only nested steps can start."""
     _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
-    _has_yielded: bool = field(default=False, repr=False, compare=False)
-    """Unused, but a parameter of the released constructor."""
-    _forgiven: int = field(default=0, repr=False, compare=False)
-    """The number of attempts before the job's last known progress."""
     _steps_left_running: int = field(default=0, repr=False, compare=False)
     _late_errors: tuple[BaseException, ...] = field(default=(), repr=False, compare=False)
     """The errors of steps that the task had stopped waiting for."""
@@ -110,14 +104,6 @@ class Context:
     def waiting_for(self) -> str | None:
         """The name of the sleep, signal or call at which this attempt ends, or None. It lets a
         `finally` block or an `around_run` hook tell a wait from success."""
-        name: str | None = vars(self).get("waiting_for", self._awaited_signal())
-        return name
-
-    @waiting_for.setter
-    def waiting_for(self, value: Any) -> None:
-        vars(self)["waiting_for"] = value  # An application may have its own attribute of this name.
-
-    def _awaited_signal(self) -> str | None:
         return self._open_wait.signal_name if self._open_wait else None
 
     @property
@@ -216,11 +202,11 @@ class Context:
     ) -> Any:
         """Returns the value of a signal, which `JobHandle.send` may have sent at any earlier time.
         Raises WaitTimeout if none comes within `timeout` of the job's first call, and Final if the
-        value does not match `hint`. Needs level 11.
+        value does not match `hint`.
 
-        `name` is also the signal's name, unless you pass `signal`, which needs level 12. Several
-        waits with different names can then share one signal. Each receives its oldest unread
-        value, and a value that is sent after a timeout is kept for the next wait.
+        `name` is also the signal's name, unless you pass `signal`. Several waits with different
+        names can then share one signal. Each receives its oldest unread value, and a value that is
+        sent after a timeout is kept for the next wait.
 
         Until then, the job holds no slot, and afterwards it starts again from the top. To end the
         attempt, this waits for the running steps and raises Suspended, a BaseException. `finally`
@@ -248,16 +234,16 @@ class Context:
         """Like `wait_for`, without blocking the event loop. Cancelling the call, as
         `asyncio.wait_for` does, does not end the wait.
 
-        From level 12, a race with steps has the same winner in every attempt. If the task raises a
-        parallel step's error while the wait is open, the job is retried with the same deadline, or
-        keeps waiting if it has no retry left.
+        A race with steps has the same winner in every attempt. If the task raises a parallel step's
+        error while the wait is open, the job is retried with the same deadline, or keeps waiting if
+        it has no retry left.
         """
         ledger = self._ledger
         return await ledger.scope.abort_once(WaitCall(ledger, name, timeout, hint, signal).arun())
 
     def call(self, name: str, child: Step[T], *, timeout: Duration) -> T:
         """Submits `task.prepare(...)` as a child job, and returns its result as the task's return
-        hint restores it. Needs level 13, and an `App` whose token can submit and read the child.
+        hint restores it. Needs an `App` whose token can submit and read the child.
 
         A call is a step followed by a wait, and both have this name. The child is submitted once,
         with the first attempt's arguments. Until it finishes, this job holds no slot, and then it

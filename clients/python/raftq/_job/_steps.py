@@ -140,7 +140,6 @@ class Ledger:
                 # Only the delays since the last progress count, and the assignment lacks that.
                 if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
                     context._can_postpone = not context._at_most_once
-                context._forgiven = max((each["attempt"] for each in saved), default=1) - 1
                 self._unreplayed = [at for at, it in enumerate(saved) if it["kind"] == "step"][::-1]
                 self._saved = {it["name"]: {**it, "position": at} for at, it in enumerate(saved)}
             return self._saved
@@ -211,7 +210,7 @@ class Ledger:
 
     def _note_progress(self) -> None:
         context = self._context
-        context.retries_left, context._forgiven = context._retries, context.attempt - 1
+        context.retries_left = context._retries
         context._can_postpone = not context._at_most_once
 
     def save_later(self, run: Run, save: Callable[[], T]) -> Future[T]:

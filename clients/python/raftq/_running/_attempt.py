@@ -201,7 +201,7 @@ def run_attempt(
         if isinstance(error, _ABORTS) and context._is_stopping() and context._is_cancelled():
             # A traceback for every job would use up the time that the others have to clean up.
             return Outcome(error=error_text(error)), error
-        return failure(error, task._is_final, _has_retry(context)), error
+        return failure(error, task._is_final, context.retries_left > 0), error
     finally:
         if context._late_errors or context._wait_error is not None:
             context._late_errors, context._wait_error = (), None
@@ -371,12 +371,6 @@ def _encode_result(task: BaseTask[..., Any], value: object) -> bytes:
     return result
 
 
-def _has_retry(context: Context) -> bool:
-    """Below level 9, every chosen delay is free, so the worker counts the attempts itself."""
-    is_within = context._counts_delays or context.attempt - context._forgiven <= context._retries
-    return context.retries_left > 0 and is_within
-
-
 def failure(
     raised: BaseException,
     is_final: Callable[..., bool] = lambda *errors: False,
@@ -428,7 +422,7 @@ def conclude(
     """Logs a failure, and calls the `after_run` hooks. A test gets exceptions instead of logs."""
     reason = context._timeout_error()
     if is_waiting(context, outcome):
-        ended = AttemptOutcome("retrying", waiting_for=context._awaited_signal())
+        ended = AttemptOutcome("retrying", waiting_for=context.waiting_for)
         if outcome.step_error and not in_test:
             _log_failure(context, outcome._replace(error=outcome.step_error), None, is_last=False)
     elif reason:  # `Worker` logs it, even if the task never returns.

@@ -9,7 +9,7 @@ import time
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from .._core import FAILED_PRECONDITION, SERVE_OUTPUT, Client, Job, Map, RaftqError, Worker, log
+from .._core import SERVE_OUTPUT, Client, Job, Map, RaftqError, Worker, log
 from ._logs import JobLog
 
 POLL_MS = 10_000
@@ -23,8 +23,8 @@ LINGER_S = 3.0
 # Timeout of a request, in addition to its wait. The reader has given up by then.
 TIMEOUT_S = 2.0
 
-# The pauses after a failed poll, and after one that the leader is too old for.
-PAUSE_S, UPGRADE_PAUSE_S = 0.5, 10.0
+# The pause after a failed poll.
+PAUSE_S = 0.5
 
 # Maximum number of reads in progress. The leader times out on further reads.
 READS_MAX = 1024
@@ -91,8 +91,7 @@ class LiveLogs:
                     time.sleep(0 if reads else CHECK_S)
                 except Exception as error:
                     log.debug("worker %s cannot serve live logs: %s", worker.name, error)
-                    is_too_old = getattr(error, "code", None) == FAILED_PRECONDITION
-                    time.sleep(UPGRADE_PAUSE_S if is_too_old else PAUSE_S)
+                    time.sleep(PAUSE_S)
 
     def _accept(self, reads: list[Map], client: Client) -> None:
         with self._lock:

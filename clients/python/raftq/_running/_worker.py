@@ -181,7 +181,7 @@ class TaskWorker:
             retry_after_ms=outcome.retry_after_ms,
             hold_group=outcome.hold_group and job.group is not None,
         )
-        report._counts = outcome.counts and job._counts_delays
+        report._counts = outcome.counts
         if outcome.step_error and job._extended_reports:
             report.error, report._step_failed = outcome.step_error, True
         return report
@@ -208,7 +208,6 @@ class TaskWorker:
         context._stored_meta = job.meta
         context._can_postpone = job._can_postpone
         context._retries = job.retries
-        context._counts_delays = job._counts_delays
         context._at_most_once = job.at_most_once
         context._store = ClusterStore(self._client, job, self._saves)
         context._kill_after = job._kill_after

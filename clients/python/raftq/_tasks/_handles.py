@@ -135,7 +135,7 @@ def _first_failure(app: App, jobs: list[Map]) -> JobFailed | None:
 
 
 def _failed_first(backend: Backend, job_id: str) -> bytes | None:
-    with contextlib.suppress(Refused):  # The cluster is too old, or the token lacks a queue.
+    with contextlib.suppress(Refused):  # The token lacks a queue.
         if failure := backend.workflow(bytes.fromhex(job_id)).get("first_failure"):
             return bytes(failure["id"])
     return None
@@ -258,26 +258,24 @@ class JobHandle(Generic[R]):
         a failed job gets the signal only when it is retried. A workflow's handle sends only to its
         last job. A container of other than plain JSON needs a `hint`, such as `list[UUID]`.
 
-        A signal has one value for each `key`, such as an event's id, and one without a key. Keys
-        need level 12. Sending the same JSON text again with the same key, or again without one,
-        has no effect. Another value raises Refused with ALREADY_EXISTS, as does any new key once a
-        wait without `signal` has its value.
+        A signal has one value for each `key`, such as an event's id, and one without a key.
+        Sending the same JSON text again with the same key, or again without one, has no effect.
+        Another value raises Refused with ALREADY_EXISTS, as does any new key once a wait without
+        `signal` has its value.
 
         The code is FAILED_PRECONDITION after the timeout of such a wait, if the job has completed
         or was cancelled, and beyond 1,000 unread values or 1 MiB of values.
         """
         data = encode_signal(name, value, hint, key)
         self._check_task()
-        keyed = {} if key is None else {"key": key}  # A test double may lack the parameter.
-        status: Status = self._app._backend().send(self._id, name, data, **keyed)["status"]
+        status: Status = self._app._backend().send(self._id, name, data, key=key)["status"]
         return status
 
     async def asend(
         self, name: str, value: object = None, *, hint: Any = None, key: str | None = None
     ) -> Status:
-        keyed = {} if key is None else {"key": key}  # A test double may lack the parameter.
         backend = self._app._backend()
-        return await backend.offload(lambda: self.send(name, value, hint=hint, **keyed))
+        return await backend.offload(lambda: self.send(name, value, hint=hint, key=key))
 
     def checkpoints(self) -> list[Checkpoint]:
         """Reads the job's saved steps and cursors, in the order of their first saves."""

@@ -471,7 +471,7 @@ class _Compiler:
             data = convert_fields({n: getattr(value, n) for n in fields if n not in late})
             if not late and not init_vars:
                 return data
-            # A worker of 0.2.0 postpones a job with such a field, so it is sent only if needed.
+            # Such a field is sent only if the worker would not compute the same value.
             rebuilt = None
             with contextlib.suppress(Exception):  # `Codec` reports this.
                 rebuilt = decoder()(json.loads(dumps(data)))

@@ -24,7 +24,6 @@ from .._job._context import current
 from .._job._threads import Threads
 from .._running._attempt import (
     _encode_result,
-    _has_retry,
     _is_last,
     decisive_error,
     error_despite_wait,
@@ -133,7 +132,7 @@ class _Run:
         if self._job._waiting_for and error_despite_wait(self._task, self._job, error) is None:
             return False
         error = decisive_error(self._task, self._job, self._job._wait_error or error)
-        outcome = failure(error, self._task._is_final, _has_retry(self._job))
+        outcome = failure(error, self._task._is_final, self._job.retries_left > 0)
         if self._job._is_cancelled() or not _is_last(self._job, outcome):
             return False
         kind = type(error)

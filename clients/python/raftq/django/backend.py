@@ -14,7 +14,6 @@ from django.db import transaction
 from django.utils import timezone
 
 from .._core import NOT_FOUND, Refused, new_job_id
-from .._core import RetryAfter as RetryAfter  # Release 0.3.0 had this name here.
 from .._job._context import Context
 from .._meta import DJANGO
 from .._options import PRIORITY, JobOptions, binary_id, checked_name, convert_options
