@@ -84,7 +84,7 @@ export interface JobContext {
   readonly progress: (percent: number, note?: string) => void;
 }
 
-/** Adds steps and resources. It is separate, so that a hand-built `JobContext` stays valid. */
+/** Adds steps and resources to `JobContext`. */
 export interface RunningJob extends JobContext {
   /** How many of its worker's slots the job has. */
   readonly slots: number;
@@ -94,7 +94,7 @@ export interface RunningJob extends JobContext {
   readonly devices: (resource: string) => readonly string[];
   /**
    * Runs `work` and saves its result, unless an earlier attempt has done so. Either way, returns
-   * the value as it is decoded from JSON. An error is not saved. Needs cluster level 8.
+   * the value as it is decoded from JSON. An error is not saved.
    *
    * A step runs **at least once**: if the worker dies before the save, the step runs again. If the
    * handler ends first, the attempt waits up to `killAfter` for the step.
@@ -113,17 +113,17 @@ export interface RunningJob extends JobContext {
     name: string,
     work: (() => T | PromiseLike<T>) & IfStorable<T>,
   ) => Promise<Saved<T>>;
-  /** Opens a cursor, which has the last saved value, or else `initial`. Needs cluster level 8. */
+  /** Opens a cursor, which has the last saved value, or else `initial`. */
   // On `initial`, the intersection would give a cursor that starts at 0 the type `0`.
   readonly cursor: <T>(name: string & IfStorable<T>, initial: T) => Promise<Cursor<T>>;
 }
 
-/** Adds sleeps and waits. It is separate, so that a hand-built `RunningJob` stays valid. */
+/** Adds sleeps and waits to `RunningJob`. */
 export interface DurableJob extends RunningJob {
   /**
    * Sleeps for up to 10 years, without holding a slot or using a retry. **The handler then starts
    * again from the top,** so put its earlier work into steps. A signal of the same name ends the
-   * sleep early. Needs cluster level 11.
+   * sleep early.
    *
    * Running steps finish first. The call then rejects with `Suspended`, so `catch` and `finally`
    * blocks run, but no further step starts, and the handler's result or error is discarded. Only a
@@ -131,7 +131,7 @@ export interface DurableJob extends RunningJob {
    * step of another branch, hangs until the job's `timeout`.
    *
    * A handler that keeps catching `Suspended` loses its slot at its third step or wait after
-   * `killAfter`. From level 12, a race with steps has the same winner in every attempt.
+   * `killAfter`. A race with steps has the same winner in every attempt.
    *
    * @throws {Final} inside a step, beside another open wait, in an `atMostOnce` job, or if the name
    * was already used in this attempt. If a wait cannot be made, no further step starts, and the
@@ -142,8 +142,8 @@ export interface DurableJob extends RunningJob {
    * Returns the value that a handle's `send()` has sent under this name. Until there is one, the
    * job waits as in `sleep()`. `T` alone checks nothing at run time, so pass `schema` or `parse`.
    *
-   * From level 12, if the handler ends with the error of a parallel step, and a retry is left, the
-   * job runs again after its backoff. The wait keeps its deadline.
+   * If the handler ends with the error of a parallel step, and a retry is left, the job runs again
+   * after its backoff. The wait keeps its deadline.
    *
    * @throws {WaitTimeout} if no signal has arrived in time.
    * @throws {Final} if `schema` or `parse` rejects the value.
@@ -151,11 +151,11 @@ export interface DurableJob extends RunningJob {
   readonly waitFor: <T = unknown>(name: string, options: WaitOptions<T>) => Promise<T>;
 }
 
-/** What a handler receives. The type is separate, so that a hand-built `DurableJob` stays valid. */
+/** What a handler receives. A helper or a test can use a narrower interface that this extends. */
 export interface CallingJob extends DurableJob {
   /**
    * Submits a child job once, and returns its result. Until the child has finished, the job waits
-   * as in `sleep()`, and **the handler then starts again from the top.** Needs cluster level 13.
+   * as in `sleep()`, and **the handler then starts again from the top.**
    *
    * A call is a step and a wait, both named `name`. The child's app submits the child and reads its
    * result, so it needs a submitter's token. A retry keeps the child, even if its argument has
@@ -205,16 +205,11 @@ export interface Assignment extends RetryBudget {
   meta?: Record<string, string>;
   group: string | null;
   retries: number;
-  /** The cluster accepts `counts` in the report. That needs level 9. */
-  counts_delays?: boolean;
-  /** The cluster accepts `step_failed` and `progress` in the report. That needs level 12. */
-  extended_reports?: boolean;
   has_checkpoints?: boolean;
   timeout_ms?: number | null | undefined;
   kill_after_ms?: number;
   lease_ms?: number | null;
   at_most_once?: boolean;
-  /** An older node omits this key, so any of its jobs may have a limit. */
   has_interruption_limit?: boolean;
   keep_output?: number;
   slot_ms?: number;
@@ -307,12 +302,6 @@ function hasUsedAllDelays(job: Assignment): boolean {
   // Until the checkpoints are read, any earlier attempt may have made progress.
   const { attempt, retries, retries_left, forgiven = job.has_checkpoints ? attempt - 1 : 0 } = job;
   return attempt - 1 - forgiven - (retries - retries_left) >= RETRY_AFTERS_MAX;
-}
-
-/** Below level 9, every chosen delay is free, so the worker counts the attempts itself. */
-function hasUsedAllRetries(job: Assignment): boolean {
-  const { attempt, retries, retries_left, counts_delays, forgiven = 0 } = job;
-  return retries_left === 0 || (!counts_delays && attempt - forgiven > retries);
 }
 
 /** Returns whether the outcome is a failure, and not a request to wait that the job is granted. */
@@ -518,7 +507,7 @@ function newDurableState(
     progressed,
     sealed: (request) => {
       Object.assign(context, { waitingFor: signalOf(request) });
-      if (job.extended_reports && !request.sleep) {
+      if (!request.sleep) {
         life.canRetryStep = () => job.retries_left > 0 && !host.aborter.isAborted;
       }
       job.isSealed = true;
@@ -625,11 +614,11 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   const outcome = { error: summarize(error) };
   if (error instanceof Declined) host.declined?.(error.message);
   if (error instanceof RetryAfter) {
-    if (error.counts && hasUsedAllRetries(job)) {
+    if (error.counts && job.retries_left === 0) {
       return { error: `${error.message}, but the job has no retry left`, final: true };
     }
     const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
-    if (error.counts && job.counts_delays) {
+    if (error.counts) {
       return { error: error.message, retry_after_ms: error.delayMs, counts: true, ...hold };
     }
     const limit = `; the job has used all of its ${RETRY_AFTERS_MAX} delays`;

@@ -22,7 +22,7 @@ export interface JobInfo {
   error: string | null;
   /**
    * Why the job did not complete or, while it is unfinished, why its last attempt failed, such as
-   * `timeout` or `worker_lost`. A task's exception is `error`. Nodes up to 0.3.0 report no cause.
+   * `timeout` or `worker_lost`. A task's exception is `error`.
    */
   cause?: string;
   /** The name of the token that submitted a command, if the cluster records owners. */
@@ -179,7 +179,7 @@ export interface Backend {
   checkpoints(id: string): Promise<Checkpoint[]>;
   workflow(id: string): Promise<Workflow>;
   /** Returns the number of changed jobs, or nothing if the cluster does not know workflows. */
-  actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number | undefined>;
+  actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number>;
   counts(queue: string): Promise<QueueCounts>;
   setPaused(queue: string, isPaused: boolean): Promise<void>;
   setRules(queue: string, rules: CheckedRules): Promise<void>;

@@ -88,8 +88,8 @@ export class SubmittedGraph {
         }
       }
     } catch (error) {
-      // An old cluster, a token for fewer queues or a purge hides the other flows.
-      const codes = ['FAILED_PRECONDITION', 'PERMISSION_DENIED', 'NOT_FOUND'];
+      // A token for fewer queues or a purge hides the other flows.
+      const codes = ['PERMISSION_DENIED', 'NOT_FOUND'];
       if (error instanceof RaftqError && codes.includes(error.code)) return [...shared];
       throw error;
     }

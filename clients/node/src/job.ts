@@ -1,7 +1,7 @@
 // The handle through which an application follows a submitted job.
 
 import {
-  type Backend, type CheckpointInfo, type JobAction, type JobInfo, type SignalReceipt,
+  type Backend, type CheckpointInfo, type JobInfo, type SignalReceipt,
   type StoredJob, isFinished,
 } from './backend.js';
 import { checked } from './check.js';
@@ -135,7 +135,7 @@ export class Job<R = unknown> {
   async retry(options?: { restart?: boolean | undefined }): Promise<void> {
     const action = checked('job.retry', options, RETRY).restart ? 'restart' : 'retry';
     // If nothing can be retried, the cluster explains why below.
-    if (this.#flow && (await this.#actOnFlow(action)) > 0) return;
+    if (this.#flow && (await this.#retryFlow(action)) > 0) return;
     const cause = await firstFailure(this.#backend, await this.#get()).catch(() => undefined);
     throwIfRejected(await this.#backend.act(action, [this.id]));
     if (!cause) return;
@@ -145,7 +145,7 @@ export class Job<R = unknown> {
     );
   }
 
-  /** Summarizes all jobs that are connected to this one, in either direction. Needs level 8. */
+  /** Summarizes all jobs that are connected to this one, in either direction. */
   async workflow(): Promise<Workflow> {
     await this.#checkTask();
     return this.#backend.workflow(this.id);
@@ -164,11 +164,11 @@ export class Job<R = unknown> {
   /**
    * Sends up to 16 KiB of JSON to the job's `waitFor()` of this name, or ends its `sleep()`. An
    * early signal is kept, and sending the same value again is harmless. A flow's handle sends to
-   * the flow's last job. Needs cluster level 11.
+   * the flow's last job.
    *
    * A signal has one value per `key`, such as an event's id, and no key counts as one key. Waits
-   * with the option `signal` receive the values in order. A key needs cluster level 12. A third
-   * argument without a `key` property is ignored, so that this method can serve as a callback.
+   * with the option `signal` receive the values in order. A third argument without a `key`
+   * property is ignored, so that this method can serve as a callback.
    *
    * @throws {RaftqError} `ALREADY_EXISTS` if the key has another value, or a wait without `signal`
    * has its value. `FAILED_PRECONDITION` if such a wait has timed out, or if the job has completed,
@@ -193,20 +193,16 @@ export class Job<R = unknown> {
 
   async #actOnWorkflow(action: 'cancel' | 'retry'): Promise<number> {
     await this.#checkTask();
-    // An old cluster cannot find the jobs after this one.
-    return (await this.#backend.actOnWorkflow(action, this.id)) ?? this.#actOnFlow(action);
+    return this.#backend.actOnWorkflow(action, this.id);
   }
 
-  /** Applies an action to this job and the earlier jobs of its flow, and returns their number. */
-  async #actOnFlow(action: JobAction): Promise<number> {
-    const isCancel = action === 'cancel';
+  /** Retries this job and the earlier jobs of its flow, and returns their number. */
+  async #retryFlow(action: 'retry' | 'restart'): Promise<number> {
     const ids = (await incompleteSteps(this.#backend, await this.#get()))
-      .filter(({ status }) => status !== 'completed' && isFinished(status) !== isCancel)
+      .filter(({ status }) => status !== 'completed' && isFinished(status))
       .map(({ id }) => id);
-    const reasons = await this.#backend.act(action, ids);
-    // A job may finish before its cancellation.
-    if (!isCancel) throwIfRejected(reasons);
-    return reasons.filter((reason) => reason === null).length;
+    throwIfRejected(await this.#backend.act(action, ids));
+    return ids.length;
   }
 
   async #get(signal?: AbortSignal, isMinimal = false): Promise<StoredJob> {

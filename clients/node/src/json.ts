@@ -39,7 +39,7 @@ type IsJson<A, R> =
 
 /**
  * Rest parameters with which an overload matches only if JSON would reject or change a task's
- * values. Such an overload is only deprecated, because programs for release 0.2.0 must compile.
+ * values. Such an overload is only deprecated, because the types may overstate the values.
  */
 export type IfAffected<A, R> = [IsJson<A, R>, Converted<R>] extends [true, R] ? [never] : [];
 

@@ -25,7 +25,7 @@ class Phrase {
 // Responses by which an older node shows that it lacks a route, a parameter or a field.
 export const UNKNOWN_PATH = new Phrase('Start', 'unknown path');
 export const UNKNOWN_PARAMETER = new Phrase('Anywhere', 'unknown parameter `*`');
-export const RESERVE_FIELD = new Phrase('Anywhere', 'reserve');
+export const UNKNOWN_FIELD = new Phrase('Anywhere', 'unknown field `');
 
 // A node's advice names these options of the command line.
 export const UNIQUE_UNTIL_FLAG = new Phrase('Anywhere', '--unique-until started');

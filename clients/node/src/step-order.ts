@@ -2,7 +2,7 @@
 //
 // A race then has the same winner in every attempt, and each branch reaches its next step before
 // the others continue. Concurrent saves can overtake each other, and their responses can too, so a
-// response has the step's position in the job's list. With an older node, the order of the
+// response has the step's position in the job's list. If a proxy drops it, the order of the
 // responses has to do.
 //
 // A wait's position is the number of checkpoints at its first outcome. It returns just before the
@@ -11,7 +11,7 @@
 import { nextTurn } from './clock.js';
 import type { StepScope } from './step-scope.js';
 
-/** A checkpoint's index in the job's list. Nodes up to 0.6.0 do not report it. */
+/** A checkpoint's index in the job's list. A proxy may drop the header that has it. */
 export type Position = number | undefined;
 
 /** Places a turn between two positions. */

@@ -143,9 +143,6 @@ export class Task<in A, out R> {
 /** A task from `app.declare()`. Only the processes that run it need its handler. */
 export class DeclaredTask<A, R, I = A> extends Task<I, Converted<R>> {
   /** Sets the handler. Call this before `app.work()`. */
-  handle(handler: CallingHandler<A, R>): void;
-  // `Parameters<>` and mocks see the last signature, and may call its handler with a `DurableJob`.
-  handle(handler: DurableHandler<A, R>): void;
   handle(handler: CallingHandler<A, R>): void {
     const call = `${this.name}.handle`;
     if (this.declaration.handler) throw new TypeError(`${call}: the task already has a handler`);

@@ -476,8 +476,8 @@ export class MemoryQueue implements Backend, TestQueue {
       id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
       payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
-      retries: job.retries ?? 0, counts_delays: true, at_most_once: job.atMostOnce ?? false,
-      slots: job.slots ?? 1, resources: this.#grant(job), extended_reports: true,
+      retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
+      slots: job.slots ?? 1, resources: this.#grant(job),
       has_checkpoints: entry.checkpoints.size > 0 || signals.length > 0, kill_after_ms: killAfterMs,
     };
     const abort = (entry.abort = new LazyAbort());

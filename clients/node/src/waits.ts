@@ -19,7 +19,7 @@ export interface WaitOptions<T> {
   timeout: Duration;
   /**
    * The name that `send()` uses. Waits with distinct names can share a signal, and each takes its
-   * oldest unread value. A value that arrives between two of them is kept. Needs cluster level 12.
+   * oldest unread value. A value that arrives between two of them is kept.
    */
   signal?: string | undefined;
   /** Checks the value. The schema may add defaults, but must not drop or change anything. */
@@ -46,7 +46,7 @@ export interface Signal {
   /** Set if the wait has named its signal. */
   signal?: string | undefined;
   key?: string | undefined;
-  /** The number of checkpoints at the wait's first outcome, from cluster level 12. */
+  /** The number of checkpoints at the wait's first outcome. */
   position?: Position;
   child?: string | undefined;
   /** How the child has ended, once an attempt has received that. */

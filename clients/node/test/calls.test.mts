@@ -328,15 +328,8 @@ test('a call that cannot be made or read fails the attempt', async (t) => {
   assert.equal(submits(), 2);
   delete relay.response;
 
-  const old = 'unknown field `parent`';
-  relay.rejection = ({ body }) => (body.includes('"parent"') ? old : undefined);
-  assert.match(await run(), /^Final: cannot submit child .*unknown field/);
-  relay.response = ({ url }) => (url.endsWith('/cluster') ? [200, '{"level":12}'] : undefined);
-  assert.match(await run(), /^RaftqError: .*child jobs need cluster level 13/);
-  delete relay.response;
-  let rejections = 0;
-  relay.rejection = ({ body }) => (body.includes('"parent"') && !rejections++ ? old : undefined);
-  await (await submit(handler)).result();
+  relay.rejection = ({ body }) => (body.includes('"parent"') ? 'no' : undefined);
+  assert.match(await run(), /^Final: cannot submit child .*no/);
   delete relay.rejection;
 
   await cluster.cli('queue', 'drain', 'closed');

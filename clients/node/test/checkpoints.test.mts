@@ -230,10 +230,3 @@ test('a failure after progress is not logged as final', async (t) => {
   await task.submit(undefined, { retries: 1, backoff: 1, lease: '1m' });
   assert.match(await until('the error', () => seen.errors[0]), /in attempt 3: Final: the end/);
 });
-
-test('an old node fails a step with advice', async (t) => {
-  const { relay, task } = await behindRelay(t, 'old');
-  const unknownPath = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
-  relay.response = ({ verb }) => (verb === 'save-step' ? [404, unknownPath] : undefined);
-  assert.match((await failure(await task.submit())).error ?? '', /need cluster level 8/);
-});

@@ -90,34 +90,29 @@ test('the timeout of a queued submit counts from its call', async (t) => {
   assert.equal(errors.at(-1)?.unknown, false);
 });
 
-for (const isOld of [false, true]) {
-  const queue = isOld ? 'waits-old' : 'waits';
-  test(`waiters share requests, and a new one does not queue behind them (${queue})`, async (t) => {
-    const { relay, app, echo } = await setUp(t, queue);
-    const unknownPath = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
-    if (isOld) relay.response = ({ verb }) => (verb === 'wait' ? [404, unknownPath] : undefined);
-    const count = isOld ? 100 : 1100;
-    const slow = await echo.map(range(count), { delay: '1d' }).submit();
-    const results = Promise.all(slow.map((job) => job.result()));
-    const [first] = slow;
-    assert.ok(first);
-    const timeouts = range(70).map(() => first.result({ timeout: 1 }));
-    const missing = range(2).map(() => app.job(randomUUID()).result().catch(codeOf));
-    await Promise.all(timeouts.map((result) => assert.rejects(result, ResultTimeout)));
-    assert.deepEqual(await Promise.all(missing), ['NOT_FOUND', 'NOT_FOUND']);
+test('waiters share requests, and a new one does not queue behind them', async (t) => {
+  const { relay, app, echo } = await setUp(t, 'waits');
+  const count = 1100;
+  const slow = await echo.map(range(count), { delay: '1d' }).submit();
+  const results = Promise.all(slow.map((job) => job.result()));
+  const [first] = slow;
+  assert.ok(first);
+  const timeouts = range(70).map(() => first.result({ timeout: 1 }));
+  const missing = range(2).map(() => app.job(randomUUID()).result().catch(codeOf));
+  await Promise.all(timeouts.map((result) => assert.rejects(result, ResultTimeout)));
+  assert.deepEqual(await Promise.all(missing), ['NOT_FOUND', 'NOT_FOUND']);
 
-    work(t, app);
-    const quick = await echo.submit(7);
-    const before = relay.calls.length;
-    assert.equal(await quick.result(), 7);
-    assert.ok(relay.calls.slice(before).some(({ url }) => url.includes(`${quick.id}?wait=1000ms`)));
+  work(t, app);
+  const quick = await echo.submit(7);
+  const before = relay.calls.length;
+  assert.equal(await quick.result(), 7);
+  assert.ok(relay.calls.slice(before).some(({ url }) => url.includes(`${quick.id}?wait=1000ms`)));
 
-    await cluster.cli('run-now', ...slow.map((job) => job.id));
-    assert.deepEqual(await results, range(count));
-    const reads = relay.calls.filter(({ url }) => url.includes('?wait='));
-    assert.ok(isOld || reads.length < 200, `${reads.length} jobs were read singly`);
-  });
-}
+  await cluster.cli('run-now', ...slow.map((job) => job.id));
+  assert.deepEqual(await results, range(count));
+  const reads = relay.calls.filter(({ url }) => url.includes('?wait='));
+  assert.ok(reads.length < 200, `${reads.length} jobs were read singly`);
+});
 
 test('shared waits deliver results that exceed one response', async (t) => {
   const app = new App({ addrs: node, logger: quiet });
@@ -130,23 +125,18 @@ test('shared waits deliver results that exceed one response', async (t) => {
   assert.deepEqual(results.map((result) => result.length), lengths);
 });
 
-for (const isOld of [false, true]) {
-  const queue = isOld ? 'refill-old' : 'refill';
-  test(`a full worker gets its next jobs with its reports (${queue})`, async (t) => {
-    const { relay, app } = await setUp(t, queue);
-    const hasReserve = ({ body }: { body: string }) => body.includes('"reserve"');
-    if (isOld) relay.rejection = (it) => (hasReserve(it) ? 'unknown field `reserve`' : undefined);
-    const fences: bigint[] = [];
-    const task = app.task('note', { queue }, (_: number, job) => fences.push(job.fence));
-    const jobs = await task.map(range(300)).submit();
-    work(t, app, { slots: 3 });
-    await Promise.all(jobs.map((job) => job.result()));
-    assert.equal(new Set(fences).size, fences.length, 'an attempt ran twice');
-    const [reports, reserves] = [calls(relay, 'report'), calls(relay, 'reserve')];
-    if (isOld) assert.ok(reports.filter(hasReserve).length <= 10);
-    else assert.ok(reserves.length < reports.length / 2, `${reserves.length} reserve requests`);
-  });
-}
+test('a full worker gets its next jobs with its reports', async (t) => {
+  const queue = 'refill';
+  const { relay, app } = await setUp(t, queue);
+  const fences: bigint[] = [];
+  const task = app.task('note', { queue }, (_: number, job) => fences.push(job.fence));
+  const jobs = await task.map(range(300)).submit();
+  work(t, app, { slots: 3 });
+  await Promise.all(jobs.map((job) => job.result()));
+  assert.equal(new Set(fences).size, fences.length, 'an attempt ran twice');
+  const [reports, reserves] = [calls(relay, 'report'), calls(relay, 'reserve')];
+  assert.ok(reserves.length < reports.length / 2, `${reserves.length} reserve requests`);
+});
 
 test('reports on a direct connection survive split, cut and malformed responses', async (t) => {
   const faults = ['split', 'cut', 'malformed'];

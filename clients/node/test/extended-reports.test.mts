@@ -1,4 +1,4 @@
-// The keys that a report has from level 12, and nodes that lack or reject them.
+// A report carries the attempt's last progress.
 
 import assert from 'node:assert/strict';
 import { type TestContext, after, test } from 'node:test';
@@ -8,15 +8,13 @@ import { App } from 'raftq';
 import type * as reporters from '../dist/worker/reporter.js';
 import { type Relay, startRelay } from './relay.mjs';
 import { Cluster, extendTimeouts, latch, path, quiet, stopAll, until, work } from './support.mjs';
-import { LONG, newFixture } from './wait-fixture.mjs';
+import { newFixture } from './wait-fixture.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
 Object.assign(process.env, cluster.env);
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');
-
-const NEW_KEY = /"(progress|step_failed)":/;
 
 let queues = 0;
 
@@ -58,7 +56,7 @@ test('a report does not overtake the first of two values', async (t) => {
   };
   const owner = { acknowledged: reported.open, refill: () => undefined };
   const reporter = new Reporter({ request } as never, 'w', owner as never);
-  const job = { id: 'a', fence: 1, extended_reports: true } as never;
+  const job = { id: 'a', fence: 1 } as never;
   for (const percent of [1, 100]) reporter.progress(job, percent, '');
   reporter.report(job, { output: '' });
   await new Promise(setImmediate);
@@ -67,28 +65,3 @@ test('a report does not overtake the first of two values', async (t) => {
   await reported.opened;
   assert.deepEqual(paths, ['jobs/a:progress', 'workers/w:report']);
 });
-
-const TOO_NEW = JSON.stringify({ jobs: [{ code: 'FAILED_PRECONDITION', error: 'level 12' }] });
-
-const NODES: Record<string, Partial<Relay>> = {
-  'does not offer': { reshape: (body) => body.replaceAll('"extended_reports"', '"unknown"') },
-  'does not know': { rejection: ({ body }) => (NEW_KEY.test(body) ? 'unknown field' : undefined) },
-  'cannot apply': { response: ({ body }) => (NEW_KEY.test(body) ? [200, TOO_NEW] : undefined) },
-};
-
-for (const [name, behaviour] of Object.entries(NODES)) {
-  test(`a node that ${name} the keys gets the same outcomes`, async (t) => {
-    const { submit, suspended, bodies, errors } = await start(t, behaviour);
-    const job = await submit(({ progress }) => {
-      for (const percent of [0, 100]) progress(percent);
-      return 'done';
-    });
-    assert.equal(await job.result(), 'done');
-    assert.equal((await job.info()).progress?.percent, 100);
-    const waiting = await submit((it) => (
-      Promise.all([it.step('ask', () => assert.fail()), it.waitFor('a', LONG)])
-    ), { retries: 1, backoff: 0 });
-    await suspended(waiting);
-    assert.deepEqual([NEW_KEY.test(bodies('report').join()), errors], [!behaviour.reshape, []]);
-  });
-}

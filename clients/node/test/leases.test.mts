@@ -37,8 +37,8 @@ async function register(name: string, body: object): Promise<number> {
   return (await fetch(`http://${node}/api/v1/workers/${name}:register`, request)).status;
 }
 
-/** A cluster below level 8 ignores `process` and `kept`. */
-function belowLevel8({ body }: Call): string {
+/** A cluster that grants no leases ignores `process` and `kept`. */
+function withoutLeases({ body }: Call): string {
   return JSON.stringify({ ...JSON.parse(body) as object, process: undefined, kept: undefined });
 }
 
@@ -197,72 +197,25 @@ void describe('without contact', { concurrency: 4 }, () => {
     await job.result();
     assert.equal(await worker.stop(), 0);
   });
-
-  test('a worker of an older node sends none of the new keys', async (t) => {
-    const { relay, start, starts, finish, stop } = await setUp(t, 'older');
-    const isNew = (body: string) => /"(process|interrupted|unstarted)"/.test(body);
-    relay.rejection = ({ body }) => (isNew(body) ? 'unknown field' : undefined);
-    const job = await start({ lease: '5m' });
-    relay.isCut = true;
-    await until('the requeue', async () => (await job.info()).status === 'pending');
-    relay.isCut = false;
-    await until('the second start', () => starts.length === 2);
-    finish();
-    await job.result();
-    await stop();
-    assert.ok(relay.calls.every(({ verb, body }) => verb === 'register' || !isNew(body)));
-  });
 });
 
 void describe('a registration', { concurrency: 4 }, () => {
-  for (const isAnswered of [true, false]) {
-    const name = isAnswered ? 'upgrade' : 'upgrade-unanswered';
-    test(`is repeated to get leases after the level rises (${name})`, async (t) => {
-      const { relay, start, starts, aborts, finish } = await setUp(t, name);
-      relay.rewrite = belowLevel8;
-      const job = await start({ lease: '5m' });
-      delete relay.rewrite;
-      relay.isUnanswered = ({ verb }) => verb === 'register' && !isAnswered;
-      await until('the lease', () => relay.hasSeenLease);
-      const count = () => relay.calls.filter(({ verb }) => verb === 'heartbeat').length;
-      const before = count();
-      await until('the acknowledgement', () => count() > before + 1);
-      const [first, repeat] = registrations(relay);
-      assert.deepEqual({ ...repeat, kept: [] }, first);
-      assert.equal(repeat?.kept, undefined);
-
-      relay.isCut = true;
-      await cluster.lost(name);
-      delete relay.isUnanswered;
-      relay.isCut = false;
-      await until('the adoption', () => registrations(relay).some((it) => it.gave_up));
-      finish();
-      assert.equal(await job.result(), 1);
-      assert.deepEqual([starts.length, aborts.size], [1, 0]);
-    });
-  }
-
-  test('that an older node rejects is repeated every 10 s, and stops nothing', async (t) => {
-    const { relay, start, aborts, finish } = await setUp(t, 'rejected');
-    const times: number[] = [];
-    relay.rejection = ({ body }) => {
-      if (!body.includes('"process"')) return undefined;
-      if (!body.includes('"kept"')) times.push(performance.now());
-      return 'unknown field';
-    };
-    const submitted = performance.now();
-    const job = await start({});
-    await until('two repeats', () => times.length === 2);
-    const [first = 0, second = 0] = times;
-    assert.ok(first - submitted >= 2000 && second - submitted >= 12_000);
+  test('without leases is retried, and starts no job', async (t) => {
+    const { relay, task, starts, finish, said } = await setUp(t, 'unleased');
+    relay.rewrite = (call) => (call.verb === 'register' ? withoutLeases(call) : call.body);
+    const job = await task.submit(false, { lease: '5m' });
+    await said('will keep trying: the cluster grants no leases');
+    await until('two retries', () => registrations(relay).length >= 3);
+    assert.deepEqual(starts, []);
+    delete relay.rewrite;
     finish();
-    assert.equal(await job.result(), 1);
-    assert.equal(aborts.size, 0);
+    await job.result();
+    assert.deepEqual(starts, [job.id]);
   });
 
   test('is retried with its incarnation, and has no effect if it arrives late', async (t) => {
     const { relay, start, aborts, finish } = await setUp(t, 'late');
-    relay.isUnanswered = () => relay.calls.length === 1;
+    relay.isUnanswered = ({ verb }) => verb === 'register' && registrations(relay).length === 1;
     const job = await start({ lease: '5m', atMostOnce: true });
     const [first = {}, retry] = registrations(relay);
     assert.deepEqual(retry, first);

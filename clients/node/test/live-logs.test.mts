@@ -5,7 +5,6 @@ import { type TestContext, after, test } from 'node:test';
 
 import { App } from 'raftq';
 
-import { startRelay } from './relay.mjs';
 import { Cluster, Process, latch, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
@@ -54,19 +53,3 @@ async function followLongLog(t: TestContext, length: number): Promise<void> {
   assert.equal(end, `${lines.join('\n')}\nlast\n"the result"\n`.slice(Number(dropped)));
   assert.ok(end.length > 48_000);
 }
-
-test('a worker asks an old node for reads once, and stays quiet', async (t) => {
-  const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  const unknownPath = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
-  relay.response = ({ verb }) => (verb === 'await-log-reads' ? [404, unknownPath] : undefined);
-  const warnings: string[] = [];
-  const logger = { ...quiet, warn: (message: string) => warnings.push(message) };
-  const app = new App({ addrs: relay.address, logger });
-  app.task('idle', { queue: 'old' }, () => 1);
-  const stop = work(t, app);
-  const count = (verb: string) => relay.calls.filter((call) => call.verb === verb).length;
-  await until('heartbeats', () => count('await-log-reads') > 0 && count('heartbeat') >= 5);
-  await stop();
-  assert.ok(count('await-log-reads') <= 2, `${count('await-log-reads')} polls`);
-  assert.deepEqual(warnings.filter((it) => it.includes('unknown path')), []);
-});

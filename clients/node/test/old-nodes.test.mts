@@ -1,89 +1,73 @@
-// Workflow actions and deploys through a relay that responds like a node of an earlier release.
+// The package fails clearly behind a relay that responds like a node of an earlier release.
 
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
 import { after, test } from 'node:test';
 
-import { App, RetryAfter } from 'raftq';
+import { App } from 'raftq';
 
 import { failure } from './behaviour.mjs';
 import { startRelay } from './relay.mjs';
-import { Cluster, latch, quiet, stopAll, work } from './support.mjs';
+import { Cluster, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
 
-test('without workflows, the actions reach the earlier jobs of a flow', async (t) => {
+const UNKNOWN_PATH = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
+const TOO_OLD = { code: 'FAILED_PRECONDITION', message: /older than raftq 0\.8\.0.*upgrade/i };
+
+test('a missing route is not taken for a missing job, queue or cron', async (t) => {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  const unknownPath = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
-  relay.response = ({ url }) => (/workflow|checkpoint/.test(url) ? [404, unknownPath] : undefined);
   const app = new App({ addrs: relay.address, logger: quiet });
-  const echo = app.declare<unknown, unknown>('echo');
-  const job = echo.job((await echo.map([1, 2]).pipe(echo).pipe(echo).submit()).id);
-  const tooOld = { code: 'FAILED_PRECONDITION', message: /need cluster level 8/ };
-  await assert.rejects(job.workflow(), tooOld);
-  await assert.rejects(job.checkpoints(), tooOld);
-  assert.deepEqual([await job.retryWorkflow(), await job.cancelWorkflow()], [0, 4]);
-  assert.deepEqual([await job.cancelWorkflow(), await job.retryWorkflow()], [0, 4]);
-  assert.equal((await app.queue('tasks').counts()).pending, 4);
+  const job = app.job((await app.declare('echo').submit()).id);
+  relay.response = () => [404, UNKNOWN_PATH];
+  await assert.rejects(job.cancelWorkflow(), TOO_OLD);
+  await assert.rejects(job.send('a'), TOO_OLD);
+  await assert.rejects(job.result(), TOO_OLD);
+  await assert.rejects(app.queue('tasks').counts(), TOO_OLD);
 });
 
-test('a step gets no extra time if its node does not mark interruption limits', async (t) => {
+test('a submit is not repeated without the option that a node rejects', async (t) => {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  relay.reshape = (body) => body.replaceAll('"has_interruption_limit"', '"unknown"');
+  relay.rejection = ({ body }) => (body.includes('at-most-once') ? 'unknown field `a`' : undefined);
   const app = new App({ addrs: relay.address, logger: quiet });
-  const options = { queue: 'unmarked', lease: '5m', killAfter: '1h' };
-  const task = app.task('unmarked', options, (_: void, job) => job.step('a', async () => {
-    void stop();
-    await once(job.signal, 'abort');
-  }));
-  const job = await task.submit();
-  const stopped = latch();
-  app.onStop(stopped.open);
-  const stop = work(t, app, { grace: 0 });
-  await stopped.opened;
-  assert.equal((await job.info()).status, 'pending');
+  await assert.rejects(app.declare('once', { queue: 'once', atMostOnce: true }).submit(), TOO_OLD);
+  assert.equal((await app.queue('once').counts()).pending, 0);
 });
 
-test('the worker counts delays itself if the cluster does not', async (t) => {
+test('a missing route fails a step', async (t) => {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  relay.reshape = (body) => body.replaceAll('"counts_delays"', '"unknown"');
+  relay.response = ({ verb }) => (verb === 'save-step' ? [404, UNKNOWN_PATH] : undefined);
   const app = new App({ addrs: relay.address, logger: quiet });
-  const task = app.task('counted', { queue: 'counted', retries: 2, lease: '5m' }, () => {
-    throw new RetryAfter(1, { counts: true });
-  });
+  const options = { queue: 'step', lease: '5m' };
+  const task = app.task('step', options, (_: void, job) => job.step('a', () => 1));
   work(t, app);
-  assert.equal((await failure(await task.submit())).attempt, 3);
-  // An older node rejects the unknown key.
-  const delays = relay.calls.filter(({ body }) => body.includes('"retry_after_ms"'));
-  assert.deepEqual(new Set(delays.map(({ body }) => body.includes('"counts"'))), new Set([false]));
+  assert.match((await failure(await task.submit())).error ?? '', TOO_OLD.message);
 });
 
-test('an old node fails a wait and a signal with advice', async (t) => {
+test('a worker does not register at an old node', async (t) => {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  const unknownPath = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
-  relay.response = ({ verb }) => (/^(wait-for|send)$/.test(verb) ? [404, unknownPath] : undefined);
+  relay.response = () => [200, '{"level":12,"level_max":12}'];
   const app = new App({ addrs: relay.address, logger: quiet });
-  const task = app.task('nap', { queue: 'nap', lease: '5m' }, (_: void, job) => job.sleep('a', 1));
-  work(t, app);
-  const job = await task.submit();
-  assert.match((await failure(job)).error ?? '', /waits need cluster level 11/);
-  await assert.rejects(job.send('a'), { code: 'FAILED_PRECONDITION', message: /level 11/ });
+  app.task('old', { queue: 'old' }, () => 1);
+  await assert.rejects(app.work({ handleSignals: false }), TOO_OLD);
+  assert.deepEqual(relay.calls.map(({ url }) => url), ['/api/v1/cluster']);
 });
 
-test('an old node rejects `signal` and `key` with advice', async (t) => {
+test("a worker waits until the cluster's level has risen", async (t) => {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
-  relay.reshape = (body) => body.replaceAll('"extended_reports"', '"unknown"');
-  relay.rejection = ({ body }) => (/"(signal|key)"/.test(body) ? 'unknown field' : undefined);
-  const app = new App({ addrs: relay.address, logger: quiet });
-  const task = app.task('round', { queue: 'round', lease: '5m' }, (_: void, job) => (
-    job.waitFor('a', { signal: 's', timeout: 0 })
-  ));
+  relay.response = ({ url }) => (
+    url.endsWith('/cluster') ? [200, '{"level":12,"level_max":13}'] : undefined
+  );
+  const warnings: string[] = [];
+  const logger = { ...quiet, warn: (message: string) => warnings.push(message) };
+  const app = new App({ addrs: relay.address, logger });
+  const job = await app.task('rising', { queue: 'rising', lease: '5m' }, () => 7).submit();
   work(t, app);
-  const job = await task.submit();
-  assert.match((await failure(job)).error ?? '', /^RaftqError.*need cluster level 12/);
-  await assert.rejects(job.send('s', 1, { key: 'k' }), /needs cluster level 12/);
-  await job.send('s', 1);
+  await until('two retries', () => relay.calls.length > 3 && warnings.length > 0);
+  assert.match(warnings[0] ?? '', /keep trying: the cluster has level 12/);
+  assert.ok(relay.calls.every(({ verb }) => verb !== 'register'));
+  delete relay.response;
+  assert.equal(await job.result(), 7);
 });
 
 test("a job's info has an owner only if the node reports one", async (t) => {

@@ -77,21 +77,6 @@ test('mock: checks are bounded, and neither fail nor delay a submit', async (t) 
   assert.equal(checks, 256);
 });
 
-test('mock: an idle worker with resources registers again below level 8', async (t) => {
-  const declared: unknown[] = [];
-  const node = await serve((request, response) => void json(request).then((body) => {
-    const { resources } = body as Record<string, unknown>;
-    if (request.url?.endsWith(':register')) declared.push(resources);
-    const reply = JSON.stringify({ incarnation: 1, intake: 'open', withdrawn: [], jobs: [] });
-    setTimeout(() => response.end(reply), 20);
-  }));
-  const stop = work(t, declare('old', node.address).app, { resources: { gpu: ['0'] } });
-  t.after(node.close);
-  await until('two registrations', () => declared.length === 2);
-  assert.deepEqual(declared, [{ gpu: ['0'] }, { gpu: ['0'] }]);
-  await stop();
-});
-
 test('a task and a cron get their slots and resources', async (t) => {
   const { app, task } = declare('granted');
   let scheduled: unknown;

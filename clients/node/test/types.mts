@@ -5,7 +5,7 @@ import {
   type JobContext, type RunningJob, type Schema, type Task, currentJob,
 } from 'raftq';
 
-/** An exhaustive switch of a program that was written for 0.2.0. */
+/** An exhaustive switch. */
 export function mayRunElsewhere({ why }: Aborted): boolean {
   switch (why) {
     case 'lost':
@@ -58,7 +58,7 @@ export async function calls(app: App): Promise<unknown[]> {
   return [number, none, chain, jobs, text];
 }
 
-/** Wrappers that were written for 0.2.0. */
+/** Generic wrappers. */
 export function wrap<A, R>(app: App, handler: Handler<A, R>): [Task<A, R>, Task<A, R>] {
   return [app.task('a', handler), app.task('b', { retries: 1 }, handler)];
 }
@@ -87,7 +87,7 @@ export async function values(app: App, schema: Schema<{ id: number }>): Promise<
   return [none, json, id, time];
 }
 
-/** A program for 0.2.0 can substitute a hand-built context for the current one. */
+/** A program can substitute a hand-built context for the current one. */
 export function substitute(built: JobContext): ReturnType<typeof currentJob>[] {
   let job = currentJob();
   job ??= built;
@@ -126,7 +126,7 @@ export async function steps(job: RunningJob, tree: Json, loose: unknown): Promis
   return [row, none, found, json, inner, date];
 }
 
-/** A program for 0.7.0 can build a `DurableJob`, and pass it to its own handlers. */
+/** A program can build a `DurableJob`, and pass it to its own handlers. */
 export function handBuilt(app: App, base: RunningJob, handler: DurableHandler<number, number>) {
   const job: DurableJob =
     { ...base, sleep: () => Promise.resolve(), waitFor: () => Promise.reject(new Error('no')) };
@@ -134,8 +134,6 @@ export function handBuilt(app: App, base: RunningJob, handler: DurableHandler<nu
   app.declare<number, number>('b').handle(handler);
   app.cron('c', { schedule: '@daily' }, (it: DurableJob) => it.sleep('a', 1));
   const declared = app.declare<number, number>('d');
-  const captured: Parameters<typeof declared.handle>[0] = handler;
-  void captured(1, job);
   declared.handle((n, inline) => inline.call('a', declared.with(n), { timeout: '1h' }));
   return handler(1, job);
 }
@@ -156,7 +154,7 @@ export async function children(app: App, job: CallingJob): Promise<unknown[]> {
   return [one, mapped, listed, mixed, text];
 }
 
-/** These compiled with 0.2.0. ESLint fails unless each is deprecated. */
+/** ESLint fails unless each is deprecated. */
 export function deprecated(app: App): [
   Task<void, { at: Date }>, Task<{ at: Date }, number>, Task<string, Response>, Task<void, bigint>,
 ] {

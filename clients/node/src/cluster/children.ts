@@ -4,11 +4,10 @@ import type { ChildLink, NewJob, StoredJob } from '../backend.js';
 import { sleep } from '../clock.js';
 import { Final, RaftqError } from '../errors.js';
 import { jobLine, stored } from './job-format.js';
-import { type RequestOptions, type Transport, isTemporary, needsUpgrade } from './transport.js';
+import { type RequestOptions, type Transport, isTemporary } from './transport.js';
 import type { Waited } from './waiters.js';
 
 const RETRY_MS = 250;
-const CHILDREN_LEVEL = 13;
 
 /** Repeats a request until its signal aborts. A full cluster's rejection of a write is definite. */
 async function post<T>(
@@ -25,22 +24,14 @@ async function post<T>(
   }
 }
 
-/** Has its own request, because a cluster below level 13 would reject all jobs of a shared one. */
 export async function submitChildren(
   transport: Transport, jobs: NewJob[], { id, parent, isArray }: ChildLink, signal: AbortSignal,
 ): Promise<void> {
   const body = isArray
     ? { array: { id, parent }, jobs: jobs.map((job) => jobLine(job)) }
     : { atomic: true, jobs: jobs.map((job) => ({ ...jobLine(job, id), parent })) };
-  const submit = () => post(transport, 'jobs:batch', { body, signal });
   try {
-    await submit().catch(async (error: unknown) => {
-      if (!(error instanceof RaftqError && error.code === 'INVALID_ARGUMENT')) throw error;
-      // An older node rejects the new keys with this code too, and may have been upgraded since.
-      const { level } = await transport.request<{ level: number }>('GET', 'cluster', { signal });
-      if (level < CHILDREN_LEVEL) throw needsUpgrade('child jobs', CHILDREN_LEVEL);
-      await submit();
-    });
+    await post(transport, 'jobs:batch', { body, signal });
   } catch (error) {
     if (!(error instanceof RaftqError)) throw error;
     // An earlier attempt has submitted the child, with other arguments.

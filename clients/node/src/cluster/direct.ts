@@ -30,7 +30,7 @@ export interface Call {
   signal: AbortSignal | undefined;
   /** The value of the `Prefer` header. */
   preference: string | undefined;
-  /** How long the node may retry if the cluster is full. Older nodes always do so for 10 s. */
+  /** How long the node may retry if the cluster is full. */
   nodeRetryMs: number | undefined;
   /** Until then, only a pause in the transfer of a response is a timeout. */
   transferEnd: number;

@@ -8,7 +8,6 @@ import {
 import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
-import { UNKNOWN_PARAMETER } from '../phrases.js';
 import type { Workflow } from '../workflow.js';
 import { readFinished, submitChildren } from './children.js';
 import { watchFailures } from './failures.js';
@@ -17,7 +16,7 @@ import {
 } from './job-format.js';
 import { NeedsChecker, isSized } from './needs.js';
 import { SubmitQueue } from './submit-queue.js';
-import { type Transport, isUnknownPath, needsUpgrade } from './transport.js';
+import type { Transport } from './transport.js';
 import { Waiters } from './waiters.js';
 
 const PAGE_JOBS = 1000;
@@ -118,15 +117,8 @@ export class HttpBackend implements Backend {
     for (const [key, value] of Object.entries({ ...filter, meta: task && `task=${task}` })) {
       if (value !== undefined) query.set(key, value);
     }
-    const read = () => this.#transport.request<Page>('GET', `jobs?${String(query)}`, { signal });
     for (;;) {
-      const page = await read().catch((error: unknown) => {
-        // Nodes up to release 0.3.0 sort only by id.
-        const unknown = UNKNOWN_PARAMETER.with('by_submission');
-        if (!(error instanceof RaftqError && unknown.isIn(error.message))) throw error;
-        query.delete('by_submission');
-        return read();
-      });
+      const page = await this.#transport.request<Page>('GET', `jobs?${String(query)}`, { signal });
       yield* page.jobs.map(stored);
       if (page.next === null) return;
       query.set(filter.batch === undefined ? 'before' : 'after', page.next);
@@ -148,13 +140,8 @@ export class HttpBackend implements Backend {
   async sendSignal(id: string, name: string, json: string, key?: string): Promise<SignalReceipt> {
     const keyed = key === undefined ? '' : `"key":${JSON.stringify(key)},`;
     const body = Buffer.from(`{"name":${JSON.stringify(name)},${keyed}"value":${json}}`);
-    const sending = this.#ifSupported<SignalReceipt>('POST', `jobs/${id}:send`, body);
-    const receipt = await sending.catch((error: unknown) => {
-      if (!(keyed && error instanceof RaftqError && error.code === 'INVALID_ARGUMENT')) throw error;
-      const advice = '`key` needs cluster level 12, so upgrade any older node';
-      throw new RaftqError(error.code, `${error.message}; ${advice}`, error);
-    });
-    if (!receipt) throw needsUpgrade('signals', 11);
+    const path = `jobs/${id}:send`;
+    const receipt = await this.#transport.request<SignalReceipt>('POST', path, { body });
     return { status: receipt.status, duplicate: receipt.duplicate };
   }
 
@@ -165,21 +152,19 @@ export class HttpBackend implements Backend {
   }
 
   async checkpoints(id: string): Promise<Checkpoint[]> {
-    const body = await this.#ifSupported<CheckpointsBody>('GET', `jobs/${id}/checkpoints`);
-    if (!body) throw needsUpgrade('steps and cursors');
-    return checkpointsOf(body);
+    const path = `jobs/${id}/checkpoints`;
+    return checkpointsOf(await this.#transport.request<CheckpointsBody>('GET', path));
   }
 
   async workflow(id: string): Promise<Workflow> {
-    const body = await this.#ifSupported<WorkflowBody>('GET', `workflows/${id}`);
-    if (!body) throw needsUpgrade('workflows');
+    const body = await this.#transport.request<WorkflowBody>('GET', `workflows/${id}`);
     const { counts, stages, first_failure: firstFailure, omitted_stages: omittedStages } = body;
     return { counts, firstFailure, stages, omittedStages, isTooLarge: body.too_large };
   }
 
-  async actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number | undefined> {
+  async actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number> {
     const path = `workflows/${id}:${action}`;
-    return (await this.#ifSupported<{ changed: number }>('POST', path, {}))?.changed;
+    return (await this.#transport.request<{ changed: number }>('POST', path, { body: {} })).changed;
   }
 
   async counts(queue: string): Promise<QueueCounts> {
@@ -217,15 +202,6 @@ export class HttpBackend implements Backend {
 
   watchFailures(watch: FailureWatch): Promise<{ done: Promise<void> }> {
     return watchFailures(this.#transport, watch);
-  }
-
-  async #ifSupported<T>(method: string, path: string, body?: object): Promise<T | undefined> {
-    try {
-      return await this.#transport.request<T>(method, path, { body });
-    } catch (error) {
-      if (isUnknownPath(error)) return undefined;
-      throw error;
-    }
   }
 
   async #ifFound<T>(method: string, path: string): Promise<T | undefined> {

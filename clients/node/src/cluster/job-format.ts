@@ -62,7 +62,6 @@ export function jobLine(job: Omit<NewJob, 'id'>, id?: string): Record<string, un
     'kill-after': time(job.killAfter),
     'lease': job.lease === 'auto' ? job.lease : undefined,
     'lease_ms': job.lease === 'auto' ? undefined : job.lease,
-    // An older node rejects the key, whatever its value.
     'at-most-once': job.atMostOnce ? true : undefined,
     'slots': job.slots === 1 ? undefined : job.slots,
     'need': job.need && !isEmpty(job.need) ? job.need : undefined,

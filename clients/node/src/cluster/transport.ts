@@ -4,7 +4,7 @@
 
 import { pauseRequest, realNow } from '../clock.js';
 import { RaftqError, messageOf } from '../errors.js';
-import { UNKNOWN_PATH } from '../phrases.js';
+import { UNKNOWN_FIELD, UNKNOWN_PARAMETER, UNKNOWN_PATH } from '../phrases.js';
 import type { Address } from './addresses.js';
 import {
   NodeAgent, TlsFailure, connectToNode, connectToUrl, isInstrumented, isPrivate, newRequest, reset,
@@ -78,7 +78,7 @@ export interface RequestOptions {
   signal?: AbortSignal | undefined;
 }
 
-/** One item for each save of a request. An older node or a proxy may omit the list. */
+/** One item for each save of a request. A proxy may omit the list. */
 export interface Positions {
   positions?: (number | undefined)[];
 }
@@ -108,7 +108,7 @@ interface Message extends Call {
   onUnknown: (() => void) | undefined;
 }
 
-/** A worker's request named an incarnation that has ended. Older nodes do not say so. */
+/** A worker's request named an incarnation that has ended. */
 export class ObsoleteIncarnation extends RaftqError {
   /** The latest incarnation of the worker's name. */
   readonly current: bigint;
@@ -130,16 +130,11 @@ export function isDenial(code: string): boolean {
   return code === 'UNAUTHENTICATED' || code === 'PERMISSION_DENIED';
 }
 
-/** Returns whether the node is too old to have the requested route. */
-export function isUnknownPath(error: unknown): boolean {
-  if (!(error instanceof RaftqError)) return false;
-  return error.code === 'NOT_FOUND' && UNKNOWN_PATH.isIn(error.message);
-}
-
-export function needsUpgrade(feature: string, level = 8): RaftqError {
-  const message =
-    `${feature} need cluster level ${level}, but the node is older: upgrade all nodes`;
-  return new RaftqError('FAILED_PRECONDITION', message);
+/** Returns whether a node does not know what this package has sent. */
+function isUnknownRequest(code: string, message: string): boolean {
+  if (code === 'NOT_FOUND') return UNKNOWN_PATH.isIn(message);
+  const phrases = [UNKNOWN_FIELD, UNKNOWN_PARAMETER.with('by_submission')];
+  return code === 'INVALID_ARGUMENT' && phrases.some((phrase) => phrase.isIn(message));
 }
 
 function bodyEncoder(body: unknown): Message['encodeBody'] {
@@ -181,6 +176,11 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
     const current = String(body.incarnation);
     if (body.code === 'FAILED_PRECONDITION' && /^\d+$/.test(current)) {
       return new ObsoleteIncarnation(body.message, BigInt(current));
+    }
+    if (isUnknownRequest(body.code, body.message)) {
+      // With the node's own code, a caller would conclude that its job is missing or invalid.
+      const advice = 'the node may be older than raftq 0.8.0, which this package needs: upgrade it';
+      return new RaftqError('FAILED_PRECONDITION', `${advice} (${body.message})`);
     }
     const hint = status === 401 && isTokenWithheld
       ? ' (the token is not sent to another host without TLS: set RAFTQ_CA)' : '';
@@ -290,7 +290,7 @@ export class Transport {
   /** Records that a full cluster has rejected a try that started at `began`. */
   noteFull(message: string, began: number): void {
     const at = performance.now();
-    // An older node retries for so long that another try would overrun the deadline by far.
+    // After so slow a rejection, another try would overrun the deadline by far.
     if (at - began >= RESPONSE_MS) return;
     this.#lastFull = { at, message, tryMs: at - began + FULL_SLACK_MS };
   }

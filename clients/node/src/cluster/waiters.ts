@@ -22,13 +22,8 @@ const SINGLE_MS = 10_000;
 const FIRST_MS = 1000;
 
 const SHARED_MS = 200;
-const SHARED = { requestsMax: 4, jobsMax: 1024 };
-
-/** An older node has no route for many jobs, and gets at most 200 requests a second. */
-const SHARED_ON_OLD_NODE = { requestsMax: 40, jobsMax: 1 };
-
-/** How long a node that lacks the route is assumed not to have been upgraded. */
-const OLD_NODE_MS = 60_000;
+const SHARED_REQUESTS_MAX = 4;
+const SHARED_JOBS_MAX = 1024;
 
 interface Waiter {
   id: string;
@@ -50,7 +45,6 @@ export class Waiters {
   /** The waiters that need a request, in turn. */
   readonly #queue = new Set<Waiter>();
   readonly #inFlight = { singles: 0, shared: 0 };
-  #oldNodeUntil = 0;
   /** A process that waits only once has no use for a direct connection. */
   #hasPolled = false;
 
@@ -90,12 +84,10 @@ export class Waiters {
   }
 
   #dispatch(): void {
-    const isOld = performance.now() < this.#oldNodeUntil;
-    const { requestsMax, jobsMax } = isOld ? SHARED_ON_OLD_NODE : SHARED;
     while (this.#queue.size > 0) {
       if (this.#unsettled.size <= FEW_WAITERS) void this.#poll('singles', this.#take(1), SINGLE_MS);
-      else if (this.#inFlight.shared >= requestsMax) return;
-      else void this.#poll('shared', this.#take(jobsMax), SHARED_MS);
+      else if (this.#inFlight.shared >= SHARED_REQUESTS_MAX) return;
+      else void this.#poll('shared', this.#take(SHARED_JOBS_MAX), SHARED_MS);
     }
   }
 
@@ -117,8 +109,8 @@ export class Waiters {
     try {
       const outcomes = await this.#request(waiters, waitMs);
       for (const waiter of waiters.filter((each) => this.#unsettled.has(each))) {
-        const outcome = outcomes?.get(waiter.id);
-        const isLate = outcomes && performance.now() >= waiter.deadline;
+        const outcome = outcomes.get(waiter.id);
+        const isLate = performance.now() >= waiter.deadline;
         if (outcome instanceof RaftqError && !isTemporary(outcome.code)) waiter.reject(outcome);
         else if (outcome instanceof RaftqError || !(outcome ?? isLate)) this.#queue.add(waiter);
         else waiter.resolve(outcome);
@@ -132,7 +124,7 @@ export class Waiters {
     this.#dispatch();
   }
 
-  /** Returns the finished and the unreadable jobs by id, or nothing if the node lacks the route. */
+  /** Returns the finished and the unreadable jobs by id. */
   async #request(waiters: Waiter[], waitMs: number) {
     const outcomes = new Map<string, StoredJob | RaftqError>();
     const [first] = waiters;
@@ -145,17 +137,11 @@ export class Waiters {
       const job = await this.#transport.request<JobBody>('GET', path, options);
       return isFinished(job.status) ? outcomes.set(first.id, stored(job)) : outcomes;
     }
-    try {
-      const body = { ids: [...new Set(waiters.map((waiter) => waiter.id))], wait };
-      const options = { body, waitMs, isRead: true, isMinimal: true };
-      const { jobs, errors } = await this.#transport.request<Waited>('POST', 'jobs:wait', options);
-      for (const job of jobs) outcomes.set(job.id, stored(job));
-      for (const { id, code, error } of errors) outcomes.set(id, new RaftqError(code, error));
-      return outcomes;
-    } catch (error) {
-      if (!(error instanceof RaftqError) || error.code !== 'NOT_FOUND') throw error;
-      this.#oldNodeUntil = performance.now() + OLD_NODE_MS;
-      return undefined;
-    }
+    const body = { ids: [...new Set(waiters.map((waiter) => waiter.id))], wait };
+    const options = { body, waitMs, isRead: true, isMinimal: true };
+    const { jobs, errors } = await this.#transport.request<Waited>('POST', 'jobs:wait', options);
+    for (const job of jobs) outcomes.set(job.id, stored(job));
+    for (const { id, code, error } of errors) outcomes.set(id, new RaftqError(code, error));
+    return outcomes;
   }
 }

@@ -106,13 +106,6 @@ export class Attempts {
     return [...this.#running.values()].filter(isLeased).length;
   }
 
-  /** When the oldest running handler was called, or infinity. */
-  get runningSince(): number {
-    let since = Infinity;
-    for (const { startedAt = since } of this.#running.values()) since = Math.min(since, startedAt);
-    return since;
-  }
-
   get stuck(): string[] {
     return [...this.#stuck.values()].map(label);
   }
@@ -266,7 +259,7 @@ export class Attempts {
     const now = performance.now();
     for (const attempt of [...this.#waiting.values(), ...this.#running.values()]) {
       const { key, job, startedAt, overdueAt } = attempt;
-      const isLimited = job.at_most_once === true || job.has_interruption_limit !== false;
+      const isLimited = job.at_most_once === true || job.has_interruption_limit === true;
       const waitMs = isLimited || startedAt === undefined ? 0 : stepWaitMs(attempt);
       attempt.overdueAt ??= now;
       if (now >= attempt.overdueAt + waitMs) this.abort(key, 'shutdown', SHUTDOWN_MESSAGE);

@@ -5,8 +5,7 @@ import type { CheckpointStore, CheckpointWrite, History } from '../checkpoints.j
 import { sleep } from '../clock.js';
 import { type CheckpointsBody, checkpointsOf } from '../cluster/job-format.js';
 import {
-  type Positions, type RequestOptions, type Transport, isDenial, isTemporary, isUnknownPath,
-  needsUpgrade,
+  type Positions, type RequestOptions, type Transport, isDenial, isTemporary,
 } from '../cluster/transport.js';
 import { Final, RaftqError } from '../errors.js';
 import type { Position } from '../step-order.js';
@@ -59,32 +58,19 @@ export class ClusterStore implements CheckpointStore {
   }
 
   /** Omits `call`, because `Waits` itself detects the second use of a name. */
-  async wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
-    const { id, fence, extended_reports, at_most_once } = this.#job;
+  wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
+    const { id, fence } = this.#job;
     const body = { fence, ...wait, timeout_ms: timeoutMs };
-    const tooOld = () => needsUpgrade('sleeps and waits', 11);
-    try {
-      return await this.#request('POST', `jobs/${id}:wait-for`, { body }, tooOld);
-    } catch (error) {
-      // An older node rejects the key as invalid, but a retry after its upgrade can succeed.
-      const isTooNew = wait.signal !== undefined && !extended_reports && !at_most_once;
-      throw isTooNew && error instanceof Final ? needsUpgrade('waits with `signal`', 12) : error;
-    }
+    return this.#request('POST', `jobs/${id}:wait-for`, { body });
   }
 
-  async #request<T>(
-    method: string,
-    path: string,
-    options: RequestOptions,
-    tooOld = () => needsUpgrade('steps and cursors'),
-  ): Promise<T> {
+  async #request<T>(method: string, path: string, options: RequestOptions): Promise<T> {
     for (const signal = this.#signal; ;) {
       try {
         return await this.#transport.request<T>(method, path, { ...options, signal });
       } catch (error) {
         signal.throwIfAborted();
         if (!(error instanceof RaftqError)) throw error;
-        if (isUnknownPath(error)) throw tooOld();
         this.#checkRetryable(error);
       }
       await sleep(RETRY_MS, { signal }).catch(() => undefined);

@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Assignment } from '../attempt.js';
-import { Transport, isDenial, isTemporary, isUnknownPath } from '../cluster/transport.js';
+import { Transport, isDenial, isTemporary } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 import type { JobLog } from '../job-log.js';
 import type { Settings } from './messages.js';
@@ -21,8 +21,8 @@ const CHECK_MS = 50;
 
 const RETRY_MS = 1000;
 
-/** The pause after a poll that the cluster is too old for. */
-const UPGRADE_MS = 30_000;
+/** The pause after a poll whose rejection is likely to last. */
+const REJECTED_MS = 30_000;
 
 /** How long a log is kept after a read, so that its reader also gets the attempt's last lines. */
 const LINGER_MS = 3000;
@@ -48,7 +48,7 @@ function pauseAfter(error: unknown): number {
   const { code } = error;
   // NOT_FOUND also means that the worker must register again.
   const mayPass = isTemporary(code) || isDenial(code) || code === 'NOT_FOUND';
-  return mayPass && !isUnknownPath(error) ? RETRY_MS : UPGRADE_MS;
+  return mayPass ? RETRY_MS : REJECTED_MS;
 }
 
 export class LiveLogs {

@@ -49,17 +49,6 @@ export class ProgressSender {
     clearTimeout(this.#pause);
   }
 
-  /** Stops, and sends the last value without a pause. Returns nothing if that has arrived. */
-  finish(): Promise<void> | undefined {
-    this.stop();
-    if (!this.#inFlight && !this.#unsent) return undefined;
-    const sendLast = async () => {
-      await this.#inFlight;
-      if (this.#unsent) await this.#request(this.#unsent);
-    };
-    return waitBriefly(sendLast());
-  }
-
   /** Returns a promise if a value before the last is in flight, which a report could overtake. */
   finishEarlier(): Promise<void> | undefined {
     return this.#unsent && this.#inFlight && waitBriefly(this.#inFlight);

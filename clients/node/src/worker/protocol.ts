@@ -10,13 +10,12 @@ import {
 import { RaftqError } from '../errors.js';
 import type { WorkerState } from '../options.js';
 import { WORKER_STOPPED } from '../phrases.js';
-import { isEmpty } from '../resources.js';
 import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
-import { GIVE_UP_MS, ORDINARY_LEASE_MS } from './lease.js';
+import { GIVE_UP_MS } from './lease.js';
 import { LiveLogs } from './live-logs.js';
 import { SHUTDOWN_MESSAGE, type Settings, type ToProtocol, type ToRunner } from './messages.js';
-import { type Registered, Registrar, type Withdrawn } from './registrar.js';
+import { type Registered, Registrar, type Withdrawn, checkLevel } from './registrar.js';
 import { type Refill, Reporter } from './reporter.js';
 import { findUnapplied } from './unapplied.js';
 
@@ -54,12 +53,6 @@ const BLOCKED_MS = 1500;
 /** Further time for a blocked event loop before SIGKILL, since the host may only be overloaded. */
 const KILL_MS = 5000;
 
-/** A worker without leases asks for them again once an attempt has run for this long. */
-const LONG_ATTEMPT_MS = 2000;
-
-/** Minimum time between two such requests, because each is a log entry. */
-const ASK_INTERVAL_MS = 10_000;
-
 const WARNING_INTERVAL_MS = 60_000;
 
 /** One registration of the worker. */
@@ -94,12 +87,9 @@ export class Protocol {
   #session: Session | undefined;
   /** When the last acknowledged heartbeat or registration was sent, on the lease clock. */
   #renewed = -Infinity;
-  /** The wall-clock time of the last acknowledgement. */
-  #renewedAt = 0;
   #heartbeatDue = 0;
   #isHeartbeatPending = false;
   #wasSilent = false;
-  #askDue = 0;
   #lastPulse = performance.now();
   #lastWarning = -Infinity;
   #stuckSince: number | undefined;
@@ -256,7 +246,6 @@ export class Protocol {
     this.#attempts.checkDeadlines();
     if (this.#isStopping) return;
     if (this.#isDrained && this.#attempts.size === 0 && this.#reporter.isIdle) return this.#stop(0);
-    if (session && this.#shouldAskForLeases(session, now)) void this.#askForLeases(session);
 
     const { stuck, stalledSince } = this.#attempts;
     const isFull = stuck.length >= (this.#isBlocked() ? 1 : this.#settings.slots);
@@ -285,7 +274,6 @@ export class Protocol {
 
   #renew(sent: number): void {
     this.#renewed = Math.max(this.#renewed, sent);
-    this.#renewedAt = Date.now();
   }
 
   /** A stopping worker registers again only to keep its leased attempts. */
@@ -325,11 +313,10 @@ export class Protocol {
   /** Retries while the cluster is unavailable. Returns nothing if the worker must stop. */
   async #register(): Promise<Registered | undefined> {
     const { name } = this.#settings;
-    // Without leases, a stopped attempt gets no report, so it must not be adopted.
-    const kept = () => (this.#reporter.hasLeases ? this.#attempts.kept() : []);
     let deniedSince: number | undefined;
     while (this.#needsSession()) {
-      const response = await this.#registrar.register(kept);
+      const obstacle = this.#session ? undefined : await checkLevel(this.#transport, LEAVE_MS);
+      const response = obstacle ?? (await this.#registrar.register(() => this.#attempts.kept()));
       if (!(response instanceof RaftqError)) return response;
       if (response instanceof ObsoleteIncarnation) {
         if (this.#registrar.isDisplacedBy(response)) this.#yieldName();
@@ -354,10 +341,8 @@ export class Protocol {
   }
 
   /** Starts a new incarnation, and stops the attempts that it has not adopted. */
-  #begin({ incarnation, leases = false, withdrawn = [], sent }: Registered): Session {
+  #begin({ incarnation, withdrawn = [], sent }: Registered): Session {
     this.#checkLeases();
-    this.#reporter.hasLeases = leases;
-    if (!leases) this.#attempts.abortAll('lost', 'the cluster does not support leases');
     this.#withdraw(withdrawn, 'lost');
     // A registration counts as a heartbeat.
     this.#renew(sent);
@@ -367,26 +352,6 @@ export class Protocol {
     const message = `worker ${name} is ready: ${slots} slots for ${queues.join(', ')}`;
     this.#send({ type: 'info', message });
     return (this.#session = { incarnation, after: 0, isBusy: false, isOver: false });
-  }
-
-  #shouldAskForLeases(session: Session, now: number): boolean {
-    if (this.#reporter.hasLeases || session.isOver || now < this.#askDue) return false;
-    if (this.#isDraining() || this.#isDrained) return false;
-    // A job may be waiting for the worker's resources.
-    if (!isEmpty(this.#settings.resources)) return true;
-    return now - this.#attempts.runningSince >= LONG_ATTEMPT_MS;
-  }
-
-  /** The cluster's level may have risen. The response neither renews nor ends anything. */
-  async #askForLeases(session: Session): Promise<void> {
-    this.#askDue = performance.now() + ASK_INTERVAL_MS;
-    const isGranted = await this.#registrar.askForLeases(session.incarnation);
-    if (isGranted && !session.isOver) this.#reporter.hasLeases = true;
-  }
-
-  /** A long lease shows that `#askForLeases` has succeeded, even if its response was lost. */
-  #noteLease(leaseMs: number): void {
-    if (leaseMs > ORDINARY_LEASE_MS) this.#reporter.hasLeases = true;
   }
 
   /** `why` applies to the attempts whose jobs were not cancelled. */
@@ -435,7 +400,6 @@ export class Protocol {
     this.#renew(sent);
     this.#isDrained = response.intake === 'drain';
     for (const lease of response.leases ?? []) {
-      this.#noteLease(lease.lease_ms);
       this.#attempts.extendLease(String(lease.fence), lease.lease_ms);
     }
     this.#withdraw(response.withdrawn, 'cancelled');
@@ -446,16 +410,8 @@ export class Protocol {
     // Registering again would only repeat the rejection.
     if (error.code === 'INVALID_ARGUMENT') return this.#stop(0, error);
     this.#giveUp(session, error.message);
-    if (this.#isDisplaced(error)) this.#yieldName();
-  }
-
-  /** Returns whether a request was rejected because a newer process has the worker's name. */
-  #isDisplaced(error: RaftqError): boolean {
-    if (error instanceof ObsoleteIncarnation) return this.#registrar.isDisplacedBy(error);
-    // An older node does not name the current incarnation, but only a registration ends one early.
-    // The pause of a virtual machine may show only on the wall clock.
-    const isEarly = this.#silenceMs() < GIVE_UP_MS && Date.now() < this.#renewedAt + GIVE_UP_MS;
-    return error.code === 'FAILED_PRECONDITION' && isEarly && this.#settings.isNamed;
+    const isObsolete = error instanceof ObsoleteIncarnation;
+    if (isObsolete && this.#registrar.isDisplacedBy(error)) this.#yieldName();
   }
 
   /** The older process exits, or the two would keep taking each other's jobs. */
@@ -486,7 +442,6 @@ export class Protocol {
     const jobs = assigned.filter(({ fence }) => BigInt(fence) > after);
     session.after = jobs.at(-1)?.fence ?? session.after;
     if (session.isOver) return this.#giveBack(jobs, 'its worker lost contact');
-    for (const job of jobs) this.#noteLease(job.lease_ms ?? ORDINARY_LEASE_MS);
     if (this.#isStopping) this.#giveBack(jobs, WORKER_STOPPED.text);
     else for (const job of jobs) this.#attempts.add(job);
     session.isBusy = assigned.length > 0 && (session.isBusy || this.#isFull());
@@ -497,7 +452,7 @@ export class Protocol {
   async #reserve(session: Session): Promise<void> {
     const { incarnation } = session;
     while (!session.isOver) {
-      if (this.#isFull() && this.#reporter.canRefill) {
+      if (this.#isFull()) {
         await new Promise<void>((resolve) => (this.#wake = resolve));
         continue;
       }
@@ -521,22 +476,7 @@ export class Protocol {
 
   /** Requeues jobs that have not started. A plain release would fail an at-most-once job. */
   #giveBack(jobs: Assignment[], error: string): void {
-    if (this.#reporter.hasLeases) {
-      for (const job of jobs) this.#reporter.report(job, { error, unstarted: true });
-    } else if (this.#session && jobs.length > 0) {
-      void this.#release(this.#session, jobs);
-    }
-  }
-
-  /** Retries until the incarnation ends, which also releases the jobs. */
-  async #release(session: Session, assigned: Assignment[]): Promise<void> {
-    const jobs = assigned.map(({ id, fence }) => ({ id, fence }));
-    const body = { incarnation: session.incarnation, jobs };
-    while (!session.isOver) {
-      const response = await this.#call('release', body, { timeoutMs: GIVE_UP_MS });
-      if (!(response instanceof RaftqError && isTemporary(response.code))) return;
-      await sleep(RETRY_MS);
-    }
+    for (const job of jobs) this.#reporter.report(job, { error, unstarted: true });
   }
 
   /** The report of a leased attempt may also use the rest of the grace period. */
@@ -562,7 +502,7 @@ export class Protocol {
   async #leave(): Promise<void> {
     const session = this.#session;
     if (!session) return;
-    if (this.#reporter.hasLeases && !session.isOver) await this.#returnUnreceived(session);
+    if (!session.isOver) await this.#returnUnreceived(session);
     // Heartbeats that arrive after the request would be rejected.
     session.isOver = true;
     if (this.#attempts.isAbandoned) return;

@@ -1,12 +1,15 @@
-// Chooses and registers a worker's incarnations (wire-spec.md §12), also with older nodes.
+// Chooses and registers a worker's incarnations (wire-spec.md §12).
 
 import { randomBytes, randomInt } from 'node:crypto';
 
-import { ObsoleteIncarnation } from '../cluster/transport.js';
+import { ObsoleteIncarnation, type Transport } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 import { isEmpty } from '../resources.js';
 import type { Settings } from './messages.js';
 import type { AttemptId } from './reporter.js';
+
+/** The level of raftq 0.8.0. */
+const LEVEL_FLOOR = 13;
 
 /** Maximum number of attempts that a registration can keep. */
 const KEPT_MAX = 4096;
@@ -30,6 +33,35 @@ export interface Registered {
 
 /** Sends a registration. `body` is called for each try. */
 type Send = (body: () => object) => Promise<Omit<Registered, 'sent'> | RaftqError>;
+
+/** The error is temporary, because the level rises once all nodes are upgraded. */
+function levelTooLow(symptom: string): RaftqError {
+  const advice = 'finish its upgrade (see `raftq cluster level`)';
+  return new RaftqError('UNAVAILABLE', `the cluster ${symptom}: ${advice}`);
+}
+
+/**
+ * Returns why a worker must not register yet. An older cluster would accept the worker, and then
+ * omit what its guarantees depend on, such as the order of saved steps.
+ */
+export async function checkLevel(
+  transport: Transport, timeoutMs: number,
+): Promise<RaftqError | undefined> {
+  type Status = Record<'level' | 'level_max', number>;
+  try {
+    const status = await transport.request<Status>('GET', 'cluster', { timeoutMs, isUrgent: true });
+    if (status.level_max < LEVEL_FLOOR) {
+      const message = 'the node is older than raftq 0.8.0: it supports only level ' +
+        `${status.level_max}, and this package needs ${LEVEL_FLOOR}. Upgrade the nodes`;
+      return new RaftqError('FAILED_PRECONDITION', message);
+    }
+    if (status.level >= LEVEL_FLOOR) return undefined;
+    return levelTooLow(`has level ${status.level}, and this package needs ${LEVEL_FLOOR}`);
+  } catch (error) {
+    if (error instanceof RaftqError) return error;
+    throw error;
+  }
+}
 
 export class Registrar {
   readonly #settings: Settings;
@@ -59,13 +91,7 @@ export class Registrar {
   /** Registers a new incarnation, or retries the one whose outcome is unknown. */
   async register(kept: () => AttemptId[]): Promise<Registered | RaftqError> {
     const incarnation = String(this.#next);
-    const keys = () => ({ incarnation, ...this.#process(), kept: kept().slice(0, KEPT_MAX) });
-    let response = await this.#request(() => ({ gave_up: this.#previous, ...keys() }));
-    if (response instanceof RaftqError && response.code === 'INVALID_ARGUMENT') {
-      // An older node rejects the keys that it does not know, and chooses the incarnation itself.
-      response = await this.#request(() => ({ gave_up: this.#previous }));
-      if (response instanceof RaftqError && response.unknown) this.#ownsName = false;
-    }
+    const response = await this.#request(incarnation, kept);
     if (!(response instanceof RaftqError)) {
       this.#ownsName = true;
       this.#previous = response.incarnation;
@@ -78,29 +104,23 @@ export class Registrar {
     return response;
   }
 
-  /** Repeats a live incarnation's registration. Returns whether the cluster now grants leases. */
-  async askForLeases(incarnation: Registered['incarnation']): Promise<boolean> {
-    const response = await this.#request(() => ({ incarnation, ...this.#process() }));
-    return !(response instanceof RaftqError) && response.leases === true;
-  }
-
-  #process(): object {
-    const { resources } = this.#settings;
-    return { process: this.#secret, resources: isEmpty(resources) ? undefined : resources };
-  }
-
   #advance(current: bigint): void {
     const highest = current > this.#next ? current : this.#next;
     this.#next = highest + BigInt(STEP + randomInt(STEP));
   }
 
-  async #request(keys: () => object): Promise<Registered | RaftqError> {
-    const { queues, slots, tags } = this.#settings;
+  async #request(incarnation: string, kept: () => AttemptId[]): Promise<Registered | RaftqError> {
+    const { queues, slots, tags, resources } = this.#settings;
     let sent = 0;
     const response = await this.#send(() => {
       sent = this.#leaseNow();
-      return { queues, slots, tags, ...keys() };
+      return {
+        queues, slots, tags, gave_up: this.#previous, incarnation, process: this.#secret,
+        resources: isEmpty(resources) ? undefined : resources, kept: kept().slice(0, KEPT_MAX),
+      };
     });
-    return response instanceof RaftqError ? response : { ...response, sent };
+    if (response instanceof RaftqError) return response;
+    // Otherwise the cluster has ignored `process`, `resources` and `kept`.
+    return response.leases ? { ...response, sent } : levelTooLow('grants no leases');
   }
 }

@@ -5,7 +5,6 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Assignment, Outcome } from '../attempt.js';
 import { type Transport, isDenial, isTemporary } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
-import { RESERVE_FIELD } from '../phrases.js';
 import { type Progress, ProgressSender } from './progress.js';
 
 // A request may have 128 reports and 4 MiB. One report, with its escapes, stays below 3 MiB.
@@ -18,12 +17,9 @@ const RETRY_MS = 200;
 /** Minimum time between two warnings about undelivered reports. */
 const WARNING_INTERVAL_MS = 60_000;
 
-/** How long a node that rejects `reserve` is assumed not to have been upgraded. */
-const OLD_NODE_MS = 60_000;
-
 export type AttemptId = Pick<Assignment, 'id' | 'fence'>;
 
-/** Ends an attempt without using it up. Only a cluster with leases accepts these keys. */
+/** Ends an attempt without using it up. */
 export type Requeue = { error: string } & ({ interrupted: true } | { unstarted: true });
 
 type Report = (Outcome | Requeue) & AttemptId & { stderr?: string; progress?: Progress };
@@ -64,18 +60,12 @@ function isObsolete(code: string): boolean {
   return code === 'STALE_FENCE' || code === 'NOT_FOUND';
 }
 
-function isRejection({ code }: Verdict): boolean {
-  return code !== undefined && !isObsolete(code) && !isRetryable(code);
-}
-
 function requeueKey(report: Report): { interrupted: true } | { unstarted: true } | undefined {
   if ('interrupted' in report) return { interrupted: true };
   return 'unstarted' in report ? { unstarted: true } : undefined;
 }
 
 export class Reporter {
-  /** Whether the cluster supports leases, according to the latest registration. */
-  hasLeases = false;
   readonly #transport: Transport;
   readonly #path: string;
   readonly #owner: Owner;
@@ -86,7 +76,6 @@ export class Reporter {
   /** The progress in flight that the reports of this turn wait for. */
   #awaited: Promise<unknown>[] = [];
   #inFlight = 0;
-  #oldNodeUntil = 0;
   #warningDue = 0;
   /** By fence: the attempts that have reported progress, until their reports are acknowledged. */
   readonly #progress = new Map<Assignment['fence'], ProgressSender>();
@@ -102,11 +91,6 @@ export class Reporter {
     return this.#unacknowledged.size;
   }
 
-  /** False for a while after a node has rejected a report that asked for jobs. */
-  get canRefill(): boolean {
-    return performance.now() >= this.#oldNodeUntil;
-  }
-
   get isIdle(): boolean {
     return this.#unacknowledged.size === 0;
   }
@@ -119,20 +103,22 @@ export class Reporter {
     return [...this.#unacknowledged.values()].map(({ id, fence }) => ({ id, fence }));
   }
 
-  /** Without leases, a `Requeue` is dropped. Registering again or leaving then requeues the job. */
   report(job: Assignment, outcome: Outcome | Requeue, stderr = '', isLeased = false): void {
     const { id, fence } = job;
     // `Object.assign` is several times faster than a spread.
     const report: Report = Object.assign({ id, fence }, outcome);
     if (stderr) report.stderr = stderr;
-    if (!this.#isSupported(report) || this.#unacknowledged.has(fence)) return this.forget(job);
+    if (this.#unacknowledged.has(fence)) return this.forget(job);
     this.#unacknowledged.set(fence, { id, fence, isLeased });
     const sender = this.#progress.get(fence);
     sender?.stop();
-    const progress = job.extended_reports && sender?.unconfirmed;
-    if (!progress) return this.#enqueueAfter(sender?.finish(), report);
+    const progress = sender?.unconfirmed;
+    if (!progress) return this.#enqueue(report);
     const earlier = sender.finishEarlier();
-    this.#enqueueAfter(earlier && this.#together(earlier), { ...report, progress });
+    const enqueue = () => this.#enqueue({ ...report, progress });
+    // The cluster rejects progress that arrives after the outcome.
+    if (earlier) void this.#together(earlier).then(enqueue);
+    else enqueue();
   }
 
   progress(job: Assignment, percent: number, note: string): void {
@@ -148,30 +134,12 @@ export class Reporter {
     this.#progress.delete(fence);
   }
 
-  #isSupported(report: Report): boolean {
-    return this.hasLeases || !requeueKey(report);
-  }
-
   /** Attempts that finish together wait together, or each report would need its own log entry. */
   async #together(sending: Promise<void>): Promise<void> {
     const awaited = this.#awaited;
     if (awaited.push(sending) === 1) setImmediate(() => (this.#awaited = []));
     await sending;
     await Promise.all(awaited);
-  }
-
-  /** The cluster rejects progress that arrives after the outcome. */
-  #enqueueAfter(sending: Promise<void> | undefined, report: Report): void {
-    if (sending) void sending.then(() => this.#enqueue(report));
-    else this.#enqueue(report);
-  }
-
-  /** Sends a rejected report again without the keys of level 12. Returns false if it has none. */
-  #resendUnextended(report: Report): boolean {
-    const { progress, step_failed, ...rest }: Report & { step_failed?: true } = report;
-    if (!progress && !step_failed) return false;
-    this.#enqueueAfter(this.#progress.get(report.fence)?.finish(), rest);
-    return true;
   }
 
   #enqueue(report: Report): void {
@@ -226,9 +194,7 @@ export class Reporter {
       verdicts = batch.map(() => ({ code: error.code, error: error.message }));
     }
     const again = batch.flatMap((each, index) => {
-      const verdict = verdicts[index] ?? {};
-      if (isRejection(verdict) && this.#resendUnextended(each.report)) return [];
-      const next = this.#next(each, verdict);
+      const next = this.#next(each, verdicts[index] ?? {});
       if (next) return next;
       this.#unacknowledged.delete(each.report.fence);
       this.forget(each.report);
@@ -241,20 +207,13 @@ export class Reporter {
 
   async #request(batch: Pending[]): Promise<Verdict[]> {
     type Results = { jobs: Verdict[]; reserved?: Assignment[] };
-    const refill = this.canRefill ? this.#owner.refill() : undefined;
-    try {
-      const body = { jobs: batch.map((each) => each.report), reserve: refill?.request };
-      const uploadBytes = batch.reduce((sum, each) => sum + each.bytes, 0);
-      const options = { body, uploadBytes, isUrgent: true, isFrequent: true };
-      const results = await this.#transport.request<Results>('POST', this.#path, options);
-      refill?.receive(results.reserved ?? []);
-      return results.jobs;
-    } catch (error) {
-      const isInvalid = error instanceof RaftqError && error.code === 'INVALID_ARGUMENT';
-      if (!refill || !isInvalid || !RESERVE_FIELD.isIn(error.message)) throw error;
-      this.#oldNodeUntil = performance.now() + OLD_NODE_MS;
-      return this.#request(batch);
-    }
+    const refill = this.#owner.refill();
+    const body = { jobs: batch.map((each) => each.report), reserve: refill?.request };
+    const uploadBytes = batch.reduce((sum, each) => sum + each.bytes, 0);
+    const options = { body, uploadBytes, isUrgent: true, isFrequent: true };
+    const results = await this.#transport.request<Results>('POST', this.#path, options);
+    refill?.receive(results.reserved ?? []);
+    return results.jobs;
   }
 
   #warnUndelivered(id: string, reason: string): void {
@@ -267,7 +226,6 @@ export class Reporter {
   #next(pending: Pending, { code, error = '' }: Verdict): Pending | undefined {
     const { id, fence } = pending.report;
     if (code === undefined || isObsolete(code)) return undefined;
-    if (!this.#isSupported(pending.report)) return undefined;
     if (isRetryable(code)) {
       this.#warnUndelivered(id, error);
       return pending;

@@ -18,7 +18,7 @@ const BATCH_SAVES_MAX = 500;
 const BATCH_BYTES_MAX = 512 << 10;
 
 // After a failed request, merging pauses. The pause doubles from the first to the second value, so
-// it is short after a change of leader, and long with a node or proxy that lacks the route.
+// it is short after a change of leader, and long with a proxy that lacks the route.
 const PAUSE_MS = 250;
 const PAUSE_MS_MAX = 60_000;
 

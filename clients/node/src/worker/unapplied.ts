@@ -1,7 +1,7 @@
 // Finds the declared queue rules and crons that `apply` has not installed.
 
 import { rulesBody } from '../cluster/job-format.js';
-import { type Connection, Transport, isUnknownPath } from '../cluster/transport.js';
+import { type Connection, Transport } from '../cluster/transport.js';
 import { isObject } from '../error-text.js';
 import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
@@ -26,8 +26,7 @@ export async function findUnapplied(connection: Connection, declared: Declared):
     // A failure on a shared transport would move the heartbeats to another node.
     transport ??= new Transport(connection, () => undefined);
     return transport.request<Record<string, unknown>>('GET', path).catch((error: unknown) => {
-      const isMissing = error instanceof RaftqError && error.code === 'NOT_FOUND';
-      if (isMissing && !isUnknownPath(error)) return null;
+      if (error instanceof RaftqError && error.code === 'NOT_FOUND') return null;
       throw error;
     });
   };
