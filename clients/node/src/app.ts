@@ -24,7 +24,7 @@ import { type Declaration, Registry } from './registry.js';
 import type { Resources } from './resources.js';
 import type { Accepting } from './schema.js';
 import { Submitter, newCron } from './submit.js';
-import { type CallingHandler, DeclaredTask, type Task } from './task.js';
+import { DeclaredTask, type Handler, type Task } from './task.js';
 import { MemoryQueue, type TestQueue } from './testing.js';
 import { work } from './worker/runner.js';
 
@@ -61,20 +61,20 @@ export class App {
    */
   task<A = void, R = void>(
     name: string,
-    handler: CallingHandler<A, R>,
+    handler: Handler<A, R>,
     ...onlyIf: IfAffected<A, R>
   ): Task<A, R>;
   /** Declares a task with a schema, whose result is not stored. */
   task<A = void, I = A>(
     name: string,
     taskOptions: TaskOptions<A> & Accepting<I> & { discardResult: true },
-    handler: CallingHandler<A, unknown>,
+    handler: Handler<A, unknown>,
   ): Task<A | I, void>;
   /** Declares a task whose result is not stored. */
   task<A = void>(
     name: string,
     taskOptions: TaskOptions<A> & { discardResult: true },
-    handler: CallingHandler<A, unknown>,
+    handler: Handler<A, unknown>,
   ): Task<A, void>;
   /**
    * @deprecated JSON rejects or changes the argument or the result. A `Date` result arrives as a
@@ -83,21 +83,21 @@ export class App {
   task<A = void, R = void>(
     name: string,
     taskOptions: TaskOptions<A>,
-    handler: CallingHandler<A, R>,
+    handler: Handler<A, R>,
     ...onlyIf: IfAffected<A, R>
   ): Task<A, R>;
   /** Declares a task with a schema. A submit can omit the fields that have a default. */
   task<A = void, R = void, I = A>(
     name: string,
     taskOptions: TaskOptions<A> & Accepting<I>,
-    handler: CallingHandler<A, R>,
+    handler: Handler<A, R>,
   ): Task<A | I, R>;
   /** Declares a task. The handler's types become those of `submit()` and `result()`. */
-  task<A = void, R = void>(name: string, handler: CallingHandler<A, R>): Task<A, R>;
+  task<A = void, R = void>(name: string, handler: Handler<A, R>): Task<A, R>;
   task<A = void, R = void>(
     name: string,
     taskOptions: TaskOptions<A>,
-    handler: CallingHandler<A, R>,
+    handler: Handler<A, R>,
   ): Task<A, R>;
   task(name: string, ...rest: unknown[]): unknown {
     const call = `app.task('${options.name(name, 'app.task: `name`')}')`;

@@ -84,8 +84,8 @@ export interface JobContext {
   readonly progress: (percent: number, note?: string) => void;
 }
 
-/** Adds steps and resources to `JobContext`. */
-export interface RunningJob extends JobContext {
+/** Adds resources, steps, sleeps and waits to `JobContext`. */
+export interface DurableJob extends JobContext {
   /** How many of its worker's slots the job has. */
   readonly slots: number;
   /** For each resource that the job needs: the amount, or the devices that it has received. */
@@ -116,10 +116,6 @@ export interface RunningJob extends JobContext {
   /** Opens a cursor, which has the last saved value, or else `initial`. */
   // On `initial`, the intersection would give a cursor that starts at 0 the type `0`.
   readonly cursor: <T>(name: string & IfStorable<T>, initial: T) => Promise<Cursor<T>>;
-}
-
-/** Adds sleeps and waits to `RunningJob`. */
-export interface DurableJob extends RunningJob {
   /**
    * Sleeps for up to 10 years, without holding a slot or using a retry. **The handler then starts
    * again from the top,** so put its earlier work into steps. A signal of the same name ends the
@@ -266,7 +262,7 @@ export interface Host extends StepHost {
 type Abandon = (reason: Error) => void;
 
 /** Inside hooks, `abandon` stops the wait for the handler only. */
-type Current = AsyncLocalStorage<{ context: RunningJob; host: Host; abandon?: Abandon }>;
+type Current = AsyncLocalStorage<{ context: DurableJob; host: Host; abandon?: Abandon }>;
 
 // All copies of the package in a process share the storage.
 const globals = globalThis as Record<symbol, Current | undefined>;

@@ -3,7 +3,7 @@
 export { App } from './app.js';
 export type { Applied } from './apply.js';
 export { currentJob } from './attempt.js';
-export type { CallingJob, DurableJob, JobContext, RunningJob } from './attempt.js';
+export type { CallingJob, DurableJob, JobContext } from './attempt.js';
 export type {
   CheckpointInfo, JobInfo, JobStatus, QueueCounts, ScheduleInfo, SignalReceipt,
 } from './backend.js';
@@ -27,9 +27,7 @@ export type {
 export type { Queue } from './queue.js';
 export type { Amount, Grant, Resources } from './resources.js';
 export type { Schema } from './schema.js';
-export type {
-  CallingHandler, DeclaredTask, DurableHandler, Handler, Task, TaskHandler,
-} from './task.js';
+export type { DeclaredTask, Handler, Task } from './task.js';
 export type { TestQueue } from './testing.js';
 export type { WaitOptions } from './waits.js';
 export type { Workflow, WorkflowStage } from './workflow.js';

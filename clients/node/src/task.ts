@@ -1,6 +1,6 @@
 // A declared task, from which jobs are submitted.
 
-import type { CallingJob, DurableJob, JobContext, RunningJob } from './attempt.js';
+import type { CallingJob } from './attempt.js';
 import type { ScheduleInfo, StoredCron } from './backend.js';
 import { checked, handlerFunction, wrong } from './check.js';
 import { RaftqError } from './errors.js';
@@ -14,16 +14,7 @@ import {
 import type { Declaration } from './registry.js';
 import { type Submitter, newCron, newStep, storedKey } from './submit.js';
 
-export type Handler<A, R> = (argument: A, job: JobContext) => R | PromiseLike<R>;
-
-/** A `Handler`, or one that also uses the job's steps, slots and resources. */
-export type TaskHandler<A, R> = (argument: A, job: RunningJob) => R | PromiseLike<R>;
-
-/** A `TaskHandler`, or one that also sleeps or waits for signals. */
-export type DurableHandler<A, R> = (argument: A, job: DurableJob) => R | PromiseLike<R>;
-
-/** A `DurableHandler`, or one that also calls child jobs. */
-export type CallingHandler<A, R> = (argument: A, job: CallingJob) => R | PromiseLike<R>;
+export type Handler<A, R> = (argument: A, job: CallingJob) => R | PromiseLike<R>;
 
 /** A task with an argument of type `A` and a result of type `R`. */
 export class Task<in A, out R> {
@@ -143,7 +134,7 @@ export class Task<in A, out R> {
 /** A task from `app.declare()`. Only the processes that run it need its handler. */
 export class DeclaredTask<A, R, I = A> extends Task<I, Converted<R>> {
   /** Sets the handler. Call this before `app.work()`. */
-  handle(handler: CallingHandler<A, R>): void {
+  handle(handler: Handler<A, R>): void {
     const call = `${this.name}.handle`;
     if (this.declaration.handler) throw new TypeError(`${call}: the task already has a handler`);
     this.declaration.handler = handlerFunction(handler, `${call}: \`handler\``);

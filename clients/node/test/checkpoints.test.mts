@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { type TestContext, after, test } from 'node:test';
 
-import { Aborted, App, Final, RetryAfter, type RunningJob, currentJob } from 'raftq';
+import { Aborted, App, Final, RetryAfter, type DurableJob, currentJob } from 'raftq';
 
 import { type Case, failure, testBoth } from './behaviour.mjs';
 import { startRelay } from './relay.mjs';
@@ -25,7 +25,7 @@ const CASES: Record<string, Case> = {
     const task = app.task('order', { queue, retries: 1, backoff: 1 }, async (_: void, job) => {
       const charge = () => ({ run: runs.push('charge'), at: new Date(0) });
       seen.push(await job.step('charge', charge));
-      seen.push(await currentJob<RunningJob>()?.step('mail', () => void runs.push('mail')));
+      seen.push(await currentJob<DurableJob>()?.step('mail', () => void runs.push('mail')));
       await job.step('ship', () => Promise.reject(new Error(`run ${runs.push('ship')}`)));
     });
     return async () => {
@@ -93,9 +93,9 @@ const CASES: Record<string, Case> = {
   },
 
   'a misuse or an exceeded limit is final, and names the step': (app, queue) => {
-    const many = (job: RunningJob, length: number, bytes: number) =>
+    const many = (job: DurableJob, length: number, bytes: number) =>
       Promise.all(Array.from({ length }, (_, n) => job.step(`s${n}`, () => sized(bytes))));
-    const misuses: [RegExp, number, (job: RunningJob) => Promise<unknown>][] = [
+    const misuses: [RegExp, number, (job: DurableJob) => Promise<unknown>][] = [
       [/"s0" is used twice/, 1, (job) => many(job, 1, 2).then(() => many(job, 1, 2))],
       [/"a" is used twice/, 0, (job) => Promise.all([job.cursor('a', 0), job.cursor('a', 0)])],
       [/"s0" was saved as a step/, 1, async (job) => {
@@ -132,7 +132,7 @@ const CASES: Record<string, Case> = {
   },
 
   'no step starts after an abort or after the attempt': (app, queue) => {
-    const contexts: RunningJob[] = [];
+    const contexts: DurableJob[] = [];
     const task = app.task('late', { queue }, async (isSlow: boolean, job) => {
       contexts.push(job);
       if (isSlow) await job.step('slow', () => once(job.signal, 'abort').then(() => 'partial'));
@@ -164,7 +164,7 @@ test('progress restores the delays', async () => {
 });
 
 /** Starts a worker behind a relay. `before` precedes the save of its task's only step. */
-async function behindRelay(t: TestContext, queue: string, before?: (job: RunningJob) => unknown) {
+async function behindRelay(t: TestContext, queue: string, before?: (job: DurableJob) => unknown) {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
   const seen = { warnings: [] as string[], errors: [] as string[], thrown: [] as unknown[] };
   const logger = {
@@ -210,7 +210,7 @@ test('a job resumes although its checkpoints take longer than the request timeou
 });
 
 test('a save after a cancellation throws the reason of the abort', async (t) => {
-  const cancel = ({ id }: RunningJob) => new App().job(id).cancel();
+  const cancel = ({ id }: DurableJob) => new App().job(id).cancel();
   const { relay, seen, task } = await behindRelay(t, 'cancel', cancel);
   // No heartbeat tells the worker of the cancellation before the save.
   const isSaving = () => relay.calls.some(({ verb }) => verb === 'save-step');

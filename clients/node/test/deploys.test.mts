@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { type TestContext, after, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Aborted, App, Final, type RunningJob } from 'raftq';
+import { Aborted, App, Final, type DurableJob } from 'raftq';
 
 import { Cluster, latch, quiet, stopAll, until, work } from './support.mjs';
 
@@ -16,10 +16,10 @@ Object.assign(process.env, cluster.env);
 await cluster.cli('cluster', 'limits', '--lease', '5m');
 
 /** `stop` stops the worker. Without a grace period, it resolves once the job is overdue. */
-type Handler = (job: RunningJob, stop: () => Promise<void>, events: string[]) => Promise<unknown>;
+type Handler = (job: DurableJob, stop: () => Promise<void>, events: string[]) => Promise<unknown>;
 
 const nothing = () => null;
-const aborted = ({ signal }: RunningJob) => (signal.aborted ? sleep(0) : once(signal, 'abort'));
+const aborted = ({ signal }: DurableJob) => (signal.aborted ? sleep(0) : once(signal, 'abort'));
 const UNWOUND = ['catch shutdown', 'finally', 'hook', 'onStop'];
 const FINISHED = ['finally', 'hook', 'onStop'];
 let queues = 0;
@@ -66,7 +66,7 @@ async function deploy(
 }
 
 /** Everything through which a handler can meet the end of its attempt. */
-const CALLS: Record<string, (job: RunningJob, before: () => Promise<void>) => Promise<unknown>> = {
+const CALLS: Record<string, (job: DurableJob, before: () => Promise<void>) => Promise<unknown>> = {
   'a step': (job, before) => before().then(() => job.step('b', nothing)),
   'a step with a timeout': async (job, before) => {
     await before();
@@ -130,7 +130,7 @@ void describe('a deploy', { concurrency: 4 }, () => {
     assert.deepEqual(seen, { status: 'pending', saved, events: ['nested', ...UNWOUND] });
   });
 
-  const commit = async ({ signal }: RunningJob, events: string[]) => {
+  const commit = async ({ signal }: DurableJob, events: string[]) => {
     await sleep(200, undefined, { signal });
     events.push('commit');
   };

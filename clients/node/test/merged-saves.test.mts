@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, after, test } from 'node:test';
 
-import { App, type RunningJob } from 'raftq';
+import { App, type DurableJob } from 'raftq';
 
 import type * as merging from '../dist/worker/save-merger.js';
 import { failure } from './behaviour.mjs';
@@ -26,7 +26,7 @@ let queues = 0;
 async function saveTogether(
   t: TestContext,
   behaviour: Partial<Relay>,
-  before?: (index: number, job: RunningJob) => unknown,
+  before?: (index: number, job: DurableJob) => unknown,
 ) {
   const relay = Object.assign(await startRelay(t, cluster.addrs[0] ?? ''), behaviour);
   const responses: string[] = [];

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { json } from 'node:stream/consumers';
 import { after, test } from 'node:test';
 
-import { App, type JobOptions, type Resources, type RunningJob } from 'raftq';
+import { App, type JobOptions, type Resources, type DurableJob } from 'raftq';
 
 import { failure } from './behaviour.mjs';
 import {
@@ -15,7 +15,7 @@ after(stopAll);
 const cluster = await Cluster.start(1);
 Object.assign(process.env, cluster.env);
 
-const grant = (job: RunningJob) => [job.slots, job.resources, job.devices('gpu')] as unknown[];
+const grant = (job: DurableJob) => [job.slots, job.resources, job.devices('gpu')] as unknown[];
 
 function declare(queue: string, addrs?: string) {
   const warnings: string[] = [];

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, after, test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
-import { App, type DurableJob, Final, type RunningJob } from 'raftq';
+import { App, type DurableJob, Final } from 'raftq';
 
 import { testBoth } from './behaviour.mjs';
 import { type Call, type Relay, startRelay } from './relay.mjs';
@@ -19,12 +19,12 @@ await cluster.cli('cluster', 'limits', '--lease', '5m');
 /** Calls a step, and records its return. */
 type Step = (name: string, work?: () => unknown) => Promise<void>;
 
-type Body = (step: Step, job: RunningJob) => Promise<unknown>;
+type Body = (step: Step, job: DurableJob) => Promise<unknown>;
 
 const NAMES = ['a', 'b', 'c', 'd'];
 const together: Body = (step) => Promise.all(NAMES.map((name) => step(name)));
 
-function recording(job: RunningJob, returned: string[]): Step {
+function recording(job: DurableJob, returned: string[]): Step {
   let calls = 0;
   return async (name, work = () => null) => {
     // Among steps that return in one turn, the earlier calls would be recorded last.

@@ -1,8 +1,8 @@
 // Only compiled. tsc fails if it accepts a line after `@ts-expect-error`.
 
 import {
-  type Aborted, App, type CallingJob, type DurableHandler, type DurableJob, type Handler, type Job,
-  type JobContext, type RunningJob, type Schema, type Task, currentJob,
+  type Aborted, App, type CallingJob, type DurableJob, type Handler, type Job,
+  type JobContext, type Schema, type Task, currentJob,
 } from 'raftq';
 
 /** An exhaustive switch. */
@@ -94,14 +94,14 @@ export function substitute(built: JobContext): ReturnType<typeof currentJob>[] {
   return [job, built];
 }
 
-export async function steps(job: RunningJob, tree: Json, loose: unknown): Promise<unknown[]> {
+export async function steps(job: DurableJob, tree: Json, loose: unknown): Promise<unknown[]> {
   const row: { at: string } = await job.step('a', () => Promise.resolve({ at: new Date() }));
   const none: null = await job.step('b', () => Promise.resolve());
   const found: number | null = await job.step('c', () => [1].find(Boolean));
   const json: Json = await job.step('d', () => tree);
   await job.step('e', () => loose);
   await job.step('f', () => Promise.reject(new Error('no')));
-  const inner: number | undefined = await currentJob<RunningJob>()?.step('g', () => 1);
+  const inner: number | undefined = await currentJob<DurableJob>()?.step('g', () => 1);
   const rows = await job.cursor('rows', 0);
   await rows.save(rows.value + 1);
   const page = await job.cursor<string | null>('page', null);
@@ -127,7 +127,9 @@ export async function steps(job: RunningJob, tree: Json, loose: unknown): Promis
 }
 
 /** A program can build a `DurableJob`, and pass it to its own handlers. */
-export function handBuilt(app: App, base: RunningJob, handler: DurableHandler<number, number>) {
+export function handBuilt(
+  app: App, base: DurableJob, handler: (n: number, job: DurableJob) => number,
+) {
   const job: DurableJob =
     { ...base, sleep: () => Promise.resolve(), waitFor: () => Promise.reject(new Error('no')) };
   app.task('a', handler);
