@@ -68,8 +68,9 @@
 //! and results (`Task`, `Job::json`, `Client::submit_fan_in`) to the feature `client`.
 //! `docs/rust.md` shows a complete application.
 //!
-//! This documentation shows the supported API. `docs/design.md` describes the hidden modules, and
-//! `docs/contributing.md` states the compatibility rules for both.
+//! This documentation shows the supported API. The hidden modules are public only because the
+//! binary and the tests import them. They change freely in any release, so do not use them.
+//! `docs/design.md` describes them.
 
 #![cfg_attr(
     not(feature = "server"),
@@ -133,14 +134,10 @@ pub mod wire;
 pub mod worker;
 
 mod collections;
-mod compat;
 #[cfg(test)]
 mod mutations;
 mod phrases;
 mod tasks;
-
-#[doc(hidden)]
-pub use crate::compat::root::*;
 
 #[doc(inline)]
 pub use crate::{
@@ -155,24 +152,25 @@ pub use crate::{
     client::worker::context::{Abandoned, Context},
     client::worker::failure::Failure,
     client::worker::test_attempt::TestAttempt,
-    client::worker_protocol::{StopReason, StopReport},
-    compat::reason::{Explanation, Reason},
+    client::worker_protocol::{StopReason, StopReport, Timing},
     jobs::checkpoints::{Checkpoint, CheckpointKind},
     jobs::cron::{CronOrigin, CronOutcome, CronView, Missed},
     jobs::dependencies::inputs::Input,
     jobs::dependencies::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage},
-    jobs::dependencies::{AfterFailed, Members},
+    jobs::dependencies::{AfterFailed, JobIds, Members},
     jobs::intake::{Progress, ProgressReport},
     jobs::job::signals::SignalReceipt,
     jobs::job::{AttemptView, Body, JobView, Status},
     jobs::lease::{Lease, LeaseView},
     jobs::metadata::Metadata,
-    jobs::options::{Options, UniqueUntil},
+    jobs::options::{Options, Tags, UniqueUntil},
+    jobs::reason::{Explanation, Reason},
     types::{
-        CronName, Fence, GroupName, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
+        CronName, Fence, GroupName, Index, JobId, Millis, NameError, QueueName, Tag, UniqueKey,
+        WorkerId,
     },
-    wire::crons::CronAdded,
-    wire::message::{Code, Filter, Refusal, Submitted},
+    wire::crons::{CronAdded, CronChanged},
+    wire::message::{Code, Filter, LeaderHint, Refusal, Submitted},
     wire::reads::Consistency,
 };
 
@@ -188,16 +186,17 @@ pub mod admin {
     #[doc(inline)]
     pub use crate::{
         client::leases::Leases,
-        jobs::access::{KeyChange, Role, TokenView},
+        jobs::access::{KeyChange, NewToken, QueuePattern, Right, Role, TokenId, TokenView},
         jobs::command::Limits,
         jobs::cron::{CronChange, Placing},
         jobs::groups::exceptions::GroupException,
         jobs::groups::{GroupRuleChange, GroupRules, GroupView, QueueGroups},
         jobs::intake::Intake,
+        jobs::job::Serves,
         jobs::limits::LimitsChange,
         jobs::queue_rules::{QueueChange, Rate, Retain},
-        types::{Level, NodeId, Term},
-        wire::members::{MemberChange, MembersChanged},
+        types::{ClusterId, Incarnation, Level, NodeId, Term},
+        wire::members::{Applicant, MemberChange, MembersChanged},
         wire::message::{ClusterStatus, LogLine, NodeStatus, QueueChanged, QueueView, WorkerView},
     };
 }

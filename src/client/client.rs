@@ -32,7 +32,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::queue_rules::QueueChange;
 use crate::transport::dns::Names;
 use crate::transport::tls::Connector;
-use crate::types::{JobId, Level, QueueName, WorkerId};
+use crate::types::{JobId, QueueName, WorkerId};
 use crate::wire::health::Health;
 use crate::wire::message::{
     ClusterStatus, Code, Filter, QueueChanged, QueueFilter, QueueView, Refusal, Reply, Request,
@@ -95,20 +95,18 @@ pub struct Builder {
     local_auth: bool,
 }
 
-/// Options for [`Client::call`].
+/// The timeout and the target node of a single request.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
     timeout: Duration,
     node: Option<String>,
-    /// Whether the response may have a private type, such as [`Reply::ExplainedInDetail`].
-    pub(crate) keeps_details: bool,
 }
 
 impl CallOptions {
     /// Creates options with a timeout for the call, including retries.
     #[must_use]
     pub fn timeout(timeout: Duration) -> Self {
-        Self { timeout, node: None, keeps_details: false }
+        Self { timeout, node: None }
     }
 
     /// Sends the request only to the node at `addr` (`HOST:PORT`).
@@ -265,8 +263,7 @@ impl Client {
     pub fn builder() -> Builder {
         Builder {
             seeds: Vec::new(),
-            // The suffix tells nodes that this client can read maps with more than 64 entries.
-            agent: concat!("raftq client/", env!("CARGO_PKG_VERSION"), " (level 7)").into(),
+            agent: concat!("raftq client/", env!("CARGO_PKG_VERSION")).into(),
             connect_timeout: CONNECT_TIMEOUT,
             request_timeout: REQUEST_TIMEOUT,
             seed: None,
@@ -382,9 +379,8 @@ impl Client {
 
     /// Cancels jobs, including running ones, and returns the resulting status of each, in order.
     ///
-    /// From cluster level 8 on, all jobs are cancelled as one operation: the result does not depend
-    /// on the number or the order of the ids. The same holds for retries, [`Client::run_now`] and
-    /// [`Client::purge`].
+    /// All jobs are cancelled as one operation: the result does not depend on the number or the
+    /// order of the ids. The same holds for retries, [`Client::run_now`] and [`Client::purge`].
     ///
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been cancelled.
@@ -415,7 +411,7 @@ impl Client {
 
     /// Ends the delay or backoff of pending jobs, and any hold on their groups. The jobs still wait
     /// for their prerequisites and for the rules of their queues. Returns a result for each job, in
-    /// order. Requires cluster level 7.
+    /// order.
     ///
     /// # Errors
     /// [`Error::Unknown`] lists the jobs whose delay may have been skipped.
@@ -479,18 +475,14 @@ impl Client {
         self.close_batch_with_status(callback).await.map(|(members, _)| members)
     }
 
-    /// Like [`Client::close_batch`], and returns the callback's status, unless the leader runs
-    /// 0.5.0 or earlier.
+    /// Like [`Client::close_batch`], and returns the callback's status.
     pub(crate) async fn close_batch_with_status(
         &self,
         callback: JobId,
     ) -> Result<(Members, Option<Status>), Error> {
         let reply = self.request(Request::CloseBatch { id: callback }).await?;
-        if let Reply::BatchClosedWithStatus(members, status) = reply {
-            return Ok((members, Some(status)));
-        }
-        let Reply::BatchClosed(members) = reply else { return Err(unexpected_reply()) };
-        Ok((members, None))
+        let Reply::BatchClosed(members, status) = reply else { return Err(unexpected_reply()) };
+        Ok((members, status))
     }
 
     /// Reports progress for a running attempt. Worker handlers use
@@ -634,15 +626,12 @@ impl Client {
         until: Moment,
     ) -> Result<Health, Error> {
         let local = node.is_some();
-        let ask = async |request| {
-            let reply = self.call_with_deadline(request, node.clone(), until).await?;
-            Health::from_reply(reply).ok_or_else(unexpected_reply)
+        let request = match with_findings {
+            true => Request::GetHealth { local },
+            false => Request::GetClusterStatus { local },
         };
-        let health = ask(Request::GetClusterStatus { local }).await?;
-        match with_findings && health.status.level_max >= Level::RESILIENCE {
-            true => ask(Request::GetHealth { local }).await,
-            false => Ok(health),
-        }
+        let reply = self.call_with_deadline(request, node, until).await?;
+        Health::from_reply(reply).ok_or_else(unexpected_reply)
     }
 
     /// Sends any request to a node that can serve it, and retries until the timeout. Never returns
@@ -650,14 +639,14 @@ impl Client {
     ///
     /// # Errors
     /// Any [`Error`].
+    #[doc(hidden)]
     pub async fn call(&self, request: Request, options: CallOptions) -> Result<Reply, Error> {
         let deadline = clock::now().after(options.timeout);
         let only = options.node.map(|addr| Addr::from(addr.as_str()));
-        let reply = match only.is_none() && matches!(request.plain(), Request::Heartbeat { .. }) {
-            true => Box::pin(self.send_hedged_heartbeat(Arc::new(request), deadline)).await?,
-            false => self.call_with_deadline(request, only, deadline).await?,
-        };
-        Ok(if options.keeps_details { reply } else { reply.into_legacy_form() })
+        match only.is_none() && matches!(request.plain(), Request::Heartbeat { .. }) {
+            true => Box::pin(self.send_hedged_heartbeat(Arc::new(request), deadline)).await,
+            false => self.call_with_deadline(request, only, deadline).await,
+        }
     }
 
     async fn send_hedged_heartbeat(
@@ -692,15 +681,6 @@ impl Client {
 
     pub(crate) fn known_node_addrs(&self) -> Vec<Addr> {
         self.pool.lock_cluster().addrs()
-    }
-
-    /// Returns whether an open connection was told that the cluster has at least this level.
-    #[cfg(feature = "server")]
-    pub(crate) fn has_seen_cluster_level(&self, level: Level) -> bool {
-        self.known_node_addrs()
-            .iter()
-            .filter_map(|addr| self.pool.existing_connection(addr))
-            .any(|it| it.cluster_level_at_handshake() >= level)
     }
 
     /// Returns the address at which the leader was last found.

@@ -317,12 +317,6 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
         Some(Err(error)) => Err(Reject::new(Code::InvalidArgument, error.to_string())),
         Some(Ok(frame)) => {
             let judged = admit_caller(ctx, &frame, &caller, reserved).await;
-            if judged
-                .as_ref()
-                .is_err_and(|reject| must_close_instead_of_reject(ctx, reject, &frame))
-            {
-                return Err(io::Error::other("this node has not caught up yet"));
-            }
             judged.map(|judged| (judged, frame.corr))
         }
     };
@@ -372,15 +366,6 @@ struct AcceptedCaller {
     token: Option<Secret>,
 }
 
-/// Returns whether to close the connection instead of sending a temporary rejection. Released
-/// versions of `raftq.py` retry after a disconnect, but give up if every node returns
-/// `UNAVAILABLE`.
-fn must_close_instead_of_reject(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
-    reject.code == Code::Unavailable
-        && login::is_member_with_intact_log(ctx)
-        && Hello::from_frame(hello).is_ok_and(|hello| hello.agent == "raftq.py/1")
-}
-
 fn is_built_in_worker(pass: &Pass) -> bool {
     pass.role == access::Role::Worker && pass.token.is_some_and(|id| id.node().is_some())
 }
@@ -392,6 +377,7 @@ async fn admit_caller(
     reserved: bool,
 ) -> Result<AcceptedCaller, Reject> {
     let hello = Hello::from_frame(frame).map_err(|error| Reject::from(&error))?;
+    handshake::check_client_release(&hello)?;
     let token = hello.token.clone();
     let pass = match &hello.peer {
         None => {

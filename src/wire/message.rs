@@ -14,16 +14,17 @@ use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::duration::format_ms;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::attempt::Attempt;
 use crate::jobs::job::children::RetryCheck;
 use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
 use crate::jobs::job::waiting::WaitingPage;
-use crate::jobs::job::{Assignment, JobView, Serves, Status};
+use crate::jobs::job::{JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{Rate, Retain};
-use crate::jobs::reason::{DetailedExplanation, Explanation};
+use crate::jobs::reason::DetailedExplanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
 use crate::types::{
@@ -86,7 +87,7 @@ pub enum Reply {
         count: u32,
     },
     /// New assignments; empty after a timeout.
-    Reserved(Vec<Assignment>),
+    Reserved(Vec<Attempt>),
     Job(Box<JobView>),
     /// The response to a [`Request::GetJobRecord`].
     JobRecord(Box<JobRecord>),
@@ -152,9 +153,8 @@ pub enum Reply {
     WorkerChanged {
         running: u32,
     },
-    BatchClosed(Members),
-    /// Like `BatchClosed`, with the callback's status.
-    BatchClosedWithStatus(Members, Status),
+    /// The status is the callback's, unless that job has been purged.
+    BatchClosed(Members, Option<Status>),
     BulkState(BulkState),
     ProgressNoted,
     CronAdded(CronAdded),
@@ -188,10 +188,7 @@ pub enum Reply {
         body: Bytes,
     },
     Inputs(Box<InputPage>),
-    Explained(Box<Explanation>),
-    /// The same frame as `Explained`, with keys that [`Explanation`] cannot hold. Public functions
-    /// return `Explained` instead.
-    ExplainedInDetail(Box<DetailedExplanation>),
+    Explained(Box<DetailedExplanation>),
     /// The response to a `Request::ReadAt`.
     ReadAt {
         /// The last entry that the read saw.

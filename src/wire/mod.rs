@@ -31,5 +31,3 @@ pub mod refusal;
 pub mod reply;
 pub mod request;
 pub mod rights;
-
-pub use crate::compat::wire::*;

@@ -7,13 +7,15 @@ use tokio_util::codec::Encoder;
 
 use crate::jobs::access::TokenView;
 use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
 use crate::jobs::groups::QueueGroups;
+use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::waiting::WaitingJob;
-use crate::jobs::job::{Assignment, JobView, Status};
+use crate::jobs::job::{JobView, Status};
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, NodeId};
@@ -86,12 +88,12 @@ impl Reply {
             Self::Watched(_) => kind::WATCHED,
             Self::WorkerChanged { .. } => kind::WORKER_CHANGED,
             Self::BulkState(_) => kind::BULK_STATE,
-            Self::BatchClosed(_) | Self::BatchClosedWithStatus(..) => kind::BATCH_CLOSED,
+            Self::BatchClosed(..) => kind::BATCH_CLOSED,
             Self::ProgressNoted => kind::PROGRESS_NOTED,
             Self::CronAdded(_) => kind::CRON_ADDED,
             Self::CronChanged(_) => kind::CRON_CHANGED,
             Self::Crons { .. } => kind::CRONS,
-            Self::Explained(_) | Self::ExplainedInDetail(_) => kind::EXPLAINED,
+            Self::Explained(_) => kind::EXPLAINED,
             Self::Output(_) => kind::OUTPUT,
             Self::OutputWanted(_) => kind::OUTPUT_WANTED,
             Self::Usage(_) => kind::USAGE,
@@ -211,7 +213,6 @@ impl Reply {
             }
             Self::Crons { crons, .. } => crons.iter().map(cron_bytes_max).sum(),
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
-            Self::ExplainedInDetail(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
             Self::Checkpoints(it) => {
@@ -308,23 +309,7 @@ impl Reply {
         self.encode(corr, codec, out)
     }
 
-    /// Like [`Reply::decode`], but assumes that every assignment from an older node has an
-    /// interruption limit, because such a node does not mark the jobs that have one.
-    pub(crate) fn decode_assuming_interruption_limits(frame: &Frame) -> Result<Self, WireError> {
-        if frame.kind != kind::RESERVED {
-            return Self::decode(frame);
-        }
-        let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
-        check_header(frame)?;
-        let Assignments { jobs, marks_limits } = named::decode(name, &frame.body)?;
-        if marks_limits {
-            return Ok(Self::Reserved(jobs));
-        }
-        Ok(Self::Reserved(jobs.into_iter().map(Assignment::mark_has_interruption_limit).collect()))
-    }
-
-    /// Decodes a response with all of its keys.
-    pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
+    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
         check_header(frame)?;
         let reply = Self::read_body(name, frame)?;
@@ -366,7 +351,7 @@ impl Reply {
                 named::decode(name, body).map(|CountBody { count }| Self::Released { count })
             }
             kind::RESERVED => {
-                named::decode(name, body).map(|Assignments { jobs, .. }| Self::Reserved(jobs))
+                named::decode(name, body).map(|Assignments { jobs }| Self::Reserved(jobs))
             }
             kind::JOB => read_job(name, body),
             kind::JOBS => named::decode(name, body)
@@ -426,7 +411,7 @@ impl Reply {
                 .map(|FrameBody { kind, body }| Self::AttemptRead { kind, body }),
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
             kind::EXPLAINED => {
-                reasons::decode_explanation(name, body).map(Box::new).map(Self::ExplainedInDetail)
+                reasons::decode_explanation(name, body).map(Box::new).map(Self::Explained)
             }
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
             _ => Err(unexpected_kind("a reply", frame)),
@@ -525,14 +510,13 @@ impl Reply {
             Self::LevelHeld { hold } => named::encode(&HoldBody { hold: *hold }),
             Self::Watched(watched) => named::encode(watched),
             Self::BulkState(state) => named::encode(state),
-            Self::BatchClosed(members) => named::encode(members),
-            &Self::BatchClosedWithStatus(members, status) => {
+            Self::BatchClosed(members, None) => named::encode(members),
+            &Self::BatchClosed(members, Some(status)) => {
                 named::encode(&ClosedBody::new(members, status))
             }
             Self::WorkerChanged { running } => named::encode(&RunningBody { running: *running }),
             Self::Refused(refusal) => named::encode(refusal),
-            Self::Explained(why) => reasons::encode_explanation(&why.to_detailed()),
-            Self::ExplainedInDetail(why) => reasons::encode_explanation(why),
+            Self::Explained(why) => reasons::encode_explanation(why),
             Self::Output(output) => named::encode(&**output),
             Self::OutputWanted(wanted) => named::encode(wanted),
             Self::Checkpoints(listing) => named::encode(listing),
@@ -581,7 +565,6 @@ impl Reply {
                 | Self::Watched(_)
                 | Self::Crons { .. }
                 | Self::Explained(_)
-                | Self::ExplainedInDetail(_)
                 | Self::Output(_)
                 | Self::Inputs(_)
                 | Self::ReadAt { .. }
@@ -760,9 +743,12 @@ fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
     ITEM_OVERHEAD_BYTES + each.sum::<usize>()
 }
 
-fn assignment_bytes_max(job: &Assignment) -> usize {
-    let setup = job.setup.as_ref().map_or(0, |it| it.memory() + it.job.meta.encoded_bytes_max());
-    let names = job.details().group.iter().chain(&job.details().run_as_owner).count();
+fn assignment_bytes_max(job: &Attempt) -> usize {
+    // The fixed size of a setup also covers the details that are not counted here.
+    let is_plain = job.setup.is_none() && job.details == JobDetails::NONE;
+    let setup = job.setup.as_deref().unwrap_or(Setup::NONE);
+    let setup = if is_plain { 0 } else { setup.memory() + job.details.meta.encoded_bytes_max() };
+    let names = job.details.group.iter().chain(&job.details.run_as_owner).count();
     ITEM_OVERHEAD_BYTES
         + setup
         + names * GroupName::BYTES_MAX
@@ -782,13 +768,6 @@ pub(crate) fn job_omitted_for_size_error() -> Refusal {
 fn wait_response_bytes_max(count: usize) -> usize {
     // An error can have a full-length message and an address.
     LIST_BYTES_MAX.saturating_sub(count * 2 * ITEM_OVERHEAD_BYTES)
-}
-
-/// Returns by how many bytes these results of a wait can grow and still fit in one response.
-#[cfg(feature = "server")]
-pub(crate) fn wait_response_bytes_remaining(results: &[Result<JobView, Refusal>]) -> usize {
-    let used: usize = results.iter().flatten().map(job_bytes_max).sum();
-    wait_response_bytes_max(results.len()).saturating_sub(used)
 }
 
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
@@ -919,15 +898,13 @@ struct CountBody {
 #[derive(Deserialize)]
 struct Assignments {
     #[serde(deserialize_with = "list")]
-    jobs: Vec<Assignment>,
-    #[serde(default)]
-    marks_limits: bool,
+    jobs: Vec<Attempt>,
 }
 
 #[cfg(feature = "server")]
 #[derive(Serialize)]
 struct ReservedOut<'a> {
-    jobs: &'a [Assignment],
+    jobs: &'a [Attempt],
     marks_limits: bool,
 }
 
@@ -1015,10 +992,7 @@ impl ClosedBody {
     fn into_reply(self) -> Reply {
         let Self { open, completed, failed, cancelled, closed, released, status } = self;
         let members = Members { open, completed, failed, cancelled, closed, released };
-        match status {
-            Some(status) => Reply::BatchClosedWithStatus(members, status),
-            None => Reply::BatchClosed(members),
-        }
+        Reply::BatchClosed(members, status)
     }
 }
 

@@ -150,7 +150,7 @@ impl Server {
         while let Some(frame) = frames.next().await.transpose()? {
             // A command that pipelines requests must not delay the worker's heartbeats.
             async_std::task::yield_now().await;
-            let response = match Request::decode(&frame) {
+            let response = match Request::from_frame(&frame) {
                 Ok(request) => self.authorize_and_respond(attempt, request).await,
                 Err(error) if error.is_skippable() => continue,
                 Err(error) => Err(error.into()),
@@ -247,13 +247,6 @@ impl Server {
         {
             Ok(Reply::AttemptRead { kind, body }) => Ok(Frame::new(kind, 0, body)),
             Ok(_) => Err(Refusal::internal("unexpected response from the cluster")),
-            // The node is too old. After a denial, clients try their other credentials.
-            Err(no)
-                if no.code == Code::FailedPrecondition
-                    && matches!(read, Request::GetJob { .. } | Request::GetJobRecord { .. }) =>
-            {
-                Err(Refusal { code: Code::PermissionDenied, ..no })
-            }
             Err(no) => Err(no),
         }
     }

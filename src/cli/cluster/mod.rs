@@ -174,19 +174,7 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
         ClusterVerb::Ready(args) => run_ready(args, session, out),
         ClusterVerb::Transfer(args) => run_transfer(args, session, out),
         ClusterVerb::Remove(args) => members::run_remove(args, session, out),
-        ClusterVerb::MayStop(args) => {
-            let tls = credentials::encryption()?;
-            let (names, deadline) = (Names::default(), Deadline::after(session.limit()));
-            let is_ready = |addr: &str| {
-                one_request::resolve_host_names(
-                    &names,
-                    &[addr.to_owned()],
-                    deadline.left_at_most(LOOKUP_TIMEOUT_MAX),
-                );
-                check_ready(&names, addr, tls.as_ref(), READY_TIMEOUT_MAX).is_ok()
-            };
-            members::run_may_stop(args, &is_ready, session, out)
-        }
+        ClusterVerb::MayStop(args) => members::run_may_stop(args, session, out),
         ClusterVerb::Limits(args) => limits::run(args, session, out),
         ClusterVerb::Level(args) => run_level(args, session, out),
         #[cfg(feature = "tls")]
@@ -194,13 +182,8 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-/// Returns the reason why the cluster is unhealthy, or `None` if it is healthy.
-#[must_use]
-pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, String)> {
-    unhealthy_exit_and_reason(&Health::from_status(status.clone()), alive_min)
-}
-
-/// Like [`fault`], with all findings. An unreachable node counts only towards `alive_min`.
+/// Returns why the cluster is unhealthy, if it is. An unreachable node counts only towards
+/// `alive_min`.
 fn unhealthy_exit_and_reason(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)> {
     let Health { status, findings } = health;
     if !status.from_leader {
@@ -578,6 +561,10 @@ fn parse_readiness(status: u16, body: &str) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::types::{ClusterId, Index, Term};
+
+    fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, String)> {
+        unhealthy_exit_and_reason(&Health::from_status(status.clone()), alive_min)
+    }
 
     fn node(id: u64, is_alive: bool, digest_index: u64, digest: &str) -> NodeStatus {
         NodeStatus {

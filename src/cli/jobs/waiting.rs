@@ -10,9 +10,8 @@ use crate::cli::support::read_options::{ReadArgs, unexpected_reply_error};
 use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
 use crate::client::reads::Page;
-use crate::jobs::job::Status;
 use crate::jobs::job::signals::Signal;
-use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
+use crate::jobs::job::waiting::WaitFilter;
 use crate::jobs::reason::JobReason;
 use crate::types::{GroupName, JobId};
 use crate::wire::message::{Filter, Reply, Request};
@@ -21,10 +20,6 @@ use crate::wire::message::{Filter, Reply, Request};
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
-
-pub(in crate::cli) fn parse_status(word: &str) -> Result<Status, String> {
-    parse_list_status(word).map(|(status, _)| status)
-}
 
 /// Returns a page of jobs, and the wait of each.
 pub(in crate::cli) fn fetch_page(
@@ -43,10 +38,9 @@ pub(in crate::cli) fn fetch_page(
 
 /// Returns the signal that a job waits for, and a sentence about it. Any failure gives `None`.
 pub(in crate::cli) fn awaited_signal(id: JobId, session: &Session) -> Option<(String, String)> {
-    let mut options = CallOptions::timeout(NOTICE_TIMEOUT);
-    options.keeps_details = true;
+    let options = CallOptions::timeout(NOTICE_TIMEOUT);
     let reply = session.client().call(Request::WhyJob { id }, options);
-    let Ok(Reply::ExplainedInDetail(why)) = reply else { return None };
+    let Ok(Reply::Explained(why)) = reply else { return None };
     why.reasons.into_iter().find_map(|reason| {
         let JobReason::Waiting { name, text, .. } = reason else { return None };
         Some((name, text))

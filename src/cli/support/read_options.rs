@@ -7,7 +7,6 @@ use crate::cli::support::session::Session;
 use crate::client::reads::Page;
 use crate::format::values;
 use crate::jobs::groups::{GroupException, GroupRules, QueueGroups};
-use crate::jobs::job::JobView;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::reason::DetailedExplanation;
 use crate::types::{Index, JobId, QueueName};
@@ -97,24 +96,15 @@ impl ReadArgs {
         Ok(reply)
     }
 
-    pub fn job(&self, id: JobId, session: &Session) -> Result<JobView, Failure> {
-        let reply = self.send_read(Request::GetJob { id }, session)?;
-        if let Reply::Job(job) = reply { Ok(*job) } else { Err(unexpected_reply_error(&reply)) }
-    }
-
     /// Fetches a job with its lease and usage, and with its `checkpoints` if they will be shown.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other response has a job")]
     pub(in crate::cli) fn fetch_record(
         &self,
         id: JobId,
         checkpoints: bool,
         session: &Session,
     ) -> Result<JobRecord, Failure> {
-        match self.send_read(Request::GetJobRecord { id, checkpoints }, session)? {
-            Reply::JobRecord(record) => Ok(*record),
-            Reply::Job(job) => Ok(self.fetch_record_from_old_node(*job, checkpoints, session)),
-            other => Err(unexpected_reply_error(&other)),
-        }
+        let reply = self.send_read(Request::GetJobRecord { id, checkpoints }, session)?;
+        if let Reply::JobRecord(it) = reply { Ok(*it) } else { Err(unexpected_reply_error(&reply)) }
     }
 
     pub(crate) fn fetch_explanation(
@@ -122,9 +112,9 @@ impl ReadArgs {
         id: JobId,
         session: &Session,
     ) -> Result<DetailedExplanation, Failure> {
-        let (reply, index) = session.read_detailed(Request::WhyJob { id }, self.consistency())?;
+        let (reply, index) = session.read(Request::WhyJob { id }, self.consistency())?;
         self.tell(Seen { first: index, last: index });
-        if let Reply::ExplainedInDetail(why) = reply {
+        if let Reply::Explained(why) = reply {
             Ok(*why)
         } else {
             Err(unexpected_reply_error(&reply))
@@ -172,14 +162,9 @@ impl ReadArgs {
         for page in queues.chunks(LIST_QUEUES_MAX) {
             let names = page.iter().map(|queue| queue.name.clone()).collect();
             let read = Request::ListGroups { queues: names, limit: 0 };
-            match session.read_if_supported(read, self.consistency())? {
-                Some(Reply::Groups(page)) => {
-                    rules.extend(page.into_iter().map(|queue| (queue.rules, queue.exceptions)))
-                }
-                Some(reply) => return Err(unexpected_reply_error(&reply)),
-                // A cluster that has an older node cannot have these rules.
-                None => return Ok(vec![Default::default(); queues.len()]),
-            }
+            let (reply, _) = session.read(read, self.consistency())?;
+            let Reply::Groups(page) = reply else { return Err(unexpected_reply_error(&reply)) };
+            rules.extend(page.into_iter().map(|queue| (queue.rules, queue.exceptions)));
         }
         Ok(rules)
     }

@@ -20,21 +20,17 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         (_, Reply::Refused(_)) => true,
         (Request::By { request, .. }, reply) => is_valid_reply(request, reply),
         (Request::ReadAt { read, .. }, Reply::ReadAt { reply, .. }) => is_valid_reply(read, reply),
-        (Request::ReadAt { read, .. }, Reply::Explained(_) | Reply::ExplainedInDetail(_)) => {
-            is_valid_reply(read, reply)
-        }
+        (Request::ReadAt { read, .. }, Reply::Explained(_)) => is_valid_reply(read, reply),
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
         _ if request.call().reply != reply.kind() => false,
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => {
             submit_reply_matches_job(job, submitted)
         }
-        (Request::GetJob { id } | Request::GetJobRecord { id, .. }, Reply::Job(job)) => {
-            *id == job.id
-        }
+        (Request::GetJob { id }, Reply::Job(job)) => *id == job.id,
         (Request::GetJobRecord { id, .. }, Reply::JobRecord(record)) => *id == record.job.id,
-        (Request::GetJob { .. }, Reply::JobRecord(_)) => false,
+        (Request::GetJob { .. }, Reply::JobRecord(_))
+        | (Request::GetJobRecord { .. }, Reply::Job(_)) => false,
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
-        (Request::WhyJob { id }, Reply::ExplainedInDetail(it)) => *id == it.id,
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()
                 && jobs.iter().zip(results).all(|(job, result)| {

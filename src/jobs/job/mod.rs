@@ -1,12 +1,12 @@
 //! Jobs as they are submitted, assigned, reported and shown.
 
-pub(crate) mod attempt;
+pub mod attempt;
 #[cfg(feature = "server")]
 pub(crate) mod cause;
 pub(crate) mod children;
 pub(crate) mod correction;
 pub(crate) mod owners;
-pub(crate) mod record;
+pub mod record;
 pub(crate) mod signals;
 pub(crate) mod waiting;
 
@@ -28,7 +28,6 @@ use crate::msgpack::unpack::list;
 use crate::phrases::EXITED_WITH;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 
-pub use crate::compat::assignment::Assignment;
 pub use crate::jobs::output_limit::OUTPUT_BYTES_MAX;
 pub use crate::jobs::status::Status;
 

@@ -9,7 +9,6 @@ mod shutdown;
 mod snapshot_files;
 mod view;
 
-pub use crate::compat::net_shared::*;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 
@@ -35,6 +34,7 @@ use crate::net::inbox::Inbox;
 use crate::net::metrics::Metrics;
 use crate::net::output_source::Outputs;
 use crate::net::peer::duplicate_nodes::Copies;
+use crate::net::permits::Places;
 use crate::net::permits::Readers;
 use crate::net::tls::Tls;
 use crate::transport::dns::Names;
@@ -145,12 +145,7 @@ pub struct Ctx {
 }
 
 impl Ctx {
-    #[must_use]
-    pub fn new(config: NetConfig, shared: Arc<Shared>, names: Names) -> Self {
-        Self::with_budgets(config, shared, names, BudgetSizes::for_memory(None))
-    }
-
-    pub(super) fn with_budgets(
+    pub(super) fn new(
         config: NetConfig,
         shared: Arc<Shared>,
         names: Names,

@@ -25,7 +25,6 @@ mod stale_inputs;
 pub(super) mod worker_conduct;
 pub(super) mod worker_leases;
 
-pub use crate::compat::sim_checks::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::command::Limits;
@@ -48,6 +47,7 @@ use crate::sim::history::job_model::{JobModel, Op, Seen};
 use crate::sim::history::linearizability::STEPS_MAX;
 use crate::sim::history::recorder::Recorder;
 use crate::sim::history::rules::{self, End};
+use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId, Level, NodeId};
 
 /// The client id that reads every job at the end of a round.
@@ -186,22 +186,10 @@ impl Checks {
         self.total
     }
 
-    /// Returns the number of assignments checked.
-    #[must_use]
-    pub fn assignments(&self) -> u64 {
-        self.reference.assignments()
-    }
-
     /// Returns the number of fired cron slots checked.
     #[must_use]
     pub fn crons_fired(&self) -> u64 {
         self.reference.crons_fired()
-    }
-
-    /// Returns the number of assignments that workers started.
-    #[must_use]
-    pub fn begun(&self) -> u64 {
-        self.holders.begun()
     }
 }
 

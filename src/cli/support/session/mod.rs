@@ -24,7 +24,7 @@ use crate::jobs::change::Event;
 use crate::jobs::command::Limits;
 use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
 use crate::jobs::groups::RejectedGroups;
-use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::intake::Intake;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::{JobView, NewJob, Status};
@@ -36,8 +36,8 @@ use crate::wire::crons::{CronAdded, CronChanged};
 use crate::wire::health::{Finding, Health, kinds};
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{
-    ClusterStatus, Code, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request,
-    Submitted, WorkerView,
+    ClusterStatus, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request, Submitted,
+    WorkerView,
 };
 use crate::wire::reads::{Consistency, told_index};
 
@@ -47,9 +47,8 @@ pub const REQUEST_TIME: Duration = Duration::from_secs(10);
 /// The timeout for looking up the problems that may explain a wait.
 const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The agent string. The suffix tells nodes that this client can read maps with more than 64
-/// entries.
-const AGENT: &str = concat!("raftq cli/", env!("CARGO_PKG_VERSION"), " (level 7)");
+/// The name by which the command line introduces itself to nodes.
+const AGENT: &str = concat!("raftq cli/", env!("CARGO_PKG_VERSION"));
 
 /// The client and the global options.
 pub struct Session {
@@ -139,14 +138,6 @@ impl Session {
         )
     }
 
-    /// Submits jobs that are accepted or rejected individually.
-    pub fn submit_batch(
-        &self,
-        jobs: Vec<NewJob>,
-    ) -> Result<Vec<Result<Submitted, Failure>>, Failure> {
-        self.submit_batch_part(jobs, &mut RejectedGroups::new())
-    }
-
     /// Submits one part of a longer batch. All parts share `rejected`.
     pub(in crate::cli) fn submit_batch_part(
         &self,
@@ -196,33 +187,7 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
-        self.read_detailed(read, consistency)
-            .map(|(reply, index)| (reply.into_legacy_form(), index))
-    }
-
-    /// Like [`Session::read`], but the response may be [`Reply::ExplainedInDetail`].
-    pub(in crate::cli) fn read_detailed(
-        &self,
-        read: Request,
-        consistency: Option<Consistency>,
-    ) -> Result<(Reply, Option<Index>), Failure> {
         self.map_read_error_with_lag_hint(self.send_read(read, consistency), consistency)
-    }
-
-    /// Like [`Session::read`], but returns `None` if the node is too old for the request.
-    pub(crate) fn read_if_supported(
-        &self,
-        read: Request,
-        consistency: Option<Consistency>,
-    ) -> Result<Option<Reply>, Failure> {
-        match self.send_read(read, consistency) {
-            Err(Error::Refused { refusal, .. }) if refusal.code == Code::FailedPrecondition => {
-                Ok(None)
-            }
-            answer => {
-                self.map_read_error_with_lag_hint(answer, consistency).map(|(reply, _)| Some(reply))
-            }
-        }
     }
 
     fn send_read(
@@ -230,8 +195,7 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Error> {
-        let mut options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
-        options.keeps_details = true;
+        let options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
         let Some(consistency) = consistency else {
             let send = |(read, options)| self.client.call(read, options);
             return self.retry_on_outage_if_inside_job((read, options), send).map(told_index);
@@ -301,11 +265,6 @@ impl Session {
         )
     }
 
-    /// Retries failed jobs and returns their results, in order.
-    pub fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Failure>>, Failure> {
-        self.convert_write_results(self.client.retry(ids))
-    }
-
     pub(in crate::cli) fn retry_jobs(
         &self,
         ids: &[JobId],
@@ -360,10 +319,6 @@ impl Session {
     /// Starts or stops assigning jobs to a worker. Returns the worker's number of running jobs.
     pub fn change_worker(&self, worker: &WorkerId, intake: Intake) -> Result<u32, Failure> {
         self.told(self.client.change_worker(worker.clone(), intake), Effect::Writes)
-    }
-
-    pub fn report_progress(&self, report: ProgressReport) -> Result<(), Failure> {
-        self.told(self.client.report_progress(report), Effect::Writes)
     }
 
     /// Returns the async client, for concurrent work.
