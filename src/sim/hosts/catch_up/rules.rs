@@ -229,7 +229,11 @@ fn snapshot_replaces_a_replay_that_submits_wait_for(
     trial.start_long_replay()?;
     trial.run_for(2_000)?;
     require(trial.world.report.installs == 0, "the replay begins")?;
-    trial.leave_free(trial.other_follower()?, 30 * JOB_BYTES);
+    // The follower frees some space by itself, so one filling would not last.
+    for _ in 0..10 {
+        trial.leave_free(trial.other_follower()?, 30 * JOB_BYTES);
+        trial.run_for(100)?;
+    }
     trial.wait_until("the follower gets a snapshot", |it| it.world.report.installs == 1)
 }
 
@@ -309,6 +313,8 @@ impl CatchUpTrial {
 
     fn stop_small_node_with_free(&mut self, jobs: u64) -> Result<(), Violation> {
         self.choose_small_node()?;
+        // The follower's second log segment must not come out of this room.
+        self.run_for(1_000)?;
         self.fill_small_disk(jobs * JOB_BYTES..jobs * JOB_BYTES + 1)?;
         self.stop(self.small, FOREVER_MS);
         Ok(())
