@@ -165,8 +165,8 @@ pub enum Bug {
     StaleStepsReplayed,
     /// A large job reserves only one worker, even if that worker's jobs never end.
     ReservationPinned,
-    /// Retention purges the elements of an array although a job still waits for that array.
-    ElementPurgedEarly,
+    /// A leader raises old data to the floor in one entry, which looks like a new cluster.
+    LevelJumps,
     /// A user may change another user's command.
     OwnerUnchecked,
     /// A retried element starts regardless of its array's limit.
@@ -281,7 +281,7 @@ impl Bug {
         Self::LaggingVoterIgnored,
         Self::StaleStepsReplayed,
         Self::ReservationPinned,
-        Self::ElementPurgedEarly,
+        Self::LevelJumps,
         Self::OwnerUnchecked,
         Self::ArrayLimitIgnoresRetry,
         Self::GroupExceptionIgnored,
@@ -379,7 +379,7 @@ impl Bug {
             Self::LinksAssumed => "links-assumed",
             Self::LaggingVoterIgnored => "lagging-voter-ignored",
             Self::StaleStepsReplayed => "stale-steps-replayed",
-            Self::ElementPurgedEarly => "element-purged-early",
+            Self::LevelJumps => "level-jumps",
             Self::OwnerUnchecked => "owner-unchecked",
             Self::ArrayLimitIgnoresRetry => "array-limit-ignores-retry",
             Self::GroupExceptionIgnored => "group-exception-ignored",

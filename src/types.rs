@@ -79,82 +79,14 @@ impl Level {
     /// The first release, and the default where no level is recorded.
     pub const FIRST: Self = Self(1);
 
-    /// Interruptions of jobs are counted, and can be limited.
-    pub const INTERRUPTIONS: Self = Self(2);
-
-    /// Tokens exist, and the log records who made each change.
-    pub const KEYS: Self = Self(3);
-
-    /// Large payloads are stored on disk, and do not count toward the memory limit.
-    pub const STORED: Self = Self(4);
-
-    /// Jobs can specify how their command is run, and stdout is separated from stderr.
-    pub const COMMANDS: Self = Self(5);
-
-    /// Members can be added, removed, replaced and moved.
-    pub const MEMBERS: Self = Self(6);
-
-    /// The same level as `MEMBERS`. Jobs and crons can be replaced. Crons count missed runs. The
-    /// cluster remembers the final status of a purged job.
-    pub const CORRECTIONS: Self = Self::MEMBERS;
-
-    /// Revocations are remembered, and client certificates can be revoked. The state machine checks
-    /// that the caller's token may access the jobs in a request.
-    pub const ACCESS: Self = Self(7);
-
-    /// The same level as `ACCESS`. Retries preserve the order of jobs. A cancelled attempt counts
-    /// as running until it has stopped. The leader enforces timeouts. The cluster's limits can be
-    /// changed.
-    pub const ORDERING: Self = Self::ACCESS;
-
-    /// The same level as `ACCESS`. Jobs have groups, and groups and queues take turns. A failed
-    /// attempt can decide what happens next. A unique key can be released when its job starts.
-    pub const GROUPS: Self = Self::ACCESS;
-
-    /// The same level as `ACCESS`. Jobs have metadata, and can keep large results. The inputs of an
-    /// unfinished job are retained. Crons know their jobs.
-    pub const RESULTS: Self = Self::ACCESS;
-
-    /// The level after that of version 0.2.0. `docs/levels.md` lists what it changes.
-    pub const RESILIENCE: Self = Self(8);
-
-    /// The level after that of version 0.3.0. `docs/levels.md` lists what it changes.
-    pub const PLACEMENT: Self = Self(9);
-
-    /// The level after that of version 0.4.0. `docs/levels.md` lists what it changes.
-    pub(crate) const ELEMENTS: Self = Self(10);
-
-    /// The level after that of version 0.5.0. `docs/levels.md` lists what it changes.
-    #[cfg(feature = "server")]
-    pub(crate) const ARRAY_RESULTS: Self = Self(11);
-
-    /// Commands can have owners, arrays a limit, and groups exceptions from their queue's rules.
-    pub(crate) const OWNERS: Self = Self(11);
-
-    /// Jobs can sleep, and wait for signals.
-    pub(crate) const WAITS: Self = Self(11);
-
-    /// The variables that an array's elements have in common are stored once.
-    pub(crate) const SHARED_ENV: Self = Self(11);
-
-    /// The level after that of version 0.6.0. `docs/levels.md` lists what it changes.
-    pub(crate) const SHARING: Self = Self(12);
-
-    /// A signal carries many values, a wait has a position, and a report can say more.
-    pub(crate) const SIGNAL_QUEUES: Self = Self(12);
-
-    /// The level after that of version 0.7.0. A lost attempt is repeated beside its open wait, a
-    /// woken job has all its retries, a retry can keep a timeout, and a send can name its wait.
-    pub(crate) const REPEATS: Self = Self(13);
-
-    /// A job can have children, and wait for them.
-    pub(crate) const CHILDREN: Self = Self(13);
+    /// The lowest level at which a cluster accepts changes. Lower levels are only replayed.
+    pub const FLOOR: Self = Self(13);
 
     /// The lowest level at which a cluster accepts changes. Lower levels are only replayed.
     pub const FLOOR: Self = Self(13);
 
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self::REPEATS;
+    pub const NEWEST: Self = Self(14);
 
     /// Returns the next level.
     #[must_use]

@@ -363,15 +363,10 @@ pub enum KeyChange {
 }
 
 impl KeyChange {
-    /// Returns the feature level that this change requires.
+    /// Returns the lowest level at which a cluster accepts this change.
     #[must_use]
     pub fn level(&self) -> Level {
-        let id = match self {
-            Self::Add(new) => new.id,
-            Self::Revoke(id) => *id,
-            Self::Required(_) => return Level::KEYS,
-        };
-        if id.is_token() { Level::KEYS } else { Level::ACCESS }
+        Level::FLOOR
     }
 
     /// Returns a short description that contains no secret.

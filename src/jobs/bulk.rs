@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::msgpack::unpack::list;
-use crate::types::{JobId, Level};
+use crate::types::JobId;
 
 /// The id that a client chooses for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -95,14 +95,6 @@ impl Action {
             Self::RetryKeepingWaitsIgnoringAfter => (KeptProgress::StepsAndWaits, true),
         };
         Some(RetryMode { ignores_after, keeps })
-    }
-
-    /// Returns the level that a bulk operation with this action requires.
-    pub(crate) fn bulk_level(self) -> Level {
-        match self.retry_mode().is_some_and(|mode| mode.keeps == KeptProgress::StepsAndWaits) {
-            true => Level::REPEATS,
-            false => Level::RESILIENCE,
-        }
     }
 
     /// Returns whether this is a retry after which the jobs wait for their prerequisites again.

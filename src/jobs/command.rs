@@ -263,75 +263,11 @@ impl Command {
         }
     }
 
-    /// Returns the feature level that the command requires.
+    /// Returns the level that the command requires.
     #[must_use]
     pub fn level(&self) -> Level {
-        match self {
-            Self::SubmitJob(jobs) | Self::SubmitAtomic(jobs) => {
-                jobs.iter().map(NewJob::level).max().unwrap_or_default()
-            }
-            Self::AddCron(add) => add.cron.level(&add.placing),
-            Self::FireCron(fires) if fires.iter().any(|fire| fire.left_out.is_some()) => {
-                Level::CORRECTIONS
-            }
-            Self::ChangeKeys(change) => change.level(),
-            Self::SubmitElements(..) => Level::SHARED_ENV,
-            Self::By(_, command) if matches!(**command, Self::SubmitElements(..)) => {
-                command.level()
-            }
-            Self::By(_, command) if command.is_submit() => Level::ACCESS,
-            Self::By(_, command) => command.level().max(Level::KEYS),
-            Self::UpdateJobStatus(update) => update.verdict.level(),
-            Self::BatchUpdateJobStatus(updates) => {
-                updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
-            }
-            Self::RegisterProcess(_, claim) if claim.account.is_some() => Level::SHARING,
-            Self::ReportAttempts(all) if all.iter().any(|it| it.next.is_usual_below_level_12()) => {
-                Level::SHARING
-            }
-            Self::RegisterProcess(_, claim) if !claim.selection.is_empty() => Level::PLACEMENT,
-            Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
-            Self::RetryJobIgnoringAfter(_)
-            | Self::DropJob(_)
-            | Self::ExtendAttempt(_)
-            | Self::ExpireAttempts(_)
-            | Self::MarkDraining(_)
-            | Self::ChangeLimits(_) => Level::ORDERING,
-            Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
-            Self::ChangeGroupRules(..) | Self::RunNow(_) | Self::NoteAttempt(_) => Level::GROUPS,
-            Self::StageJobs(part) => part.action.bulk_level(),
-            Self::RetryJobKeepingWaits(..) => Level::REPEATS,
-            Self::RunStaged(_)
-            | Self::RegisterProcess(..)
-            | Self::GrowLeases(_)
-            | Self::ExpireLeases(_)
-            | Self::ChangeClock(_)
-            | Self::MoveCrons(_)
-            | Self::WriteCheckpoints(_)
-            | Self::RestartJob(..)
-            | Self::ForgetWorker(_) => Level::RESILIENCE,
-            Self::UpdateJobs(_, correction, _) if correction.array_limit.is_some() => Level::OWNERS,
-            Self::UpdateJobs(..) => Level::PLACEMENT,
-            Self::WaitForSignal(request) => request.level(),
-            Self::WaitForChild(..) => Level::CHILDREN,
-            Self::SendSignal(signal) => signal.options.level(),
-            Self::SetOwners(_) | Self::ChangeGroupException(..) => Level::OWNERS,
-            Self::AssignJob(_)
-            | Self::RegisterWorker(_)
-            | Self::CancelJob(_)
-            | Self::ReleaseJob(_)
-            | Self::WorkerLost(_)
-            | Self::SetLimits(_)
-            | Self::Tick
-            | Self::ChangeQueue(..)
-            | Self::RetryJob(_)
-            | Self::PurgeJob(_)
-            | Self::ChangeWorker(..)
-            | Self::ReportProgress(_)
-            | Self::ChangeCron(..)
-            | Self::FireCron(_)
-            | Self::CloseBatch(_) => Level::FIRST,
-        }
+        // A new cluster's limits precede the entry that sets its level.
+        if matches!(self, Self::SetLimits(_)) { Level::FIRST } else { Level::FLOOR }
     }
 
     /// Returns the existing jobs that this command changes at the request of a submitter. A bulk
@@ -524,8 +460,7 @@ pub struct CronFire {
     pub slot_ms: Millis,
     /// The following slot, as computed by the leader; `None` if there is none.
     pub next_ms: Option<Millis>,
-    /// The number of slots skipped between `slot_ms` and `next_ms`. Requires
-    /// [`Level::CORRECTIONS`]. This field must stay last, because `None` is not serialized.
+    /// The number of slots skipped between `slot_ms` and `next_ms`. This field must stay last, because `None` is not serialized.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_out: Option<u32>,
 }

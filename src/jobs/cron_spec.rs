@@ -2,7 +2,6 @@
 
 use crate::jobs::duration;
 use crate::jobs::options::DURATION_MS_MAX;
-use crate::types::Level;
 
 pub const SPEC_BYTES_MAX: usize = 256;
 
@@ -19,7 +18,7 @@ pub const EVERY_MS_MIN: u64 = 1000;
 ///   it must match both fields.
 /// - `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`.
 /// - `@every 90s` is measured from the time when the cron was added, regardless of local time.
-/// - From [`Level::CORRECTIONS`]: wrapping ranges (`22-6`), full names (`monday`), `L` (last day of
+/// - Wrapping ranges (`22-6`), full names (`monday`), `L` (last day of
 ///   the month), `mon#1` (first Monday), `friL` (last Friday), `?` (any day), `@midnight`,
 ///   `@annually`, and `@every` with anything that [`duration::parse_ms`] accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,17 +128,6 @@ impl Spec {
     pub fn parse(text: &str) -> Result<Self, SpecError> {
         Reader::default().parse_spec(text)
     }
-
-    /// Returns the feature level that this schedule's syntax requires.
-    #[must_use]
-    pub fn level(text: &str) -> Level {
-        let mut reader = Reader::default();
-        if reader.parse_spec(text).is_ok() && reader.uses_newer_syntax {
-            Level::CORRECTIONS
-        } else {
-            Level::FIRST
-        }
-    }
 }
 
 impl Fields {
@@ -168,8 +156,6 @@ impl Fields {
 /// Parser state that does not fit in a field's bit set.
 #[derive(Default)]
 struct Reader {
-    /// The schedule uses syntax that the first release rejects.
-    uses_newer_syntax: bool,
     last_day: bool,
     nth_weekdays: u64,
 }
@@ -178,7 +164,6 @@ impl Reader {
     fn parse_spec(&mut self, text: &str) -> Result<Spec, SpecError> {
         let text = text.to_ascii_lowercase();
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        self.uses_newer_syntax |= matches!(*words, ["@midnight" | "@annually"]);
         let advice = |text: String| Err(SpecError::Advice(text));
         match *words {
             ["@hourly"] => self.parse_spec("0 * * * *"),
@@ -210,8 +195,6 @@ impl Reader {
     }
 
     fn parse_every_interval(&mut self, length: &str) -> Result<Spec, SpecError> {
-        let mut units = length.split(|c: char| c.is_ascii_digit());
-        self.uses_newer_syntax |= !units.all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit));
         match duration::parse_ms(length)
             .map_err(|why| SpecError::Advice(format!("@every: {why}")))?
         {
@@ -231,7 +214,6 @@ impl Reader {
                        write the days by name, sun to sat";
             return Err(SpecError::Advice(why.into()));
         }
-        self.uses_newer_syntax |= day == "?" || weekday == "?";
         let [day, weekday] = [day, weekday].map(|text| if text == "?" { "*" } else { text });
         let mut read = |form: &FieldSpec, text: &str, place: usize| {
             let bits = text.split(',').try_fold(0, |bits, part| {
@@ -266,7 +248,6 @@ impl Reader {
     /// Parses one list item into a bit set.
     fn parse_list_item_to_bits(&mut self, form: &FieldSpec, part: &str) -> Result<u64, String> {
         if self.try_parse_nth_or_last_day(form, part)? {
-            self.uses_newer_syntax = true;
             return Ok(0);
         }
         let (range, step) =
@@ -276,7 +257,6 @@ impl Reader {
             Some(Ok(step)) if (1..=form.max).contains(&step) => step,
             // `*/60` and `*/24` are common, and cron accepts them.
             Some(Ok(step)) if form.words.is_empty() && form.min == 0 && step == form.max + 1 => {
-                self.uses_newer_syntax = true;
                 step
             }
             Some(step) => {
@@ -306,7 +286,6 @@ impl Reader {
                 (first, if is_weekday && last == 0 && first > 0 { 7 } else { last })
             }
         };
-        self.uses_newer_syntax |= first > last;
         let round = if is_weekday { 7 } else { form.max + 1 - form.min };
         let values = (first..=if first > last { last + round } else { last })
             .step_by(usize::try_from(step_by).unwrap_or(usize::MAX));
@@ -353,7 +332,6 @@ impl Reader {
         if let Some((value, _)) =
             (min..).zip(form.words).find(|(_, word)| text.len() >= 3 && word.starts_with(text))
         {
-            self.uses_newer_syntax |= text.len() > 3;
             return Ok(value);
         }
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());

@@ -152,9 +152,8 @@ pub struct Process {
     pub(crate) kept: Vec<(JobId, Fence)>,
     pub(crate) resources: Resources,
     pub(crate) selection: Box<Selection>,
-    /// Below level 12, the cluster ignores this.
     pub(crate) account: Option<Box<CommandAccount>>,
-    /// The registration is repeated only to declare `account`, and so needs level 12.
+    /// The registration is repeated only to declare `account`.
     pub(crate) needs_account: bool,
 }
 

@@ -25,7 +25,7 @@ pub struct LimitsChange {
     pub dead_bytes_max: Option<u64>,
     /// See [`crate::jobs::command::Limits::resident_bytes_max`].
     pub resident_bytes_max: Option<u64>,
-    /// The lease of jobs that set none. Requires level 8. This field must stay last, because
+    /// The lease of jobs that set none. This field must stay last, because
     /// `None` is not serialized.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<Lease>,

@@ -19,6 +19,7 @@ pub(crate) mod lease;
 pub mod limits;
 pub mod metadata;
 pub mod next_step;
+mod old_levels;
 pub mod options;
 pub mod output_layout;
 pub mod output_limit;

@@ -9,7 +9,7 @@ use crate::jobs::intake::PERCENT_MAX;
 use crate::jobs::job::StatusUpdate;
 use crate::jobs::job::owners::AccountFault;
 use crate::jobs::resources::Usage;
-use crate::types::{Fence, JobId, Level};
+use crate::types::{Fence, JobId};
 
 /// The longest delay that an attempt may request: 30 days.
 pub const RETRY_AFTER_MS_MAX: u64 = 30 * 24 * 3_600_000;
@@ -139,11 +139,6 @@ impl NextStep {
         }
     }
 
-    /// Returns whether lower levels treat this as an ordinary failure.
-    pub(crate) fn is_usual_below_level_12(self) -> bool {
-        matches!(self, Self::AccountMissing | Self::AccountLookupFailed | Self::StepFailed)
-    }
-
     pub(crate) fn account_fault(self) -> Option<AccountFault> {
         let faults = [AccountFault::Missing, AccountFault::LookupFailed];
         faults.into_iter().find(|fault| self == Self::from(*fault))
@@ -184,10 +179,9 @@ impl NextStep {
 pub struct AttemptReport {
     pub update: StatusUpdate,
     pub next: NextStep,
-    /// From level 8 on.
     #[serde(default)]
     pub(crate) usage: Usage,
-    /// The attempt's last progress, from level 12 on.
+    /// The attempt's last progress.
     #[serde(default)]
     pub(crate) progress: Option<Box<Said>>,
 }
@@ -223,24 +217,6 @@ impl AttemptReport {
 
     pub(crate) fn progress_note_bytes(&self) -> usize {
         self.progress.as_ref().map_or(0, |progress| progress.note.len())
-    }
-
-    /// Returns the level that a request with these reports requires. See also
-    /// [`NextStep::is_usual_below_level_12`].
-    pub(crate) fn required_level(reports: &[Self]) -> Level {
-        if reports.iter().any(|report| report.progress.is_some()) {
-            return Level::SIGNAL_QUEUES;
-        }
-        if reports.iter().any(|report| report.next.is_delay_counted_as_retry()) {
-            return Level::PLACEMENT;
-        }
-        match reports
-            .iter()
-            .any(|report| report.next.is_interrupted_or_unstarted() || !report.usage.is_empty())
-        {
-            true => Level::RESILIENCE,
-            false => Level::GROUPS,
-        }
     }
 
     /// Returns an error message if the report contradicts itself.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::command_setup::{ENV_COUNT_MAX_LEVEL_6, Setup, deserialize_strict_setup};
+use crate::jobs::command_setup::{Setup, deserialize_strict_setup};
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
 use crate::jobs::lease::Lease;
@@ -71,8 +71,7 @@ macro_rules! options {
         #[serde(default)]
         pub struct Options {
             $($(#[$doc])* pub $name: $type,)*
-            /// How the command is run. Stored separately because it is rare. Requires
-            /// [`Level::COMMANDS`].
+            /// How the command is run. Stored separately because it is rare.
             #[cfg_attr(feature = "server", schemars(flatten))]
             pub setup: Option<Arc<Setup>>,
         }
@@ -182,29 +181,23 @@ options! {
     batch: Option<JobId> = None,
     /// Makes this job a batch callback, which waits until the batch is closed and has finished.
     hold: bool = false,
-    /// The job fails if it is interrupted more often than this. `None` means no limit. Requires
-    /// [`Level::INTERRUPTIONS`].
+    /// The job fails if it is interrupted more often than this. `None` means no limit.
     interruptions: Option<u32> = None,
-    /// If a pending job holds the `unique` key, cancel that job and take over the key. Requires
-    /// [`Level::CORRECTIONS`].
+    /// If a pending job holds the `unique` key, cancel that job and take over the key.
     replace: bool = false,
     /// The customer, tenant or resource that the job belongs to. Groups take turns, and a queue can
-    /// limit each group separately. Requires [`Level::GROUPS`].
+    /// limit each group separately.
     group: Option<GroupName> = None,
-    /// When the job releases its `unique` key. Conflicts with `unique_for_ms`. Requires
-    /// [`Level::GROUPS`].
+    /// When the job releases its `unique` key. Conflicts with `unique_for_ms`.
     unique_until: UniqueUntil = UniqueUntil::Finished,
     /// Metadata for the job's worker and for list filters. It is not part of the job's identity.
-    /// Requires [`Level::RESULTS`].
     meta: Metadata = Metadata::NONE,
-    /// How many bytes of output to keep, from 1 KiB to 1 MiB. `None` means 16 KiB. Requires
-    /// [`Level::RESULTS`].
+    /// How many bytes of output to keep, from 1 KiB to 1 MiB. `None` means 16 KiB.
     keep_output: Option<u32> = None,
-    /// The cron that submitted the job. Only the cluster sets this, from [`Level::RESULTS`] on.
+    /// The cron that submitted the job. Only the cluster sets this.
     #[cfg_attr(feature = "server", schemars(flatten))]
     cron: Option<Arc<CronOrigin>> = None,
-    /// Only for a cron: a shell command that runs whenever one of its jobs has failed. Requires
-    /// [`Level::RESULTS`].
+    /// Only for a cron: a shell command that runs whenever one of its jobs has failed.
     on_failure: Option<Arc<String>> = None,
 }
 
@@ -372,23 +365,10 @@ impl Options {
         self.setup.as_ref().map_or(0, |setup| setup.memory())
     }
 
-    /// Returns the lowest level that supports these options.
+    /// Returns the lowest level at which a cluster accepts these options.
     #[must_use]
     pub fn level(&self) -> Level {
-        let own = if self.group.is_some() || self.unique_until == UniqueUntil::Started {
-            Level::GROUPS
-        } else if !self.meta.is_empty() || self.keep_output.is_some() || self.on_failure.is_some() {
-            Level::RESULTS
-        } else if self.env_exceeds_level_6_limit() {
-            Level::ACCESS
-        } else if self.replace {
-            Level::CORRECTIONS
-        } else if self.interruptions.is_some() {
-            Level::INTERRUPTIONS
-        } else {
-            Level::FIRST
-        };
-        self.setup.as_ref().map_or(own, |setup| own.max(setup.required_level()))
+        Level::FLOOR
     }
 
     /// Returns the job's slots and needs.
@@ -403,11 +383,6 @@ impl Options {
 
     pub(crate) fn is_at_most_once(&self) -> bool {
         self.setup.as_ref().is_some_and(|setup| setup.at_most_once)
-    }
-
-    /// Returns whether the job has too many variables for older releases (up to level 6) to decode.
-    pub(crate) fn env_exceeds_level_6_limit(&self) -> bool {
-        self.setup.as_ref().is_some_and(|setup| setup.env.len() > ENV_COUNT_MAX_LEVEL_6)
     }
 
     /// Returns whether the job has prerequisites, is in a batch, or is a batch callback.

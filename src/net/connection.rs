@@ -25,13 +25,12 @@ use crate::net::handshake::{self, Entry, Guest};
 use crate::net::peer::discovery;
 use crate::net::permits::Place;
 use crate::net::shared::{Ctx, FULL, WORKER_AGENT};
-use crate::replica::capacity::memory::Scarce;
 use crate::transport::connect::reach;
 use crate::transport::frame_reader::poll_frame;
 use crate::transport::local_auth;
 use crate::transport::stream::Stream;
 use crate::transport::tls::node_in;
-use crate::types::{DirId, Level, NodeId};
+use crate::types::{DirId, NodeId};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameError, HELLO_BYTES_MAX, PREAMBLE};
 use crate::wire::hello::{Greeting, Reject};
 use crate::wire::hello::{Hello, Role};
@@ -473,16 +472,7 @@ pub struct Called {
 pub async fn call(ctx: &Ctx, to: NodeId, addr: &str, role: Role) -> Result<Called, CallError> {
     // Snapshot data may stay unacknowledged while the receiver waits for its disk.
     let unacked = if role == Role::Bulk { ctx.config.patience.bulk } else { PEER_ACK_TIMEOUT };
-    Ok(connect_with_hello(ctx, to, addr, hello_message(ctx, role, to), unacked).await?.0)
-}
-
-/// Opens the main link, and also returns the highest level that the other node supports.
-pub(super) async fn connect_raft_link(
-    ctx: &Ctx,
-    to: NodeId,
-    addr: &str,
-) -> Result<(Called, Level), CallError> {
-    connect_with_hello(ctx, to, addr, hello_message(ctx, Role::Raft, to), PEER_ACK_TIMEOUT).await
+    connect_with_hello(ctx, to, addr, hello_message(ctx, role, to), unacked).await
 }
 
 /// Opens a control link, which is a bulk connection that starts with a condition.
@@ -491,22 +481,18 @@ pub(super) async fn connect_control_link(
     to: NodeId,
     addr: &str,
 ) -> Result<Called, CallError> {
-    Ok(connect_with_hello(ctx, to, addr, hello_message(ctx, Role::Bulk, to), PEER_ACK_TIMEOUT)
-        .await?
-        .0)
+    connect_with_hello(ctx, to, addr, hello_message(ctx, Role::Bulk, to), PEER_ACK_TIMEOUT).await
 }
 
 fn hello_message(ctx: &Ctx, role: Role, to: NodeId) -> Hello {
     handshake::hello(&ctx.config, &ctx.shared.view.load(), role, to)
 }
 
-/// Notifies another node that this node lacks memory or disk space for more jobs. An older node
-/// treats the notification as an interrupted snapshot offer.
-pub async fn tell_short(ctx: &Ctx, to: NodeId, addr: &str, of: Scarce) -> Result<(), CallError> {
+/// Notifies another node that this node lacks memory for more jobs.
+pub async fn tell_short(ctx: &Ctx, to: NodeId, addr: &str) -> Result<(), CallError> {
     let mut hello = hello_message(ctx, Role::Bulk, to);
     if let Some(peer) = &mut hello.peer {
-        peer.short_of_memory = of == Scarce::Memory;
-        peer.short_of_disk = of == Scarce::Disk;
+        peer.short_of_memory = true;
     }
     connect_with_hello(ctx, to, addr, hello, PEER_ACK_TIMEOUT).await.map(drop)
 }
@@ -517,7 +503,7 @@ async fn connect_with_hello(
     addr: &str,
     mut hello: Hello,
     unacked: Duration,
-) -> Result<(Called, Level), CallError> {
+) -> Result<Called, CallError> {
     hello.peer.iter_mut().for_each(|peer| peer.dialled = Some(addr.to_owned()));
     let (stream, second) = connect_to_peer(ctx, addr, unacked).await?;
     let at = stream.socket().peer_addr()?;
@@ -533,7 +519,7 @@ async fn connect_with_hello(
         // The node may be reachable at another address of the same name.
         ctx.names.failed(addr, at);
     }
-    greeted.map(|(frames, dir, level_max)| (Called { frames, socket: second, dir }, level_max))
+    greeted.map(|(frames, dir)| Called { frames, socket: second, dir })
 }
 
 async fn exchange_hello(
@@ -542,7 +528,7 @@ async fn exchange_hello(
     addr: &str,
     hello: &Hello,
     mut frames: Frames,
-) -> Result<(Frames, DirId, Level), CallError> {
+) -> Result<(Frames, DirId), CallError> {
     let patience = &ctx.config.patience;
     frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
     write(&mut frames, [hello.to_frame(0)], patience.write).await?;
@@ -575,7 +561,7 @@ async fn exchange_hello(
                 .map_err(CallError::Refused)?;
             frames.codec_mut().set_body_bytes_max(BODY_BYTES_MAX);
             frames.codec_mut().trust();
-            Ok((frames, welcome.dir, welcome.level_max))
+            Ok((frames, welcome.dir))
         }
         Ok(Greeting::Reject(reject)) => Err(CallError::Refused(reject.message)),
         Err(error) => Err(CallError::Refused(error.to_string())),

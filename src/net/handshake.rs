@@ -2,7 +2,6 @@
 
 use crate::net::shared::NetConfig;
 use crate::raft::message::{Configuration, Retired};
-use crate::replica::capacity::memory::Scarce;
 use crate::replica::view::View;
 use crate::types::{ClusterId, DirId, Level, NodeId};
 use crate::wire::frame::BODY_BYTES_MAX;
@@ -27,8 +26,8 @@ pub enum Entry {
     Client,
     /// Messages between nodes.
     Raft { node: NodeId, dir: DirId },
-    /// A notification that a node lacks memory or disk space for more jobs.
-    Short { node: NodeId, of: Scarce },
+    /// A notification that a node lacks memory for more jobs.
+    Short { node: NodeId },
     /// A snapshot.
     Bulk { node: NodeId, dir: DirId },
 }
@@ -138,10 +137,9 @@ fn check_hello(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, 
         }
         (Role::Bulk, Some(peer)) => {
             check_peer(hello, peer, config, &view.configuration)?;
-            match (peer.short_of_memory, peer.short_of_disk) {
-                (true, _) => Entry::Short { node: peer.node, of: Scarce::Memory },
-                (false, true) => Entry::Short { node: peer.node, of: Scarce::Disk },
-                (false, false) => Entry::Bulk { node: peer.node, dir: peer.dir },
+            match peer.short_of_memory {
+                true => Entry::Short { node: peer.node },
+                false => Entry::Bulk { node: peer.node, dir: peer.dir },
             }
         }
     };
@@ -202,6 +200,13 @@ fn check_level_supported(
     level_max: Level,
     known: &Configuration,
 ) -> Result<(), Reject> {
+    if level_max < Level::FLOOR {
+        return Err(precondition_error(format!(
+            "node {node} runs a raftq older than 0.8.0 (highest level {level_max}), which this \
+             version cannot work with. Either upgrade every node to 0.8.0 first, one at a time, or \
+             stop all nodes and upgrade them together"
+        )));
+    }
     let level = known.level;
     if level_max >= level {
         return Ok(());
@@ -283,7 +288,6 @@ fn describe_local_log(view: &View, to: NodeId) -> Holding {
         healing: view.healing,
         recorded: view.configuration.member(to).and_then(|member| member.dir),
         retired: false,
-        holds_level: view.configuration.is_held,
     }
 }
 
@@ -301,7 +305,6 @@ pub fn hello(config: &NetConfig, view: &View, role: Role, expects: NodeId) -> He
             expects,
             peers_crc: config.peers_crc,
             short_of_memory: false,
-            short_of_disk: false,
             level_max: config.level_max,
             addr: config.seed(config.node).cloned(),
             dialled: None,
@@ -315,7 +318,7 @@ pub fn hello(config: &NetConfig, view: &View, role: Role, expects: NodeId) -> He
 pub fn welcome(config: &NetConfig, view: &View, guest: &Guest) -> Welcome {
     let log = match guest.entry {
         Entry::Client => None,
-        Entry::Raft { node, .. } | Entry::Bulk { node, .. } | Entry::Short { node, .. } => {
+        Entry::Raft { node, .. } | Entry::Bulk { node, .. } | Entry::Short { node } => {
             Some(describe_local_log(view, node))
         }
     };
@@ -398,7 +401,6 @@ mod tests {
             expects: NodeId(1),
             peers_crc: 7,
             short_of_memory: false,
-            short_of_disk: false,
             level_max: Level::NEWEST,
             addr: None,
             dialled: None,
@@ -442,17 +444,17 @@ mod tests {
         assert!(forgot.contains("forgotten its votes"), "{forgot}");
     }
 
-    /// U9: a node with an outdated binary is rejected, whichever end connects.
+    /// A node with an outdated binary is rejected, whichever end connects.
     #[test]
     fn node_older_than_the_cluster_level_is_rejected() {
         let mut risen = view(ClusterId([9; 16]), None);
-        risen.configuration.level = Level(2);
+        risen.configuration.level = Level::NEWEST;
         let mut hello = from_node_2();
         assert!(check(&hello, &config(), &risen).is_ok());
-        hello.peer.as_mut().expect("it is a node's").level_max = Level::FIRST;
+        hello.peer.as_mut().expect("it is a node's").level_max = Level::FLOOR;
         let error_text = rejection(&hello, &risen);
         assert!(
-            error_text.contains("node 2 runs an older raftq") && error_text.contains("level 2"),
+            error_text.contains("node 2 runs an older raftq") && error_text.contains("level 14"),
             "{error_text}"
         );
         let entry = Entry::Raft { node: NodeId(1), dir: DirId([1; 16]) };
@@ -460,12 +462,26 @@ mod tests {
         let theirs = Welcome {
             node: NodeId(2),
             dir: DirId([2; 16]),
-            level_max: Level::FIRST,
+            level_max: Level::FLOOR,
             ..welcome(&config(), &view(ClusterId([9; 16]), None), &guest)
         };
         let error_text =
             check_welcome(&theirs, NodeId(2), &config(), &risen).expect_err("it is older");
         assert!(error_text.contains("node 2 runs an older raftq"), "{error_text}");
+    }
+
+    #[test]
+    fn node_below_the_floor_is_rejected_with_both_ways_to_upgrade() {
+        let mut old = view(ClusterId([9; 16]), None);
+        old.configuration.level = Level(12);
+        let mut hello = from_node_2();
+        hello.peer.as_mut().expect("it is a node's").level_max = Level::FLOOR;
+        assert!(check(&hello, &config(), &old).is_ok());
+        hello.peer.as_mut().expect("it is a node's").level_max = Level(12);
+        let text = rejection(&hello, &old);
+        for part in ["node 2 runs a raftq older than 0.8.0", "0.8.0 first", "stop all nodes"] {
+            assert!(text.contains(part), "{text}");
+        }
     }
 
     #[test]

@@ -14,7 +14,6 @@ use crate::net::shared::budget::Hold;
 use crate::queue::machine::Machine;
 use crate::raft::effects::Offer;
 use crate::raft::message::SnapshotMeta;
-use crate::replica::capacity::memory::Scarce;
 use crate::replica::membership::bootstrap::Met;
 use crate::replica::view::Answer;
 use crate::types::{DirId, Incarnation, Index, NodeId, Term, Ticks, WorkerId};
@@ -243,7 +242,7 @@ pub enum PeerEvent {
     /// The link to a peer broke.
     Lost(NodeId),
     /// A peer lacks memory or disk space for more jobs.
-    Short(NodeId, Scarce),
+    Short(NodeId),
     /// A peer offers a snapshot.
     Offered {
         from: NodeId,

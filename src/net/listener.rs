@@ -260,8 +260,8 @@ async fn serve_binary_protocol(
         Entry::Raft { node, dir } => {
             serve_until_revoked(ended, incoming::serve(ctx, frames, node, dir)).await
         }
-        Entry::Short { node, of } => {
-            if !ctx.shared.inbox.peer_event(PeerEvent::Short(node, of)) {
+        Entry::Short { node } => {
+            if !ctx.shared.inbox.peer_event(PeerEvent::Short(node)) {
                 log::debug!("cannot notify the Raft thread of the shortage on node {node}");
             }
         }

@@ -51,8 +51,7 @@ pub(super) struct Addresses {
     pub(super) seeds: Vec<(NodeId, String)>,
     /// The addresses for the node's own clients.
     pub(super) addrs: Vec<String>,
-    /// Checksum of the peer list. Initial members and older versions compare this checksum in the
-    /// handshake.
+    /// Checksum of the peer list. Initial members compare this checksum in the handshake.
     pub(super) peers_crc: u32,
 }
 
@@ -278,8 +277,7 @@ fn build_addresses(config: &Config, known: Option<&Configuration>, addr: String)
         even_number(known.map_or(given.len(), |_| voters.len()))
             .inspect(|text| log::warn!("{text}"));
     }
-    let has_founders = known.is_some_and(|known| known.level < Level::MEMBERS);
-    let compared = if has_founders || given.is_empty() { &voters } else { &given };
+    let compared = if given.is_empty() { &voters } else { &given };
     let mut seeds: Vec<_> = given.iter().filter(|(id, _)| *id != config.id).cloned().collect();
     seeds.push((config.id, addr.clone()));
     collections::sort_by(&mut seeds, Ord::cmp);

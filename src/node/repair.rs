@@ -20,9 +20,7 @@ use async_std::channel::{self, Sender};
 use crossbeam_channel::RecvTimeoutError;
 
 use crate::clock;
-use crate::net::bulk::repair::{
-    cluster_supports_repair, fetch_payload_or_output, run_damage_reporter,
-};
+use crate::net::bulk::repair::{fetch_payload_or_output, run_damage_reporter};
 use crate::net::metrics::storage_status::StorageStatus;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
@@ -38,7 +36,6 @@ use crate::storage::snapshot::integrity::FetchedPayloads;
 use crate::storage::threads::{Storage, lower_priority};
 use crate::tasks::{self, block_on};
 use crate::types::{JobId, NodeId};
-use crate::wire::message::Request;
 
 /// Maximum read rate of a scrub, in bytes per second.
 const SCRUB_RATE: u64 = 16 << 20;
@@ -330,30 +327,12 @@ impl Repairer {
             }
         }
         let Some((first, part, count)) = missing else { return Ok(()) };
-        let advice = match cluster_supports_repair(&self.ctx) {
-            true => {
-                "no reachable node has a copy. Do not restart this node. Start a node that has a \
-                 copy, or run `raftq cancel` and `raftq dead purge --cancelled` on the job"
-            }
-            false => {
-                self.transfer_leadership();
-                "the cluster's level is too low to fetch it. Restart this node with --heal, or \
-                 run `raftq cancel` and `raftq dead purge --cancelled` on the job"
-            }
-        };
         Err(format!(
-            "the {} of job {first} is damaged (damaged payloads: {count}), and {advice}",
+            "the {} of job {first} is damaged (damaged payloads: {count}), and no reachable node has \
+             a copy. Do not restart this node. Start a node that has a copy, or run `raftq cancel` \
+             and `raftq dead purge --cancelled` on the job",
             part.as_str()
         ))
-    }
-
-    /// A leader cannot send an unreadable payload to a worker or a lagging follower.
-    fn transfer_leadership(&self) {
-        if self.ctx.shared.view.load().leads {
-            let transfer = Request::TransferLeadership { to: None };
-            let response = block_on(replica_queries::reply(&self.ctx, transfer, Duration::ZERO));
-            log::debug!("asked for a leadership transfer because of damaged data: {response:?}");
-        }
     }
 
     /// Asks one peer after another for a payload. Returns whether any peer had a copy.
@@ -364,9 +343,6 @@ impl Repairer {
         unreachable: &mut BTreeSet<NodeId>,
     ) -> Result<bool, String> {
         let Some(payload) = job.stored_part(part) else { return Ok(true) };
-        if !cluster_supports_repair(&self.ctx) {
-            return Ok(false);
-        }
         for (peer, addr) in self.ctx.nodes() {
             if peer == self.ctx.config.node || unreachable.contains(&peer) {
                 continue;

@@ -465,6 +465,13 @@ impl Machine {
         self.level
     }
 
+    /// Returns whether commands get a clean environment. In a cluster that was founded below
+    /// [`Level::COMMANDS`], they inherit their worker's.
+    #[must_use]
+    pub fn starts_clean(&self) -> bool {
+        self.starts_clean
+    }
+
     /// Applies an entry without a command: a no-op or a configuration.
     ///
     /// # Panics

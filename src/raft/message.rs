@@ -84,8 +84,7 @@ pub struct Configuration {
     /// Whether an operator has blocked increases of the level.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_held: bool,
-    /// The non-voting members, ordered by id. This and the following fields need
-    /// [`Level::MEMBERS`].
+    /// The non-voting members, ordered by id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub learners: Vec<Learner>,
     /// The most recently retired members, oldest first.

@@ -19,7 +19,6 @@ use crate::replica::compaction::Compaction;
 use crate::replica::drafts::ProposalBatches;
 use crate::replica::health::HealthState;
 use crate::replica::input::{Input, Output, Turn};
-use crate::replica::leader::crash_attribution::deaths_of;
 use crate::replica::leader::deadlines::Deadlines;
 use crate::replica::leader::leases::LeaseTimers;
 use crate::replica::leader::worker_liveness::STOOD_STILL_TICKS;
@@ -33,7 +32,7 @@ use crate::replica::purge_log::PurgeLog;
 use crate::replica::rates::Rates;
 use crate::replica::readiness::Readiness;
 use crate::replica::reads::{Parked, Reads};
-use crate::replica::view::{Notice, View};
+use crate::replica::view::{Deaths, Notice, View};
 use crate::replica::waiters::{Waiters, Waits};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{
@@ -431,11 +430,8 @@ impl<W> Replica<W> {
             }
             Input::Memory(memory) => self.record_memory_sample(memory),
             Input::Disk(space) => self.look_at_disk(space),
-            Input::PeerShort(id) | Input::PeerDiskShort(id) if !self.is_voter(id) => {}
+            Input::PeerShort(id) if !self.is_voter(id) => {}
             Input::PeerShort(id) => self.capacity.memory.peers.record_shortage(id, self.now),
-            Input::PeerDiskShort(id) => {
-                self.capacity.older_full_disks.record_shortage(id, self.now)
-            }
             Input::Look { waiter } => {
                 let look = self.local_state();
                 self.out.answers.push((waiter, crate::replica::view::Answer::Look(Box::new(look))));
@@ -633,7 +629,7 @@ impl<W> Replica<W> {
                     for assignment in given {
                         assert_eq!(assignment.id, job, "fence {fence} belongs to another job");
                         let deaths =
-                            self.machine.job(job).map(|job| deaths_of(job)).unwrap_or_default();
+                            self.machine.job(job).map(|job| Deaths::of(job)).unwrap_or_default();
                         self.out.notices.push(Notice::Begin { incarnation, assignment, deaths });
                     }
                 } else {
@@ -676,7 +672,7 @@ impl<W> Replica<W> {
         arrived: Ticks,
         waits: Waits<W>,
     ) -> Option<Index> {
-        match self.initialize_cluster_if_new().and_then(|()| self.append_command(command)) {
+        match self.append_command(command) {
             Ok(index) => {
                 if !matches!(waits, Waits::Nobody) {
                     self.waiters.add(index, self.raft.term(), arrived, waits);

@@ -4,13 +4,11 @@ use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
 use crate::jobs::next_step::AttemptReport;
-use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
-use crate::jobs::resources::Usage;
 use crate::replica::core::Replica;
 use crate::replica::leader::refill::UnappliedEntries;
 use crate::replica::waiters::{Report, Submit, Waits};
-use crate::types::{Level, Ticks};
+use crate::types::Ticks;
 use crate::wire::message::{Refusal, Reply};
 
 /// Maximum number of jobs or reports per entry. A request is never split, so the last request may
@@ -106,20 +104,11 @@ impl<W> Replica<W> {
             return self.reject(waiter, refusal);
         }
         self.drafts.updates.requests.push(Report { waiter, count: updates.len() });
-        let level = self.raft.configuration().level;
         for mut report in updates {
-            if level < Level::RESILIENCE {
-                report.usage = Usage::default();
-            }
             let note_bytes = report.progress_note_bytes();
             let update = &mut report.update;
             if let Some(leader) = self.leader.as_mut().filter(|_| !update.verdict.completed) {
                 leader.wait_errors.append_to_error(update);
-            }
-            // A report is never rejected because the cluster's level is too low. The report's
-            // output is stored as a single stream instead.
-            if update.verdict.level() > level {
-                update.verdict.layout = Layout::NONE;
             }
             let bytes = update.verdict.output.len()
                 + update.verdict.layout.memory()
@@ -138,7 +127,6 @@ impl<W> Replica<W> {
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         let bytes = write.name.len() + write.value.len() + ITEM_OVERHEAD_BYTES;
         let refusal = write.validation_error().map(Refusal::invalid);
-        let refusal = refusal.or_else(|| self.level_too_low_rejection(Level::RESILIENCE));
         if let Some(refusal) = refusal.or_else(|| self.checkpoint_disk_rejection(bytes)) {
             return self.reject(waiter, refusal);
         }
@@ -157,7 +145,6 @@ impl<W> Replica<W> {
             return None;
         }
         let limit = match self.machine.job(update.job) {
-            _ if self.raft.configuration().level < Level::RESULTS => OUTPUT_BYTES_MAX,
             Some(job) => job.options().output_limit(),
             // The job was purged, or this leader has not applied its submit yet.
             None => KEEP_OUTPUT_BYTES_MAX,

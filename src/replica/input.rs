@@ -96,8 +96,6 @@ pub enum Input<W> {
     Disk(DiskSpace),
     /// A peer reports a memory shortage.
     PeerShort(NodeId),
-    /// A peer reports a shortage of disk space.
-    PeerDiskShort(NodeId),
     /// A request for this node's local status.
     Look {
         waiter: W,

@@ -19,8 +19,8 @@ const LONG_DOWNTIME_MS: u64 = 3_600_000;
 /// The clock follows the median wall clock of a majority of the nodes. It jumps forward to the
 /// median, and runs at half speed while it is ahead. One wrong wall clock therefore has no effect.
 ///
-/// From [`crate::types::Level::RESILIENCE`] on, it does so only for small differences and for
-/// downtime. It ignores a step of the wall clocks, and the leader changes the calendar instead.
+/// It does so only for small differences and for downtime. It ignores a step of the wall clocks,
+/// and the leader changes the calendar instead.
 #[derive(Debug)]
 pub struct LogClock {
     /// The last timestamp issued or observed.
@@ -41,8 +41,6 @@ pub struct LogClock {
 /// What a replica knows about wall time minus log time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Offset {
-    /// The cluster's level has only one clock.
-    Unsupported,
     /// An unapplied entry may change the offset.
     Unknown,
     Known(i64),
@@ -56,7 +54,7 @@ impl LogClock {
             at: now,
             half_ms: 0,
             readings: Vec::new(),
-            offset: Offset::Unsupported,
+            offset: Offset::Unknown,
             anchor: None,
             has_skipped_downtime: false,
         }
@@ -163,7 +161,6 @@ impl LogClock {
                     self.half_ms,
                 );
             }
-            (Some(median), Offset::Unsupported) => median,
             (Some(median), Offset::Known(offset_ms)) => {
                 let median = Millis(median.0.saturating_add_signed(offset_ms.saturating_neg()));
                 if median.0.abs_diff(steady.0) > TOLERANCE_MS {
@@ -239,6 +236,7 @@ mod tests {
 
     fn clock_with(readings: &[u64]) -> LogClock {
         let mut clock = LogClock::new(Millis(0), Ticks(0));
+        clock.set_offset(Offset::Known(0));
         for (peer, wall) in readings.iter().enumerate() {
             clock.read(NodeId(peer as u64 + 2), Millis(*wall), Ticks(0));
         }

@@ -24,9 +24,6 @@ pub(super) struct PeerInfo {
     pub(super) digests: BTreeMap<Index, u128>,
     /// The highest level that the peer announced in its handshake.
     pub(super) level_max: Level,
-    /// Set if the peer's handshake reported a hold on the level. The value is the peer's last log
-    /// index at that time.
-    pub(super) holds_level: Option<Index>,
     digests_sent: Ticks,
 }
 

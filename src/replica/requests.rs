@@ -1,6 +1,5 @@
 //! Dispatches each request to the code that proposes or serves it.
 
-use crate::jobs::access::KeyChange;
 use crate::jobs::bulk::{RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
@@ -13,7 +12,7 @@ use crate::replica::core::Replica;
 use crate::replica::reads::serving::long_poll_deadline;
 use crate::replica::reads::{Parked, Read};
 use crate::replica::waiters::{PROPOSAL_TICKS_MAX, Report, Waits};
-use crate::types::{JobId, Level, NodeId, Ticks};
+use crate::types::{JobId, NodeId, Ticks};
 use crate::wire::message::{Code, RESERVE_JOBS_MAX, Refusal, Reply, Request};
 
 impl<W> Replica<W> {
@@ -240,7 +239,9 @@ impl<W> Replica<W> {
             Request::TransferLeadership { to } => self.request_leader_transfer(to, waiter, arrived),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
             Request::HoldLevel { hold } => self.set_level_hold(hold, waiter, arrived),
-            Request::ChangeKeys(change) => self.change_tokens(change, waiter, arrived),
+            Request::ChangeKeys(change) => {
+                self.propose_for_request(Command::ChangeKeys(change), waiter, arrived);
+            }
             Request::By { .. } => self.handle_if_authorized(request, waiter, arrived),
             Request::Watch(asked) => self.start_watch(asked, waiter, arrived),
             // The session handles these requests itself.
@@ -294,20 +295,10 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let is_below_12 = self.raft.configuration().level < Level::SHARING;
-        if is_below_12 {
-            let newer = reports.iter_mut().filter(|it| it.next.is_usual_below_level_12());
-            newer.for_each(|report| report.next = NextStep::Usual);
-        }
-        let is_too_new = is_below_12 && reports.iter().any(|report| report.progress.is_some());
-        if !is_too_new && reports.iter().all(|report| report.next == NextStep::Usual) {
+        if reports.iter().all(|report| report.next == NextStep::Usual) {
             return self.buffer_reports(reports, waiter, arrived);
         }
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
-        if let Some(refusal) = self.level_too_low_rejection(AttemptReport::required_level(&reports))
-        {
-            return self.reject(waiter, refusal);
-        }
         if let Some(refusal) = reports.iter().find_map(|it| self.oversized_output_error(&it.update))
         {
             return self.reject(waiter, refusal);
@@ -319,50 +310,33 @@ impl<W> Replica<W> {
         self.flush_buffered_then_propose(Command::ReportAttempts(reports), arrived, waits);
     }
 
-    fn change_tokens(&mut self, change: KeyChange, waiter: W, arrived: Ticks) {
-        match self.level_too_low_rejection(change.level()) {
-            Some(refusal) => self.reject(waiter, refusal),
-            None => self.propose_for_request(Command::ChangeKeys(change), waiter, arrived),
-        }
-    }
-
     fn register_worker(
         &mut self,
         new: Registration,
-        mut process: Option<Process>,
+        process: Option<Process>,
         waiter: W,
         arrived: Ticks,
     ) {
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
-        if process.as_ref().is_some_and(|it| !it.selection.is_empty())
-            && let Some(refusal) = self.level_too_low_rejection(Level::PLACEMENT)
+        if process.as_ref().is_some_and(|it| it.needs_account) && self.machine.has_account_of(&new)
         {
-            return self.reject(waiter, refusal);
-        }
-        if let Some(Process { account, needs_account, .. }) = &mut process {
-            match self.level_too_low_rejection(Level::SHARING) {
-                Some(refusal) if *needs_account => return self.reject(waiter, refusal),
-                Some(_) => *account = None,
-                None if *needs_account && self.machine.has_account_of(&new) => {
-                    return self
-                        .respond(waiter, Reply::ProcessRegistered { withdrawn: Vec::new() });
-                }
-                None => {}
-            }
+            return self.respond(waiter, Reply::ProcessRegistered { withdrawn: Vec::new() });
         }
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
-        let process = process.filter(|_| self.level_too_low_rejection(Level::RESILIENCE).is_none());
         let process = process.map(ProcessClaim::from);
         if let Some(refusal) = self.name_conflict_rejection(&new, process.as_ref().map(|it| it.id))
         {
             return self.reject(waiter, refusal);
         }
         self.propose_buffered();
-        self.release_non_suspects_if_worker_crashed(
-            &new,
-            process.as_ref().is_some_and(|it| !it.kept.is_empty()),
-        );
         let is_successor = self.machine.is_succeeded_by(&new);
+        let has_kept = process.as_ref().is_some_and(|it| !it.kept.is_empty());
+        let former = self.machine.worker(&worker).map(|former| former.incarnation);
+        let has_crashed = former.is_some_and(|it| new.gave_up != Some(it)) && !has_kept;
+        // Otherwise the crashed incarnation would get more jobs before the registration is applied.
+        if let Some(leader) = self.leader.as_mut().filter(|_| is_successor && has_crashed) {
+            leader.liveness.distrust(&worker);
+        }
         let command = match process {
             Some(process) => Command::RegisterProcess(new, process),
             None => Command::RegisterWorker(new),
@@ -398,8 +372,8 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Returns the waiter if this node is the leader and the request has not timed out. Otherwise
-    /// rejects the request.
+    /// Returns the waiter if this node leads a cluster that has reached the floor, and the request
+    /// has not timed out. Otherwise rejects the request.
     pub(super) fn reject_if_not_leader_or_timed_out(
         &mut self,
         waiter: W,
@@ -414,6 +388,10 @@ impl<W> Replica<W> {
             let mut refusal = Refusal::deadline_exceeded();
             refusal.unknown = false;
             refusal.message = "the request waited 5 s and was not proposed; retry".into();
+            self.reject(waiter, refusal);
+            return None;
+        }
+        if let Some(refusal) = self.below_floor_rejection() {
             self.reject(waiter, refusal);
             return None;
         }

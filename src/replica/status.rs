@@ -69,7 +69,7 @@ impl<W> Replica<W> {
             nodes,
             level: configuration.level,
             level_max: self.config.level_max,
-            level_is_held: self.is_level_upgrade_on_hold(),
+            level_is_held: configuration.is_held,
             level_waits_for: self.nodes_blocking_next_level(),
             learners: configuration.learners.iter().map(|learner| learner.id).collect(),
             in_sync: self.voters_in_sync().collect(),

@@ -41,7 +41,8 @@ impl<W> Replica<W> {
     /// Runs the checks that concern this job alone. They ignore the request's other jobs and this
     /// turn's budget.
     fn job_rejection(&self, job: &NewJob, is_short: bool) -> Option<Refusal> {
-        self.level_too_low_rejection(job.level())
+        (job.options.as_ref())
+            .and_then(|options| self.level_too_low_rejection(options.level()))
             .or_else(|| self.forbidden_reference_error(job))
             .or_else(|| is_short.then(|| self.capacity_rejection_for(job))?)
             .or_else(|| self.clock_ahead_rejection(job))

@@ -1,6 +1,7 @@
 //! What a replica publishes: the view that sessions read, responses, and worker notices.
 
 use crate::jobs::job::attempt::Attempt;
+use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::raft::core::Role;
 use crate::raft::message::Configuration;
@@ -99,6 +100,16 @@ pub struct Deaths {
     pub count: u32,
     /// The duration of the longest of those attempts.
     pub longest_ms: u64,
+}
+
+impl Deaths {
+    /// Counts the worker crashes that cost a job an attempt since its last manual retry.
+    pub(crate) fn of(job: &Job) -> Self {
+        job.crashed_attempts().fold(Self::default(), |deaths, past| {
+            let lasted_ms = past.ended_ms.0.saturating_sub(past.started_ms.0);
+            Self { count: deaths.count + 1, longest_ms: deaths.longest_ms.max(lasted_ms) }
+        })
+    }
 }
 
 /// A notification for the built-in worker.

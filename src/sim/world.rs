@@ -597,8 +597,7 @@ impl World {
         let mut sendings: Vec<_> =
             sendings.map(|(by, sending)| (Caller::Actor(by), sending)).collect();
         if let Some(Access { user, checker, .. }) = &mut self.access {
-            let level = self.oracle.committed_configuration().level;
-            let sent = user.poll_requests(now, more, &up, level, checker);
+            let sent = user.poll_requests(now, more, &up, checker);
             for (sending, credential) in
                 sent.map_err(|why| format!("{why}\n{}", self.describe_nodes()))?
             {

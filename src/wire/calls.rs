@@ -1,7 +1,6 @@
 //! The static properties that a kind of request can have.
 
 use crate::jobs::access::Right;
-use crate::types::Level;
 
 /// Which nodes can serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +46,6 @@ pub struct Call {
     pub answered_by: AnsweredBy,
     pub lane: Lane,
     pub needs: Right,
-    /// The level that introduced the request. Its contents may need a higher level.
-    pub(super) level: Level,
     flags: u8,
     /// A verb phrase for error messages, such as "retry" or "change the rules of queue".
     pub words: &'static str,
@@ -62,14 +59,10 @@ pub(super) const fn define_call(
     flags: u8,
     words: &'static str,
 ) -> Call {
-    Call { kind, reply, answered_by, lane, needs, level: Level::FIRST, flags, words }
+    Call { kind, reply, answered_by, lane, needs, flags, words }
 }
 
 impl Call {
-    pub(super) const fn with_min_feature_level(self, level: Level) -> Self {
-        Self { level, ..self }
-    }
-
     /// Returns whether this is a write. Only writes can have an unknown outcome (`wire-spec.md`
     /// §9).
     #[must_use]

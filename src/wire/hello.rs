@@ -68,9 +68,6 @@ pub struct PeerHello {
     /// The caller has no memory for more jobs, and connects only to report that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub short_of_memory: bool,
-    /// The caller has no disk space for more jobs, and connects only to report that.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub short_of_disk: bool,
     /// The highest level that the caller supports; older nodes omit it.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level_max: Level,
@@ -97,10 +94,6 @@ pub struct Holding {
     /// The receiver's data directory, according to the sender's log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded: Option<DirId>,
-    /// The sender believes that the cluster's level is on hold. A leader of an older version may
-    /// have lost that flag.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub holds_level: bool,
     /// A `REJECT` sets this flag if the cluster has committed the caller's removal or replacement.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retired: bool,

@@ -164,7 +164,7 @@ requests! {
         /// Registers an incarnation of a worker: `Reply::Registered`. Leader only.
         RegisterWorker(Registration),
         /// Like [`Request::RegisterWorker`], for a worker that obeys long leases:
-        /// `Reply::ProcessRegistered`, or `Reply::Registered` below level 8.
+        /// `Reply::ProcessRegistered`.
         RegisterProcess(Registration, Process),
         /// Renews a worker's lease, once a second: `Reply::HeartbeatAck`. Leader only.
         Heartbeat {
@@ -640,8 +640,7 @@ impl Request {
         Self::WaitForChild { job, fence, name: name.to_string(), timeout_ms, stop, call, child }
     }
 
-    /// Builds the request for these reports. The request needs [`Level::GROUPS`] only if a report
-    /// says what happens next, and a higher level if one has usage.
+    /// Builds the request for these reports.
     #[must_use]
     pub fn reporting(reports: Vec<AttemptReport>) -> Self {
         match reports.iter().all(AttemptReport::is_status_only) {
@@ -698,57 +697,57 @@ impl Request {
             Self::CancelJobs { .. } => const { &define_call((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "cancel") },
             // Repeating the request would retry a job that has failed again in the meantime.
             Self::RetryJobs { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
-            Self::RetryJobsIgnoringAfter { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry").with_min_feature_level(Level::ORDERING) },
-            Self::RestartJobs { .. } => const { &define_call((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart").with_min_feature_level(Level::RESILIENCE) },
-            Self::RetryJobsKeepingWaits { .. } => const { &define_call((k::RETRY_KEEPING_WAITS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "keep the waits of").with_min_feature_level(Level::REPEATS) },
+            Self::RetryJobsIgnoringAfter { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
+            Self::RestartJobs { .. } => const { &define_call((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart") },
+            Self::RetryJobsKeepingWaits { .. } => const { &define_call((k::RETRY_KEEPING_WAITS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "keep the waits of") },
             // Repeating the request could skip the job's next backoff too.
-            Self::RunNow { .. } => const { &define_call((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").with_min_feature_level(Level::GROUPS) },
+            Self::RunNow { .. } => const { &define_call((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of") },
             // A repeat would be rejected if the update has let the job start.
-            Self::UpdateJobs { .. } => const { &define_call((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").with_min_feature_level(Level::PLACEMENT) },
-            Self::SendKeyedSignal { .. } => const { &define_call((k::SEND_KEYED_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal with a key to").with_min_feature_level(Level::SIGNAL_QUEUES) },
-            Self::AnswerWait { .. } => const { &define_call((k::ANSWER_WAIT, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "answer a wait of").with_min_feature_level(Level::REPEATS) },
-            Self::ReplaceSignal { .. } => const { &define_call((k::REPLACE_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "replace a signal of").with_min_feature_level(Level::SIGNAL_QUEUES) },
-            Self::SendSignal { .. } => const { &define_call((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to").with_min_feature_level(Level::WAITS) },
+            Self::UpdateJobs { .. } => const { &define_call((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update") },
+            Self::SendKeyedSignal { .. } => const { &define_call((k::SEND_KEYED_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal with a key to") },
+            Self::AnswerWait { .. } => const { &define_call((k::ANSWER_WAIT, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "answer a wait of") },
+            Self::ReplaceSignal { .. } => const { &define_call((k::REPLACE_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "replace a signal of") },
+            Self::SendSignal { .. } => const { &define_call((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to") },
             Self::PurgeJobs { .. } => const { &define_call((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
-            Self::StageJobs { action: Action::Purge, .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").with_min_feature_level(Level::RESILIENCE) },
-            Self::StageJobs { .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change").with_min_feature_level(Level::RESILIENCE) },
-            Self::RunStaged { .. } => const { &define_call((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs").with_min_feature_level(Level::RESILIENCE) },
+            Self::StageJobs { action: Action::Purge, .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge") },
+            Self::StageJobs { .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change") },
+            Self::RunStaged { .. } => const { &define_call((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs") },
             Self::ChangeQueue { .. } => const { &define_call((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
-            Self::ChangeGroupRules { .. } => const { &define_call((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::GROUPS) },
-            Self::ChangeGroupException { .. } => const { &define_call((k::CHANGE_GROUP_EXCEPTION, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::OWNERS) },
+            Self::ChangeGroupRules { .. } => const { &define_call((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
+            Self::ChangeGroupException { .. } => const { &define_call((k::CHANGE_GROUP_EXCEPTION, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
             Self::ChangeWorker { .. } => const { &define_call((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change worker") },
             // A repeat could end the lease of a worker that has returned and was lost again.
-            Self::ForgetWorker { .. } => const { &define_call((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker").with_min_feature_level(Level::RESILIENCE) },
+            Self::ForgetWorker { .. } => const { &define_call((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker") },
             Self::AddCron(..) => const { &define_call((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, IS_WRITE | RECORDS_CALLER, "add cron") },
             Self::ChangeCron { .. } => const { &define_call((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change cron") },
-            Self::ChangeLimits(_) => const { &define_call((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the limits").with_min_feature_level(Level::ORDERING) },
+            Self::ChangeLimits(_) => const { &define_call((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the limits") },
             // Reads.
-            Self::GetLimits => const { &define_call((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").with_min_feature_level(Level::ORDERING) },
-            Self::PreviewPurge { .. } => const { &define_call((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").with_min_feature_level(Level::RESILIENCE) },
+            Self::GetLimits => const { &define_call((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits") },
+            Self::PreviewPurge { .. } => const { &define_call((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits") },
             Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &define_call((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &define_call((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
-            Self::ListWaitingJobs { .. } => const { &define_call((k::LIST_WAITING_JOBS, k::WAITING_JOBS), Follower, Reads, Read, 0, "list waiting jobs").with_min_feature_level(Level::SIGNAL_QUEUES) },
-            Self::ListOwnedJobs { .. } => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs").with_min_feature_level(Level::OWNERS) },
+            Self::ListWaitingJobs { .. } => const { &define_call((k::LIST_WAITING_JOBS, k::WAITING_JOBS), Follower, Reads, Read, 0, "list waiting jobs") },
+            Self::ListOwnedJobs { .. } => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs") },
             Self::WaitJobs { .. } => const { &define_call((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
-            Self::CheckRetry { .. } => const { &define_call((k::CHECK_RETRY, k::RETRY_CHECKED), Follower, Reads, Read, 0, "check the retry of").with_min_feature_level(Level::REPEATS) },
+            Self::CheckRetry { .. } => const { &define_call((k::CHECK_RETRY, k::RETRY_CHECKED), Follower, Reads, Read, 0, "check the retry of") },
             Self::WhyJob { .. } => const { &define_call((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &define_call((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
-            Self::ListLeases { .. } => const { &define_call((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").with_min_feature_level(Level::RESILIENCE) },
-            Self::GetUsage { .. } => const { &define_call((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of").with_min_feature_level(Level::RESILIENCE) },
-            Self::ListResources { .. } => const { &define_call((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources").with_min_feature_level(Level::RESILIENCE) },
-            Self::CheckNeeds { .. } => const { &define_call((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs").with_min_feature_level(Level::RESILIENCE) },
-            Self::ReadFullOutput { .. } => const { &define_call((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, STARTS_WORK, "read the full output of").with_min_feature_level(Level::RESILIENCE) },
+            Self::ListLeases { .. } => const { &define_call((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases") },
+            Self::GetUsage { .. } => const { &define_call((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of") },
+            Self::ListResources { .. } => const { &define_call((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources") },
+            Self::CheckNeeds { .. } => const { &define_call((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs") },
+            Self::ReadFullOutput { .. } => const { &define_call((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, STARTS_WORK, "read the full output of") },
             Self::ListQueues(_) => const { &define_call((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
-            Self::ListGroups { .. } => const { &define_call((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").with_min_feature_level(Level::GROUPS) },
+            Self::ListGroups { .. } => const { &define_call((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups") },
             Self::ListCrons(_) => const { &define_call((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
             Self::Watch(_) => const { &define_call((k::WATCH, k::WATCHED), Anybody, Reads, Read, STARTS_WORK, "watch") },
             Self::ReadOutput(_) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, STARTS_WORK, "read the output of") },
             Self::ReadOutputAtLeader(_) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, STARTS_WORK, "read the output of") },
-            Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").with_min_feature_level(Level::RESULTS) },
-            Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").with_min_feature_level(Level::RESULTS) },
-            Self::ReadCheckpoints { fence: None, .. } => const { &define_call((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of").with_min_feature_level(Level::RESILIENCE) },
-            Self::ReadCheckpoints { fence: Some(_), .. } => const { &define_call((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Work, 0, "read the checkpoints of an attempt of").with_min_feature_level(Level::RESILIENCE) },
-            Self::GetWorkflow { .. } => const { &define_call((k::GET_WORKFLOW, k::WORKFLOW), Follower, Reads, Read, 0, "read the workflow of").with_min_feature_level(Level::RESILIENCE) },
+            Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of") },
+            Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of") },
+            Self::ReadCheckpoints { fence: None, .. } => const { &define_call((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of") },
+            Self::ReadCheckpoints { fence: Some(_), .. } => const { &define_call((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Work, 0, "read the checkpoints of an attempt of") },
+            Self::GetWorkflow { .. } => const { &define_call((k::GET_WORKFLOW, k::WORKFLOW), Follower, Reads, Read, 0, "read the workflow of") },
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
@@ -757,24 +756,24 @@ impl Request {
             Self::Reserve { .. } => const { &define_call((k::RESERVE, k::RESERVED), Anybody, Reads, Work, STARTS_WORK, "reserve jobs for") },
             Self::UpdateJobStatus(_) => const { &define_call((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
             Self::BatchUpdateJobStatus(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
-            Self::ReportAttempts(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").with_min_feature_level(Level::GROUPS) },
-            Self::NoteAttempt(_) => const { &define_call((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").with_min_feature_level(Level::GROUPS) },
-            Self::WriteCheckpoint(_) => const { &define_call((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").with_min_feature_level(Level::RESILIENCE) },
-            Self::NoteWaitError { .. } => const { &define_call((k::NOTE_WAIT_ERROR, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "explain a failed wait of").with_min_feature_level(Level::SIGNAL_QUEUES) },
-            Self::WaitForSignal(wait) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::SIGNAL_QUEUES) },
-            Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::WAITS) },
-            Self::WaitForChild { .. } => const { &define_call((k::WAIT_FOR_CHILD, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "wait for a child of").with_min_feature_level(Level::CHILDREN) },
+            Self::ReportAttempts(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
+            Self::NoteAttempt(_) => const { &define_call((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on") },
+            Self::WriteCheckpoint(_) => const { &define_call((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of") },
+            Self::NoteWaitError { .. } => const { &define_call((k::NOTE_WAIT_ERROR, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "explain a failed wait of") },
+            Self::WaitForSignal(wait) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
+            Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
+            Self::WaitForChild { .. } => const { &define_call((k::WAIT_FOR_CHILD, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "wait for a child of") },
             Self::ReportProgress(_) => const { &define_call((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
-            Self::ExtendAttempt(_) => const { &define_call((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").with_min_feature_level(Level::ORDERING) },
+            Self::ExtendAttempt(_) => const { &define_call((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of") },
             Self::ReleaseJobs(_) => const { &define_call((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
-            Self::ServeOutput { .. } => const { &define_call((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, STARTS_WORK, "serve live output").with_min_feature_level(Level::RESILIENCE) },
-            Self::ReadAsAttempt { .. } => const { &define_call((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, STARTS_WORK, "read with the token of").with_min_feature_level(Level::RESILIENCE) },
-            Self::CheckOutputFiles { .. } => const { &define_call((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files").with_min_feature_level(Level::RESILIENCE) },
+            Self::ServeOutput { .. } => const { &define_call((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, STARTS_WORK, "serve live output") },
+            Self::ReadAsAttempt { .. } => const { &define_call((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, STARTS_WORK, "read with the token of") },
+            Self::CheckOutputFiles { .. } => const { &define_call((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files") },
             // Tokens.
             Self::ChangeKeys(_) => const { &define_call((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the tokens") },
-            Self::SetOwners { .. } => const { &define_call((k::SET_OWNERS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "turn owners on or off").with_min_feature_level(Level::OWNERS) },
-            Self::GetOwners => const { &define_call((k::GET_OWNERS, k::OWNERS), Follower, Reads, Read, 0, "read the switch for owners").with_min_feature_level(Level::OWNERS) },
-            Self::ListTokens => const { &define_call((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").with_min_feature_level(Level::KEYS) },
+            Self::SetOwners { .. } => const { &define_call((k::SET_OWNERS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "turn owners on or off") },
+            Self::GetOwners => const { &define_call((k::GET_OWNERS, k::OWNERS), Follower, Reads, Read, 0, "read the switch for owners") },
+            Self::ListTokens => const { &define_call((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens") },
             // Nodes.
             Self::Ping => const { &define_call((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
             Self::GetClusterStatus { local: false } | Self::GetHealth { local: false } => const { &define_call((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
@@ -783,9 +782,9 @@ impl Request {
             Self::TransferLeadership { to: Some(_) } => const { &define_call((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "transfer leadership to node") },
             // A repeated request would reach the new leader and move leadership again.
             Self::TransferLeadership { to: None } => const { &define_call((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT, "transfer leadership") },
-            Self::ChangeMembers(_) => const { &define_call((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "change the members").with_min_feature_level(Level::MEMBERS) },
-            Self::HoldLevel { hold: true } => const { &define_call((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "hold the cluster's level").with_min_feature_level(Level::INTERRUPTIONS) },
-            Self::HoldLevel { hold: false } => const { &define_call((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "let the cluster's level rise").with_min_feature_level(Level::INTERRUPTIONS) },
+            Self::ChangeMembers(_) => const { &define_call((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "change the members") },
+            Self::HoldLevel { hold: true } => const { &define_call((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "hold the cluster's level") },
+            Self::HoldLevel { hold: false } => const { &define_call((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "let the cluster's level rise") },
         }
     }
 
@@ -941,34 +940,7 @@ impl Request {
     /// parts of the request.
     #[must_use]
     pub fn level(&self) -> Level {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "other levels are in the table")]
-        match self {
-            Self::By { request, .. } | Self::ReadAt { read: request, .. } => request.level(),
-            Self::SubmitJob(job) => job.level(),
-            Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) => {
-                jobs.iter().map(NewJob::level).max().unwrap_or_default()
-            }
-            Self::AddCron(cron, placing) => cron.level(placing),
-            Self::ListJobs(filter) | Self::ListJobsBySubmission(filter) => {
-                if filter.group.is_some() {
-                    Level::GROUPS
-                } else if filter.batch.is_some() || filter.cron.is_some() || !filter.meta.is_empty()
-                {
-                    Level::RESULTS
-                } else if filter.newest {
-                    Level::CORRECTIONS
-                } else {
-                    self.call().level
-                }
-            }
-            Self::ChangeKeys(change) => change.level(),
-            Self::StageJobs { action, .. } => action.bulk_level(),
-            Self::UpdateJobs { options, .. } if options.array_limit.is_some() => Level::OWNERS,
-            Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
-            Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
-            Self::RegisterProcess(_, process) if process.needs_account => Level::SHARING,
-            _ => self.call().level,
-        }
+        Level::FLOOR
     }
 
     #[must_use]
@@ -1224,18 +1196,16 @@ pub struct Filter {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<Millis>,
     /// Only jobs whose id starts or ends with this text, which has 4 to 31 hexadecimal digits.
-    /// Nodes ignore this filter unless they support level 6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id_part: Option<String>,
-    /// List the most recently submitted jobs first. The node must support level 6. Nodes up to
-    /// release 0.3.0, and a `Request::ListJobs` that you send yourself, use descending id order.
+    /// List the most recently submitted jobs first. A `Request::ListJobs` that you send yourself
+    /// uses descending id order.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub newest: bool,
-    /// Include `JobView::preview`, if the node supports level 6.
+    /// Include `JobView::preview`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub previews: bool,
-    /// Only the members of this callback's batch, in submission order. The node must support level
-    /// 7, as for the next two filters.
+    /// Only the members of this callback's batch, in submission order.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub batch: Option<JobId>,
     /// Only jobs that this cron submitted.
@@ -1244,7 +1214,7 @@ pub struct Filter {
     /// Only jobs that have all of this metadata.
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     pub meta: Metadata,
-    /// Only jobs of this group. The node must support level 7.
+    /// Only jobs of this group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupName>,
 }

@@ -139,6 +139,17 @@ fn uses_of(words: &[&str], is_checked: impl Fn(&Source) -> bool) -> Vec<String> 
 }
 
 #[test]
+fn only_the_state_machine_and_its_checks_name_old_levels() {
+    let declarations = include_str!("../../src/jobs/old_levels.rs").split(" const ").skip(1);
+    let names: Vec<String> =
+        declarations.map(|it| format!("Level::{}", it.split(':').next().unwrap())).collect();
+    assert!(names.contains(&"Level::RESILIENCE".into()), "{names:?}");
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let uses = uses_of(&names, |it| !["queue", "sim", "bench"].contains(&it.module.as_str()));
+    assert_none(uses, "no cluster accepts changes below the floor, so no other code needs a gate");
+}
+
+#[test]
 fn modules_import_only_from_lower_layers() {
     let mut violations = Vec::new();
     for source in

@@ -394,8 +394,6 @@ fn submits_are_rejected_when_the_next_snapshot_would_not_fit() {
     let known = node.ask(Request::SubmitJob(job(20, STORED_BYTES_MIN - 1)));
     assert!(matches!(known, Reply::Submitted(it) if !it.created));
     report_free_space(&mut node, 49 * MIB);
-    // A non-voter does not block submits.
-    node.turns(vec![Input::PeerDiskShort(NodeId(3))]);
     node.submit(30, 10);
 }
 

@@ -333,7 +333,7 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::StepOverwritten
         | Bug::RetryDiscardsSteps
         | Bug::StaleStepsReplayed
-        | Bug::ElementPurgedEarly
+        | Bug::LevelJumps
         | Bug::OwnerUnchecked
         | Bug::ArrayLimitIgnoresRetry
         | Bug::GroupExceptionIgnored

@@ -280,7 +280,6 @@ mod tests {
             expects: NodeId(1),
             peers_crc: 0,
             short_of_memory: false,
-            short_of_disk: false,
             level_max: raftq::types::Level::NEWEST,
             addr: None,
             dialled: None,

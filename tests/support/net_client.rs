@@ -189,7 +189,6 @@ pub fn peer_hello(from: u64, to: u64, role: Role) -> Hello {
         expects: NodeId(to),
         peers_crc: PEERS_CRC,
         short_of_memory: false,
-        short_of_disk: false,
         level_max: raftq::types::Level::NEWEST,
         addr: None,
         dialled: None,

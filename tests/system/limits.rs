@@ -14,9 +14,7 @@ use raftq::jobs::intake::ProgressReport;
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
 use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::queue_rules::{QueueChange, Rate};
-use raftq::types::{
-    CronName, Fence, Incarnation, JobId, Level, QueueName, Tag, UniqueKey, WorkerId,
-};
+use raftq::types::{CronName, Fence, Incarnation, JobId, QueueName, Tag, UniqueKey, WorkerId};
 use raftq::wire::message::{Code, Filter, Reply, Request};
 use serde_json::{Value, json};
 
@@ -493,11 +491,4 @@ fn awaited_job_that_does_not_fit_in_the_response_is_deferred() {
     // The large outputs of one response take 3 MiB at most.
     assert_eq!(jobs.pop().unwrap().unwrap_err().code, Code::ResourceExhausted);
     assert!(jobs.into_iter().all(|job| job.unwrap().stdout().len() == 1 << 20));
-}
-
-#[test]
-fn more_than_64_variables_need_level_7() {
-    let level =
-        |count| new_job(with_setup(Setup { env: variables(count), ..Setup::default() })).level();
-    assert_eq!((level(64), level(65)), (Level::COMMANDS, Level::ACCESS));
 }

@@ -31,7 +31,6 @@ fn hello_of_node_2(cluster: &Cluster, dir: DirId) -> Hello {
         expects: NodeId(1),
         peers_crc: crc32fast::hash(cluster.peers().as_bytes()),
         short_of_memory: false,
-        short_of_disk: false,
         level_max: Level::NEWEST,
         addr: None,
         dialled: None,

@@ -17,7 +17,8 @@ use crate::replica::core::{Config, Replica};
 use crate::replica::input::{Input, Turn};
 use crate::replica::view::Answer;
 use crate::types::{
-    ClusterId, DirId, Incarnation, JobId, Millis, NodeId, QueueName, Tag, Term, Ticks, WorkerId,
+    ClusterId, DirId, Incarnation, JobId, Level, Millis, NodeId, QueueName, Tag, Term, Ticks,
+    WorkerId,
 };
 use crate::wire::message::{Reply, Request};
 
@@ -176,7 +177,7 @@ impl Node {
             dir,
             limits: Limits::default(),
             snapshot_bytes_min: 1 << 40,
-            level_max: machine.level(),
+            level_max: Level::FLOOR,
             history_bytes_max: 32 << 20,
             snapshot_bytes: 0,
             seed: 1,
@@ -187,7 +188,7 @@ impl Node {
         let mut node = Self { replica, now: 0, worst_turn, replies };
         for _ in 0..1_000 {
             node.advance_ticks(1);
-            if node.replica.raft().own_term_applied() {
+            if node.replica.raft().own_term_applied() && node.machine().level() >= Level::FLOOR {
                 return node;
             }
         }

@@ -14,7 +14,7 @@ use crate::jobs::lease::Lease;
 use crate::jobs::output_path;
 use crate::jobs::resources::Needs;
 use crate::msgpack::MAP_ENTRIES_MAX;
-use crate::types::{GroupName, JobId, Level};
+use crate::types::{GroupName, JobId};
 
 use shared_env::{SharedEnv, ValidVariables};
 use variables::{VARIABLE_BYTES, deserialize_variables, text_bytes};
@@ -24,15 +24,8 @@ pub use variables::{ENV_COUNT_MAX, ENV_RESERVED, variable_fault};
 /// The longest path that Linux accepts.
 pub const CHDIR_BYTES_MAX: usize = 4095;
 
-/// Older releases (up to level 6) accept at most this many variables. Those releases reject a frame
-/// that contains a larger map.
-pub(crate) const ENV_COUNT_MAX_LEVEL_6: usize = 64;
-
 /// Maximum total length of the names and values of all variables.
 pub const ENV_BYTES_MAX: usize = 120 << 10;
-
-/// The same limit below level 9.
-const ENV_BYTES_MAX_LEVEL_8: usize = 32 << 10;
 
 /// The limit is small because every node keeps a job's input in memory until the job is purged.
 pub const STDIN_BYTES_MAX: usize = 64 << 10;
@@ -63,13 +56,12 @@ const OWNER_BYTES: usize = 64;
 /// - `payloads`: whether a payload job may set the option.
 /// - `cluster`: whether the cluster applies the option. A worker then does not get the option, but
 ///   what the cluster has granted: see [`JobDetails`](crate::jobs::job::attempt::JobDetails).
-/// - `level`: the lowest level that supports the option.
 macro_rules! setup {
     ($(
         $(#[$attribute:meta])*
         $name:ident: $type:ty = $none:expr,
         $(read_by: $read:literal,)? $(alias: $alias:literal,)?
-        payloads: $payloads:literal, cluster: $cluster:literal, level: $level:ident;
+        payloads: $payloads:literal, cluster: $cluster:literal;
     )*) => {
         /// How a command is run.
         #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -121,15 +113,6 @@ macro_rules! setup {
                 })*
                 allowed
             }
-
-            /// Returns the lowest level that supports this setup.
-            pub(crate) fn required_level(&self) -> Level {
-                let mut level = self.level_required_by_env();
-                $(if self.$name != Self::NONE.$name {
-                    level = level.max(Level::$level);
-                })*
-                level
-            }
         }
 
         /// A setup is always serialized as a map of its non-default fields, as options are.
@@ -166,73 +149,71 @@ macro_rules! setup {
 setup! {
     /// The working directory. A relative path is resolved against the worker's command directory.
     chdir: Option<String> = None,
-        payloads: false, cluster: false, level: COMMANDS;
+        payloads: false, cluster: false;
     /// Variables that extend or override the worker's environment.
     env: BTreeMap<String, String> = BTreeMap::new(),
-        read_by: "deserialize_variables", alias: "env_list", payloads: false, cluster: false,
-        level: COMMANDS;
+        read_by: "deserialize_variables", alias: "env_list", payloads: false, cluster: false;
     /// Milliseconds between `SIGTERM` and `SIGKILL`, or `None` for the worker's default.
     kill_after_ms: Option<u64> = None,
-        payloads: true, cluster: false, level: COMMANDS;
+        payloads: true, cluster: false;
     /// The exit codes that mean success. Empty means only 0.
     ok_codes: BTreeSet<u8> = BTreeSet::new(),
-        payloads: true, cluster: false, level: COMMANDS;
+        payloads: true, cluster: false;
     /// The exit codes that fail the job without a retry. The state machine applies them, so they
-    /// work with any worker. Requires [`crate::types::Level::GROUPS`].
+    /// work with any worker.
     final_codes: BTreeSet<u8> = BTreeSet::new(),
-        payloads: true, cluster: false, level: GROUPS;
+        payloads: true, cluster: false;
     /// The command's standard input.
     #[cfg_attr(feature = "server", schemars(rename = "stdin_bytes", with = "u32"))]
     #[cfg_attr(feature = "server", schemars(description = "The size of the standard input."))]
     stdin: Option<Bytes> = None,
-        payloads: false, cluster: false, level: COMMANDS;
-    /// How long an attempt may run without contact, or `None` for the cluster's default. Requires
-    /// level 8.
+        payloads: false, cluster: false;
+    /// How long an attempt may run without contact, or `None` for the cluster's default.
     #[cfg_attr(feature = "server", schemars(skip))]
     lease: Option<Lease> = None,
-        payloads: true, cluster: true, level: RESILIENCE;
-    /// Fail the job wherever it would run again. Requires level 8.
+        payloads: true, cluster: true;
+    /// Fail the job wherever it would run again.
     at_most_once: bool = false,
-        payloads: true, cluster: true, level: RESILIENCE;
-    /// How many of its worker's slots the job takes, or `None` for one. Requires level 8.
+        payloads: true, cluster: true;
+    /// How many of its worker's slots the job takes, or `None` for one.
     slots: Option<u32> = None,
-        payloads: true, cluster: true, level: RESILIENCE;
-    /// The resources that the job needs from its worker. Requires level 8.
+        payloads: true, cluster: true;
+    /// The resources that the job needs from its worker.
     #[cfg_attr(feature = "server", schemars(with = "BTreeMap<String, u64>"))]
     need: Needs = Needs::NONE,
-        payloads: true, cluster: true, level: RESILIENCE;
-    /// The file that receives the command's stdout. Requires level 9.
+        payloads: true, cluster: true;
+    /// The file that receives the command's stdout.
     stdout_path: Option<String> = None,
-        payloads: false, cluster: false, level: PLACEMENT;
-    /// The file that receives the command's stderr. Requires level 9.
+        payloads: false, cluster: false;
+    /// The file that receives the command's stderr.
     stderr_path: Option<String> = None,
-        payloads: false, cluster: false, level: PLACEMENT;
-    /// Makes a batch's callback an array of this many elements. Requires level 9.
+        payloads: false, cluster: false;
+    /// Makes a batch's callback an array of this many elements.
     array_size: Option<u32> = None,
-        payloads: true, cluster: true, level: PLACEMENT;
+        payloads: true, cluster: true;
     /// A hash of an array's elements, which is part of the array's identity.
     #[cfg_attr(feature = "server", schemars(skip))]
     array_digest: Option<u64> = None,
-        payloads: true, cluster: true, level: PLACEMENT;
-    /// Without `lease`, raises a shorter default to this length. Requires level 10.
+        payloads: true, cluster: true;
+    /// Without `lease`, raises a shorter default to this length.
     #[cfg_attr(feature = "server", schemars(skip))]
     lease_min_ms: Option<u64> = None,
-        payloads: true, cluster: true, level: ELEMENTS;
-    /// At most this many of an array's elements run at once. Requires level 11.
+        payloads: true, cluster: true;
+    /// At most this many of an array's elements run at once.
     array_limit: Option<u32> = None,
-        payloads: true, cluster: true, level: OWNERS;
-    /// Who submitted the command. The leader sets this, unless an admin has. Requires level 11.
+        payloads: true, cluster: true;
+    /// Who submitted the command. The leader sets this, unless an admin has.
     #[cfg_attr(feature = "server", schemars(skip))]
     owner: Option<GroupName> = None,
-        payloads: false, cluster: true, level: OWNERS;
+        payloads: false, cluster: true;
     /// The owner is the admin who submitted the command, so no worker runs it as that account.
     #[cfg_attr(feature = "server", schemars(skip))]
     owner_is_admin: bool = false,
-        payloads: false, cluster: true, level: OWNERS;
-    /// The job that has called this one, and may wait for it. Requires level 13.
+        payloads: false, cluster: true;
+    /// The job that has called this one, and may wait for it.
     #[cfg_attr(feature = "server", schemars(skip))]
     parent: Option<JobId> = None,
-        payloads: true, cluster: true, level: CHILDREN;
+        payloads: true, cluster: true;
 }
 
 impl Setup {
@@ -379,13 +360,6 @@ impl Setup {
 
     fn env_exceeds_msgpack_map_limit(&self) -> bool {
         self.env_count() > MAP_ENTRIES_MAX
-    }
-
-    fn level_required_by_env(&self) -> Level {
-        match self.env_exceeds_msgpack_map_limit() || self.env_bytes() > ENV_BYTES_MAX_LEVEL_8 {
-            true => Level::PLACEMENT,
-            false => Level::COMMANDS,
-        }
     }
 
     fn env_bytes(&self) -> usize {

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::Deserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 
-/// Variables that do not fit a map are encoded as the list `env_list`, which requires level 9.
+/// Variables that do not fit a map are encoded as the list `env_list`.
 pub const ENV_COUNT_MAX: usize = 1024;
 
 /// Variables that only the worker may set.

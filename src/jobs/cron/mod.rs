@@ -13,7 +13,7 @@ use crate::jobs::cron_spec::{SPEC_BYTES_MAX, Spec};
 use crate::jobs::job::Body;
 use crate::jobs::options::{Options, deserialize_strict_options};
 use crate::jobs::status::Status;
-use crate::types::{CronName, JobId, Level, Millis, QueueName};
+use crate::types::{CronName, JobId, Millis, QueueName};
 
 pub use crate::jobs::cron::health::CronOutcome;
 pub use crate::jobs::cron_origin::CronOrigin;
@@ -156,13 +156,6 @@ impl NewCron {
             .or_else(|| self.body.misfit(options))
     }
 
-    /// Returns the feature level that is required to add the cron with these `Placing` settings.
-    #[must_use]
-    pub fn level(&self, placing: &Placing) -> Level {
-        let own = if placing.is_plain() { Spec::level(&self.spec) } else { Level::CORRECTIONS };
-        self.options.as_ref().map_or(own, |options| own.max(options.level()))
-    }
-
     /// Returns the approximate size in memory, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
@@ -171,7 +164,7 @@ impl NewCron {
     }
 }
 
-/// How a cron is added. Anything but the default requires [`Level::CORRECTIONS`].
+/// How a cron is added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Placing {
@@ -190,7 +183,7 @@ impl Placing {
     }
 }
 
-/// Slots that produced no job. These slots are counted only at [`Level::CORRECTIONS`] and above.
+/// Slots that produced no job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct LostSlots {
@@ -259,7 +252,7 @@ pub enum CronChange {
 }
 
 impl CronView {
-    /// Returns how the cron's most recently finished job ended. Requires [`Level::RESULTS`].
+    /// Returns how the cron's most recently finished job ended.
     #[must_use]
     pub fn last_outcome(&self) -> Option<CronOutcome> {
         self.lost.last_outcome
@@ -272,15 +265,14 @@ impl CronView {
     }
 
     /// Returns since when no job has finished, if the cron has stalled: its job hangs or cannot
-    /// start, or its slots are refused. A paused cron is not stalled. Requires
-    /// [`Level::RESILIENCE`].
+    /// start, or its slots are refused. A paused cron is not stalled.
     #[must_use]
     pub fn stalled_since_ms(&self) -> Option<Millis> {
         let awaited = self.lost.health.awaited?;
         (awaited.is_stalled && self.paused_ms.is_none()).then_some(awaited.since_ms)
     }
 
-    /// Returns how the cron's `on_failure` command last ended. Requires [`Level::RESILIENCE`].
+    /// Returns how the cron's `on_failure` command last ended.
     #[must_use]
     pub fn on_failure_outcome(&self) -> Option<CronOutcome> {
         self.lost.health.failure_command

@@ -26,7 +26,7 @@ use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, format_limit, is_stdout_trunca
 use crate::msgpack::unpack::list;
 #[cfg(feature = "server")]
 use crate::phrases::EXITED_WITH;
-use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
 
 pub use crate::jobs::output_limit::OUTPUT_BYTES_MAX;
 pub use crate::jobs::status::Status;
@@ -151,12 +151,6 @@ impl NewJob {
         Self { id, queue, body, options: None }
     }
 
-    /// Returns the feature level that the job requires.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        self.options.as_ref().map_or(Level::FIRST, |options| options.level())
-    }
-
     /// Returns the approximate size in memory, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
@@ -206,25 +200,13 @@ pub struct Verdict {
     pub output_cut: bool,
     /// Why the attempt failed; at most [`ERROR_BYTES_MAX`].
     pub error: Option<String>,
-    /// Which output bytes are stderr. Requires [`Level::COMMANDS`]. This field must stay last,
+    /// Which output bytes are stderr. This field must stay last,
     /// because an empty layout is not serialized.
     #[serde(default, skip_serializing_if = "Layout::is_empty")]
     pub layout: Layout,
 }
 
 impl Verdict {
-    /// Returns the feature level that the result requires.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        if self.output.len() > OUTPUT_BYTES_MAX {
-            Level::RESULTS
-        } else if self.layout.is_empty() {
-            Level::FIRST
-        } else {
-            Level::COMMANDS
-        }
-    }
-
     /// Creates a failure without an exit code or output. A long error is truncated.
     #[must_use]
     pub fn failed(mut error: String) -> Self {

@@ -21,7 +21,7 @@ pub struct OwnerSettings {
     /// The owner that the caller's commands get.
     pub(crate) caller: String,
     pub(crate) is_admin: bool,
-    /// The live command workers, from level 12 on.
+    /// The live command workers.
     #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) workers: Vec<CommandWorker>,
 }

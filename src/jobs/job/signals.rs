@@ -9,7 +9,7 @@ use crate::jobs::checkpoints::limits::{NAME_BYTES_MAX, invalid_name_error};
 use crate::jobs::job::Status;
 use crate::jobs::job::children::ChildStatus;
 use crate::jobs::options::DURATION_MS_MAX;
-use crate::types::{Fence, JobId, Level, Millis};
+use crate::types::{Fence, JobId, Millis};
 
 pub(crate) const SIGNAL_BYTES_MAX: usize = 16 << 10;
 
@@ -50,10 +50,6 @@ impl WaitRequest {
     /// Returns the name that a sender needs.
     pub(crate) fn signal_name(&self) -> &str {
         self.signal.as_ref().unwrap_or(&self.name)
-    }
-
-    pub(crate) fn level(&self) -> Level {
-        if self.signal.is_some() { Level::SIGNAL_QUEUES } else { Level::WAITS }
     }
 
     /// Returns an error message if the request is invalid in any state.
@@ -201,14 +197,6 @@ pub(crate) struct SendOptions {
 impl SendOptions {
     fn is_plain(&self) -> bool {
         *self == Self::default()
-    }
-
-    pub(crate) fn level(&self) -> Level {
-        match self.wait {
-            Some(_) => Level::REPEATS,
-            None if self.is_plain() => Level::WAITS,
-            None => Level::SIGNAL_QUEUES,
-        }
     }
 }
 

@@ -16,17 +16,12 @@ use crate::net::metrics::storage_status::REPORT_LIFETIME;
 use crate::net::replica_queries;
 use crate::net::shared::{Ctx, ticks_in};
 use crate::queue::kept_output::StoredPart;
-use crate::types::{JobId, Level, NodeId, Ticks};
+use crate::types::{JobId, NodeId, Ticks};
 use crate::wire::hello::Role;
 use crate::wire::peer::repair::RepairMessage;
 
 /// How often a damaged node checks whether a report is due.
 const REPORT_POLL: Duration = Duration::from_millis(250);
-
-/// Returns whether every member understands [`RepairMessage`].
-pub(crate) fn cluster_supports_repair(ctx: &Ctx) -> bool {
-    ctx.shared.view.load().configuration.level >= Level::ACCESS
-}
 
 /// Handles the first message of a bulk connection from `node`.
 pub(super) async fn serve_repair_message(
@@ -118,7 +113,7 @@ pub(crate) async fn run_damage_reporter(ctx: Arc<Ctx>, found: Receiver<()>) {
         }
         task::sleep(REPORT_POLL).await;
         let is_damaged = status.is_damaged.value() > 0;
-        if !is_damaged && notified.is_none() || !cluster_supports_repair(&ctx) {
+        if !is_damaged && notified.is_none() {
             continue;
         }
         let leader = ctx.shared.view.load().leader.clone();

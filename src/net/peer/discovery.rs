@@ -69,8 +69,7 @@ pub fn of_caller(hello: &Hello, own: DirId) -> Met {
 }
 
 /// Extracts the description of node `expected` from its response. Returns `None` if another node
-/// responded. Also returns `None` if a node of an older version rejected the handshake. Such a node
-/// describes itself only on connections that it opens.
+/// responded, or if a rejection does not describe the node.
 #[must_use]
 pub fn of_answer(greeting: &Greeting, expected: NodeId, own: DirId) -> Option<Met> {
     match greeting {
@@ -101,7 +100,6 @@ fn peer_info_from_handshake(
         is_healing: log_or_none.healing,
         knows_other_dir: log_or_none.recorded.is_some_and(|recorded| recorded != own),
         level_max: None,
-        holds_level: log_or_none.holds_level,
     }
 }
 
@@ -123,7 +121,6 @@ mod tests {
             expects: NodeId(1),
             peers_crc: 0,
             short_of_memory: false,
-            short_of_disk: false,
             level_max: Level::FIRST,
             addr: None,
             dialled: None,
@@ -132,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn older_peer_is_a_member_only_if_it_sends_a_cluster_id() {
+    fn peer_without_a_log_is_a_member_only_if_it_sends_a_cluster_id() {
         let met = of_caller(&hello(ClusterId::default(), None), OWN);
         let level_max = Some(Level::FIRST);
         assert_eq!(met, Met { dir: Some(THEIRS), level_max, ..Met::default() });

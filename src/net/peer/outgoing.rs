@@ -24,6 +24,7 @@ use crate::raft::message::Message;
 use crate::transport::tls::describe_tls_failure;
 use crate::types::NodeId;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec, FrameError};
+use crate::wire::hello::Role;
 use crate::wire::peer::PeerMessage;
 
 /// Maximum queued messages per peer, so that a lagging follower cannot fill the leader's memory.
@@ -288,8 +289,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
 }
 
 async fn dial(ctx: &Ctx, to: NodeId, addr: &str, target: &Target) -> Result<Called, CallError> {
-    let (called, level_max) = connection::connect_raft_link(ctx, to, addr).await?;
-    target.set_level_max(level_max);
+    let called = connection::call(ctx, to, addr, Role::Raft).await?;
     if target.reach(addr, called.dir) {
         return Ok(called);
     }

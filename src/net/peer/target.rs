@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::types::{DirId, Level};
+use crate::types::DirId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
@@ -21,14 +21,12 @@ pub struct Target(Mutex<State>);
 struct State {
     wanted: Wanted,
     connected: Option<(String, DirId)>,
-    /// The highest level that the connected node supports.
-    level_max: Level,
 }
 
 impl Target {
     #[must_use]
     pub fn new(wanted: Wanted) -> Self {
-        Self(Mutex::new(State { wanted, connected: None, level_max: Level::FIRST }))
+        Self(Mutex::new(State { wanted, connected: None }))
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -56,14 +54,9 @@ impl Target {
         is_wanted
     }
 
-    pub(super) fn set_level_max(&self, level: Level) {
-        self.lock_state().level_max = level;
-    }
-
-    /// Returns the connected node's address and directory, if it accepts a control link.
+    /// Returns the connected node's address and directory.
     pub(in crate::net) fn control_link_destination(&self) -> Option<(String, DirId)> {
-        let state = self.lock_state();
-        state.connected.clone().filter(|_| state.level_max >= Level::RESILIENCE)
+        self.lock_state().connected.clone()
     }
 
     /// Records that the connection has closed.

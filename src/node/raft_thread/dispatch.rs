@@ -121,9 +121,8 @@ impl RaftThread {
         let metrics = &self.shared.metrics;
         metrics.observe(self.replica.raft(), self.replica.machine());
         metrics.memory_is_short.set(u64::from(self.replica.is_short()));
-        let is_disk_short = self.replica.is_disk_short();
-        metrics.disk_is_short.set(u64::from(is_disk_short));
-        if self.replica.is_short() || is_disk_short {
+        metrics.disk_is_short.set(u64::from(self.replica.is_disk_short()));
+        if self.replica.is_short() {
             self.net.start_shortage_reports();
         }
         metrics.stored_bytes.set(self.replica.machine().stored_bytes());

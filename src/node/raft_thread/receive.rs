@@ -18,7 +18,6 @@ use crate::node::memory::{ResourceSample, too_little};
 use crate::node::raft_thread::{Control, LoopState, RaftThread};
 use crate::raft::core::{LogGone, SendError};
 use crate::replica::capacity::disk::SEGMENT_BYTES;
-use crate::replica::capacity::memory::Scarce;
 use crate::replica::input::Input;
 use crate::storage::threads::Event;
 use crate::wire::message::Request;
@@ -204,8 +203,7 @@ impl LoopState {
             PeerEvent::Message { from, dir, message } => Input::Peer { from, dir, message },
             PeerEvent::Met { who, met } => Input::Met { who, met },
             PeerEvent::Lost(id) => Input::PeerLost(id),
-            PeerEvent::Short(id, Scarce::Memory) => Input::PeerShort(id),
-            PeerEvent::Short(id, Scarce::Disk) => Input::PeerDiskShort(id),
+            PeerEvent::Short(id) => Input::PeerShort(id),
             PeerEvent::Offered { from, dir, term, meta, verdict } => {
                 self.offers.insert(from, (meta.index, verdict));
                 Input::SnapshotOffered { from, dir, term, meta }

@@ -190,7 +190,7 @@ impl Machine {
 
     /// Returns a job with this use that has `job`, or the array of `job`, as an input.
     fn find_dependent_in_state(&self, job: &Job, usage: InputUse) -> Option<JobId> {
-        let keeps_elements = self.level >= Level::ELEMENTS && !is_planted(Bug::ElementPurgedEarly);
+        let keeps_elements = self.level >= Level::ELEMENTS;
         let of_array = || self.find_direct_dependent(self.array_of(job)?, usage);
         self.find_direct_dependent(job, usage).or_else(|| keeps_elements.then(of_array)?)
     }

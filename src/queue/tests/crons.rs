@@ -325,7 +325,6 @@ fn replace(rig: &mut Rig, cron: NewCron, next: u64) -> Outcome {
     let placing = Placing { replace: true, source: Some(name("file")) };
     let command =
         Command::AddCron(AddCron { cron: Arc::new(cron), next_ms: Some(Millis(next)), placing });
-    assert_eq!(command.level(), Level::CORRECTIONS);
     rig.apply(command)
 }
 

@@ -140,10 +140,9 @@ fn revoked_token_cannot_be_added_again_at_newer_feature_levels() {
 }
 
 #[test]
-fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
+fn revoking_a_certificate_is_idempotent() {
     let mut rig = Rig::at_level(Level::ACCESS);
     let revoke = KeyChange::Revoke(TokenId::for_certificate("laptop"));
-    assert_eq!(Command::ChangeKeys(revoke.clone()).level(), Level::ACCESS);
     let mut keys = vec![Arc::clone(rig.machine.keys())];
     for _ in 0..2 {
         assert_eq!(change(&mut rig, revoke.clone()), KeyOutcome::Changed);

@@ -16,7 +16,7 @@ use crate::raft::core::Role as RaftRole;
 use crate::replica::core::Replica;
 use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied_error, job_reference_rejection};
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Fence, Index, JobId, Level, NodeId, Term, Ticks, WorkerId};
+use crate::types::{Fence, Index, JobId, NodeId, Term, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal, Request};
 
 /// What a replica knows about its callers.
@@ -165,14 +165,13 @@ impl<W> Replica<W> {
         (self.callers.by, self.callers.checks_references) = (None, false);
     }
 
-    /// Records the caller in a command, if the cluster's level allows it.
+    /// Records the caller in a command that must name it.
     pub(in crate::replica) fn attribute_to_caller(&self, command: Command) -> Command {
         let Some(by) = &self.callers.by else { return command };
-        let level = self.raft.configuration().level;
         let is_signed = if command.is_submit() {
-            self.callers.checks_references && level >= Level::ACCESS
+            self.callers.checks_references
         } else {
-            command.records_author() && self.level_too_low_rejection(Level::KEYS).is_none()
+            command.records_author()
         };
         if is_signed { Command::By(by.clone(), Box::new(command)) } else { command }
     }

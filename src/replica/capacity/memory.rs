@@ -33,13 +33,6 @@ const NEGLIGIBLE_DIVISOR: u64 = 4;
 /// With less than 1/4 of the reserve free, the process is about to be killed.
 const CRITICAL_DIVISOR: u64 = 4;
 
-/// A resource whose shortage makes a node reject jobs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scarce {
-    Memory,
-    Disk,
-}
-
 /// The source of a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {

@@ -7,7 +7,7 @@ mod quorum_disk;
 pub(super) mod shortage;
 
 use crate::replica::capacity::disk::OwnDisk;
-use crate::replica::capacity::shortage::{PeerShortages, Shortage};
+use crate::replica::capacity::shortage::Shortage;
 use crate::types::Ticks;
 
 /// What a replica knows about the resources of its own host and of its peers.
@@ -15,8 +15,6 @@ use crate::types::Ticks;
 pub(super) struct Capacity {
     pub(super) memory: Shortage,
     pub(super) disk: OwnDisk,
-    /// The peers that report a shortage of disk space in the way of older versions.
-    pub(super) older_full_disks: PeerShortages,
     /// When the leader last proposed a submit despite a full queue.
     pub(super) probed_at: Option<Ticks>,
 }

@@ -21,21 +21,8 @@ impl<W> Replica<W> {
         if id == self.raft.id() {
             return self.own_disk_headroom();
         }
-        match self.health.recent_report_of(id, self.now) {
-            Some(report) => {
-                let reported = report.condition.disk?;
-                Some(reported.adjusted_for_usage_change(report.usage, self.disk_usage()))
-            }
-            // An older node reports only that it is short. Its queue must be able to drain.
-            None => {
-                self.capacity.older_full_disks.has_recent_shortage(id, self.now).then(|| DiskRoom {
-                    reserve_bytes: self.capacity.disk.segment_bytes,
-                    snapshot_bytes: self.machine.bytes(),
-                    output_bytes: u64::MAX,
-                    ..DiskRoom::default()
-                })
-            }
-        }
+        let report = self.health.recent_report_of(id, self.now)?;
+        Some(report.condition.disk?.adjusted_for_usage_change(report.usage, self.disk_usage()))
     }
 
     fn voter_ids(&self) -> impl Iterator<Item = NodeId> {

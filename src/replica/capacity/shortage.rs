@@ -8,7 +8,7 @@ use crate::jobs::job::NewJob;
 use crate::replica::capacity::memory::{Memory, Room};
 use crate::replica::core::Replica;
 use crate::replica::waiters::Waits;
-use crate::types::{Index, JobId, Level, NodeId, TICK_MS, Ticks};
+use crate::types::{Index, JobId, NodeId, TICK_MS, Ticks};
 use crate::wire::message::Refusal;
 
 /// How long a peer's report of a shortage is valid: 15 s. Peers repeat it every 5 s.
@@ -163,10 +163,7 @@ impl<W> Replica<W> {
         let ids = if spares.is_empty() { ids } else { spares };
         if !ids.is_empty() {
             log::info!("low on {scarce}: purging {} completed or cancelled jobs", ids.len());
-            let command = match self.machine.level() >= Level::ORDERING {
-                true => Command::DropJob(ids),
-                false => Command::PurgeJob(ids),
-            };
+            let command = Command::DropJob(ids);
             self.capacity.memory.purge_index = self.propose(command, self.now, Waits::Nobody);
         } else if self.capacity_rejection().is_some() {
             self.propose_clock_tick_if_due();

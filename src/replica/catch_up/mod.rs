@@ -45,7 +45,7 @@ use crate::replica::catch_up::direction::{Direction, Wait};
 use crate::replica::catch_up::room::{Room, is_up_to_date, replay_limit};
 use crate::replica::core::Replica;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Index, Level, NodeId, TICK_MS, Ticks};
+use crate::types::{Index, NodeId, TICK_MS, Ticks};
 
 /// How long a long catch-up waits for the follower's report of its free space.
 const REPORT_WAIT_TICKS: u64 = 2_000 / TICK_MS;
@@ -243,8 +243,7 @@ impl<W> Replica<W> {
     }
 
     fn is_report_missing(&self, id: NodeId) -> bool {
-        let do_all_report = self.raft.configuration().level >= Level::RESILIENCE;
-        do_all_report && self.health.recent_report_of(id, self.now).is_none()
+        self.health.recent_report_of(id, self.now).is_none()
     }
 
     fn start_catch_up(

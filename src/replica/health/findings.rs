@@ -7,7 +7,7 @@ use crate::raft::quorum::majority;
 use crate::replica::core::Replica;
 use crate::replica::health::SLOW_SYNC_MS;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Level, NodeId, TICK_MS, Ticks};
+use crate::types::{NodeId, TICK_MS, Ticks};
 use crate::wire::health::{Finding, Health, kinds, unreachable_finding};
 
 /// A finding about rejected or delayed requests lasts this long after the last one.
@@ -81,9 +81,7 @@ impl<W> Replica<W> {
     fn lag_finding(&self, member: Member<'_>) -> Option<Finding> {
         let id = member.id;
         if self.raft.leader().is_none() {
-            let do_all_report = self.raft.configuration().level >= Level::RESILIENCE;
-            let is_silent = do_all_report && self.condition_of(id).is_none();
-            return is_silent.then(|| unreachable_finding(id, member.addr));
+            return self.condition_of(id).is_none().then(|| unreachable_finding(id, member.addr));
         }
         let lag_ticks = self.raft.lag_ticks(id);
         (lag_ticks > self.config.raft.liveness_ticks).then(|| {
@@ -253,10 +251,7 @@ impl<W> Replica<W> {
             "The cluster's time is {} a majority of the clocks.",
             format_clock_error(error_ms)
         );
-        let remedy = match self.machine.level() >= Level::RESILIENCE {
-            true => "It follows them within 10 s. If they are wrong, correct them.",
-            false => "Delays and crons run at half speed until all nodes are upgraded to level 8.",
-        };
+        let remedy = "It follows them within 10 s. If they are wrong, correct them.";
         Some(Finding::warning(kinds::TIME_WRONG, None, cause, remedy))
     }
 

@@ -6,7 +6,7 @@ use crate::raft::ReceiveReport;
 use crate::replica::core::Replica;
 use crate::replica::health::format_rounded_duration;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Index, Level, NodeId, TICK_MS, Term, Ticks};
+use crate::types::{Index, NodeId, TICK_MS, Term, Ticks};
 use crate::wire::health::{Finding, kinds};
 use crate::wire::peer::condition::{Condition, Links, Resignation};
 
@@ -96,13 +96,11 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Returns whether a node's reports have stopped arriving. Nodes before level 8 send none.
+    /// Returns whether a node's reports have stopped arriving.
     pub(super) fn has_stopped_reporting(&self, id: NodeId) -> bool {
         let report = self.health.recent_report_of(id, self.now);
         let silence = report.map_or(u64::MAX, |it| self.now.0 - it.received_at.0);
-        id != self.raft.id()
-            && silence > self.config.raft.liveness_ticks
-            && self.raft.configuration().level.max(self.announced_level(id)) >= Level::RESILIENCE
+        id != self.raft.id() && silence > self.config.raft.liveness_ticks
     }
 
     pub(super) fn receive_link_report(&mut self, from: NodeId, condition: &Condition) {

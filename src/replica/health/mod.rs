@@ -83,7 +83,7 @@ impl HealthState {
 
 impl<W> Replica<W> {
     /// Records a peer's report. Call this method between turns.
-    pub(crate) fn record_peer_condition(&mut self, from: NodeId, dir: DirId, condition: Condition) {
+    pub fn record_peer_condition(&mut self, from: NodeId, dir: DirId, condition: Condition) {
         let member = self.raft.configuration().member(from);
         if member.is_none_or(|member| member.dir.is_some_and(|known| known != dir)) {
             return;

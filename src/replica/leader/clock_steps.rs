@@ -85,7 +85,6 @@ impl<W> Replica<W> {
             Role::Follower | Role::PreCandidate | Role::Candidate => self.readiness.is_ready(),
         };
         self.clock.set_offset(match is_current {
-            _ if self.raft.configuration().level < Level::RESILIENCE => Offset::Unsupported,
             true => Offset::Known(self.machine.calendar().offset_ms()),
             false => Offset::Unknown,
         });
@@ -103,8 +102,9 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn next_timestamp(&mut self) -> (Millis, Option<Command>) {
         self.update_clock_offset();
         let stamp = self.clock.stamp(self.wall, self.now, self.voter_count());
+        // The first command of a new cluster precedes the entry that sets its level.
         let may_purge = self.clock.take_downtime_skipped_flag()
-            && self.raft.configuration().level >= Level::RESILIENCE
+            && self.raft.configuration().level >= Level::FLOOR
             && self.machine.now() > Millis(0);
         (stamp, may_purge.then_some(Command::ChangeClock(ClockChange::KeepJobs(KEEP_JOBS_MS))))
     }
@@ -126,7 +126,7 @@ impl<W> Replica<W> {
 
     /// Proposes a new offset once a majority of the clocks has contradicted wall time long enough.
     pub(super) fn propose_clock_offset_if_skewed(&mut self) {
-        if self.machine.level() < Level::RESILIENCE || self.unapplied_clock_offset().is_some() {
+        if self.unapplied_clock_offset().is_some() {
             return;
         }
         let error_ms = self.skew_from_majority_ms(self.current_wall_time());

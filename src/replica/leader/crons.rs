@@ -13,7 +13,7 @@ use crate::replica::core::Replica;
 use crate::replica::outcomes::{RETRY_AFTER_MS, result_of_submit};
 use crate::replica::waiters::Waits;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{CronName, Level, Millis, Ticks};
+use crate::types::{CronName, Millis, Ticks};
 use crate::wire::crons::{CronChanged, CronFilter, LIST_CRONS_MAX};
 use crate::wire::message::{Code, Refusal, Reply};
 
@@ -41,9 +41,6 @@ impl<W> Replica<W> {
             return self.reject(waiter, Refusal::invalid(fault));
         }
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
-        if let Some(refusal) = self.level_too_low_rejection(cron.level(&placing)) {
-            return self.reject(waiter, refusal);
-        }
         let Some(zone) = self.zones.zone(&cron.tz) else {
             let text = format!("unknown time zone `{}`: use a name like Europe/Berlin", cron.tz);
             return self.reject(waiter, Refusal::invalid(text));
@@ -167,10 +164,9 @@ impl<W> Replica<W> {
         Some(Spec::parse(&cron.new.spec).ok().and_then(|it| following(&it, &zone, slot, after)))
     }
 
-    /// Counts the slots after `slot`, up to `until`. Returns `None` if there are no such slots, or
-    /// if the feature level is too low.
+    /// Counts the slots after `slot`, up to `until`. Returns `None` if there are no such slots.
     fn count_missed_slots(&self, cron: &Cron, slot: Millis, until: Millis) -> Option<u32> {
-        if until <= slot || self.machine.level() < Level::CORRECTIONS {
+        if until <= slot {
             return None;
         }
         let (spec, zone) = (Spec::parse(&cron.new.spec).ok()?, self.zones.zone(&cron.new.tz)?);

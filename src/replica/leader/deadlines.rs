@@ -5,7 +5,7 @@ use crate::queue::apply::timeouts::{LEASE_MS, OverdueAttempt};
 use crate::replica::core::Replica;
 use crate::replica::leader::worker_liveness::LOST_TICKS;
 use crate::replica::waiters::Waits;
-use crate::types::{Index, Level, Millis, TICK_MS, Ticks};
+use crate::types::{Index, Millis, TICK_MS, Ticks};
 
 const _: () = assert!(LEASE_MS == LOST_TICKS * TICK_MS);
 
@@ -71,9 +71,7 @@ impl<W> Replica<W> {
     /// Proposes entries that expire overdue attempts, change leases, and record which workers are
     /// draining.
     pub(super) fn propose_expiries_leases_and_drains(&mut self) {
-        if self.machine.level() < Level::ORDERING
-            || self.deadlines.proposed > self.machine.applied_index()
-        {
+        if self.deadlines.proposed > self.machine.applied_index() {
             return;
         }
         let Some(leader) = &self.leader else { return };

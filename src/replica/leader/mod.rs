@@ -1,7 +1,6 @@
 //! What only the leader does: assigning jobs, expiring workers and attempts, and firing crons.
 
 mod clock_steps;
-pub mod crash_attribution;
 pub(super) mod crons;
 pub(super) mod deadlines;
 pub(super) mod leases;

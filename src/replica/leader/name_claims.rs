@@ -14,7 +14,7 @@ use crate::jobs::lease::ProcessId;
 use crate::queue::index::workers::WorkerState;
 use crate::replica::core::Replica;
 use crate::replica::leader::worker_liveness::LOST_TICKS;
-use crate::types::{Incarnation, Level, TICK_MS, Ticks, WorkerId};
+use crate::types::{Incarnation, TICK_MS, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal};
 
 /// Maximum number of remembered claims. A forgotten claim only waits longer for its rejection.
@@ -62,8 +62,7 @@ impl<W> Replica<W> {
             && (holder.serves == Serves::Commands || new.serves == Serves::Commands)
             && !name.is_built_in()
             && new.gave_up != Some(holder.incarnation)
-            && self.machine.is_succeeded_by(new)
-            && self.machine.level() >= Level::PLACEMENT;
+            && self.machine.is_succeeded_by(new);
         let leader = self.leader.as_mut().filter(|_| is_rival)?;
         let since = leader.name_claims.get_or_set_first_seen(new, now);
         if is_lost && now.0 >= since.0 + RETURN_TICKS {

@@ -69,20 +69,18 @@ impl<W> Replica<W> {
             self.deadlines.start_term(self.now);
             self.rates.record_leader_term(term);
             self.clock.observe(self.machine.now(), self.now);
-            if let Err(error) = self.initialize_cluster_if_new() {
-                log::debug!("cannot assign the cluster id yet: {error}");
-            }
+            self.initialize_cluster_if_new();
         }
     }
 
     /// Does the leader's work for one turn. A new leader first waits until it has applied an entry
-    /// of its own term. The leader acknowledges no heartbeat during that wait, so every worker's
-    /// lease starts when the wait ends.
+    /// of its own term, and has reached the floor. Every worker's lease starts when the wait ends.
     pub(in crate::replica) fn run_leader_tasks(&mut self) {
-        let lease_now = self.lease_clock_now();
-        let Some(leader) = self.leader.as_mut().filter(|_| self.raft.own_term_applied()) else {
+        if !self.raft.own_term_applied() || !self.rise_to_floor() {
             return;
-        };
+        }
+        let lease_now = self.lease_clock_now();
+        let Some(leader) = &mut self.leader else { return };
         if leader.leases_checked_at.is_none() {
             leader.leases_checked_at = Some(self.now);
             // After an outage of all hosts, the hosts restart at different times, so allow extra
@@ -258,9 +256,6 @@ impl<W> Replica<W> {
         let lost = leader.liveness.lost(&self.machine, lease_now, LOST_MAX, LOST_JOBS_MAX);
         if lost.is_empty() {
             return;
-        }
-        for (worker, incarnation) in &lost {
-            self.release_jobs_unrelated_to_crash(worker, *incarnation);
         }
         let index = self.propose(Command::WorkerLost(lost.clone()), now, Waits::Nobody);
         let Some(leader) = &mut self.leader else { return };

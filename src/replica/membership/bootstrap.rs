@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::jobs::command::Command;
 use crate::raft::configuration;
-use crate::raft::core::{FoundingStatus, ProposeError, Role};
+use crate::raft::core::{FoundingStatus, ProposeError};
 use crate::raft::message::EntryKind;
 use crate::replica::core::Replica;
 use crate::types::{ClusterId, DirId, Index, Level, NodeId, TICK_MS, Ticks};
@@ -35,7 +35,7 @@ pub struct Met {
     pub dialled: Option<String>,
     /// The peer's cluster id, or the unknown id if the peer belongs to no cluster.
     pub cluster: ClusterId,
-    /// The last index in the peer's log. Older versions do not report it.
+    /// The last index in the peer's log, if the peer has described it.
     pub last_index: Option<Index>,
     /// The peer has lost its log and is healing, which proves that a cluster existed.
     pub is_healing: bool,
@@ -43,8 +43,6 @@ pub struct Met {
     pub knows_other_dir: bool,
     /// The highest level that the peer supports, if it reports one.
     pub level_max: Option<Level>,
-    /// The peer believes that an operator has put the cluster's level on hold.
-    pub holds_level: bool,
 }
 
 impl Met {
@@ -85,19 +83,8 @@ impl<W> Replica<W> {
         if let Some(dir) = met.dir {
             self.record_sender_dir(who, dir);
         }
-        // A peer with an older version does not report that it is healing, so the peer can appear
-        // to have no cluster. Ignore such a report if the peer belonged to a cluster before and
-        // still has the same directory.
-        let forgot = |known: &Met| {
-            known.knows_cluster()
-                && !met.knows_cluster()
-                && met.dir.is_some()
-                && known.dir == met.dir
-        };
-        if !self.cluster.discovered.met.get(&who).is_some_and(forgot) {
-            self.raft.met(who, met.knows_cluster());
-            self.cluster.discovered.met.insert(who, met);
-        }
+        self.raft.met(who, met.knows_cluster());
+        self.cluster.discovered.met.insert(who, met);
     }
 
     /// Makes a node with a ticket wait for these peers, which include its inviter.
@@ -236,10 +223,15 @@ impl<W> Replica<W> {
     /// These entries precede all other proposals. If a node has any job, it therefore also knows
     /// the cluster id. The node also knows which members must not vote with an empty directory. The
     /// limits precede the id in the log, so that a cluster with an id always has limits.
-    pub(in crate::replica) fn initialize_cluster_if_new(&mut self) -> Result<(), ProposeError> {
-        if self.raft.role() != Role::Leader || !self.raft.configuration().cluster.is_unknown() {
-            return Ok(());
+    pub(in crate::replica) fn initialize_cluster_if_new(&mut self) {
+        if self.raft.configuration().cluster.is_unknown()
+            && let Err(error) = self.propose_first_entries()
+        {
+            log::debug!("cannot assign the cluster id yet: {error}");
         }
+    }
+
+    fn propose_first_entries(&mut self) -> Result<(), ProposeError> {
         self.append_command(Command::SetLimits(self.config.limits))?;
         let mut first = self.raft.configuration().clone();
         first.cluster = ClusterId(self.config.seed.to_be_bytes());

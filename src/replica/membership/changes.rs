@@ -12,7 +12,7 @@ use crate::replica::leader::LeaderState;
 use crate::replica::membership::planning::{Health, decide};
 use crate::replica::membership::routes::NodeAddresses;
 use crate::replica::waiters::Waits;
-use crate::types::{Index, Level, NodeId, Ticks};
+use crate::types::{Index, NodeId, Ticks};
 use crate::wire::health::largest_fully_connected_set;
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{Refusal, Reply};
@@ -57,10 +57,6 @@ impl<W> Replica<W> {
         let peers = self.raft.status().peers;
         let (id, next) =
             decide(self.raft.configuration(), change, &|id| self.member_health(id, &peers))?;
-        if let Some(refusal) = self.level_too_low_rejection(Level::MEMBERS) {
-            let rises = self.raise_level_to_unblock_change(id, &peers);
-            return Err(if rises { Refusal::unavailable(refusal.message) } else { refusal });
-        }
         if next.voter(self.raft.id()).is_none() {
             if let Ok(to) = self.raft.transfer(self.pick_transfer_target()) {
                 log::info!("transferring leadership to node {to} before this node is removed");
@@ -84,27 +80,6 @@ impl<W> Replica<W> {
         }
         let voters = next.members().filter(|member| !member.is_observer).count();
         Ok(MembersChanged { id, changed, voters: u32::try_from(voters).unwrap_or(u32::MAX) })
-    }
-
-    /// Raises the level by one if only the level blocks a change to member `id`. Returns whether a
-    /// retry of the change may succeed. If member `id` is dead, the leader ignores all dead members
-    /// when it checks support for the new level. A lost host will never be upgraded.
-    fn raise_level_to_unblock_change(&mut self, id: NodeId, peers: &[PeerStatus]) -> bool {
-        let health = |id| self.member_health(id, peers);
-        let is_member = self.raft.configuration().member(id).is_some();
-        let is_lost = is_member && matches!(health(id), Health::Gone | Health::Unsure);
-        let older =
-            self.other_members().filter(|other| self.announced_level(*other) < Level::MEMBERS);
-        let older: Vec<Health> = older.map(health).collect();
-        let may_be_left = |it: &Health| is_lost && matches!(it, Health::Gone | Health::Unsure);
-        if self.is_level_upgrade_on_hold() || !older.iter().all(may_be_left) {
-            return false;
-        }
-        let next = self.raft.configuration().level.next();
-        if !older.contains(&Health::Unsure) && self.propose_configuration(|it| it.level = next) {
-            log::info!("raising the cluster to level {next} for a membership change");
-        }
-        true
     }
 
     fn member_health(&self, id: NodeId, peers: &[PeerStatus]) -> Health {
@@ -171,9 +146,6 @@ impl<W> Replica<W> {
             ids.filter(|id| self.raft.is_responsive(*id) && self.cluster.has_applied(*id, goal));
         let count = |id| (id, checks.passed.get(&id).map_or(1, |passed| passed + 1));
         checks.passed = passing.map(count).collect_map();
-        if self.raft.configuration().level < Level::MEMBERS {
-            return;
-        }
         let due = checks.passed.iter().find(|(_, passed)| **passed >= CHECKS_TO_PROMOTE);
         if let Some(id) = due.map(|(id, _)| *id)
             && self.propose_configuration(|next| next.promote(id))

@@ -2,6 +2,10 @@
 //!
 //! A level takes effect at the log entry that sets it. No leader proposes a command above the
 //! current level, so every node can apply every entry.
+//!
+//! Data below [`Level::FLOOR`] is replayed by its own rules, and the leader then raises it to the
+//! floor through the log. A directory is never converted when it opens: a follower can hold
+//! acknowledged jobs beyond its commit index, and only an election settles the end of the log.
 
 use crate::phrases::NEEDS_LEVEL;
 use crate::queue::machine::Machine;
@@ -52,9 +56,7 @@ pub fn pass(machine: &mut Machine, entry: &Entry) -> Option<Configuration> {
 impl<W> Replica<W> {
     pub(super) fn record_peer_level(&mut self, who: NodeId, met: &Met) {
         if let Some(level_max) = met.level_max {
-            let facts = self.cluster.peers.entry(who).or_default();
-            facts.level_max = level_max;
-            facts.holds_level = met.last_index.filter(|_| met.holds_level);
+            self.cluster.peers.entry(who).or_default().level_max = level_max;
         }
     }
 
@@ -65,18 +67,19 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Returns the highest level that all nodes have announced. A new cluster starts at this level.
+    /// Returns the level of a new cluster: the highest that all nodes have announced. A node that
+    /// has announced none must support the floor, or the handshake rejects it.
     pub(super) fn level_of_new_cluster(&self) -> Level {
         let others = self.other_members().map(|id| self.announced_level(id)).min();
-        others.unwrap_or(self.config.level_max).min(self.config.level_max)
+        others.unwrap_or(self.config.level_max).min(self.config.level_max).max(Level::FLOOR)
     }
 
-    pub(super) fn other_members(&self) -> impl Iterator<Item = NodeId> {
+    fn other_members(&self) -> impl Iterator<Item = NodeId> {
         let members = self.raft.configuration().members().map(|member| member.id);
         members.filter(|id| *id != self.config.raft.id)
     }
 
-    pub(in crate::replica) fn announced_level(&self, id: NodeId) -> Level {
+    fn announced_level(&self, id: NodeId) -> Level {
         self.cluster.peers.get(&id).map_or(Level::FIRST, |facts| facts.level_max)
     }
 
@@ -94,24 +97,36 @@ impl<W> Replica<W> {
             .collect()
     }
 
-    pub(in crate::replica) fn is_level_upgrade_on_hold(&self) -> bool {
-        self.raft.configuration().is_held || self.is_level_hold_known_only_to_peers()
+    /// As leader, takes the next step towards the floor. Returns whether the state machine has
+    /// reached it. Neither a hold nor an absent member delays this.
+    ///
+    /// Each entry adds one level, because the state machine takes a jump from the first level for
+    /// a new cluster, and gives it new defaults.
+    pub(in crate::replica) fn rise_to_floor(&mut self) -> bool {
+        if self.machine.level() >= Level::FLOOR {
+            return true;
+        }
+        self.initialize_cluster_if_new();
+        let known = self.raft.configuration();
+        let next = if is_planted(Bug::LevelJumps) { Level::FLOOR } else { known.level.next() };
+        if known.level < Level::FLOOR
+            && !known.cluster.is_unknown()
+            && self.propose_configuration(|it| it.level = next)
+        {
+            log::info!("upgrading the data of an earlier release: raising it to level {next}");
+        }
+        false
     }
 
-    /// Returns whether this node has lost its record of a hold on the level, although other nodes
-    /// report the hold. This happens if an older version omitted the hold from this node's
-    /// snapshot. A peer's report is ignored if the peer's log ended before this node's
-    /// configuration entry. Such a peer may not know that the hold was released.
-    fn is_level_hold_known_only_to_peers(&self) -> bool {
-        let since = self.raft.configuration_index();
-        let knows = |id| {
-            self.cluster
-                .peers
-                .get(&id)
-                .and_then(|facts| facts.holds_level)
-                .is_some_and(|at| at >= since)
-        };
-        !self.raft.configuration().is_held && self.other_members().any(knows)
+    /// Rejects every change until the entry that reaches the floor is in the leader's log.
+    pub(in crate::replica) fn below_floor_rejection(&self) -> Option<Refusal> {
+        let level = self.raft.configuration().level;
+        (level < Level::FLOOR && !is_planted(Bug::BelowLevel)).then(|| {
+            Refusal::unavailable(format!(
+                "the cluster is rising from level {level} to {}; retry in a moment",
+                Level::FLOOR
+            ))
+        })
     }
 
     /// As leader, raises the level once all nodes have supported the next level for a while.
@@ -123,17 +138,9 @@ impl<W> Replica<W> {
             return;
         }
         rise.checked_at = Some(now);
-        if self.is_level_hold_known_only_to_peers()
-            && self.propose_configuration(|it| it.is_held = true)
-        {
-            log::info!(
-                "another node reports that the feature level is on hold; restoring the hold"
-            );
-        }
-        let is_unasked = is_planted(Bug::LevelUnasked);
-        if !is_unasked
-            && (self.is_level_upgrade_on_hold() || !self.nodes_blocking_next_level().is_empty())
-        {
+        let is_blocked =
+            self.raft.configuration().is_held || !self.nodes_blocking_next_level().is_empty();
+        if is_blocked && !is_planted(Bug::LevelUnasked) {
             return self.reset_level_upgrade_timer();
         }
         let Some(leader) = &mut self.leader else { return };
@@ -161,7 +168,6 @@ impl<W> Replica<W> {
             let busy = "the configuration cannot be changed right now; retry in a moment";
             return self.reject(waiter, Refusal::unavailable(busy));
         }
-        self.cluster.peers.values_mut().for_each(|facts| facts.holds_level = None);
         self.reset_level_upgrade_timer();
         let (index, term) = (self.raft.last_index(), self.raft.term());
         self.waiters.add(index, term, arrived, Waits::Level { waiter, hold });

@@ -9,7 +9,6 @@ use crate::jobs::job::waiting::{WaitingJob, WaitingPage};
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
-use crate::phrases::NEEDS_LEVEL;
 use crate::queue::codec;
 use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::Worker;
@@ -22,7 +21,7 @@ use crate::queue::tokens::Token;
 use crate::raft::configuration::{self, Member};
 use crate::raft::message::{Entry, EntryKind};
 use crate::replica::leader::crons::list_crons;
-use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
 use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
@@ -275,14 +274,6 @@ fn checkpoints_reply(
 
 fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
     let ReadInputs { id, fence, cursor, limit, partial } = *read;
-    if machine.level() < Level::RESULTS {
-        return Err(Refusal::failed_precondition(format!(
-            "reading inputs {NEEDS_LEVEL} {}, but the cluster has level {}; see `raftq cluster \
-             level`",
-            Level::RESULTS,
-            machine.level()
-        )));
-    }
     let job = find_job_if_fence_is_current(machine, id, fence)?;
     let purged = machine.count_purged_inputs(job);
     if purged > 0 && !partial {

@@ -86,6 +86,11 @@ impl Actors {
         Self { clients: Vec::new(), newcomers: Vec::new(), workers, watchers: Vec::new() }
     }
 
+    pub(super) fn without_long_leases(mut self) -> Self {
+        self.workers.iter_mut().for_each(Worker::disable_long_leases);
+        self
+    }
+
     /// Steps every actor and collects what to send. Clients start new calls only if `more` is set.
     pub fn step(
         &mut self,

@@ -17,7 +17,7 @@ use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::checks::revocations::RevocationChecker;
 use crate::sim::history::recorder::new_id;
 use crate::sim::violation::Violation;
-use crate::types::{JobId, Level, NodeId, QueueName};
+use crate::types::{JobId, NodeId, QueueName};
 use crate::wire::message::{Code, Request};
 
 /// The only queue that a scoped token allows.
@@ -106,20 +106,19 @@ impl TokenUser {
     }
 
     /// Processes responses, and starts the next call if `more` is set. Returns each outgoing
-    /// request with the credential of its connection. `level` is the cluster's committed level.
+    /// request with the credential of its connection.
     pub(in crate::sim) fn poll_requests(
         &mut self,
         now: u64,
         more: bool,
         up: Up<'_>,
-        level: Level,
         checker: &mut RevocationChecker,
     ) -> Result<Vec<(Sending, Option<TokenId>)>, Violation> {
         for done in self.calls.take_done() {
             self.on_call_finished(&done)?;
         }
         if more && now >= self.next_at {
-            self.advance_phase(now, level, checker);
+            self.advance_phase(now, checker);
         }
         let mut sendings = Vec::new();
         self.calls.step(now, up, &mut sendings);
@@ -143,7 +142,7 @@ impl TokenUser {
         }
     }
 
-    fn advance_phase(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
+    fn advance_phase(&mut self, now: u64, checker: &mut RevocationChecker) {
         let pause_ms_max = match self.phase {
             Phase::Idle if self.calls.is_empty() => {
                 self.add_token(now);
@@ -157,7 +156,7 @@ impl TokenUser {
                 3
             }
             Phase::Valid { writes_left } => {
-                self.start_random_write(now, level, checker);
+                self.start_random_write(now, checker);
                 self.phase = Phase::Valid { writes_left: writes_left - 1 };
                 if writes_left == 1 { 3 } else { 200 }
             }
@@ -166,7 +165,7 @@ impl TokenUser {
                 1500
             }
             Phase::Revoking { writes_left } => {
-                self.start_random_write(now, level, checker);
+                self.start_random_write(now, checker);
                 self.phase = Phase::Revoking { writes_left: writes_left - 1 };
                 // The delay can be shorter than a disk sync or longer than an election.
                 1 << self.rng.u32(1..10)
@@ -193,14 +192,12 @@ impl TokenUser {
         self.phase = Phase::Adding;
     }
 
-    fn start_random_write(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
+    fn start_random_write(&mut self, now: u64, checker: &mut RevocationChecker) {
         if self.calls.len() >= CALLS_MAX {
             return;
         }
         let own_job = self.rng.choice(&self.jobs).copied();
-        // Below `Level::ACCESS`, the scope check sees a job only after the leader has applied its
-        // submit.
-        let hidden_job = self.other_job.filter(|_| self.is_scoped && level >= Level::ACCESS);
+        let hidden_job = self.other_job.filter(|_| self.is_scoped);
         let mut purpose = Purpose::Write;
         let mut request = match (self.rng.u32(0..8), own_job, hidden_job) {
             (0 | 1, Some(id), _) => Request::CancelJobs { ids: vec![id] },

@@ -54,7 +54,7 @@ const LEAVES_ONE_IN: u32 = 20_000;
 /// A busy worker reports progress on one in this many steps.
 const PROGRESS_ONE_IN: u32 = 30;
 
-/// One in this many workers does not support long leases, like those of earlier releases.
+/// One in this many workers does not support long leases, like the tiny client.
 const RELEASED_ONE_IN: u32 = 5;
 
 /// One in this many restarts of a built-in worker has lost the previous process's secret.
@@ -232,6 +232,11 @@ impl Worker {
     #[must_use]
     pub fn reports(&self) -> (u64, u64) {
         (self.reports, if self.profile.runs == RunnerKind::Commands { self.reports } else { 0 })
+    }
+
+    /// Call this method before the worker starts.
+    pub(super) fn disable_long_leases(&mut self) {
+        self.profile.process = None;
     }
 
     /// Crashes, losing all state, and restarts later under the same name.

@@ -161,7 +161,7 @@ impl World {
             let needed = self.replica(that).map(|it| it.raft().configuration().level);
             self.nodes.get(node_index(this)).is_none_or(|node| Some(node.level_max) >= needed)
         };
-        if self.level > Level::FIRST && !(follows(one, other) && follows(other, one)) {
+        if self.level > Level::FLOOR && !(follows(one, other) && follows(other, one)) {
             return false;
         }
         if self.nodes.iter().all(|node| node.old_disk.is_none()) {

@@ -1,6 +1,7 @@
 //! Starts simulated nodes from their disks, normally or with healing.
 
 use crate::node::membership::{build_boot_state, initial_view};
+use crate::raft::effects::Persist;
 use crate::replica::capacity::disk::DiskSpace;
 use crate::replica::core::{Config, Replica};
 use crate::replica::input::Turn;
@@ -50,6 +51,22 @@ impl World {
             Ok(opened) => self.start_from_recovered(id, opened),
             Err(refused) => self.on_start_failed(id, heals, refused),
         }
+    }
+
+    /// Gives a node that has never started a log, as if an earlier release had written it.
+    pub(in crate::sim) fn write_log(
+        &mut self,
+        id: NodeId,
+        batch: Persist,
+    ) -> Result<(), Violation> {
+        let now = self.now;
+        let node = self.node_mut(id).ok_or("no node")?;
+        let opened = Store::open(&node.disk, id, &node.settings.storage, false).ok();
+        let mut store = opened.ok_or("the directory of a new node cannot be created")?.store;
+        store.batch = Some(batch);
+        let batch = store.write_pending_batch(now)?.ok_or("the disk of a new node is full")?;
+        self.durable.get_mut(node_index(id)).ok_or("no disk")?.record_batch(&batch);
+        self.oracle.check_written_entries(id, &batch)
     }
 
     /// Handles a failed start.

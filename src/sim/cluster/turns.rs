@@ -14,7 +14,7 @@ use crate::sim::cluster::uplinks::Connection;
 use crate::sim::event::{EventKind, Requester};
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, mix, node_index};
-use crate::types::{Index, Level, NodeId};
+use crate::types::{Index, NodeId};
 use crate::wire::peer::PeerMessage;
 use crate::wire::peer::condition::Condition;
 
@@ -220,11 +220,10 @@ impl World {
         Ok(())
     }
 
-    /// Sends a node's condition to the other nodes, if both ends have a control link.
+    /// Sends a node's condition to the other nodes.
     fn broadcast_health_report(&mut self, from: NodeId, mut condition: Condition) {
         condition.links.iter_mut().for_each(|links| self.add_partial_bytes_to_report(from, links));
-        let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
-        let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
+        let Some(sender) = self.nodes.iter().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
         if let Some(store) = &sender.store {
             condition.set_storage_room(store.log_room(), store.snapshots().partial_bytes());
@@ -234,7 +233,7 @@ impl World {
                 && self.can_nodes_connect(from, node.id)
                 && self.network.can_reach(self.now, from, node.id)
         };
-        let peers = supporting.filter(|node| node.id != from).filter(is_linked);
+        let peers = self.nodes.iter().filter(|node| node.id != from).filter(is_linked);
         for to in peers.map(|node| node.id).collect::<Vec<_>>() {
             let condition = Box::new(condition.clone());
             self.schedule_after(1, EventKind::Condition { name, dir, to, condition });

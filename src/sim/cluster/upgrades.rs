@@ -18,20 +18,15 @@ impl World {
     pub(in crate::sim) fn start_on_old_version(&mut self) {
         let changes = |what: &FaultAction| matches!(what, FaultAction::Program { .. });
         if self.faults.iter().any(|fault| changes(&fault.what)) {
-            self.set_level_max(Level::FIRST);
+            self.nodes.iter_mut().for_each(|node| node.level_max = Level::FLOOR);
         }
-    }
-
-    /// Gives all nodes the version with this level. Call this method before they start.
-    pub(in crate::sim) fn set_level_max(&mut self, level: Level) {
-        self.nodes.iter_mut().for_each(|node| node.level_max = level);
     }
 
     /// Restarts a node with another version.
     pub(in crate::sim) fn restart_with_version(&mut self, id: NodeId, is_older: bool) {
         self.stop_and_schedule_restart(id, "its version is being changed");
         if let Some(node) = self.node_mut(id) {
-            node.level_max = if is_older { Level::FIRST } else { Level::NEWEST };
+            node.level_max = if is_older { Level::FLOOR } else { Level::NEWEST };
         }
     }
 

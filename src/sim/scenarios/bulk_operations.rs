@@ -12,7 +12,7 @@ use crate::jobs::options::Options;
 use crate::sim::actors::bulk::requests_to_stage_and_run;
 use crate::sim::scenarios::Scenario;
 use crate::sim::violation::Violation;
-use crate::types::{JobId, Level, UniqueKey};
+use crate::types::{JobId, UniqueKey};
 use crate::wire::message::Request;
 
 const JOBS: usize = 16;
@@ -28,7 +28,7 @@ pub(super) const ACTIONS: [Action; 6] = [
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     // Without workers, only the operations change the jobs.
-    scenario.start(Level::NEWEST, &[])?;
+    scenario.start(&[])?;
     let mut ids = Vec::new();
     for _ in 0..JOBS {
         ids.push(submit_random_job(scenario, &ids)?);

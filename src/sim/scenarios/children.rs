@@ -18,7 +18,7 @@ use crate::queue::job::Job;
 use crate::sim::actors::guard::Script;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
-use crate::types::{JobId, Level};
+use crate::types::JobId;
 use crate::wire::message::Request;
 
 const REQUESTS: usize = 300;
@@ -36,7 +36,7 @@ struct Calls {
 }
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
+    scenario.start(&[LARGE_WORKER, BUILT_IN_WORKER])?;
     let limits = LimitsChange { finished_count_max: Some(1), ..LimitsChange::default() };
     scenario.call_leader(Request::ChangeLimits(limits))?;
     let mut calls = Calls::default();

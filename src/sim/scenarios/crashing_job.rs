@@ -1,14 +1,14 @@
 //! Runs a job that kills its guard on every attempt, until it is on probation beside another job.
 //!
-//! `checks/worker_conduct.rs` checks that the other job does not pay for that crash. The cluster
-//! runs an older version, because from [`Level::RESILIENCE`] on, workers do not assign the blame.
+//! `checks/worker_conduct.rs` checks that the other job does not pay for that crash. The worker
+//! has no long leases, because otherwise the cluster assigns the blame.
 
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate};
+use crate::sim::actors::Actors;
 use crate::sim::actors::guard::Script;
 use crate::sim::scenarios::{BUILT_IN_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
-use crate::types::Level;
 use crate::wire::message::Request;
 use crate::worker::supervisor::probation::DEATHS_MIN;
 
@@ -19,9 +19,11 @@ const INTERVAL_MS: u64 = 1_000;
 const NEIGHBOUR_MS: u64 = 10_000;
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    let level = if scenario.rng.bool() { Level::FIRST } else { Level::RESULTS };
     // Only a built-in worker learns of a job's earlier crashes.
-    scenario.start(level, &[BUILT_IN_WORKER])?;
+    let (workers, nodes) = ([BUILT_IN_WORKER], scenario.world.plan.nodes);
+    scenario.world.actors =
+        Actors::with_workers(&workers, &mut scenario.rng, nodes).without_long_leases();
+    scenario.wait_for_workers(&workers)?;
     let change = QueueChange::Rate(Some(Rate { count: 1, per_ms: INTERVAL_MS }));
     scenario.call_leader(Request::ChangeQueue { queue: queue_name("crashing"), change })?;
     let script = Script { runs_ms: scenario.rng.u64(1..INTERVAL_MS / 4), kills_guard: true };

@@ -11,7 +11,6 @@ use crate::sim::actors::resources::with_slots_and_needs;
 use crate::sim::actors::worker::name;
 use crate::sim::scenarios::{BUILT_IN_WORKER, DEADLINE_MS, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
-use crate::types::Level;
 
 const WORKERS: [u64; 2] = [LARGE_WORKER, BUILT_IN_WORKER];
 
@@ -34,7 +33,7 @@ fn options_with_memory_mib(mib: u64) -> Options {
 }
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    scenario.start(Level::NEWEST, &WORKERS)?;
+    scenario.start(&WORKERS)?;
     let machine = scenario.world.leader_machine();
     if !machine.is_some_and(|it| it.worker_supports_leases(&name(BUILT_IN_WORKER))) {
         // A released worker declares no resources.

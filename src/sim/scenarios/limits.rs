@@ -16,7 +16,7 @@ use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::sim::scenarios::random_requests::QUEUE;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
-use crate::types::{GroupName, JobId, Level};
+use crate::types::{GroupName, JobId};
 use crate::wire::message::Request;
 
 const ARRAY_SIZE: u32 = 8;
@@ -25,7 +25,7 @@ const ARRAY_SIZE: u32 = 8;
 const REQUESTS: usize = 40;
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
+    scenario.start(&[LARGE_WORKER, BUILT_IN_WORKER])?;
     scenario.send_random_requests(REQUESTS, &mut |it| {
         it.rng.bool().then(|| random_submit_request(it))
     })?;

@@ -12,7 +12,7 @@ use crate::queue::machine::Machine;
 use crate::sim::actors::guard::Script;
 use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
-use crate::types::{JobId, Level};
+use crate::types::JobId;
 use crate::wire::message::Request;
 
 const ELEMENT_MS: u64 = 10;
@@ -23,10 +23,7 @@ const MERGE_MS: u64 = 100;
 const ROUNDS_MAX: usize = 32;
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    // At the newest level, a completed array keeps its elements too, which would hide a reader that
-    // does not.
-    let level = if scenario.rng.bool() { Level::ELEMENTS } else { Level::NEWEST };
-    scenario.start(level, &[LARGE_WORKER])?;
+    scenario.start(&[LARGE_WORKER])?;
     let finished_count_max = Some(scenario.rng.u64(0..2));
     let limits = LimitsChange { finished_count_max, ..LimitsChange::default() };
     scenario.call_leader(Request::ChangeLimits(limits))?;
@@ -52,8 +49,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
             return scenario.wait_until(
                 "the elements to be purged after their reader finished",
                 &|machine| {
-                    level >= Level::ARRAY_RESULTS
-                        && status(machine, array) == Some(Status::Completed)
+                    status(machine, array) == Some(Status::Completed)
                         || elements.iter().filter_map(|id| machine.job(*id)).count() < 2
                 },
             );

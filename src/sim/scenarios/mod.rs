@@ -9,6 +9,7 @@ mod crashing_job;
 mod endless_job;
 mod limits;
 mod merged_array;
+mod old_data;
 mod owners;
 mod random_requests;
 mod reservation;
@@ -46,13 +47,14 @@ const BUILT_IN_WORKER: u64 = 3;
 
 type Workload = fn(&mut Scenario) -> Result<(), Violation>;
 
-const WORKLOADS: [(&str, Workload); 6] = [
+const WORKLOADS: [(&str, Workload); 7] = [
     ("bulk operations", bulk_operations::run),
     ("a reservation", reservation::run),
     ("a crashing job", crashing_job::run),
     ("an endless job", endless_job::run),
     ("retried inputs", retried_inputs::run),
     ("a merged array", merged_array::run),
+    ("old data", old_data::run),
 ];
 
 const RANDOM_WORKLOADS: [(&str, Workload); 4] = [
@@ -114,14 +116,17 @@ struct Scenario {
 
 impl Scenario {
     /// Starts the nodes and the workers with these numbers, and waits until all are ready.
-    fn start(&mut self, level: Level, workers: &[u64]) -> Result<(), Violation> {
+    fn start(&mut self, workers: &[u64]) -> Result<(), Violation> {
         self.world.actors = Actors::with_workers(workers, &mut self.rng, self.world.plan.nodes);
-        self.world.set_level_max(level);
+        self.wait_for_workers(workers)
+    }
+
+    fn wait_for_workers(&mut self, workers: &[u64]) -> Result<(), Violation> {
         self.wait_until("the cluster to start", &|machine| {
             let is_live = |number: &u64| {
                 machine.worker(&name(*number)).is_some_and(|it| it.state == WorkerState::Live)
             };
-            machine.level() == level && workers.iter().all(is_live)
+            machine.level() == Level::NEWEST && workers.iter().all(is_live)
         })
     }
 

@@ -17,7 +17,7 @@ use crate::sim::actors::tokens::random_token_id;
 use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::scenarios::{DEADLINE_MS, LARGE_WORKER, POLL_MS, Scenario};
 use crate::sim::violation::Violation;
-use crate::types::{GroupName, JobId, Level, NodeId};
+use crate::types::{GroupName, JobId, NodeId};
 use crate::wire::message::{Code, Refusal, Reply, Request};
 
 const REQUESTS: usize = 80;
@@ -47,7 +47,7 @@ struct Users<'a> {
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     // The checks of revocations know only the tokens of their own user.
     scenario.world.access = None;
-    scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
+    scenario.start(&[LARGE_WORKER])?;
     let all @ [admin, ..] =
         NAMES.map(|name| User { name, token: random_token_id(&mut scenario.rng) });
     for User { name, token } in all {

@@ -11,7 +11,7 @@ use crate::sim::actors::worker::name;
 use crate::sim::history::generate::tagged;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
-use crate::types::{JobId, Level};
+use crate::types::JobId;
 use crate::wire::message::Request;
 
 /// How long the large job must wait.
@@ -25,7 +25,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     // reserved worker is the best choice for every new job.
     let workers: &[u64] =
         if scenario.rng.bool() { &[LARGE_WORKER, BUILT_IN_WORKER] } else { &[LARGE_WORKER] };
-    scenario.start(Level::NEWEST, workers)?;
+    scenario.start(workers)?;
     let worker = scenario.world.leader_machine().and_then(|it| it.worker(&name(LARGE_WORKER)));
     let slots = worker.ok_or("the large worker is missing; expected it to be registered")?.slots;
     // This job leaves the large job one slot short.

@@ -10,7 +10,7 @@ use crate::sim::actors::guard::Script;
 use crate::sim::actors::{steps, workflows};
 use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue_name};
 use crate::sim::violation::Violation;
-use crate::types::{JobId, Level};
+use crate::types::JobId;
 use crate::wire::message::Request;
 
 /// The reader outlasts its first step, and a whole run of its input.
@@ -19,7 +19,7 @@ const READER_MS: u64 = 2_000;
 const INPUT_MS: u64 = 200;
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
+    scenario.start(&[LARGE_WORKER])?;
     let reader = workflows::workflow_job_id(scenario.world.now, steps::NUMBERS.start);
     let input = submit_input_and_dependent(scenario, reader)?;
     scenario.wait_until("a job to save a step", &|machine| {

@@ -11,7 +11,7 @@ use crate::sim::faults::FaultAction;
 use crate::sim::scenarios::random_requests::QUEUE;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
-use crate::types::{JobId, Level};
+use crate::types::JobId;
 use crate::wire::message::Request;
 
 const REQUESTS: usize = 300;
@@ -29,7 +29,7 @@ const SIGNAL: &str = "approval";
 const ROUNDS: [&str; 4] = ["first", "second", "third", SIGNAL];
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
-    scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
+    scenario.start(&[LARGE_WORKER, BUILT_IN_WORKER])?;
     lose_attempts_beside_waits(scenario)?;
     [false, true].into_iter().try_for_each(|is_conversation| run_jobs(scenario, is_conversation))
 }

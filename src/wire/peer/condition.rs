@@ -10,101 +10,101 @@ use crate::wire::{kind, named};
 
 /// The state of a node's clock, disk, memory and links.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Condition {
-    pub(crate) wall_ms: Millis,
+pub struct Condition {
+    pub wall_ms: Millis,
     /// How long its recent writes took.
-    pub(crate) sync_ms: u64,
+    pub sync_ms: u64,
     /// How long its current write has been outstanding.
-    pub(crate) writing_ms: u64,
-    pub(crate) is_short_of_memory: bool,
+    pub writing_ms: u64,
+    pub is_short_of_memory: bool,
     /// `None` if the system does not report the free space.
-    pub(crate) disk: Option<DiskRoom>,
+    pub disk: Option<DiskRoom>,
     /// Nodes up to 0.3.0 omit this and the next field.
-    pub(crate) links: Option<Links>,
+    pub links: Option<Links>,
     /// Present for a few seconds after the node has stopped leading.
-    pub(crate) handover: Option<Handover>,
+    pub handover: Option<Handover>,
     /// The node runs commands as its own user. Nodes up to 0.5.0 omit this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) commands_are_admins: bool,
+    pub commands_are_admins: bool,
     /// The followers that have no room to catch up. Only a leader from 0.7.0 on names any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) lacking_room: Vec<NodeId>,
+    pub lacking_room: Vec<NodeId>,
 }
 
 /// What reaches a node, and what it knows of the cluster's progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Links {
+pub struct Links {
     /// The voters whose reports have not arrived for 3 s.
-    pub(crate) unheard: Vec<NodeId>,
-    pub(crate) last_index: Index,
+    pub unheard: Vec<NodeId>,
+    pub last_index: Index,
     /// How much of an incomplete message has arrived, for each node that is sending one.
-    pub(crate) partial_bytes: Vec<(NodeId, u64)>,
+    pub partial_bytes: Vec<(NodeId, u64)>,
     /// How much of a snapshot has arrived, while the node waits for more of it.
-    pub(crate) snapshot_bytes: Option<u64>,
+    pub snapshot_bytes: Option<u64>,
     /// How long entries have waited since the last commit. Only a leader sends it.
-    pub(crate) commit_wait_ms: Option<u64>,
+    pub commit_wait_ms: Option<u64>,
     /// The latest resignation of any node, within the last minute.
-    pub(crate) resignation: Option<Resignation>,
+    pub resignation: Option<Resignation>,
     /// The sender's monotonic clock. Nodes up to 0.4.0 omit this and the next fields.
-    pub(crate) sent_ms: Option<u64>,
+    pub sent_ms: Option<u64>,
     /// The latest `sent_ms` of each node, plus the time since it arrived.
     #[serde(default)]
-    pub(crate) echoes_ms: Vec<(NodeId, u64)>,
+    pub echoes_ms: Vec<(NodeId, u64)>,
     #[serde(default)]
-    pub(crate) round_trips_ms: Vec<(NodeId, u64)>,
+    pub round_trips_ms: Vec<(NodeId, u64)>,
 }
 
 /// A leader stepped down, because its entries did not reach a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Resignation {
-    pub(crate) node: NodeId,
-    pub(crate) term: Term,
-    pub(crate) age_ms: u64,
+pub struct Resignation {
+    pub node: NodeId,
+    pub term: Term,
+    pub age_ms: u64,
 }
 
 /// The workers that had fallen silent when a leader's term ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Handover {
-    pub(crate) term: Term,
+pub struct Handover {
+    pub term: Term,
     /// Each worker, with the time for which no leader has acknowledged it.
     #[serde(deserialize_with = "list")]
-    pub(crate) silent_ms: Vec<(WorkerId, Incarnation, u64)>,
+    pub silent_ms: Vec<(WorkerId, Incarnation, u64)>,
 }
 
 /// How much a node can still write. `replica/capacity/disk.rs` interprets the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DiskRoom {
-    pub(crate) free_bytes: u64,
+pub struct DiskRoom {
+    pub free_bytes: u64,
     /// What its next snapshot needs.
-    pub(crate) snapshot_bytes: u64,
+    pub snapshot_bytes: u64,
     /// What it keeps free in addition, for the log.
-    pub(crate) reserve_bytes: u64,
+    pub reserve_bytes: u64,
     /// How much job output it can still store.
-    pub(crate) output_bytes: u64,
+    pub output_bytes: u64,
     /// Set while it expects to gain space by deleting its own files.
-    pub(crate) is_reclaiming: bool,
+    pub is_reclaiming: bool,
     /// Set while it cannot count on creating files. Nodes up to 0.3.0 omit it.
     #[serde(default)]
-    pub(crate) lacks_inodes: bool,
+    pub lacks_inodes: bool,
     /// Nodes up to 0.6.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) log: Option<LogRoom>,
+    pub log: Option<LogRoom>,
     /// The size of a partly received snapshot, which any offer either resumes or deletes. Nodes up
     /// to 0.7.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) partial_bytes: Option<u64>,
+    pub partial_bytes: Option<u64>,
     /// The size of its disk. Nodes up to 0.7.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) total_bytes: Option<u64>,
+    pub total_bytes: Option<u64>,
 }
 
 /// How a node's log takes disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogRoom {
+pub struct LogRoom {
     /// The usual size of a new segment.
-    pub(crate) file_bytes: u64,
+    pub file_bytes: u64,
     /// The room in the current and the prepared segment, which is no longer part of the free space.
-    pub(crate) unused_bytes: u64,
+    pub unused_bytes: u64,
 }
 
 impl Condition {

@@ -2,7 +2,7 @@
 
 pub mod bulk;
 #[cfg(feature = "server")]
-pub(crate) mod condition;
+pub mod condition;
 pub mod repair;
 
 use bytes::{Bytes, BytesMut};

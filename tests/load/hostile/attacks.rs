@@ -347,7 +347,6 @@ pub(crate) fn bad_peers(
             expects: NodeId(to),
             peers_crc,
             short_of_memory: false,
-            short_of_disk: false,
             level_max: raftq::types::Level::NEWEST,
             addr: None,
             dialled: None,

@@ -161,7 +161,6 @@ fn handshakes(seeds: &mut Seeds) {
         expects: NodeId(1),
         peers_crc: 0x0102_0304,
         short_of_memory: false,
-        short_of_disk: false,
         level_max: raftq::types::Level::NEWEST,
         addr: None,
         dialled: None,

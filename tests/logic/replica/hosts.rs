@@ -1,6 +1,16 @@
 //! A leader whose followers are short of disk space, or slow.
 
+use raftq::wire::peer::condition::{Condition, DiskRoom};
+
 use super::*;
+
+/// The disk has no room for submits, but has some for output.
+fn report_full_disk(world: &mut World, id: NodeId) {
+    let room = DiskRoom { reserve_bytes: 1 << 20, output_bytes: u64::MAX, ..DiskRoom::default() };
+    let condition = Condition { disk: Some(room), ..Condition::default() };
+    world.replica.record_peer_condition(id, dir(id), condition);
+    world.turns(1);
+}
 
 fn submit(world: &mut World, number: u16, bytes: usize) {
     let job = NewJob { body: Body::Payload(Bytes::from(vec![0; bytes])), ..job(number) };
@@ -18,13 +28,13 @@ fn findings(world: &mut World) -> Vec<(String, Option<NodeId>)> {
 #[test]
 fn submits_need_disk_space_on_a_majority_but_assignments_do_not() {
     let mut world = World::leader(3);
-    world.turn(vec![Input::PeerDiskShort(NodeId(2))]);
+    report_full_disk(&mut world, NodeId(2));
     world.turn(vec![world.ask(1, Request::SubmitJob(job(1)))]);
     world.turns(2);
     assert!(matches!(world.responses(1)[..], [Reply::Submitted(_)]));
     assert_eq!(findings(&mut world), [("disk_full".into(), Some(NodeId(2)))]);
 
-    world.turn(vec![Input::PeerDiskShort(NodeId(3))]);
+    report_full_disk(&mut world, NodeId(3));
     submit(&mut world, 2, 1);
     assert!(
         matches!(&world.responses(2)[..], [Reply::Refused(it)] if it.code == Code::ResourceExhausted)

@@ -78,22 +78,15 @@ fn m14_status_distinguishes_pending_from_committed_changes() {
     assert_eq!(world.view.unwrap().configuration.retired.len(), 1);
 }
 
-/// The level waits for every member, so a lost node could otherwise never be removed.
 #[test]
-fn dead_node_does_not_block_the_feature_level_needed_to_remove_it() {
-    let remove = MemberChange::Remove(NodeId(3));
-    let mut older = leader(&[(2, Level::COMMANDS)]);
-    older.silent = vec![NodeId(3)];
-    older.turns(20);
-    assert_eq!(change(&mut older, &remove), Err(Code::FailedPrecondition));
+fn dead_node_can_be_removed_while_it_blocks_the_next_level() {
     let mut world = leader(&[(2, Level::NEWEST)]);
     world.silent = vec![NodeId(3)];
-    world.turns(20);
-    assert_eq!(change(&mut world, &join(4, false)), Err(Code::FailedPrecondition));
-    assert_eq!(change(&mut world, &MemberChange::Remove(NodeId(9))), Err(Code::NotFound));
-    assert_eq!(world.replica.machine().level(), Level::FIRST);
-    assert_eq!(change(&mut world, &remove), Ok((3, true)));
-    assert!(!world.replica.machine().keys().are_required(), "it is as open as it was");
+    world.turns(1100);
+    assert_eq!(world.replica.machine().level(), Level::FLOOR);
+    assert_eq!(change(&mut world, &MemberChange::Remove(NodeId(3))), Ok((3, true)));
+    world.turns(1100);
+    assert_eq!(world.replica.machine().level(), Level::NEWEST);
 }
 
 #[test]

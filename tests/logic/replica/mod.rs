@@ -1,6 +1,7 @@
 //! One replica with simulated peers, under badly timed disk writes, applies and requests.
 
 mod blame;
+mod floor;
 mod hosts;
 mod level;
 mod members;
@@ -108,7 +109,7 @@ fn config(limits: Limits) -> Config {
     Config {
         raft: RaftConfig::new(ME),
         dir: DirId([1; 16]),
-        level_max: Level::FIRST,
+        level_max: Level::FLOOR,
         limits,
         snapshot_bytes_min: 1 << 40,
         history_bytes_max: 1 << 20,

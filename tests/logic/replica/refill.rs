@@ -124,8 +124,7 @@ fn urgent_callback_gets_the_slot_of_the_last_job_in_its_batch() {
 
 #[test]
 fn job_that_waits_for_a_unique_key_gets_the_slot_of_its_predecessor() {
-    let mut world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
-    world.turns(6_600);
+    let world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
     let (unique, unique_until) = ("key".parse().ok(), UniqueUntil::Started);
     let keyed = Options { unique, unique_until, ..Options::default() };
     let jobs = vec![with(1, keyed.clone()), with(2, keyed), job(3)];
@@ -156,9 +155,7 @@ fn queue_at_its_limit_starts_a_job_only_after_one_of_its_jobs_ends() {
 
 #[test]
 fn slot_freed_by_a_report_is_assigned_by_group_order_and_round_robin() {
-    let mut world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
-    // The level rises by one every 10 s.
-    world.turns(6_600);
+    let world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
     let (queue, change) = (QueueName::default(), GroupRuleChange::OrderedLimit(1));
     let member = |(number, group): (u16, &str)| {
         with(number, Options { group: group.parse().ok(), retries: 1, ..Options::default() })

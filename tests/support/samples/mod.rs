@@ -233,7 +233,6 @@ fn handshake() -> Vec<(&'static str, u32, Any)> {
         expects: NodeId(2),
         peers_crc: 0x0123_4567,
         short_of_memory: false,
-        short_of_disk: false,
         level_max: raftq::types::Level::INTERRUPTIONS,
         addr: None,
         dialled: None,

@@ -205,7 +205,6 @@ fn command_setup_and_output_layout_survive_the_log_and_a_snapshot() {
     assert_eq!(restored, rig.machine);
     assert_eq!(restored.view(id(1)).unwrap().stdout(), "out");
     for command in [Command::SubmitJob(vec![job]), Command::BatchUpdateJobStatus(vec![report])] {
-        assert_eq!(command.level(), Level::COMMANDS);
         let stamped = Stamped { now: Millis(1), command };
         assert_eq!(codec::decode(&codec::encode(&stamped)), Ok(stamped));
     }

@@ -43,16 +43,6 @@ fn run(rig: &mut Rig, position: u64, completed: bool) {
 }
 
 #[test]
-fn each_option_of_an_array_requires_level_9() {
-    let size = Setup { array_size: Some(1), ..Setup::default() };
-    for setup in [size, Setup { array_digest: Some(1), ..Setup::default() }] {
-        let options = Options { hold: true, setup: setup.shared(), ..Options::default() };
-        let submit = Command::SubmitJob(vec![command_with(ARRAY, options)]);
-        assert_eq!(submit.level(), Level::PLACEMENT);
-    }
-}
-
-#[test]
 fn array_parent_needs_no_worker_and_has_no_task_name() {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT);
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();

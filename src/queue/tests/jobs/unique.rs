@@ -7,7 +7,7 @@ use crate::jobs::options::Options;
 use crate::queue::snapshot::restore::Restore;
 use crate::queue::tests::builders::{command, command_with, id, payload, queue, update};
 use crate::queue::tests::rig::{Rig, snapshot_round_trip};
-use crate::types::{Level, QueueName, UniqueKey};
+use crate::types::{QueueName, UniqueKey};
 
 pub(crate) fn unique(number: u64, key: &str) -> NewJob {
     let unique = Some(UniqueKey::new(key).unwrap());
@@ -150,7 +150,6 @@ fn replacing_job(number: u64) -> NewJob {
 
 #[test]
 fn pending_job_can_be_replaced_but_a_running_one_cannot() {
-    assert_eq!(Command::SubmitJob(vec![replacing_job(1)]).level(), Level::CORRECTIONS);
     let mut rig = Rig::new();
     rig.register_command_worker("w", 4);
     rig.submit(with_options(unique(1, "k"), |it| it.retries = 1));

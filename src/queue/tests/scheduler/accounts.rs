@@ -326,7 +326,6 @@ fn worker_declares_its_account_after_the_level_has_risen() {
     fleet.rig.raise_level(Level::SHARING);
     assert_eq!(fleet.rig.machine.accounts_of_command_workers(), [(worker("w"), None)].into());
     let declaration = register(Some(Box::new(account.clone())));
-    assert_eq!(declaration.level(), Level::SHARING);
     assert_eq!(fleet.rig.apply(declaration), Outcome::ProcessRegistered(Vec::new()));
     assert_eq!(fleet.rig.machine.account_of_worker(&worker("w")), Some(&account));
     fleet.rig.lose_worker("w", 1);

@@ -1,16 +1,17 @@
 //! The isolation of jobs whose worker has died twice.
 
-use crate::jobs::command::{Command, Limits, Registration};
+use crate::jobs::command::{Command, Limits, Registration, Release};
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::{NewJob, Serves, Status};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
+use crate::queue::index::suspects::{Blame, CrashEvidence};
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::tests::builders::{id, pair, queue, registration, tags, worker};
 use crate::queue::tests::rig::{NONE, Rig};
 use crate::queue::tests::scheduler::groups::{member, member_with, set_rule, submit_to_groups};
-use crate::replica::leader::crash_attribution::{deaths_of, spared};
+use crate::replica::view::Deaths;
 use crate::types::{Incarnation, Level};
 
 /// Creates a rig with the worker `w`, which has the tag `t`.
@@ -23,11 +24,16 @@ fn rig(level: Level, slots: u32) -> Rig {
     rig
 }
 
-/// Restarts `w` after a crash, with the entries that a leader would propose.
+/// Restarts `w` after a crash, with the entries that a leader of its level proposed.
 fn crash(rig: &mut Rig) {
     let former = rig.machine.worker(&worker("w")).unwrap().clone();
-    if let Some(release) = spared(&rig.machine, &former.id, former.incarnation) {
-        rig.apply(Command::ReleaseJob(release));
+    let evidence = CrashEvidence::from_crashed_worker(&rig.machine, &former);
+    let is_spared = |id| evidence.blame_for(rig.machine.job(id).unwrap()) == Blame::Spared;
+    let held = former.running.iter().map(|(fence, id)| (*id, *fence));
+    let jobs: Vec<_> = held.filter(|(id, _)| is_spared(*id)).collect();
+    if rig.machine.level() < Level::RESILIENCE && !jobs.is_empty() {
+        let (worker, incarnation) = (former.id.clone(), former.incarnation);
+        rig.apply(Command::ReleaseJob(Release { worker, incarnation, jobs, leaving: false }));
     }
     let next = registration("w", former.incarnation.0 + 1, former.slots, Serves::Commands);
     rig.register(Registration { tags: former.tags.clone(), ..next });
@@ -303,7 +309,7 @@ fn attempt_timeout_does_not_count_as_a_worker_crash() {
             rig.apply(Command::ExpireAttempts([1, 2].map(|it| (id(it), rig.fence(it))).into()));
         }
     }
-    assert_eq!(deaths_of(rig.machine.job(id(1)).unwrap()).count, 0);
+    assert_eq!(Deaths::of(rig.machine.job(id(1)).unwrap()).count, 0);
 }
 
 /// A round without a live worker examines no queue, so it serves as the baseline.

@@ -881,7 +881,6 @@ fn holding() -> impl Strategy<Value = Option<Holding>> {
         last_index: Index(last),
         healing,
         recorded: recorded.map(DirId),
-        holds_level: healing,
         retired: !healing,
     }))
 }
@@ -897,7 +896,6 @@ fn handshakes() -> impl Strategy<Value = Any> {
             expects: NodeId(expects),
             peers_crc,
             short_of_memory: false,
-            short_of_disk: false,
             level_max: Level::NEWEST,
             addr: bulk.then(|| format!("h:{a}")),
             dialled: None,

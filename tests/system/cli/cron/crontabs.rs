@@ -3,7 +3,6 @@
 use raftq::format::crontab::{self, Entry, Item, Line, UserColumn};
 use raftq::format::{schedule, times};
 use raftq::jobs::cron_spec::Spec;
-use raftq::types::Level;
 
 use super::times::NOW;
 
@@ -37,7 +36,6 @@ fn extended_cron_syntax_is_evaluated_and_requires_its_feature_level() {
             found[1].starts_with(slots[0]) && found[2].starts_with(slots[1]),
             "{spec}: {found:?}"
         );
-        assert_eq!(Spec::level(spec), Level::CORRECTIONS, "{spec}");
     }
     for (newer, older) in [
         ("0 22-6 * * *", "0 22,23,0-6 * * *"),
@@ -55,11 +53,6 @@ fn extended_cron_syntax_is_evaluated_and_requires_its_feature_level() {
         ("@every 1.5s", "@every 1500ms"),
     ] {
         assert_eq!(Spec::parse(newer).unwrap(), Spec::parse(older).unwrap(), "{newer}");
-        assert_eq!(
-            (Spec::level(newer), Spec::level(older)),
-            (Level::CORRECTIONS, Level::FIRST),
-            "{newer}"
-        );
     }
 }
 

@@ -1,0 +1,94 @@
+//! No cluster accepts changes below the floor: old data rises to it, and a new cluster starts there.
+
+use raftq::raft::configuration::{decode, encode};
+
+use super::level::peer_supports;
+use super::*;
+
+fn entry(index: usize, kind: EntryKind, data: Bytes) -> Entry {
+    Entry { index: Index(index as u64), term: Term(1), kind, data }
+}
+
+/// The log of an open cluster that was founded at level 1, has risen to `level`, and is on hold. It
+/// ends with a job.
+fn old_log(level: u32) -> Vec<Entry> {
+    let known = Configuration { cluster: ClusterId([5; 16]), is_held: true, ..configuration(3) };
+    let at = |level| encode(&Configuration { level: Level(level), ..known.clone() });
+    let mut log: Vec<_> =
+        (1..=level).map(|it| entry(it as usize, EntryKind::Configuration, at(it))).collect();
+    let submit = Stamped { now: Millis(1000), command: Command::SubmitJob(vec![job(1)]) };
+    log.push(entry(log.len() + 1, EntryKind::Command, codec::encode(&submit)));
+    log
+}
+
+fn configurations(log: &[Entry]) -> Vec<(Index, Configuration)> {
+    let entries = log.iter().filter(|it| it.kind == EntryKind::Configuration);
+    entries.map(|it| (it.index, decode(&it.data).unwrap())).collect()
+}
+
+/// Starts node 1 on a log. Node 3 is down.
+fn start(log: Vec<Entry>) -> World {
+    let mut world = World::new(3);
+    let boot = Boot { configurations: configurations(&log), ..boot(3, &log) };
+    let config = Config { level_max: Level::NEWEST, ..config(Limits::default()) };
+    let turn = Turn { now: Ticks(0), wall: Millis(1000) };
+    world.replica = Replica::new(config, boot, Machine::new(), turn);
+    (world.log, world.keeps_log, world.silent) = (log, true, vec![NodeId(3)]);
+    world.waiting = vec![peer_supports(2, Level::NEWEST)];
+    world
+}
+
+#[test]
+fn old_data_rises_one_level_per_entry_despite_a_hold_and_an_absent_member() {
+    for level in 1..Level::FLOOR.0 {
+        let mut world = start(old_log(level));
+        world.turns(100);
+        let machine = world.replica.machine();
+        assert_eq!(machine.level(), Level::FLOOR, "from level {level}");
+        let mut levels: Vec<u32> =
+            configurations(&world.log).iter().map(|it| it.1.level.0).collect();
+        levels.dedup();
+        assert_eq!(levels, (1..=Level::FLOOR.0).collect::<Vec<_>>());
+        assert!(machine.job(job(1).id).is_some() && !machine.keys().are_required());
+        assert!(!machine.starts_clean());
+        assert!(world.replica.cluster_status().level_is_held, "the hold applies to the next level");
+    }
+}
+
+#[test]
+fn changes_must_be_retried_until_the_floor_is_reached() {
+    let mut world = start(old_log(1));
+    world.is_slow = true;
+    let mut rejected_at = Vec::new();
+    for waiter in 0..200 {
+        let raft = world.replica.raft();
+        let (is_leader, level) = (raft.role() == Role::Leader, raft.configuration().level);
+        let requests = [Request::SubmitJob(job(2)), Request::HoldLevel { hold: false }];
+        let is_rising = is_leader && level < Level::FLOOR;
+        let asked = requests.into_iter().filter(|_| is_rising).map(|it| world.ask(waiter, it));
+        world.turn(asked.collect());
+        for reply in world.responses(waiter) {
+            assert!(
+                matches!(&reply, Reply::Refused(no) if no.code == Code::Unavailable),
+                "{reply:?}"
+            );
+            rejected_at.push(level.0);
+        }
+    }
+    rejected_at.dedup();
+    assert_eq!(rejected_at, (1..Level::FLOOR.0).collect::<Vec<_>>());
+    assert!(world.replica.machine().job(job(2).id).is_none());
+    world.turn(vec![world.ask(999, Request::SubmitJob(job(2)))]);
+    world.turns(10);
+    assert!(matches!(world.responses(999)[..], [Reply::Submitted(_)]));
+}
+
+#[test]
+fn cluster_with_a_late_founder_starts_at_the_floor_and_requires_tokens() {
+    let mut world = start(Vec::new());
+    world.turns(1500);
+    let levels: Vec<Level> = configurations(&world.log).iter().map(|it| it.1.level).collect();
+    assert_eq!(levels, [Level::FLOOR]);
+    let machine = world.replica.machine();
+    assert!(machine.keys().are_required() && machine.starts_clean());
+}
