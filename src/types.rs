@@ -82,9 +82,6 @@ impl Level {
     /// The lowest level at which a cluster accepts changes. Lower levels are only replayed.
     pub const FLOOR: Self = Self(13);
 
-    /// The lowest level at which a cluster accepts changes. Lower levels are only replayed.
-    pub const FLOOR: Self = Self(13);
-
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self(14);
 
