@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { json } from 'node:stream/consumers';
 import { after, test } from 'node:test';
 
-import { App, type JobOptions, type Resources, type RunningJob } from 'raftq';
+import { App, type JobOptions, type Resources, type DurableJob } from 'raftq';
 
 import { failure } from './behaviour.mjs';
 import {
@@ -15,7 +15,7 @@ after(stopAll);
 const cluster = await Cluster.start(1);
 Object.assign(process.env, cluster.env);
 
-const grant = (job: RunningJob) => [job.slots, job.resources, job.devices('gpu')] as unknown[];
+const grant = (job: DurableJob) => [job.slots, job.resources, job.devices('gpu')] as unknown[];
 
 function declare(queue: string, addrs?: string) {
   const warnings: string[] = [];
@@ -75,21 +75,6 @@ test('mock: checks are bounded, and neither fail nor delay a submit', async (t) 
   await until('the checks', () => checks >= 256);
   await app.all(flows).submit();
   assert.equal(checks, 256);
-});
-
-test('mock: an idle worker with resources registers again below level 8', async (t) => {
-  const declared: unknown[] = [];
-  const node = await serve((request, response) => void json(request).then((body) => {
-    const { resources } = body as Record<string, unknown>;
-    if (request.url?.endsWith(':register')) declared.push(resources);
-    const reply = JSON.stringify({ incarnation: 1, intake: 'open', withdrawn: [], jobs: [] });
-    setTimeout(() => response.end(reply), 20);
-  }));
-  const stop = work(t, declare('old', node.address).app, { resources: { gpu: ['0'] } });
-  t.after(node.close);
-  await until('two registrations', () => declared.length === 2);
-  assert.deepEqual(declared, [{ gpu: ['0'] }, { gpu: ['0'] }]);
-  await stop();
 });
 
 test('a task and a cron get their slots and resources', async (t) => {

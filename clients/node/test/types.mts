@@ -1,11 +1,11 @@
 // Only compiled. tsc fails if it accepts a line after `@ts-expect-error`.
 
 import {
-  type Aborted, App, type CallingJob, type DurableHandler, type DurableJob, type Handler, type Job,
-  type JobContext, type RunningJob, type Schema, type Task, currentJob,
+  type Aborted, App, type CallingJob, type DurableJob, type Handler, type Job,
+  type JobContext, type Schema, type Task, currentJob,
 } from 'raftq';
 
-/** An exhaustive switch of a program that was written for 0.2.0. */
+/** An exhaustive switch. */
 export function mayRunElsewhere({ why }: Aborted): boolean {
   switch (why) {
     case 'lost':
@@ -58,7 +58,7 @@ export async function calls(app: App): Promise<unknown[]> {
   return [number, none, chain, jobs, text];
 }
 
-/** Wrappers that were written for 0.2.0. */
+/** Generic wrappers. */
 export function wrap<A, R>(app: App, handler: Handler<A, R>): [Task<A, R>, Task<A, R>] {
   return [app.task('a', handler), app.task('b', { retries: 1 }, handler)];
 }
@@ -87,21 +87,21 @@ export async function values(app: App, schema: Schema<{ id: number }>): Promise<
   return [none, json, id, time];
 }
 
-/** A program for 0.2.0 can substitute a hand-built context for the current one. */
+/** A program can substitute a hand-built context for the current one. */
 export function substitute(built: JobContext): ReturnType<typeof currentJob>[] {
   let job = currentJob();
   job ??= built;
   return [job, built];
 }
 
-export async function steps(job: RunningJob, tree: Json, loose: unknown): Promise<unknown[]> {
+export async function steps(job: DurableJob, tree: Json, loose: unknown): Promise<unknown[]> {
   const row: { at: string } = await job.step('a', () => Promise.resolve({ at: new Date() }));
   const none: null = await job.step('b', () => Promise.resolve());
   const found: number | null = await job.step('c', () => [1].find(Boolean));
   const json: Json = await job.step('d', () => tree);
   await job.step('e', () => loose);
   await job.step('f', () => Promise.reject(new Error('no')));
-  const inner: number | undefined = await currentJob<RunningJob>()?.step('g', () => 1);
+  const inner: number | undefined = await currentJob<DurableJob>()?.step('g', () => 1);
   const rows = await job.cursor('rows', 0);
   await rows.save(rows.value + 1);
   const page = await job.cursor<string | null>('page', null);
@@ -126,16 +126,16 @@ export async function steps(job: RunningJob, tree: Json, loose: unknown): Promis
   return [row, none, found, json, inner, date];
 }
 
-/** A program for 0.7.0 can build a `DurableJob`, and pass it to its own handlers. */
-export function handBuilt(app: App, base: RunningJob, handler: DurableHandler<number, number>) {
+/** A program can build a `DurableJob`, and pass it to its own handlers. */
+export function handBuilt(
+  app: App, base: DurableJob, handler: (n: number, job: DurableJob) => number,
+) {
   const job: DurableJob =
     { ...base, sleep: () => Promise.resolve(), waitFor: () => Promise.reject(new Error('no')) };
   app.task('a', handler);
   app.declare<number, number>('b').handle(handler);
   app.cron('c', { schedule: '@daily' }, (it: DurableJob) => it.sleep('a', 1));
   const declared = app.declare<number, number>('d');
-  const captured: Parameters<typeof declared.handle>[0] = handler;
-  void captured(1, job);
   declared.handle((n, inline) => inline.call('a', declared.with(n), { timeout: '1h' }));
   return handler(1, job);
 }
@@ -156,7 +156,7 @@ export async function children(app: App, job: CallingJob): Promise<unknown[]> {
   return [one, mapped, listed, mixed, text];
 }
 
-/** These compiled with 0.2.0. ESLint fails unless each is deprecated. */
+/** ESLint fails unless each is deprecated. */
 export function deprecated(app: App): [
   Task<void, { at: Date }>, Task<{ at: Date }, number>, Task<string, Response>, Task<void, bigint>,
 ] {
