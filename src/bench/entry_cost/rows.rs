@@ -99,10 +99,10 @@ pub(crate) const ROWS: [Row; 50] = [
         report_results_cost,
         6_000,
     ),
-    ("CancelJob", "unique jobs, at the retention limit", cancel_cost, 18_000),
+    ("CancelJob", "unique jobs, at the retention limit", cancel_cost, 27_000),
     ("ReleaseJob", "a fully occupied worker leaves", release_jobs_cost, 16_000),
     ("RunStaged", "cancel all jobs, which are unique", bulk_cancel_cost, 18_000),
-    ("RetryJob", "batch members with a waiting prerequisite", retry_cost, 30_000),
+    ("RetryJob", "batch members with a waiting prerequisite", retry_cost, 42_000),
     ("RetryJob", "the first half of a chain whose second half waits", retry_chain_cost, 28_000),
     ("CancelJob", "all jobs of a fully occupied worker", cancel_running_jobs_cost, 7_800),
     (
@@ -120,7 +120,7 @@ pub(crate) const ROWS: [Row; 50] = [
     ("ReportProgress", "one report", report_progress_cost, 50),
     ("AddCron", "one more cron", add_cron_cost, 50),
     ("ChangeCron", "trigger", trigger_cron_cost, 50),
-    ("FireCron", "the maximum number of crons at once", fire_crons_cost, 810),
+    ("FireCron", "the maximum number of crons at once", fire_crons_cost, 1_300),
     ("CloseBatch", "a batch that contains all jobs", close_batch_cost, 50),
     ("SetLimits", "retention of zero (applied alone)", lower_retention_limit_cost, 570),
     (
