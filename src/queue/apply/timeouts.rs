@@ -75,14 +75,12 @@ impl Machine {
         let running = self.indexes.deadlines().iter().filter_map(|((deadline_ms, job), ())| {
             let running = self.jobs.get(job)?;
             let run = running.run.as_ref()?;
-            let (fence, mut since_ms) = (run.fence, self.attempt_start_log_time(run));
+            let (fence, since_ms) = (run.fence, self.attempt_start_log_time(run));
             // An adoption may have moved the deadline past a jump of the log's clock. The leader
             // must not wait for the length of that jump.
-            if self.level >= Level::RESILIENCE {
-                let ms = assignment_to_deadline_ms(running)?
-                    .saturating_add(running.constraints().extension_ms);
-                since_ms = since_ms.max(Millis(deadline_ms.0.saturating_sub(ms)));
-            }
+            let ms = assignment_to_deadline_ms(running)?
+                .saturating_add(running.constraints().extension_ms);
+            let since_ms = since_ms.max(Millis(deadline_ms.0.saturating_sub(ms)));
             Some(OverdueAttempt { job: *job, fence, since_ms, deadline_ms: *deadline_ms })
         });
         let is_due = move |attempt: &OverdueAttempt| attempt.deadline_ms <= now;
