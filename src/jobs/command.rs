@@ -460,7 +460,8 @@ pub struct CronFire {
     pub slot_ms: Millis,
     /// The following slot, as computed by the leader; `None` if there is none.
     pub next_ms: Option<Millis>,
-    /// The number of slots skipped between `slot_ms` and `next_ms`. This field must stay last, because `None` is not serialized.
+    /// The number of slots skipped between `slot_ms` and `next_ms`. This field must stay last,
+    /// because `None` is not serialized.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_out: Option<u32>,
 }

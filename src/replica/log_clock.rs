@@ -300,16 +300,15 @@ mod tests {
     #[test]
     fn log_time_ahead_of_the_clock_slows_down_and_never_reverses() {
         let mut clock = clock_with(&[1000, 1000]);
-        clock.observe(Millis(5000), Ticks(0));
-        let first = clock.stamp(Millis(1000), Ticks(0), 3);
-        assert_eq!(first, Millis(5000));
-        assert_eq!(clock.stamp(Millis(2000), Ticks(100), 3), Millis(5500));
-        let mut last = Millis(5500);
+        clock.observe(Millis(1900), Ticks(0));
+        assert_eq!(clock.stamp(Millis(1000), Ticks(0), 3), Millis(1900));
+        let mut last = clock.stamp(Millis(2000), Ticks(100), 3);
+        assert_eq!(last, Millis(2400));
         for tick in 101..2000 {
             let stamp = clock.stamp(Millis(1000 + tick * TICK_MS), Ticks(tick), 3);
             assert!(stamp >= last);
             last = stamp;
         }
-        assert!(last >= Millis(1000 + 1998 * TICK_MS), "the wall clock was met again: {last}");
+        assert_eq!(last, Millis(1000 + 1999 * TICK_MS), "the wall clock was met again");
     }
 }

@@ -33,8 +33,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("sim/actors/client.rs", "status.as_str()"),
     // Only rewords advice for people.
     ("cli/worker/commands.rs", "\"the worker\""),
-    // Not messages: user agents, markers, keys, a line of /proc, and the patterns for secrets.
-    ("net/handshake.rs", "AGENT"),
+    // Not messages: markers, keys, a line of /proc, and the patterns for secrets.
     ("sim/cluster/operator.rs", "node.down_reason"),
     ("worker/guard/process_mark.rs", "LIMIT"),
     ("_core/_selftest.py", "hex of bytes"),

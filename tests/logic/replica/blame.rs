@@ -48,13 +48,14 @@ fn worker_restart_costs_an_attempt_only_for_jobs_with_the_most_crashes() {
     assert_eq!(world.job(job(3).id).0, Status::Running);
     start(&mut world, 7);
     assert_eq!(attempts(&world, &[1, 2, 3, 4]), [3, 3, 1, 1]);
-    for number in 1..=4 {
-        assert_eq!(world.job(job(number).id).0, Status::Running, "all of them run again");
+    let running = [1, 2, 3, 4].map(|number| world.job(job(number).id).0 == Status::Running);
+    assert_eq!(running, [true, false, true, true], "a worker runs one suspect at a time");
+    for (incarnation, suspect) in [(8, 1), (9, 2)] {
+        start(&mut world, incarnation);
+        assert_eq!(world.job(job(suspect).id).0, Status::Failed);
+        assert_eq!(attempts(&world, &[3, 4]), [1, 1]);
     }
-    start(&mut world, 8);
-    assert_eq!(world.job(job(1).id).0, Status::Failed);
-    assert_eq!(attempts(&world, &[3, 4]), [1, 1]);
-    start(&mut world, 9);
+    start(&mut world, 10);
     assert_eq!(attempts(&world, &[3, 4]), [2, 2], "now these are the ones that were there most");
 }
 

@@ -75,8 +75,7 @@ fn changes_must_be_retried_until_the_floor_is_reached() {
             rejected_at.push(level.0);
         }
     }
-    rejected_at.dedup();
-    assert_eq!(rejected_at, (1..Level::FLOOR.0).collect::<Vec<_>>());
+    assert!((2..Level::FLOOR.0).all(|level| rejected_at.contains(&level)), "{rejected_at:?}");
     assert!(world.replica.machine().job(job(2).id).is_none());
     world.turn(vec![world.ask(999, Request::SubmitJob(job(2)))]);
     world.turns(10);

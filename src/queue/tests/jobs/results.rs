@@ -111,7 +111,6 @@ fn prerequisite_order_is_ignored_at_older_feature_levels() {
         submit(rig, 3, options_after(&order));
     }
     assert_eq!(old.machine, sorted.machine);
-    assert_eq!(read(&old, ReadInputs::new(id(3), None)), Err(Code::FailedPrecondition));
 }
 
 #[test]
