@@ -82,8 +82,12 @@ impl Level {
     /// The lowest level at which a cluster accepts changes. Lower levels are only replayed.
     pub const FLOOR: Self = Self(13);
 
+    /// A cluster that was founded open requires tokens, and the queue whose failed jobs hold most
+    /// loses them first.
+    pub const SAFE_DEFAULTS: Self = Self(14);
+
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self(14);
+    pub const NEWEST: Self = Self::SAFE_DEFAULTS;
 
     /// Returns the next level.
     #[must_use]

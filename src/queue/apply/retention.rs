@@ -115,7 +115,7 @@ impl Machine {
         )
     }
 
-    /// Returns the oldest job beyond the cluster's limits. The flag is `true` for a failed job.
+    /// Returns the job that the cluster's limits purge next. The flag is `true` for a failed job.
     pub(in crate::queue) fn oldest_job_over_retention_limits(&self) -> Option<(JobId, bool)> {
         let (limits, indexes) = (&self.limits, &self.indexes);
         // Below `Level::ORDERING`, payloads on disk also count toward the memory share.
@@ -139,10 +139,19 @@ impl Machine {
             return Some((*id, false));
         }
         let (_, id) = indexes.dead().get_min()?;
-        let is_beyond =
-            is_too_much(indexes.dead_bytes(), indexes.dead_memory_bytes(), limits.dead_bytes_max)
-                || self.finished_longer_ago_than(*id, limits.dead_age_ms_max);
-        is_beyond.then_some((*id, true))
+        if self.finished_longer_ago_than(*id, limits.dead_age_ms_max) {
+            return Some((*id, true));
+        }
+        if !is_too_much(indexes.dead_bytes(), indexes.dead_memory_bytes(), limits.dead_bytes_max) {
+            return None;
+        }
+        // One queue's failures must not purge another's.
+        let id = match indexes.dead_bytes() > limits.dead_bytes_max {
+            _ if self.level < Level::SAFE_DEFAULTS => *id,
+            true => indexes.dead_by_queue().oldest_of_largest()?,
+            false => indexes.dead_by_queue().oldest_of_largest_in_memory()?,
+        };
+        Some((id, true))
     }
 
     /// Returns when the job at this position in finish order finished. The replica asks about the

@@ -15,6 +15,7 @@ use crate::queue::index::ready_lines::{
 use crate::queue::index::resources::JobSizeCounts;
 use crate::queue::index::results::RetainedResults;
 use crate::queue::index::sharing::array_places::ArrayPlaces;
+use crate::queue::index::sharing::failures::FailuresByQueue;
 use crate::queue::index::sharing::group_exceptions::GroupExceptions;
 use crate::queue::index::sharing::owned_jobs::OwnedJobs;
 use crate::queue::index::sharing::shared_envs::SharedEnvs;
@@ -63,6 +64,7 @@ pub struct Ended {
 /// - `finished`: the completed and cancelled jobs, in finish order.
 /// - `dead` and `dead_ids`: the failed jobs, in finish order and by id.
 /// - `dead_by_sequence`: the jobs of `dead_ids`, in the order of submission.
+/// - `dead_by_queue`: the jobs of `dead`.
 /// - `results`: kept outputs and retained jobs. A retained job is in `dead_ids` if it has failed,
 ///   but not in `finished`, `dead` or `ended`.
 /// - `ended`: for each queue with a retention rule, the finished jobs that have been indexed so far
@@ -91,6 +93,7 @@ pub struct Indexes {
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
     dead_by_sequence: Ordered<u64, JobId>,
+    dead_by_queue: FailuresByQueue,
     results: RetainedResults,
     queues: OrdMap<QueueName, Queue>,
     ended: OrdMap<QueueName, Ended>,
@@ -199,6 +202,7 @@ impl Indexes {
                 self.dead_bytes += weight;
                 self.dead_stored_bytes += stored_bytes;
                 self.dead.insert(ending.order, job.id);
+                self.dead_by_queue.add(job, ending.order);
                 self.dead_ids.insert(job.id, ());
             }
             (Status::Completed | Status::Cancelled, Some(ending)) => {
@@ -269,6 +273,10 @@ impl Indexes {
         &self.dead_ids
     }
 
+    pub(in crate::queue) fn dead_by_queue(&self) -> &FailuresByQueue {
+        &self.dead_by_queue
+    }
+
     pub(in crate::queue) fn dead_by_sequence(&self) -> &Ordered<u64, JobId> {
         &self.dead_by_sequence
     }
@@ -309,6 +317,7 @@ impl Indexes {
                 self.dead_bytes -= weight;
                 self.dead_stored_bytes -= stored_bytes;
                 self.dead.remove(&ending.order).expect("a failed job is indexed");
+                self.dead_by_queue.remove(job, ending.order);
                 self.dead_ids.remove(&job.id);
             }
             (Status::Completed | Status::Cancelled, Some(ending)) => {

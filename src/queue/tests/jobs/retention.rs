@@ -8,7 +8,7 @@ use crate::queue::job::{ENDING_BYTES, weight};
 use crate::queue::tests::builders::{command, id, payload, queue, registration, update};
 use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::queue::tests::size::sample_or_full;
-use crate::types::{Fence, Millis};
+use crate::types::{Fence, Level, Millis};
 
 fn limits() -> Limits {
     Limits { finished_age_ms_max: 10_000, id_kept_ms: 5_000, ..Limits::default() }
@@ -299,4 +299,40 @@ fn retention_matches_a_naive_model() {
             assert_eq!(retained_jobs(&rig, 1..=120), expected, "seed {seed}, step {number}");
         }
     }
+}
+
+/// Fails one small job in `billing`, and then the jobs 2 to 20 in `thumbs`.
+fn flood_with_failures(level: Level, limits: Limits, payload_bytes: &'static [u8]) -> Rig {
+    let mut rig = Rig::at_level(level);
+    rig.apply(Command::SetLimits(Limits { id_kept_ms: 0, ..limits }));
+    let serves = Serves::Queues(vec![queue("billing"), queue("thumbs")].into());
+    rig.register(registration("w", 1, 1, serves));
+    for number in 1..=20 {
+        let (name, bytes) =
+            if number == 1 { ("billing", &b"1"[..]) } else { ("thumbs", payload_bytes) };
+        assert_eq!(rig.submit(payload(number, name, bytes)), SubmitOutcome::Created);
+        rig.run(number, false);
+        rig.restore();
+    }
+    rig
+}
+
+#[test]
+fn failures_beyond_a_limit_are_purged_from_the_queue_that_holds_most() {
+    let by_size = Limits { dead_bytes_max: 35_000, ..Limits::default() };
+    let by_memory = Limits { resident_bytes_max: 4 * 12_500, ..Limits::default() };
+    for (limits, bytes) in [(by_size, &[7; 10_000][..]), (by_memory, &[7; 3_000])] {
+        let rig = flood_with_failures(Level::SAFE_DEFAULTS, limits, bytes);
+        assert_eq!(retained_jobs(&rig, 1..=20), [1, 18, 19, 20]);
+        let rig = flood_with_failures(Level::FLOOR, limits, bytes);
+        assert_eq!(retained_jobs(&rig, 1..=20), [18, 19, 20], "old logs replay by the old rule");
+    }
+}
+
+#[test]
+fn failure_of_a_small_queue_still_expires_by_age() {
+    let limits = Limits { dead_bytes_max: 35_000, dead_age_ms_max: 60_000, ..Limits::default() };
+    let mut rig = flood_with_failures(Level::SAFE_DEFAULTS, limits, &[7; 10_000]);
+    rig.advance_clock(61_000);
+    assert_eq!(retained_jobs(&rig, 1..=20), [0; 0]);
 }
