@@ -389,7 +389,10 @@ async fn admit_caller(
         }
         Some(peer) => {
             let proven = ctx.shared.auth.admit_node(caller, peer.node);
-            proven.map(|()| Arc::new(Pass::full(format!("node {}", peer.node))))
+            proven.map(|()| {
+                ctx.shared.auth.record_admitted_node(peer.node, Direction::Incoming, Some(caller));
+                Arc::new(Pass::full(format!("node {}", peer.node)))
+            })
         }
     };
     let pass = pass.map_err(|no| Reject::new(no.code, no.message))?;
@@ -546,10 +549,12 @@ async fn exchange_hello(
     // Another user of this host may have taken the node's port. The kernel reports a socket's owner
     // only after the connection is accepted, so this check cannot run earlier.
     let stream = frames.get_ref().get_ref();
-    if let owner @ Caller::User(_) = Caller::of(stream) {
-        let checked = ctx.shared.auth.admit_node(&owner, to);
+    let owner = Some(Caller::of(stream)).filter(|it| matches!(it, Caller::User(_)));
+    if let Some(owner) = &owner {
+        let checked = ctx.shared.auth.admit_node(owner, to);
         checked.map_err(|no| CallError::Refused(format!("{addr}: {}", no.message)))?;
     }
+    ctx.shared.auth.record_admitted_node(to, Direction::Outgoing, owner.as_ref());
     let greeting = Greeting::from_frame(&answer);
     if let Ok(greeting) = &greeting {
         discovery::answer(ctx, to, addr, greeting);

@@ -451,13 +451,18 @@ impl Machine {
     pub fn apply_level(&mut self, index: Index, level: Level) {
         assert!(level >= self.level, "the level falls from {} to {level} at {index}", self.level);
         self.update_tokens_for_level(level);
-        self.starts_clean |= self.level == Level::FIRST && level >= Level::COMMANDS;
+        self.starts_clean |= Self::is_clean_founding(self.level, level);
         // The level of a running cluster rises one step at a time, so this is a new cluster.
         if self.level == Level::FIRST && level >= Level::RESILIENCE {
             self.leases.set_default(Lease::Auto);
         }
         self.level = level;
         self.apply_noop(index);
+    }
+
+    /// Returns whether this change of the level founds a cluster with [`Machine::starts_clean`].
+    pub(crate) fn is_clean_founding(from: Level, to: Level) -> bool {
+        from == Level::FIRST && to >= Level::COMMANDS
     }
 
     #[must_use]

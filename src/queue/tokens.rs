@@ -162,15 +162,18 @@ impl Keys {
     /// Returns the token state after a change of the cluster's level.
     ///
     /// A new cluster requires tokens from the start if its level supports tokens. An upgraded
-    /// cluster rises one level at a time, and does not start to require tokens.
-    pub(crate) fn after_level_change(&self, from: Level, to: Level) -> Self {
+    /// cluster rises one level at a time. If it was founded open, and so not with `starts_clean`,
+    /// it starts to require tokens at [`Level::SAFE_DEFAULTS`].
+    pub(crate) fn after_level_change(&self, from: Level, to: Level, starts_clean: bool) -> Self {
         const { assert!(Level::KEYS.0 > Level::FIRST.0 + 1, "only bootstrap jumps to KEYS") }
         let is_founding = from == Level::FIRST && to >= Level::KEYS;
         let mut revocations = self.revocations.clone();
         if from < Level::ACCESS && to >= Level::ACCESS {
             revocations.is_complete = !self.is_required && self.tokens.is_empty();
         }
-        let keys = Self::new(self.is_required || is_founding, self.tokens.clone(), revocations);
+        let closes = !starts_clean && from < Level::SAFE_DEFAULTS && to >= Level::SAFE_DEFAULTS;
+        let is_required = self.is_required || is_founding || closes;
+        let keys = Self::new(is_required, self.tokens.clone(), revocations);
         Self { owners: self.owners, ..keys }
     }
 
@@ -276,8 +279,14 @@ impl Machine {
     /// Updates the token state for a new level of the cluster.
     pub(in crate::queue) fn update_tokens_for_level(&mut self, level: Level) {
         if level != self.level {
-            self.keys = self.keys.after_level_change(self.level, level).into();
+            self.keys = self.keys.after_level_change(self.level, level, self.starts_clean).into();
         }
+    }
+
+    /// Returns whether a rise to this level would make the cluster start to require tokens.
+    pub(crate) fn is_closed_by_level(&self, level: Level) -> bool {
+        !self.keys.are_required()
+            && self.keys.after_level_change(self.level, level, self.starts_clean).are_required()
     }
 
     /// Returns whether the current command's token is denied access to a job's queue. Such a job is
@@ -347,11 +356,12 @@ mod tests {
 
     #[test]
     fn token_counts_as_never_issued_only_with_a_full_revocation_history() {
-        let founded = |level| Keys::default().after_level_change(Level::FIRST, level);
+        let founded = |level| Keys::default().after_level_change(Level::FIRST, level, false);
         assert!(founded(Level::ACCESS).was_never_issued(id(1)));
-        let upgraded = founded(Level::MEMBERS).after_level_change(Level::MEMBERS, Level::ACCESS);
+        let upgraded =
+            founded(Level::MEMBERS).after_level_change(Level::MEMBERS, Level::ACCESS, false);
         assert!(!upgraded.was_never_issued(id(1)), "it may have been revoked before the upgrade");
-        let never_closed = Keys::default().after_level_change(Level::MEMBERS, Level::ACCESS);
+        let never_closed = Keys::default().after_level_change(Level::MEMBERS, Level::ACCESS, false);
         let closed = never_closed.with_change(&KeyChange::Required(true), Level::ACCESS, Millis(0));
         assert!(closed.unwrap().was_never_issued(id(1)));
     }

@@ -431,7 +431,8 @@ fn run_level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
     if args.hold || args.release {
         session.hold_level(args.hold)?;
     }
-    let mut status = session.status()?;
+    let Health { mut status, mut findings } = session.fetch_health(None)?;
+    findings.retain(|it| it.kind == kinds::MEMBER_UNTRUSTED);
     if !status.from_leader {
         return Err(Failure::new(Exit::Unreachable, "there is no leader to report the level"));
     }
@@ -456,20 +457,25 @@ fn run_level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
             waits_for: status.level_waits_for.iter().map(|id| Number(id.0)).collect(),
         })?;
     } else {
-        out.line(&describe_level(&status))?;
+        out.line(&describe_level(&status, &findings))?;
     }
+    findings.iter().for_each(|it| narrate(&format!("raftq: {it}")));
     out.flush().map(|()| Exit::Ok)
 }
 
-/// Describes the current level and any obstacle to an upgrade: `level 1 of 2, waits for node 3`.
-fn describe_level(status: &ClusterStatus) -> String {
+/// Describes the current level and any obstacle to an upgrade: `level 13 of 14, waits for node 3`.
+fn describe_level(status: &ClusterStatus, untrusted: &[Finding]) -> String {
     let ClusterStatus { level, level_max, level_is_held, level_waits_for, nodes, .. } = status;
     let held = if *level_is_held { ", held (raftq cluster level --release)" } else { "" };
     if level >= level_max {
         return format!("level {level}{held}");
     }
     let is_alive = |id: &NodeId| nodes.iter().any(|node| node.id == *id && node.is_alive);
-    let why = |id: &NodeId| if is_alive(id) { "an older raftq" } else { "not heard" };
+    let why = |id: &NodeId| match is_alive(id) {
+        true if untrusted.iter().any(|it| it.node == Some(*id)) => "needs an open cluster",
+        true => "an older raftq",
+        false => "not heard",
+    };
     let missing: Vec<String> =
         level_waits_for.iter().map(|id| format!("node {id} ({})", why(id))).collect();
     let waits = match missing.as_slice() {

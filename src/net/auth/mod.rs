@@ -14,6 +14,7 @@ mod caller;
 pub(crate) mod job_token;
 pub(crate) mod login;
 pub mod peer_user;
+mod untrusted_peers;
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -24,10 +25,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 pub use caller::Caller;
+pub(in crate::net) use untrusted_peers::Direction;
 
 use crate::jobs::access::{Pass, Role, Secret, TokenId};
 use crate::jobs::token_format;
 use crate::net::auth::job_token::JobTokens;
+use crate::net::auth::untrusted_peers::UntrustedPeers;
 use crate::net::permits::Places;
 use crate::queue::tokens::Keys;
 use crate::raft::message::Configuration;
@@ -88,6 +91,7 @@ pub struct Auth {
     follows_replica: bool,
     job_tokens: Option<JobTokens>,
     pending: Places,
+    untrusted_peers: UntrustedPeers,
     state: RwLock<State>,
     /// How far this node's clock is ahead of a majority of the clocks.
     clock_error_ms: AtomicI64,
@@ -134,6 +138,7 @@ impl Auth {
             follows_replica: false,
             job_tokens: None,
             pending: Places::new(PENDING_MAX),
+            untrusted_peers: UntrustedPeers::default(),
             state: RwLock::new(state),
             clock_error_ms: AtomicI64::new(0),
         }
@@ -269,6 +274,22 @@ impl Auth {
                 )
             }
         }))
+    }
+
+    /// Records how a node was admitted. `caller` is `None` if its identity was not needed.
+    pub(in crate::net) fn record_admitted_node(
+        &self,
+        node: NodeId,
+        direction: Direction,
+        caller: Option<&Caller>,
+    ) {
+        let is_trusted = caller.is_none_or(|caller| self.is_trusted_without_token(caller));
+        self.untrusted_peers.record(node, direction, is_trusted);
+    }
+
+    /// Returns the members that are admitted only because the cluster requires no tokens.
+    pub(crate) fn untrusted_members(&self, known: &Configuration) -> Vec<NodeId> {
+        self.untrusted_peers.retain_members(known)
     }
 
     /// Returns a future that completes when the cluster starts to require tokens. Returns `None`
@@ -571,7 +592,7 @@ mod tests {
             commands: false,
             expires_ms: None,
         }));
-        let keys = Keys::default().after_level_change(Level::FIRST, Level::NEWEST);
+        let keys = Keys::default().after_level_change(Level::FIRST, Level::NEWEST, false);
         let keys = Arc::new(keys.with_change(&add, Level::NEWEST, Millis(0)).unwrap());
         let auth = Auth::for_startup(Trust::default(), false, None);
         let monitors =

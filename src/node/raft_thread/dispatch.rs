@@ -109,6 +109,8 @@ impl RaftThread {
                 files.set_min_free_bytes(room.snapshot_bytes.saturating_add(room.reserve_bytes));
             }
             self.net.broadcast_health_report(condition);
+            let untrusted = self.shared.auth.untrusted_members(self.replica.raft().configuration());
+            self.replica.set_untrusted_members(untrusted);
         }
         if let Some(Cleanup { up_to, closes_sent_files }) = self.replica.take_cleanup_request() {
             self.storage.request_disk_cleanup(up_to, closes_sent_files);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::jobs::command::Command;
 use crate::queue::codec;
+use crate::queue::machine::Machine;
 use crate::queue::tokens::Keys;
 use crate::raft::configuration;
 use crate::raft::message::EntryKind;
@@ -112,6 +113,7 @@ impl<W> Replica<W> {
     /// therefore be acknowledged but still unapplied.
     fn tokens_at_end_of_log(&self) -> Option<Keys> {
         let (mut keys, mut level) = (Keys::clone(self.machine.keys()), self.machine.level());
+        let mut starts_clean = self.machine.starts_clean();
         let (from, to) = (self.machine.applied_index().next(), self.raft.last_index());
         if from > to {
             return Some(keys);
@@ -121,7 +123,9 @@ impl<W> Replica<W> {
                 EntryKind::Noop => {}
                 EntryKind::Configuration => {
                     let next = configuration::decode(&entry.data).ok()?.level;
-                    keys = keys.after_level_change(std::mem::replace(&mut level, next), next);
+                    keys = keys.after_level_change(level, next, starts_clean);
+                    starts_clean |= Machine::is_clean_founding(level, next);
+                    level = next;
                 }
                 EntryKind::Command => {
                     let stamped = codec::decode(&entry.data).ok()?;

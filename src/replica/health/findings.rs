@@ -42,6 +42,7 @@ impl<W> Replica<W> {
                 self.outdated_address_finding(member),
                 self.lag_finding(member).filter(|_| !is_explained),
                 self.commands_run_as_admin_finding(id),
+                self.untrusted_member_finding(id),
             ];
             health.findings.extend(disk.into_iter().chain(others).flatten());
         }
@@ -57,6 +58,19 @@ impl<W> Replica<W> {
         }
         collections::sort_by_key(&mut health.findings, |finding| !finding.is_problem);
         health
+    }
+
+    /// Reports a node that would lose its links to other members at the next level.
+    fn untrusted_member_finding(&self, id: NodeId) -> Option<Finding> {
+        let untrusted =
+            self.next_level_closes_cluster().then(|| self.members_untrusted_by(id))??;
+        let other = untrusted.first()?;
+        let cause = format!(
+            "Node {id} admits node {other} only because the cluster requires no tokens. The next \
+             level requires them, so the level does not rise."
+        );
+        let remedy = "Run the nodes of one host as the same user, or with --tls or --trust-local.";
+        Some(Finding::warning(kinds::MEMBER_UNTRUSTED, Some(id), cause, remedy))
     }
 
     /// Reports a node on which any submitter's command can bypass the rules for owners.

@@ -73,6 +73,7 @@ pub(super) struct HealthState {
     /// When this leader first saw each responsive voter lag, among those that still do.
     lagging_since: BTreeMap<NodeId, Ticks>,
     commands_are_admins: bool,
+    untrusted: Vec<NodeId>,
 }
 
 impl HealthState {
@@ -114,6 +115,22 @@ impl<W> Replica<W> {
         self.health.commands_are_admins = are_admins;
     }
 
+    /// Records the members that this node admits only because the cluster requires no tokens.
+    pub fn set_untrusted_members(&mut self, ids: Vec<NodeId>) {
+        self.health.untrusted = ids;
+    }
+
+    /// Returns the members that a node would reject if the cluster required tokens, or `None` if
+    /// the node has not reported recently.
+    pub(super) fn members_untrusted_by(&self, id: NodeId) -> Option<Vec<NodeId>> {
+        let ids = match id == self.raft.id() {
+            true => &self.health.untrusted,
+            false => &self.health.recent_report_of(id, self.now)?.condition.untrusted,
+        };
+        let is_member = |id: &NodeId| self.raft.configuration().member(*id).is_some();
+        Some(ids.iter().copied().filter(is_member).collect())
+    }
+
     /// Tells the other nodes at once that this node has stopped leading.
     pub(super) fn announce_end_of_leadership(&mut self, handover: Handover) {
         self.health.handover = Some((handover, self.now));
@@ -145,6 +162,7 @@ impl<W> Replica<W> {
             links: Some(self.own_link_report()),
             handover: handover.map(|(handover, _)| handover.clone()),
             commands_are_admins: self.health.commands_are_admins,
+            untrusted: self.health.untrusted.clone(),
             lacking_room: members
                 .filter(|id| self.bytes_required_to_catch_up(*id).is_some())
                 .collect(),

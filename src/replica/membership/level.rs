@@ -83,8 +83,8 @@ impl<W> Replica<W> {
         self.cluster.peers.get(&id).map_or(Level::FIRST, |facts| facts.level_max)
     }
 
-    /// Returns the nodes that block the next level. Each of these nodes is unreachable or does not
-    /// support that level.
+    /// Returns the nodes that block the next level. Each of these nodes is unreachable, does not
+    /// support that level, or may lose its links once the cluster requires tokens.
     pub(in crate::replica) fn nodes_blocking_next_level(&self) -> Vec<NodeId> {
         let next = self.raft.configuration().level.next();
         if self.raft.role() != Role::Leader || next > self.config.level_max {
@@ -92,9 +92,18 @@ impl<W> Replica<W> {
         }
         let status = self.raft.status();
         let is_alive = |id: NodeId| status.peers.iter().any(|peer| peer.id == id && peer.is_alive);
-        self.other_members()
-            .filter(|id| !is_alive(*id) || self.announced_level(*id) < next)
-            .collect()
+        let is_behind =
+            |id| id != self.raft.id() && (!is_alive(id) || self.announced_level(id) < next);
+        let closes = self.next_level_closes_cluster();
+        let is_at_risk =
+            |id| closes && self.members_untrusted_by(id).is_none_or(|it| !it.is_empty());
+        let members = self.raft.configuration().members().map(|member| member.id);
+        members.filter(|id| is_behind(*id) || is_at_risk(*id)).collect()
+    }
+
+    /// Returns whether the cluster would start to require tokens at the next level.
+    pub(in crate::replica) fn next_level_closes_cluster(&self) -> bool {
+        self.machine.is_closed_by_level(self.raft.configuration().level.next())
     }
 
     /// As leader, takes the next step towards the floor. Returns whether the state machine has

@@ -36,6 +36,7 @@ pub(crate) mod kinds {
         pub(crate) const SATURATED: &str = "saturated";
         pub(crate) const CLOCK_WRONG: &str = "clock_wrong";
         pub(crate) const TIME_WRONG: &str = "time_wrong";
+        pub(crate) const MEMBER_UNTRUSTED: &str = "member_untrusted";
         pub(crate) const COMMANDS_ARE_ADMINS: &str = "commands_are_admins";
     }
 }

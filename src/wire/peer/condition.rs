@@ -29,6 +29,9 @@ pub struct Condition {
     /// The followers that have no room to catch up. Only a leader from 0.7.0 on names any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacking_room: Vec<NodeId>,
+    /// The nodes that this node would reject if the cluster required tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub untrusted: Vec<NodeId>,
 }
 
 /// What reaches a node, and what it knows of the cluster's progress.

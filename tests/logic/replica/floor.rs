@@ -2,6 +2,9 @@
 
 use raftq::raft::configuration::{decode, encode};
 
+use raftq::jobs::access::KeyChange;
+use raftq::wire::peer::condition::Condition;
+
 use super::level::peer_supports;
 use super::*;
 
@@ -91,4 +94,57 @@ fn cluster_with_a_late_founder_starts_at_the_floor_and_requires_tokens() {
     assert_eq!(levels, [Level::FLOOR]);
     let machine = world.replica.machine();
     assert!(machine.keys().are_required() && machine.starts_clean());
+}
+
+/// Starts an open cluster at the floor, with all its members, and releases the hold.
+fn released(log: Vec<Entry>) -> World {
+    let mut world = start(log);
+    world.silent.clear();
+    world.waiting.push(peer_supports(3, Level::NEWEST));
+    world.turns(100);
+    world.turn(vec![world.ask(1, Request::ChangeKeys(KeyChange::Required(false)))]);
+    world.turn(vec![world.ask(2, Request::HoldLevel { hold: false })]);
+    assert_eq!(world.responses(2), [Reply::LevelHeld { hold: false }]);
+    world
+}
+
+/// Lets 12 s pass, in which node 3 reports these nodes as untrusted.
+fn run_with_reports(world: &mut World, untrusted: &[NodeId]) {
+    for _ in 0..12 {
+        for (id, untrusted) in [(NodeId(2), Vec::new()), (NodeId(3), untrusted.to_vec())] {
+            let wall_ms = Millis(1000 + world.now * 10);
+            let condition = Condition { wall_ms, untrusted, ..Condition::default() };
+            world.replica.record_peer_condition(id, dir(id), condition);
+        }
+        world.turns(100);
+    }
+}
+
+fn level_and_auth(world: &World) -> (Level, bool) {
+    (world.replica.machine().level(), world.replica.machine().keys().are_required())
+}
+
+#[test]
+fn cluster_that_was_founded_open_closes_once_no_member_needs_it_open() {
+    let mut world = released(old_log(1));
+    world.turns(1200);
+    assert_eq!(level_and_auth(&world), (Level::FLOOR, false), "the followers have not reported");
+    run_with_reports(&mut world, &[NodeId(2)]);
+    assert_eq!(level_and_auth(&world), (Level::FLOOR, false));
+    assert_eq!(world.replica.cluster_status().level_waits_for, [NodeId(3)]);
+    world.replica.set_untrusted_members(vec![NodeId(3)]);
+    run_with_reports(&mut world, &[]);
+    assert_eq!(world.replica.cluster_status().level_waits_for, [ME]);
+    world.replica.set_untrusted_members(vec![NodeId(9)]);
+    run_with_reports(&mut world, &[]);
+    assert_eq!(level_and_auth(&world), (Level::SAFE_DEFAULTS, true), "node 9 is no member");
+}
+
+#[test]
+fn cluster_that_was_opened_on_purpose_stays_open() {
+    let known = Configuration { cluster: ClusterId([5; 16]), ..configuration(3) };
+    let founding = encode(&Configuration { level: Level::MEMBERS, ..known });
+    let mut world = released(vec![entry(1, EntryKind::Configuration, founding)]);
+    run_with_reports(&mut world, &[NodeId(2)]);
+    assert_eq!(level_and_auth(&world), (Level::SAFE_DEFAULTS, false));
 }
