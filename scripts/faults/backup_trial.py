@@ -176,8 +176,8 @@ class Trial:
         for lost in {1, 2, 3} - {survivor}:
             shutil.rmtree(cluster.data(lost))
         self.revive("recovered from the leader's disk, the other two deleted",
-                    f"recover {cluster.data(survivor).name} --confirm {status['cluster_id']}", survivor, len(self.acknowledged))
-        self.revive("restored elsewhere", f"backup restore backup --data {cluster.data(4).name} --id 4 --advertise {cluster.addr(4)}", 4, saved)
+                    f"recover --paused=false {cluster.data(survivor).name} --confirm {status['cluster_id']}", survivor, len(self.acknowledged))
+        self.revive("restored elsewhere", f"backup restore --paused=false backup --data {cluster.data(4).name} --id 4 --advertise {cluster.addr(4)}", 4, saved)
         require(ratio <= P99_RATIO_MAX, f"backups raise the p99 {ratio:.2f} times")
 
 

@@ -208,7 +208,7 @@ def blank(cluster: Cluster, load: Load) -> None:
             node.says(f"raftq recover DIR  on node {id}")
         for node in [*empty, survivor]:
             node.kill()
-        cluster.cli("recover", survivor.data, "--confirm", name, at=[survivor.addr])
+        cluster.cli("recover", survivor.data, "--confirm", name, "--paused=false", at=[survivor.addr])
         cluster.again(survivor)
         for node in [cluster.join(*node.flags, addr=node.addr, data=node.data) for node in lost]:
             cluster.wait_role(node, *VOTER)

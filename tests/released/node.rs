@@ -112,7 +112,7 @@ impl Node {
         let restore = ["backup", "restore", backup.to_str().unwrap(), "--advertise", &addr];
         // With a fence given, the restore does not depend on this machine's clock.
         let options = ["--data", data.to_str().unwrap(), "--fences-above", "10000000"];
-        self.stdout(&[&restore[..], &options].concat());
+        self.stdout(&[&restore[..], &options, &["--paused=false"]].concat());
     }
 
     /// Checks that a cluster which has just started accepts a job within 5 s, has reached the floor

@@ -190,7 +190,7 @@ def restore(source: World, families: list[Family]) -> None:
         world.cwd = source.folder  # for the files of the tasks
         world.reserve()
         place = ["--data", world.data(1), "--advertise", world.addr(1)]
-        world.raftq("backup", "restore", backup, *place)
+        world.raftq("backup", "restore", backup, "--paused=false", *place)
         node = ["node", *place[:2], "--listen", world.addr(1), "--slots", 0]
         world.start("node-1", world.binary, *node)
         world.worker()

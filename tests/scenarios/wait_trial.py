@@ -216,7 +216,7 @@ def check_restore(backup, expected, source):
     with World(source.binary, source.library) as world:
         world.reserve()
         place = ["--data", world.data(1), "--advertise", world.addr(1)]
-        world.raftq("backup", "restore", backup, *place)
+        world.raftq("backup", "restore", backup, "--paused=false", *place)
         world.start("node-1", world.binary, "node", *place[:2], "--listen", world.addr(1))
         world.worker()
         with raftq.Client(world.addrs, PATIENCE_S) as client:

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::Path;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 use rustix::process::geteuid;
 use serde_json::json;
 
@@ -38,7 +38,10 @@ pub struct NewClusterArgs {
     pub advertise: Option<String>,
 
     /// Pause all queues, so that you can inspect them before any job runs.
-    #[arg(long)]
+    ///
+    /// With `--paused=false`, jobs and crons start as soon as the node does.
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub paused: bool,
 
     /// The highest fence that the old cluster ever issued.
@@ -169,6 +172,12 @@ impl DataDir {
         let kept = retired.map(|it| format!("The old files are in {}.", path.join(it).display()));
         notes.iter().chain(&kept).for_each(|note| narrate(&format!("  - {note}")));
         narrate(&next_steps_text(path, addr));
+        if !rebased.paused.is_empty() {
+            let resume = resume_command(&rebased.paused);
+            narrate(&format!(
+                "  5. The queues are paused. Review the jobs, and resume them:\n       {resume}"
+            ));
+        }
         if !json {
             return Ok(());
         }
@@ -225,11 +234,16 @@ fn post_restore_notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Ve
             (raftq token revoke ID): {tokens}"
         ));
     }
-    if !rebased.paused.is_empty() {
-        let names: Vec<_> = rebased.paused.iter().map(QueueName::as_str).collect();
-        notes.push(format!("Paused queues (raftq queue resume NAME): {}", names.join(", ")));
-    }
     notes
+}
+
+/// Returns a shell command that resumes exactly these queues. Others may be paused on purpose.
+fn resume_command(queues: &[QueueName]) -> String {
+    let names: Vec<String> = queues.iter().map(|name| quote(name.as_str())).collect();
+    match names.as_slice() {
+        [name] => format!("raftq queue resume {name}"),
+        names => format!("for q in {}; do raftq queue resume \"$q\"; done", names.join(" ")),
+    }
 }
 
 pub(in crate::cli) fn next_steps_text(path: &Path, addr: &str) -> String {

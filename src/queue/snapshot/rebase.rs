@@ -7,13 +7,12 @@
 //! therefore always starts at a higher index than older clusters, regardless of the backup used.
 
 use crate::collections::CollectExt;
-use crate::jobs::command::{Command, Outcome, QueueOutcome, Release, Stamped};
+use crate::jobs::command::{Command, Release, Stamped};
 use crate::jobs::job::Status;
 use crate::jobs::queue_rules::QueueChange;
 use crate::queue::apply::retries::unknown_outcome_failure;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::machine::Machine;
-use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::queue::snapshot::image::COUNTER_MAX;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, ClusterId, Fence, Index, Millis, QueueName};
@@ -67,12 +66,6 @@ pub enum RebaseError {
     /// No room would be left for new fences.
     #[error("new fences would start too close to 2^62: check this host's clock and --fences-above")]
     TooHigh,
-    /// Pausing would exceed the limit on queues with rules.
-    #[error(
-        "no more than {RULED_QUEUES_MAX} queues can be paused: omit --paused, and start the node \
-         with --slots 0"
-    )]
-    TooManyQueues,
 }
 
 impl Machine {
@@ -90,7 +83,7 @@ impl Machine {
             let release = Release { worker, incarnation, jobs: Vec::new(), leaving: true };
             self.apply_as_next_entry(how.now, Command::ReleaseJob(release));
         }
-        let paused = if how.pause { self.pause_all_queues(how.now)? } else { Vec::new() };
+        let paused = if how.pause { self.pause_all_queues() } else { Vec::new() };
         self.apply_as_next_entry(how.now, Command::Tick);
         self.applied = self.applied.max(start);
         self.digests.clear();
@@ -132,23 +125,21 @@ impl Machine {
         if start > START_INDEX_MAX { Err(RebaseError::TooHigh) } else { Ok(Index(start)) }
     }
 
-    fn pause_all_queues(&mut self, now: Millis) -> Result<Vec<QueueName>, RebaseError> {
+    /// Ignores the limit on queues with rules, so that no queue is left running.
+    fn pause_all_queues(&mut self) -> Vec<QueueName> {
         let of_crons = self.crons.after(None).map(|cron| &cron.new.queue);
         let all = self.queues().map(|(name, _)| name).chain(of_crons);
         let open = all.filter(|name| self.rules(name).is_none_or(|it| it.paused_ms.is_none()));
         let open = open.cloned().collect_set();
+        let (now, next_ending) = (self.applied_wall_time(), self.next_finish_order);
         for name in &open {
-            let outcome = self
-                .apply_as_next_entry(now, Command::ChangeQueue(name.clone(), QueueChange::Pause));
-            if outcome == Outcome::QueueChanged(QueueOutcome::Exhausted) {
-                return Err(RebaseError::TooManyQueues);
-            }
+            self.indexes.change_rules(name, |it| it.change(QueueChange::Pause, now, next_ending));
         }
-        Ok(open.into_iter().collect())
+        open.into_iter().collect()
     }
 
-    fn apply_as_next_entry(&mut self, now: Millis, command: Command) -> Outcome {
-        self.apply(self.applied.next(), &Stamped { now, command }).outcome
+    fn apply_as_next_entry(&mut self, now: Millis, command: Command) {
+        self.apply(self.applied.next(), &Stamped { now, command });
     }
 }
 

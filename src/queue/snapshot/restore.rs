@@ -29,7 +29,7 @@ use crate::queue::job;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::{Kept, Placed};
-use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
+use crate::queue::queues::Rules;
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     BULK, CALENDAR, CHECKPOINTS, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord,
@@ -296,7 +296,6 @@ impl Restore {
         let machine = require_machine(&mut self.machine)?;
         check_increasing(&mut self.last_rules_queue, name.clone(), "queues by name")?;
         let fits = !rules.is_empty()
-            && machine.indexes.ruled() < RULED_QUEUES_MAX
             && QueueChange::Limit(rules.limit).fault().is_none()
             && QueueChange::Rate(rules.rate).fault().is_none()
             && are_valid_group_rules(rules.per_group)

@@ -462,7 +462,7 @@ fn recover_keeps_the_jobs_before_a_missing_tail() {
         assert!(fixture.refusal().contains("raftq recover"));
         let data = fixture.cluster.data(1).display().to_string();
         let id = status["cluster_id"].as_str().unwrap();
-        let output = fixture.cluster.raftq(&["recover", &data, "--confirm", id]);
+        let output = fixture.cluster.raftq(&["recover", &data, "--confirm", id, "--paused=false"]);
         let notes = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && notes.contains("log is missing"), "{notes}");
         fixture.jobs.truncate(JOBS / 2);

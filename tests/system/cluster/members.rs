@@ -276,7 +276,7 @@ fn m12_m15_p9_following_the_hint_recovers_all_jobs_from_a_wiped_majority() {
         1,
         "will not bootstrap a new cluster",
     );
-    cluster.ok(&["recover", data.to_str().unwrap(), "--confirm", &name]);
+    cluster.ok(&["recover", data.to_str().unwrap(), "--confirm", &name, "--paused=false"]);
     cluster.spawn(3);
     [1, 2].into_iter().for_each(|id| cluster.spawn_with(id, &["--join", &seed]));
     [1, 2].into_iter().for_each(|id| wait_voter(&cluster, id));

@@ -299,6 +299,7 @@ fn fenced_sqlite_store_accepts_writes_after_a_cluster_restore() {
             cluster.ok(&[
                 "backup",
                 "restore",
+                "--paused=false",
                 &file,
                 "--data",
                 &data,

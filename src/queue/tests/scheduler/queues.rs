@@ -5,6 +5,7 @@ use crate::jobs::job::Serves;
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::queue::scheduler::{Proposed, schedule};
+use crate::queue::snapshot::rebase::Rebase;
 use crate::queue::tests::builders::{command, id, pair, payload, queue, registration, update};
 use crate::queue::tests::rig::Rig;
 use crate::types::JobId;
@@ -140,4 +141,18 @@ fn invalid_rules_and_excess_queues_are_rejected() {
         let is_taken = matches!(outcome, Outcome::QueueChanged(QueueOutcome::Changed { .. }));
         assert_eq!(is_taken, number < RULED_QUEUES_MAX);
     }
+}
+
+#[test]
+fn restore_pauses_more_queues_than_may_have_rules() {
+    let mut rig = Rig::new().unchecked();
+    let jobs = (0..=RULED_QUEUES_MAX as u64).map(|it| payload(it + 1, &format!("q{it}"), b""));
+    for batch in jobs.collect::<Vec<_>>().chunks(1000) {
+        rig.apply_unchecked(Command::SubmitJob(batch.to_vec()));
+    }
+    let how = Rebase { now: rig.machine.now(), pause: true, ..Rebase::default() };
+    let (machine, rebased) = rig.machine.rebase(how).unwrap();
+    assert_eq!(rebased.paused.len(), RULED_QUEUES_MAX + 1);
+    let restored = snapshot_round_trip(&machine);
+    assert!(rebased.paused.iter().all(|name| restored.rules(name).unwrap().paused_ms.is_some()));
 }

@@ -8,7 +8,7 @@
 //! | B4 | new fences are higher than every fence issued before |
 //! | B5 | running jobs are requeued with the same attempt, and their workers are rejected |
 //! | B6 | positions in the old log are rejected as too old |
-//! | B7 | the clock resumes at the current time, and queues can start paused |
+//! | B7 | the clock resumes at the current time, and queues start paused |
 //! | B8 | tokens that become valid again are listed |
 //! | B9 | a backup from a newer version is rejected, and the error says so |
 //! | M15 | after a forced recovery, old members are rejected and fences exceed all lost fences |
@@ -138,6 +138,7 @@ fn b2_b3_b6_b8_restore_creates_a_new_cluster_with_all_acknowledged_jobs() {
             "2",
             "--advertise",
             &addr,
+            "--paused=false",
         ])
     };
     assert_exit(&restore(&path(&cluster, "node2")), 1, "not empty");
@@ -168,6 +169,29 @@ fn b2_b3_b6_b8_restore_creates_a_new_cluster_with_all_acknowledged_jobs() {
     assert!(fence > old_fence.max(1 << 53));
     assert_eq!(cluster.json(&["get", &job])["fence"], fence.to_string(), "a string, and exact");
     assert!(get(format!("/jobs/{job}")).contains(&fence.to_string()));
+}
+
+#[test]
+fn b7_restored_jobs_wait_for_the_printed_command() {
+    let mut cluster = Cluster::start("paused", 1, &NO_SLOTS);
+    let [file, data] = ["backup", "restored"].map(|name| path(&cluster, name));
+    cluster.ok(&["queue", "pause", "held"]);
+    let ids = ["a", "b", "held"].map(|queue| submit(&cluster, &format!("--queue {queue} -- true")));
+    cluster.ok(&["backup", "save", &file]);
+    cluster.kill(1);
+    let restore = ["backup", "restore", &file, "--data", &data, "--advertise", cluster.addr(1)];
+    let printed = String::from_utf8(cluster.raftq(&restore).stderr).unwrap();
+    let _node = SingleNode::start(&cluster, 1, &data);
+    run_job(&cluster);
+    let status = |id: &String| cluster.json(&["get", id])["status"].clone();
+    assert_eq!(ids.each_ref().map(status), ["pending"; 3]);
+
+    let script = format!("raftq() {{ \"$0\" \"$@\"; }}; {}", printed.lines().last().unwrap());
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &script]).arg(raftq_binary()).env("RAFTQ_ADDRS", cluster.addr(1));
+    assert!(shell.output().unwrap().status.success(), "{script}");
+    cluster.ok(&["wait", &ids[0], &ids[1]]);
+    assert_eq!(status(&ids[2]), "pending", "its queue was paused before the backup");
 }
 
 #[test]
@@ -354,6 +378,8 @@ fn m15_recovered_survivor_forms_a_cluster_that_old_members_cannot_join() {
 
     let _node = SingleNode::start(&cluster, 2, &best);
     assert_eq!(client(cluster.addr(2)).get(large).unwrap(), before);
+    assert!(cluster.ok(&["queue", "list"]).contains("paused"));
+    cluster.ok(&["queue", "resume", "default"]);
     assert!(run_job(&cluster).1 > lost_fences.max(1 << 53));
     cluster.spawn(1);
     until("the old member is turned away", || cluster.log(1).find("cannot be merged"));
