@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 
+use crate::cli::backup::new_cluster::quote_path;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::format::display::{or_nothing, plain};
 use crate::format::number::Number;
 use crate::replica::capacity::disk::min_free_bytes;
+use crate::storage::contradiction;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::doctor::log_inspection::{Segment, SegmentState};
 use crate::storage::doctor::{Advice, Finding, Foreign, Report, SnapshotView, examine};
@@ -306,6 +308,7 @@ impl InspectedDirectory<'_> {
                 this node. Then start this node on an empty directory with --join ADDR --replace. \
                 Without other nodes, use `raftq backup restore`."
                 .into(),
+            Advice::Recover => contradiction::explain(&quote_path(self.path)),
             Advice::OtherVersion => {
                 "another version of raftq wrote this directory: inspect and run it with that \
                  version."
@@ -404,6 +407,7 @@ fn advice_json_name(advice: Advice) -> &'static str {
         Advice::RestoreFiles => "restore-files",
         Advice::RestoreIdentity => "restore-identity",
         Advice::OtherVersion => "other-version",
+        Advice::Recover => "recover",
     }
 }
 

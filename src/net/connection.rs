@@ -19,7 +19,7 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use crate::jobs::access::{self, Pass, Secret};
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
-use crate::net::auth::{Auth, Caller};
+use crate::net::auth::{Auth, Caller, Direction};
 use crate::net::frame_memory::GuardedCodec;
 use crate::net::handshake::{self, Entry, Guest};
 use crate::net::peer::discovery;

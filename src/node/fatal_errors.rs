@@ -1,6 +1,10 @@
 //! Errors that stop a node, and their exit codes.
 
 use std::fmt;
+use std::path::Path;
+
+use crate::format::display::quote;
+use crate::storage::contradiction;
 
 /// Why a node must exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +27,11 @@ impl Stop {
             Self::Retired(_) => 10,
         }
     }
+}
+
+/// Returns why a node does not run on a directory whose log a leader has contradicted.
+pub(super) fn contradiction_error(data: &Path) -> Stop {
+    Stop::Fault(contradiction::explain(&quote(&data.display().to_string())))
 }
 
 impl fmt::Display for Stop {

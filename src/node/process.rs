@@ -29,7 +29,7 @@ use crate::net::shared::{
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::node::certificates;
 use crate::node::config::Config;
-use crate::node::fatal_errors::{Stop, spawn_essential_thread};
+use crate::node::fatal_errors::{Stop, contradiction_error, spawn_essential_thread};
 use crate::node::file_limit;
 use crate::node::job_output::{LiveOutputs, NodeOutputs};
 use crate::node::membership::{Addresses, Joiner, build_boot_state, initial_view};
@@ -45,6 +45,7 @@ use crate::raft::message::SnapshotMeta;
 use crate::replica::core::{Config as ReplicaConfig, Replica};
 use crate::replica::input::Turn;
 use crate::replica::view::Notice;
+use crate::storage::contradiction;
 use crate::storage::disk::Directory;
 use crate::storage::error::{OpenError, recovery_advice_without_majority};
 use crate::storage::healing;
@@ -157,6 +158,9 @@ fn open_data_dir(
     options: &Options,
     events: Sender<Event>,
 ) -> Result<Opened, Stop> {
+    if contradiction::is_marked(&Directory::new(&config.data)) {
+        return Err(contradiction_error(&config.data));
+    }
     // The number of members cannot be read from a damaged log. With `--join`, assume that there are
     // enough peers to heal from.
     let nodes = if config.join.is_some() { HEALING_NODES_MIN } else { config.peers.len().max(1) };

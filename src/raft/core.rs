@@ -91,6 +91,8 @@ pub struct Raft {
     /// The counter from which read tokens and session numbers are taken.
     pub(super) last_number: u64,
     pub(super) rejected_messages: u64,
+    /// See [`Raft::contradicted_index`].
+    pub(super) contradicted_index: Option<Index>,
     /// What the next call of `effects` returns.
     pub(super) out: Effects,
 }
@@ -148,6 +150,7 @@ impl Raft {
             apply_state: ApplyState::default(),
             last_number: 0,
             rejected_messages: 0,
+            contradicted_index: None,
             out: Effects::default(),
             config,
             log,

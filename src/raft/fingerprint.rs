@@ -143,6 +143,7 @@ impl Raft {
             bootstrap_peers: _,
             last_number: _,
             rejected_messages: _,
+            contradicted_index: _,
             out: _,
         } = self;
         role.hash(into);

@@ -115,19 +115,45 @@ impl Raft {
         if !self.try_accept_leader(from, append.term) {
             return;
         }
+        let entries = append.entries.iter().map(|entry| (entry.index, entry.term));
+        if self.record_contradiction(entries.chain([(append.prev_index, append.prev_term)])) {
+            return;
+        }
         // Up to the commit index, this log matches the log of every leader (Leader Completeness). A
         // compacted entry therefore still matches. The term of such an entry is unknown, not 0.
-        let here = self.log.term_at(append.prev_index);
         let is_committed = append.prev_index <= self.commit_index;
-        if here == Some(append.prev_term) || (is_committed && here.is_none()) {
+        if is_committed || self.log.term_at(append.prev_index) == Some(append.prev_term) {
             self.accept_append(append);
-        } else if is_committed {
-            // A valid leader never conflicts with a committed entry.
-            self.count_invalid_message();
         } else {
             let (hint_index, hint_term) = self.conflict_hint(append.prev_index, append.prev_term);
             self.reject_append(from, &append, hint_index, hint_term);
         }
+    }
+
+    /// Returns the index of a committed entry that a leader's log has contradicted.
+    ///
+    /// Raft rules that out, unless a majority has lost acknowledged entries, as on old copies of
+    /// their directories. This log may then be the last that has them, so the caller must stop the
+    /// node before a snapshot replaces it.
+    #[must_use]
+    pub fn contradicted_index(&self) -> Option<Index> {
+        self.contradicted_index
+    }
+
+    /// Compares positions of the leader's log with the committed entries. Returns whether one of
+    /// them differs, in which case the message must be dropped.
+    fn record_contradiction(&mut self, positions: impl IntoIterator<Item = (Index, Term)>) -> bool {
+        let mut committed = positions.into_iter().filter(|(index, _)| *index <= self.commit_index);
+        let found = committed.find(|(index, term)| match self.log.term_at(*index) {
+            Some(here) => here != *term,
+            // The entry is compacted, but terms never decrease along a log.
+            None => self.log.term_at(self.commit_index).is_some_and(|last| *term > last),
+        });
+        if let Some((index, _)) = found {
+            self.contradicted_index.get_or_insert(index);
+            self.count_invalid_message();
+        }
+        found.is_some()
     }
 
     /// Counts a part of the leader's next message as a heartbeat, because a full link can delay or
@@ -173,10 +199,7 @@ impl Raft {
     /// Accepts a message whose `prev_index` and `prev_term` match this log.
     fn accept_append(&mut self, append: Append) {
         let (is_heartbeat, last_index) = (append.entries.is_empty(), append.last_index());
-        if !self.try_merge_entries(append.entries) {
-            self.count_invalid_message();
-            return;
-        }
+        self.merge_entries(append.entries);
         // Commit only the entries that this message showed to match. The rest of the log may be
         // left over from another leader (Raft paper, Figure 2, rule 5 of AppendEntries).
         let last_index = last_index.max(self.commit_index);
@@ -211,8 +234,8 @@ impl Raft {
 
     /// Drops conflicting entries from the log, and appends the missing entries. The log is
     /// truncated only at a conflict, so that a stale message cannot remove what a newer message
-    /// added. Returns false, and changes nothing, if a committed entry conflicts.
-    fn try_merge_entries(&mut self, mut entries: Vec<Entry>) -> bool {
+    /// added.
+    fn merge_entries(&mut self, mut entries: Vec<Entry>) {
         if is_planted(Bug::TruncateWithoutConflict)
             && let Some(first) = entries.first().map(|entry| entry.index)
             && (self.commit_index.next()..=self.log.last_index()).contains(&first)
@@ -229,13 +252,9 @@ impl Raft {
         if let Some(first) = entries.first().map(|entry| entry.index)
             && first <= last_index
         {
-            if first <= self.commit_index {
-                return false;
-            }
             self.truncate_from(first);
         }
         self.append_entries(entries);
-        true
     }
 
     /// Drops the entry at `from` and all later entries.
@@ -306,7 +325,9 @@ impl Raft {
             self.respond_to_snapshot_offer(from, meta.index, Offer::Stale(self.hard.term));
             return;
         }
-        if !self.try_accept_leader(from, term) {
+        if !self.try_accept_leader(from, term)
+            || self.record_contradiction([(meta.index, meta.term)])
+        {
             return;
         }
         let is_held = meta.index <= self.commit_index || self.has_snapshot_last_entry(meta);

@@ -84,6 +84,7 @@
 //! `identity` is damaged must be replaced.
 
 pub mod backup;
+pub(crate) mod contradiction;
 pub(crate) mod damage;
 pub mod disk;
 pub mod doctor;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::raft::effects::{Persist, ReadLog};
 use crate::raft::message::{Entry, EntryKind, HardState};
 use crate::seeded_bugs::{Bug, is_planted};
+use crate::storage::contradiction;
 use crate::storage::disk::{Alarm, Disk, DiskFile, read_up_to};
 use crate::storage::error::OpenError;
 use crate::storage::format::{
@@ -28,8 +29,9 @@ use crate::types::{Index, Term};
 /// The prefix of the directories that hold damaged files.
 pub const ASIDE: &str = "damaged-";
 
-/// Files with these prefixes are moved: all log segments and snapshots, including incomplete files.
-const MOVED_PREFIXES: [&str; 4] = ["log-", "log.tmp-", "snap-", "snap."];
+/// Files with these prefixes are moved: all log segments and snapshots, including incomplete files,
+/// and the mark that concerns them.
+const MOVED_PREFIXES: [&str; 5] = ["log-", "log.tmp-", "snap-", "snap.", contradiction::MARK];
 
 /// Maximum entries passed to Raft at startup: one full window.
 const TAIL_ENTRIES_MAX: u64 = 1000;

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::node::Node;
+use crate::node::{FLOOR, Node};
 use crate::support::harness::{scratch, until};
 use crate::support::released::{Release, check_each, release_dir, releases};
 
@@ -90,4 +90,18 @@ fn hold_below_the_floor_is_ignored() {
         assert_eq!(node.json(&["get", HELD_JOB])["payload"], "held");
         node.stop();
     });
+}
+
+#[test]
+fn cluster_that_was_founded_open_closes_at_the_next_level() {
+    let release = releases().find(|it| it.level == 1).unwrap();
+    let _lock = lock_ports(release);
+    let mut nodes = ["follower-1", "follower-2", "leader"].map(|it| unpack(release, it));
+    nodes.iter_mut().for_each(Node::start);
+    until("the level rises above the floor", || {
+        let output = nodes[0].raftq(&["cluster", "level", "--json"]);
+        let level = serde_json::from_slice::<Value>(&output.stdout).ok()?["level"].as_u64()?;
+        (level > FLOOR).then_some(())
+    });
+    assert_eq!(nodes[0].stdout(&["auth"]), b"on\n");
 }

@@ -15,7 +15,7 @@ use crate::support::released::Release;
 pub(crate) const PROBE_QUEUE: &str = "probe";
 
 /// The lowest level at which a cluster accepts changes.
-const FLOOR: u64 = 13;
+pub(crate) const FLOOR: u64 = 13;
 
 /// A node whose data is in `dir/data`. Dropping it kills the process and removes `dir`.
 pub(crate) struct Node {

@@ -32,7 +32,7 @@ use crate::phrases::NOT_READY;
 use crate::transport::dns::Names;
 use crate::transport::tls::Connector;
 use crate::types::{Level, NodeId, Term};
-use crate::wire::health::{Health, kinds};
+use crate::wire::health::{Finding, Health, kinds};
 use crate::wire::message::{ClusterStatus, NodeStatus};
 
 /// Longest polling interval of `--wait`.

@@ -16,7 +16,7 @@ use crate::clock;
 use crate::net::inbox::{Outlets, ReplyTo};
 use crate::net::server::Net;
 use crate::net::shared::Shared;
-use crate::node::fatal_errors::{Stop, spawn_essential_thread};
+use crate::node::fatal_errors::{Stop, contradiction_error, spawn_essential_thread};
 use crate::node::memory::ResourceSample;
 use crate::node::raft_thread::gaps::TurnGaps;
 use crate::node::raft_thread::stopwatch::Stopwatch;
@@ -29,6 +29,8 @@ use crate::replica::access::authentication::CredentialWatch;
 use crate::replica::core::Replica;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::Notice;
+use crate::storage::contradiction;
+use crate::storage::disk::Directory;
 use crate::storage::healing::ASIDE;
 use crate::storage::threads::{Event, Storage};
 use crate::types::{Incarnation, Index, NodeId, TICK_MS, Term, WorkerId};
@@ -107,6 +109,13 @@ impl RaftThread {
         }
         if let Some(why) = output.unknown {
             return Err(Stop::OtherProgram(why));
+        }
+        if let Some(index) = replica.raft().contradicted_index() {
+            log::error!("the leader's log differs from the committed entry {index}");
+            if let Err(error) = contradiction::mark(&Directory::new(&self.shared.info.data)) {
+                log::error!("cannot mark the directory, so copy it before a restart: {error}");
+            }
+            return Err(contradiction_error(&self.shared.info.data));
         }
         if let Some(healing) = replica.raft().healing().filter(|healing| healing.is_hopeless) {
             return Err(Stop::Fault(explain_healing_failure(&healing, &self.shared.info.data)));

@@ -12,6 +12,8 @@ pub enum Kind {
     Identity,
     /// Another version of raftq wrote the file.
     Version,
+    /// The files are intact, but the cluster has continued without some of their entries.
+    Contradiction,
 }
 
 /// A fault in the directory.

@@ -10,6 +10,7 @@ pub mod log_inspection;
 use std::collections::BTreeSet;
 
 use crate::collections;
+use crate::storage::contradiction;
 use crate::storage::disk::{Disk, DiskFile};
 pub use crate::storage::doctor::findings::{Finding, Kind};
 use crate::storage::doctor::log_inspection::{LogView, SegmentState, read_log};
@@ -57,6 +58,8 @@ pub enum Advice {
     RestoreIdentity,
     /// The directory needs another version of raftq.
     OtherVersion,
+    /// A leader has contradicted the committed log. Recover from it, or replace the node.
+    Recover,
 }
 
 /// The result of inspecting a data directory.
@@ -142,7 +145,7 @@ impl DirListing {
         for name in names {
             if name == identity::NAME {
                 sorted.identity = true;
-            } else if AUXILIARY.contains(&name.as_str()) {
+            } else if AUXILIARY.contains(&name.as_str()) || name == contradiction::MARK {
             } else if name == identity::TEMPORARY_NAME
                 || name == "snap.tmp"
                 || name.starts_with("log.tmp-")
@@ -201,6 +204,10 @@ pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
         faults.extend(fault);
     }
     collections::sort_by_key(&mut report.snapshots, |snapshot| snapshot.index);
+    if contradiction::is_marked(disk) {
+        let what = "a leader has contradicted the committed log";
+        report.findings.push(Finding::in_file(Kind::Contradiction, contradiction::MARK, what));
+    }
     report.diagnose(disk, faults);
     Ok(Ok(report))
 }
@@ -214,7 +221,7 @@ impl Report {
             fault.kind = if snapshot_starts { Kind::Spare } else { Kind::Damage };
         }
         self.findings.append(&mut faults);
-        self.starts = log_starts && snapshot_starts;
+        self.starts = log_starts && snapshot_starts && !contradiction::is_marked(disk);
         self.advice = match self.findings.iter().map(|finding| finding.kind).max() {
             None if self.torn().next().is_some() => Advice::CutTorn,
             None => Advice::Nothing,
@@ -223,6 +230,7 @@ impl Report {
             Some(Kind::Missing) => Advice::RestoreFiles,
             Some(Kind::Identity) => Advice::RestoreIdentity,
             Some(Kind::Version) => Advice::OtherVersion,
+            Some(Kind::Contradiction) => Advice::Recover,
         };
     }
 

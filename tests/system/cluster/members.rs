@@ -253,6 +253,51 @@ fn b10_outdated_directory_copy_is_reported_with_a_hint() {
 }
 
 #[test]
+fn last_copy_of_acknowledged_jobs_stops_and_can_be_recovered() {
+    let mut cluster = with_jobs("last copy", 3);
+    let name = until("a leader", || cluster.status())["cluster_id"].as_str().unwrap().to_owned();
+    cluster.wait_directories();
+    let copy = cluster.dir().join("copy");
+    cluster.kill(2);
+    let copied = Command::new("cp").arg("-a").args([&cluster.data(2), &copy]).status();
+    assert!(copied.unwrap().success());
+    cluster.spawn(2);
+    cluster.kill(3);
+    for _ in 0..10 {
+        cluster.ok(&["submit", "--queue", "kept", "--payload", "late"]);
+    }
+    let (acknowledged, term) =
+        (jobs(&cluster), until("a status", || cluster.status())["term"].as_u64());
+    cluster.kill(1);
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.data(2)).unwrap();
+    fs::rename(&copy, cluster.data(2)).unwrap();
+    cluster.spawn(2);
+    cluster.spawn(3);
+    until("a later term", || {
+        cluster.raftq(&["cluster", "transfer"]);
+        (cluster.status()?["term"].as_u64() > term).then_some(())
+    });
+    assert_eq!(jobs(&cluster), acknowledged - 10);
+
+    cluster.spawn(1);
+    assert_eq!(cluster.wait_exit(1), Some(1));
+    let data = cluster.data(1).display().to_string();
+    assert!(cluster.log(1).contains("raftq recover"), "{}", cluster.log(1));
+    cluster.kill(2);
+    cluster.kill(3);
+    let restarted = cluster.node_command(1).stderr(Stdio::piped()).output().unwrap();
+    assert_exit(&restarted, 1, "last copy of acknowledged jobs");
+    let report = cluster.raftq(&["doctor", "--data", &data, "--json"]).stdout;
+    assert!(String::from_utf8(report).unwrap().contains(r#""advice":"recover""#));
+
+    cluster.ok(&["recover", &data, "--confirm", &name]);
+    cluster.spawn(1);
+    assert_eq!(cluster.leader(), 1);
+    assert_eq!(jobs(&cluster), acknowledged);
+}
+
+#[test]
 fn m12_m15_p9_following_the_hint_recovers_all_jobs_from_a_wiped_majority() {
     let mut cluster = with_jobs("blank majority", 3);
     let name = until("a leader", || cluster.status())["cluster_id"].as_str().unwrap().to_owned();

@@ -7,7 +7,7 @@ use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::snapshot::rebase::Rebase;
 use crate::queue::tests::builders::{command, id, pair, payload, queue, registration, update};
-use crate::queue::tests::rig::Rig;
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::JobId;
 
 /// A rig with a command worker and a payload worker for `mail` and `post`, with nine slots each.
