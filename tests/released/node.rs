@@ -121,11 +121,16 @@ impl Node {
         let submit = ["submit", "--timeout", "5s", "--queue", PROBE_QUEUE, "--"];
         let id = self.stdout(&[&submit[..], &["sh", "-c", "echo ${OF_THE_NODE:-clean}"]].concat());
         let id = std::str::from_utf8(&id).unwrap().trim();
-        let level = self.json(&["cluster", "level"]);
-        assert!(level["level"].as_u64().unwrap() >= FLOOR, "{level}");
+        let is_closed = self.json(&["auth"])["required"].as_bool().unwrap();
+        let level = self.json(&["cluster", "level"])["level"].as_u64().unwrap();
+        assert!(level >= FLOOR, "level {level}");
 
-        // The defaults of a new cluster changed at levels 3, 8 and 5.
-        assert_eq!(self.json(&["auth"])["required"], release.level >= 3);
+        // The defaults of a new cluster changed at levels 3, 8 and 5. The level after the floor
+        // closes an open cluster.
+        assert!(
+            is_closed == (release.level >= 3) || is_closed && level > FLOOR,
+            "at level {level}"
+        );
         let lease = if release.level >= 8 { "auto" } else { "3s" };
         assert_eq!(self.json(&["cluster", "limits"])["lease"], lease);
         self.stdout(&["wait", "--timeout", "30s", id]);

@@ -235,7 +235,7 @@ class Operator:
         old_cluster = self.status()["cluster_id"]
         self.set_data_aside(["queue-a", "queue-c"])
         self.follow("queue-b", "backup", "compare")
-        script = edit(block("backup", "recover"), "--paused", f"--paused --confirm {old_cluster}")
+        script = edit(block("backup", "recover"), "data   #", f"data --confirm {old_cluster} #")
         self.hosts.run("queue-b", script)
         for host in ["queue-a", "queue-c"]:
             self.hosts.run(host, "systemctl start raftq")
