@@ -21,7 +21,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
 from cluster import Failure, end_on_signals, until
-from disk_world import Load, check_acked
+from disk_world import Load
 from releases import ALL, Release
 from upgrade import Nodes, raftq_at, released_binary
 
@@ -81,6 +81,15 @@ def kill_rising_leader(cluster: Nodes, log_sizes: dict[int, int]) -> tuple[int, 
     return leader, entries(leader)
 
 
+def check_replicas(cluster: Nodes, jobs: list[str]) -> None:
+    """Waits for equal digests, and then looks for the jobs in each node's own state."""
+    cluster.settle()  # type: ignore[no-untyped-call]
+    for node in cluster.ids:
+        rows = cluster.query("list", "--stale", "--limit", 1_000_000, at=[cluster.addr(node)])
+        if missing := set(jobs) - {row["id"] for row in rows}:
+            raise Failure(f"node {node} lacks {len(missing)} jobs, such as {min(missing)}")
+
+
 def upgrade(cluster: Nodes, variant: str) -> str:
     start(cluster, cluster.ids)
     until("all nodes are up", lambda: cluster.call("cluster", "status").returncode == 0)
@@ -104,7 +113,7 @@ def upgrade(cluster: Nodes, variant: str) -> str:
         raise Failure(f"the settings were {before}, and are {after}")
 
     start(cluster, absent)
-    check_acked(cluster, jobs)  # type: ignore[no-untyped-call]
+    check_replicas(cluster, jobs)
     return f"{variant}, {len(jobs)} jobs acknowledged, 0 lost, a job after {accepted_s:.1f} s"
 
 
