@@ -336,7 +336,7 @@ fn print_status(
     }
     // Show the level only if it is below the maximum.
     if status.from_leader && status.level < status.level_max {
-        out.line(&describe_level(status))?;
+        out.line(&describe_level(status, findings))?;
     }
     behind.iter().try_for_each(|behind| out.line(&behind.in_words(status.commit_index)))?;
     for finding in findings {
@@ -464,7 +464,7 @@ fn run_level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Describes the current level and any obstacle to an upgrade: `level 13 of 14, waits for node 3`.
-fn describe_level(status: &ClusterStatus, untrusted: &[Finding]) -> String {
+fn describe_level(status: &ClusterStatus, findings: &[Finding]) -> String {
     let ClusterStatus { level, level_max, level_is_held, level_waits_for, nodes, .. } = status;
     let held = if *level_is_held { ", held (raftq cluster level --release)" } else { "" };
     if level >= level_max {
@@ -472,7 +472,12 @@ fn describe_level(status: &ClusterStatus, untrusted: &[Finding]) -> String {
     }
     let is_alive = |id: &NodeId| nodes.iter().any(|node| node.id == *id && node.is_alive);
     let why = |id: &NodeId| match is_alive(id) {
-        true if untrusted.iter().any(|it| it.node == Some(*id)) => "needs an open cluster",
+        true if findings
+            .iter()
+            .any(|it| it.kind == kinds::MEMBER_UNTRUSTED && it.node == Some(*id)) =>
+        {
+            "needs an open cluster"
+        }
         true => "an older raftq",
         false => "not heard",
     };

@@ -7,6 +7,7 @@ mod receive;
 mod stopwatch;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use async_std::channel;
@@ -112,10 +113,11 @@ impl RaftThread {
         }
         if let Some(index) = replica.raft().contradicted_index() {
             log::error!("the leader's log differs from the committed entry {index}");
-            if let Err(error) = contradiction::mark(&Directory::new(&self.shared.info.data)) {
+            let data = Path::new(&self.shared.info.data);
+            if let Err(error) = contradiction::mark(&Directory::new(data)) {
                 log::error!("cannot mark the directory, so copy it before a restart: {error}");
             }
-            return Err(contradiction_error(&self.shared.info.data));
+            return Err(contradiction_error(data));
         }
         if let Some(healing) = replica.raft().healing().filter(|healing| healing.is_hopeless) {
             return Err(Stop::Fault(explain_healing_failure(&healing, &self.shared.info.data)));

@@ -305,7 +305,7 @@ fn retention_matches_a_naive_model() {
 fn flood_with_failures(level: Level, limits: Limits, payload_bytes: &'static [u8]) -> Rig {
     let mut rig = Rig::at_level(level);
     rig.apply(Command::SetLimits(Limits { id_kept_ms: 0, ..limits }));
-    let serves = Serves::Queues(vec![queue("billing"), queue("thumbs")].into());
+    let serves = Serves::Payloads(vec![queue("billing"), queue("thumbs")]);
     rig.register(registration("w", 1, 1, serves));
     for number in 1..=20 {
         let (name, bytes) =
