@@ -389,10 +389,7 @@ async fn admit_caller(
         }
         Some(peer) => {
             let proven = ctx.shared.auth.admit_node(caller, peer.node);
-            proven.map(|()| {
-                ctx.shared.auth.record_admitted_node(peer.node, Direction::Incoming, Some(caller));
-                Arc::new(Pass::full(format!("node {}", peer.node)))
-            })
+            proven.map(|()| Arc::new(Pass::full(format!("node {}", peer.node))))
         }
     };
     let pass = pass.map_err(|no| Reject::new(no.code, no.message))?;
@@ -406,6 +403,9 @@ async fn admit_caller(
     }
     let claim = hello.peer.as_ref().map_or(Ok(None), |peer| ctx.copies.claim(peer))?;
     discovery::caller(ctx, &hello);
+    if let Some(peer) = &hello.peer {
+        ctx.shared.auth.record_admitted_node(peer.node, Direction::Incoming, Some(caller));
+    }
     if !reserved || guest.entry != Entry::Client {
         return Ok(AcceptedCaller { guest, permit: None, claim, pass, token });
     }
@@ -554,7 +554,6 @@ async fn exchange_hello(
         let checked = ctx.shared.auth.admit_node(owner, to);
         checked.map_err(|no| CallError::Refused(format!("{addr}: {}", no.message)))?;
     }
-    ctx.shared.auth.record_admitted_node(to, Direction::Outgoing, owner.as_ref());
     let greeting = Greeting::from_frame(&answer);
     if let Ok(greeting) = &greeting {
         discovery::answer(ctx, to, addr, greeting);
@@ -564,6 +563,7 @@ async fn exchange_hello(
             let view = ctx.shared.view.load();
             handshake::check_welcome(&welcome, to, &ctx.config, &view)
                 .map_err(CallError::Refused)?;
+            ctx.shared.auth.record_admitted_node(to, Direction::Outgoing, owner.as_ref());
             frames.codec_mut().set_body_bytes_max(BODY_BYTES_MAX);
             frames.codec_mut().trust();
             Ok((frames, welcome.dir))

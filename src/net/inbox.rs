@@ -241,7 +241,7 @@ pub enum PeerEvent {
     Met { who: NodeId, met: Met },
     /// The link to a peer broke.
     Lost(NodeId),
-    /// A peer lacks memory or disk space for more jobs.
+    /// A peer lacks memory for more jobs.
     Short(NodeId),
     /// A peer offers a snapshot.
     Offered {

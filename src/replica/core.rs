@@ -7,7 +7,7 @@ use crate::jobs::command::{Command, Event, Limits, Stamped};
 use crate::queue::codec;
 use crate::queue::cron_slots::Zones;
 use crate::queue::machine::Machine;
-use crate::raft::core::{Boot, ProposeError, Raft, TICK_ELAPSED_MAX};
+use crate::raft::core::{Boot, ProposeError, Raft, Role, TICK_ELAPSED_MAX};
 use crate::raft::effects::Effects;
 use crate::raft::message::{Configuration, Entry, EntryKind, Message, SnapshotMeta};
 use crate::replica::access::authorization::Callers;
@@ -27,6 +27,7 @@ use crate::replica::log_clock::LogClock;
 use crate::replica::membership::{ClusterKnowledge, level};
 use crate::replica::outcomes::count_stale_reports;
 use crate::replica::payloads;
+use crate::replica::peers::PeerInfo;
 use crate::replica::proposal_cache::ProposalCache;
 use crate::replica::purge_log::PurgeLog;
 use crate::replica::rates::Rates;
@@ -402,6 +403,7 @@ impl<W> Replica<W> {
             Input::Met { who, met } => self.record_peer_handshake(who, met),
             Input::PeerLost(id) => {
                 self.forget_peer_feature_level(id);
+                self.cluster.peers.entry(id).and_modify(PeerInfo::forget_state);
                 self.raft.peer_lost(id);
             }
             Input::SnapshotOffered { from, dir, term, meta } => {
@@ -691,6 +693,10 @@ impl<W> Replica<W> {
 
     /// Stamps a command, appends it to the log, and returns its index.
     pub(super) fn append_command(&mut self, command: Command) -> Result<Index, ProposeError> {
+        // A leader that was deposed in this turn may have lost the entry that set its level.
+        if self.raft.role() != Role::Leader {
+            return Err(ProposeError::NotLeader);
+        }
         let command = self.attribute_to_caller(command);
         let (level, needed) = (self.raft.configuration().level, command.level());
         assert!(needed <= level || is_planted(Bug::BelowLevel), "{needed} is above level {level}");

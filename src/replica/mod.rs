@@ -72,7 +72,8 @@
 //! command above the cluster's *level*, the format version that all members support. A node that
 //! still meets an unknown entry stops instead of skipping it
 //! (`unknown_entry_stops_the_node_with_a_reason`). Followers also send digests of their state to
-//! the leader, which reports a difference as the finding `diverged`.
+//! the leader, which reports a difference as the finding `diverged`. A follower that differs from
+//! the leader and a majority stops (`health/contradictions.rs`).
 
 pub(crate) mod access;
 mod backlog;

@@ -24,7 +24,17 @@ pub(super) struct PeerInfo {
     pub(super) digests: BTreeMap<Index, u128>,
     /// The highest level that the peer announced in its handshake.
     pub(super) level_max: Level,
+    /// Its committed state has contradicted the cluster's.
+    pub(super) is_contradicted: bool,
     digests_sent: Ticks,
+}
+
+impl PeerInfo {
+    /// Forgets what the peer has reported about its state, because it may return with another.
+    pub(super) fn forget_state(&mut self) {
+        self.digests.clear();
+        self.is_contradicted = false;
+    }
 }
 
 impl<W> Replica<W> {
@@ -36,6 +46,7 @@ impl<W> Replica<W> {
         if self.is_voter(from) && !matches!(message.message, Message::AppendEntries { .. }) {
             self.clock.read(from, message.wall_ms, self.now);
         }
+        self.check_for_contradiction(from, &message);
         let facts = self.cluster.peers.entry(from).or_default();
         facts.applied_index = message.applied_index;
         facts.digests.extend(message.digests);

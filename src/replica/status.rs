@@ -145,7 +145,7 @@ impl<W> Replica<W> {
         self.machine.digests().into_iter().next_back().map_or(Index(0), |(index, _)| index)
     }
 
-    fn digest_of(&self, node: NodeId, index: Index) -> Option<u128> {
+    pub(super) fn digest_of(&self, node: NodeId, index: Index) -> Option<u128> {
         if node == self.config.raft.id {
             self.machine.digest_at(index).map(|digest| digest.0)
         } else {

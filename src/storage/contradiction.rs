@@ -22,9 +22,9 @@ pub(crate) fn is_marked<D: Disk>(disk: &D) -> bool {
 /// Explains the mark. `data` is the directory's path, quoted for a shell.
 pub(crate) fn explain(data: &str) -> String {
     format!(
-        "this node has committed entries that its leader lacks, so a majority has lost data, as \
-         by starting from old copies of their directories. This directory may hold the last copy \
-         of acknowledged jobs, and is kept.\n  \
+        "this node's committed state contradicts its cluster's. Either a majority has lost data, \
+         as by starting from old copies of their directories, or raftq has a bug. This directory \
+         may hold the last copy of acknowledged jobs, and is kept.\n  \
          to continue from it: stop all nodes, and run  raftq recover {data}\n  \
          to give those jobs up: move it aside, and start this node with  --join ADDR --replace"
     )

@@ -36,7 +36,7 @@ pub struct Hello {
     pub agent: String,
     /// Sent only by nodes.
     pub peer: Option<PeerHello>,
-    /// Sent only by nodes. Older nodes omit it.
+    /// Sent only by nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Holding>,
     /// Sent only by clients.
@@ -71,7 +71,7 @@ pub struct PeerHello {
     /// The highest level that the caller supports; older nodes omit it.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level_max: Level,
-    /// The caller's own address; older nodes omit it.
+    /// The caller's own address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
     /// The address that the caller dialled.
@@ -115,10 +115,9 @@ pub struct Welcome {
     /// Maximum size of a frame's body.
     pub frame_bytes_max: u32,
     pub in_flight_max: u32,
-    /// Sent only to nodes. Older nodes omit it.
+    /// Sent only to nodes.
     pub log: Option<Holding>,
-    /// The cluster's level, which a client checks before it uses a new feature. Older nodes omit
-    /// it.
+    /// The cluster's level. It is below the floor before bootstrap, and while old data rises.
     pub level: Level,
     /// The highest level that the responding node supports.
     pub level_max: Level,
@@ -131,8 +130,7 @@ pub struct Reject {
     pub message: String,
     pub version_min: u32,
     pub version_max: u32,
-    /// Present only if the caller is a node and has reached its intended peer. Older nodes omit
-    /// this field.
+    /// Present only if the caller is a node and has reached its intended peer.
     pub log: Option<Holding>,
 }
 

@@ -196,7 +196,7 @@ requests! {
         /// Reads one job: `Reply::Job`. Linearizable on any node.
         GetJob { id: JobId },
         /// Like [`Request::GetJob`], with the job's lease, usage and optionally checkpoints:
-        /// `Reply::JobRecord`. An older node responds with `Reply::Job`.
+        /// `Reply::JobRecord`.
         GetJobRecord { id: JobId, checkpoints: bool },
         /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
         ListJobs(Box<Filter>),

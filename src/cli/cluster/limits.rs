@@ -25,7 +25,7 @@ use crate::jobs::queue_rules::Retain;
     raftq cluster limits --dead-bytes 100MiB --dry-run\n  \
     raftq cluster limits --lease auto\n\n\
     Limits that you do not specify are unchanged. Lowering a limit purges the completed, cancelled \
-    or failed jobs that exceed it, oldest first. The command says how many, and asks first on a \
+    or failed jobs that exceed it. The command says how many, and asks first on a \
     terminal. Pending and running jobs are never purged.")]
 #[non_exhaustive]
 pub struct LimitsArgs {

@@ -111,8 +111,7 @@ impl RaftThread {
         if let Some(why) = output.unknown {
             return Err(Stop::OtherProgram(why));
         }
-        if let Some(index) = replica.raft().contradicted_index() {
-            log::error!("the leader's log differs from the committed entry {index}");
+        if replica.is_contradicted() {
             let data = Path::new(&self.shared.info.data);
             if let Err(error) = contradiction::mark(&Directory::new(data)) {
                 log::error!("cannot mark the directory, so copy it before a restart: {error}");

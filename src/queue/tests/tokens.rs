@@ -43,18 +43,19 @@ fn add(rig: &mut Rig, new: NewToken) -> KeyOutcome {
     change(rig, KeyChange::Add(Box::new(new)))
 }
 
-/// A new cluster requires tokens from its first entry. An upgraded cluster stays open until they
-/// are enabled.
+/// A new cluster requires tokens from its first entry. An upgraded cluster stays open up to the
+/// floor, unless they are enabled.
 #[test]
 fn new_cluster_requires_tokens_but_an_upgraded_one_must_opt_in() {
     let new = Rig::at_level(Level::NEWEST).machine;
     assert!(new.keys().are_required());
     assert_eq!(snapshot_round_trip(&new), new);
     let mut old = Rig::new();
-    for level in 2..=Level::NEWEST.0 {
+    for level in 2..=Level::FLOOR.0 {
         old.raise_level(Level(level));
     }
     assert!(!old.machine.keys().are_required());
+    assert!(old.machine.is_closed_by_level(Level::SAFE_DEFAULTS));
     assert_eq!(change(&mut old, KeyChange::Required(true)), KeyOutcome::Changed);
     assert!(old.machine.keys().are_required());
     assert_eq!(snapshot_round_trip(&old.machine), old.machine);

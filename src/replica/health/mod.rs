@@ -1,6 +1,7 @@
 //! The health model. Once a second, each node reports its condition to all members, logs the
 //! findings that have changed, and hands over leadership if its own disk holds the cluster back.
 
+mod contradictions;
 mod findings;
 mod links;
 
@@ -74,6 +75,8 @@ pub(super) struct HealthState {
     lagging_since: BTreeMap<NodeId, Ticks>,
     commands_are_admins: bool,
     untrusted: Vec<NodeId>,
+    /// The leader has named this node in [`Condition::contradicted`].
+    is_contradicted: bool,
 }
 
 impl HealthState {
@@ -97,6 +100,7 @@ impl<W> Replica<W> {
         if self.raft.leader() == Some(from) {
             let is_named = condition.lacking_room.contains(&self.raft.id());
             self.capacity.disk.lacks_room_to_catch_up = is_named;
+            self.health.is_contradicted |= condition.contradicted.contains(&self.config.dir);
         }
         let last_index = |it: &Condition| it.links.as_ref().map(|links| links.last_index);
         let former = self.health.recent_report_of(from, self.now);
@@ -144,7 +148,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns a report that the caller must send to all members.
-    pub(crate) fn take_outgoing_health_report(&mut self) -> Option<Condition> {
+    pub fn take_outgoing_health_report(&mut self) -> Option<Condition> {
         self.health.outgoing.take()
     }
 
@@ -163,6 +167,7 @@ impl<W> Replica<W> {
             handover: handover.map(|(handover, _)| handover.clone()),
             commands_are_admins: self.health.commands_are_admins,
             untrusted: self.health.untrusted.clone(),
+            contradicted: self.contradicted_directories(),
             lacking_room: members
                 .filter(|id| self.bytes_required_to_catch_up(*id).is_some())
                 .collect(),

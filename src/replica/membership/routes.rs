@@ -105,6 +105,7 @@ impl<W> Replica<W> {
         }
         if former.is_some() {
             self.raft.drop_messages_to(id);
+            self.cluster.peers.entry(id).or_default().forget_state();
         }
         if self.cluster.peers.len() > KNOWN_MAX {
             let known = self.raft.configuration();

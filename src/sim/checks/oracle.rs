@@ -166,10 +166,9 @@ impl Oracle {
         if raft.is_healing() && raft.role() != Role::Follower {
             return Err(format!("healing node {node} is a {:?}; expected a follower", raft.role()));
         }
-        if let Some(index) = raft.contradicted_index() {
+        if replica.is_contradicted() {
             return Err(format!(
-                "node {node} would stop, because a leader contradicts its committed entry {index}; \
-                 expected every leader to have that entry"
+                "node {node} would stop, because its leader contradicts it; expected one history"
             ));
         }
         let is_marked = durable.get(node_index(node)).is_some_and(|disk| disk.healing);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::msgpack::unpack::list;
-use crate::types::{Incarnation, Index, Millis, NodeId, Term, WorkerId};
+use crate::types::{DirId, Incarnation, Index, Millis, NodeId, Term, WorkerId};
 use crate::wire::error::{WireError, check_header};
 use crate::wire::frame::Frame;
 use crate::wire::{kind, named};
@@ -19,19 +19,21 @@ pub struct Condition {
     pub is_short_of_memory: bool,
     /// `None` if the system does not report the free space.
     pub disk: Option<DiskRoom>,
-    /// Nodes up to 0.3.0 omit this and the next field.
     pub links: Option<Links>,
     /// Present for a few seconds after the node has stopped leading.
     pub handover: Option<Handover>,
-    /// The node runs commands as its own user. Nodes up to 0.5.0 omit this.
+    /// The node runs commands as its own user.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub commands_are_admins: bool,
-    /// The followers that have no room to catch up. Only a leader from 0.7.0 on names any.
+    /// The followers that have no room to catch up. Only a leader names any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacking_room: Vec<NodeId>,
     /// The nodes that this node would reject if the cluster required tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub untrusted: Vec<NodeId>,
+    /// The directories whose committed state contradicts the cluster's. Only a leader names any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub contradicted: Vec<DirId>,
 }
 
 /// What reaches a node, and what it knows of the cluster's progress.
@@ -48,7 +50,7 @@ pub struct Links {
     pub commit_wait_ms: Option<u64>,
     /// The latest resignation of any node, within the last minute.
     pub resignation: Option<Resignation>,
-    /// The sender's monotonic clock. Nodes up to 0.4.0 omit this and the next fields.
+    /// The sender's monotonic clock.
     pub sent_ms: Option<u64>,
     /// The latest `sent_ms` of each node, plus the time since it arrived.
     #[serde(default)]
@@ -86,17 +88,15 @@ pub struct DiskRoom {
     pub output_bytes: u64,
     /// Set while it expects to gain space by deleting its own files.
     pub is_reclaiming: bool,
-    /// Set while it cannot count on creating files. Nodes up to 0.3.0 omit it.
+    /// Set while it cannot count on creating files.
     #[serde(default)]
     pub lacks_inodes: bool,
-    /// Nodes up to 0.6.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogRoom>,
-    /// The size of a partly received snapshot, which any offer either resumes or deletes. Nodes up
-    /// to 0.7.0 omit it.
+    /// The size of a partly received snapshot, which any offer either resumes or deletes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_bytes: Option<u64>,
-    /// The size of its disk. Nodes up to 0.7.0 omit it.
+    /// The size of its disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_bytes: Option<u64>,
 }

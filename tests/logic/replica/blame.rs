@@ -50,13 +50,15 @@ fn worker_restart_costs_an_attempt_only_for_jobs_with_the_most_crashes() {
     assert_eq!(attempts(&world, &[1, 2, 3, 4]), [3, 3, 1, 1]);
     let running = [1, 2, 3, 4].map(|number| world.job(job(number).id).0 == Status::Running);
     assert_eq!(running, [true, false, true, true], "a worker runs one suspect at a time");
-    for (incarnation, suspect) in [(8, 1), (9, 2)] {
+    start(&mut world, 8);
+    assert_eq!(attempts(&world, &[1, 2, 3, 4]), [3, 3, 1, 1], "a newer job may be the cause");
+    for (incarnation, suspect) in [(9, 1), (10, 2)] {
         start(&mut world, incarnation);
         assert_eq!(world.job(job(suspect).id).0, Status::Failed);
         assert_eq!(attempts(&world, &[3, 4]), [1, 1]);
     }
-    start(&mut world, 10);
-    assert_eq!(attempts(&world, &[3, 4]), [2, 2], "now these are the ones that were there most");
+    start(&mut world, 11);
+    assert_eq!(attempts(&world, &[3, 4]), [2, 1]);
 }
 
 #[test]

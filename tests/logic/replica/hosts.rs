@@ -60,3 +60,29 @@ fn saturated_leader_delays_then_rejects_a_submit_without_appending_an_entry() {
     assert_eq!(world.replica.raft().last_index(), last_index);
     assert!(findings(&mut world).contains(&("saturated".into(), None)));
 }
+
+/// Delivers a follower's digest, and returns the directories that the leader then tells to stop.
+fn report_digest(world: &mut World, id: u64, digest: (Index, u128)) -> Vec<DirId> {
+    let (term, outcome) =
+        (world.replica.raft().term(), AppendOutcome::Accepted { match_index: Index(1) });
+    let reply = Message::AppendReply { term, outcome, session: 0, round: 0, healing: None };
+    let mut input = world.peer_message(NodeId(id), reply);
+    if let Input::Peer { message, .. } = &mut input {
+        message.digests.push(digest);
+    }
+    world.turn(vec![input]);
+    world.turns(110);
+    world.replica.take_outgoing_health_report().unwrap().contradicted
+}
+
+#[test]
+fn follower_is_told_to_stop_only_if_a_majority_has_another_digest() {
+    let mut world = World::leader(3);
+    (1..=64).for_each(|number| submit(&mut world, number, 1));
+    let (index, own) = world.replica.machine().digests()[0];
+    assert_eq!(report_digest(&mut world, 2, (index, own.0 ^ 1)), [], "the leader may be wrong");
+    assert_eq!(report_digest(&mut world, 3, (index, own.0)), []);
+    assert_eq!(report_digest(&mut world, 2, (index, own.0 ^ 1)), [dir(NodeId(2))]);
+    world.turn(vec![Input::PeerLost(NodeId(2))]);
+    assert_eq!(report_digest(&mut world, 3, (index, own.0)), []);
+}

@@ -254,6 +254,17 @@ fn b10_outdated_directory_copy_is_reported_with_a_hint() {
 
 #[test]
 fn last_copy_of_acknowledged_jobs_stops_and_can_be_recovered() {
+    check_last_copy(1);
+}
+
+/// Raft's own comparison of terms cannot tell such histories apart.
+#[test]
+fn last_copy_stops_although_the_other_history_reuses_its_term() {
+    check_last_copy(0);
+}
+
+/// Nodes 2 and 3 forget ten jobs, and reach a term that is at least this far above node 1's.
+fn check_last_copy(terms_above: u64) {
     let mut cluster = with_jobs("last copy", 3);
     let name = until("a leader", || cluster.status())["cluster_id"].as_str().unwrap().to_owned();
     cluster.wait_directories();
@@ -262,6 +273,10 @@ fn last_copy_of_acknowledged_jobs_stops_and_can_be_recovered() {
     let copied = Command::new("cp").arg("-a").args([&cluster.data(2), &copy]).status();
     assert!(copied.unwrap().success());
     cluster.spawn(2);
+    until("node 3 leads", || {
+        cluster.raftq(&["cluster", "transfer", "--to", "3"]);
+        (cluster.leader() == 3).then_some(())
+    });
     cluster.kill(3);
     for _ in 0..10 {
         cluster.ok(&["submit", "--queue", "kept", "--payload", "late"]);
@@ -274,9 +289,12 @@ fn last_copy_of_acknowledged_jobs_stops_and_can_be_recovered() {
     fs::rename(&copy, cluster.data(2)).unwrap();
     cluster.spawn(2);
     cluster.spawn(3);
-    until("a later term", || {
-        cluster.raftq(&["cluster", "transfer"]);
-        (cluster.status()?["term"].as_u64() > term).then_some(())
+    until("the term is high enough", || {
+        let is_reached = cluster.status()?["term"].as_u64() >= term.map(|it| it + terms_above);
+        if !is_reached {
+            cluster.raftq(&["cluster", "transfer"]);
+        }
+        is_reached.then_some(())
     });
     assert_eq!(jobs(&cluster), acknowledged - 10);
 
