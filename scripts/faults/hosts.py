@@ -142,7 +142,8 @@ def already_ahead(binary: str) -> None:
             if is_restored:
                 shutil.rmtree(cluster.data(1))
                 where = ("--data", cluster.data(1), "--advertise", "10.68.0.1:7101")
-                cluster.cli("backup", "restore", cluster.folder / "backup", "--paused=false", *where)
+                backup = cluster.folder / "backup"
+                cluster.cli("backup", "restore", backup, "--paused=false", *where)
             cluster.start_nodes()
             cluster.show_status()
             until("the cron runs tonight", 30, lambda: runs_tonight(cluster))
