@@ -166,6 +166,7 @@ impl Surroundings {
         let provided = start.variables.iter().filter(|(name, _)| *name != RESUMES);
         provided.for_each(|(name, value)| found.set(name, value));
         found.set_job_variables(&start.setup.env);
+        found.is_jobs_path = start.setup.env.contains_key("PATH");
         // All jobs of a worker must mean the same device by an index.
         if start.variables.contains_key(CUDA) {
             found.set(CUDA_ORDER, order.unwrap_or_else(|| CUDA_ORDER_DEFAULT.into()));
@@ -233,6 +234,8 @@ pub(in crate::worker) struct Environment {
     pub(super) variables: BTreeMap<OsString, OsString>,
     /// Whether the command gets the descriptors that the node's launcher left open.
     pub(super) inherits_descriptors: bool,
+    /// Whether the job has set `PATH`.
+    pub(super) is_jobs_path: bool,
 }
 
 impl Environment {

@@ -383,6 +383,7 @@ fn describe_launch_error_with_advice(
     let place = SearchContext {
         folder: &working_dir(found),
         path: found.search_path(),
+        is_jobs_path: found.is_jobs_path,
         runs_as_other_user,
     };
     match explain_launch_error(error, argv, place) {

@@ -35,6 +35,8 @@ pub(super) struct SearchContext<'a> {
     pub(super) folder: &'a Path,
     /// The search path for bare names.
     pub(super) path: &'a OsStr,
+    /// `path` is a variable of the job, so it must stay out of the error, which all readers get.
+    pub(super) is_jobs_path: bool,
     /// Commands run as another user. The advice must not reveal files that this user cannot see.
     pub(super) runs_as_other_user: bool,
 }
@@ -78,6 +80,7 @@ impl SearchContext<'_> {
         match program.contains('/') {
             true if program.starts_with('/') => "there is no such file on this host".into(),
             true => format!("the path is relative to {}", self.folder.display()),
+            false if self.is_jobs_path => "not found in PATH, which the job sets".into(),
             false => format!("not found in PATH: {}", self.path.to_string_lossy()),
         }
     }
@@ -193,7 +196,12 @@ mod tests {
                 error = command.output().unwrap_err();
             }
             let path = OsStr::new("/bin:/usr/bin");
-            let place = SearchContext { folder: &self.0, path, runs_as_other_user: false };
+            let place = SearchContext {
+                folder: &self.0,
+                path,
+                is_jobs_path: false,
+                runs_as_other_user: false,
+            };
             explain_launch_error(&error, &argv, place).unwrap_or_default()
         }
     }
