@@ -16,7 +16,7 @@ use crate::raft::core::Role as RaftRole;
 use crate::replica::core::Replica;
 use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied_error, job_reference_rejection};
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Fence, Index, JobId, NodeId, Term, Ticks, WorkerId};
+use crate::types::{Fence, Incarnation, Index, JobId, NodeId, Term, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal, Request};
 
 /// What a replica knows about its callers.
@@ -214,6 +214,25 @@ impl<W> Replica<W> {
         self.callers
             .credential_of(waiter)
             .map_or(Ok(()), |id| self.check_credential_in_applied_state(id))
+    }
+
+    /// Checks a long poll again before it gets assignments. Another token may have registered its
+    /// incarnation while the poll was waiting.
+    pub(in crate::replica) fn recheck_polled_worker(
+        &self,
+        waiter: &W,
+        worker: &WorkerId,
+        incarnation: Incarnation,
+    ) -> Result<(), Refusal> {
+        let Some(id) = self.callers.credential_of(waiter).filter(|id| id.is_token()) else {
+            return Ok(());
+        };
+        let polled = self.machine.worker(worker).filter(|it| it.incarnation == incarnation);
+        let is_admin = || self.machine.keys().get(&id).is_some_and(|it| it.new.role == Role::Admin);
+        if polled.is_some_and(|it| it.owner != Some(id)) && !is_admin() {
+            return Err(name_taken_error(worker));
+        }
+        Ok(())
     }
 
     fn authorize(

@@ -246,6 +246,9 @@ impl<W> Replica<W> {
             return self.respond(waiter, Reply::Reserved(Vec::new()));
         };
         let (incarnation, after, max) = (*incarnation, *after, *max);
+        if let Err(refusal) = self.recheck_polled_worker(&waiter, worker, incarnation) {
+            return self.reject(waiter, refusal);
+        }
         let here =
             self.machine.assignments_here(worker, incarnation, after, max, RESERVE_BYTES_MAX);
         let Some(assignments) = here else {
