@@ -287,7 +287,8 @@ impl Job {
         self.modify_setup(|setup| setup.chdir = Some(dir.into()))
     }
 
-    /// Sets an environment variable for the command. Anyone who can read the job can see the value.
+    /// Sets an environment variable for the command. Only its worker, its owner and admins can read
+    /// the value.
     #[must_use]
     pub fn env(self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.modify_setup(|setup| drop(setup.env.insert(name.into(), value.into())))

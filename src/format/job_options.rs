@@ -235,7 +235,7 @@ pub struct JobOptions {
     pub chdir: Option<String>,
 
     /// Set an environment variable. If you omit the value, it is taken from your environment.
-    /// Repeatable. Anyone who can see the job can read the value.
+    /// Repeatable. Only the job's worker, its owner and admins can read the value.
     #[arg(long, value_name = "NAME[=VALUE]")]
     #[serde(deserialize_with = "deserialize_variables")]
     #[schemars(description = "Environment variables: an object, or a list of NAME=VALUE.")]

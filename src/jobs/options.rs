@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::jobs::command_setup::hidden_values::{HIDDEN_TEXT, HIDDEN_VALUE};
 use crate::jobs::command_setup::{Setup, deserialize_strict_setup};
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
@@ -617,9 +618,12 @@ impl fmt::Display for Shown<'_> {
             Self::Tags(tags) => {
                 f.write_str(&list(tags.as_slice().iter().map(ToString::to_string).collect()))
             }
-            Self::Variables(env) => f.write_str(&list(
-                env.iter().map(|(name, value)| format!("{name}={value}")).collect(),
-            )),
+            Self::Variables(env) => {
+                let pairs = env.iter().map(|(name, value)| {
+                    format!("{name}={}", if value == HIDDEN_VALUE { HIDDEN_TEXT } else { value })
+                });
+                f.write_str(&list(pairs.collect()))
+            }
             Self::Codes(codes) => {
                 f.write_str(&list(codes.iter().map(ToString::to_string).collect()))
             }

@@ -116,7 +116,7 @@ impl Back {
 pub trait FastPath: Debug + Send + Sync {
     /// Writes one connection's responses without blocking. Returns `true` if all were written, and
     /// `false` if none were.
-    fn write(&self, answers: &[(ReplyTo, Answer)]) -> bool;
+    fn write(&self, answers: &mut [(ReplyTo, Answer)]) -> bool;
 }
 
 impl ReplyTo {
@@ -180,8 +180,8 @@ impl ReplyTo {
             let back = &first.back;
             let is_same = |(to, _): &&(Self, Answer)| Arc::ptr_eq(&to.back, back);
             let count = answers.as_slice().iter().take_while(is_same).count();
-            let of_one = answers.as_slice().get(..count).unwrap_or_default();
-            let way = back.direct.as_ref().filter(|_| are_few);
+            let way = back.direct.as_ref().filter(|_| are_few).cloned();
+            let of_one = answers.as_mut_slice().get_mut(..count).unwrap_or_default();
             let is_written = way.is_some_and(|way| way.write(of_one));
             for (to, answer) in answers.by_ref().take(count) {
                 if !is_written {

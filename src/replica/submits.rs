@@ -42,7 +42,10 @@ impl<W> Replica<W> {
     /// turn's budget.
     fn job_rejection(&self, job: &NewJob, is_short: bool) -> Option<Refusal> {
         (job.options.as_ref())
-            .and_then(|options| self.level_too_low_rejection(options.level()))
+            .and_then(|options| {
+                let placeholder = options.placeholder_error().map(Refusal::invalid);
+                placeholder.or_else(|| self.level_too_low_rejection(options.level()))
+            })
             .or_else(|| self.forbidden_reference_error(job))
             .or_else(|| is_short.then(|| self.capacity_rejection_for(job))?)
             .or_else(|| self.clock_ahead_rejection(job))

@@ -12,7 +12,7 @@ use hyper::header::{
 use hyper::{Method, StatusCode};
 
 use crate::client::client::{CallOptions, Client};
-use crate::jobs::access::Pass;
+use crate::jobs::access::{Pass, Role};
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::http::messages::{Admitted, Request, Response};
@@ -186,6 +186,10 @@ async fn serve_request(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bo
             match authorize_job_token_route(&ctx, attempt, &head.method, head.uri.path()).await {
                 // The route itself checks each element of an array.
                 Ok(id) if id != attempt.job && head.uri.path().ends_with("/inputs") => pass,
+                // A job token is neither an owner nor an admin, so it gets no values of variables.
+                Ok(_) if is_job_itself(head.uri.path()) => {
+                    Arc::new(Pass { role: Role::Reader, ..Pass::full("") })
+                }
                 Ok(_) => Arc::new(Pass::full("")),
                 Err(refusal) => return reject_caller(&refusal, is_api),
             }
@@ -244,6 +248,12 @@ fn job_id_if_job_token_allows_route(own: JobId, method: &Method, path: &str) -> 
         _ => &[],
     };
     actions.contains(&action).then_some(id)
+}
+
+/// Returns whether a path is `jobs/ID`, without an action or a part of the job.
+fn is_job_itself(path: &str) -> bool {
+    let id = path.strip_prefix(API).and_then(|path| path.strip_prefix("jobs/"));
+    id.is_some_and(|id| id.parse::<JobId>().is_ok())
 }
 
 /// Rejects a caller. For a page, the browser prompts for the token as a password.

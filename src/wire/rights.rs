@@ -7,8 +7,10 @@ use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, Pass, Right, Role, TOKEN_NAME_BYTES_MAX, TokenId};
+use crate::jobs::command_setup::hidden_values::hide_values_from;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::{Body, NewJob, Serves};
+use crate::jobs::options::Options;
 use crate::types::{JobId, QueueName};
 use crate::wire::error::WireError;
 use crate::wire::message::{Code, Filter, Refusal, Reply, Request};
@@ -218,9 +220,84 @@ pub(crate) fn job_not_found(id: JobId) -> Refusal {
     Refusal::not_found(format!("no job {id}"))
 }
 
-/// Filters a response, so that it shows only the queues that `pass` allows.
+/// Hides the values of the variables that `pass` may not read.
+pub(crate) fn hide_values_in_reply(pass: &Pass, reply: &mut Reply) {
+    if pass.role != Role::Admin {
+        for_each_options(reply, &|options| hide_values_from(pass, options));
+    }
+}
+
+/// Visits the options of every job and cron in a response.
+pub(crate) fn for_each_options(reply: &mut Reply, visit: &impl Fn(&mut Option<Arc<Options>>)) {
+    // No wildcard, so that a new response cannot show values by omission.
+    match reply {
+        Reply::Job(job) => visit(&mut job.options),
+        Reply::JobRecord(record) => visit(&mut record.job.options),
+        Reply::Jobs { jobs, .. } => jobs.iter_mut().for_each(|job| visit(&mut job.options)),
+        Reply::Waited(jobs) => jobs.iter_mut().flatten().for_each(|job| visit(&mut job.options)),
+        Reply::WaitingJobs(page) => page.jobs.iter_mut().for_each(|it| visit(&mut it.job.options)),
+        Reply::Crons { crons, .. } => crons.iter_mut().for_each(|cron| visit(&mut cron.options)),
+        Reply::ReadAt { reply, .. } => for_each_options(reply, visit),
+        // A worker gets the values of its own attempts, and `AttemptRead` is already redacted.
+        Reply::Reserved(_)
+        | Reply::AttemptRead { .. }
+        | Reply::Pong
+        | Reply::Submitted(_)
+        | Reply::SubmittedBatch(_)
+        | Reply::Registered
+        | Reply::ProcessRegistered { .. }
+        | Reply::HeartbeatAck { .. }
+        | Reply::LeasesRenewed { .. }
+        | Reply::Leases { .. }
+        | Reply::Updated(_)
+        | Reply::Released { .. }
+        | Reply::Cancelled(_)
+        | Reply::Workers(_)
+        | Reply::ClusterStatus(_)
+        | Reply::Health { .. }
+        | Reply::Log(_)
+        | Reply::Transferred { .. }
+        | Reply::MembersChanged(_)
+        | Reply::LevelHeld { .. }
+        | Reply::Limits(_)
+        | Reply::PurgePreview { .. }
+        | Reply::KeysChanged
+        | Reply::Tokens { .. }
+        | Reply::Queues { .. }
+        | Reply::QueueChanged(_)
+        | Reply::Groups(_)
+        | Reply::Retried(_)
+        | Reply::Purged(_)
+        | Reply::Watched(_)
+        | Reply::WorkerChanged { .. }
+        | Reply::BulkState(_)
+        | Reply::BatchClosed(..)
+        | Reply::ProgressNoted
+        | Reply::CronAdded(_)
+        | Reply::CronChanged(_)
+        | Reply::Explained(_)
+        | Reply::Output(_)
+        | Reply::OutputWanted(_)
+        | Reply::Usage(_)
+        | Reply::Checkpoints(_)
+        | Reply::WaitState(_)
+        | Reply::SignalSent(_)
+        | Reply::Owners(_)
+        | Reply::RetryChecked(_)
+        | Reply::Workflow(_)
+        | Reply::Resources(_)
+        | Reply::NeedsChecked(_)
+        | Reply::FullOutput(_)
+        | Reply::UnusedOutputFiles(_)
+        | Reply::Inputs(_)
+        | Reply::Refused(_) => {}
+    }
+}
+
+/// Filters a response, so that it shows only the queues and the values that `pass` may read.
 #[must_use]
 pub fn shown(pass: &Pass, mut reply: Reply) -> Reply {
+    hide_values_in_reply(pass, &mut reply);
     // Only the node that admitted the caller knows who is reading.
     if let Reply::Owners(it) = &mut reply {
         (it.caller, it.is_admin) = (pass.name.to_string(), pass.role == Role::Admin);

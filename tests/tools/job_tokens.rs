@@ -70,7 +70,10 @@ fn check(mut cluster: Cluster) {
     let before = submit(&["--env", "PASSWORD=hunter2", "--", "sh", "-c", "echo first # hunter2"]);
     let other = submit(&["--", "echo", "private"]);
     let command = ["sh", "-c", SCRIPT, &program, &before, &other, dir.to_str().unwrap()];
-    let job = submit(&[&["--tag", "here", "--after", &before, "--"], &command[..]].concat());
+    let job = submit(
+        &[&["--tag", "here", "--after", &before, "--env", "PIN=hunter3", "--"], &command[..]]
+            .concat(),
+    );
 
     let line = until("the command has run", || fs::read_to_string(dir.join("token")).ok());
     let (token, addr) = line.trim().split_once(' ').unwrap();
@@ -91,6 +94,8 @@ fn check(mut cluster: Cluster) {
     assert_eq!(status(&format!("POST /api/v1/jobs/{job}:send"), r#"{"name":"go"}"#), 403);
     assert_eq!(status("POST /api/v1/jobs:save-checkpoints", "{}"), 403);
     assert_eq!(status(&format!("GET /api/v1/jobs/{job}"), ""), 200);
+    let (_, own) = caller.http(addr, &format!("GET /api/v1/jobs/{job}"), "", "").unwrap();
+    assert!(own.contains("PIN") && !own.contains("hunter3"), "{own}");
     assert_eq!(status(&format!("GET /api/v1/jobs/{before}/result"), ""), 200);
     assert_eq!(status(&format!("GET /api/v1/jobs/{job}/inputs"), ""), 200);
     assert_eq!(status(&format!("GET /api/v1/jobs/{other}/inputs"), ""), 403);

@@ -334,6 +334,14 @@ impl<'a> ImportPlan<'a> {
         for cron in session.crons()? {
             let is_needed = plan.manages_cron(&cron) || specs.contains(&cron.spec);
             let cron = if is_needed { session.cron(&cron.name)? } else { cron };
+            if is_needed && cron.options.as_ref().is_some_and(|it| it.has_hidden_values()) {
+                let text = format!(
+                    "cannot compare the file with cron {}, because only admins can read the values \
+                     of its variables: use an admin token",
+                    cron.name
+                );
+                return Err(Failure::new(Exit::Denied, text));
+            }
             plan.crons.insert(cron.name.clone(), cron);
         }
         plan.assign_names(&mut entries);

@@ -27,6 +27,7 @@ use crate::format::metadata::MetaEntry;
 use crate::format::variable::INHERITED_PREFIX;
 use crate::format::{new_job, times};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::command_setup::hidden_values::HIDDEN_VALUE;
 use crate::jobs::command_setup::variables::VARIABLE_BYTES;
 use crate::jobs::dependencies::array::{INDEX, element_id};
 use crate::jobs::job::{Body, JobView, NewJob};
@@ -173,7 +174,9 @@ impl ArrayBuilder {
         let now = &setup_from_options(first.options.as_deref()).env;
         let names = earlier.keys().chain(now.keys()).map(String::as_str);
         let is_changed = |name: &&str| {
-            earlier.get(*name) != now.get(*name) && !name.starts_with(INHERITED_PREFIX)
+            let (earlier, now) = (earlier.get(*name), now.get(*name));
+            let is_unknown = earlier.is_some_and(|it| it == HIDDEN_VALUE) && now.is_some();
+            earlier != now && !is_unknown && !name.starts_with(INHERITED_PREFIX)
         };
         let changed: BTreeSet<&str> = names.filter(is_changed).collect();
         if !changed.is_empty() {

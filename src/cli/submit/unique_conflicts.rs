@@ -7,6 +7,7 @@ use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
 use crate::format::display::format_command_line;
+use crate::jobs::command_setup::hidden_values::hide_values;
 use crate::jobs::job::{Body, JobView, NewJob, Status};
 use crate::jobs::options::Options;
 use crate::jobs::terminal::is_control_or_bidi_char;
@@ -34,7 +35,11 @@ fn describe_difference(mine: &NewJob, holder: &JobView) -> Option<String> {
     }
     let options =
         |it: Option<&Options>| Options { replace: false, ..it.unwrap_or(Options::NONE).clone() };
-    let is_same = options(holder.options.as_deref()) == options(mine.options.as_deref());
+    let mut own = mine.options.clone();
+    if holder.options.as_ref().is_some_and(|it| it.has_hidden_values()) {
+        hide_values(&mut own);
+    }
+    let is_same = options(holder.options.as_deref()) == options(own.as_deref());
     (!is_same).then(|| "which differs only in its options".into())
 }
 

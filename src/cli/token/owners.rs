@@ -30,8 +30,8 @@ enum AuthCommand {
     /// Show or set whether new commands get an owner.
     ///
     /// The owner is the name of the submitter's token. Only the owner or an admin can change such a
-    /// command, and owners share each queue evenly. Everybody can still read its variables and
-    /// output. Existing jobs keep their owners, or stay without one.
+    /// command or read the values of its variables, and owners share each queue evenly. Everybody
+    /// can still read its output. Existing jobs keep their owners, or stay without one.
     Owners {
         /// The new setting.
         #[arg(value_name = "on|off", hide_possible_values = true)]

@@ -1,5 +1,6 @@
 //! How a job is run: its directory, environment, input, grace period, exit codes, lease and size.
 
+pub(crate) mod hidden_values;
 pub(crate) mod shared_env;
 pub(crate) mod variables;
 
@@ -150,7 +151,8 @@ setup! {
     /// The working directory. A relative path is resolved against the worker's command directory.
     chdir: Option<String> = None,
         payloads: false, cluster: false;
-    /// Variables that extend or override the worker's environment.
+    /// Variables that extend or override the worker's environment. A reader who is neither the
+    /// owner nor an admin gets each value as a zero byte followed by `(hidden)`.
     env: BTreeMap<String, String> = BTreeMap::new(),
         read_by: "deserialize_variables", alias: "env_list", payloads: false, cluster: false;
     /// Milliseconds between `SIGTERM` and `SIGKILL`, or `None` for the worker's default.

@@ -6,6 +6,8 @@ use std::fmt;
 use serde::Deserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 
+use super::hidden_values::{HIDDEN_FAULT, HIDDEN_VALUE};
+
 /// Variables that do not fit a map are encoded as the list `env_list`.
 pub const ENV_COUNT_MAX: usize = 1024;
 
@@ -33,6 +35,8 @@ pub fn variable_fault(name: &str, value: &str) -> Option<String> {
         "is not the name of a variable: use letters, digits and _, and do not start with a digit"
     } else if ENV_RESERVED.contains(&name) {
         "is set by the worker: choose another name"
+    } else if value == HIDDEN_VALUE {
+        HIDDEN_FAULT
     } else if value.contains('\0') {
         "has a zero byte in its value: pass binary data on stdin"
     } else {

@@ -8,6 +8,7 @@ use async_std::net::TcpStream;
 use bytes::{Bytes, BytesMut};
 use socket2::SockRef;
 
+use crate::jobs::access::Pass;
 use crate::net::connection;
 use crate::net::inbox::{FastPath, ReplyTo};
 use crate::net::metrics::Metrics;
@@ -15,6 +16,7 @@ use crate::net::session::in_flight::InFlight;
 use crate::replica::view::Answer;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec};
 use crate::wire::message::Reply;
+use crate::wire::rights;
 
 /// Maximum size of one direct write, as estimated by [`Reply::bytes_max`]. The session writes
 /// larger responses.
@@ -29,6 +31,7 @@ const DIRECT_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug)]
 pub struct Direct {
     state: Mutex<State>,
+    pass: Arc<Pass>,
     metrics: Arc<Metrics>,
 }
 
@@ -66,9 +69,9 @@ impl DerefMut for Held<'_> {
 impl Direct {
     /// `socket` is `None` for a TLS connection, which has no fast path.
     #[must_use]
-    pub fn new(socket: Option<TcpStream>, metrics: Arc<Metrics>) -> Self {
+    pub fn new(socket: Option<TcpStream>, pass: Arc<Pass>, metrics: Arc<Metrics>) -> Self {
         let state = State { socket, ..State::default() };
-        Self { state: Mutex::new(state), metrics }
+        Self { state: Mutex::new(state), pass, metrics }
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -123,7 +126,7 @@ impl Direct {
 }
 
 impl FastPath for Direct {
-    fn write(&self, answers: &[(ReplyTo, Answer)]) -> bool {
+    fn write(&self, answers: &mut [(ReplyTo, Answer)]) -> bool {
         let bytes = answers.iter().try_fold(0_usize, |sum, (_, answer)| match answer {
             Answer::Reply(reply) => sum.checked_add(reply.bytes_max()),
             Answer::Image { .. } | Answer::Look(_) | Answer::Changes(_) => None,
@@ -138,6 +141,7 @@ impl FastPath for Direct {
         let mut out = BytesMut::new();
         for (to, answer) in answers {
             if let Answer::Reply(reply) = answer {
+                rights::hide_values_in_reply(&self.pass, reply);
                 self.complete_request_and_encode(&mut state.in_flight, to.corr, reply, &mut out);
             }
         }
@@ -209,7 +213,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = block_on(TcpStream::connect(listener.local_addr().unwrap())).unwrap();
         let mut far = listener.accept().unwrap().0;
-        let direct = Arc::new(Direct::new(Some(socket), Arc::default()));
+        let direct = Arc::new(Direct::new(Some(socket), Arc::new(Pass::full("")), Arc::default()));
         let budget = Budget::new(10);
         let hold = budget.hold(10).expect("there is room");
         let number = direct.in_flight().begin(7, true, Ticks(1), hold).expect("there is room");
@@ -217,7 +221,7 @@ mod tests {
         assert_eq!(budget.held(), 0);
         let (session, _answers) = async_std::channel::bounded(1);
         let reply = Answer::Reply(Reply::Pong);
-        assert!(!direct.write(&[(ReplyTo::by(session, number), reply)]));
+        assert!(!direct.write(&mut [(ReplyTo::by(session, number), reply)]));
         assert_eq!(std::io::Read::read(&mut far, &mut [0]).unwrap(), 0, "the socket is closed");
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::jobs::access::Pass;
+use crate::jobs::command_setup::hidden_values::hide_values;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::JobView;
 use crate::jobs::job::record::JobRecord;
@@ -25,6 +26,7 @@ use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request};
 use crate::wire::output::{ReadOutput, Source};
 use crate::wire::reads::Consistency;
+use crate::wire::rights;
 
 /// Serves requests one at a time until the client disconnects.
 pub(super) async fn serve_job_token_session(
@@ -103,6 +105,7 @@ pub(super) async fn respond(
     let wait = Duration::from_millis(request.wait_ms().unwrap_or_default());
     let mut reply = replica_queries::reply(ctx, request, wait).await?;
     redact_other_jobs(&mut reply, attempt.job);
+    rights::for_each_options(&mut reply, &hide_values);
     Ok(reply)
 }
 

@@ -102,7 +102,7 @@ pub(super) async fn serve_connection(
     ctx.metrics().sessions_open.raise();
     let (sender, responses) = channel::unbounded();
     let socket = frames.get_ref().get_ref().plain().cloned();
-    let direct = Arc::new(Direct::new(socket, Arc::clone(&ctx.shared.metrics)));
+    let direct = Arc::new(Direct::new(socket, Arc::clone(&pass), Arc::clone(&ctx.shared.metrics)));
     if pass.is_bound() {
         // Only the session filters responses by the queues that the pass allows.
         direct.close();

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use async_std::channel;
 use async_std::future::timeout;
 
+use crate::jobs::access::Pass;
+use crate::jobs::command_setup::hidden_values::hide_values_from;
 use crate::jobs::intake::Progress;
 use crate::jobs::job::waiting::{WaitFilter, WaitKind};
 use crate::jobs::job::{JobView, Serves, Status};
@@ -35,14 +37,24 @@ const OUTPUT_CHARS_MAX: usize = 4096;
 const COMMAND_CHARS_MAX: usize = 1024;
 
 /// Responds to a command. The last line is `OK` or `ERR CODE message`.
-pub(super) async fn answer(ctx: &Arc<Ctx>, command: Command, wait: Option<WaitFilter>) -> String {
-    match execute(ctx, command, wait).await {
+pub(super) async fn answer(
+    ctx: &Arc<Ctx>,
+    reader: Option<Arc<Pass>>,
+    command: Command,
+    wait: Option<WaitFilter>,
+) -> String {
+    match execute(ctx, reader, command, wait).await {
         Ok(text) => format!("{text}OK\n"),
         Err(error) => format!("ERR {error}\n"),
     }
 }
 
-async fn execute(ctx: &Arc<Ctx>, command: Command, wait: Option<WaitFilter>) -> TextResponse {
+async fn execute(
+    ctx: &Arc<Ctx>,
+    reader: Option<Arc<Pass>>,
+    command: Command,
+    wait: Option<WaitFilter>,
+) -> TextResponse {
     match command {
         Command::Help(verb) => Ok(render_help(ctx, verb.as_deref())),
         Command::Ping => Ok("pong\n".into()),
@@ -71,7 +83,10 @@ async fn execute(ctx: &Arc<Ctx>, command: Command, wait: Option<WaitFilter>) -> 
             let filter = Filter { status, queue, wait, limit, ..Filter::default() };
             render_from_local_view(ctx, move |look| Ok(render_jobs(look, &filter))).await
         }
-        Command::Job(id) => render_from_local_view(ctx, move |look| render_job(look, id)).await,
+        Command::Job(id) => {
+            let reader = reader.ok_or("INTERNAL the command was not authorized")?;
+            render_from_local_view(ctx, move |look| render_job(look, &reader, id)).await
+        }
         Command::Why(id) => {
             render_from_local_view(ctx, move |look| why::render_explanation(look, id)).await
         }
@@ -380,9 +395,10 @@ fn render_jobs(look: &Look, filter: &Filter) -> String {
 const OPTIONS_ALWAYS_SHOWN: [&str; 6] =
     ["priority", "tags", "unique", "ttl_ms", "timeout_ms", "retries"];
 
-fn render_job(look: &Look, id: JobId) -> TextResponse {
+fn render_job(look: &Look, reader: &Pass, id: JobId) -> TextResponse {
     let Some(kept) = look.machine.job(id) else { return Err(job_not_found_message(look, id)) };
-    let job = kept.view_here(true);
+    let mut job = kept.view_here(true);
+    hide_values_from(reader, &mut job.options);
     let body = match kept.kind {
         Kind::Command => ("command", plain(&kept.preview(usize::MAX), COMMAND_CHARS_MAX)),
         Kind::Payload => ("payload_bytes", kept.body.len().to_string()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_std::task::yield_now;
 use futures::{AsyncRead, AsyncWriteExt};
 
-use crate::jobs::access::{Right, Secret};
+use crate::jobs::access::{Pass, Right, Secret};
 use crate::net::auth::Caller;
 use crate::net::auth::login;
 use crate::net::connection::{linger, within};
@@ -190,14 +190,19 @@ impl<'a> TextSession<'a> {
             Ok((command, wait)) => (Ok(command), wait),
             Err(fault) => (Err(fault), None),
         };
-        if let Ok(command) = &command
-            && let Err(refusal) = self.authorize_or_store_token(command).await
-        {
-            self.write_text(&format!("ERR {} {}\n", refusal.code.as_str(), refusal.message))
-                .await?;
-            self.write_prompt().await?;
-            return Ok(Flow::Continue);
-        }
+        let authorized = match &command {
+            Ok(command) => self.authorize_or_store_token(command).await,
+            Err(_) => Ok(None),
+        };
+        let reader = match authorized {
+            Ok(reader) => reader,
+            Err(refusal) => {
+                self.write_text(&format!("ERR {} {}\n", refusal.code.as_str(), refusal.message))
+                    .await?;
+                self.write_prompt().await?;
+                return Ok(Flow::Continue);
+            }
+        };
         let answer = match command {
             Ok(Command::Auth(_)) => "OK\n".into(),
             Ok(Command::Quit) => return self.write_text("OK\n").await.map(|()| Flow::Close),
@@ -205,7 +210,7 @@ impl<'a> TextSession<'a> {
                 self.is_shell = true;
                 "raftq, read-only; type help for the commands, quit to exit\nOK\n".into()
             }
-            Ok(command) => responses::answer(self.ctx, command, wait).await,
+            Ok(command) => responses::answer(self.ctx, reader, command, wait).await,
             Err(fault) => format!("ERR INVALID_ARGUMENT {fault}\n"),
         };
         self.write_text(&answer).await?;
@@ -213,23 +218,27 @@ impl<'a> TextSession<'a> {
         Ok(if self.lines < LINES_MAX { Flow::Continue } else { Flow::Close })
     }
 
-    /// Decides whether to serve a command. Most commands reveal data from all queues.
-    async fn authorize_or_store_token(&mut self, command: &Command) -> Result<(), Refusal> {
+    /// Decides whether to serve a command. Most commands reveal data from all queues, and for those
+    /// the result is the reader's pass.
+    async fn authorize_or_store_token(
+        &mut self,
+        command: &Command,
+    ) -> Result<Option<Arc<Pass>>, Refusal> {
         if !matches!(command, Command::Quit) {
             self.epoch.ensure_no_stall_since()?;
         }
         let token =
             if let Command::Auth(token) = command { Some(token) } else { self.token.as_ref() };
         if command.needs() == Right::Any && !matches!(command, Command::Auth(_)) {
-            return Ok(());
+            return Ok(None);
         }
         let pass = login::authenticate(self.ctx, &self.caller, token).await?;
         if let Command::Auth(token) = command {
             self.token = Some(token.clone());
-            return Ok(());
+            return Ok(None);
         }
         // These responses need the same rights as a list.
-        rights::check(&pass, &Request::ListWorkers)
+        rights::check(&pass, &Request::ListWorkers).map(|()| Some(pass))
     }
 
     async fn write_prompt(&mut self) -> io::Result<()> {

@@ -37,7 +37,7 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        if let Some(fault) = cron.fault() {
+        if let Some(fault) = cron.fault().or_else(|| cron.options.as_ref()?.placeholder_error()) {
             return self.reject(waiter, Refusal::invalid(fault));
         }
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };

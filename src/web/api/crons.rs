@@ -9,6 +9,8 @@ use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
 use crate::format::schedule;
 use crate::format::schema::CronJob;
+use crate::jobs::access::Pass;
+use crate::jobs::command_setup::hidden_values::hide_values_from;
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
 use crate::types::{CronName, JobId};
 use crate::web::api::jobs;
@@ -29,6 +31,13 @@ pub(super) struct Crons {
 #[schemars(inline, description = "")]
 pub(super) struct OwnedCron(#[schemars(with = "CronShape<'_>")] CronView);
 
+impl OwnedCron {
+    fn shown_to(pass: &Pass, mut cron: CronView) -> Self {
+        hide_values_from(pass, &mut cron.options);
+        Self(cron)
+    }
+}
+
 impl Serialize for OwnedCron {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         CronShape::from(&self.0).serialize(serializer)
@@ -38,11 +47,11 @@ impl Serialize for OwnedCron {
 pub(super) async fn list(mut call: Call) -> Result<Read<Crons>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
-    Read::new(&call.ctx, consistency, |machine| {
+    Read::new(&call.ctx, consistency, move |machine| {
         let crons = machine
             .crons()
             .after(None)
-            .map(|cron| OwnedCron(machine.cron_view(cron, true)))
+            .map(|cron| OwnedCron::shown_to(&call.pass, machine.cron_view(cron, true)))
             .collect();
         Ok(Crons { crons, index: Number(machine.applied_index().0) })
     })
@@ -55,7 +64,8 @@ pub(super) async fn get(mut call: Call) -> Result<Read<OwnedCron>, Refusal> {
     call.query.end()?;
     Read::new(&call.ctx, consistency, move |machine| {
         let cron = machine.crons().get(&name).map(|cron| machine.cron_view(cron, true));
-        let cron = cron.filter(|cron| call.pass.is_for(&cron.queue)).map(OwnedCron);
+        let cron = cron.filter(|cron| call.pass.is_for(&cron.queue));
+        let cron = cron.map(|cron| OwnedCron::shown_to(&call.pass, cron));
         cron.ok_or_else(|| Refusal::not_found(format!("no cron {name}")))
     })
     .await

@@ -15,6 +15,7 @@ use crate::format::number::Number;
 use crate::format::schema::exempt_from_omit_null;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
+use crate::jobs::command_setup::hidden_values::hide_values_from;
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::NewJob;
 use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
@@ -127,6 +128,7 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
         }
         let mut page = machine.page(&filter);
         page.jobs.retain(|job| call.pass.is_for(&job.queue));
+        page.jobs.iter_mut().for_each(|job| hide_values_from(&call.pass, &mut job.options));
         let wait_of = |id| {
             let mut wait = machine.current_wait(machine.job(id)?)?;
             machine.hide_unreadable_child(&call.pass, &mut wait);
@@ -159,6 +161,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
         find_visible_job(machine, id, Some(&*call.pass))?;
         let mut record = job_record(machine, id)?;
         machine.hide_unreadable_links(&call.pass, &mut record);
+        hide_values_from(&call.pass, &mut record.job.options);
         let mut job = JobShape::from_record(&record);
         if is_minimal {
             job.drop_bulky_fields();

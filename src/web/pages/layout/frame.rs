@@ -8,6 +8,8 @@ use maud::{Markup, html};
 use crate::clock;
 use crate::format::display::moment;
 use crate::jobs::access::{Pass, Right, Role};
+use crate::jobs::command_setup::hidden_values::hide_values_from;
+use crate::jobs::options::Options;
 use crate::queue::calendar::Calendar;
 use crate::queue::job::{Job, Kind};
 use crate::types::{GroupName, Index, Millis, NodeId};
@@ -102,6 +104,13 @@ impl PageContext {
     pub(crate) fn is_viewer_denied_by_ownership(&self, job: &Job) -> bool {
         self.pass.role != Role::Admin
             && job.owner().is_some_and(|owner| owner.as_str() != &*self.pass.name)
+    }
+
+    /// Returns options with all their variables, but only with the values that the viewer may read.
+    pub(crate) fn readable_options(&self, options: &Options) -> Arc<Options> {
+        let mut options = Some(Arc::new(options.with_full_env().into_owned()));
+        hide_values_from(&self.pass, &mut options);
+        options.unwrap_or_default()
     }
 
     /// Returns whether to offer changes of a job.

@@ -75,7 +75,7 @@ pub(super) fn page_content(
 fn shared_element_options(element: &Job) -> Options {
     let options = element.options();
     let meta = options.meta.iter().filter(|(key, _)| *key != INDEX).collect();
-    Options { meta, ..options.with_full_env().into_owned() }
+    Options { meta, ..options.clone() }
 }
 
 fn action_buttons(

@@ -144,7 +144,7 @@ fn page_content(
             }
             div {
                 (details_card(seen, frame, job))
-                (options::render_section(frame, &job.options().with_full_env(), &path, reveals_env))
+                (options::render_section(frame, job.options(), &path, reveals_env))
             }
         }
         (CliAndCurl::new(&format!("get {}", job.id), &path).render(frame))
@@ -162,7 +162,8 @@ fn action_buttons(
     let is_offered = |operation: Operation| frame.may_change(job) && operation.applies_to_job(job);
     let may_duplicate = frame.is_live_view_with_right(Right::Submit)
         && (job.kind == Kind::Payload || frame.may_submit_command_jobs())
-        && body::describe_task_input(job).is_none();
+        && body::describe_task_input(job).is_none()
+        && !frame.readable_options(job.options()).has_hidden_values();
     html! {
         div .actions {
             @for operation in [Operation::RunNow, Operation::Retry] {

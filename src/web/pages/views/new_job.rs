@@ -1,5 +1,7 @@
 //! The form that submits a new job, or a copy of an existing one.
 
+use std::sync::Arc;
+
 use maud::{Markup, html};
 
 use crate::jobs::access::Right;
@@ -13,7 +15,7 @@ use crate::web::pages::widgets::body::describe_task_input;
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, job_link, job_url};
 use crate::web::request::Call;
-use crate::wire::message::Refusal;
+use crate::wire::message::{Code, Refusal};
 
 pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let like: Option<JobId> = call.query.get("like")?;
@@ -33,10 +35,17 @@ pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
                  not: retry the job, or submit its workflow again"
             )));
         }
+        let mut options = Arc::unwrap_or_clone(frame.readable_options(job.options()));
+        if options.has_hidden_values() {
+            let text = format!(
+                "job {id} cannot be duplicated, because only its owner and admins can read the \
+                 values of its variables: submit a new job instead"
+            );
+            return Err(Refusal::new(Code::PermissionDenied, text));
+        }
         let body = job.unpacked().ok_or_else(|| no_payload(seen.machine, id))?;
         // The copy belongs to the viewer, and only an admin can choose an owned command's group.
         let gets_owner = job.kind == Kind::Command && seen.machine.keys().is_recording_owners();
-        let mut options = job.options().with_full_env().into_owned();
         options.group.take_if(|_| gets_owner && !frame.is_live_view_with_right(Right::Admin));
         let template = Template { queue: &job.queue, body: &body, options: &options };
         Ok(page_content(frame, Some((id, &template))))

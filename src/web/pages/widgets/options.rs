@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::jobs::command_setup::hidden_values::HIDDEN_TEXT;
 use crate::jobs::duration::format_ms;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, Shown};
@@ -30,6 +31,8 @@ pub(crate) fn render_section(
     path: &str,
     reveals_env: bool,
 ) -> Markup {
+    let options = frame.readable_options(options);
+    let may_reveal = !options.has_hidden_values();
     let is_listed = |name: &str| !SHOWN_ELSEWHERE.contains(&name);
     let rows: Vec<_> =
         options.rows().filter(|(name, is_set, _)| *is_set && is_listed(name)).collect();
@@ -50,7 +53,9 @@ pub(crate) fn render_section(
                 div .title {
                     h2 { "Environment" }
                     div .actions {
-                        @if reveals_env {
+                        @if !may_reveal {
+                            span .dim { "Only the owner and admins can read the values." }
+                        } @else if reveals_env {
                             a .button .small href={ (frame.page_url(path)) "#env" } { "Hide values" }
                         } @else {
                             @let url = frame.page_url(&format!("{path}?env=show"));
@@ -59,7 +64,11 @@ pub(crate) fn render_section(
                     }
                 }
                 ul .plain .mono { @for (name, value) in env {
-                    li { (name) "=" @if reveals_env { (value) } @else { span .dim { "(hidden)" } } }
+                    li {
+                        (name) "="
+                        @if reveals_env && may_reveal { (value) }
+                        @else { span .dim { (HIDDEN_TEXT) } }
+                    }
                 } }
             }
         }

@@ -63,7 +63,7 @@ impl Caller<'_> {
         }
     }
 
-    fn http(self, method: &str, path: &str, body: &str) -> Answer {
+    pub(super) fn http(self, method: &str, path: &str, body: &str) -> Answer {
         let token = format!("Authorization: Bearer {}", self.token);
         let [kind, accept] = match path {
             "/do" => ["Content-Type: application/x-www-form-urlencoded", "Accept: text/plain"],

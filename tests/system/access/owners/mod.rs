@@ -3,6 +3,7 @@
 mod calls;
 mod completeness;
 mod switch;
+mod variables;
 
 use serde_json::Value;
 
