@@ -33,15 +33,13 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("sim/actors/client.rs", "status.as_str()"),
     // Only rewords advice for people.
     ("cli/worker/commands.rs", "\"the worker\""),
-    // Not messages: user agents, markers, keys, a line of /proc, and the patterns for secrets.
+    // Not messages: user agents, markers, keys and a line of /proc.
     ("net/handshake.rs", "AGENT"),
     ("sim/cluster/operator.rs", "node.down_reason"),
     ("worker/guard/process_mark.rs", "LIMIT"),
     ("_core/_selftest.py", "hex of bytes"),
     ("_core/_worker.py", "END_OF_HEARTBEATS"),
     ("celery/_broadcasts.py", "part_of"),
-    ("cli/submit/secrets.rs", ""),
-    ("raftq/_here.py", ""),
     // Not a message: the source of a function, which shows whether it has been wrapped.
     ("cluster/connect.ts", "String(request)"),
 ];

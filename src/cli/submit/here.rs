@@ -73,8 +73,7 @@ pub(in crate::cli) fn inherit_caller_dir_and_env(options: &mut JobOptions) -> Re
     kept.extend(inherited_gpu_marker_vars(&kept));
     if !secrets.is_empty() {
         narrate(&format!(
-            "raftq: left out as likely secrets: {}. Others can read a job's variables; to pass one \
-             anyway, use --env NAME",
+            "raftq: left out as likely secrets: {}. To pass one anyway, use --env NAME",
             Vec::from_iter(secrets).join(", ")
         ));
     }

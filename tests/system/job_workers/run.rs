@@ -399,8 +399,8 @@ fn run_failures_have_specific_exit_codes_and_reasons() {
 #[test]
 fn env_variables_that_look_secret_are_omitted_with_a_warning() {
     let cluster = Cluster::start("run secrets", 1, &[]);
-    let variables = "export MY_TOKEN=hunter2 DB=pg://me:hunter2@db API_KEY=given PLAIN={a}";
-    let script = "echo ${MY_TOKEN-no} ${DB-no} $API_KEY $PLAIN ${PWD##*/}";
+    let variables = "export MY_TOKEN=hunter2 DB=pg://me:hunter2@db API_KEY=given SORT_KEY={a}";
+    let script = "echo ${MY_TOKEN-no} ${DB-no} $API_KEY $SORT_KEY ${PWD##*/}";
     for verb in [
         format!("run --env API_KEY -- sh -c '{script}'"),
         format!("submit --here --wait --env API_KEY -- sh -c '{script}'"),

@@ -19,9 +19,10 @@ def sample_variables():
     texts = sorted(set(re.findall(r'"((?:[^"\\]|\\.)*)"', source, re.DOTALL)))
     words = {word for text in texts for word in text.split() if re.fullmatch("[A-Z_0-9]+", word)}
     names = [*words, *(f"my_{word.lower()}2_X" for word in words), "NOTIFY_SOCKET", "a.b", "1A"]
-    values = [value for text in texts if len(text) < 80 for value in (text, text + "0" * 20)]
+    cases = (ROOT / "tests/support/secrets.txt").read_text()
+    values = [*(text for text in texts if len(text) < 80), *re.findall(r"(?m)^\w+ \w+=(.*)", cases)]
     variables = {f"V{number}": value for number, value in enumerate([*values, "\udcff"])}
-    return {**variables, **dict.fromkeys(names, "/x9q"), "A_KEY": "/dev/null", "B_KEY": ""}
+    return {**variables, **dict.fromkeys(names, "/x9q"), "A_TOKEN": "/dev/null", "B_TOKEN": ""}
 
 
 def job(*command, **need):

@@ -42,7 +42,6 @@ rule train:
         log = self.lab.work / f".snakemake/raftq_logs/train/{job['id'].hex()}.log"
         self.assertIn("\nnoted\n", log.read_text())
         self.assertRegex(snakemake.log(), "left out as likely secrets: .*B_TOKEN")
-        self.assertIn("can read A_TOKEN", snakemake.log())
 
     def test_ignored_gpu_request_warns_once_and_changes_no_job(self):
         snakefile = """
