@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::command_setup::hidden_values::{HIDDEN_TEXT, HIDDEN_VALUE};
+use crate::jobs::command_setup::variables::{HIDDEN_TEXT, HIDDEN_VALUE};
 use crate::jobs::command_setup::{Setup, deserialize_strict_setup};
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};

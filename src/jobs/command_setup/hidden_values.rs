@@ -7,18 +7,10 @@ use std::sync::Arc;
 
 use crate::jobs::access::{Pass, Right, Role};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::command_setup::variables::HIDDEN_VALUE;
+#[cfg(feature = "server")]
+use crate::jobs::command_setup::variables::{HIDDEN_FAULT, HIDDEN_TEXT};
 use crate::jobs::options::Options;
-
-/// Stands for a value that the reader may not see. The zero byte makes it an invalid value in every
-/// release, so no node stores it if a client submits what it has read.
-pub(crate) const HIDDEN_VALUE: &str = "\0(hidden)";
-
-/// What people see instead. A shell also makes it of [`HIDDEN_VALUE`], by dropping the zero byte.
-pub(crate) const HIDDEN_TEXT: &str = "(hidden)";
-
-/// Why a variable cannot have either of those values.
-pub(super) const HIDDEN_FAULT: &str = "has the placeholder of a value that only the owner and \
-    admins can read: set the real value";
 
 /// Hides the values, unless `pass` may read them.
 pub(crate) fn hide_values_from(pass: &Pass, options: &mut Option<Arc<Options>>) {
@@ -27,7 +19,7 @@ pub(crate) fn hide_values_from(pass: &Pass, options: &mut Option<Arc<Options>>) 
     {
         return;
     }
-    // Whoever may submit an array again needs its digest to do so.
+    // A submitter needs an array's digest to repeat the submit.
     let may_resubmit = setup.owner.is_none() && pass.commands && pass.role.has(Right::Submit);
     let digest = setup.array_digest.filter(|_| may_resubmit);
     hide_values_and_set_digest(options, digest);

@@ -6,8 +6,6 @@ use std::fmt;
 use serde::Deserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 
-use super::hidden_values::{HIDDEN_FAULT, HIDDEN_VALUE};
-
 /// Variables that do not fit a map are encoded as the list `env_list`.
 pub const ENV_COUNT_MAX: usize = 1024;
 
@@ -17,6 +15,17 @@ pub const ENV_RESERVED: [&str; 5] =
 
 /// The overhead of each variable in bytes, in addition to its name and value.
 pub(crate) const VARIABLE_BYTES: usize = 128;
+
+/// Stands for a value that the reader may not see. The zero byte makes it an invalid value in every
+/// release, so no node stores it if a client submits what it has read.
+pub(crate) const HIDDEN_VALUE: &str = "\0(hidden)";
+
+/// What people see instead. A shell that drops the zero byte leaves the same text.
+pub(crate) const HIDDEN_TEXT: &str = "(hidden)";
+
+/// Why a variable cannot have either of those values.
+pub(super) const HIDDEN_FAULT: &str = "has the placeholder of a value that only the owner and \
+    admins can read: set the real value";
 
 /// Maximum length of a variable name in an error message.
 const QUOTED_CHARS_MAX: usize = 64;

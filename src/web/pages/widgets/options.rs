@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::command_setup::hidden_values::HIDDEN_TEXT;
+use crate::jobs::command_setup::variables::HIDDEN_TEXT;
 use crate::jobs::duration::format_ms;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, Shown};

@@ -45,7 +45,7 @@ const JOB_ROUTES: [&str; 22] = [
     "raftq wait {done} --json",
     "raftq dead list --json",
     "/api/v1/jobs",
-    "/api/v1/jobs?status=waiting",
+    "/api/v1/jobs?status=sleeping",
     "/api/v1/jobs/{id}",
     "/api/v1/jobs/{id}?at_index={index}",
     r#"POST jobs:wait {"ids":["{done}"]}"#,
@@ -133,7 +133,7 @@ impl Scene {
         let script = format!("echo $RAFTQ_JOB_ADDR $RAFTQ_JOB_TOKEN >new; mv new token; {block}");
         let running = submit(&["--after", &done], &script);
         submit(&["--array", "1-3", "--in", "1d"], "true");
-        submit(&[], "raftq sleep nap 1d");
+        submit(&[], &format!("'{}' sleep nap 1d", raftq_binary()));
         let path = format!("PATH=/{VALUE}");
         alice(&["submit", "--here", "--env", &path, "--", "no-such-program"]);
         let variable = format!("--env={NAME}={VALUE}");
@@ -149,7 +149,7 @@ impl Scene {
         ]);
         cluster.ok(&["cron", "trigger", "planted"]);
         let jobs = until("every job has reached its state", || {
-            let counts = ["failed", "completed", "waiting"]
+            let counts = ["failed", "completed", "sleeping"]
                 .map(|it| list(&format!("jobs?status={it}")).len());
             (counts == [2, 2, 1] && cluster.dir().join("token").exists()).then(|| list("jobs"))
         });
