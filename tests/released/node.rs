@@ -15,7 +15,7 @@ use crate::support::released::Release;
 pub(crate) const PROBE_QUEUE: &str = "probe";
 
 /// The lowest level at which a cluster accepts changes.
-const FLOOR: u64 = 13;
+pub(crate) const FLOOR: u64 = 13;
 
 /// A node whose data is in `dir/data`. Dropping it kills the process and removes `dir`.
 pub(crate) struct Node {
@@ -112,7 +112,7 @@ impl Node {
         let restore = ["backup", "restore", backup.to_str().unwrap(), "--advertise", &addr];
         // With a fence given, the restore does not depend on this machine's clock.
         let options = ["--data", data.to_str().unwrap(), "--fences-above", "10000000"];
-        self.stdout(&[&restore[..], &options].concat());
+        self.stdout(&[&restore[..], &options, &["--paused=false"]].concat());
     }
 
     /// Checks that a cluster which has just started accepts a job within 5 s, has reached the floor
@@ -121,11 +121,16 @@ impl Node {
         let submit = ["submit", "--timeout", "5s", "--queue", PROBE_QUEUE, "--"];
         let id = self.stdout(&[&submit[..], &["sh", "-c", "echo ${OF_THE_NODE:-clean}"]].concat());
         let id = std::str::from_utf8(&id).unwrap().trim();
-        let level = self.json(&["cluster", "level"]);
-        assert!(level["level"].as_u64().unwrap() >= FLOOR, "{level}");
+        let is_closed = self.json(&["auth"])["required"].as_bool().unwrap();
+        let level = self.json(&["cluster", "level"])["level"].as_u64().unwrap();
+        assert!(level >= FLOOR, "level {level}");
 
-        // The defaults of a new cluster changed at levels 3, 8 and 5.
-        assert_eq!(self.json(&["auth"])["required"], release.level >= 3);
+        // The defaults of a new cluster changed at levels 3, 8 and 5. The level after the floor
+        // closes an open cluster.
+        assert!(
+            is_closed == (release.level >= 3) || is_closed && level > FLOOR,
+            "at level {level}"
+        );
         let lease = if release.level >= 8 { "auto" } else { "3s" };
         assert_eq!(self.json(&["cluster", "limits"])["lease"], lease);
         self.stdout(&["wait", "--timeout", "30s", id]);
