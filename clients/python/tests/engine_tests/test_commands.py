@@ -69,7 +69,8 @@ class Commands(unittest.TestCase):
         expected = dict(each.split("=", 1) for each in stored["options"]["setup"]["env_list"])
         with mock.patch.dict(os.environ, given, clear=True), self.assertLogs("raftq"):
             self.assertEqual(_here.variables({}, "").items() ^ expected.items(), set())
-        self.assertGreater(len(given) - len(expected), 50)
+        # Each of the twelve words is tried in two forms.
+        self.assertGreater(len(given) - len(expected), 24)
 
     def test_worker_that_hides_its_gpus_overrules_only_inherited_ones(self):
         lab = self.enterContext(Lab("--resource", "gpu=3,"))
