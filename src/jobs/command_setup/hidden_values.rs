@@ -69,7 +69,7 @@ mod tests {
         let mut options =
             Options::shared(Options { setup: setup.clone().shared(), ..<_>::default() });
         hide_values_from(&Pass { role, ..Pass::full(name) }, &mut options);
-        options.unwrap()
+        options.unwrap_or_default()
     }
 
     #[test]
