@@ -16,6 +16,17 @@ pub const ENV_RESERVED: [&str; 5] =
 /// The overhead of each variable in bytes, in addition to its name and value.
 pub(crate) const VARIABLE_BYTES: usize = 128;
 
+/// Stands for a value that the reader may not see. The zero byte makes it an invalid value in every
+/// release, so no node stores it if a client submits what it has read.
+pub(crate) const HIDDEN_VALUE: &str = "\0(hidden)";
+
+/// What people see instead. A shell that drops the zero byte leaves the same text.
+pub(crate) const HIDDEN_TEXT: &str = "(hidden)";
+
+/// Why a variable cannot have either of those values.
+pub(super) const HIDDEN_FAULT: &str = "has the placeholder of a value that only the owner and \
+    admins can read: set the real value";
+
 /// Maximum length of a variable name in an error message.
 const QUOTED_CHARS_MAX: usize = 64;
 
@@ -33,6 +44,8 @@ pub fn variable_fault(name: &str, value: &str) -> Option<String> {
         "is not the name of a variable: use letters, digits and _, and do not start with a digit"
     } else if ENV_RESERVED.contains(&name) {
         "is set by the worker: choose another name"
+    } else if value == HIDDEN_VALUE {
+        HIDDEN_FAULT
     } else if value.contains('\0') {
         "has a zero byte in its value: pass binary data on stdin"
     } else {

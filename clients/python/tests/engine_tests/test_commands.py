@@ -19,9 +19,10 @@ def sample_variables():
     texts = sorted(set(re.findall(r'"((?:[^"\\]|\\.)*)"', source, re.DOTALL)))
     words = {word for text in texts for word in text.split() if re.fullmatch("[A-Z_0-9]+", word)}
     names = [*words, *(f"my_{word.lower()}2_X" for word in words), "NOTIFY_SOCKET", "a.b", "1A"]
-    values = [value for text in texts if len(text) < 80 for value in (text, text + "0" * 20)]
+    cases = (ROOT / "tests/support/secrets.txt").read_text()
+    values = [*(text for text in texts if len(text) < 80), *re.findall(r"(?m)^\w+ \w+=(.*)", cases)]
     variables = {f"V{number}": value for number, value in enumerate([*values, "\udcff"])}
-    return {**variables, **dict.fromkeys(names, "/x9q"), "A_KEY": "/dev/null", "B_KEY": ""}
+    return {**variables, **dict.fromkeys(names, "/x9q"), "A_TOKEN": "/dev/null", "B_TOKEN": ""}
 
 
 def job(*command, **need):
@@ -68,7 +69,8 @@ class Commands(unittest.TestCase):
         expected = dict(each.split("=", 1) for each in stored["options"]["setup"]["env_list"])
         with mock.patch.dict(os.environ, given, clear=True), self.assertLogs("raftq"):
             self.assertEqual(_here.variables({}, "").items() ^ expected.items(), set())
-        self.assertGreater(len(given) - len(expected), 50)
+        # Each of the twelve words is tried in two forms.
+        self.assertGreater(len(given) - len(expected), 24)
 
     def test_worker_that_hides_its_gpus_overrules_only_inherited_ones(self):
         lab = self.enterContext(Lab("--resource", "gpu=3,"))
