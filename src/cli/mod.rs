@@ -136,7 +136,8 @@ pub struct GlobalArgs {
     ///
     /// By default, raftq uses the cluster that scripts/cluster.sh started. It looks for that
     /// cluster in CLUSTER_DIR if that is set, and otherwise for .cluster/addrs in the current
-    /// directory and its parents. If there is no such file, it uses 127.0.0.1:7101.
+    /// directory and its parents. It ignores such a file if it belongs to neither you nor root. If
+    /// it finds none, it uses 127.0.0.1:7101.
     #[arg(
         long,
         global = true,

@@ -1,8 +1,8 @@
 //! Finds the nodes to contact, for both the command line and [`Client::from_env`].
 
 use std::env::{self, VarError};
-use std::fs::File;
-use std::io::Read;
+use std::fs::{File, Metadata};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::client::blocking;
@@ -56,35 +56,67 @@ pub(crate) fn search_dirs_from_env() -> (Option<PathBuf>, PathBuf) {
 /// - the cluster in `cluster_dir`, which must exist
 /// - the nearest `.cluster` in `from` or its parents
 /// - `127.0.0.1:7101`
+///
+/// The search skips another user's file, because its nodes would receive the caller's token.
 pub(crate) fn find_addresses(
     given: Option<&Addresses>,
     cluster_dir: Option<&Path>,
     from: &Path,
+    warn: &mut dyn FnMut(String),
 ) -> Result<(Vec<String>, Origin), DiscoveryError> {
     if let Some(Addresses(addrs)) = given {
         return Ok((addrs.clone(), Origin::Given));
     }
     if let Some(dir) = cluster_dir {
-        return read_addrs_file(dir)?.ok_or_else(|| DiscoveryError::NotStarted(dir.to_owned()));
+        let path = dir.join(ADDRS_FILE);
+        let file = File::open(&path).map_err(|_| DiscoveryError::NotStarted(dir.to_owned()))?;
+        return read_addrs_file(file, path);
     }
     for dir in from.ancestors().take(LEVELS_MAX) {
-        if let Some(found) = read_addrs_file(&dir.join(STATE_DIR))? {
-            return Ok(found);
+        let dir = dir.join(STATE_DIR);
+        let path = dir.join(ADDRS_FILE);
+        match open_own_file(&path) {
+            Ok(Some(file)) => return read_addrs_file(file, path),
+            Ok(None) => warn(format!(
+                "ignoring {}, which belongs to another user. To use it, set CLUSTER_DIR={}",
+                path.display(),
+                dir.display()
+            )),
+            Err(_missing) => {}
         }
     }
     Ok((vec![ADDRESS_DEFAULT.into()], Origin::Default))
 }
 
-/// Reads the addresses file of a state directory. Returns `None` if the file cannot be opened.
-fn read_addrs_file(dir: &Path) -> Result<Option<(Vec<String>, Origin)>, DiscoveryError> {
-    let path = dir.join(ADDRS_FILE);
-    let Ok(file) = File::open(&path) else { return Ok(None) };
+/// Opens a file. Returns `None` if the file, or the link at `path`, belongs to another user.
+fn open_own_file(path: &Path) -> io::Result<Option<File>> {
+    // This check comes first, because opening another user's FIFO would block.
+    if !belongs_to_caller_or_root(&path.symlink_metadata()?) {
+        return Ok(None);
+    }
+    let file = File::open(path)?;
+    Ok(belongs_to_caller_or_root(&file.metadata()?).then_some(file))
+}
+
+#[cfg(unix)]
+fn belongs_to_caller_or_root(metadata: &Metadata) -> bool {
+    use std::os::unix::fs::MetadataExt;
+
+    [0, rustix::process::geteuid().as_raw()].contains(&metadata.uid())
+}
+
+#[cfg(not(unix))]
+fn belongs_to_caller_or_root(_metadata: &Metadata) -> bool {
+    true
+}
+
+fn read_addrs_file(file: File, path: PathBuf) -> Result<(Vec<String>, Origin), DiscoveryError> {
     let damaged = |why: String| DiscoveryError::Damaged(path.clone(), why);
     let mut text = String::new();
     let read = file.take(ADDRS_BYTES_MAX).read_to_string(&mut text);
     read.map_err(|error| damaged(error.to_string()))?;
     let Addresses(addrs) = addresses(text.trim()).map_err(damaged)?;
-    Ok(Some((addrs, Origin::Cluster(path))))
+    Ok((addrs, Origin::Cluster(path)))
 }
 
 /// Returns the addresses that the command line uses without `--addrs`.
@@ -96,7 +128,8 @@ fn seeds_from_env() -> Result<Vec<String>, Error> {
     };
     let given = given.map_err(|why| Error::Invalid(format!("RAFTQ_ADDRS: {why}")))?;
     let (cluster_dir, from) = search_dirs_from_env();
-    match find_addresses(given.as_ref(), cluster_dir.as_deref(), &from) {
+    let warn = &mut |text| log::warn!("{text}");
+    match find_addresses(given.as_ref(), cluster_dir.as_deref(), &from, warn) {
         Ok((addrs, _)) => Ok(addrs),
         Err(error) => Err(Error::Invalid(format!("{error}. Set RAFTQ_ADDRS to HOST:PORT,..."))),
     }
@@ -118,8 +151,9 @@ impl Client {
     ///
     /// The nodes are those in `RAFTQ_ADDRS` (`HOST:PORT,HOST:PORT`). If that variable is not set,
     /// the client uses the local cluster in `CLUSTER_DIR`, or the nearest `.cluster` in the working
-    /// directory or its parents, or `127.0.0.1:7101`. [`Builder::credentials_from_env`] lists the
-    /// sources of credentials.
+    /// directory or its parents, or `127.0.0.1:7101`. It ignores a `.cluster/addrs` that belongs to
+    /// neither the caller nor root. [`Builder::credentials_from_env`] lists the sources of
+    /// credentials.
     ///
     /// # Errors
     /// [`Error::Invalid`], which names the variable or file that cannot be used.

@@ -37,7 +37,7 @@ const toStderr = (message: string) => console.error(`raftq: ${message}`);
  * A set of tasks. Create one for the whole program; it connects at first use.
  *
  * Its requests bypass mocks such as nock and msw. It never sends a token to another host without
- * TLS, reads a token file again after a rejection, and ignores `RAFTQ_LOCAL_AUTH`.
+ * TLS, and reads a token file again after a rejection.
  */
 export class App {
   readonly #options: Checked<typeof options.APP>;
@@ -52,7 +52,7 @@ export class App {
     this.#registry = new Registry(new Monitor(logger));
     const { requestTimeout = REQUEST_MS_DEFAULT } = this.#options;
     this.#submitter = new Submitter(() => this.#backend(), this.#registry, requestTimeout);
-    if (this.#options.addrs !== undefined) findAddresses(this.#options.addrs);
+    if (this.#options.addrs !== undefined) findAddresses(this.#options.addrs, logger);
   }
 
   /**
@@ -318,7 +318,8 @@ export class App {
   #connection(): Connection {
     const { addrs, token, caFile, certFile, requestTimeout = REQUEST_MS_DEFAULT } = this.#options;
     const credentials = { token, caFile, certFile };
-    return { addresses: findAddresses(addrs), credentials, requestMs: requestTimeout };
+    const addresses = findAddresses(addrs, this.#registry.monitor);
+    return { addresses, credentials, requestMs: requestTimeout };
   }
 
   #transport(): Transport {

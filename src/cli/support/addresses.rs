@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::cli::support::exit::{Exit, Failure};
+use crate::cli::support::exit::{Exit, Failure, narrate};
 pub use crate::client::discovery::Origin;
 use crate::client::discovery::{self, DiscoveryError};
 use crate::format::values::Addresses;
@@ -28,7 +28,8 @@ impl Target {
         cluster_dir: Option<&Path>,
         from: &Path,
     ) -> Result<Self, Failure> {
-        match discovery::find_addresses(given, cluster_dir, from) {
+        let warn = &mut |text| narrate(&format!("raftq: {text}"));
+        match discovery::find_addresses(given, cluster_dir, from, warn) {
             Ok((addrs, origin)) => Ok(Self { addrs, origin }),
             Err(error @ DiscoveryError::NotStarted(_)) => {
                 Err(Failure::new(Exit::Unreachable, error.to_string()).hint(

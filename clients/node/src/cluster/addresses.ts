@@ -1,6 +1,6 @@
 // Finds the nodes to contact, in the same places as the command line.
 
-import { readFileSync } from 'node:fs';
+import { lstatSync, readFileSync, statSync } from 'node:fs';
 import { isIPv6 } from 'node:net';
 import { dirname, join } from 'node:path';
 
@@ -53,7 +53,21 @@ function fromCluster(directory: string): Address[] | undefined {
   return parseAddresses(text, path);
 }
 
-export function findAddresses(given: string | undefined): Address[] {
+/** Returns whether a file and the link to it belong to the caller or root, if the file exists. */
+function isOwn(path: string): boolean | undefined {
+  const trusted = [0, process.geteuid?.()];
+  try {
+    return trusted.includes(lstatSync(path).uid) && trusted.includes(statSync(path).uid);
+  } catch {
+    return undefined;
+  }
+}
+
+/** The search skips another user's `.cluster/addrs`, whose nodes would receive the token. */
+export function findAddresses(
+  given: string | undefined,
+  logger: { warn(message: string): void },
+): Address[] {
   const { RAFTQ_ADDRS, CLUSTER_DIR } = process.env;
   if (given !== undefined) return parseAddresses(given, 'new App: `addrs`');
   if (RAFTQ_ADDRS !== undefined) return parseAddresses(RAFTQ_ADDRS, 'RAFTQ_ADDRS');
@@ -63,7 +77,14 @@ export function findAddresses(given: string | undefined): Address[] {
     throw new TypeError(`CLUSTER_DIR is ${CLUSTER_DIR}, but no cluster was started there`);
   }
   for (let directory = process.cwd(); ; directory = dirname(directory)) {
-    const found = fromCluster(join(directory, '.cluster'));
+    const state = join(directory, '.cluster');
+    const path = join(state, 'addrs');
+    const owned = isOwn(path);
+    if (owned === false) {
+      const advice = `To use it, set CLUSTER_DIR=${state}`;
+      logger.warn(`ignoring ${path}, which belongs to another user. ${advice}`);
+    }
+    const found = owned && fromCluster(state);
     if (found) return found;
     if (directory === dirname(directory)) return parseAddresses(ADDRESS_DEFAULT, 'the default');
   }

@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from .._core import addresses
+from .._core import addresses, log
 
 DEFAULT_ADDRESS = "127.0.0.1:7101"
 FILE_BYTES_MAX = 16 << 10
@@ -32,9 +32,24 @@ def find_addresses() -> list[str]:
         )
     current = Path.cwd()
     for parent in (current, *current.parents):
-        if nodes := _read_addresses(parent / ".cluster"):
+        state = parent / ".cluster"
+        if _has_own_addresses(state) and (nodes := _read_addresses(state)):
             return nodes
     return [DEFAULT_ADDRESS]
+
+
+def _has_own_addresses(directory: Path) -> bool:
+    """Rejects another user's file or link, because its nodes would receive the caller's token."""
+    path = directory / "addrs"
+    trusted = (0, os.geteuid()) if hasattr(os, "geteuid") else (0,)
+    try:
+        if path.lstat().st_uid in trusted and path.stat().st_uid in trusted:
+            return True
+    except OSError:
+        return False
+    text = "ignoring %s, which belongs to another user. To use it, set CLUSTER_DIR=%s"
+    log.warning(text, path, directory)
+    return False
 
 
 def _read_addresses(directory: Path) -> list[str] | None:
