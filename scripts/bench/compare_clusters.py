@@ -202,7 +202,8 @@ class Raftq(Cluster):
 
     def start(self):
         for number in self.nodes.ids:
-            self.run(f"node{number}", self.nodes.node_command(number))
+            # The driver reads /metrics without a token.
+            self.run(f"node{number}", self.nodes.node_command(number), {"RAFTQ_TRUST_SOCKET_OWNER": "true"})
 
     def is_ready(self):
         words = (["ready"], ["status", "--alive", self.size])

@@ -155,7 +155,7 @@ function raftq(ids) {
   const ask = (...args) => execFileSync(RAFTQ, ['--addrs', addrs, ...args], { stdio: 'pipe' });
   return {
     startNode: (id) => launch(`node${id}`, RAFTQ, ['node', '--id', id, '--peers', peers,
-      '--listen', `${HOST}:${port(id)}`, '--data', `data${id}`]),
+      '--listen', `${HOST}:${port(id)}`, '--data', `data${id}`, '--trust-socket-owner']),
     async ready() {
       for (const id of ids) await until(`node ${id}`, () => request(port(id), '/readyz'));
       await until('a healthy cluster', () => ask('cluster', 'status'));

@@ -33,7 +33,8 @@ cd "$work"
 port=$(python -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
 address=127.0.0.1:$port
 api=http://$address/api/v1
-"$raftq" node --id 1 --listen "$address" --peers "1=$address" --data data 2>node.log &
+"$raftq" node --id 1 --listen "$address" --peers "1=$address" --data data --trust-socket-owner \
+    2>node.log &
 node=$!
 if ! RAFTQ_ADDRS=$address "$raftq" --timeout 60s cluster ready --wait >/dev/null; then
     cat node.log >&2

@@ -6,6 +6,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use crate::clock::monotonic;
+use crate::transport::local_auth;
 
 /// Timeout for each step of fetching metrics. Nodes are queried concurrently, so the delay from a
 /// hung node is shorter than any measurement.
@@ -138,6 +139,7 @@ fn fetch_metrics(addr: &str) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&found, FETCH_TIMEOUT).ok()?;
     stream.set_read_timeout(Some(FETCH_TIMEOUT)).ok()?;
     stream.set_write_timeout(Some(FETCH_TIMEOUT)).ok()?;
+    let _proof = local_auth::create_uid_proof(stream.local_addr().ok()?, found);
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let mut text = String::new();

@@ -10,7 +10,6 @@ use tokio_util::codec::{Decoder, Encoder};
 use crate::bench::cleanup::Block;
 use crate::bench::load::{Line, Speech, Verdict};
 use crate::client::connection::tls_failure;
-use crate::client::credentials::wants_local_auth;
 use crate::jobs::access::Secret;
 use crate::jobs::job::{Body, NewJob};
 use crate::transport::local_auth;
@@ -165,7 +164,7 @@ pub fn connect(
         }
     };
     let client = socket.local_addr().map_err(wrong)?;
-    let _proof = wants_local_auth().then(|| local_auth::create_uid_proof(client, found)).flatten();
+    let _proof = local_auth::create_uid_proof(client, found);
     let mut codec = FrameCodec::new(BODY_BYTES_MAX);
     let mut out = BytesMut::from(&PREAMBLE[..]);
     let hello = Hello::client(concat!("raftq bench/", env!("CARGO_PKG_VERSION")));

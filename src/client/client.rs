@@ -92,7 +92,6 @@ pub struct Builder {
     names: Names,
     token: Credential<Secret>,
     tls: Credential<Connector>,
-    local_auth: bool,
 }
 
 /// The timeout and the target node of a single request.
@@ -181,8 +180,8 @@ impl Builder {
 
     /// Loads the token, the CA certificate and the client certificate as the `raftq` command does.
     ///
-    /// The sources are `RAFTQ_TOKEN`, `RAFTQ_TOKEN_FILE`, `RAFTQ_CA`, `RAFTQ_CERT`,
-    /// `RAFTQ_LOCAL_AUTH` and `~/.config/raftq`. The files are read again for each new connection.
+    /// The sources are `RAFTQ_TOKEN`, `RAFTQ_TOKEN_FILE`, `RAFTQ_CA`, `RAFTQ_CERT` and
+    /// `~/.config/raftq`. The files are read again for each new connection.
     /// Using a CA requires the `tls` feature. This method overrides earlier calls to
     /// [`Self::token`] and [`Self::authority`].
     ///
@@ -200,15 +199,7 @@ impl Builder {
     ) -> Result<Self, CredentialError> {
         (self.token, self.tls) =
             (credentials::load_token(warn)?, credentials::load_tls_connector(warn)?);
-        Ok(self.use_local_auth(credentials::wants_local_auth()))
-    }
-
-    /// Proves this process's uid to nodes on the same host. A node started with `--require-token`
-    /// accepts this proof in place of a token.
-    #[must_use]
-    pub(crate) fn use_local_auth(mut self, on: bool) -> Self {
-        self.local_auth = on;
-        self
+        Ok(self)
     }
 
     /// Replaces the system's name resolver. The function receives `HOST:PORT` and may block. The
@@ -249,8 +240,8 @@ impl Builder {
         }
         let seeds = self.seeds.iter().map(|seed| Addr::from(seed.as_str()));
         let cluster = Cluster::new(seeds, self.seed.unwrap_or_else(|| fastrand::u64(..)));
-        let Self { names, agent, token, tls, local_auth, connect_timeout, .. } = self;
-        let settings = Settings { names, agent, token, tls, local_auth, connect_timeout };
+        let Self { names, agent, token, tls, connect_timeout, .. } = self;
+        let settings = Settings { names, agent, token, tls, connect_timeout };
         let pool = Pool::new(cluster, Arc::new(settings));
         let order = Some(Arc::default());
         Ok(Client { pool, request_timeout: self.request_timeout, relay: None, order })
@@ -270,7 +261,6 @@ impl Client {
             names: Names::default(),
             token: Credential::fixed(None),
             tls: Credential::fixed(None),
-            local_auth: false,
         }
     }
 

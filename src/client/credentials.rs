@@ -14,7 +14,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::client::clock;
 use crate::jobs::access::Secret;
-use crate::transport::local_auth;
 use crate::transport::secret_file::{self, SecretFileError};
 use crate::transport::tls::{Connector, good_until};
 
@@ -120,10 +119,6 @@ pub(crate) fn load_tls_connector(
         ),
     };
     Credential::load(TlsFiles { ca, certificate, loaded: None }, warn)
-}
-
-pub(crate) fn wants_local_auth() -> bool {
-    nonempty_env_var(local_auth::VARIABLE).is_some_and(|value| value == "1")
 }
 
 /// Returns the path of a file in the user's settings directory.

@@ -1,7 +1,7 @@
 //! The Unix socket in a node's data directory, for the node's user and root.
 //!
-//! `nc -U DATA/raftq.sock` works even if the node cannot determine or trust a TCP caller's uid. The
-//! node relays each connection to its own port, using local authentication.
+//! `nc -U DATA/raftq.sock` and `curl --unix-socket` need no token. The node relays each connection
+//! to its own port, using local authentication.
 
 use std::fs::{self, Permissions};
 use std::io;

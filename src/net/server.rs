@@ -78,11 +78,10 @@ pub(crate) fn start_with_budgets(
         listener.local_addr().is_ok_and(|at| at.ip().is_loopback() || at.ip().is_unspecified())
     };
     if !is_local(&first) && !others.iter().any(is_local) {
-        // A uid is trusted only on loopback, so the node's user needs this address for curl or a
-        // browser.
+        // Local clients look for a node on loopback, and send it a token without TLS.
         match connection::listen(&format!("127.0.0.1:{}", local_addr.port())) {
             Ok(loopback) => others.push(loopback),
-            Err(error) => log::warn!("local callers must use a token or raftq.sock: {error}"),
+            Err(error) => log::warn!("local callers cannot use 127.0.0.1: {error}"),
         }
     }
     let ctx = Arc::new(Ctx::new(config, shared, names, sizes));

@@ -8,23 +8,19 @@ use crate::net::auth::Auth;
 use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, TOKEN_VARIABLE};
 use crate::net::local_socket::connectable_addr;
 use crate::replica::view::Notice;
-use crate::transport::local_auth;
 
 /// Adds credentials to the commands in `notice`. `listen` is the node's listen address.
 pub(super) fn add_credentials_to_assignments(notice: &mut Notice, auth: &Auth, listen: SocketAddr) {
+    let Some(tokens) = auth.job_tokens() else { return };
     let assignments = match notice {
         Notice::Begin { assignment, .. } => std::slice::from_mut(assignment),
         Notice::Held { assignments, .. } => assignments,
         Notice::End { .. } | Notice::Leader => &mut [],
     };
     for assignment in assignments {
-        if let Some(tokens) = auth.job_tokens() {
-            let token = tokens.issue(AttemptId { job: assignment.id, fence: assignment.fence });
-            set_env_var(assignment, TOKEN_VARIABLE, token.expose());
-            set_env_var(assignment, ADDR_VARIABLE, &connectable_addr(listen).to_string());
-        } else if auth.requires_token() {
-            set_env_var(assignment, local_auth::VARIABLE, "1");
-        }
+        let token = tokens.issue(AttemptId { job: assignment.id, fence: assignment.fence });
+        set_env_var(assignment, TOKEN_VARIABLE, token.expose());
+        set_env_var(assignment, ADDR_VARIABLE, &connectable_addr(listen).to_string());
     }
 }
 

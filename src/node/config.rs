@@ -52,6 +52,8 @@ pub struct Config {
     pub insecure: bool,
     /// Treat every local user as an admin, even if the cluster requires tokens.
     pub trust_local: bool,
+    /// Identify a caller on loopback by the owner of its socket.
+    pub trust_socket_owner: bool,
     /// The certificate directory. `None` disables TLS.
     pub tls: Option<PathBuf>,
     /// The user that commands run as. `None` means the node's user.
@@ -343,6 +345,7 @@ mod tests {
             backups: Timetable::default(),
             insecure: false,
             trust_local: false,
+            trust_socket_owner: false,
             tls: None,
             run_as: None,
             commands: CommandDefaults::default(),

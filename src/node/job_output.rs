@@ -64,7 +64,6 @@ impl NodeOutputs {
             .seeds(addrs.iter().cloned())
             .name(concat!("raftq output/", env!("CARGO_PKG_VERSION")))
             .tls_connector(tls)
-            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         Ok(Self { live, files, client })

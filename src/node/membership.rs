@@ -209,7 +209,6 @@ impl Joiner<'_> {
             .name(concat!("raftq-node/", env!("CARGO_PKG_VERSION")))
             .request_timeout(REQUEST_TIMEOUT)
             .tls_connector(self.tls.clone())
-            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())
     }

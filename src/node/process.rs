@@ -646,8 +646,12 @@ fn command_user_if_different(config: &Config) -> Option<&User> {
 }
 
 fn build_auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
-    let trust =
-        Trust { local: config.trust_local, remote: config.insecure, metrics: config.open_metrics };
+    let trust = Trust {
+        local: config.trust_local,
+        remote: config.insecure,
+        metrics: config.open_metrics,
+        socket_owner: config.trust_socket_owner,
+    };
     if requires_token && config.insecure {
         log::warn!(
             "--require-token overrides --insecure: other hosts may use plain text, but need a token"

@@ -35,7 +35,6 @@ impl NodeHost {
             .seeds(addrs.iter().cloned())
             .name(format!("{WORKER_AGENT}{}", env!("CARGO_PKG_VERSION")))
             .tls_connector(tls)
-            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         Ok(Self {

@@ -11,8 +11,9 @@
 
 use std::net::SocketAddr;
 
-/// The environment variable that turns local authentication on in a client.
-pub(crate) const VARIABLE: &str = "RAFTQ_LOCAL_AUTH";
+/// The longest abstract name. Node.js 20 pads every name to this length with NULs.
+#[cfg(feature = "server")]
+const NAME_BYTES_MAX: usize = 107;
 
 /// Proves which user opened a connection. Create the proof before sending the first byte, and keep
 /// it until the node has responded.
@@ -55,12 +56,18 @@ pub(crate) fn create_uid_proof(_client: SocketAddr, _node: SocketAddr) -> Option
 /// Returns the uid that vouches for the connection from `client` to `node`. Never blocks.
 #[cfg(feature = "server")]
 pub(crate) fn proven_uid(client: SocketAddr, node: SocketAddr) -> Option<u32> {
+    let name = socket_name(client, node);
+    listener_uid(&name).or_else(|| listener_uid(&format!("{name:\0<NAME_BYTES_MAX$}")))
+}
+
+#[cfg(feature = "server")]
+fn listener_uid(name: &str) -> Option<u32> {
     use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, sockopt};
 
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
     let socket = socket.ok()?;
-    let addr = SocketAddrUnix::new_abstract_name(socket_name(client, node).as_bytes()).ok()?;
+    let addr = SocketAddrUnix::new_abstract_name(name.as_bytes()).ok()?;
     rustix::net::connect(&socket, &addr).ok()?;
     Some(sockopt::socket_peercred(&socket).ok()?.uid.as_raw())
 }
@@ -68,6 +75,8 @@ pub(crate) fn proven_uid(client: SocketAddr, node: SocketAddr) -> Option<u32> {
 #[cfg(all(test, feature = "server"))]
 mod tests {
     use std::net::{TcpListener, TcpStream};
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{self, UnixListener};
 
     use super::*;
 
@@ -82,6 +91,18 @@ mod tests {
         assert_eq!(proven_uid(relay, node), None);
         drop(proof);
         assert_eq!(proven_uid(client, node), None);
+    }
+
+    #[test]
+    fn proof_with_a_padded_name_is_found() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = listener.local_addr().unwrap();
+        let stream = TcpStream::connect(node).unwrap();
+        let client = stream.local_addr().unwrap();
+        let mut name = socket_name(client, node).into_bytes();
+        name.resize(107, 0);
+        let _proof = UnixListener::bind_addr(&net::SocketAddr::from_abstract_name(name).unwrap());
+        assert_eq!(proven_uid(client, node), Some(rustix::process::geteuid().as_raw()));
     }
 
     #[test]

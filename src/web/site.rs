@@ -83,7 +83,6 @@ impl Pages {
             .seeds(peers)
             .name(concat!("raftq http/", env!("CARGO_PKG_VERSION")))
             .tls_connector(tls)
-            .use_local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         let site = Arc::new(Inner {

@@ -25,7 +25,7 @@ const SLOT: &str = "RAFTQ_SLOT";
 const FAILED_JOB: &str = "RAFTQ_FAILED_JOB";
 
 /// A node adds these to a job's own variables, which may already be at their limit.
-pub(super) const CREDENTIALS: [&str; 3] = ["RAFTQ_JOB_TOKEN", "RAFTQ_JOB_ADDR", "RAFTQ_LOCAL_AUTH"];
+pub(super) const CREDENTIALS: [&str; 2] = ["RAFTQ_JOB_TOKEN", "RAFTQ_JOB_ADDR"];
 
 /// Returns the variables of a job.
 pub(super) fn metadata_and_cron_variables(

@@ -150,6 +150,8 @@ impl Cluster {
             .arg(data)
             .args(FLAGS)
             .env("RUST_LOG", "info")
+            // Peers and clients may connect through proxies on loopback.
+            .env("RAFTQ_TRUST_SOCKET_OWNER", "true")
             .envs(plant)
             .stdin(Stdio::null())
             .stdout(Stdio::null());

@@ -192,6 +192,8 @@ class Cluster(contextlib.ExitStack):
     ready_s: float = 60
     # Whether each process has its own group, which is signalled as a terminal or systemd does it.
     has_process_groups = False
+    # Whether HTTP requests, relays and the clients of 0.8.0 need no token.
+    trusts_socket_owner = True
 
     def __init__(
         self, binary: str, size: int = 3, folder: Path | None = None, flags: Sequence[object] = ()
@@ -209,6 +211,8 @@ class Cluster(contextlib.ExitStack):
         # The address that each founding member advertises.
         self.peers = dict(zip(self.ids, self.addrs))
         self.env = _environment(self.folder, self.addrs)
+        if self.trusts_socket_owner:
+            self.env["RAFTQ_TRUST_SOCKET_OWNER"] = "true"
         # The latest process of each node, unless `kill` has ended it.
         self.nodes: dict[int, Process] = {}
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::local_auth::prove;
 use super::net_client::end_input_after_stall;
 use super::ports::free_addr;
 use crate::support::binary::raftq_binary;
@@ -445,6 +446,7 @@ impl Cluster {
         let started = Instant::now();
         let mut stream = TcpStream::connect(self.addr(id)).expect("the node listens");
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
+        let _proof = prove(&stream);
         stream.write_all(lines.as_bytes()).expect("the node reads");
         end_input_after_stall(&stream, started);
         let mut answer = String::new();

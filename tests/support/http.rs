@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 
 use super::harness::{WAIT_TIMEOUT, until};
+use super::local_auth::prove;
 use super::repeat::is_single_try;
 
 #[derive(Debug)]
@@ -42,6 +43,7 @@ impl Answer {
 /// Sends these bytes to a node and reads to the end of the connection.
 pub fn send(addr: &str, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(addr).unwrap();
+    let _proof = prove(&stream);
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     let mut answer = Vec::new();
@@ -86,6 +88,7 @@ fn dechunk(mut rest: &[u8]) -> (Vec<u8>, &[u8]) {
 /// Sends a request and reads the response, even if the connection stays open.
 fn exchange(addr: &str, bytes: &[u8], is_head: bool) -> Answer {
     let mut stream = TcpStream::connect(addr).unwrap();
+    let _proof = prove(&stream);
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     let mut answer = Vec::new();

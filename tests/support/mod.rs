@@ -18,6 +18,7 @@ pub mod gate;
 pub mod harness;
 pub mod hosts;
 pub mod http;
+pub mod local_auth;
 pub mod mutator;
 pub mod net_client;
 pub mod net_node;

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -15,6 +16,7 @@ use raftq::wire::message::{Refusal, Reply, Request};
 use raftq::wire::peer::PeerMessage;
 use tokio_util::codec::{Decoder, Encoder};
 
+use super::local_auth::prove;
 use super::net_node::{LONG, PEERS_CRC, dir_of, now};
 
 /// A node treats text that starts this long after the connection as typed by a person.
@@ -23,6 +25,8 @@ const TYPING_DELAY: Duration = Duration::from_millis(400);
 pub struct Client {
     pub stream: TcpStream,
     received: BytesMut,
+    /// Kept until the node has responded to the hello.
+    proof: Option<UnixListener>,
 }
 
 pub fn connect(addr: SocketAddr) -> TcpStream {
@@ -72,7 +76,8 @@ pub fn encoded(frame: &Frame) -> Vec<u8> {
 impl Client {
     /// Connects, and sends the preamble and a hello.
     pub fn greeting(addr: SocketAddr, hello: &Hello) -> Self {
-        let mut client = Self { stream: connect(addr), received: BytesMut::new() };
+        let stream = connect(addr);
+        let mut client = Self { proof: prove(&stream), stream, received: BytesMut::new() };
         let mut first = PREAMBLE.to_vec();
         first.extend(encoded(&hello.to_frame(1)));
         client.stream.write_all(&first).unwrap();
@@ -97,7 +102,7 @@ impl Client {
     pub fn accept(listener: &TcpListener, id: u64) -> (Self, Role) {
         let (stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(LONG)).unwrap();
-        let mut client = Self { stream, received: BytesMut::new() };
+        let mut client = Self { stream, received: BytesMut::new(), proof: None };
         let mut preamble = [0; PREAMBLE.len()];
         client.stream.read_exact(&mut preamble).unwrap();
         let hello = Hello::from_frame(&client.frame().expect("a hello")).unwrap();
@@ -123,6 +128,7 @@ impl Client {
     pub fn read_greeting(&mut self) -> Greeting {
         let mut preamble = [0; PREAMBLE.len()];
         self.stream.read_exact(&mut preamble).unwrap();
+        self.proof = None;
         assert_eq!(preamble, PREAMBLE);
         Greeting::from_frame(&self.frame().expect("an answer")).unwrap()
     }

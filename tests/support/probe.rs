@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -17,6 +18,7 @@ use rustix::process::{Uid, geteuid};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::harness::{Cluster, until};
+use super::local_auth::prove;
 
 /// A uid that no user of a test host has.
 pub const STRANGER: u32 = 64_124;
@@ -99,17 +101,23 @@ impl Caller {
         Self { name, token: Some(token.into()), is_stranger: false }
     }
 
+    /// Connects without local authentication, as `nc` does.
     pub fn connect(&self, addr: &str) -> io::Result<TcpStream> {
+        Ok(self.connect_with_proof(addr)?.0)
+    }
+
+    /// Keep the proof until the node has responded.
+    pub fn connect_with_proof(&self, addr: &str) -> io::Result<(TcpStream, Option<UnixListener>)> {
         let connect = || {
             if self.is_stranger {
                 // Linux keeps credentials per thread, and a socket belongs to its creator.
                 rustix::thread::set_thread_uid(Uid::from_raw(STRANGER)).unwrap();
             }
-            TcpStream::connect(addr)
+            TcpStream::connect(addr).map(|stream| (prove(&stream), stream))
         };
-        let stream = std::thread::scope(|scope| scope.spawn(connect).join().unwrap())?;
+        let (proof, stream) = std::thread::scope(|scope| scope.spawn(connect).join().unwrap())?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        Ok(stream)
+        Ok((stream, proof))
     }
 
     pub fn probe(&self, addr: &str, probe: Probe) -> Outcome {
@@ -159,7 +167,7 @@ impl Caller {
 
     /// Sends text and returns what arrives before the connection ends or times out.
     fn exchange(&self, addr: &str, request: &str) -> io::Result<String> {
-        let mut stream = self.connect(addr)?;
+        let (mut stream, _proof) = self.connect_with_proof(addr)?;
         stream.write_all(request.as_bytes())?;
         let mut response = Vec::new();
         let _partial_counts_too = stream.read_to_end(&mut response);
@@ -167,7 +175,7 @@ impl Caller {
     }
 
     fn text(&self, addr: &str) -> io::Result<Outcome> {
-        let stream = self.connect(addr)?;
+        let (stream, _proof) = self.connect_with_proof(addr)?;
         let mut lines = io::BufRead::lines(io::BufReader::new(&stream));
         // Send one command at a time, because a command after a failed `auth` would have no token.
         let auth = self.token.iter().map(|token| format!("auth {token}\n"));
@@ -191,7 +199,8 @@ impl Caller {
 
     pub fn frame(&self, addr: &str, request: &Request) -> io::Result<Outcome> {
         let token = self.token.as_deref().map(Secret::new);
-        let mut connection = Connection::new(self.connect(addr)?);
+        let (stream, _proof) = self.connect_with_proof(addr)?;
+        let mut connection = Connection::new(stream);
         if let Err(code) = connection.greet(&Hello { token, ..Hello::client("a test") })? {
             return Ok(outcome_of_code(code));
         }

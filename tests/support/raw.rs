@@ -11,6 +11,8 @@ use raftq::wire::hello::{Hello, Welcome};
 use raftq::wire::message::Reply;
 use tokio_util::codec::{Decoder, Encoder};
 
+use super::local_auth::prove;
+
 /// A deadline that only a failing test reaches.
 pub const LONG: Duration = Duration::from_secs(60);
 
@@ -48,6 +50,7 @@ pub struct RawConnection {
 impl RawConnection {
     pub fn new(addr: &str, hello: &Hello) -> Self {
         let mut stream = dial(addr);
+        let _proof = prove(&stream);
         stream.write_all(&opening(hello)).expect("the node reads");
         let mut preamble = [0; PREAMBLE.len()];
         stream.read_exact(&mut preamble).expect("the node answers");

@@ -72,7 +72,8 @@ fn uid_is_trusted_only_on_loopback() {
         set -eu
         ip link set lo up && ip address add 192.0.2.1/32 dev lo
         "$0" cert init --peers 1=192.0.2.1:7101 tls
-        "$0" node --id 1 --listen 192.0.2.1:7101 --peers 1=192.0.2.1:7101 --data data --tls tls &
+        "$0" node --id 1 --listen 192.0.2.1:7101 --peers 1=192.0.2.1:7101 --data data --tls tls \
+            --trust-socket-owner &
         trap 'kill $!; wait' EXIT
         export RAFTQ_ADDRS=192.0.2.1:7101
         "$0" cluster ready --wait --timeout 30s >&2
@@ -85,9 +86,11 @@ fn uid_is_trusted_only_on_loopback() {
         status -H "Authorization: Bearer $token" http://192.0.2.1:7101/api/v1/jobs
 
         kill $! && wait
+        unset RAFTQ_TRUST_SOCKET_OWNER
         "$0" node --listen 192.0.2.1:7101 --data data --insecure &
         RAFTQ_CA= "$0" cluster ready --wait --timeout 30s >&2
         status http://192.0.2.1:7101/api/v1/jobs
+        status http://127.0.0.1:7101/api/v1/jobs
         for source in 192.0.2.1 127.0.0.2; do
             setpriv --reuid 64124 curl -q --noproxy '*' -s -o /dev/null -w '%{http_code} ' \
                 --interface $source http://192.0.2.1:7101/api/v1/jobs
@@ -100,7 +103,7 @@ fn uid_is_trusted_only_on_loopback() {
     fs::remove_dir_all(dir).unwrap();
     assert_eq!(
         String::from_utf8_lossy(&ended.stdout),
-        "200 200 401 401 200 200 401 401 ",
+        "200 200 401 401 200 200 401 401 401 ",
         "{ended:?}"
     );
 }

@@ -15,7 +15,7 @@ const NGINX: Need = Need { what: "nginx", probe: "nginx -v" };
 const PEERS: &str = "1=10.77.0.1:7101,2=10.77.0.2:7101,3=10.77.0.3:7101";
 const SITE: &str = "jobs.example.org";
 
-/// The workers run as root, whose uid a node would trust.
+/// The workers run as root, whose uid a node must not trust.
 const NGINX_CONF: &str = "daemon off; master_process off; user root; pid nginx.pid; events {}
     http {
         access_log off; client_body_temp_path body; proxy_temp_path proxy;
@@ -60,14 +60,14 @@ fn every_documented_proxy_configuration_has_a_test() {
 
 fn start_node(hosts: &Hosts, id: usize, flags: &str) -> Process {
     let line = format!("raftq node --id {id} --data data --segment 1MiB --slots 1 {flags}");
-    hosts.spawn(NODE_HOSTS[id - 1], &line)
+    hosts.spawn(NODE_HOSTS[id - 1], &format!("env -u RAFTQ_TRUST_SOCKET_OWNER {line}"))
 }
 
 /// Waits for the cluster, and returns curl's flag for an admin token.
 fn admin(hosts: &Hosts) -> String {
     hosts.run(
         "queue-a",
-        "export RAFTQ_LOCAL_AUTH=1 RAFTQ_ADDRS=127.0.0.1:7101
+        "export RAFTQ_ADDRS=127.0.0.1:7101
          raftq cluster status --wait --timeout 60s
          raftq token add ops --role admin > token",
     );
@@ -188,11 +188,12 @@ fn require_token_flag_overrides_the_insecure_flag() {
     let flags = "--listen 10.77.0.1:7101 --insecure --require-token";
     let _node = start_node(&hosts, 1, &format!("{flags} --peers 1=10.77.0.1:7101"));
     let admin = admin(&hosts);
-    hosts.run("queue-a", "RAFTQ_LOCAL_AUTH=1 raftq --addrs 127.0.0.1:7101 auth off");
+    hosts.run("queue-a", "raftq --addrs 127.0.0.1:7101 auth off");
     let origin = "http://10.77.0.1:7101";
     Client { hosts: &hosts, target: origin.into() }.check_site(&admin, origin);
-    for host in ["queue-a", "queue-c"] {
-        exits(7, &hosts.try_run(host, "raftq --addrs 10.77.0.1:7101 submit -- true"));
+    // On the node's host, root's command line proves its user.
+    for (host, code) in [("queue-a", 0), ("queue-c", 7)] {
+        exits(code, &hosts.try_run(host, "raftq --addrs 10.77.0.1:7101 submit --payload x"));
         let text =
             r"printf 'workers\nquit\n' | curl -q -s --noproxy '*' -m 60 telnet://10.77.0.1:7101";
         assert_contains(&hosts.run(host, text), "UNAUTHENTICATED");

@@ -13,7 +13,7 @@ import { type Relay, startRelay } from './relay.mjs';
 import { Cluster, quiet, serve, stopAll, work } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 const [node = ''] = cluster.addrs;
 
 const range = (length: number) => Array.from({ length }, (_, index) => index);

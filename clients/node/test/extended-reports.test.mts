@@ -11,7 +11,7 @@ import { Cluster, extendTimeouts, latch, path, quiet, stopAll, until, work } fro
 import { newFixture } from './wait-fixture.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 Object.assign(process.env, cluster.env);
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');

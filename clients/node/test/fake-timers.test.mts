@@ -7,7 +7,7 @@ import { startRelay } from './relay.mjs';
 import { Cluster, Process, path, serve, stopAll, until } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');
 

@@ -11,7 +11,7 @@ import { startRelay } from './relay.mjs';
 import { Cluster, stopAll } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 Object.assign(process.env, cluster.env);
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');

@@ -10,7 +10,7 @@ import { App } from 'raftq';
 import { Cluster, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');
 const [node = ''] = cluster.addrs;

@@ -17,7 +17,7 @@ import {
 } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 const [node = ''] = cluster.addrs;
 Object.assign(process.env, cluster.env);
 

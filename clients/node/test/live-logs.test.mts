@@ -8,7 +8,7 @@ import { App } from 'raftq';
 import { Cluster, Process, latch, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 Object.assign(process.env, cluster.env);
 
 /** Submits a job that logs `before`, waits for `finish()`, and then logs `last`. */

@@ -13,7 +13,7 @@ import { Cluster, latch, path, quiet, stopAll, until, work } from './support.mjs
 const { SaveMerger } = (await import(path('../../dist/worker/save-merger.js'))) as typeof merging;
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');
 

@@ -12,7 +12,7 @@ import { App } from 'raftq';
 import { Cluster, latch, quiet, serve, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
-const [node = ''] = (await Cluster.start(1)).addrs;
+const [node = ''] = (await Cluster.start(1, { relayed: true })).addrs;
 
 /** A TCP proxy to the node. `silence` drops all further data of the open connections. */
 async function startLink(t: TestContext, bytesPerMs = Infinity) {

@@ -10,7 +10,7 @@ import { startRelay } from './relay.mjs';
 import { Cluster, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 
 const UNKNOWN_PATH = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
 const TOO_OLD = { code: 'FAILED_PRECONDITION', message: /older than raftq 0\.8\.0.*upgrade/i };

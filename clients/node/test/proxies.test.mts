@@ -16,7 +16,7 @@ import { startRelay } from './relay.mjs';
 import { Cluster, Process, path, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 const [node = ''] = cluster.addrs;
 
 test('a result that a proxy rejects as too large fails its job', async (t) => {

@@ -5,10 +5,11 @@ import { randomInt } from 'node:crypto';
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
-import { type RequestListener, createServer } from 'node:http';
+import { type IncomingMessage, type RequestListener, createServer, get } from 'node:http';
 import { type AddressInfo, connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { text as readText } from 'node:stream/consumers';
 import type { TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
@@ -175,18 +176,20 @@ export class Cluster {
   readonly #binary: string;
   readonly #peers: string;
   readonly #isTls: boolean;
+  readonly #isRelayed: boolean;
 
-  private constructor(ports: number[], isTls: boolean) {
+  private constructor(ports: number[], isTls: boolean, isRelayed: boolean) {
     if (!process.env.RAFTQ) throw new Error('set RAFTQ to the path of the raftq binary');
     this.#binary = process.env.RAFTQ;
     this.addrs = ports.map((port) => `127.0.0.1:${port}`);
     this.#peers = this.addrs.map((address, index) => `${index + 1}=${address}`).join(',');
     this.#isTls = isTls;
+    this.#isRelayed = isRelayed;
   }
 
-  /** With `tls`, the nodes also require a token or a client certificate. */
-  static async start(size: number, { tls = false } = {}): Promise<Cluster> {
-    const cluster = new Cluster(await freePorts(size), tls);
+  /** With `relayed`, relays and `fetch` need no token, unless the nodes have `tls`. */
+  static async start(size: number, { tls = false, relayed = false } = {}): Promise<Cluster> {
+    const cluster = new Cluster(await freePorts(size), tls, relayed);
     if (tls) await cluster.cli('cert', 'init', '--all', '--peers', cluster.#peers, 'tls');
     for (let index = 0; index < size; index++) cluster.startNode(index);
     await cluster.ready();
@@ -204,7 +207,7 @@ export class Cluster {
     this.nodes[index] = new Process(this.#binary, [
       'node', '--id', id, '--listen', this.addrs[index] ?? '', '--peers', this.#peers,
       '--data', join(this.directory, id), '--slots', '0', ...(this.#isTls ? tls : []),
-    ], this.env);
+    ], { ...this.env, RAFTQ_TRUST_SOCKET_OWNER: String(this.#isRelayed) });
   }
 
   async ready(): Promise<void> {
@@ -224,7 +227,10 @@ export class Cluster {
 
   /** Returns the response to a read of the HTTP API. */
   async get(route: string): Promise<string> {
-    return (await fetch(`http://${this.addrs[0] ?? ''}/api/v1/${route}`)).text();
+    const socketPath = join(this.directory, '1/raftq.sock');
+    const request = get({ socketPath, path: `/api/v1/${route}`, agent: false });
+    const [response] = await once(request, 'response') as [IncomingMessage];
+    return readText(response);
   }
 
   /** Waits until the leader has declared a worker lost. */

@@ -10,7 +10,7 @@ import { startRelay } from './relay.mjs';
 import { Cluster, Process, path, quiet, stopAll, until, work } from './support.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 const [node = ''] = cluster.addrs;
 const yearly = { schedule: '0 0 1 1 *' };
 

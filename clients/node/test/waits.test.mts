@@ -17,7 +17,7 @@ import {
 } from './wait-fixture.mjs';
 
 after(stopAll);
-const cluster = await Cluster.start(1);
+const cluster = await Cluster.start(1, { relayed: true });
 Object.assign(process.env, cluster.env);
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');

@@ -51,6 +51,8 @@ def until(condition: Callable[[], object], what: str) -> None:
 class Cluster(cluster.Cluster):
     """A started cluster, whose workers import their applications from this directory."""
 
+    trusts_socket_owner = False
+
     def __init__(self, binary: str, nodes: int = 1, flags: Sequence[object] = ()) -> None:
         super().__init__(binary, nodes, flags=flags)
         self.cwd = TESTS

@@ -102,6 +102,8 @@ class Case(unittest.TestCase):
         self.links = [cluster.enter_context(Link(addr)) for addr in cluster.addrs if has_links]
         self.addrs = [link.addr for link in self.links] or cluster.addrs
         cluster.peers = dict(zip(cluster.ids, self.addrs))
+        if has_links:
+            cluster.env["RAFTQ_TRUST_SOCKET_OWNER"] = "true"
         cluster.start_nodes()
 
     def client(self, addrs=None, **options):

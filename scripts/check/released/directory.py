@@ -44,6 +44,7 @@ class Node(Cluster):
         self.cwd = Path("/usr")
         # Some jobs store their submitter's environment, so it has nothing of this machine.
         self.env = {"PATH": "/usr/bin:/bin", "XDG_CONFIG_HOME": "/nonexistent"}
+        self.env["RAFTQ_TRUST_SOCKET_OWNER"] = "true"
         # The jobs whose whole record is compared, and not only their row in a list.
         self.large_jobs: list[str] = []
 

@@ -13,7 +13,6 @@ use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::client::connection::tls_failure;
-use crate::client::credentials::wants_local_auth;
 use crate::client::http::download;
 use crate::clock;
 use crate::collections;
@@ -177,15 +176,9 @@ impl BackupDownload {
         let lost = |error: io::Error| {
             FetchError::Retry(tls_failure::describe_io_or_tls_error(&error, tls.is_some()))
         };
-        let (status, body) = download::get(
-            addr,
-            path,
-            token.as_ref(),
-            tls.as_ref(),
-            wants_local_auth(),
-            self.read_timeout,
-        )
-        .map_err(lost)?;
+        let (status, body) =
+            download::get(addr, path, token.as_ref(), tls.as_ref(), self.read_timeout)
+                .map_err(lost)?;
         if status == 200 {
             return Ok(body);
         }

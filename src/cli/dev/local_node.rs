@@ -47,6 +47,7 @@ impl LocalNode {
         let process = Command::new(raftq)
             .args(["node", "--listen", &addr, "--peers", &format!("1={addr}")])
             .args(FLAGS)
+            .arg("--trust-socket-owner")
             .arg("--data")
             .arg(Path::new(".").join(data))
             .env("RUST_LOG", env::var_os("RUST_LOG").unwrap_or_else(|| LOG_DEFAULT.into()))

@@ -174,12 +174,20 @@ pub struct NodeArgs {
     #[arg(long)]
     pub trust_local: bool,
 
-    /// Require a credential from every TCP caller, even from root and with --insecure.
+    /// Let root and the node's user connect to loopback without a token from any program, such as
+    /// curl, nc or a browser.
     ///
-    /// Use this wherever a proxy, a tunnel or a container port forwarder reaches the node. Tokens,
-    /// certificates, DATA/raftq.sock and RAFTQ_LOCAL_AUTH=1 still work.
+    /// The node then identifies a caller by the owner of its TCP socket. A proxy or tunnel that one
+    /// of these users runs therefore makes all of its callers admins. The command line and the
+    /// libraries do not need this flag.
+    #[arg(long, env = "RAFTQ_TRUST_SOCKET_OWNER", value_parser = BoolishValueParser::new())]
+    pub trust_socket_owner: bool,
+
+    /// Require a credential from every TCP caller, even with `auth off`, --insecure or
+    /// --trust-socket-owner.
     ///
-    /// This flag overrides `auth off`, and cannot be combined with --trust-local.
+    /// Root and the node's user can still use the command line, the libraries and DATA/raftq.sock
+    /// on the node's host. This flag cannot be combined with --trust-local.
     #[arg(long, env = "RAFTQ_REQUIRE_TOKEN", value_parser = BoolishValueParser::new())]
     pub require_token: bool,
 
@@ -319,6 +327,7 @@ pub fn config(args: NodeArgs) -> Config {
         ui_hosts: args.ui_hosts,
         insecure: args.insecure,
         trust_local: args.trust_local,
+        trust_socket_owner: args.trust_socket_owner,
         tls: args.tls,
         run_as: args.run_as,
         commands: args.commands,

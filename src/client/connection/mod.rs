@@ -84,7 +84,6 @@ pub(crate) struct Settings {
     pub(crate) agent: String,
     pub(crate) token: Credential<Secret>,
     pub(crate) tls: Credential<Connector>,
-    pub(crate) local_auth: bool,
     pub(crate) connect_timeout: Duration,
 }
 
@@ -142,7 +141,7 @@ impl Connection {
         addr: &Addr,
         settings: &Settings,
     ) -> Result<Self, DialError> {
-        let Settings { names, agent, token, tls, local_auth, connect_timeout } = settings;
+        let Settings { names, agent, token, tls, connect_timeout } = settings;
         let (token, tls) = (token.reload_and_get(), tls.reload_and_get());
         let (tls, patience) = (tls.as_ref(), *connect_timeout);
         let id = cluster.lock().unwrap_or_else(PoisonError::into_inner).id();
@@ -150,11 +149,8 @@ impl Connection {
         let host = addr.rsplit_once(':').map_or(&**addr, |(host, _)| host);
         let is_tls_failure = &AtomicBool::new(false);
         let greeted = reach(names, addr, patience, |at| async move {
-            match timeout(
-                patience,
-                connect_and_handshake(at, hello, tls.map(|tls| (tls, host)), *local_auth),
-            )
-            .await
+            match timeout(patience, connect_and_handshake(at, hello, tls.map(|tls| (tls, host))))
+                .await
             {
                 Ok(greeted) => {
                     greeted.map_err(|error| match tls_failure::describe_tls_error(&error) {
@@ -324,7 +320,6 @@ async fn connect_and_handshake(
     addr: SocketAddr,
     hello: &Hello,
     tls: Option<(&Connector, &str)>,
-    local_auth: bool,
 ) -> io::Result<(Reader, Greeting, Duration)> {
     let mut socket = stream::open(addr, tls).await?;
     #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -333,7 +328,7 @@ async fn connect_and_handshake(
     {
         log::debug!("cannot limit the unsent bytes for {addr}: {error}");
     }
-    let _proof = local_auth.then(|| local_auth_proof(socket.socket())).flatten();
+    let _proof = local_auth_proof(socket.socket());
     let in_words = |error: io::Error| {
         let is_end = error.kind() == io::ErrorKind::UnexpectedEof;
         if is_end { io::Error::other(HANDSHAKE_CLOSED) } else { error }

@@ -38,14 +38,13 @@ pub(crate) fn get(
     path: &str,
     token: Option<&Secret>,
     tls: Option<&Connector>,
-    local_auth: bool,
     patience: Duration,
 ) -> io::Result<(u16, impl Read + use<>)> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
     let (stream, _proof) = block_on(timeout(patience, async {
         let open = |at| stream::open(at, tls.map(|tls| (tls, host)));
         let mut stream = reach(&Names::default(), addr, patience, open).await?;
-        let proof = local_auth.then(|| local_auth_proof(stream.socket())).flatten();
+        let proof = local_auth_proof(stream.socket());
         // Never send a token to another host in plaintext.
         let is_private = stream.plain().is_none() || is_here(stream.socket().peer_addr()?);
         let token = token

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_std::future::timeout;
 use futures::{AsyncReadExt, AsyncWriteExt};
 
+use crate::client::connection::local_auth_proof;
 use crate::tasks;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
@@ -53,6 +54,7 @@ pub(crate) fn request_with_dns_cache(
     let asked = async {
         let open = |at| stream::open(at, tls.map(|tls| (tls, host)));
         let mut stream = reach(names, addr, patience, open).await?;
+        let _proof = local_auth_proof(stream.socket());
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         let mut answer = Vec::new();

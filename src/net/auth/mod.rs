@@ -33,7 +33,6 @@ use crate::queue::tokens::Keys;
 use crate::raft::message::Configuration;
 use crate::replica::access::authentication::Freshness;
 use crate::tasks;
-use crate::transport::local_auth;
 use crate::transport::stream::Stream;
 use crate::types::{Millis, NodeId};
 use crate::wire::message::{Code, Refusal};
@@ -58,6 +57,8 @@ pub struct Trust {
     pub remote: bool,
     /// Every caller that requests the metrics.
     pub metrics: bool,
+    /// The owner of a loopback socket counts as its caller, although it may be a forwarder.
+    pub socket_owner: bool,
 }
 
 /// The replicated state that authentication depends on.
@@ -156,7 +157,7 @@ impl Auth {
     /// Admits every caller as an admin. Use this for a server that has no cluster.
     #[must_use]
     pub fn open() -> Self {
-        let trust = Trust { local: true, remote: true, metrics: true };
+        let trust = Trust { local: true, remote: true, metrics: true, socket_owner: true };
         Self { is_open: true, ..Self::new(trust, Arc::default()) }
     }
 
@@ -203,10 +204,6 @@ impl Auth {
         self.trust.metrics
     }
 
-    pub(crate) fn requires_token(&self) -> bool {
-        self.requires_token
-    }
-
     pub(crate) fn job_tokens(&self) -> Option<&JobTokens> {
         self.job_tokens.as_ref()
     }
@@ -218,7 +215,7 @@ impl Auth {
 
     /// Identifies the caller of an accepted connection, after its first byte has arrived.
     pub(super) fn identify_stream_caller(&self, stream: &Stream) -> Caller {
-        let caller = Caller::identify(stream, !self.requires_token);
+        let caller = Caller::identify(stream, self.trust.socket_owner && !self.requires_token);
         if !self.trust.remote || !matches!(caller, Caller::Encrypted(_)) {
             return caller;
         }
@@ -410,6 +407,13 @@ impl Auth {
 
     fn token_required_error(&self, caller: &Caller) -> Refusal {
         let (owner, name) = (peer_user::name_of(self.owner), caller.name());
+        if *caller == Caller::Somebody {
+            return unauthenticated_error(format!(
+                "a token is required for {name}: as {owner} on the node's host, run `raftq token \
+                 add local --role admin`. Put the token into RAFTQ_TOKEN, an `Authorization: \
+                 Bearer` header or the browser's password prompt, or send `auth TOKEN` in text mode"
+            ));
+        }
         let is_user = matches!(caller, Caller::User(_)) && !name.contains(' ');
         let for_whom = if is_user { &name } else { "NAME" };
         let who = if is_user { format!("user `{name}`") } else { name.clone() };
@@ -419,12 +423,6 @@ impl Auth {
         );
         if matches!(caller, Caller::Remote(_)) {
             text += ". raftq's own clients send a token to another host only over TLS";
-        } else if self.requires_token && !is_user {
-            let variable = local_auth::VARIABLE;
-            text += &format!(". On the node's host, {owner} can set {variable}=1 instead");
-        } else if matches!(caller, Caller::Encrypted(_)) {
-            text +=
-                &format!(". On the node's host, {owner} can connect to 127.0.0.1 without a token");
         }
         unauthenticated_error(text)
     }

@@ -43,7 +43,7 @@ pub(super) fn build_document(routes: &[Route]) -> Result<Value, String> {
         },
         // Relative to this document, so that it is also correct below a proxy's path.
         "servers": [{ "url": "." }],
-        // The empty requirement stands for the node's own user, who needs no token on loopback.
+        // The empty requirement stands for local callers that need no token, as with `raftq dev`.
         "security": [{ "bearer": [] }, { "basic": [] }, {}],
         "tags": TAGS.map(|(name, about)| json!({ "name": name, "description": about })),
         "paths": paths,

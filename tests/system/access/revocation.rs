@@ -135,7 +135,8 @@ fn the_leader_checks_the_caller_of_a_forwarded_write() {
     for id in [id, TokenId::for_certificate("web")] {
         assert_eq!(owner.frame(addr, &forwarded(id)).unwrap(), Outcome::Allowed);
         // The submit arrives when the revocation is proposed but not yet applied.
-        let mut connection = Connection::new(owner.connect(addr).unwrap());
+        let (stream, _proof) = owner.connect_with_proof(addr).unwrap();
+        let mut connection = Connection::new(stream);
         connection.greet(&Hello::client("a test")).unwrap().unwrap();
         connection.send(&Request::ChangeKeys(KeyChange::Revoke(id)).to_frame(1)).unwrap();
         connection.send(&forwarded(id).to_frame(2)).unwrap();

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 
 use crate::support::harness::{path_with_raftq, until};
+use crate::support::net_client::exchange;
 use crate::support::ports::{free_addr, free_range};
 use crate::support::service::{Folder, Logged, assert_exit};
 
@@ -111,6 +112,8 @@ fn node_without_a_command_runs_until_a_signal() {
     assert_eq!(addr, format!("127.0.0.1:{port}"));
     let submit = format!("--addrs {addr} submit --wait -- echo hello");
     assert_eq!(assert_exit(0, &mut raftq(&folder, &submit)), "hello\n");
+    let text = String::from_utf8(exchange(addr.parse().unwrap(), b"status\njobs\n")).unwrap();
+    assert!(text.contains("completed") && !text.contains("ERR"), "`nc` needs no token: {text}");
     dev.signal(Signal::INT);
     assert_eq!(dev.wait_exit().code(), Some(0), "{}", dev.text());
     assert!(dev.text().contains(&format!("set RAFTQ_ADDRS={addr}")), "{}", dev.text());

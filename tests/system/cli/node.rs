@@ -9,6 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use crate::support::binary::raftq_binary;
+use crate::support::local_auth::prove;
 use crate::support::ports::free_addr;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -83,6 +84,7 @@ fn node_starts_without_warnings_and_config_lists_each_setting_once() {
     let log = node.startup_log();
     assert!(!log.contains("WARN"), "{log}");
     let mut stream = TcpStream::connect(&addr).unwrap();
+    let _proof = prove(&stream);
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(b"config\nquit\n").unwrap();
     let mut text = String::new();

@@ -34,6 +34,7 @@ impl Node {
             .args(["node", "--id", "1", "--listen", &addr, "--peers", &format!("1={addr}")])
             .args(["--slots", "1", "--segment", "64KiB", "--log-keep", "64KiB", "--data"])
             .arg(dir.join("data"))
+            .arg("--trust-socket-owner")
             .args(flags)
             .env_remove("RUST_LOG")
             .stdin(Stdio::null())

@@ -137,19 +137,19 @@ fn waiting_requests_are_refused(cluster: &Cluster, node: usize) {
 
 #[test]
 fn leader_rejects_requests_queued_during_a_stall() {
-    let cluster = Cluster::start("stall-l", 3, &["--slots", "0"]);
+    let cluster = Cluster::start("stall-l", 3, &["--slots", "0", "--trust-socket-owner"]);
     waiting_requests_are_refused(&cluster, cluster.leader());
 }
 
 #[test]
 fn follower_rejects_requests_queued_during_a_stall() {
-    let cluster = Cluster::start("stall-f", 3, &["--slots", "0"]);
+    let cluster = Cluster::start("stall-f", 3, &["--slots", "0", "--trust-socket-owner"]);
     waiting_requests_are_refused(&cluster, cluster.leader() % 3 + 1);
 }
 
 #[test]
 fn single_node_rejects_requests_queued_in_a_stall_but_keeps_its_job_running() {
-    let cluster = Cluster::start("stall-1", 1, &[]);
+    let cluster = Cluster::start("stall-1", 1, &["--trust-socket-owner"]);
     let gate = Gate::new(&cluster, "gate");
     let id = gate::submit(&cluster, &["--lease", "2m"], &gate.shell());
     gate::runner(&cluster, &id, 1);
@@ -162,7 +162,7 @@ fn single_node_rejects_requests_queued_in_a_stall_but_keeps_its_job_running() {
 /// The node retries a forwarded write for 10 s, which is longer than the stall.
 #[test]
 fn write_is_not_forwarded_again_after_a_stall() {
-    let mut cluster = Cluster::start("stall-r", 3, &["--slots", "0"]);
+    let mut cluster = Cluster::start("stall-r", 3, &["--slots", "0", "--trust-socket-owner"]);
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     let addr = cluster.addr(1).to_owned();
     until("no leader", || http::get(&addr, "/readyz").text().contains("no leader").then_some(()));

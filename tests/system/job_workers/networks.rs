@@ -90,7 +90,9 @@ fn advertise(cluster: &mut Cluster, addrs: &[String]) {
         fs::remove_dir_all(cluster.data(id)).unwrap();
     }
     for id in cluster.ids() {
-        cluster.spawn_bare(id, &["--id", &id.to_string(), "--peers", &peers.join(",")]);
+        // An address may be that of a `Link`, which passes on no local authentication.
+        let flags = ["--id", &id.to_string(), "--peers", &peers.join(","), "--trust-socket-owner"];
+        cluster.spawn_bare(id, &flags);
     }
     cluster.ok(&["--timeout", "60s", "cluster", "ready", "--wait"]);
 }

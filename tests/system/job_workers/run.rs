@@ -413,20 +413,3 @@ fn env_variables_that_look_secret_are_omitted_with_a_warning() {
     }
     assert!(!cluster.ok(&["list", "--json"]).contains("hunter2"));
 }
-
-#[test]
-fn node_credentials_do_not_count_towards_the_env_variable_limit() {
-    let mut cluster = Cluster::start("run variables", 1, &[]);
-    cluster.stop(1);
-    cluster.spawn_with(1, &["--require-token"]);
-    let submit = |count: u32| {
-        let flags = format!("$(printf ' --env V%s=x' $(seq {count}))");
-        let script = "env | grep -c ^V[0-9]; echo $RAFTQ_LOCAL_AUTH";
-        let verb = "RAFTQ_LOCAL_AUTH=1 raftq submit --wait --timeout 1m";
-        bash(&cluster, &format!("{verb} {flags} -- sh -c '{script}'"))
-    };
-    let (code, stdout, stderr) = submit(1024);
-    assert_eq!((code, stdout.as_str()), (0, "1024\n1\n"), "{stderr}");
-    let (code, _, stderr) = submit(1025);
-    assert!(code == 2 && stderr.contains("at most 1024"), "{stderr}");
-}

@@ -65,7 +65,8 @@ impl TokenSet {
     }
 
     fn start(&self) -> Node {
-        let auth = Some(Arc::new(Auth::new(Trust::default(), self.keys())));
+        let trust = Trust { socket_owner: true, ..Trust::default() };
+        let auth = Some(Arc::new(Auth::new(trust, self.keys())));
         Plan { auth, ..Plan::default() }.start()
     }
 }

@@ -67,7 +67,8 @@ impl Files {
     fn start(&self, patience: Patience) -> Node {
         let mut machine = Machine::new();
         machine.apply_level(raftq::types::Index(1), raftq::types::Level::NEWEST);
-        let auth = Some(Arc::new(Auth::new(Trust::default(), Arc::clone(machine.keys()))));
+        let trust = Trust { socket_owner: true, ..Trust::default() };
+        let auth = Some(Arc::new(Auth::new(trust, Arc::clone(machine.keys()))));
         let tls = Some(Arc::new(Tls::load(&self.dir, NodeId(1), OrPlain::Here).unwrap()));
         Plan { auth, tls, patience, ..Plan::of_two() }.start()
     }

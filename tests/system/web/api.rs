@@ -11,6 +11,7 @@ use super::heartbeats::Heartbeats;
 use super::schema::{faults, resolved};
 use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::http::{self, call, get};
+use crate::support::local_auth::prove;
 
 const NONE: Value = Value::Null;
 
@@ -521,6 +522,7 @@ fn event_stream_resumes_on_any_node() {
     for node in 1..=3 {
         // Read two events from each node, resuming after the previous node's last event.
         let mut stream = TcpStream::connect(cluster.addr(node)).unwrap();
+        let _proof = prove(&stream);
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let ask = format!(
             "GET /api/v1/events?after=oldest HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n{}\r\n",
@@ -569,6 +571,7 @@ fn keep_alive_connection_serves_many_kinds_of_requests() {
 
     // A client that sends `Expect: 100-continue` gets the interim response.
     let mut stream = TcpStream::connect(addr).unwrap();
+    let _proof = prove(&stream);
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let head = format!(
         "POST /api/v1/jobs HTTP/1.1\r\nHost: {addr}\r\nExpect: 100-continue\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
@@ -681,6 +684,7 @@ fn open_streams_end_cleanly_when_the_node_stops() {
     let mut cluster = Cluster::start("web stop", 1, &[]);
     let open = |path: &str| {
         let mut stream = TcpStream::connect(cluster.addr(1)).unwrap();
+        let _proof = prove(&stream);
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let ask =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");

@@ -8,6 +8,7 @@ use super::program::{Language, Program, for_both_clients, set_mode};
 use crate::needs::{ROOT, Test, tests};
 use crate::support::binary::raftq_binary;
 use crate::support::harness::Cluster;
+use crate::support::tunnel::relay;
 
 /// A uid that no user of the test host has.
 const STRANGER: u32 = 64_124;
@@ -141,7 +142,7 @@ fn local_authentication_replaces_a_token(mut program: Program) {
     cluster.kill(1);
     cluster.spawn_with(1, &["--require-token"]);
     program.addrs = cluster.addrs();
-    program.submit(30).expect(program.denied(), "UNAUTHENTICATED");
-    program.env.push(("RAFTQ_LOCAL_AUTH", "1".into()));
     program.submit(30).expect(0, "");
+    program.addrs = relay(cluster.addr(1));
+    program.submit(30).expect(program.denied(), "UNAUTHENTICATED");
 }

@@ -10,6 +10,7 @@ import * as tls from 'node:tls';
 import { messageOf } from '../errors.js';
 import { CONNECT_TIMED_OUT } from '../phrases.js';
 import type { Credentials } from './credentials.js';
+import { proveUser } from './local-proof.js';
 import type { Route } from './route.js';
 
 /** Time for a connection and its handshake. */
@@ -108,6 +109,12 @@ async function open(route: Route): Promise<net.Socket> {
   return socket;
 }
 
+async function openToNode(route: Route): Promise<net.Socket> {
+  const socket = await open(route);
+  if (isLoopback(socket) || socket.remoteAddress === socket.localAddress) await proveUser(socket);
+  return socket;
+}
+
 async function handshake(socket: net.Socket, options: tls.ConnectionOptions): Promise<net.Socket> {
   try {
     // Explicit, so that NODE_TLS_REJECT_UNAUTHORIZED cannot turn verification off.
@@ -134,7 +141,7 @@ export const connectToUrl: Connect = async (route, credentials) => {
 };
 
 export const connectToNode: Connect = async (route, credentials) => {
-  const socket = await open(route);
+  const socket = await openToNode(route);
   const secureContext = credentials.tlsContext();
   if (!secureContext) return socket;
   const isLocal = isLoopback(socket);
@@ -144,7 +151,7 @@ export const connectToNode: Connect = async (route, credentials) => {
     if (!(error instanceof HandshakeClosed && isLocal)) throw error;
   }
   // Like the command line, use plain text with a local node that has no certificate.
-  const plain = await open(route);
+  const plain = await openToNode(route);
   if (isLoopback(plain)) return plain;
   plain.destroy();
   throw new HandshakeClosed();

@@ -175,22 +175,26 @@ def _tls_failure(error: OSError) -> Optional[_TlsFailed]:
     return _TlsFailed(f"TLS failure: {error}")
 
 
-def _prove(connection: socket.socket) -> Any:
-    """With RAFTQ_LOCAL_AUTH=1, an abstract Unix socket named after the connection's ends. A node on this host reads
-    the uid from it. Keep it open until the node has responded."""
-    if os.environ.get("RAFTQ_LOCAL_AUTH") != "1" or not sys.platform.startswith("linux"):
-        return contextlib.nullcontext()
+@contextlib.contextmanager
+def _prove(connection: socket.socket) -> Iterator[None]:
+    """Listens on an abstract Unix socket named after the connection's ends. A node on this host reads the uid from it.
+    Keep it open until the node has responded."""
+    pid, proof = os.getpid(), None
     try:
-        ends = [(re.sub(r"^::ffff:(?=.*\.)|%.*", "", end[0]), end[1])
-                for end in (connection.getsockname(), connection.getpeername())]
-    except OSError:  # the node has closed the connection, and the next read says why
-        return contextlib.nullcontext()
-    proof = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    if ends[1][0].startswith("127.") or ends[1][0] in ("::1", ends[0][0]):
-        with contextlib.suppress(OSError):  # the node then requires another credential
-            proof.bind("\0raftq/" + "/".join(f"{host}/{port}" for host, port in ends))
-            proof.listen()
-    return proof
+        with contextlib.suppress(OSError):  # the node then requires another credential, or the next read says why
+            ends = [(re.sub(r"^::ffff:(?=.*\.)|%.*", "", end[0]), end[1])
+                    for end in (connection.getsockname(), connection.getpeername())]
+            is_local = ends[1][0].startswith("127.") or ends[1][0] in ("::1", ends[0][0])
+            if is_local and sys.platform.startswith("linux"):
+                proof = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+                proof.bind("\0raftq/" + "/".join(f"{host}/{port}" for host, port in ends))
+                proof.listen()
+        yield
+    finally:
+        if proof:
+            with proof, contextlib.suppress(OSError):
+                if os.getpid() == pid:  # a forked child's copy would vouch for the next user of the port
+                    proof.shutdown(socket.SHUT_RDWR)
 
 
 def _check_pem(path: str, pem: bytes) -> None:

@@ -341,7 +341,9 @@ class Separate(unittest.TestCase):
         shop.start_nodes()
         shop.client = shop.enter_context(Client(shop.addrs, token=admin))
         shop.enter_context(mock.patch.dict(os.environ, RAFTQ_CA=shop.env["RAFTQ_CA"]))
-        with self.assertRaisesRegex(OperationalError, "UNAUTHENTICATED"):
+        # Without local authentication, the client is like one on another host.
+        remote = mock.patch("raftq._core._connection._prove", contextlib.nullcontext)
+        with remote, self.assertRaisesRegex(OperationalError, "UNAUTHENTICATED"):
             shop.send("total", [1])
 
         shop.settings.update(task_queues=None)

@@ -33,6 +33,8 @@ impl Cluster {
             let mut node = cluster.command();
             node.args(["node", "--id", &id.to_string(), "--listen", &cluster.addrs[id - 1]]);
             node.args(["--peers", &peers.join(","), "--data", &format!("node-{id}")]).args(flags);
+            // As in scripts/cluster.sh, because this client has no local authentication.
+            node.env("RAFTQ_TRUST_SOCKET_OWNER", "true");
             cluster.nodes.push(node.env("RUST_LOG", "error").spawn().unwrap());
         }
         cluster
@@ -48,7 +50,7 @@ impl Cluster {
     /// Runs the command line as the node's own user, and returns its output.
     fn cli(&self, args: &[&str]) -> String {
         let mut command = self.command();
-        command.env("RAFTQ_LOCAL_AUTH", "1").env("RAFTQ_ADDRS", self.addrs.join(","));
+        command.env("RAFTQ_ADDRS", self.addrs.join(","));
         let output = command.args(["--timeout", "50s"]).args(args).output().unwrap();
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()

@@ -18,6 +18,7 @@ use tokio_util::codec::Decoder;
 use crate::support::binary::raftq_binary;
 use crate::support::harness::until;
 use crate::support::http::{self, Answer};
+use crate::support::local_auth::prove;
 use crate::support::raw::{dial, encoded, opening};
 
 /// Names another binary for the `raftq` rows, such as that of an earlier release.
@@ -120,6 +121,7 @@ impl Caller<'_> {
 /// Sends one request, without retries. Returns `None` if the node closes the connection.
 fn exchange(addr: &str, hello: &Hello, request: &Request) -> Option<Reply> {
     let mut stream = dial(addr);
+    let _proof = prove(&stream);
     stream.write_all(&opening(hello)).ok()?;
     stream.read_exact(&mut [0; PREAMBLE.len()]).ok()?;
     let (mut received, mut chunk) = (BytesMut::new(), [0; 4096]);

@@ -30,6 +30,7 @@ use serde_json::Value;
 
 use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
+use crate::support::local_auth::prove;
 
 const NO_SLOTS: [&str; 2] = ["--slots", "0"];
 
@@ -247,6 +248,7 @@ fn slow_backup_keeps_payloads_readable_after_log_compaction() {
     let submit = |n: u8| client.submit(Job::payload("mail", vec![n; 1 << 20])).unwrap().id;
     let ids: Vec<JobId> = (0..JOBS).map(submit).collect();
     let mut stream = BufReader::new(TcpStream::connect(cluster.addr(1)).unwrap());
+    let _proof = prove(stream.get_ref());
     stream.get_mut().write_all(b"GET /api/v1/backup HTTP/1.0\r\n\r\n").unwrap();
     (&mut stream).lines().map(Result::unwrap).find(String::is_empty).unwrap();
     stream.fill_buf().unwrap();
