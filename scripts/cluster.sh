@@ -34,6 +34,8 @@ commands:
 
 The first start builds raftq, which takes about 20 minutes of CPU time and 4 GB of memory.
 Jobs run in the directory where the cluster was first started, with that shell's PATH.
+The nodes have --trust-socket-owner, so that your curl, nc and browser need no token. Before you put
+a proxy or tunnel in front of them, restart them with RAFTQ_TRUST_SOCKET_OWNER=false.
 
 environment:
   BASE_PORT         port of node 1 (default 7101); the other nodes use the next ports
@@ -143,6 +145,7 @@ ask() {
 # $CLUSTER_DIR/program         every program that a node was started with, one a line
 # $CLUSTER_DIR/{ids,id_max}    the members, and the highest id ever; until members change both follow from size
 # $CLUSTER_DIR/command_{dir,path}  where the cluster was first started, and the PATH there: commands get both
+# $CLUSTER_DIR/.git/           an empty repository, which git clean spares
 # $CLUSTER_DIR/tls/            certificates, if it has any; own/ has that of whoever asks it
 # $CLUSTER_DIR/nodeN/{data/,log,flags,pid}; pid is only a hint, the script asks the system
 
@@ -472,6 +475,13 @@ record() {
     save size "$1"
 }
 
+# `git clean -xdf` spares a directory that is a repository. These files make one, without git.
+protect_from_git_clean() {
+    [ -f "$CLUSTER_DIR/.git/HEAD" ] && return
+    mkdir -p "$CLUSTER_DIR"/.git/{objects,refs} || die 1 "$CLUSTER_DIR/.git cannot be written"
+    save .git/HEAD 'ref: refs/heads/main'
+}
+
 # Starts the process of node $1, with the other words in the place of --peers; readiness is waited for elsewhere.
 launch() {
     local id=$1 dir i fd peers='' flags command_dir command_path
@@ -479,6 +489,7 @@ launch() {
     flags=${NODE_FLAGS-$(saved flags)}
     { mkdir -p "$dir" && : >>"$dir/log" && : >"$dir/pid" && printf '%s\n' "$flags" >"$dir/flags"; } ||
         die 1 "$dir cannot be written; node $id was not started"
+    protect_from_git_clean
     has_line "$(saved program)" "$BIN" || printf '%s\n' "$BIN" >>"$CLUSTER_DIR/program"
     for i in $(ids) $(is_member "$id" || echo "$id"); do peers=$peers${peers:+,}$i=127.0.0.1:$(port_of "$i"); done
     shift
@@ -506,6 +517,7 @@ launch() {
     (
         unset RAFTQ_ADDRS
         # As variables, not flags: NODE_FLAGS win over them, and an older program ignores them.
+        export RAFTQ_TRUST_SOCKET_OWNER=${RAFTQ_TRUST_SOCKET_OWNER:-true}
         [ -z "$command_dir" ] || export RAFTQ_COMMAND_DIR=$command_dir
         [ -z "$command_path" ] || export RAFTQ_COMMAND_PATH=$command_path
         # Neither the lock nor what the caller has open is for the node and its jobs.

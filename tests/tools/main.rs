@@ -19,6 +19,7 @@ mod access;
 mod browser;
 mod certificates;
 mod client_access;
+mod discovery;
 mod disk;
 mod http_workers;
 mod hung_mounts;
@@ -61,6 +62,7 @@ fn main() -> ExitCode {
         access::tests(),
         certificates::tests(),
         client_access::tests(),
+        discovery::tests(),
         disk::tests(),
         hung_mounts::tests(),
         init::tests(),

@@ -23,6 +23,7 @@ pub(crate) const BROWSER: Need =
     Need { what: "chromium and chromedriver", probe: "chromedriver --version" };
 pub(crate) const NODE_JS: Need = Need { what: "Node.js", probe: "node --version" };
 pub(crate) const CURL: Need = Need { what: "curl", probe: "curl --version" };
+pub(crate) const GIT: Need = Need { what: "git", probe: "git --version" };
 pub(crate) const JQ: Need = Need { what: "jq", probe: "jq --version" };
 pub(crate) const SETPRIV: Need = Need { what: "setpriv", probe: "setpriv --version" };
 pub(crate) const KEYRINGS: Need =
