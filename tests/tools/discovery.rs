@@ -73,7 +73,7 @@ fn git_clean_spares_the_cluster_of_the_script() {
         git add .
         trap 'scripts/cluster.sh stop' EXIT
         scripts/cluster.sh 1
-        job=$(scripts/cluster.sh raftq submit --payload kept)
+        job=$(scripts/cluster.sh raftq submit --queue kept --payload x)
         scripts/cluster.sh stop
         touch untracked
         git clean -xdf

@@ -3,14 +3,15 @@
 import assert from 'node:assert/strict';
 import { lchownSync, mkdirSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { test } from 'node:test';
+import { after, test } from 'node:test';
 
 import { App } from 'raftq';
 
 import { startRelay } from './relay.mjs';
-import { Cluster, Process, path } from './support.mjs';
+import { Cluster, Process, path, stopAll } from './support.mjs';
 
 const STRANGER = 64_124;
+after(stopAll);
 const cluster = await Cluster.start(1);
 const [node = ''] = cluster.addrs;
 

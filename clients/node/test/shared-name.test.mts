@@ -46,7 +46,7 @@ async function startRelays(t: TestContext, node: string) {
 }
 
 for (const tls of [false, true]) {
-  const cluster = await Cluster.start(1, { tls, relayed: true });
+  const cluster = await Cluster.start(1, { tls });
   const [node = ''] = cluster.addrs;
   const RAFTQ_TOKEN = await cluster.cli('token', 'add', 'tests', '--role', 'admin');
   const start = (address: string, body: string) => Process.node(['-e', `
