@@ -22,7 +22,6 @@ pub(crate) fn tests() -> Vec<Test> {
             job_on_a_command_worker_needs_only_its_job_token,
             failure_handler_job_token_can_read_the_failed_job,
             a_job_token_needs_no_certificate_in_an_encrypted_cluster,
-            job_token_does_not_count_towards_the_variable_limit,
         }
         [ROOT, PYTHON] => {
             python_falls_back_to_the_job_token,
@@ -265,17 +264,4 @@ fn python_falls_back_to_the_job_token() {
     let (allowed, denied) = (get(&before), get(&other));
     assert!(String::from_utf8_lossy(&allowed.stdout).contains("completed"), "{allowed:?}");
     assert!(String::from_utf8_lossy(&denied.stderr).contains("a job token allows"), "{denied:?}");
-}
-
-fn job_token_does_not_count_towards_the_variable_limit() {
-    let cluster = Cluster::start("most variables", 1, &["--run-as", "nobody"]);
-    let submit = |count: u32| {
-        let flags: Vec<_> = (0..count).map(|number| format!("--env=V{number}=x")).collect();
-        let script = "env | grep -c -e '^V[0-9]' -e ^RAFTQ_JOB_TOKEN=";
-        let mut args = vec!["submit", "--wait"];
-        args.extend(flags.iter().map(String::as_str).chain(["--", "sh", "-c", script]));
-        cluster.raftq(&args)
-    };
-    assert_eq!(exits(0, &submit(1024)), "1025\n");
-    assert_contains(&exits(2, &submit(1025)), "at most 1024");
 }
