@@ -81,6 +81,10 @@ fn job_token_does_not_count_towards_the_env_variable_limit() {
     args.extend(flags.iter().map(String::as_str));
     args.extend(["--", "sh", "-c", "env | grep -cE '^(V[0-9]+|RAFTQ_JOB_TOKEN|RAFTQ_JOB_ADDR)='"]);
     assert_eq!(cluster.ok(&args), "1026\n");
+    args.insert(1, "--env=ONE_MORE=x");
+    let rejected = cluster.raftq(&args);
+    let stderr = String::from_utf8_lossy(&rejected.stderr);
+    assert!(rejected.status.code() == Some(2) && stderr.contains("at most 1024"), "{stderr}");
 }
 
 /// Gives the user 64123 a home with a token, in a private copy of the user database.
