@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_std::future::timeout;
 use futures::{AsyncReadExt, AsyncWriteExt};
 
+use crate::client::connection::local_auth_proof;
 use crate::net::connection;
 use crate::net::shared::Ctx;
 
@@ -16,6 +17,7 @@ const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 pub(super) async fn fetch_metrics(ctx: &Ctx, address: &str) -> Result<String, String> {
     let asked = timeout(STATUS_TIMEOUT, async {
         let mut stream = connection::dial(ctx, address).await?;
+        let _proof = local_auth_proof(stream.socket());
         stream.write_all(b"metrics\n").await?;
         let mut text = String::new();
         stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut text).await?;
