@@ -16,7 +16,9 @@ const { parseAddresses } =
 const { eachNode } = (await import(path('../../dist/cluster/nodes.js'))) as typeof nodes;
 
 after(stopAll);
-const [cluster, stranger] = await Promise.all([Cluster.start(1, { relayed: true }), Cluster.start(1, { relayed: true })]);
+const [cluster, stranger] = await Promise.all([
+  Cluster.start(1, { relayed: true }), Cluster.start(1, { relayed: true }),
+]);
 const [node = ''] = cluster.addrs;
 const down = `127.0.0.1:${String(await freePorts(1))}`;
 
