@@ -69,7 +69,7 @@ pub(crate) fn find_addresses(
     }
     if let Some(dir) = cluster_dir {
         let path = dir.join(ADDRS_FILE);
-        let file = File::open(&path).map_err(|_| DiscoveryError::NotStarted(dir.to_owned()))?;
+        let file = File::open(&path).map_err(|_missing| DiscoveryError::NotStarted(dir.into()))?;
         return read_addrs_file(file, path);
     }
     for dir in from.ancestors().take(LEVELS_MAX) {
