@@ -108,15 +108,6 @@ pub struct Given {
     pub certificate: String,
 }
 
-/// The whole response to `Asked`. `Given` is released, so it gains no field.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct JoinResponse {
-    #[serde(flatten)]
-    pub(crate) given: Given,
-    /// The id of the responding node. Nodes up to 0.7.0 omit it.
-    pub(crate) inviter: Option<u64>,
-}
-
 #[must_use]
 pub fn digits(secret: &[u8]) -> String {
     secret.iter().map(|byte| format!("{byte:02x}")).collect()

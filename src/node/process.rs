@@ -91,13 +91,12 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node and returns its exit code, which is 0 after SIGTERM or SIGINT. A fatal error is
 /// logged and determines the exit code. If `requires_token` is set, the node trusts no TCP caller
-/// based on its uid. It does not bootstrap before it has met all of `required_founders`.
+/// based on its uid.
 pub(crate) fn run_node(
     config: Config,
     requires_token: bool,
     equipment: &EquipmentArgs,
     owner_group: Option<String>,
-    required_founders: Vec<NodeId>,
 ) -> i32 {
     let notifier = Notifier::start();
     let files = file_limit::raise_open_file_limit();
@@ -110,14 +109,7 @@ pub(crate) fn run_node(
     )
     .map_err(Stop::Fault)
     .and_then(|connections_max| {
-        Node::start(
-            config,
-            requires_token,
-            equipment,
-            owner_group,
-            required_founders,
-            connections_max,
-        )
+        Node::start(config, requires_token, equipment, owner_group, connections_max)
     });
     match started {
         Ok(node) => node.run(&notifier),
@@ -306,7 +298,6 @@ impl Node {
         requires_token: bool,
         equipment: &EquipmentArgs,
         owner_group: Option<String>,
-        required_founders: Vec<NodeId>,
         connections_max: usize,
     ) -> Result<Self, Stop> {
         // Register signals first, so that none is missed while the data loads.
@@ -333,7 +324,6 @@ impl Node {
         let view = initial_view(config.id, &boot);
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
-        replica.require_for_bootstrap(required_founders);
         let auth = Arc::new(build_auth(&config, requires_token)?);
         auth.publish_members(&view.configuration);
 

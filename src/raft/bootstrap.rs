@@ -6,8 +6,8 @@
 //!
 //! To prevent this loss, a node waits if its log has no cluster id. Every other node must first
 //! report that it knows of no cluster. The waiting node does not campaign, and does not vote for a
-//! candidate with an empty log. The node stops waiting for unreachable nodes after
-//! [`FOUNDING_PATIENCE_TICKS`] in total, but a node with a ticket keeps waiting for its inviter.
+//! candidate with an empty log. The wait has no timeout, because an unreachable node may be the one
+//! with the data.
 //!
 //! The node may still vote for a candidate with a non-empty log. A leader wrote the first entry of
 //! that log, and its voters had already passed this check. Denying the vote could leave a new
@@ -15,7 +15,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::config::FOUNDING_PATIENCE_TICKS;
 use crate::raft::core::{Raft, Role};
 use crate::raft::status::FoundingStatus;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -26,8 +25,6 @@ pub(super) struct BootstrapPeers {
     /// Whether each peer knew of a cluster at its latest handshake. A record remains after the peer
     /// disconnects.
     met: BTreeMap<NodeId, bool>,
-    /// The peers for which this node waits without limit.
-    required: Vec<NodeId>,
 }
 
 impl Raft {
@@ -73,20 +70,7 @@ impl Raft {
                 .filter(|id| !words.contains_key(id))
                 .collect(),
             members: words.iter().filter(|(_, knows)| **knows).map(|(id, _)| *id).collect(),
-            ticks_left: FOUNDING_PATIENCE_TICKS.saturating_sub(self.now),
         })
-    }
-
-    /// Forbids a bootstrap until this node has met each of these peers.
-    #[cfg(feature = "server")]
-    pub(crate) fn require_for_bootstrap(&mut self, ids: Vec<NodeId>) {
-        self.bootstrap_peers.required = ids;
-    }
-
-    /// Returns the required peers that this node has not met.
-    pub(crate) fn missing_founders(&self, founding: &FoundingStatus) -> Vec<NodeId> {
-        let unheard = founding.unheard.iter().copied();
-        unheard.filter(|id| self.bootstrap_peers.required.contains(id)).collect()
     }
 
     /// Returns whether this node's log has a cluster id, committed or not.
@@ -96,10 +80,7 @@ impl Raft {
 
     /// Returns whether this node already has a cluster, or may help to bootstrap one.
     pub(super) fn has_cluster_or_may_bootstrap(&self) -> bool {
-        let is_free = |founding: &FoundingStatus| {
-            let has_waited = founding.ticks_left == 0 && self.missing_founders(founding).is_empty();
-            founding.members.is_empty() && (founding.unheard.is_empty() || has_waited)
-        };
+        let is_free = |it: &FoundingStatus| it.members.is_empty() && it.unheard.is_empty();
         is_planted(Bug::FoundUnasked) || self.founding().as_ref().is_none_or(is_free)
     }
 
@@ -107,50 +88,5 @@ impl Raft {
     /// `last_index`.
     pub(super) fn bootstrap_allows_vote(&self, last_index: Index) -> bool {
         last_index > Index(0) || self.has_cluster_or_may_bootstrap()
-    }
-}
-
-#[cfg(test)]
-#[cfg(feature = "server")]
-mod tests {
-    use super::*;
-    use crate::raft::config::{Boot, Config};
-    use crate::raft::message::{Configuration, Message, Voter};
-    use crate::types::Ticks;
-
-    const INVITER: NodeId = NodeId(1);
-
-    /// Returns node 2 of three, whose patience has ended after it met one empty peer.
-    fn invited_node(met: NodeId) -> Raft {
-        let voter = |id| Voter { id: NodeId(id), addr: format!("node-{id}:7101"), dir: None };
-        let voters = (1..=3).map(voter).collect();
-        let boot = Boot::empty(Configuration { voters, ..Configuration::default() });
-        let mut raft = Raft::new(Config::new(NodeId(2)), boot, 1);
-        raft.require_for_bootstrap(vec![INVITER]);
-        raft.met(met, false);
-        (0..FOUNDING_PATIENCE_TICKS).for_each(|_| raft.tick(Ticks(1)));
-        raft
-    }
-
-    fn campaigns(raft: &mut Raft) -> bool {
-        (0..FOUNDING_PATIENCE_TICKS).for_each(|_| raft.tick(Ticks(1)));
-        raft.effects().send.iter().any(|(_, it)| matches!(it, Message::PreVote { .. }))
-    }
-
-    #[test]
-    fn invited_node_neither_campaigns_nor_votes_before_it_meets_its_inviter() {
-        let mut raft = invited_node(NodeId(3));
-        assert!(!campaigns(&mut raft) && !raft.bootstrap_allows_vote(Index(0)));
-        assert!(raft.bootstrap_allows_vote(Index(1)), "that candidate's cluster exists");
-        raft.met(INVITER, true);
-        assert!(!campaigns(&mut raft));
-        raft.met(INVITER, false);
-        assert!(campaigns(&mut raft));
-    }
-
-    #[test]
-    fn invited_node_and_its_inviter_bootstrap_without_the_third() {
-        let mut raft = invited_node(INVITER);
-        assert!(campaigns(&mut raft) && raft.bootstrap_allows_vote(Index(0)));
     }
 }

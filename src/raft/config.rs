@@ -37,10 +37,6 @@ pub const HEALING_ASK_TICKS: u64 = 300 / TICK_MS;
 /// and too few nodes are intact to elect one.
 pub const HEALING_PATIENCE_TICKS: u64 = 60_000 / TICK_MS;
 
-/// How long a newly started node that has no cluster waits for unreachable peers. After that, a
-/// majority may bootstrap without them.
-pub const FOUNDING_PATIENCE_TICKS: u64 = 10_000 / TICK_MS;
-
 /// How long a learner must keep up with the log before it is promoted.
 pub const PROMOTION_TICKS: u64 = 10_000 / TICK_MS;
 

@@ -28,8 +28,7 @@
 //!   transferring leadership (`vote_is_ignored_while_the_leader_is_active`);
 //! - while its disk hangs, because the vote cannot be synced;
 //! - for an empty log at bootstrap, until every peer has reported that it knows of no cluster.
-//!   Nodes that lost their disks could otherwise create an empty cluster. The wait for unreachable
-//!   nodes ends after 10 s (`bootstrap.rs`).
+//!   Nodes that lost their disks could otherwise create an empty cluster (`bootstrap.rs`).
 //!
 //! Learners and observers never campaign. They respond to vote requests, in case they missed a
 //! promotion, but a candidate counts only the voters of its configuration (M3, M5).

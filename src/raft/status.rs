@@ -61,8 +61,6 @@ pub struct FoundingStatus {
     pub unheard: Vec<NodeId>,
     /// The peers that know of an existing cluster.
     pub members: Vec<NodeId>,
-    /// How much longer this node waits for the peers in `unheard`.
-    pub ticks_left: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

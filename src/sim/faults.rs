@@ -5,8 +5,7 @@ use std::fmt;
 use fastrand::Rng;
 
 use crate::collections;
-use crate::raft::config::FOUNDING_PATIENCE_TICKS;
-use crate::types::{NodeId, TICK_MS};
+use crate::types::NodeId;
 
 /// A set of nodes, in which bit 0 is node 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +104,7 @@ pub(super) enum FaultAction {
     /// after the damage is detected. With `None`, the operator waits for the end of the round.
     Rot { node: NodeId, seed: u64, down_ms: u64, heal_after_ms: Option<u64> },
     /// Some nodes restart with empty disks while the other nodes keep the data. The old disks
-    /// return before the empty nodes can time out and bootstrap their own cluster.
+    /// return after `for_ms`.
     NewDisks { who: NodeSet, for_ms: u64 },
     /// A node is upgraded or downgraded.
     Program { node: NodeId, is_older: bool },
@@ -321,8 +320,6 @@ const NEW_DISKS_INTERVAL_MS_MAX: u64 = 20_000;
 
 /// Maximum time that nodes keep new disks.
 const NEW_DISKS_MS_MAX: u64 = 9_000;
-
-const _: () = assert!(NEW_DISKS_MS_MAX < FOUNDING_PATIENCE_TICKS * TICK_MS);
 
 /// Maximum interval between version changes.
 const VERSION_INTERVAL_MS_MAX: u64 = 10_000;

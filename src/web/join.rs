@@ -8,7 +8,7 @@ use async_std::future::timeout;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 
-use crate::format::ticket::{Asked, Given, Invitation, JoinResponse, file_name, from_digits};
+use crate::format::ticket::{Asked, Given, Invitation, file_name, from_digits};
 use crate::net::http::messages::{Request, Response, text};
 use crate::net::shared::Ctx;
 use crate::net::tls::{CA, CA_KEY, INVITATIONS};
@@ -39,10 +39,7 @@ pub(super) async fn handle_join_request(ctx: &Ctx, request: Request) -> Response
     };
     let (dir, now) = (tls.dir().to_owned(), (ctx.shared.wall)());
     match spawn_blocking(move || redeem_ticket_for_certificate(&dir, &asked, now)).await {
-        Ok(given) => {
-            let inviter = Some(ctx.config.node.0);
-            response::json(StatusCode::OK, &JoinResponse { given, inviter })
-        }
+        Ok(given) => response::json(StatusCode::OK, &given),
         Err(why) => {
             log::warn!("rejected a certificate request: {}", why.trim());
             text(StatusCode::FORBIDDEN, why)

@@ -13,20 +13,16 @@ use crate::cli::node::ticket_address::{self, PeersEntry};
 use crate::cli::support::credentials::{KNOWN, setting};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
-use crate::cli::support::owned_files::{FileAccess, create_private_dir, write_synced_files};
+use crate::cli::support::owned_files::create_private_dir;
 use crate::cli::support::user_settings::save_credentials_or_warn;
 use crate::client::http::one_request;
-use crate::format::ticket::{Asked, BEGINNING, JoinResponse, Ticket, digits};
-use crate::format::values;
+use crate::format::ticket::{Asked, BEGINNING, Given, Ticket, digits};
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::transport::certificates;
 use crate::transport::inspection::fetch_node_cert_expiries;
 use crate::transport::tls::{Connector, first_certificate};
 use crate::types::NodeId;
 use crate::worker::hung_paths;
-
-/// A file in the TLS directory with the inviter's id, if the ticket's addresses do not show it.
-const INVITER: &str = "inviter";
 
 /// Timeout for the certificate request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,7 +81,6 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     if !joins {
         add("--peers", ticket.peers.clone().into());
     }
-    let mut saved_inviter = None;
     if let Some(data) = given("--data") {
         // Strip a trailing slash.
         let mut beside = Path::new(&data).components().collect::<PathBuf>().into_os_string();
@@ -100,7 +95,6 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
             hung_paths::run_with_path_timeout("the setting", &settings, save_settings);
             print_certificate_location(&ticket, tls_dir);
         }
-        saved_inviter = fs::read_to_string(tls_dir.join(INVITER)).ok();
         // If `--peers` is given explicitly, a bootstrap node takes its address from that list.
         if given("--advertise").is_none() && (joins || given("--peers").is_none()) {
             let entry = given("--peers").and_then(|it| PeersEntry::find(it.to_str()?, &ticket));
@@ -110,25 +104,7 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         }
         add("--tls", tls);
     }
-    let peers = given("--peers");
-    let peers = peers.as_ref().and_then(|it| it.to_str());
-    if !joins && let Some(ids) = required_founders(&ticket, peers, saved_inviter.as_deref()) {
-        add("--bootstrap-with", ids.into());
-    }
     Ok(whole)
-}
-
-/// Returns the inviter's id. If no list of peers has the ticket's address, that is `saved`, from
-/// the file [`INVITER`]. Unless it is a known initial member, all of those stand in for it.
-fn required_founders(ticket: &Ticket, peers: Option<&str>, saved: Option<&str>) -> Option<String> {
-    let initial = values::peers(&ticket.peers).ok()?.0;
-    let given = peers.and_then(|it| values::peers(it).ok()).map_or(Vec::new(), |it| it.0);
-    if let Some((inviter, _)) = initial.iter().chain(&given).find(|(_, at)| *at == ticket.at) {
-        return Some(inviter.to_string());
-    }
-    let ids: Vec<String> = initial.iter().map(|(id, _)| id.to_string()).collect();
-    let inviter = ids.iter().find(|id| Some(id.as_str()) == saved.map(str::trim));
-    Some(inviter.cloned().unwrap_or_else(|| ids.join(",")))
 }
 
 /// Removes every `--join` from a command line. Returns the other arguments and the `--join` values.
@@ -239,7 +215,7 @@ fn redeem_join_ticket(
             return Err(Failure::new(Exit::Unreachable, text).hint(hint));
         }
     };
-    let JoinResponse { given, inviter } = serde_json::from_str(&answer).map_err(|error| {
+    let given: Given = serde_json::from_str(&answer).map_err(|error| {
         Failure::other(format!("{} sent an invalid response: {error}", ticket.at))
     })?;
     let shown = first_certificate(given.authority.as_bytes()).unwrap_or_default();
@@ -248,11 +224,6 @@ fn redeem_join_ticket(
             "{} sent a CA that does not match the ticket",
             ticket.at
         )));
-    }
-    let is_listed = |peers: values::Peers| peers.0.iter().any(|(_, at)| *at == ticket.at);
-    if ticket.joins_at.is_none() && !values::peers(&ticket.peers).is_ok_and(is_listed) {
-        let id = inviter.map_or(String::new(), |id| format!("{id}\n"));
-        write_synced_files(dir, &[(INVITER, &id, FileAccess::All)])?;
     }
     install_node_cert(dir, NodeId(ticket.node), &given.authority, &given.certificate, &key)?;
     let folder = dir.display();
@@ -276,22 +247,6 @@ fn await_certificate_reload(addr: &str, tls: &Connector) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ticket_requires_its_inviter_or_else_all_initial_members() {
-        let required = |at: &str, given, saved| {
-            let (peers, at) = ("1=a:7101,2=b:7101,3=c:7101".into(), at.into());
-            let (authority, secret) = (Vec::new(), Vec::new());
-            let ticket = Ticket { node: 2, peers, at, authority, secret, joins_at: None };
-            required_founders(&ticket, given, saved).unwrap()
-        };
-        assert_eq!(required("c:7101", None, Some("1\n")), "3");
-        assert_eq!(required("d:7101", None, Some("1\n")), "1");
-        for saved in [None, Some(""), Some("4\n")] {
-            assert_eq!(required("d:7101", None, saved), "1,2,3");
-        }
-        assert_eq!(required("d:7101", Some("1=d:7101,2=b:7101,3=c:7101"), None), "1");
-    }
 
     #[test]
     fn subcommand_and_listen_address_are_found_in_arguments() {

@@ -68,21 +68,18 @@ pub struct NodeArgs {
 
     /// The initial members of a new cluster, including this node.
     ///
-    /// Give every node the same list. After bootstrap, the list only supplies extra addresses to
-    /// try.
+    /// Give every node the same list. Bootstrap waits until all of them are running. After that,
+    /// the list only supplies extra addresses to try. If all of them lose their data, they bootstrap
+    /// again, so use `raftq cluster init` and --join in production.
     #[arg(long, value_name = "1=HOST:PORT,...", value_parser = values::peers)]
     pub peers: Option<Peers>,
-
-    /// Never bootstrap before meeting these peers. A ticket sets this option.
-    #[arg(long, hide = true, value_name = "ID,...", value_delimiter = ',')]
-    pub bootstrap_with: Vec<u64>,
 
     /// Join the cluster at these addresses, or with a ticket from `raftq cluster invite`.
     ///
     /// Joining requires an empty data directory. A ticket contains the node's id and the addresses.
     /// Use @FILE to read the ticket from a file. The node uses the ticket to fetch a certificate
     /// into the --tls directory [default: DATA-tls]. An initial member with only a ticket helps to
-    /// bootstrap the cluster, but not before it has met its inviter.
+    /// bootstrap the cluster, as with --peers.
     #[arg(long, value_name = "ADDRS|TICKET", value_parser = values::addresses)]
     pub join: Option<Addresses>,
 
@@ -391,7 +388,6 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     args.equipment.validation_error(args.slots).map_or(Ok(()), |why| Err(Failure::usage(why)))?;
     let (ends_with_stdin, requires_token) = (args.end_with_stdin, args.require_token);
     let (equipment, owner_group) = (args.equipment.clone(), args.run_as_owner.clone());
-    let founders = args.bootstrap_with.iter().copied().map(NodeId).collect();
     let config = config(args);
     if ends_with_stdin && let Err(error) = end_with_stdin() {
         return Err(Failure::other(format!(
@@ -412,5 +408,5 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     if config.slots > 0 {
         warn_if_oom_kills_cgroup("Set --slots 0 and run jobs in workers with their own containers");
     }
-    Ok(process::run_node(config, requires_token, &equipment, owner_group, founders))
+    Ok(process::run_node(config, requires_token, &equipment, owner_group))
 }

@@ -104,8 +104,8 @@ pub(super) fn not_ready_error(text: &str) -> Refusal {
 fn lagging_error(state: &State) -> Refusal {
     if state.members.cluster.is_unknown() {
         return not_ready_error(
-            "this node is not part of a cluster yet, so it cannot check credentials: start a \
-             majority of the nodes, or use another node",
+            "this node is not part of a cluster yet, so it cannot check credentials: start \
+             the other nodes, or use another node",
         );
     }
     not_ready_error(

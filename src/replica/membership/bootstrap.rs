@@ -5,23 +5,20 @@ use std::collections::BTreeMap;
 
 use crate::jobs::command::Command;
 use crate::raft::configuration;
-use crate::raft::core::{FoundingStatus, ProposeError};
+use crate::raft::core::ProposeError;
 use crate::raft::message::EntryKind;
 use crate::replica::core::Replica;
 use crate::types::{ClusterId, DirId, Index, Level, NodeId, TICK_MS, Ticks};
 
-/// How often a node logs which peers it is waiting for.
-const WAITING_TICKS: u64 = 1_000 / TICK_MS;
-
-/// An empty node logs a warning if it has waited this long for the log of an existing cluster. A
-/// new member normally receives the log immediately.
+/// An empty node logs a warning if it has waited this long for its peers, or for the log of an
+/// existing cluster. A new member normally receives the log immediately.
 const NO_LOG_WARNING_TICKS: u64 = 3_000 / TICK_MS;
 
-/// How often the node repeats that warning.
+/// How often the node repeats that it has no log.
 const NO_LOG_REPEAT_TICKS: u64 = 30_000 / TICK_MS;
 
-/// How often a node warns that it has not met its inviter.
-const NO_INVITER_REPEAT_TICKS: u64 = 10_000 / TICK_MS;
+/// How often the node repeats which peers it is waiting for.
+const WAITING_REPEAT_TICKS: u64 = 10_000 / TICK_MS;
 
 /// What a peer reports about itself in the handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,7 +57,6 @@ pub(in crate::replica) struct DiscoveredPeers {
     /// The next time to print each of the two periodic log messages.
     waiting_at: Option<Ticks>,
     no_log_warning_at: Option<Ticks>,
-    has_ticket: bool,
 }
 
 /// A periodic timer. The timer fires `first` ticks after the first call, and then every `again`
@@ -87,12 +83,6 @@ impl<W> Replica<W> {
         self.cluster.discovered.met.insert(who, met);
     }
 
-    /// Makes a node with a ticket wait for these peers, which include its inviter.
-    pub(crate) fn require_for_bootstrap(&mut self, ids: Vec<NodeId>) {
-        self.cluster.discovered.has_ticket = !ids.is_empty();
-        self.raft.require_for_bootstrap(ids);
-    }
-
     /// Periodically logs why a node without a cluster does not bootstrap one.
     pub(in crate::replica) fn log_bootstrap_state(&mut self) {
         if self.raft.configuration().voters.is_empty() {
@@ -114,9 +104,8 @@ impl<W> Replica<W> {
         let Some(founding) = self.raft.founding().filter(|_| !self.raft.is_healing()) else {
             return;
         };
-        let (now, missing) = (self.now, self.raft.missing_founders(&founding));
-        let DiscoveredPeers { met, waiting_at, no_log_warning_at, .. } =
-            &mut self.cluster.discovered;
+        let now = self.now;
+        let DiscoveredPeers { met, waiting_at, no_log_warning_at } = &mut self.cluster.discovered;
         let members = founding.members.iter().filter_map(|id| Some((*id, met.get(id)?.clone())));
         // Mention the peer with the longest log.
         if let Some((id, met)) =
@@ -130,42 +119,23 @@ impl<W> Replica<W> {
             ) {
                 log::warn!("{}", self.empty_data_dir_warning(id, &met));
             }
-        } else if !missing.is_empty() {
-            if poll_periodic_timer(waiting_at, now, NO_LOG_WARNING_TICKS, NO_INVITER_REPEAT_TICKS) {
-                log::warn!("{}", self.missing_inviter_warning(&missing));
-            }
-        } else if founding.ticks_left > 0
-            && !founding.unheard.is_empty()
-            && poll_periodic_timer(waiting_at, now, WAITING_TICKS, WAITING_TICKS)
+        } else if !founding.unheard.is_empty()
+            && poll_periodic_timer(waiting_at, now, NO_LOG_WARNING_TICKS, WAITING_REPEAT_TICKS)
         {
-            log::info!("{}", self.bootstrap_wait_message(&founding));
+            log::warn!("{}", self.unheard_peers_warning(&founding.unheard));
         }
     }
 
-    fn list_nodes(&self, ids: &[NodeId]) -> String {
-        let nodes = ids.iter().map(|id| format!("node {id} at {}", self.address_of(*id)));
-        nodes.collect::<Vec<_>>().join(" and ")
-    }
-
-    fn missing_inviter_warning(&self, missing: &[NodeId]) -> String {
+    fn unheard_peers_warning(&self, unheard: &[NodeId]) -> String {
+        let nodes = unheard.iter().map(|id| format!("node {id} at {}", self.address_of(*id)));
         format!(
-            "the data directory of this node is empty. A node with a ticket creates no cluster \
-             before it has met its inviter, so this node is waiting for {}.\n  \
-             at the first start: start that node\n  \
-             after a restore or recovery: add the address of the restored node, as in  \
-             --join TICKET --join ADDR  or  join = [\"TICKET\", \"ADDR\"]\n  \
-             if the inviter was moved or removed: add the address of any member in the same way, \
-             and --replace if this node has lost its data",
-            self.list_nodes(missing)
-        )
-    }
-
-    fn bootstrap_wait_message(&self, founding: &FoundingStatus) -> String {
-        let seconds = (founding.ticks_left * TICK_MS).div_ceil(1000);
-        format!(
-            "the data directory of this node is empty. This node is waiting for {}, in case a \
-             cluster already exists. After {seconds} s more, a majority will create a new cluster",
-            self.list_nodes(&founding.unheard)
+            "the data directory of this node is empty. A new cluster needs every listed peer, in \
+             case one of them has data, so this node is waiting for {}.\n  \
+             at the first start: start every peer, or list fewer in --peers and let the others \
+             --join later\n  \
+             if the cluster exists: start this node with its original directory, or add a \
+             member's address to --join, and --replace if this node has lost its data",
+            nodes.collect::<Vec<_>>().join(" and ")
         )
     }
 
@@ -184,14 +154,9 @@ impl<W> Replica<W> {
             true => "a cluster".to_owned(),
             false => format!("cluster {}", met.cluster),
         };
-        // The flag replaces the config file's `join`, and so the ticket.
-        let (join, in_file) = match self.cluster.discovered.has_ticket {
-            true => (
-                format!("--join TICKET --join {addr}"),
-                format!("\n  in a config file, write  join = [\"TICKET\", \"{addr}\"]"),
-            ),
-            false => (format!("--join {addr}"), String::new()),
-        };
+        let join = format!("--join {addr}");
+        // The flag would replace the config file's `join`, and so its ticket.
+        let in_file = format!("\n  in a config file, add  \"{addr}\"  to the list  join");
         if !met.knows_other_dir {
             return format!(
                 "node {id} at {addr} belongs to {cluster}{reach}, and the data directory of this \

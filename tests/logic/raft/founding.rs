@@ -1,11 +1,13 @@
 //! A node may bootstrap only after checking that no cluster exists (`src/raft/bootstrap.rs`).
 
-use raftq::raft::config::{ELECTION_TICKS_MIN, FOUNDING_PATIENCE_TICKS};
+use raftq::raft::config::ELECTION_TICKS_MIN;
 use raftq::raft::core::Role;
 use raftq::raft::message::Message;
-use raftq::types::{NodeId, Term};
+use raftq::types::{NodeId, TICK_MS, Term};
 
 use super::world::{World, append, matches, pre_vote, vote, vote_reply};
+
+const MINUTE_TICKS: u64 = 60_000 / TICK_MS;
 
 /// Connects all nodes. `members` already belong to a cluster.
 fn connect_all(world: &mut World, members: &[u64]) {
@@ -57,15 +59,17 @@ fn candidate_with_an_empty_log_gets_no_vote_until_all_peers_have_connected() {
 }
 
 #[test]
-fn bootstrap_proceeds_without_an_unreachable_peer_after_a_timeout() {
+fn bootstrap_waits_for_an_unreachable_peer_without_a_timeout() {
     let mut world = World::unconnected(3);
     world.crash(3, false);
     for (id, other) in [(1, 2), (2, 1)] {
         world.raft_mut(id).met(NodeId(other), false);
     }
-    world.tick_all(FOUNDING_PATIENCE_TICKS - 1);
+    world.tick_all(10 * MINUTE_TICKS);
     assert_eq!(campaign(&mut world, 1), Role::Follower);
-    world.tick_all(1);
+    assert_eq!(world.raft(1).founding().unwrap().unheard, [NodeId(3)]);
+    // One handshake is enough, even if the peer is down again.
+    [1, 2].into_iter().for_each(|id| world.raft_mut(id).met(NodeId(3), false));
     bootstrap(&mut world);
 }
 
@@ -74,7 +78,7 @@ fn existing_member_blocks_bootstrap_until_its_data_is_wiped() {
     let mut world = World::unconnected(5);
     connect_all(&mut world, &[5]);
     world.crash(5, false);
-    world.tick_all(3 * FOUNDING_PATIENCE_TICKS);
+    world.tick_all(MINUTE_TICKS);
     for id in 1..=4 {
         assert_eq!(campaign(&mut world, id), Role::Follower);
     }

@@ -84,9 +84,12 @@ fn changes_must_be_retried_until_the_floor_is_reached() {
 }
 
 #[test]
-fn cluster_with_a_late_founder_starts_at_the_floor_and_requires_tokens() {
+fn cluster_whose_late_founder_disconnects_starts_at_the_floor_and_requires_tokens() {
     let mut world = start(Vec::new());
     world.turns(1500);
+    assert!(world.log.is_empty(), "node 3 has not connected");
+    world.turn(vec![peer_supports(3, Level::NEWEST), Input::PeerLost(NodeId(3))]);
+    world.turns(100);
     let levels: Vec<Level> = configurations(&world.log).iter().map(|it| it.1.level).collect();
     assert_eq!(levels, [Level::FLOOR]);
     let machine = world.replica.machine();

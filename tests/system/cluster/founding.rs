@@ -1,5 +1,5 @@
-//! Nodes that restart with empty directories do not bootstrap a new cluster if they reach a node
-//! that still has the data, or if they have tickets and have not met their inviter.
+//! Nodes that restart with empty directories found no second cluster: with `--peers` they wait for
+//! every peer, and with `--join` they wait for `cluster init` or a restore.
 
 use std::fs;
 
@@ -79,20 +79,42 @@ fn empty_majority_does_not_bootstrap_while_a_peer_has_data() {
 }
 
 #[test]
+fn empty_majority_waits_for_an_absent_peer() {
+    let mut cluster = with_jobs("absent survivor");
+    let name = cluster_id(&cluster);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    move_data_aside(&cluster, &[1, 2]);
+    let warning = format!("waiting for node 3 at {}.", cluster.addr(3));
+    let before = [1, 2].map(|id| (id, cluster.log(id).matches(&warning).count()));
+    [1, 2].into_iter().for_each(|id| cluster.spawn(id));
+    for (id, before) in before {
+        // The second warning comes after 13 s.
+        until("two warnings", || cluster.log(id).matches(&warning).nth(before + 1).map(drop));
+        assert_eq!(cluster.text_value(id, "raft", "last_index").as_deref(), Some("0"));
+    }
+
+    [1, 2].into_iter().for_each(|id| cluster.kill(id));
+    restore(&cluster, &[1, 2]);
+    // A cluster that exists needs only a majority.
+    [1, 2].into_iter().for_each(|id| cluster.spawn(id));
+    cluster.ok(&["cluster", "status", "--wait", "--alive", "2", "--timeout", "60s"]);
+    assert_eq!(jobs(&cluster, &[]), JOBS);
+    cluster.spawn(3);
+    assert_eq!(cluster_id(&cluster), name);
+}
+
+#[test]
 fn node_with_old_data_keeps_it_and_does_not_join_a_new_cluster() {
     let mut cluster = with_jobs("late survivor");
     let name = cluster_id(&cluster);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    move_data_aside(&cluster, &[1, 2]);
-    [1, 2].into_iter().for_each(|id| cluster.spawn(id));
+    move_data_aside(&cluster, &[1, 2, 3]);
+    cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
     let other = cluster_id(&cluster);
     assert_ne!(other, name);
-    let waited = cluster.log(1);
-    assert!(
-        waited.matches(&format!("waiting for node 3 at {}", cluster.addr(3))).count() >= 5,
-        "{waited}"
-    );
 
+    cluster.kill(3);
+    restore(&cluster, &[3]);
     cluster.spawn(3);
     for id in [1, 3] {
         until("a word about two clusters", || {
@@ -109,16 +131,16 @@ fn node_with_old_data_keeps_it_and_does_not_join_a_new_cluster() {
     // Without a quorum, the node cannot know that the last job was committed.
     assert!(read.lines().count() + 1 >= JOBS, "{read}");
 
-    // With an empty directory, node 3 joins the new cluster, as its log advises.
     cluster.kill(3);
     move_data_aside(&cluster, &[3]);
-    cluster.spawn(3);
+    let seed = cluster.addr(1).to_owned();
+    cluster.spawn_with(3, &["--join", &seed, "--replace"]);
     cluster.wait_connected();
     assert_eq!((cluster_id(&cluster), jobs(&cluster, &[])), (other, 0));
 }
 
 #[test]
-fn node_with_a_ticket_bootstraps_with_a_renamed_inviter_alone() {
+fn nodes_with_tickets_bootstrap_with_a_renamed_inviter() {
     let mut hosts = Hosts::on_loopback();
     let (_, port) = hosts.addr(1).rsplit_once(':').unwrap();
     let (renamed, peers) = (format!("localhost:{port}"), hosts.peers());
@@ -132,7 +154,10 @@ fn node_with_a_ticket_bootstraps_with_a_renamed_inviter_alone() {
     );
     hosts.start(1);
     hosts.run("queue-a", "raftq cluster invite 2 --tls tls > ../queue-b/ticket");
-    hosts.start(2);
+    hosts.run("queue-a", "raftq cluster invite 3 --tls tls > ../queue-c/ticket");
+    // 0.8.0 left this file in the directory.
+    hosts.run("queue-b", "mkdir -m 700 tls; echo 1 > tls/inviter");
+    [2, 3].into_iter().for_each(|id| hosts.start(id));
     let addr = hosts.addr(2);
     hosts.run("queue-b", &format!("raftq --addrs {addr} cluster ready --wait --timeout 60s"));
 }
@@ -149,8 +174,7 @@ fn nodes_with_tickets_wait_for_their_inviter_during_a_restore() {
     }
     [2, 3].into_iter().for_each(|id| hosts.start(id));
     let (inviter, invited) = (hosts.addr(1).to_owned(), ["queue-b", "queue-c"]);
-    // The second warning comes 3 s after a node without a ticket would have bootstrapped.
-    let warning = format!("its inviter, so this node is waiting for node 1 at {inviter}");
+    let warning = format!("so this node is waiting for node 1 at {inviter}");
     for host in invited {
         until("two warnings", || (hosts.log(host).matches(&warning).count() >= 2).then_some(()));
         assert!(!hosts.log(host).contains("leads, in term"));
@@ -162,11 +186,11 @@ fn nodes_with_tickets_wait_for_their_inviter_during_a_restore() {
     );
     let flags = "--slots 0 --segment 1MiB --data data --tls tls";
     let _restored = hosts.spawn("queue-a", &format!("raftq node --listen {inviter} {flags}"));
-    let advice = format!("join = [\"TICKET\", \"{inviter}\"]");
+    let advice = format!("add  \"{inviter}\"  to the list  join");
     until("the advice", || hosts.log("queue-b").contains(&advice).then_some(()));
     [2, 3].into_iter().for_each(|id| hosts.kill(id));
     let _joined = invited.map(|host| {
-        let config = advice.replace("TICKET", "@ticket");
+        let config = format!("join = ['@ticket', '{inviter}']");
         fs::write(hosts.dir(host).join("raftq.toml"), config).unwrap();
         hosts.spawn(host, &format!("raftq node --config raftq.toml {flags}"))
     });
