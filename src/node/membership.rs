@@ -31,8 +31,9 @@ use crate::wire::message::{Code, Reply, Request};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node retries joining. A join needs time because the cluster may still be starting or
-/// raising its level.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// raising its level. The wait is so long that restarts never reach the start limit of
+/// `raftq.service`, so an empty node still starts after a late restore.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long a member waits for the `--join` addresses to identify their cluster.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -241,7 +242,8 @@ impl Joiner<'_> {
                 Err(error) => {
                     return Err(Stop::Fault(format!(
                         "this node cannot join: {error}. It is safe to repeat the command. If most \
-                         nodes have permanently lost their data, see raftq recover --help"
+                         nodes have permanently lost their data, see raftq recover --help. If there \
+                         is no cluster yet, see raftq cluster init --help"
                     )));
                 }
             }

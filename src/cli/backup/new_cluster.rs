@@ -1,9 +1,12 @@
-//! Code shared by `backup restore` and `recover`: options, the directory lock and final notes.
+//! Code shared by `backup restore`, `recover` and `cluster init`: options, the directory lock and
+//! final notes.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::Path;
+use std::time::Duration;
 
 use clap::Args;
 use rustix::process::geteuid;
@@ -17,6 +20,7 @@ use crate::format::number::Number;
 use crate::format::values;
 use crate::queue::machine::Machine;
 use crate::queue::snapshot::rebase::{ENTRIES_PER_MS, Rebase, Rebased};
+use crate::raft::message::SnapshotMeta;
 use crate::storage::backup::Head;
 use crate::storage::backup::file::parent_of;
 use crate::storage::backup::new_cluster::{self, RETIRED, STAGED};
@@ -28,6 +32,9 @@ use crate::types::{Fence, Millis, NodeId, QueueName};
 
 /// The default advertised address.
 const ADDR: &str = "127.0.0.1:7101";
+
+/// Timeout for connecting to a member's address.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Options for the new cluster.
 #[derive(Clone, Debug, Args)]
@@ -113,7 +120,7 @@ impl DataDir {
         {
             return Ok(());
         }
-        Err(Failure::at_path(path, "it is not empty, and a restore never overwrites data")
+        Err(Failure::at_path(path, "it is not empty, and a new cluster never overwrites data")
             .hint("Use a new directory, or stop the node and move its directory aside"))
     }
 
@@ -146,20 +153,7 @@ impl DataDir {
     ) -> Result<(), Failure> {
         let (path, addr) = (self.disk.path(), addr.unwrap_or(ADDR));
         let notes = post_restore_notes(origin, &machine, &rebased);
-        let staged = new_cluster::stage(&self.disk, origin, machine, node, addr);
-        let meta = staged.and_then(|meta| self.set_owner_of_new_files().map(|()| meta)).map_err(
-            |error| {
-                // The staged files may have filled the disk. The next attempt removes any that
-                // remain.
-                new_cluster::discard(&self.disk).ok();
-                Failure::at_path(path, error).hint("The directory is unchanged")
-            },
-        )?;
-        let committed = new_cluster::commit(&self.disk)
-            .and_then(|retired| self.set_owner_of_new_files().map(|()| retired));
-        let retired = committed
-            .map_err(|error| Failure::at_path(path, error).hint("Run the same command again"))?;
-        restrict_data_directory(path);
+        let (meta, retired) = self.install(origin, machine, node, addr)?;
         let cluster = meta.configuration.cluster;
         narrate(&format!(
             "raftq: {} is node {node} of the new cluster {cluster}, with {}",
@@ -185,11 +179,45 @@ impl DataDir {
         }))
     }
 
+    /// Makes the directory the only voter of a new cluster. Returns its snapshot, and the
+    /// subdirectory that holds the old files, if there were any.
+    pub(in crate::cli) fn install(
+        &self,
+        origin: &Head,
+        machine: Machine,
+        node: NodeId,
+        addr: &str,
+    ) -> Result<(SnapshotMeta, Option<String>), Failure> {
+        let path = self.disk.path();
+        let staged = new_cluster::stage(&self.disk, origin, machine, node, addr);
+        let meta = staged.and_then(|meta| self.set_owner_of_new_files().map(|()| meta)).map_err(
+            |error| {
+                // The staged files may have filled the disk. The next attempt removes any that
+                // remain.
+                new_cluster::discard(&self.disk).ok();
+                Failure::at_path(path, error).hint("The directory is unchanged")
+            },
+        )?;
+        let committed = new_cluster::commit(&self.disk)
+            .and_then(|retired| self.set_owner_of_new_files().map(|()| retired));
+        let retired = committed
+            .map_err(|error| Failure::at_path(path, error).hint("Run the same command again"))?;
+        restrict_data_directory(path);
+        Ok((meta, retired))
+    }
+
     fn set_owner_of_new_files(&self) -> io::Result<()> {
         let names = self.disk.list()?;
         let mut new = names.iter().filter(|it| it.starts_with(STAGED) || it.starts_with(RETIRED));
         new.try_for_each(|name| inherit_owner_if_root(&self.disk.path().join(name)))
     }
+}
+
+/// Returns whether an address accepts connections. This detects a node even if the node is frozen or
+/// requires a certificate.
+pub(in crate::cli) fn is_listening(addr: &str) -> bool {
+    let mut found = addr.to_socket_addrs().into_iter().flatten();
+    found.any(|at| TcpStream::connect_timeout(&at, PROBE_TIMEOUT).is_ok())
 }
 
 /// When running as root, gives a file the same owner as its directory. The node may run as another

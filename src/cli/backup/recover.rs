@@ -4,15 +4,13 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufRead, Read};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
 
 use crate::cli::backup::new_cluster::{
-    DataDir, NewClusterArgs, format_time_and_age, next_steps_text, quote_path,
+    DataDir, NewClusterArgs, format_time_and_age, is_listening, next_steps_text, quote_path,
 };
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
@@ -28,9 +26,6 @@ use crate::storage::disk::Directory;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::identity;
 use crate::types::{ClusterId, Index, Term};
-
-/// Timeout for connecting to a member's address.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum length of the typed confirmation.
 const LINE_BYTES_MAX: u64 = 256;
@@ -294,12 +289,10 @@ fn warn_about_risks(best: &DirSummary<'_>, all: &[DirSummary<'_>]) {
 
 /// Fails if anything is listening at a member's address.
 ///
-/// The probe only opens a connection. It therefore detects a node even if the node is frozen or
-/// requires a certificate. The directory may be a copy, so its own node is probed too.
+/// The directory may be a copy, so its own node is probed too.
 fn check_no_member_listens(head: &Head, ignored: &[u64]) -> Result<(), Failure> {
     for (id, addr) in head.members.iter().filter(|(id, _)| !ignored.contains(&id.0)) {
-        let mut found = addr.to_socket_addrs().into_iter().flatten();
-        if found.any(|at| TcpStream::connect_timeout(&at, PROBE_TIMEOUT).is_ok()) {
+        if is_listening(addr) {
             return Err(Failure::other(format!(
                 "node {id} still responds at {addr}; nothing was changed"
             ))

@@ -1,6 +1,7 @@
-//! The `cluster` subcommand: status, readiness, level and leadership transfer.
+//! The `cluster` subcommand: founding, status, readiness, level and leadership transfer.
 
 mod certificate_expiry;
+mod init;
 mod interrupted_jobs;
 pub mod limits;
 pub mod members;
@@ -14,6 +15,7 @@ use serde::Serialize;
 #[cfg(feature = "tls")]
 use crate::cli::cert::{self, InviteArgs};
 use crate::cli::cluster::certificate_expiry::{CertificateShape, Certificates};
+use crate::cli::cluster::init::InitArgs;
 use crate::cli::cluster::limits::LimitsArgs;
 use crate::cli::cluster::members::{MayStopArgs, RemoveArgs};
 use crate::cli::support::credentials;
@@ -67,6 +69,12 @@ pub struct ClusterArgs {
 /// The subcommands of `cluster`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterVerb {
+    /// Found a production cluster, once, before its first node starts.
+    ///
+    /// This writes a cluster of one into that node's empty data directory, with the node's limits.
+    /// The other nodes then join. No node needs --peers, so nodes that lose their data wait instead
+    /// of founding another cluster. The command fails if anything responds at a --join address.
+    Init(InitArgs),
     /// Show every node as the leader sees it.
     ///
     /// Problems and warnings follow the table, each with its remedy. The exit code is 5 for any
@@ -169,6 +177,7 @@ impl ClusterArgs {
 
 pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
+        ClusterVerb::Init(args) => init::run(args, session.json(), out),
         ClusterVerb::Status(args) => run_status(args, session, out),
         ClusterVerb::Leader => print_current_leader(session, out),
         ClusterVerb::Ready(args) => run_ready(args, session, out),

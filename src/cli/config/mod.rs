@@ -8,12 +8,14 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use clap::{Arg, ArgMatches, Args, Command, CommandFactory, FromArgMatches, Subcommand};
 use serde::Serialize;
 
+use crate::cli::CommandLine;
 use crate::cli::config::file::{ConfigFile, Setting, config_key, configurable_flags};
 use crate::cli::config::flags::{
-    allow_any_join_value, insert_settings_into_args, parse_leniently, settings_not_overridden,
+    allow_any_join_value, expand_config_flag, insert_settings_into_args, parse_leniently,
+    settings_not_overridden,
 };
 use crate::cli::node::{self, NodeArgs};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
@@ -39,6 +41,9 @@ does not test how the values combine. `show` hides tickets, command-env and back
 Examples:
   raftq config check raftq.toml
   raftq config show raftq.toml -- --slots 8";
+
+/// The packaged config file of a node.
+pub(super) const NODE_FILE: &str = "/etc/raftq/raftq.toml";
 
 /// What `show` prints in place of a secret.
 const HIDDEN: &str = "(hidden)";
@@ -99,7 +104,7 @@ struct SettingRow<'a> {
 
 pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Outcome {
     let (ConfigVerb::Check(named) | ConfigVerb::Show(named)) = &args.verb;
-    let packaged = if named.worker { "/etc/raftq/worker.toml" } else { "/etc/raftq/raftq.toml" };
+    let packaged = if named.worker { "/etc/raftq/worker.toml" } else { NODE_FILE };
     let path = named.file.as_deref().or(named.config.as_deref()).unwrap_or(Path::new(packaged));
     let file = ConfigFile::read(path)?;
     let is_worker =
@@ -140,6 +145,28 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
         }
     }
     out.flush().map(|()| Exit::Ok)
+}
+
+/// Returns the options that a node would get from a config file and flags. Fails for a node with a
+/// ticket, whose options are complete only once it has contacted its inviter.
+pub(super) fn node_args_without_ticket(
+    file: Option<&Path>,
+    flags: &[OsString],
+) -> Result<NodeArgs, Failure> {
+    let mut line = vec!["raftq".into(), "node".into()];
+    line.extend(file.into_iter().flat_map(|file| ["--config".into(), file.into()]));
+    line.extend_from_slice(flags);
+    let line = expand_config_flag(line, CommandLine::command)?;
+    let lenient = allow_any_join_value(CommandLine::command());
+    let found = parse_partial_args(&line, lenient, "node", |_| true).map_err(Failure::usage)?;
+    let joins = raw_flag_values(&found, "join");
+    if joins.iter().flat_map(|it| it.split(',')).any(|it| it.starts_with('@') || is_ticket(it)) {
+        return Err(Failure::usage("this node has a ticket, so it joins another node's cluster")
+            .hint("Run this command on the host that has the CA"));
+    }
+    parse_partial_args(&line, CommandLine::command(), "node", |_| false)
+        .and_then(|found| NodeArgs::from_arg_matches(&found).map_err(error_without_usage))
+        .map_err(Failure::usage)
 }
 
 /// Parses a command line in which some of the required flags may be missing.

@@ -1,4 +1,5 @@
-//! Writes the data directory of a new one-voter cluster, for a restore or a forced recovery.
+//! Writes the data directory of a new one-voter cluster, for `cluster init`, a restore or a forced
+//! recovery.
 //!
 //! A node starts on either the old files or the new files, never on a mix. A commit first moves the
 //! old identity file away, and installs the new identity file last. Between those steps, the
@@ -38,8 +39,9 @@ const INSTALL: &str = "staged.install";
 /// The size of the first log segment. The node creates later segments at its configured size.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// Writes the new cluster's files beside the existing ones, and verifies the snapshot. `machine`
-/// must have been through [`Machine::rebase`]. A node sees no change until [`commit`].
+/// Writes the new cluster's files beside the existing ones, and verifies the snapshot. Unless it
+/// is new, `machine` must have been through [`Machine::rebase`]. A node sees no change until
+/// [`commit`].
 ///
 /// Fails if an earlier commit is unfinished.
 pub fn stage<D: Disk>(

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use crate::support::certificates::exits;
 use crate::support::harness::{Cluster, until};
 use crate::support::hosts::{Hosts, NODE_HOSTS};
 
@@ -200,5 +201,63 @@ fn nodes_with_tickets_wait_for_their_inviter_during_a_restore() {
             let listed = hosts.try_run("queue-a", &format!("{list} --stale")).stdout;
             String::from_utf8_lossy(&listed).contains(job.trim()).then_some(())
         });
+    }
+}
+
+/// Writes the config file of a node that has `join` from its first start.
+fn write_joining_config(hosts: &Hosts, id: usize) {
+    let (own, all) = (hosts.addr(id), [1, 2, 3].map(|id| hosts.addr(id)));
+    let config = format!(
+        "id = {id}\nlisten = '{own}'\njoin = {all:?}\ndata = 'data'\nslots = 0\nsegment = '1MiB'\n\
+         finished-keep = 77\n"
+    );
+    fs::write(hosts.dir(NODE_HOSTS[id - 1]).join("raftq.toml"), config).unwrap();
+}
+
+#[test]
+fn init_founds_a_cluster_once_and_empty_nodes_never_do() {
+    let hosts = Hosts::on_loopback();
+    (1..=3).for_each(|id| write_joining_config(&hosts, id));
+    let init = "raftq cluster init --config raftq.toml";
+    let start = || NODE_HOSTS.map(|host| hosts.spawn(host, "raftq node --config raftq.toml"));
+    hosts.run("queue-a", init);
+    assert!(exits(1, &hosts.try_run("queue-a", init)).contains("it belongs to a node"));
+
+    let nodes = start();
+    hosts.run("queue-a", "raftq cluster ready --wait --timeout 60s");
+    let status = hosts.run("queue-a", "raftq cluster status");
+    assert_eq!(status.matches(" follower ").count(), 2, "ready waits for the votes: {status}");
+    let settings = hosts.run("queue-a", "raftq auth; raftq cluster level; raftq cluster limits");
+    for expected in ["on: ", &format!("level {}\n", raftq::types::Level::NEWEST), " 77"] {
+        assert!(settings.contains(expected), "{expected:?} is missing: {settings}");
+    }
+    let elsewhere = hosts.try_run("queue-a", &format!("{init} -- --data other"));
+    assert!(exits(1, &elsewhere).contains("a node already responds"));
+    assert!(!hosts.dir("queue-a").join("other").exists());
+
+    drop(nodes);
+    for host in NODE_HOSTS {
+        hosts.run(host, "rm -r data log");
+    }
+    let _nodes = start();
+    for host in NODE_HOSTS {
+        until("a failed join", || hosts.log(host).find("has not joined yet"));
+        assert!(!hosts.log(host).contains("listens on"));
+    }
+}
+
+#[test]
+fn init_rejects_the_settings_of_other_nodes() {
+    let hosts = Hosts::on_loopback();
+    for (flags, why) in [
+        ("--listen 127.0.0.1:1 --id 1 --peers 1=127.0.0.1:1", "has `peers`"),
+        ("--listen 127.0.0.1:1 --join @ticket,127.0.0.1:2", "has a ticket"),
+        ("--listen 127.0.0.1:1 --join 127.0.0.1:2 --replace", "cannot found"),
+        ("--listen 0.0.0.0:1", "--advertise"),
+        ("--id 1", "--listen"),
+    ] {
+        let init = hosts.try_run("queue-a", &format!("raftq cluster init -- --data data {flags}"));
+        assert!(exits(2, &init).contains(why), "{init:?}");
+        assert!(!hosts.dir("queue-a").join("data").exists());
     }
 }
