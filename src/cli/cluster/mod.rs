@@ -90,7 +90,9 @@ pub enum ClusterVerb {
     Status(StatusArgs),
     /// Print the leader's id; exit code 4 if there is none.
     Leader,
-    /// Check that each node in --addrs is ready to serve; exit code 5 if any node is not.
+    /// Check that each node in --addrs is ready to serve, and votes or observes; exit code 5 if not.
+    ///
+    /// Unlike /readyz, this does not accept a node that has joined but is still a learner.
     Ready(ReadyArgs),
     /// Transfer leadership to another node without downtime.
     Transfer(TransferArgs),
@@ -544,7 +546,7 @@ fn print_readiness(
     out.flush()
 }
 
-/// Checks one node with `GET /readyz`, as a load balancer would.
+/// Checks one node as a load balancer would, but also requires its promotion.
 fn check_ready(
     names: &Names,
     addr: &str,
@@ -553,7 +555,7 @@ fn check_ready(
 ) -> Result<(), String> {
     let time = time.max(READY_TIMEOUT_MIN);
     let (status, body) =
-        one_request::request_with_dns_cache(names, addr, "/readyz", None, tls, time)?;
+        one_request::request_with_dns_cache(names, addr, "/readyz?promoted", None, tls, time)?;
     parse_readiness(status, &body)
 }
 

@@ -269,7 +269,10 @@ async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> 
             Ok(()) => text(StatusCode::OK, "ok\n"),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         },
-        "/readyz" => match readiness(shared) {
+        "/readyz" => match readiness(shared).and_then(|()| match request.uri().query() {
+            Some("promoted") => check_promoted(shared),
+            Some(_) | None => Ok(()),
+        }) {
             Ok(()) => text(StatusCode::OK, "ready\n"),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{NOT_READY}{reason}\n")),
         },
@@ -324,6 +327,15 @@ pub fn health(shared: &Shared) -> Result<(), String> {
         Err(format!("the Raft thread has not run for {:?}", Duration::from_millis(silent_ms)))
     } else {
         Ok(())
+    }
+}
+
+/// Checks that the node votes or observes. A learner serves requests, but no commit waits for it.
+fn check_promoted(shared: &Shared) -> Result<(), String> {
+    let view = shared.view.load();
+    match view.configuration.member(view.node) {
+        Some(own) if own.is_voter || own.is_observer => Ok(()),
+        Some(_) | None => Err("a learner, which votes once it has kept up for 10 s".into()),
     }
 }
 

@@ -323,7 +323,7 @@ impl Ready {
                 if count == 0 {
                     return;
                 }
-                assert!(request.starts_with(b"GET /readyz HTTP/1.1\r\n"));
+                assert!(request.starts_with(b"GET /readyz?promoted HTTP/1.1\r\n"));
                 stream.write_all(answer.as_bytes()).unwrap();
             }
         };
