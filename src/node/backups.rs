@@ -32,6 +32,7 @@ use crate::worker::hung_paths;
 
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(3600);
 const KEEP_DEFAULT: u64 = 24;
+const PREFIX: &str = "raftq-";
 const SUFFIX: &str = ".backup";
 
 /// Delay before a failed backup is retried. A shorter backup interval replaces this delay.
@@ -53,7 +54,9 @@ pub struct Timetable {
     /// and use a different disk than the data directory.
     ///
     /// Files are named raftq-CLUSTER-nodeN-TIME-INDEX.backup. A backup fails without a quorum, or
-    /// if it would leave less than 256 MiB free, and is retried within a minute.
+    /// if it would leave less than 256 MiB free, and is retried within a minute. It also fails
+    /// while the cluster has no jobs, crons or queue rules, if the directory holds another cluster's
+    /// backups.
     #[arg(long, value_name = "DIR", help_heading = "Backups")]
     pub backup_dir: Option<PathBuf>,
 
@@ -176,8 +179,23 @@ impl BackupTask {
     /// Returns the prefix of this node's backup files. The prefix excludes other nodes' files.
     /// After a restore, it also excludes the original cluster's files.
     fn file_name_prefix(&self) -> String {
-        let view = self.ctx.shared.view.load();
-        format!("raftq-{:.8}-node{}-", view.configuration.cluster.to_string(), view.node)
+        format!("{}node{}-", self.cluster_prefix(), self.ctx.shared.view.load().node)
+    }
+
+    fn cluster_prefix(&self) -> String {
+        format!("{PREFIX}{:.8}-", self.ctx.shared.view.load().configuration.cluster.to_string())
+    }
+
+    /// A restore takes the newest file, which must not be that of a cluster founded by mistake.
+    fn check_no_backup_of_another_cluster(&self) -> Result<(), Box<dyn Error>> {
+        let (names, own) = (Directory::new(&self.dir).list()?, self.cluster_prefix());
+        let mut backups = names.iter().filter(|it| it.starts_with(PREFIX) && it.ends_with(SUFFIX));
+        let Some(other) = backups.find(|name| !name.starts_with(&own)) else { return Ok(()) };
+        Err(format!(
+            "this cluster has no jobs, crons or queue rules, and {other} is a backup of another \
+             cluster: restore that cluster, or move its backups elsewhere"
+        )
+        .into())
     }
 
     /// Returns the file that records the time of the last success.
@@ -194,6 +212,9 @@ impl BackupTask {
             return Ok(());
         }
         ensure_writable_dir(&self.dir)?;
+        if backup.machine.queues().next().is_none() && backup.machine.crons().len() == 0 {
+            self.check_no_backup_of_another_cluster()?;
+        }
         self.prune_old_backups()?;
         let space = FreeSpace::measure(&self.dir)?;
         if space.lacks_inodes() {

@@ -285,6 +285,9 @@ fn scheduled_backups_keep_the_newest_and_count_only_successful_uploads() {
     };
     let success = |cluster: &Cluster| gauge(cluster, "backup_last_success_seconds");
     restart(&mut cluster, "1s");
+    until("no empty backup", || cluster.log(1).find("is a backup of another cluster"));
+    assert_eq!(names(&dir).len(), 1);
+    cluster.ok(&["queue", "pause", "mail"]);
     until("a failed upload", || cluster.log(1).find("--backup-then: exit status: 1"));
     assert_eq!((success(&cluster), gauge(&cluster, "backup_period_seconds")), (0, 1));
     fs::create_dir(&remote).unwrap();
