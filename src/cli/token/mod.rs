@@ -4,20 +4,26 @@ pub(super) mod owners;
 
 use std::fs::File;
 use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
+use crate::client::error::Error;
 use crate::clock;
 use crate::format::display::moment;
 use crate::format::values;
-use crate::jobs::access::{KeyChange, NewToken, QueuePattern, Right, Role, TokenId, TokenView};
+use crate::jobs::access::{
+    KeyChange, NewToken, QueuePattern, Right, Role, Secret, TokenId, TokenView,
+};
 use crate::jobs::token_format;
+use crate::transport::secret_file;
 use crate::types::Millis;
+use crate::wire::message::Code;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -83,6 +89,11 @@ pub struct AddArgs {
     /// How long the token is valid, such as 90d [default: until revoked].
     #[arg(long, value_name = "DUR", value_parser = values::duration, allow_hyphen_values = true)]
     pub expires: Option<Duration>,
+
+    /// Add the token in this file, unless the cluster has it; exit code 7 if it was revoked. The
+    /// Debian package uses this, because a restored cluster can lack its worker's token.
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub reuse: Option<PathBuf>,
 }
 
 impl TokenArgs {
@@ -114,7 +125,10 @@ struct TokenShape<'a> {
 
 pub fn run(args: &TokenArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
-        TokenVerb::Add(args) => add_token(args, session, out),
+        TokenVerb::Add(args) => match &args.reuse {
+            Some(file) => add_token_again(args, file, session),
+            None => add_token(args, session, out),
+        },
         TokenVerb::List => list_tokens(session, out),
         TokenVerb::Revoke { ids } => {
             for id in ids {
@@ -136,21 +150,8 @@ fn add_token(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     if bytes.len() == 0 {
         return Err(Failure::other("too little randomness in /dev/urandom"));
     }
-    let id = token_format::id(&token).ok_or_else(|| Failure::other("cannot create a token"))?;
-    let expires_ms =
-        args.expires.map(|time| Millis(clock::wall().0.saturating_add(values::whole_ms(time))));
-    let new = NewToken {
-        id,
-        digest: token_format::digest(&token).into(),
-        name: args.name.clone(),
-        role: args.role,
-        queues: args.queues.clone(),
-        commands: args.commands,
-        expires_ms,
-    };
-    if let Some(fault) = new.fault() {
-        return Err(Failure::usage(fault));
-    }
+    let new = describe_token(args, &token)?;
+    let id = new.id;
     session.change_keys(KeyChange::Add(Box::new(new)))?;
     if session.json() {
         out.json(&AddedShape { id, token: token.expose() })?;
@@ -163,6 +164,43 @@ fn add_token(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
         out.line(token.expose())?;
     }
     out.flush().map(|()| Exit::Ok)
+}
+
+fn add_token_again(args: &AddArgs, file: &Path, session: &Session) -> Outcome {
+    let bytes = secret_file::read(file).map_err(|error| Failure::at_path(file, error))?;
+    let token = Secret::new(String::from_utf8_lossy(&bytes).trim());
+    if let Some(fault) = token_format::fault(&token) {
+        return Err(Failure::at_path(file, fault));
+    }
+    let new = describe_token(args, &token)?;
+    let id = new.id;
+    if session.tokens()?.1.iter().any(|known| known.id == id) {
+        return Ok(Exit::Ok);
+    }
+    match session.client().change_keys(KeyChange::Add(Box::new(new))) {
+        Err(Error::Refused { refusal, .. }) if refusal.code == Code::AlreadyExists => {
+            Err(Failure::new(Exit::Denied, format!("token {id} was revoked"))
+                .hint(format!("For a new token, delete {}", file.display())))
+        }
+        added => session.told(added, Effect::Writes).map(|()| Exit::Ok),
+    }
+}
+
+/// Returns what the cluster stores about a token.
+fn describe_token(args: &AddArgs, token: &Secret) -> Result<NewToken, Failure> {
+    let id = token_format::id(token).ok_or_else(|| Failure::other("cannot create a token"))?;
+    let expires_ms =
+        args.expires.map(|time| Millis(clock::wall().0.saturating_add(values::whole_ms(time))));
+    let new = NewToken {
+        id,
+        digest: token_format::digest(token).into(),
+        name: args.name.clone(),
+        role: args.role,
+        queues: args.queues.clone(),
+        commands: args.commands,
+        expires_ms,
+    };
+    new.fault().map_or(Ok(new), |fault| Err(Failure::usage(fault)))
 }
 
 fn list_tokens(session: &Session, out: &mut Out) -> Outcome {
