@@ -19,9 +19,9 @@ use crate::cli::foreground::RunArgs;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
 use crate::cli::submit::placement::{SubmitOptions, warn_about_millicpu_units};
-use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::own_attempt::attempt_from_env;
+use crate::cli::support::{container_init, credentials};
 use crate::cli::{
     CommandLine, GlobalArgs, MainCommand, backup, help, open_session_for_verb, run_subcommand,
 };
@@ -65,7 +65,15 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(code) => code,
         // In `raftq list | head -1`, the reader has closed the pipe on purpose.
         Err(failure) if failure.is_unread && only_displays_data(&cli.verb) => Exit::Ok.code(),
-        Err(failure) => {
+        Err(mut failure) => {
+            if failure.exit == Exit::Denied
+                && matches!(
+                    cli.verb,
+                    MainCommand::Submit(_) | MainCommand::Run(_) | MainCommand::Call(_)
+                )
+            {
+                failure.hints.extend(credentials::token_advice_for_command());
+            }
             failure.report();
             // A closed pipe follows a wait that has its outcome.
             if matches!(

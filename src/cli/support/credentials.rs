@@ -3,10 +3,15 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
+use rustix::process::geteuid;
+
 use crate::bench::submits::Access;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::client::client::{Builder, Client};
 use crate::client::credentials::{self, CredentialError};
+use crate::format::display::quote;
+use crate::net::auth::job_token::TOKEN_VARIABLE;
+use crate::net::auth::peer_user;
 use crate::transport::tls::Connector;
 
 /// The name of the CA file in the settings directory.
@@ -46,6 +51,20 @@ pub fn encryption() -> Result<Option<Connector>, Failure> {
     Ok(credentials::load_tls_connector(&mut warn_unless_repeated)
         .map_err(to_failure)?
         .reload_and_get())
+}
+
+/// Returns how to give commands a token, if this process is a command that has only its job token.
+pub(in crate::cli) fn token_advice_for_command() -> Option<String> {
+    std::env::var_os(TOKEN_VARIABLE)?;
+    if credentials::load_token(&mut drop).ok()?.reload_and_get().is_some() {
+        return None;
+    }
+    let user = quote(&peer_user::name_of(geteuid().as_raw()));
+    Some(format!(
+        "A job token cannot submit. To let the commands of {user} submit, run as root on this \
+         host: raftq token add {user} --commands | runuser -u {user} -- sh -c 'umask 077; mkdir \
+         -p ~/.config/raftq; cat > ~/.config/raftq/token'"
+    ))
 }
 
 /// Prints a warning, but not twice in a row. A subcommand may load the credentials twice.
