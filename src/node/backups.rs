@@ -55,8 +55,8 @@ pub struct Timetable {
     ///
     /// Files are named raftq-CLUSTER-nodeN-TIME-INDEX.backup. A backup fails without a quorum, or
     /// if it would leave less than 256 MiB free, and is retried within a minute. It also fails
-    /// while the cluster has no jobs, crons or queue rules, if the directory holds another cluster's
-    /// backups.
+    /// while the cluster has no jobs, crons or queue rules, if the directory holds another
+    /// cluster's backups.
     #[arg(long, value_name = "DIR", help_heading = "Backups")]
     pub backup_dir: Option<PathBuf>,
 

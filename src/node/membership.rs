@@ -242,8 +242,8 @@ impl Joiner<'_> {
                 Err(error) => {
                     return Err(Stop::Fault(format!(
                         "this node cannot join: {error}. It is safe to repeat the command. If most \
-                         nodes have permanently lost their data, see raftq recover --help. If there \
-                         is no cluster yet, see raftq cluster init --help"
+                         nodes have permanently lost their data, see raftq recover --help. If \
+                         there is no cluster yet, see raftq cluster init --help"
                     )));
                 }
             }

@@ -213,8 +213,8 @@ impl DataDir {
     }
 }
 
-/// Returns whether an address accepts connections. This detects a node even if the node is frozen or
-/// requires a certificate.
+/// Returns whether an address accepts connections. This detects a node even if the node is frozen
+/// or requires a certificate.
 pub(in crate::cli) fn is_listening(addr: &str) -> bool {
     let mut found = addr.to_socket_addrs().into_iter().flatten();
     found.any(|at| TcpStream::connect_timeout(&at, PROBE_TIMEOUT).is_ok())

@@ -90,7 +90,7 @@ pub enum ClusterVerb {
     Status(StatusArgs),
     /// Print the leader's id; exit code 4 if there is none.
     Leader,
-    /// Check that each node in --addrs is ready to serve, and votes or observes; exit code 5 if not.
+    /// Check that each node in --addrs is ready, and votes or observes; exit code 5 if not.
     ///
     /// Unlike /readyz, this does not accept a node that has joined but is still a learner.
     Ready(ReadyArgs),

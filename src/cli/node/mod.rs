@@ -69,8 +69,8 @@ pub struct NodeArgs {
     /// The initial members of a new cluster, including this node.
     ///
     /// Give every node the same list. Bootstrap waits until all of them are running. After that,
-    /// the list only supplies extra addresses to try. If all of them lose their data, they bootstrap
-    /// again, so use `raftq cluster init` and --join in production.
+    /// the list only supplies extra addresses to try. If all of them lose their data, they
+    /// bootstrap again, so use `raftq cluster init` and --join in production.
     #[arg(long, value_name = "1=HOST:PORT,...", value_parser = values::peers)]
     pub peers: Option<Peers>,
 
