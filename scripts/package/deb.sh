@@ -63,6 +63,7 @@ completions() { raftq completions "$1" | install -D -m 644 /dev/stdin "usr/share
 
 install -D -s --strip-program "${tool_prefix}strip" "$program" usr/bin/raftq
 put lib/systemd/system "$here"/*.service
+install -D -t usr/lib/raftq "$here/debian/prepare-commands"
 install -d etc/raftq
 put usr/share/raftq "$here"/debian/*.toml "$here/run-as-owner.conf"
 put usr/share/raftq "$here"/monitoring/{alerts.yml,dashboard.json} "$repo/scripts/raftq.py"

@@ -1,12 +1,14 @@
 #!/usr/bin/python3
-"""Stands in for systemctl in check_deployment.py: runs the ExecStart of raftq.service.
+"""Stands in for systemctl in check_deployment.py: runs the packaged services.
 
-It follows User, WorkingDirectory, NoNewPrivileges, Type=notify and the timeout of a stop. Unlike
-systemd, it never restarts a service, so that a crash fails the check.
+It follows User, Environment, WorkingDirectory, NoNewPrivileges, ExecStartPre, Type=notify, the
+links in NAME.service.wants and the timeout of a stop. Unlike systemd, it never restarts a service,
+so that a crash fails the check.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import pwd
 import select
@@ -16,66 +18,108 @@ import subprocess
 import sys
 from pathlib import Path
 
-UNIT = Path("/usr/lib/systemd/system/raftq.service")
-PID_FILE = Path("/run/raftq.pid")
-NOTIFY_SOCKET = Path("/run/notify")
+LINKS = Path("/etc/systemd/system")
 START_TIMEOUT_S = 90
 
 
-def setting(key: str) -> str:
-    lines = UNIT.read_text().splitlines()
-    return next(line.partition("=")[2] for line in lines if line.startswith(f"{key}="))
+class Service:
+    def __init__(self, name: str) -> None:
+        self.name = name.removesuffix(".service")
+        self.unit = Path(f"/usr/lib/systemd/system/{self.name}.service")
+        self.pid_file = Path(f"/run/{self.name}.pid")
 
+    def settings(self, key: str) -> list[str]:
+        lines = self.unit.read_text().splitlines()
+        return [line.partition("=")[2] for line in lines if line.startswith(f"{key}=")]
 
-def start() -> None:
-    if PID_FILE.exists():
-        return
-    user = pwd.getpwnam(setting("User"))
-    identity = [f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--init-groups"]
-    env = {"PATH": os.environ["PATH"], "HOME": user.pw_dir, "NOTIFY_SOCKET": str(NOTIFY_SOCKET)}
-    NOTIFY_SOCKET.unlink(missing_ok=True)
-    with (
-        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices,
-        Path("/var/log/raftq.log").open("ab") as log,
-    ):
-        notices.bind(str(NOTIFY_SOCKET))
-        NOTIFY_SOCKET.chmod(0o666)
-        service = subprocess.Popen(
-            ["setpriv", *identity, "--no-new-privs", *setting("ExecStart").split()],
-            cwd=setting("WorkingDirectory"),
-            env=env,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            start_new_session=True,
-        )
-        PID_FILE.write_text(str(service.pid))
-        events = [notices.fileno(), os.pidfd_open(service.pid)]
-        while notices.fileno() in select.select(events, [], [], START_TIMEOUT_S)[0]:
-            if b"READY=1" in notices.recv(4096):
-                return
-        sys.exit(f"raftq.service did not start; its exit code is {service.poll()}")
+    def is_active(self) -> bool:
+        try:
+            return ") Z " not in Path(f"/proc/{self.pid_file.read_text()}/stat").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            return False
 
+    def enable(self) -> None:
+        for target in self.settings("WantedBy")[0].split():
+            link = LINKS / f"{target}.wants" / self.unit.name
+            link.parent.mkdir(parents=True, exist_ok=True)
+            link.unlink(missing_ok=True)
+            link.symlink_to(self.unit)
 
-def stop() -> None:
-    if not PID_FILE.exists():
-        return
-    service = os.pidfd_open(int(PID_FILE.read_text()))
-    signal.pidfd_send_signal(service, signal.SIGTERM)
-    if not select.select([service], [], [], int(setting("TimeoutStopSec")))[0]:
-        sys.exit("raftq.service did not stop")
-    PID_FILE.unlink()
+    def start(self) -> None:
+        with Path(f"/run/{self.name}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not self.is_active():
+                self.launch()
+        # Like systemd, do not wait for the services that this one wants.
+        for link in (LINKS / f"{self.unit.name}.wants").glob("*"):
+            start, null = [sys.argv[0], "start", link.name], subprocess.DEVNULL
+            subprocess.Popen(start, stdin=null, stdout=null, stderr=null)
+
+    def launch(self) -> None:
+        user = pwd.getpwnam(self.settings("User")[0])
+        identity = [f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--init-groups"]
+        notify_socket = Path(f"/run/{self.name}.notify")
+        env = {"PATH": os.environ["PATH"], "HOME": user.pw_dir}
+        env |= dict(setting.split("=", 1) for setting in self.settings("Environment"))
+        notify_socket.unlink(missing_ok=True)
+        with (
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices,
+            Path(f"/var/log/{self.name}.log").open("ab") as log,
+        ):
+
+            def spawn(command: list[str]) -> subprocess.Popen[bytes]:
+                return subprocess.Popen(
+                    command,
+                    cwd=self.settings("WorkingDirectory")[0],
+                    env=env,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
+                )
+
+            for command in self.settings("ExecStartPre"):
+                as_user = [] if command.startswith("+") else ["setpriv", *identity]
+                if spawn([*as_user, *command.removeprefix("+").split()]).wait() != 0:
+                    sys.exit(f"{command} failed")
+            notices.bind(str(notify_socket))
+            notify_socket.chmod(0o666)
+            env["NOTIFY_SOCKET"] = str(notify_socket)
+            command = self.settings("ExecStart")[0]
+            service = spawn(["setpriv", *identity, "--no-new-privs", *command.split()])
+            self.pid_file.write_text(str(service.pid))
+            events = [notices.fileno(), os.pidfd_open(service.pid)]
+            while notices.fileno() in select.select(events, [], [], START_TIMEOUT_S)[0]:
+                if b"READY=1" in notices.recv(4096):
+                    return
+            sys.exit(f"{self.unit.name} did not start; its exit code is {service.poll()}")
+
+    def stop(self) -> None:
+        if self.is_active():
+            service = os.pidfd_open(int(self.pid_file.read_text()))
+            signal.pidfd_send_signal(service, signal.SIGTERM)
+            if not select.select([service], [], [], int(self.settings("TimeoutStopSec")[0]))[0]:
+                sys.exit(f"{self.unit.name} did not stop")
+        self.pid_file.unlink(missing_ok=True)
+
+    def print_state(self) -> None:
+        is_active = self.is_active()
+        print("active" if is_active else "inactive")
+        sys.exit(0 if is_active else 3)
 
 
 def main() -> None:
     steps = {
-        "enable --now raftq": [start],
-        "start raftq": [start],
-        "stop raftq": [stop],
-        "restart raftq": [stop, start],
+        "enable --now": [Service.enable, Service.start],
+        "start": [Service.start],
+        "stop": [Service.stop],
+        "restart": [Service.stop, Service.start],
+        "is-active": [Service.print_state],
     }
-    for step in steps[" ".join(sys.argv[1:])]:
-        step()
+    names = [word for word in sys.argv[1:] if word.startswith("raftq")]
+    for step in steps[" ".join(word for word in sys.argv[1:] if word not in names)]:
+        for name in names:
+            step(Service(name))
 
 
 if __name__ == "__main__":

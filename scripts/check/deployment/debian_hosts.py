@@ -1,4 +1,4 @@
-"""Hosts that are network and mount namespaces, each with the files of the Debian package.
+"""Hosts that are network and mount namespaces, on which the Debian package can be installed.
 
 The caller must be in its own network and PID namespaces. The first becomes the switch, and the
 second ends every process at the exit.
@@ -32,9 +32,18 @@ shift
 exec nsenter -t "$pid" --mount --net --uts env -i HOME=/root PATH={path} sh -c "cd && $*"
 """
 
-# Gives a host its own writable directories, installs the package, and holds the namespaces.
+# Installs a package, which here is a link to a directory with its files.
+APT = """#!/bin/sh -e
+[ "$1" = install ] && [ $# = 2 ]
+installed=$([ ! -e /usr/bin/raftq ] || echo earlier)
+cp -r --remove-destination "$2/usr" /
+mkdir -p /etc/raftq
+sh "$2/postinst" configure "$installed"
+"""
+
+# Gives a host its own writable directories, and holds the namespaces.
 BOOT = """
-host=$1 name=$2 package=$3
+host=$1 name=$2 base=$3
 hostname "$name"
 mkdir -p "$host"/layers "$host"/root "$host"/mnt "$host"/var/lib "$host"/var/log
 mount -t tmpfs tmpfs "$host/layers"
@@ -45,9 +54,8 @@ for dir in etc usr; do
 done
 for dir in root mnt var; do mount --bind "$host/$dir" "/$dir"; done
 mount -t tmpfs -o mode=755 tmpfs /run
-rm -rf /etc/raftq /etc/profile.d/* /usr/local/bin/raftq
-cp -r --remove-destination "$package/etc" "$package/usr" /
-sh "$package/postinst" configure >/dev/null
+rm -rf /etc/raftq /etc/profile.d/* /etc/systemd/system/raftq* /usr/bin/raftq /usr/local/bin/raftq
+cp -r --remove-destination "$base/etc" "$base/usr" /
 echo booted
 exec cat
 """
@@ -57,38 +65,63 @@ def system(*command: object) -> None:
     subprocess.run([str(word) for word in command], check=True)
 
 
+def read_source(path: str, commit: str = "") -> str:
+    """Returns a file of the repository, as it is now or at a commit."""
+    if not commit:
+        return (ROOT / path).read_text()
+    return subprocess.check_output(["git", "-C", ROOT, "show", f"{commit}:{path}"], text=True)
+
+
+def put(file: Path, text: str, mode: int = 0o644) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text)
+    file.chmod(mode)
+
+
+def assemble_package(folder: Path, binary: Path, commit: str = "") -> Path:
+    files = {"postinst": "debian/postinst"}
+    for name in ["raftq", "raftq-commands"]:
+        files[f"usr/lib/systemd/system/{name}.service"] = f"{name}.service"
+    for name in ["raftq", "commands", "worker"]:
+        files[f"usr/share/raftq/{name}.toml"] = f"debian/{name}.toml"
+    if not commit:
+        files["usr/lib/raftq/prepare-commands"] = "debian/prepare-commands"
+    for path, source in files.items():
+        put(folder / path, read_source(f"scripts/package/{source}", commit), 0o755)
+    (folder / "usr/bin").mkdir()
+    shutil.copy(binary, folder / "usr/bin/raftq")
+    return folder
+
+
 class Hosts:
-    def __init__(self, folder: Path, binary: Path) -> None:
-        self._folder, self._package = folder, folder / "package"
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._base = folder, folder / "base"
         self._holders: dict[str, subprocess.Popen[bytes]] = {}
-        self._assemble_package(binary)
+        self.extra_time_s = 0
+        programs = self._base / "usr/local/bin"
+        put(programs / "apt", APT, 0o755)
+        put(programs / "systemctl", SYSTEMCTL.read_text(), 0o755)
+        put(programs / "ssh", SSH.format(folder=folder, path=PATH), 0o755)
+        names = "".join(f"{addr} {name} {name}.internal\n" for name, addr in ADDRESSES.items())
+        put(self._base / "etc/hosts", f"127.0.0.1 localhost\n{names}")
         system("ip", "link", "add", "br0", "up", "type", "bridge")
         system("ip", "addr", "add", "10.69.0.254/24", "dev", "br0")
 
-    def _put(self, path: str, content: bytes, mode: int = 0o644) -> None:
-        file = self._package / path
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_bytes(content)
-        file.chmod(mode)
+    def download(self, name: str, package: Path) -> None:
+        """Puts a package into root's home directory, in the place of any earlier one."""
+        link = self.home(name) / "raftq_VERSION.deb"
+        link.unlink(missing_ok=True)
+        link.symlink_to(package)
 
-    def _assemble_package(self, binary: Path) -> None:
-        source = ROOT / "scripts/package"
-        self._put("usr/bin/raftq", binary.read_bytes(), 0o755)
-        self._put("usr/lib/systemd/system/raftq.service", (source / "raftq.service").read_bytes())
-        self._put("postinst", (source / "debian/postinst").read_bytes())
-        for template in source.glob("debian/*.toml"):
-            self._put(f"usr/share/raftq/{template.name}", template.read_bytes())
-        self._put("usr/local/bin/systemctl", SYSTEMCTL.read_bytes(), 0o755)
-        self._put("usr/local/bin/ssh", SSH.format(folder=self._folder, path=PATH).encode(), 0o755)
-        names = "".join(f"{addr} {name} {name}.internal\n" for name, addr in ADDRESSES.items())
-        self._put("etc/hosts", f"127.0.0.1 localhost\n{names}".encode())
-        self._put("etc/raftq/.keep", b"")
+    def destroy_all(self) -> None:
+        for name in list(self._holders):
+            self.destroy(name)
 
     def boot(self, name: str) -> None:
-        """Creates a host on which the package has just been installed."""
+        """Creates a host without raftq."""
         unshare = ["unshare", "--net", "--mount", "--uts", "sh", "-ec", BOOT, "boot"]
         holder = subprocess.Popen(
-            [*unshare, str(self._folder / name), name, str(self._package)],
+            [*unshare, str(self._folder / name), name, str(self._base)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={"PATH": PATH},
@@ -126,13 +159,13 @@ class Hosts:
     def try_run(self, name: str, script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Runs a script in a login shell of root, which stops at the first failure."""
         (self.home(name) / ".script").write_text(script)
-        ssh = self._package / "usr/local/bin/ssh"
+        ssh = self._base / "usr/local/bin/ssh"
         return subprocess.run(
             [str(ssh), name, "bash --login -e -o pipefail .script"],
             input=stdin,
             capture_output=True,
             text=True,
-            timeout=SCRIPT_TIMEOUT_S,
+            timeout=SCRIPT_TIMEOUT_S + self.extra_time_s,
             check=False,
         )
 
@@ -145,7 +178,7 @@ class Hosts:
 
     def log_tails(self) -> str:
         return "".join(
-            f"  {path.parents[2].name}: {line:.300}\n"
-            for path in sorted(self._folder.glob("*/var/log/raftq.log"))
+            f"  {path.parents[2].name} {path.stem}: {line:.300}\n"
+            for path in sorted(self._folder.glob("*/var/log/raftq*.log"))
             for line in path.read_text(errors="replace").splitlines()[-LOG_LINES_MAX:]
         )

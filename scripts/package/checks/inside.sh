@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What trial.sh runs inside its container. P1 to P12 are the rules in scripts/package/README.md.
+# What trial.sh runs inside its container. P1 to P13 are the rules in scripts/package/README.md.
 set -Eeuo pipefail
 [ -e /trial/new.deb ] || { echo "this deletes /var/lib/raftq, and is for the container of trial.sh only" >&2; exit 2; }
 trap 'echo "line $LINENO failed: $BASH_COMMAND"; journalctl --no-pager -n 25 -u "raftq*"' ERR
@@ -49,11 +49,36 @@ step "start, and reload"
 systemctl enable --now raftq
 raftq health
 hello
-same "$(raftq submit --wait -- sh -c 'echo $(id -un) $PWD' 2>/dev/null)" "raftq /var/lib/raftq/work"
+same "$(raftq submit --wait -- sh -c 'echo $(id -un) $PWD' 2>/dev/null)" "raftq-commands /var/lib/raftq-commands/work"
 pid=$(unit MainPID)
 systemctl reload raftq
 hello
 same "$(unit MainPID)" "$pid"
+
+step "P13: a command is no admin, and its worker's token returns unless it was revoked"
+fails raftq submit --wait -- raftq token add kept --role admin
+fails raftq submit --wait -- ls /var/lib/raftq
+systemctl stop raftq-commands raftq
+rm -r /var/lib/raftq/data
+systemctl start raftq
+hello
+raftq token revoke "$(cut -d_ -f2 /etc/raftq/commands.token)"
+systemctl stop raftq-commands
+systemctl restart raftq
+eventually systemctl --quiet is-failed raftq-commands
+same "$(raftq token list --json)" ""
+rm /etc/raftq/commands.token
+systemctl restart raftq-commands
+hello
+
+# The remaining steps need a node that runs commands.
+give_node_slots() {
+    sed -i 's|^slots = 0|slots = 4\ncommand-dir = "/var/lib/raftq/work"|' /etc/raftq/raftq.toml
+}
+systemctl disable --now raftq-commands
+give_node_slots
+systemctl restart raftq
+same "$(systemctl is-active raftq-commands)" inactive
 
 step "a worker under its own user"
 raftq token add mailer --role worker --queue mail | install -o raftq-worker -m 600 /dev/stdin /etc/raftq/worker.token
@@ -178,7 +203,9 @@ all_jobs >before
 step "the new program on the old data"
 systemctl stop raftq
 package --install new.deb
+give_node_slots
 systemctl start raftq
+same "$(systemctl is-active raftq-commands)" inactive
 cmp "/proc/$(unit MainPID)/exe" /usr/bin/raftq
 hello
 all_jobs | diff before -

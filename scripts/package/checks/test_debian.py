@@ -3,6 +3,7 @@
 import configparser
 import os
 import re
+import tomllib
 from pathlib import Path
 
 from common import PACKAGE, RAFTQ, REPO, Case, run, stop_seconds
@@ -23,6 +24,10 @@ class Debian(Case):
         unit = configparser.ConfigParser(interpolation=None)
         unit.read(self.root / f"lib/systemd/system/{name}.service")
         return unit
+
+    def relocated(self, unit: str) -> str:
+        """Points a unit at the unpacked programs."""
+        return re.sub(r"(?=/usr/(bin|lib)/raftq)", str(self.root), unit)
 
     def test_contents(self) -> None:
         for name in ["man/man1/raftq.1.gz", "man/man1/raftq-cluster-status.1.gz", "bash-completion/completions/raftq",
@@ -62,9 +67,13 @@ class Debian(Case):
                     (old / "etc/raftq" / name).write_text("slots = 1\n")
                 run("dpkg-deb", "--build", old, f"{old}.deb")
             self.dpkg(root, "--install", f"{old}.deb" if version else self.package)
+            worker = root / "etc/systemd/system/raftq.service.wants/raftq-commands.service"
+            self.assertEqual(worker.is_symlink(), not version)
+            worker.unlink(missing_ok=True)
             (root / "etc/raftq/raftq.toml").write_text("id = 2\n")
             before = {file.name: file.read_text() for file in (root / "etc/raftq").iterdir()}
             self.dpkg(root, "--install", self.package)
+            self.assertFalse(worker.is_symlink(), "P13: an upgrade enables no worker")
             templates = {name: (PACKAGE / "debian" / name).read_text() for name in names}
             self.assertEqual({file.name: file.read_text() for file in (root / "etc/raftq").iterdir()}, templates | before)
             for name in set(names) - set(conffiles):
@@ -73,6 +82,15 @@ class Debian(Case):
             self.assertEqual((root / "etc/raftq/raftq.toml").read_text(), "id = 2\n")
             self.dpkg(root, "--purge", "raftq")
             self.assertFalse((root / "etc/raftq").exists())
+
+    def test_p13_the_node_runs_no_commands_and_a_purge_disables_the_worker(self) -> None:
+        root = self.dir / "fresh"
+        self.dpkg(root, "--install", self.package)
+        self.assertEqual(tomllib.loads((root / "etc/raftq/raftq.toml").read_text())["slots"], 0)
+        prepare = self.unit("raftq-commands")["Service"]["ExecStartPre"]
+        self.assertTrue(os.access(root / prepare.removeprefix("+/"), os.X_OK))
+        self.dpkg(root, "--purge", "raftq")
+        self.assertEqual(list((root / "etc").rglob("*raftq*")), [])
 
     def test_config_files_are_valid(self) -> None:
         check = [str(self.root / "usr/bin/raftq"), "config", "check"]
@@ -86,14 +104,14 @@ class Debian(Case):
         drop_in.parent.mkdir(parents=True)
         for copy, folder in [(unit, "lib/systemd/system"), (drop_in, "usr/share/raftq")]:
             text = (self.root / folder / copy.name).read_text()
-            copy.write_text(text.replace("=/usr/bin/raftq", f"={self.root}/usr/bin/raftq"))
+            copy.write_text(self.relocated(text))
         self.assertNotIn("raftq", run("systemd-analyze", "verify", "--man=no", unit))
         self.assertTrue((self.root / "usr/share/raftq/owners.toml").is_file())
 
     def test_systemd_has_nothing_to_say_about_the_units(self) -> None:
         for unit in (self.root / "lib/systemd/system").iterdir():
             copy = self.dir / unit.name
-            copy.write_text(unit.read_text().replace("=/usr/bin/raftq", f"={self.root}/usr/bin/raftq"))
+            copy.write_text(self.relocated(unit.read_text()))
             # It only warns of a key that it does not know.
             self.assertNotIn("raftq", run("systemd-analyze", "verify", "--man=no", copy))
 
@@ -143,7 +161,7 @@ class Debian(Case):
         # The scripts find no programs but these, which print how they were called.
         mocks = self.dir / "mocks"
         mocks.mkdir()
-        for name in ["systemctl", "deb-systemd-invoke", "getent", "install", "id", "runuser", "dpkg-statoverride"]:
+        for name in ["systemctl", "deb-systemd-invoke", "getent", "install", "id", "runuser", "dpkg-statoverride", "mkdir", "ln"]:
             (mocks / name).write_text(f'#!/bin/sh\necho "called {name} $*"\n')
             (mocks / name).chmod(0o755)
 

@@ -41,11 +41,14 @@ stop_all() {
     rm -rf /var/lib/raftq*/data /etc/systemd/system/raftq*.service.d /dev/shm/*
 }
 
-# install_new SETTING...: restores the packaged config files, and adds settings for the node.
+# install_new SETTING...: restores the packaged config files, and adds settings for the node. The
+# node gets slots, and the command worker starts only on request, so that a group can test both.
 install_new() {
     stop_all
     [ -e /usr/share/raftq/raftq.toml ] || dpkg --install new.deb >/dev/null
     cp /usr/share/raftq/*.toml /etc/raftq
+    systemctl --quiet disable raftq-commands
+    sed -i 's|^slots = 0|slots = 4\ncommand-dir = "/var/lib/raftq/work"|' /etc/raftq/raftq.toml
     printf '%s\n' "$@" >>/etc/raftq/raftq.toml
     systemctl daemon-reload
 }
