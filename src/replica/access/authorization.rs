@@ -353,12 +353,22 @@ impl<W> Replica<W> {
             Request::RegisterWorker(ref new) | Request::RegisterProcess(ref new, _) => {
                 let known = self.machine.worker(&new.worker);
                 let is_free = known.is_none_or(|it| it.state != WorkerState::Live);
+                let holder = known.and_then(|it| it.owner);
                 // While a name has detached attempts, it stays with the tokens that may run them.
                 let detached = self.machine.leases().jobs_detached_from(&new.worker, None).next();
                 if detached.is_some_and(|job| !self.may_run_job(owner, job)) {
                     Err(name_taken_error(&new.worker))
                 } else if is_free {
                     Ok(request)
+                } else if holder
+                    .is_some_and(|id| self.check_credential_in_applied_state(id).is_err())
+                {
+                    // The holder can send no more heartbeats, so it will soon be lost.
+                    Err(retryable_error(&format!(
+                        "worker {} registered with a token that is no longer valid; retry until it \
+                         is lost",
+                        new.worker
+                    )))
                 } else {
                     self.check_worker_ownership(owner, &new.worker).map(|()| request)
                 }

@@ -6,3 +6,4 @@ mod node_states;
 mod owners;
 mod proxies;
 mod revocation;
+mod worker_tokens;
