@@ -34,7 +34,7 @@ use crate::phrases::NOT_READY;
 use crate::transport::dns::Names;
 use crate::transport::tls::Connector;
 use crate::types::{Level, NodeId, Term};
-use crate::wire::health::{Health, kinds};
+use crate::wire::health::{Finding, Health, kinds};
 use crate::wire::message::{ClusterStatus, NodeStatus};
 
 /// Longest polling interval of `--wait`.
@@ -347,7 +347,7 @@ fn print_status(
     }
     // Show the level only if it is below the maximum.
     if status.from_leader && status.level < status.level_max {
-        out.line(&describe_level(status))?;
+        out.line(&describe_level(status, findings))?;
     }
     behind.iter().try_for_each(|behind| out.line(&behind.in_words(status.commit_index)))?;
     for finding in findings {
@@ -442,7 +442,8 @@ fn run_level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
     if args.hold || args.release {
         session.hold_level(args.hold)?;
     }
-    let mut status = session.status()?;
+    let Health { mut status, mut findings } = session.fetch_health(None)?;
+    findings.retain(|it| it.kind == kinds::MEMBER_UNTRUSTED);
     if !status.from_leader {
         return Err(Failure::new(Exit::Unreachable, "there is no leader to report the level"));
     }
@@ -467,20 +468,30 @@ fn run_level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
             waits_for: status.level_waits_for.iter().map(|id| Number(id.0)).collect(),
         })?;
     } else {
-        out.line(&describe_level(&status))?;
+        out.line(&describe_level(&status, &findings))?;
     }
+    findings.iter().for_each(|it| narrate(&format!("raftq: {it}")));
     out.flush().map(|()| Exit::Ok)
 }
 
-/// Describes the current level and any obstacle to an upgrade: `level 1 of 2, waits for node 3`.
-fn describe_level(status: &ClusterStatus) -> String {
+/// Describes the current level and any obstacle to an upgrade: `level 13 of 14, waits for node 3`.
+fn describe_level(status: &ClusterStatus, findings: &[Finding]) -> String {
     let ClusterStatus { level, level_max, level_is_held, level_waits_for, nodes, .. } = status;
     let held = if *level_is_held { ", held (raftq cluster level --release)" } else { "" };
     if level >= level_max {
         return format!("level {level}{held}");
     }
     let is_alive = |id: &NodeId| nodes.iter().any(|node| node.id == *id && node.is_alive);
-    let why = |id: &NodeId| if is_alive(id) { "an older raftq" } else { "not heard" };
+    let why = |id: &NodeId| match is_alive(id) {
+        true if findings
+            .iter()
+            .any(|it| it.kind == kinds::MEMBER_UNTRUSTED && it.node == Some(*id)) =>
+        {
+            "needs an open cluster"
+        }
+        true => "an older raftq",
+        false => "not heard",
+    };
     let missing: Vec<String> =
         level_waits_for.iter().map(|id| format!("node {id} ({})", why(id))).collect();
     let waits = match missing.as_slice() {
