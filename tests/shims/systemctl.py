@@ -1,9 +1,9 @@
 #!/usr/bin/python3
 """Stands in for systemctl in check_deployment.py: runs the packaged services.
 
-It follows User, Environment, WorkingDirectory, NoNewPrivileges, ExecStartPre, Type=notify, the
-links in NAME.service.wants and the timeout of a stop. Unlike systemd, it never restarts a service,
-so that a crash fails the check.
+It follows User, Environment, StateDirectory, WorkingDirectory, NoNewPrivileges, ExecStartPre,
+Type=notify, the links in NAME.service.wants and the timeout of a stop. Unlike systemd, it never
+restarts a service, so that a crash fails the check.
 """
 
 from __future__ import annotations
@@ -62,6 +62,8 @@ class Service:
         env = {"PATH": os.environ["PATH"], "HOME": user.pw_dir}
         env |= dict(setting.split("=", 1) for setting in self.settings("Environment"))
         notify_socket.unlink(missing_ok=True)
+        state = [f"/var/lib/{name}" for name in self.settings("StateDirectory")[0].split()]
+        subprocess.run(["setpriv", *identity, "mkdir", "-p", *state], check=True)
         with (
             socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices,
             Path(f"/var/log/{self.name}.log").open("ab") as log,

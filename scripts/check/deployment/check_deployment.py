@@ -205,7 +205,7 @@ class Operator:
         self.follow("queue-a", "backup", "restore")
         self.hosts.try_run("queue-c", "systemctl start raftq-commands")
         state = "systemctl is-active raftq-commands"
-        until("the worker exits", lambda: self.hosts.try_run("queue-c", state).returncode, pause=0.5)
+        until("the worker exits", lambda: self.hosts.try_run("queue-c", state).returncode, pause=1)
         require(self.hosts.run("queue-a", "raftq token list") == tokens, "the token stays revoked")
         self.hosts.run("queue-c", f"rm {TOKEN}; systemctl restart raftq-commands")
         self.resume(old_cluster)
@@ -352,7 +352,7 @@ class Operator:
         for host in NODES:
             self.hosts.run(host, "systemctl stop raftq-commands raftq")
         for host in NODES:
-            self.hosts.run(host, f"sed -i s/:7101/:7102/g /etc/raftq/*.toml /etc/profile.d/raftq.sh")
+            self.hosts.run(host, "sed -i s/:7101/:7102/g /etc/raftq/*.toml /etc/profile.d/raftq.sh")
             self.hosts.run(host, f"cat >> {CONFIG}; systemctl start raftq", f"peers = {peers}\n")
         self.hosts.run("queue-a", "raftq submit --wait --timeout 1m -- true")
         until(
@@ -394,8 +394,8 @@ class Operator:
             self.hosts.run(host, edit(block("changelog", "isolate"), "id=1", f"id={node}"))
         self.require_healthy()
         self.require_isolated_commands()
-        status = self.status()
-        require(status["level"] == status["level_max"], "the level has risen")
+        newest = self.status()["level_max"]
+        until("the level rises", lambda: self.status()["level"] == newest, pause=0.5)
 
     def run_single_node(self) -> None:
         self.hosts.destroy_all()
@@ -403,6 +403,10 @@ class Operator:
         script = without_lines(block("service", "single"), "sudo apt").replace("sudo ", "")
         require("hello" in self.hosts.run("queue-a", script), "the first job prints")
         self.require_isolated_commands()
+        self.command("rm -rf ~/*")
+        self.hosts.run("queue-a", "systemctl restart raftq-commands raftq")
+        after = self.command("echo hello")
+        require(after.stdout == "hello\n", "jobs run after a command has emptied its home")
 
 
 PROCEDURES = [

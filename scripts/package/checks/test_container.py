@@ -229,6 +229,32 @@ class Container(Case):
         self.start_worker(voter, token[0])
         run(RAFTQ, "--timeout", "60s", "wait", job, env=env)
 
+    def test_the_voters_found_a_cluster_only_when_all_three_run(self) -> None:
+        addresses = {id: free_address() for id in (1, 2, 3)}
+        peers = ",".join(f"{id}={address}" for id, address in addresses.items())
+
+        def pod(id: int) -> tuple[list[str], dict[str, str]]:
+            command, env = self.pod(id, {"exec raftq node": f"exec '{RAFTQ}' node --listen {addresses[id]}"})
+            return command, env | {"PEERS": peers, "RAFTQ_ADDRS": addresses[id]}
+
+        for id in (1, 2):
+            command, env = pod(id)
+            with (self.root / f"{id}.log").open("w") as log:
+                node = subprocess.Popen(command, env=os.environ | env, stdin=subprocess.DEVNULL, stderr=log)
+            self.addCleanup(node.wait)
+            self.addCleanup(node.terminate)
+        deadline = time.monotonic() + 60
+        while f"is waiting for node 3 at {addresses[3]}" not in (self.root / "1.log").read_text():
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.1)
+        self.assertEqual([http_status(addresses[1], path) for path in ("/healthz", "/readyz")], [200, 503])
+        command, env = pod(3)
+        self.start(command, env, addresses[3])
+        token = re.search(r"^\S+$", run(RAFTQ, "token", "add", "pods", "--role", "worker", "--commands", env=env), re.MULTILINE)
+        assert token
+        self.start_worker(",".join(addresses.values()), token[0])
+        self.assertIn("hello", run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "echo", "hello", env=env))
+
     def test_a_pod_requires_a_token_and_knows_the_names_of_its_service(self) -> None:
         address = free_address()
         _, env = self.start_pod(1, address, address)
