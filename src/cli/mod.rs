@@ -333,7 +333,7 @@ fn run_subcommand(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Cancel(args) => jobs::by_owner::run_cancel(args, &session()?, out),
         #[cfg(feature = "tls")]
         MainCommand::Cert(args) => cert::run(args, out),
-        MainCommand::Cluster(args) => cluster::run(args, &session()?, out),
+        MainCommand::Cluster(args) => cluster::run(args, CommandLine::command, &session()?, out),
         MainCommand::Cron(args) => cron::execute(&args.verb, &session()?, out),
         MainCommand::Cursor(args) => checkpoints::run_cursor(args, &session()?, out),
         MainCommand::Dead(args) => dead::run(args, &session()?, out),

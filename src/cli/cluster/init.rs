@@ -41,10 +41,15 @@ pub struct InitArgs {
     pub flags: Vec<OsString>,
 }
 
-pub(super) fn run(args: &InitArgs, json: bool, out: &mut Out) -> Outcome {
+pub(super) fn run(
+    args: &InitArgs,
+    grammar: fn() -> clap::Command,
+    json: bool,
+    out: &mut Out,
+) -> Outcome {
     let packaged = args.flags.is_empty().then_some(Path::new(config::NODE_FILE));
     let file = args.config.as_deref().or(packaged);
-    let config = node::config(config::node_args_without_ticket(file, &args.flags)?);
+    let config = node::config(config::node_args_without_ticket(file, &args.flags, grammar)?);
     let id = founder_id(&config)?;
     let addr = config.advertised(None).map_err(Failure::usage)?;
     check_no_cluster_exists(&config)?;

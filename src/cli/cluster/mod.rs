@@ -9,7 +9,7 @@ mod shared_accounts;
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Command, Subcommand};
 use serde::Serialize;
 
 #[cfg(feature = "tls")]
@@ -177,9 +177,14 @@ impl ClusterArgs {
     }
 }
 
-pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
+pub fn run(
+    args: &ClusterArgs,
+    grammar: fn() -> Command,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     match &args.verb {
-        ClusterVerb::Init(args) => init::run(args, session.json(), out),
+        ClusterVerb::Init(args) => init::run(args, grammar, session.json(), out),
         ClusterVerb::Status(args) => run_status(args, session, out),
         ClusterVerb::Leader => print_current_leader(session, out),
         ClusterVerb::Ready(args) => run_ready(args, session, out),

@@ -8,10 +8,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Args, Command, CommandFactory, FromArgMatches, Subcommand};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
 
-use crate::cli::CommandLine;
 use crate::cli::config::file::{ConfigFile, Setting, config_key, configurable_flags};
 use crate::cli::config::flags::{
     allow_any_join_value, expand_config_flag, insert_settings_into_args, parse_leniently,
@@ -152,19 +151,20 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
 pub(super) fn node_args_without_ticket(
     file: Option<&Path>,
     flags: &[OsString],
+    grammar: fn() -> Command,
 ) -> Result<NodeArgs, Failure> {
     let mut line = vec!["raftq".into(), "node".into()];
     line.extend(file.into_iter().flat_map(|file| ["--config".into(), file.into()]));
     line.extend_from_slice(flags);
-    let line = expand_config_flag(line, CommandLine::command)?;
-    let lenient = allow_any_join_value(CommandLine::command());
+    let line = expand_config_flag(line, grammar)?;
+    let lenient = allow_any_join_value(grammar());
     let found = parse_partial_args(&line, lenient, "node", |_| true).map_err(Failure::usage)?;
     let joins = raw_flag_values(&found, "join");
     if joins.iter().flat_map(|it| it.split(',')).any(|it| it.starts_with('@') || is_ticket(it)) {
         return Err(Failure::usage("this node has a ticket, so it joins another node's cluster")
             .hint("Run this command on the host that has the CA"));
     }
-    parse_partial_args(&line, CommandLine::command(), "node", |_| false)
+    parse_partial_args(&line, grammar(), "node", |_| false)
         .and_then(|found| NodeArgs::from_arg_matches(&found).map_err(error_without_usage))
         .map_err(Failure::usage)
 }
