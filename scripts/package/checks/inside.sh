@@ -78,7 +78,7 @@ give_node_slots() {
 systemctl disable --now raftq-commands
 give_node_slots
 systemctl restart raftq
-same "$(systemctl is-active raftq-commands)" inactive
+same "$(systemctl show --value --property ActiveState raftq-commands)" inactive
 
 step "a worker under its own user"
 raftq token add mailer --role worker --queue mail | install -o raftq-worker -m 600 /dev/stdin /etc/raftq/worker.token
@@ -205,7 +205,7 @@ systemctl stop raftq
 package --install new.deb
 give_node_slots
 systemctl start raftq
-same "$(systemctl is-active raftq-commands)" inactive
+same "$(systemctl show --value --property ActiveState raftq-commands)" inactive
 cmp "/proc/$(unit MainPID)/exe" /usr/bin/raftq
 hello
 all_jobs | diff before -
