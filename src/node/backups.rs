@@ -212,7 +212,7 @@ impl BackupTask {
             return Ok(());
         }
         ensure_writable_dir(&self.dir)?;
-        if backup.machine.queues().next().is_none() && backup.machine.crons().len() == 0 {
+        if backup.machine.queues().next().is_none() && backup.machine.crons().is_empty() {
             self.check_no_backup_of_another_cluster()?;
         }
         self.prune_old_backups()?;
