@@ -1,6 +1,7 @@
-//! The `cluster` subcommand: status, readiness, level and leadership transfer.
+//! The `cluster` subcommand: founding, status, readiness, level and leadership transfer.
 
 mod certificate_expiry;
+mod init;
 mod interrupted_jobs;
 pub mod limits;
 pub mod members;
@@ -8,12 +9,13 @@ mod shared_accounts;
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Command, Subcommand};
 use serde::Serialize;
 
 #[cfg(feature = "tls")]
 use crate::cli::cert::{self, InviteArgs};
 use crate::cli::cluster::certificate_expiry::{CertificateShape, Certificates};
+use crate::cli::cluster::init::InitArgs;
 use crate::cli::cluster::limits::LimitsArgs;
 use crate::cli::cluster::members::{MayStopArgs, RemoveArgs};
 use crate::cli::support::credentials;
@@ -67,6 +69,12 @@ pub struct ClusterArgs {
 /// The subcommands of `cluster`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterVerb {
+    /// Found a production cluster, once, before its first node starts.
+    ///
+    /// This writes a cluster of one into that node's empty data directory, with the node's limits.
+    /// The other nodes then join. No node needs --peers, so nodes that lose their data wait instead
+    /// of founding another cluster. The command fails if anything responds at a --join address.
+    Init(InitArgs),
     /// Show every node as the leader sees it.
     ///
     /// Problems and warnings follow the table, each with its remedy. The exit code is 5 for any
@@ -82,7 +90,9 @@ pub enum ClusterVerb {
     Status(StatusArgs),
     /// Print the leader's id; exit code 4 if there is none.
     Leader,
-    /// Check that each node in --addrs is ready to serve; exit code 5 if any node is not.
+    /// Check that each node in --addrs is ready, and votes or observes; exit code 5 if not.
+    ///
+    /// Unlike /readyz, this does not accept a node that has joined but is still a learner.
     Ready(ReadyArgs),
     /// Transfer leadership to another node without downtime.
     Transfer(TransferArgs),
@@ -167,8 +177,14 @@ impl ClusterArgs {
     }
 }
 
-pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
+pub fn run(
+    args: &ClusterArgs,
+    grammar: fn() -> Command,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     match &args.verb {
+        ClusterVerb::Init(args) => init::run(args, grammar, session.json(), out),
         ClusterVerb::Status(args) => run_status(args, session, out),
         ClusterVerb::Leader => print_current_leader(session, out),
         ClusterVerb::Ready(args) => run_ready(args, session, out),
@@ -546,7 +562,7 @@ fn print_readiness(
     out.flush()
 }
 
-/// Checks one node with `GET /readyz`, as a load balancer would.
+/// Checks one node as a load balancer would, but also requires its promotion.
 fn check_ready(
     names: &Names,
     addr: &str,
@@ -555,7 +571,7 @@ fn check_ready(
 ) -> Result<(), String> {
     let time = time.max(READY_TIMEOUT_MIN);
     let (status, body) =
-        one_request::request_with_dns_cache(names, addr, "/readyz", None, tls, time)?;
+        one_request::request_with_dns_cache(names, addr, "/readyz?promoted", None, tls, time)?;
     parse_readiness(status, &body)
 }
 
