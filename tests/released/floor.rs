@@ -103,5 +103,5 @@ fn cluster_that_was_founded_open_closes_at_the_next_level() {
         let level = serde_json::from_slice::<Value>(&output.stdout).ok()?["level"].as_u64()?;
         (level > FLOOR).then_some(())
     });
-    assert_eq!(nodes[0].stdout(&["auth"]), b"on\n");
+    assert_eq!(nodes[0].json(&["auth"])["required"], true);
 }

@@ -492,7 +492,7 @@ fn describe_level(status: &ClusterStatus, findings: &[Finding]) -> String {
             .iter()
             .any(|it| it.kind == kinds::MEMBER_UNTRUSTED && it.node == Some(*id)) =>
         {
-            "needs an open cluster"
+            "does not trust every member"
         }
         true => "an older raftq",
         false => "not heard",
