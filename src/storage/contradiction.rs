@@ -25,7 +25,8 @@ pub(crate) fn explain(data: &str) -> String {
         "this node's committed state contradicts its cluster's. Either a majority has lost data, \
          as by starting from old copies of their directories, or raftq has a bug. This directory \
          may hold the last copy of acknowledged jobs, and is kept.\n  \
-         to continue from it: stop all nodes, and run  raftq recover {data}\n  \
+         to continue from it, without the cluster's later jobs: stop all nodes, and run  \
+         raftq recover {data}\n  \
          to give those jobs up: move it aside, and start this node with  --join ADDR --replace"
     )
 }

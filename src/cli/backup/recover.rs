@@ -22,6 +22,7 @@ use crate::raft::quorum::majority;
 use crate::storage::backup::Head;
 use crate::storage::backup::new_cluster;
 use crate::storage::backup::survivor::Survivor;
+use crate::storage::contradiction;
 use crate::storage::disk::Directory;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::identity;
@@ -73,6 +74,8 @@ struct DirSummary<'a> {
     last_term: Term,
     commit_index: Index,
     can_vote: bool,
+    /// The other nodes have continued without some of its committed entries.
+    is_contradicted: bool,
     missing_tail: Option<String>,
     /// The loaded state. `None` if there are several directories, because their states might not
     /// all fit in memory.
@@ -99,6 +102,7 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
     collections::sort_by_key(&mut all, |it| std::cmp::Reverse((it.last_term, it.head.index)));
     let best = all.first().ok_or_else(|| Failure::usage("specify a data directory"))?;
     check_same_cluster(best, &all)?;
+    check_one_history(&all)?;
     // JSON output contains either the survivors or the result, never both.
     if args.dry_run || !json {
         print_dir_summaries(&all, json, out)?;
@@ -161,6 +165,7 @@ fn summarize_dir(dir: &DataDir, keeps: bool) -> Result<DirSummary<'_>, Failure> 
         last_term: survivor.last_term,
         commit_index: survivor.commit_index,
         can_vote,
+        is_contradicted: contradiction::is_marked(&dir.disk),
         missing_tail: survivor.missing_tail_description().map(Into::into),
         survivor: keeps.then_some(survivor),
     })
@@ -241,6 +246,16 @@ fn check_same_cluster(best: &DirSummary<'_>, all: &[DirSummary<'_>]) -> Result<(
     Err(failure.hint("If one of them has already been recovered, start its node"))
 }
 
+/// Terms cannot rank two histories, each of which has acknowledged jobs that the other lacks.
+fn check_one_history(all: &[DirSummary<'_>]) -> Result<(), Failure> {
+    let Some(marked) = all.iter().find(|it| it.is_contradicted && all.len() > 1) else {
+        return Ok(());
+    };
+    let path = marked.dir.disk.path();
+    Err(Failure::at_path(path, "its committed state contradicts its cluster's, so none is best")
+        .hint(format!("To continue from it alone: raftq recover {}", quote_path(path))))
+}
+
 fn check_recovery_needed(best: &DirSummary<'_>, all: &[DirSummary<'_>]) -> Result<(), Failure> {
     let Head { members, cluster, .. } = &best.head;
     let is_here = |id| all.iter().any(|it| it.can_vote && it.head.node == id);
@@ -262,11 +277,19 @@ fn warn_about_risks(best: &DirSummary<'_>, all: &[DirSummary<'_>]) {
         "Recovery abandons cluster {cluster}, and creates a new cluster from {} alone.\n  \
          - Acknowledged jobs may be missing: anything that the other nodes committed after entry {index}.\n  \
          - Jobs that were never acknowledged may appear: {} entries are not known to be committed, and are kept.\n  \
-         - Commands may run twice.\n  \
-         - If a majority of the old nodes can still be started, do that instead: it loses nothing.",
+         - Commands may run twice.",
         best.dir.disk.path().display(),
         index.0.saturating_sub(best.commit_index.0),
     ));
+    if best.is_contradicted {
+        return narrate(
+            "  - The other nodes have continued without some of this node's committed entries. The \
+             jobs that they have accepted since then are lost, so save a backup of them first.",
+        );
+    }
+    narrate(
+        "  - If a majority of the old nodes can still be started, do that instead: it loses nothing.",
+    );
     if !unseen.is_empty() {
         narrate(&format!(
             "  - Not compared: {}. If any of these nodes has survived, run this command there with \

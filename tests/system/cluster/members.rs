@@ -309,7 +309,10 @@ fn check_last_copy(terms_above: u64) {
     let report = cluster.raftq(&["doctor", "--data", &data, "--json"]).stdout;
     assert!(String::from_utf8(report).unwrap().contains(r#""advice":"recover""#));
 
-    cluster.ok(&["recover", &data, "--confirm", &name]);
+    let other = cluster.data(3).display().to_string();
+    assert_exit(&cluster.raftq(&["recover", &data, &other, "--dry-run"]), 1, "none is best");
+    let recovered = cluster.raftq(&["recover", &data, "--confirm", &name]);
+    assert_exit(&recovered, 0, "have continued without");
     cluster.spawn(1);
     assert_eq!(cluster.leader(), 1);
     assert_eq!(jobs(&cluster), acknowledged);
