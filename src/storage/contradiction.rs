@@ -27,6 +27,6 @@ pub(crate) fn explain(data: &str) -> String {
          may hold the last copy of acknowledged jobs, and is kept.\n  \
          to continue from it, without the cluster's later jobs: stop all nodes, and run  \
          raftq recover {data}\n  \
-         to give those jobs up: move it aside, and start this node with  --join ADDR --replace"
+         to give up this copy: move it aside, and start this node with  --join ADDR --replace"
     )
 }
