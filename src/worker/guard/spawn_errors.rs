@@ -52,14 +52,20 @@ pub(super) fn explain_launch_error(
     if place.runs_as_other_user {
         return missing_program_hint(program, argv).filter(|_| NOT_FOUND_ERRORS.contains(&errno));
     }
-    match (errno, place.find_program(program)) {
+    let found = place.find_program(program);
+    let name = match &found {
+        Some(file) if !place.is_jobs_path || program.contains('/') => file.to_string_lossy(),
+        Some(_) | None => program.into(),
+    };
+    let name = quote_word(&name);
+    match (errno, found) {
         // The file exists, so its interpreter or loader is missing.
-        (Errno::ENOENT, Some(file)) => explain_missing_interpreter(&file),
+        (Errno::ENOENT, Some(file)) => explain_missing_interpreter(&file, &name),
         (errno, None) if NOT_FOUND_ERRORS.contains(&errno) => Some(
             missing_program_hint(program, argv).unwrap_or_else(|| place.not_found_message(program)),
         ),
         (Errno::ENOEXEC, Some(file)) => Some(explain_exec_format_error(&file)),
-        (Errno::EACCES, Some(file)) => explain_permission_denied(&file),
+        (Errno::EACCES, Some(file)) => explain_permission_denied(&file, &name),
         _ => None,
     }
 }
@@ -101,7 +107,7 @@ fn missing_program_hint(program: &str, argv: &[String]) -> Option<String> {
 }
 
 /// Explains `ENOENT` for an existing file: its `#!` interpreter or its loader is missing.
-fn explain_missing_interpreter(file: &Path) -> Option<String> {
+fn explain_missing_interpreter(file: &Path, name: &str) -> Option<String> {
     let head = read_head(file)?;
     if head.starts_with(ELF) {
         return Some("it was built for another system: its dynamic loader is not installed".into());
@@ -110,7 +116,6 @@ fn explain_missing_interpreter(file: &Path) -> Option<String> {
     let line = String::from_utf8_lossy(line);
     let interpreter = line.split_whitespace().next()?;
     if line.ends_with('\r') {
-        let name = quote_word(&file.to_string_lossy());
         return Some(format!(
             "its first line ends with a carriage return (a Windows line ending); fix it with: \
              sed -i 's/\\r$//' {name}"
@@ -132,13 +137,12 @@ fn explain_exec_format_error(file: &Path) -> String {
 }
 
 /// Explains `EACCES`.
-fn explain_permission_denied(file: &Path) -> Option<String> {
+fn explain_permission_denied(file: &Path, name: &str) -> Option<String> {
     let known = fs::metadata(file).ok()?;
     if known.is_dir() {
         return Some("it is a directory".into());
     }
     let is_marked = known.permissions().mode() & 0o111 != 0;
-    let name = quote_word(&file.to_string_lossy());
     (!is_marked).then(|| format!("it is not executable: chmod +x {name}"))
 }
 
@@ -210,6 +214,18 @@ mod tests {
         fn drop(&mut self) {
             fs::remove_dir_all(&self.0).ok();
         }
+    }
+
+    #[test]
+    fn advice_does_not_reveal_a_jobs_own_path() {
+        let folder = Folder::new("private-path");
+        folder.file("unmarked", b"#!/bin/sh\n", 0o644);
+        let (path, root) = (folder.0.as_os_str(), Path::new("/"));
+        let place =
+            SearchContext { folder: root, path, is_jobs_path: true, runs_as_other_user: false };
+        let error = io::Error::from_raw_os_error(Errno::EACCES as i32);
+        let advice = explain_launch_error(&error, &["unmarked".into()], place);
+        assert_eq!(advice.unwrap(), "it is not executable: chmod +x unmarked");
     }
 
     #[test]
