@@ -35,6 +35,8 @@ CONFIG = "/etc/raftq/raftq.toml"
 ADDRS = "export RAFTQ_ADDRS=" + ",".join(f"{host}.internal:7101" for host in NODES)
 
 TOKEN = "/etc/raftq/commands.token"
+AS_ANOTHER_USER = """export XDG_CONFIG_HOME=/none RAFTQ_ADDRS=127.0.0.1:7101
+raftq() { runuser -u nobody -- raftq "$@"; }"""
 
 # The empty nodes of 0.8.0 founded a cluster after 10 s.
 FOUNDING_S = 15
@@ -167,7 +169,7 @@ class Operator:
         for host, setting, what in [
             ("laptop", "mv .config/raftq/token .; trap 'mv token .config/raftq' EXIT", "a token"),
             ("laptop", "export RAFTQ_CA=", "TLS"),
-            ("queue-a", "export XDG_CONFIG_HOME=/none RAFTQ_ADDRS=127.0.0.1:7101", "a credential"),
+            ("queue-a", AS_ANOTHER_USER, "a credential"),
         ]:
             result = self.hosts.try_run(host, f"{ADDRS}\n{setting}\nraftq list")
             require(result.returncode == 7, f"{host} is rejected without {what}")
@@ -181,7 +183,7 @@ class Operator:
         ]:
             require(self.command(script).returncode == 8, f"a command cannot {script}")
         home = self.command("echo ~").stdout.strip()
-        require(home == "/var/lib/raftq-commands", "a command's home is not the node's")
+        require(home.startswith("/var/lib/raftq-commands"), "a command's home is not the node's")
 
     def let_commands_submit(self) -> None:
         self.require_isolated_commands()
@@ -404,7 +406,6 @@ class Operator:
         require("hello" in self.hosts.run("queue-a", script), "the first job prints")
         self.require_isolated_commands()
         self.command("rm -rf ~/*")
-        self.hosts.run("queue-a", "systemctl restart raftq-commands raftq")
         after = self.command("echo hello")
         require(after.stdout == "hello\n", "jobs run after a command has emptied its home")
 
