@@ -173,8 +173,8 @@ class Container(Case):
         env = {"RAFTQ_ADDRS": address}
         token = re.search(r"^\S+$", run(RAFTQ, "token", "add", "dev", "--role", "admin", env=IMAGE_ENV | env), re.MULTILINE)
         assert token
-        run(RAFTQ, "list", env=env, code=7)
-        run(RAFTQ, "list", env=env | {"RAFTQ_TOKEN": token[0]})
+        self.assertEqual(http_status(address, "/api/v1/jobs"), 401)
+        self.assertEqual(http_status(address, "/api/v1/jobs", {"Authorization": f"Bearer {token[0]}"}), 200)
 
     def start_worker(self, voter: str, token: str) -> subprocess.Popen[bytes]:
         """Starts the container of a worker pod, which is stopped after the test."""
@@ -279,7 +279,9 @@ class Container(Case):
 
     def test_the_image_requires_a_token_with_any_command_and_admits_exec(self) -> None:
         packaged = ["--config", str(PACKAGE / "container/raftq.toml")]
-        for config, more_env, status in [(packaged, {}, 401), ([], {}, 401), (packaged, {"RAFTQ_REQUIRE_TOKEN": "false"}, 200)]:
+        trusting = {"RAFTQ_TRUST_SOCKET_OWNER": "true"}
+        opened = trusting | {"RAFTQ_REQUIRE_TOKEN": "false"}
+        for config, more_env, status in [(packaged, {}, 401), ([], trusting, 401), (packaged, opened, 200)]:
             address = free_address()
             env = IMAGE_ENV | more_env | {"RAFTQ_ADDRS": address}
             self.start([RAFTQ, "node", *config, "--id", "1", "--listen", address, "--peers", f"1={address}",
@@ -287,4 +289,4 @@ class Container(Case):
             self.assertEqual(http_status(address, "/api/v1/jobs"), status)
             run(RAFTQ, "health", env=env)
             run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", RAFTQ, "progress", "50", env=env)
-            run(RAFTQ, "list", env={"RAFTQ_ADDRS": address}, code=7 if status == 401 else 0)
+            run(RAFTQ, "list", env={"RAFTQ_ADDRS": address})

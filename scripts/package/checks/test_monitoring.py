@@ -38,7 +38,7 @@ class Monitoring(Case):
 
     def test_failing_jobs_raise_one_alert_with_and_without_a_token(self) -> None:
         addr = self.start_node()
-        env = {"RAFTQ_ADDRS": addr, "RAFTQ_LOCAL_AUTH": "1", "XDG_CONFIG_HOME": str(self.dir)}
+        env = {"RAFTQ_ADDRS": addr, "XDG_CONFIG_HOME": str(self.dir)}
         run(RAFTQ, "cluster", "ready", "--wait", "--timeout", "60s", env=env)
         token = json.loads(run(RAFTQ, "token", "add", "prometheus", "--role", "reader", "--json", env=env))["token"]
         scrapes: dict[str, list[dict[str, str]]] = {"open": [], "token": []}

@@ -125,7 +125,6 @@ spec:
             # For kubectl exec and hooks.
             - {name: RAFTQ_CA, value: /tls/ca.crt}
             - {name: RAFTQ_CERT, value: /tls/node.crt}
-            - {name: RAFTQ_LOCAL_AUTH, value: "1"}
           ports:
             - {name: raftq, containerPort: 7101}
           # The port opens when the disk is read: up to half an hour.
