@@ -276,7 +276,7 @@ fn every_interface_lists_and_counts_only_the_jobs_in_a_wait() {
     assert_eq!(moved.header("location"), Some("jobs?queue=q&wait=signal"));
     let entry = cluster.text_value(1, "status", "applied_index").unwrap();
     let cancel = |filter| post(addr, &format!("all=cancel&entry={entry}&filter={filter}"));
-    assert_eq!(cancel("status%3Dwaiting").status, 400);
+    assert!(cancel("status%3Dwaiting").text().contains("2 jobs"));
     assert!(cancel("wait%3Dsignal").text().contains("2 jobs"));
 }
 
