@@ -11,7 +11,7 @@ use crate::net::inbox::{Back, ReplyTo};
 use crate::net::metrics::Metrics;
 use crate::queue::machine::Machine;
 use crate::raft::core::{Boot, Config as RaftConfig, Role};
-use crate::raft::message::{Configuration, HardState, Voter};
+use crate::raft::message::{Configuration, HardState, SnapshotMeta, Voter};
 use crate::replica::access::authentication::CredentialWatch;
 use crate::replica::core::{Config, Replica};
 use crate::replica::input::{Input, Turn};
@@ -123,23 +123,22 @@ type Received = Option<(NodeId, BytesMut)>;
 impl Node {
     fn new(id: NodeId) -> Self {
         let voter = |id| Voter { id, addr: format!("host:{id}"), dir: None };
+        let configuration = Configuration {
+            cluster: ClusterId([1; 16]),
+            voters: NODES.map(voter).into(),
+            level: Level::NEWEST,
+            ..Configuration::default()
+        };
+        let (index, term, mut machine) = (Index(1), Term(1), Machine::new());
+        machine.apply_level(index, configuration.level);
         let boot = Boot {
-            hard_state: HardState { term: Term(0), vote: None },
-            snapshot: None,
-            configuration: Configuration {
-                cluster: ClusterId([1; 16]),
-                voters: NODES.map(voter).into(),
-                level: Level::NEWEST,
-                ..Configuration::default()
-            },
-            first_index: Index(1),
-            last_index: Index(0),
-            runs: Vec::new(),
-            tail: Vec::new(),
-            configurations: Vec::new(),
-            commit_index: Index(0),
-            applied_index: Index(0),
-            healing: false,
+            hard_state: HardState { term, vote: None },
+            snapshot: Some(SnapshotMeta { index, term, configuration: configuration.clone() }),
+            first_index: index.next(),
+            last_index: index,
+            commit_index: index,
+            applied_index: index,
+            ..Boot::empty(configuration)
         };
         let config = Config {
             raft: RaftConfig::new(id),
@@ -152,7 +151,7 @@ impl Node {
             seed: u128::from(id.0),
         };
         Self {
-            replica: Replica::new(config, boot, Machine::new(), clock_reading_at(Ticks(0))),
+            replica: Replica::new(config, boot, machine, clock_reading_at(Ticks(0))),
             metrics: Metrics::default(),
             credentials: CredentialWatch::new(),
             wake_at: Ticks(0),
