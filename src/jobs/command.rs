@@ -316,6 +316,7 @@ impl Command {
         }
     }
 
+    #[cfg(feature = "server")]
     pub(crate) fn is_submit(&self) -> bool {
         matches!(self, Self::SubmitJob(_) | Self::SubmitAtomic(_) | Self::SubmitElements(..))
     }

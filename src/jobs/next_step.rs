@@ -145,6 +145,7 @@ impl NextStep {
     }
 
     /// Returns whether the attempt has no result of its own.
+    #[cfg(feature = "server")]
     pub(crate) fn is_interrupted_or_unstarted(self) -> bool {
         matches!(self, Self::Interrupted | Self::Unstarted)
     }
