@@ -315,7 +315,7 @@ fn spawn_failure_reports_its_cause() {
         ("--chdir . -- ./bare", "#!/bin/sh"),
         ("--chdir . -- ./missing", &format!("relative to {}", dir(&cluster))),
         ("--chdir /no/such/place -- true", "in the directory /no/such/place"),
-        ("--env PATH=/no/bin -- true", "PATH: /no/bin"),
+        ("--env PATH=/no/bin -- true", "not found in PATH, which the job sets"),
     ] {
         let (code, _, stderr) = shell(&cluster, &format!(r#"raftq submit --wait {flags}"#));
         assert!(code == 8 && stderr.contains(why), "{flags}: {code} {stderr}");
