@@ -98,6 +98,13 @@ fn rise_under_kills(scenario: &mut Scenario) -> Result<(), Violation> {
             return Err("the scenario timed out; expected the level to reach the floor".into());
         }
         scenario.world.run_for(1)?;
+        let old = scenario.world.leader_machine().filter(|it| it.level() < Level::FLOOR);
+        if let Some(machine) = old.filter(|it| it.counts().pending > JOBS as u64) {
+            let level = machine.level();
+            return Err(format!(
+                "a job was accepted at level {level}; expected none below the floor"
+            ));
+        }
         let Some(to) = scenario.world.leader() else { continue };
         let now = Some((to, scenario.world.leader_machine().map(Machine::level)));
         if std::mem::replace(&mut seen, now) == now {
