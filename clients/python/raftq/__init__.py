@@ -19,6 +19,7 @@ import typing as _typing
 from . import _core
 from ._app import App as App
 from ._cluster._checkpoints import Checkpoint as Checkpoint
+from ._cluster._failures import SavedFailure as SavedFailure
 from ._job._context import Context as Context
 from ._job._context import current as current
 from ._values._codec import register_type as register_type
@@ -62,8 +63,9 @@ __all__ = [
     "App", "AsyncTask", "AttemptEnded", "AttemptOutcome", "Checkpoint", "Context", "Cursor",
     "ChildFailed", "Duration", "JobCancelled", "JobFailed", "JobHandle", "JobInfo", "JobList",
     "MemoryQueue", "Parallel", "Progress", "Resources", "ResultTimeout", "RetryAfter",
-    "StatusCounts", "Step", "Submission", "SubmittedJob", "Suspended", "Task", "WaitTimeout",
-    "WorkflowFailure", "WorkflowInfo", "WorkflowStage", "current", "gather", "register_type",
+    "SavedFailure", "StatusCounts", "Step", "Submission", "SubmittedJob", "Suspended", "Task",
+    "WaitTimeout", "WorkflowFailure", "WorkflowInfo", "WorkflowStage", "current", "gather",
+    "register_type",
     # The low-level client and worker, which are also in the single file raftq.py
     "Client", "Final", "Handler", "HandlersStuck", "Job", "Map", "OutcomeUnknown", "RaftqError",
     "Refused", "Rejected", "Report", "Result", "Worker", "clock", "new_job_id",

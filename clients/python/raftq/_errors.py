@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+import builtins
 from typing import Any, Literal
 
 from . import _core
 from ._options import Duration, delay_ms
+
+GROUP: Any = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
+
+
+def leaves(error: Any) -> list[Any]:
+    """Returns the exceptions in a group, such as that of an `asyncio.TaskGroup`."""
+    if not isinstance(error, GROUP):
+        return [error]
+    return [leaf for each in error.exceptions for leaf in leaves(each)]
 
 
 class RetryAfter(_core.RetryAfter):
@@ -14,6 +24,9 @@ class RetryAfter(_core.RetryAfter):
     With `counts`, it does use up a retry, and the job fails if none is left.
     With `hold_group`, the other jobs of the job's group also wait. Unlike the class of raftq.py,
     this one accepts any `Duration`.
+
+    `raise RetryAfter(...) from error` also forgets the saved failure of a step, so that the step
+    runs again. The cause can be a group of such errors.
     """
 
     counts = False
@@ -39,7 +52,7 @@ class AttemptEnded(Exception):
 
 
 class Suspended(BaseException):
-    """Unwinds a task whose job now waits, or whose wait was rejected. Catching it is futile."""
+    """Unwinds a task whose job now waits, or whose attempt must fail. Catching it is futile."""
 
     def __str__(self) -> str:
         return "the attempt has ended at a sleep or wait"

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from ._cluster._checkpoints import Write, check_totals
+from ._cluster._checkpoints import CHECKPOINT_BYTES_MAX, Write, check_totals
+from ._cluster._failures import FAILURES_MAX, KIND, FailureWrite
 from ._cluster._signals import Wait, has_outcome
 from ._core import FINAL, Final, Map
 from ._core._phrases import _is_consequence
@@ -34,6 +36,8 @@ class MemoryJob:
     postponements: int = 0
     exception: BaseException | None = None
     checkpoints: dict[str, Map] = field(default_factory=dict)
+    saved_failures: dict[tuple[str, str], Map | None] = field(default_factory=dict)
+    """By name and round. A forgotten one is None, because saving it again is no progress."""
     finish_order: int = 0
     signals: MemorySignals = field(default_factory=MemorySignals)
     suspended_in: str | None = None  # the wait that ended the last attempt
@@ -89,6 +93,20 @@ class MemoryJob:
             child = parent.array or parent
         return False
 
+    def listed_failures(self) -> list[Map]:
+        return list(filter(None, self.saved_failures.values()))
+
+    def failure_bytes(self, without: object = None) -> int:
+        kept = (it for key, it in self.saved_failures.items() if it and key != without)
+        return sum(len(it["value"]) + len(it["error"].encode()) for it in kept)
+
+    def redo(self, pattern: str) -> bool:
+        """Forgets the matching failures, timeouts and failed calls. Returns whether any matched."""
+        matches = re.compile(".*".join(map(re.escape, pattern.split("*")))).fullmatch
+        keys = [key for key, it in self.saved_failures.items() if it and matches(key[0])]
+        self.saved_failures.update(dict.fromkeys(keys))
+        return self.signals.redo(matches) or bool(keys)
+
     def use_retry(self) -> int:
         """Counts a failure, and returns its backoff in milliseconds."""
         delay_ms = self.request.get("backoff_ms", BACKOFF_MS) << min(self.failures, 64)
@@ -108,19 +126,48 @@ class MemoryStore:
 
     def read(self) -> list[Map]:
         with self._lock:
-            return [*self._job.checkpoints.values(), *self._job.signals.listed()]
+            job = self._job
+            return [*job.checkpoints.values(), *job.signals.listed(), *job.listed_failures()]
 
     def write(self, write: Write) -> None:
         job = self._job
         with self._lock:
             if self.is_withdrawn():
                 raise AttemptEnded
-            check_totals(job.checkpoints, write)
+            check_totals(job.checkpoints, write, job.failure_bytes())
             saved = {**write._asdict(), "attempt": self._attempt, "saved_ms": self._now_ms()}
             if write.is_progress:
                 job.checkpoints[write.name] = saved
                 job.failures = job.postponements = 0
-                job.signals.note_save()
+                job.signals.keep_outcome()
+
+    def write_failure(self, write: FailureWrite) -> bool:
+        job, key = self._job, (write.name, write.round)
+        with self._lock:
+            if self.is_withdrawn():
+                raise AttemptEnded
+            if write.operation == "save":
+                self._check_room(write)
+                if key not in job.saved_failures:
+                    job.failures = job.postponements = 0
+                saved = {"kind": KIND, "attempt": self._attempt, "saved_ms": self._now_ms()}
+                job.saved_failures[key] = {**write._asdict(), **saved}
+            if write.operation != "forget":
+                job.signals.keep_outcome()
+            elif key in job.saved_failures:
+                job.saved_failures[key] = None
+        return True
+
+    def _check_room(self, write: FailureWrite) -> None:
+        job, key = self._job, (write.name, write.round)
+        size = len(write.value or b"") + len((write.error or "").encode()) + job.failure_bytes(key)
+        if key not in job.saved_failures and len(job.saved_failures) >= FAILURES_MAX:
+            limit = f"{FAILURES_MAX} saved failures: catch the error inside the step"
+        elif size + sum(len(it["value"]) for it in job.checkpoints.values()) > CHECKPOINT_BYTES_MAX:
+            limit = f"{CHECKPOINT_BYTES_MAX} bytes of saved values: save references to the data"
+        else:
+            return
+        raise Final(f"cannot save the failure of {write.name!r}: a job may have at most {limit}")
 
     def wait(self, wait: Wait) -> Map:
         job = self._job

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ._cluster._signals import (
     KIND,
     SIGNAL_BYTES_MAX,
@@ -91,15 +93,33 @@ class MemorySignals:
             return False
         raise Refused(f"cannot send {name!r}: {reason}", FAILED_PRECONDITION, "FAILED_PRECONDITION")
 
-    def note_save(self) -> None:
+    def keep_outcome(self) -> None:
+        """The job has gone on, so a retry no longer reopens its last timeout or failed call."""
         self._reopenable = None
 
     def prepare_retry(self, is_restart: bool) -> None:
         if is_restart:
             self._waits, self._values, self._unread = {}, {}, {}
         elif self._reopenable:
-            wait = self._waits.pop(self._reopenable)
-            if wait["child"]:  # Its record keeps the next attempt from submitting.
-                request = {field: wait[field] for field in Wait._fields}
-                self._waits[wait["name"]] = {**request, "state": "open"}
+            self._reopen(self._reopenable)
         self._reopenable = None
+
+    def redo(self, matches: Callable[[str], object]) -> bool:
+        """Reopens the matching timeouts and failed calls. Returns whether there were any."""
+        names = [name for name, wait in self._waits.items() if matches(name) and _has_failed(wait)]
+        for name in names:
+            self._reopen(name)
+        if self._reopenable in names:
+            self._reopenable = None
+        return bool(names)
+
+    def _reopen(self, name: str) -> None:
+        wait = self._waits.pop(name)
+        if wait["child"]:  # Its record keeps the next attempt from submitting.
+            request = {field: wait[field] for field in Wait._fields}
+            self._waits[name] = {**request, "state": "open"}
+
+
+def _has_failed(wait: Map) -> bool:
+    is_late = wait["state"] == "timed_out" and not wait["sleep"]
+    return is_late or wait.get("child_status") in ("failed", "cancelled")

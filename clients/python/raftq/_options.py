@@ -101,9 +101,6 @@ class TaskOptions(SharedOptions, total=False):
     The timeout starts after the process has imported the application, but the import may add only
     `kill_after` plus 3 s. If the import or an `around_process` hook fails, the job shows that error
     and is offered again, up to 1,000 times without using a retry."""
-    warn_caught_steps: bool
-    """False turns off the warning about an attempt that continues after a failed step, and reaches
-    a sleep or wait. Set it if the step is meant to run again after the wake-up."""
     ignore_result: bool
     """Stores None instead of the result."""
     hints: bool
@@ -282,7 +279,6 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "final_on": ("final_on", _exceptions),
     "retry_on": ("retry_on", _exceptions),
     "process": ("process", _flag),
-    "warn_caught_steps": ("warn_caught_steps", _flag),
     "ignore_result": ("ignore_result", _flag),
     "hints": ("hints", _flag),
     "injected": ("injected", _names),
@@ -297,11 +293,21 @@ _OPTIONAL = {"timeout", "ttl", "group", "unique", "unique_for", "delay", "at", "
 _OPTIONAL |= {"kill_after", "lease", "need"}
 
 
+def reject_removed(options: Collection[str]) -> None:
+    if "warn_caught_steps" in options:
+        raise TypeError(
+            "the option warn_caught_steps was removed, because a retry or wake-up no longer runs a "
+            "failed step again once the job has gone on: delete the option, and where the task "
+            "relies on that, call the step again or `raise RetryAfter(...) from error`"
+        )
+
+
 def convert_options(options: Mapping[str, object], known: Iterable[str]) -> Map:
     """Returns the options under their converted names. None unsets an option."""
     converted, known = {}, list(known)
     for option, value in options.items():
         if option not in known:
+            reject_removed([option])
             similar = difflib.get_close_matches(option, known, 1)
             advice = f"did you mean {similar[0]!r}?" if similar else f"expected {', '.join(known)}"
             raise TypeError(f"unknown option {option!r}: {advice}")

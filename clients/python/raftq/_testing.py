@@ -224,7 +224,7 @@ class MemoryQueue:
             if not store.is_withdrawn():
                 job.state.update(stdout=outcome.result, stderr=log.contents())
                 if context._waiting_for and is_waiting(context, outcome):
-                    self._suspend(job, context._waiting_for, outcome.step_error)
+                    self._suspend(job, context._waiting_for)
                 else:
                     self._record(job, outcome)
         if isinstance(job.exception, KeyboardInterrupt):
@@ -262,8 +262,11 @@ class MemoryQueue:
         request = job.request
         if outcome.error is None:
             return self._finish(job, "completed", None)
+        if not outcome.final:
+            job.signals.keep_outcome()
+        has_retry = job.failures < request.get("retries", 0)
         if outcome.retry_after_ms is not None and (
-            outcome.counts or job.postponements < RETRY_AFTERS_MAX
+            has_retry if outcome.counts else job.postponements < RETRY_AFTERS_MAX
         ):
             if outcome.counts:
                 job.failures += 1
@@ -272,7 +275,7 @@ class MemoryQueue:
             delay_ms = outcome.retry_after_ms
             if outcome.hold_group and "group" in request:
                 self._held_until_ms[job.group] = self._now_ms + delay_ms
-        elif outcome.final or job.failures >= request.get("retries", 0):
+        elif outcome.final or not has_retry:
             return self._finish(job, "failed", outcome.error)
         else:
             delay_ms = job.use_retry()
@@ -283,14 +286,10 @@ class MemoryQueue:
         wait = job.signals.unanswered(name, self._now_ms)
         return None if wait and job.child_ending(wait["child"]) else wait
 
-    def _suspend(self, job: MemoryJob, name: str, step_error: str | None) -> None:
+    def _suspend(self, job: MemoryJob, name: str) -> None:
         job.suspended_in = name
         wait = job.state["wait"] = self._open_wait(job, name)
-        due_ms = wait["until_ms"] if wait else self._now_ms
-        if step_error and job.failures < job.request.get("retries", 0):
-            self._requeue(job, step_error, min(due_ms, self._now_ms + job.use_retry()))
-        else:
-            self._requeue(job, None, due_ms)
+        self._requeue(job, None, wait["until_ms"] if wait else self._now_ms)
 
     def _requeue(self, job: MemoryJob, error: str | None, due_ms: int) -> None:
         if error is not None:
@@ -439,16 +438,22 @@ class MemoryQueue:
             unfinished = [job for job in named if job.status not in FINAL]
             for job in unfinished:  # None of them may fail because of another.
                 job.state["status"] = "cancelled"
+                job.signals.keep_outcome()
             for job in unfinished:
                 self._finish(job, "cancelled", "cancelled")
             return sum(job.status == "cancelled" for job in jobs)
 
-    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
+    def retry(self, ids: Sequence[bytes], restart: bool, redo: list[str]) -> dict[bytes, Result]:
         with self._lock:
             named = [self._find(job_id) for job_id in ids]
             for array in named[:]:  # An array and its elements are retried together.
                 named += [it for it in array.elements if it.status in ("failed", array.status)]
             named += [it.array for it in named if it.is_retryable and it.array]
+            retryable = [it for it in dict.fromkeys(named) if it.is_retryable]
+            for name in redo if retryable else ():
+                if not sum(job.redo(name) for job in retryable):
+                    message = f"no saved failure, timeout or failed call matches {name!r}"
+                    raise Refused(message, FAILED_PRECONDITION, "FAILED_PRECONDITION")
             results = {it.state["id"]: self._revive(it, restart) for it in dict.fromkeys(named)}
             jobs = [self._jobs[each] for each, result in results.items() if result == {}]
             revived = set(jobs)
@@ -475,6 +480,7 @@ class MemoryQueue:
             self._keys[job.request["queue"], job.request["unique"]] = job
         if restart:
             job.checkpoints.clear()
+            job.saved_failures.clear()
             job.disowned = len(self._jobs)
         job.signals.prepare_retry(restart)
         return {}
@@ -491,6 +497,10 @@ class MemoryQueue:
     def checkpoints(self, job_id: bytes) -> list[Map]:
         with self._lock:
             return list(self._find(job_id).checkpoints.values())
+
+    def failures(self, job_id: bytes) -> list[Map]:
+        with self._lock:
+            return self._find(job_id).listed_failures()
 
     def workflow(self, job_id: bytes) -> Map:
         with self._lock:

@@ -19,6 +19,7 @@ OWNERS = {
     ("raftq._tasks._task", "raftq._app"),
     ("raftq._tasks._workflow", "raftq._tasks._task"),
     ("raftq._testing", "raftq._app"),
+    ("raftq._job._failures", "raftq._job._context"),
     ("raftq._job._scope", "raftq._job._context"),
     ("raftq._job._steps", "raftq._job._context"),
     ("raftq._tasks._graph", "raftq._tasks._workflow"),

@@ -21,6 +21,7 @@ from .._core import (
     BATCH_JOBS_MAX,
     FAILED_PRECONDITION,
     NOT_FOUND,
+    READ_CHECKPOINTS,
     TRY_SECONDS,
     UNAVAILABLE,
     WAIT_JOBS_MAX,
@@ -121,10 +122,12 @@ class Backend(Protocol):
     def cancel(self, ids: Sequence[bytes], missing_ok: bool = False) -> int:
         """Returns the number of jobs that are now cancelled."""
 
-    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
+    def retry(self, ids: Sequence[bytes], restart: bool, redo: list[str]) -> dict[bytes, Result]:
         """Retries jobs as one operation, and returns `{}` or the error for each."""
 
     def checkpoints(self, job_id: bytes) -> list[Map]: ...
+
+    def failures(self, job_id: bytes) -> list[Map]: ...
 
     def send(self, job_id: bytes, name: str, value: bytes, *, key: str | None = None) -> Map: ...
 
@@ -367,11 +370,14 @@ class Cluster:
             if getattr(result, "code", None) not in finished
         )
 
-    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
-        return self.client.retry(ids, restart=restart)
+    def retry(self, ids: Sequence[bytes], restart: bool, redo: list[str]) -> dict[bytes, Result]:
+        return self.client.retry(ids, restart=restart, redo=redo)
 
     def checkpoints(self, job_id: bytes) -> list[Map]:
         return self.client.checkpoints(job_id)
+
+    def failures(self, job_id: bytes) -> list[Map]:
+        return list(self.client.call(READ_CHECKPOINTS, {"id": job_id}).get("failures", ()))
 
     def send(self, job_id: bytes, name: str, value: bytes, *, key: str | None = None) -> Map:
         return self.client.send(job_id, name, value, json=True, key=key)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import re
 import threading
@@ -13,6 +14,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from .._core import (
     ALREADY_EXISTS,
+    FAILED_PRECONDITION,
     INVALID_ARGUMENT,
     NOT_FOUND,
     PERMISSION_DENIED,
@@ -28,9 +30,18 @@ from .._core import (
     RaftqError,
     _warn,
     clock,
+    log,
 )
-from .._core._base import _WAIT_FOR_CHILD, _WAIT_FOR_NEXT_SIGNAL, _WAIT_FOR_SIGNAL
+from .._core._base import (
+    _UNIMPLEMENTED,
+    _WAIT_FOR_CHILD,
+    _WAIT_FOR_NEXT_SIGNAL,
+    _WAIT_FOR_SIGNAL,
+    _WRITE_FAILURE,
+)
 from .._errors import AttemptEnded
+from ._failures import KIND as FAILURE
+from ._failures import FailureWrite
 from ._save_pipeline import Callback, SavePipeline
 from ._signals import KIND, Wait
 
@@ -123,9 +134,12 @@ class Store(Protocol):
         """Whether the job is known to have had no checkpoints when the attempt started."""
 
     def read(self) -> list[Map]:
-        """Returns the checkpoints, and then the signals."""
+        """Returns the checkpoints, the signals and the saved failures."""
 
     def write(self, write: Write) -> None: ...
+
+    def write_failure(self, write: FailureWrite) -> bool:
+        """Returns False if failures cannot be saved here."""
 
     def wait(self, wait: Wait) -> Map:
         """Returns the signal's state at once. Unless that is an outcome, the attempt is sealed."""
@@ -142,6 +156,9 @@ class NoStore:
     def write(self, write: Write) -> None:
         pass
 
+    def write_failure(self, write: FailureWrite) -> bool:
+        return False
+
     def wait(self, wait: Wait) -> Map:
         raise Final(
             f"cannot wait for {wait.name!r}, because the task was called as a function: submit it, "
@@ -149,16 +166,25 @@ class NoStore:
         )
 
 
-def check_totals(saved: Mapping[str, Map], write: Write) -> None:
+def check_totals(saved: Mapping[str, Map], write: Write, failure_bytes: int = 0) -> None:
     """Enforces the limits of a whole job where there is no cluster to do so."""
     others = [len(each["value"]) for name, each in saved.items() if name != write.name]
     if len(others) >= CHECKPOINTS_MAX:
         limit = f"{CHECKPOINTS_MAX} steps and cursors: use one cursor for a loop"
-    elif sum(others) + len(write.value) > CHECKPOINT_BYTES_MAX:
+    elif sum(others) + len(write.value) + failure_bytes > CHECKPOINT_BYTES_MAX:
         limit = f"{CHECKPOINT_BYTES_MAX} bytes of saved values: save references to the data"
     else:
         return
     raise Final(f"cannot save {write.name!r}, because a job may have at most {limit}")
+
+
+@functools.cache
+def _warn_of_level() -> None:
+    """Logs once in a process. Every failure is still offered, because the level can rise."""
+    log.warning(
+        "the cluster is below level 14, so it cannot save the failure of a step, and a retry or "
+        "wake-up runs that step again: upgrade all nodes"
+    )
 
 
 class ClusterStore:
@@ -173,7 +199,23 @@ class ClusterStore:
     def read(self) -> list[Map]:
         body = {"id": self._job.id, "fence": self._job.fence}
         saved = self._call(READ_CHECKPOINTS, body)
-        return [*saved["checkpoints"], *({**it, "kind": KIND} for it in saved.get("signals", ()))]
+        signals = [{**it, "kind": KIND} for it in saved.get("signals", ())]
+        failures = [{**it, "kind": FAILURE} for it in saved.get("failures", ())]
+        return [*saved["checkpoints"], *signals, *failures]
+
+    def write_failure(self, write: FailureWrite) -> bool:
+        body = {key: value for key, value in write._asdict().items() if value is not None}
+        try:
+            self._call(_WRITE_FAILURE, {"job": self._job.id, "fence": self._job.fence, **body})
+        except RaftqError as error:
+            if error.code not in (FAILED_PRECONDITION, _UNIMPLEMENTED):
+                raise
+            if write.operation != "go_on":
+                _warn_of_level()
+            return False
+        if write.operation == "save":
+            self._job.retries_left = self._job.retries
+        return True
 
     def wait(self, wait: Wait) -> Map:
         job = self._job

@@ -84,12 +84,12 @@ def read_workflow(backend: Backend, job_id: bytes) -> WorkflowInfo:
     return WorkflowInfo(counts, stages, omitted, failure, workflow["too_large"])
 
 
-def retry_workflow(backend: Backend, job_id: bytes, restart: bool) -> int:
+def retry_workflow(backend: Backend, job_id: bytes, restart: bool, redo: list[str]) -> int:
     ids = _whole(backend, job_id)["retryable"]
     if restart:
         unwanted = backend.unwanted_after_restart(ids)
         ids = [each for each in ids if each not in unwanted]
-    results = backend.retry(ids, restart)
+    results = backend.retry(ids, restart, redo)
     rejected = {each: it for each, it in results.items() if isinstance(it, RaftqError)}
     count = len(ids) - len(rejected)
     after = backend.workflow(job_id)

@@ -40,6 +40,15 @@ def _is_refusal(result: Result, phrase: _Phrase) -> bool:
     return isinstance(result, Refused) and phrase.is_in(str(result.args[0]))
 
 
+def _redo_names(redo: Union[str, Iterable[str]], restart: bool) -> List[str]:
+    names = [redo] if isinstance(redo, str) else [*redo]
+    if not all(isinstance(name, str) and name for name in names):
+        raise ValueError(f"invalid redo {redo!r}: expected the name of a step, wait or call, or a list of names")
+    if names and restart:
+        raise ValueError("redo conflicts with restart, which discards all that the job has saved")
+    return list(dict.fromkeys(names))
+
+
 def _element_ids(array: bytes, members: Map) -> List[bytes]:
     """The ids of the elements that an array has accepted, by the rule of `array_size`."""
     count = sum(members.get(state, 0) for state in ("open", "completed", "failed", "cancelled"))
@@ -469,14 +478,20 @@ class Client:
         cancelled = self._in_parts(CANCEL_JOBS, elements + arrays)
         return {**results, **{array: cancelled[array] for array in arrays}}
 
-    def retry(self, ids: Iterable[bytes], ignore_after: bool = False, restart: bool = False) -> Dict[bytes, Result]:
+    def retry(self, ids: Iterable[bytes], ignore_after: bool = False, restart: bool = False,
+              redo: Union[str, Iterable[str]] = ()) -> Dict[bytes, Result]:
         """Has jobs that failed or were cancelled tried again. `{}` or the error for each id; not to be repeated.
 
         With `ignore_after`, the jobs wait neither for their prerequisites nor for their start time. With `restart`,
         they lose their checkpoints. The id of an array stands for its failed elements.
+
+        `redo` names steps whose saved failures are forgotten, and timeouts or failed calls that are reopened. `*` matches
+        any text. If a name matches in none of the jobs, this raises Refused and retries nothing.
         """
         kind, more = RESTART_JOBS if restart else RETRY_JOBS, {"ignore_after": True} if ignore_after else None
         order = list(dict.fromkeys(ids))
+        if names := _redo_names(redo, restart):
+            self._redo(order, names)
         # A bulk operation does not refuse an array without its elements, so its jobs are read first.
         results = self._unless_bulk(kind, order, more)
         if results is not None and not any(_is_refusal(result, _NEEDS_ELEMENTS) for result in results.values()):
@@ -489,6 +504,15 @@ class Client:
                 Refused("the array has no failed element to retry", FAILED_PRECONDITION, "FAILED_PRECONDITION")]
             results[job_id] = next((outcome for outcome in outcomes if isinstance(outcome, RaftqError)), {})
         return results
+
+    def _redo(self, order: List[bytes], names: List[str]) -> None:
+        ids = list(dict.fromkeys(each for job_id, job in self.wait(order, 0).items() for each in self._to_retry(job_id, job)))
+        for name in names:
+            results = [result for start in range(0, len(ids), WAIT_JOBS_MAX)
+                       for result in self._each(_REDO_JOBS, {"ids": ids[start:start + WAIT_JOBS_MAX], "name": name}).values()]
+            refusals = [result for result in results if isinstance(result, RaftqError)]
+            if refusals and len(refusals) == len(results):
+                raise refusals[0]
 
     def _to_retry(self, job_id: bytes, job: Result) -> List[bytes]:
         """The job itself or, for an array, its failed elements. A cancelled array adds its cancelled elements."""

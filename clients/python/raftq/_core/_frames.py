@@ -655,7 +655,6 @@ class Report:
     """
 
     _counts = False  # whether the delay uses a retry
-    _step_failed = False  # whether a step failed beside an open wait; only for a job with `_extended_reports`
 
     def __init__(self, stdout: bytes = b"", stderr: bytes = b"", error: Optional[str] = None, final: bool = False,
                  retry_after_ms: Optional[int] = None, hold_group: bool = False) -> None:
@@ -682,7 +681,7 @@ def _span(length: int, kind: int) -> bytes:
 
 def report_body(job: bytes, fence: int, report: Report, keep_output: int) -> Map:
     """Like `update_body`, for a report whose stdout fits in `keep_output`."""
-    is_plain = report.error is None and report.retry_after_ms is None and not (report.final or report._step_failed)
+    is_plain = report.error is None and report.retry_after_ms is None and not report.final
     if is_plain and not report.stderr and len(report.stdout) <= keep_output:
         output = b"" + report.stdout  # copies only a buffer, which the handler may reuse
         return {"job": job, "fence": fence, "completed": True, "output": output, "output_cut": False}
@@ -698,6 +697,4 @@ def report_body(job: bytes, fence: int, report: Report, keep_output: int) -> Map
         body.update(retry_after_ms=report.retry_after_ms, hold_group=report.hold_group)
         if report._counts:
             body["counts"] = True
-    elif report._step_failed:
-        body["step_failed"] = True
     return body

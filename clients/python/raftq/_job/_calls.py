@@ -54,7 +54,7 @@ class ChildCall(WaitCall):
         self, ledger: Ledger, name: str, children: Any, timeout: Duration, is_array: bool
     ) -> None:
         super().__init__(ledger, name, timeout)
-        context = self._context = ledger._context
+        context = self._context
         with self._sealing():
             self._steps = _checked(name, children if is_array else [children])
             self._count = len(self._steps) if is_array else None
@@ -82,7 +82,7 @@ class ChildCall(WaitCall):
         except (ChildFailed, WaitTimeout, AttemptEnded):
             raise
         except Exception as error:
-            self._ledger.seal(error)
+            self._context._seal(error)
             raise
 
     @contextlib.contextmanager

@@ -16,7 +16,7 @@ from .._options import Duration
 from .._tasks._workflow import Parallel, Step
 from .._values._signature import arguments_of
 from ._calls import ChildCall
-from ._caught_steps import CaughtSteps
+from ._failures import Failures
 from ._steps import Cursor, Ledger
 from ._waits import WaitCall
 
@@ -89,16 +89,17 @@ class Context:
     _waiting_for: str | None = field(default=None, repr=False, compare=False)
     """The open wait. It seals the attempt: no step starts, and the task's result is discarded."""
     _wait_error: Exception | None = field(default=None, repr=False, compare=False)
-    """Why a wait could not be made. It also seals the attempt, which fails with this error."""
+    """Why the attempt must fail, such as a wait that could not be made. It also seals it."""
     _open_wait: Wait | None = field(default=None, repr=False, compare=False)
     """The request of the wait that `_waiting_for` names."""
-    _failed_before_wait: frozenset[str] = field(default=frozenset(), repr=False, compare=False)
-    """The steps whose errors the task had caught before it called that wait."""
-    _caught_steps: CaughtSteps | None = field(default=None, repr=False, compare=False)
-    """None until the first step or wait, and if the task gets no warning."""
-    _warn_of_caught_step: Callable[[str], None] | None = field(
-        default=None, repr=False, compare=False
-    )
+    _failures: Failures | None = field(default=None, repr=False, compare=False)
+    """None until a step has failed, in this attempt or an earlier one."""
+    _went_on_to: str | None = field(default=None, repr=False, compare=False)
+    """The step or cursor that has followed a timeout or failed call, while nothing is saved."""
+    _thread: int | None = field(default=None, repr=False, compare=False)
+    """The thread that calls the task's function."""
+    _is_final: Callable[..., bool] | None = field(default=None, repr=False, compare=False)
+    """Whether the task's options exclude an error from retries."""
 
     @property
     def waiting_for(self) -> str | None:
@@ -134,12 +135,17 @@ class Context:
         """Calls a function and saves its result, unless an earlier attempt has done so. Either way,
         returns the value as the function's return hint restores it from JSON.
 
-        A step runs at least once, and an exception is not saved. Raises Final for a repeated name
-        or a value that cannot be saved, and AttemptEnded, which a task should not catch. Waits
-        while the cluster is unavailable.
+        A step runs at least once. Raises Final for a repeated name or a value that cannot be saved,
+        and AttemptEnded, which a task should not catch. Waits while the cluster is unavailable.
 
-        A retry or wake-up runs a failed step again, even if the task caught its error. To decide
-        something once, catch the error inside the step and return a value.
+        Once the job goes on after a failed step, with another step, a wait, a call or a cursor, the
+        failure is saved, and later attempts get a copy of the error. To try again, call the step
+        again. If a saved failure ends the task, the job fails without a retry. After a failure in
+        a thread or an asyncio task of its own, the job first uses its retries.
+
+        The copy has the error's class, its redacted text, its cause, its short attributes, and
+        nested codes such as `response.status_code`. Reading any other part fails the job, so read
+        that inside the step.
 
         Without a return hint, as for a `lambda`, the result must be plain JSON. Steps work in
         threads, coroutines and `process=True` tasks, but not in a process that the task has forked.
@@ -187,7 +193,7 @@ class Context:
     async def asleep(self, name: str, duration: Duration) -> None:
         """Like `sleep`, without blocking the event loop."""
         ledger = self._ledger
-        await ledger.scope.abort_once(WaitCall(ledger, name, duration, is_sleep=True).arun())
+        await ledger.scope.abort_once(WaitCall(ledger, name, duration, is_sleep=True).arun(), True)
 
     @overload
     def wait_for(
@@ -208,15 +214,15 @@ class Context:
         names can then share one signal. Each receives its oldest unread value, and a value that is
         sent after a timeout is kept for the next wait.
 
-        Until then, the job holds no slot, and afterwards it starts again from the top. To end the
-        attempt, this waits for the running steps and raises Suspended, a BaseException. `finally`
-        runs, and an open transaction rolls back. If the task catches the exception, no further
-        step starts, and its result is discarded.
+        The wait begins when no step is running. The job then holds no slot, and afterwards it
+        starts again from the top. To end the attempt, this raises Suspended, a BaseException.
+        `finally` runs, and an open transaction rolls back. If the task catches the exception, no
+        further step starts, and its result is discarded.
 
         Each name can be used once. A job cannot wait inside a step, for two things at the same
-        time, or with `at_most_once`. A running step must not depend on the wait or on a later step,
-        or the attempt hangs until its timeout. If a wait cannot be made, no further step starts,
-        and the attempt fails even if the task catches the error.
+        time, or with `at_most_once`. A running step must not depend on the wait, or the attempt
+        hangs until its timeout. If a wait cannot be made, no further step starts, and the attempt
+        fails even if the task catches the error.
         """
         return WaitCall(self._ledger, name, timeout, hint, signal).run()
 
@@ -231,15 +237,13 @@ class Context:
     async def await_for(
         self, name: str, hint: Any = Any, *, timeout: Duration, signal: str | None = None
     ) -> Any:
-        """Like `wait_for`, without blocking the event loop. Cancelling the call, as
-        `asyncio.wait_for` does, does not end the wait.
+        """Like `wait_for`, without blocking the event loop.
 
-        A race with steps has the same winner in every attempt. If the task raises a parallel step's
-        error while the wait is open, the job is retried with the same deadline, or keeps waiting if
-        it has no retry left.
+        A parallel step always finishes first. Cancelling the call before then withdraws it. Once
+        the wait has begun, a cancellation does not end it.
         """
-        ledger = self._ledger
-        return await ledger.scope.abort_once(WaitCall(ledger, name, timeout, hint, signal).arun())
+        call = WaitCall(self._ledger, name, timeout, hint, signal)
+        return await self._ledger.scope.abort_once(call.arun(), is_wait=True)
 
     def call(self, name: str, child: Step[T], *, timeout: Duration) -> T:
         """Submits `task.prepare(...)` as a child job, and returns its result as the task's return
@@ -261,11 +265,10 @@ class Context:
         return result
 
     async def acall(self, name: str, child: Step[T], *, timeout: Duration) -> T:
-        """Like `call`, without blocking the event loop. Cancelling it ends neither the wait nor the
-        child. Await one call at a time: a second fails the job, and a race with a step may have
-        another winner in the next attempt."""
+        """Like `call`, without blocking the event loop. Once the call has begun, cancelling it ends
+        neither the wait nor the child. Await one call at a time: a second fails the job."""
         call = ChildCall(self._ledger, name, child, timeout, is_array=False)
-        result: T = (await self._ledger.scope.abort_once(call.arun()))[0]
+        result: T = (await self._ledger.scope.abort_once(call.arun(), is_wait=True))[0]
         return result
 
     def call_all(
@@ -285,7 +288,7 @@ class Context:
     ) -> list[T]:
         """Like `call_all`, without blocking the event loop. See `acall`."""
         call = ChildCall(self._ledger, name, children, timeout, is_array=True)
-        return await self._ledger.scope.abort_once(call.arun())
+        return await self._ledger.scope.abort_once(call.arun(), is_wait=True)
 
     @property
     def _ledger(self) -> Ledger:
@@ -294,11 +297,25 @@ class Context:
         ledger: Ledger | None = known.get("_steps")
         if ledger is None:
             ledger = known.setdefault("_steps", Ledger(self))
-            self._caught_steps = ledger.caught_steps
         return ledger
 
     def _is_sealed(self) -> bool:
         return self._waiting_for is not None or self._wait_error is not None
+
+    def _seal(self, error: Exception) -> None:
+        """Fails the attempt, whatever the task does with the error."""
+        if self._wait_error is None:
+            self._wait_error = error
+        self._keep_error(error)
+
+    def _keep_error(self, error: BaseException) -> None:
+        """Lets an error decide the attempt's outcome, although the task may not raise it."""
+        with self._ledger.lock:
+            self._late_errors += (error,)
+
+    def _note_progress(self) -> None:
+        self.retries_left, self._can_postpone = self._retries, not self._at_most_once
+        self._went_on_to = None
 
     def _is_active(self) -> bool:
         return active.get() is self
@@ -308,6 +325,8 @@ class Context:
         self._has_returned = True
         if hasattr(self, "_steps"):  # Reading `__dict__` would create it.
             self._steps_left_running = self._ledger.scope.close()
+            if self._failures and not self._is_cancelled():
+                self._failures.check_end()
             if not self._steps_left_running:
                 # The cycle would keep the arguments and saved values.
                 self.__dict__.pop("_steps", None)

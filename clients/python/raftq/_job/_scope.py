@@ -1,4 +1,4 @@
-"""The running steps of one attempt, which decide when the attempt may end."""
+"""The running steps of one attempt, which decide when it may wait and when it may end."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ import asyncio
 import contextlib
 import threading
 import time
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
+from .._core import Final
 from .._errors import AttemptEnded, Suspended
 from ._event_loop import CANCEL_CHECK_S
 from ._turns import TICKS
+from ._wakeups import arrival
 
 if TYPE_CHECKING:
     from ._context import Context
@@ -31,6 +34,10 @@ _current: ContextVar[Run | None] = ContextVar("raftq.step", default=None)
 
 class Run:
     """One call of a step's function together with its save, or one request of a cursor or wait."""
+
+    round = ""  # of a step
+    thread: int | None = None  # that runs a step's function, unless that is async
+    has_raised = False  # whether that function has raised an exception
 
     def __init__(self, parent: Run | None, has_context: bool, is_step: bool = True) -> None:
         self.parent, self.has_context, self.is_step = parent, has_context, is_step
@@ -59,22 +66,10 @@ class Scope:
         self._changed = threading.Condition(self._lock)
         self._is_closed = False
         self._has_held_step = False
-        self.has_failed_step = False
-        # The steps whose coroutine has not yet received the outcome of its thread.
-        self.awaited_threads: dict[Run, asyncio.AbstractEventLoop] = {}
-        # The waits that a coroutine has requested, until their responses have had their turns.
-        self.requested_waits: dict[str, asyncio.AbstractEventLoop] = {}
-
-    @property
-    def open_wait(self) -> str | None:
-        """The loop that has requested a wait sees it open only in its turn, so that each earlier
-        result can still start its next step."""
-        name = self._context._waiting_for
-        loop = self.requested_waits.get(name) if name else None
-        return None if loop and loop is asyncio._get_running_loop() else name
-
-    def _is_sealed(self) -> bool:
-        return self.open_wait is not None or self._context._wait_error is not None
+        self._request: Run | None = None  # of a wait. No step starts beside it.
+        self._calls: set[object] = set()  # the unfinished calls of coroutines
+        self._new_waits: dict[str, bool] = {}  # in the order of their calls: whether each is async
+        self._listeners: list[Future[None]] = []  # `_changed` for coroutines
 
     def is_abandoned(self) -> bool:
         """Whether the caller is in a step that the attempt no longer waits for."""
@@ -88,60 +83,136 @@ class Scope:
             parent = self._enclosing()
             if self._is_closed or context._is_cancelled() or context._has_returned and not parent:
                 raise AttemptEnded
-            if self._is_sealed() and not parent:
+            if context._is_sealed() and not parent:
                 self.suspend()
             return parent
+
+    def enclosing(self) -> Run | None:
+        with self._lock:
+            return self._enclosing()
+
+    def abandon(self, step: Run | None) -> None:
+        """Keeps a step and the steps around it from being saved."""
+        while step:
+            step.is_abandoned, step = True, step.parent
 
     def suspend(self) -> NoReturn:
         """Unwinds a sealed attempt after its running steps, which an earlier exception could
         cancel. A coroutine must not block, so `abort_once` waits for it."""
         if not asyncio._get_running_loop():
-            self._wait_for_steps()
+            with self._lock:
+                while self._delays_unwinding():
+                    self._changed.wait(CANCEL_CHECK_S)
         raise Suspended
 
-    async def await_steps(self) -> None:
-        """Also lets a step's error reach the task first. Suspended would hide it from `gather`."""
-        loop = asyncio.get_running_loop()
-        while self._delays_suspension(loop in list(self.awaited_threads.values())):
-            await asyncio.sleep(CANCEL_CHECK_S)
-        for _ in range(TICKS if self.has_failed_step else 0):
-            await asyncio.sleep(0)
-
-    def _wait_for_steps(self) -> None:
-        with self._lock:
-            while self._delays_suspension():
-                self._changed.wait(CANCEL_CHECK_S)
-
-    def _delays_suspension(self, awaits_thread: bool = False) -> bool:
-        with self._lock:
-            is_busy = awaits_thread or self._has_steps()
-            return is_busy and not self._is_closed and not self._context._is_cancelled()
+    def _delays_unwinding(self) -> bool:
+        return self._has_steps() and not self._is_closed and not self._context._is_cancelled()
 
     def start_step(self) -> Run:
         """Admits a step. After the grace period, one that is not nested waits for the abort,
         because an earlier exception could cancel the running steps."""
-        if run := self._admit():
-            return run
-        while True:
-            time.sleep(CANCEL_CHECK_S)
-            self.check()
+        while not (run := self._admit()):
+            while self._has_held_step or self._request:
+                with self._lock:
+                    if self._has_held_step or self._request:
+                        self._changed.wait(CANCEL_CHECK_S)
+                self.check()
+        return run
 
     async def astart_step(self) -> Run:
-        if run := self._admit():
-            return run
-        while not self._context._is_cancelled() and not self._context._has_returned:
-            await asyncio.sleep(CANCEL_CHECK_S)
-        raise AttemptEnded
+        while not (run := self._admit()):
+            if self._has_held_step:
+                while not self._context._is_cancelled() and not self._context._has_returned:
+                    await asyncio.sleep(CANCEL_CHECK_S)
+                raise AttemptEnded
+            await self._until(lambda: not self._request)
+        return run
 
-    async def abort_once(self, call: Awaitable[T]) -> T:
-        """Lets the task's cancellation replace AttemptEnded, or it would interrupt the cleanup."""
+    @contextlib.contextmanager
+    def new_wait(self, name: str, is_async: bool) -> Iterator[None]:
+        """Surrounds a wait that is not a replay, until its caller has the response."""
         try:
-            return await call
+            with self._lock:
+                self._new_waits[name] = is_async
+                self._notify()
+            yield
+        finally:
+            with self._lock:
+                self._new_waits.pop(name, None)
+                self._notify()
+
+    def other_wait(self, name: str) -> str | None:
+        with self._lock:
+            return next((other for other in self._new_waits if other != name), None)
+
+    def start_wait(self, name: str) -> Run:
+        """Admits the request of a wait, once no step is running."""
+        with self._lock:
+            while self._has_steps() or self._request:
+                if self._has_steps() and asyncio._get_running_loop():
+                    raise Final(
+                        f"cannot wait for {name!r}, because that would block the running steps: in "
+                        "a coroutine, use asleep, await_for or acall"
+                    )
+                self._changed.wait(CANCEL_CHECK_S)
+                self.check()
+            return self._start_request()
+
+    async def astart_wait(self, name: str) -> Run:
+        """Also lets every result and error arrive first, so that its coroutine can start the next
+        step, cancel this wait or end the task."""
+
+        def is_next() -> bool:
+            waits = [other for other, is_async in self._new_waits.items() if is_async]
+            return not self._runs and len(self._calls) <= len(waits) and waits[0] == name
+
+        while True:
+            await self._until(is_next)
+            for _ in range(TICKS):
+                await asyncio.sleep(0)
+                if self._runs or len(self._calls) > len(self._new_waits):
+                    break
+            else:
+                with self._lock:
+                    if is_next():
+                        return self._start_request()
+            self.check()
+
+    def _start_request(self) -> Run:
+        self.check()
+        run = self._request = self.start_save()
+        return run
+
+    async def _until(self, is_ready: Callable[[], bool]) -> None:
+        while True:
+            with self._lock:
+                if self._is_closed or is_ready():
+                    return
+                self._listeners.append(change := Future())
+            await arrival(change)
+
+    def _notify(self) -> None:
+        while self._listeners:
+            self._listeners.pop(0).set_result(None)
+
+    async def abort_once(self, call: Awaitable[T], is_wait: bool = False) -> T:
+        """Surrounds every call of a coroutine. It lets the task's cancellation replace
+        AttemptEnded, which would otherwise interrupt the cleanup."""
+        try:
+            try:
+                self._calls.add(call)
+                return await call
+            finally:
+                self._calls.discard(call)
+                if self._new_waits:
+                    with self._lock:
+                        self._notify()
         except (AttemptEnded, Suspended) as error:
+            if (is_wait or isinstance(error, Suspended)) and (task := asyncio.current_task()):
+                task.add_done_callback(_retrieve_end)
             if isinstance(error, Suspended):
-                if task := asyncio.current_task():
-                    task.add_done_callback(_retrieve_suspension)
-                await self.await_steps()
+                if not self.enclosing():
+                    await self._until(lambda: not self._delays_unwinding())
                 if not self._context._is_cancelled():
                     raise
             for _ in range(0 if self._context._has_returned else CANCEL_CHECKS):
@@ -154,7 +225,7 @@ class Scope:
             if self._is_closed or not run and self._context._has_returned and not self._enclosing():
                 raise AttemptEnded
             if not run:
-                if self._is_sealed() and not self._enclosing():
+                if self._context._is_sealed() and not self._enclosing():
                     self.suspend()
                 self._runs.append(run := Run(None, has_context=False, is_step=False))
             run.is_saving = True
@@ -165,7 +236,11 @@ class Scope:
         with self._lock:
             if run in self._runs:
                 self._runs.remove(run)
+            if run is self._request:
+                self._request = None
             self._changed.notify_all()
+            if self._listeners:
+                self._notify()
             # After the grace period, the wait continues, because a commit may follow the step.
             if run.is_step and not self._has_steps() and not self._context._is_stopping():
                 self._context._note_steps(False)
@@ -174,8 +249,6 @@ class Scope:
         """Gives the steps that outlive the task `kill_after` to finish, and waits for all saves.
         Returns the number of steps that are still running."""
         context = self._context
-        if context._waiting_for:
-            self._wait_for_steps()
         deadline = time.monotonic() + context._kill_after
         has_ended_in_grace = not context._is_stopping()
         if self._has_calls() and not self._is_closed:
@@ -190,6 +263,7 @@ class Scope:
                     deadline = min(deadline, time.monotonic() + context._kill_after / 2)
                 self._changed.wait(CANCEL_CHECK_S)
             self._is_closed = True
+            self._notify()
             for run in self._runs:
                 run.is_abandoned = not run.is_saving
             for task in {run.task for run in self._runs if run.task}:
@@ -210,10 +284,13 @@ class Scope:
             self._changed.wait(CANCEL_CHECK_S)
 
     def _admit(self) -> Run | None:
-        """Returns None for a step that is held. If no other is running, that ends the wait."""
+        """Returns None for a step that is held, or that must follow the request of a wait. A held
+        step ends the worker's wait if no other is running."""
         context = self._context
         with self._lock:
             parent, is_first = self.check(), not self._has_steps()
+            if self._request:
+                return None
             if is_first:  # Before the check, so that the worker cannot miss a step that passes it.
                 context._note_steps(True)
             if parent or not context._is_stopping():
@@ -240,8 +317,8 @@ class Scope:
         return next((run for run in self._runs if run.has_context and not run.is_saving), None)
 
 
-def _retrieve_suspension(task: asyncio.Task[Any]) -> None:
-    """Keeps asyncio from logging Suspended as an error of a task that nothing awaits. Checking with
-    `exception()` would also silence real errors."""
-    if isinstance(getattr(task, "_exception", None), Suspended):
+def _retrieve_end(task: asyncio.Task[Any]) -> None:
+    """Keeps asyncio from logging the attempt's end as an error of a task that nothing awaits.
+    Checking with `exception()` would also silence real errors."""
+    if isinstance(getattr(task, "_exception", None), (AttemptEnded, Suspended)):
         task.exception()

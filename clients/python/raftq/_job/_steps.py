@@ -4,28 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import inspect
 import json
 import math
 import threading
 import time
-import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from .._cluster._checkpoints import ClusterStore, Kind, Write, check_name
+from .._cluster._failures import KIND as FAILURE
 from .._cluster._signals import KIND, Wait, has_outcome
 from .._core import RETRY_AFTERS_MAX, Final, Map, RaftqError
 from .._core._phrases import _STEP_FAILED
 from .._errors import AttemptEnded, Suspended
-from ._caught_steps import CaughtSteps
+from ._failures import Failures
 from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
 from ._turns import Turns
-from ._wakeups import arrival, completion
+from ._wakeups import completion
 
 if TYPE_CHECKING:
     from ._context import Context
@@ -45,12 +44,13 @@ class Ledger:
     """What one attempt knows about its job's checkpoints. Threads can share it."""
 
     _running_call: str | None = None
+    _last_step: str | None = None  # that has returned
+    _is_past_timeout = False  # whether the last wait has timed out, or its child has failed
+    stored_failures: Sequence[Map] = ()
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self.job_id, self.caught_steps = context.id, context._caught_steps
-        if context._warn_of_caught_step and not self.caught_steps:
-            self.caught_steps = CaughtSteps(context._warn_of_caught_step)
+        self.job_id = context.id
         self.scope = Scope(context)
         # One thread, so that coroutines get their results in the order of the saves.
         self.sender = Threads(1)
@@ -60,22 +60,26 @@ class Ledger:
         self._used: set[str] = set()  # the cursors, and the running and returned steps
         # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
         self._results: dict[str, _Result] = {}
-        self._lock, self._loading = threading.Lock(), threading.Lock()
+        self.lock, self._loading = threading.Lock(), threading.Lock()
         self._reads: dict[asyncio.AbstractEventLoop, asyncio.Future[Any]] = {}
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
         self._unreplayed: list[int] = []  # the positions of the steps ahead, in descending order
-        # The steps whose latest call has failed, each with the asyncio task that got the error.
-        self._failures: dict[str, weakref.ref[Any] | None] = {}
 
     def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
-        if saved := self._claim("step", name):
-            self._note_replayed(saved["position"])
-            return codec.decode(saved["value"])
-        run = None
+        saved, run, round = self._claim("step", name), None, ""
         try:  # A signal handler can raise anywhere, even in a `finally` or a context manager.
+            if failures := self._context._failures:
+                round = failures.enter_step(name, parent := self.scope.enclosing())
+                _raise_saved(failures, name, round, parent)
+                if not saved:
+                    self._save_failures(failures, parent)
+            if saved:
+                return self._replayed(codec, saved)
             run = self.scope.start_step()
-            run.name = name
+            run.name, run.round = name, round
+            if self._is_past_timeout:
+                self._context._went_on_to = name
             result = self._finished(run, codec, self._call(run, name, function, args, kwargs))
             self.write(result.write)
             self.scope.end(run)
@@ -83,48 +87,108 @@ class Ledger:
         except BaseException as error:
             self._used.discard(name)
             if run:
-                self._note_failure(name)
-                self._fail(run, error)
+                try:  # A wait in another thread begins when the run ends.
+                    self._note_failure(run, error)
+                finally:
+                    self._fail(run, error)
             raise
 
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
         await self.aread()
-        saved = self._claim("step", name)
+        saved, run, round = self._claim("step", name), None, ""
         try:
+            if failures := self._context._failures:
+                round = failures.enter_step(name, parent := self.scope.enclosing())
+                if (turn := failures.turn_of((name, round), self.read())) is not None:
+                    await self._own_turns().wait(turn)
+                    _raise_saved(failures, name, round, parent)
+                if not saved:
+                    await self._asave_failures(failures, parent)
             if saved:
                 await self._own_turns().wait(saved["position"])
-                self._note_replayed(saved["position"])
-                return codec.decode(saved["value"])
+                return self._replayed(codec, saved)
             run = await self.scope.astart_step()
-            run.name = name
+            run.name, run.round = name, round
+            if self._is_past_timeout:
+                self._context._went_on_to = name
             if function is asyncio.to_thread and args:
                 value = await self._call_in_thread(run, name, args[0], args[1:], kwargs)
             else:
                 value = await self._acall(run, name, function, args, kwargs)
             with self._ended_on_error(run):
                 result = self._finished(run, codec, value)
-            await completion(self.send_in_order(lambda: self._write_later(run, result.write)))
-            await self.wait_for_last_turn()
+            await completion(self._write_later(run, result.write))
+            # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
+            if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
+                await self._own_turns().wait(math.inf)
             return result.value
         except BaseException as error:
             self._used.discard(name)
-            if isinstance(error, Exception):
-                self._note_failure(name)
-                if turns := self._existing_turns():
-                    await turns.follow_waits()
+            if run and isinstance(error, Exception):
+                await asyncio.sleep(0)  # The steps that were called together start first.
+                if self._has_pending_turn():  # New outcomes follow the replayed ones.
+                    await self._own_turns().wait(math.inf)
+                self._note_failure(run, error)
             raise
 
     def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
+        cursor = self._open_cursor(name, initial, hint)
+        if failures := self._context._failures:
+            failures.follow(name, parent := self.scope.enclosing())
+            self._save_failures(failures, parent)
+        return cursor
+
+    async def acursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
+        await self.aread()
+        cursor = self._open_cursor(name, initial, hint)
+        if failures := self._context._failures:
+            failures.follow(name, parent := self.scope.enclosing())
+            await self._asave_failures(failures, parent)
+        return cursor
+
+    def _open_cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
         codec = ValueCodec("cursor", name, hint_of_initial(initial) if hint is None else hint)
         saved = self._claim("cursor", name)
+        if self._is_past_timeout:
+            self._context._went_on_to = name
         if saved:
             return Cursor(self, codec, codec.decode(saved["value"]), saved)
         return Cursor(self, codec, initial, {})
 
-    async def acursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
-        await self.aread()
-        return self.cursor(name, initial, hint)
+    def _save_failures(self, failures: Failures, parent: Run | None) -> None:
+        if failures.unsaved(parent):
+            try:
+                self._ending(self.scope.start_save(), failures.save, parent)
+            except Suspended:
+                if parent:
+                    raise
+                self.scope.suspend()
+
+    async def _asave_failures(self, failures: Failures, parent: Run | None) -> None:
+        if failures.unsaved(parent):
+            if asyncio.current_task() is not self._context._main_task:
+                await self._own_turns().wait(math.inf)  # An uncaught error ends the task first.
+            run = self.scope.start_save()
+            await completion(self.save_later(run, lambda: failures.save(parent)))
+
+    def _note_failure(self, run: Run, error: BaseException) -> None:
+        context = self._context
+        is_abort = isinstance(error, AttemptEnded) or run.is_abandoned or context._is_cancelled()
+        if run.has_raised and isinstance(error, Exception) and not is_abort:
+            with self.lock:
+                if not context._has_returned or run.parent:
+                    context._failures = context._failures or Failures(context, [])
+            if failures := context._failures:
+                failures.note_failure(run, error, self._last_step)
+
+    def note_outcome(self, has_failed: bool) -> None:
+        """Records how a wait has ended, in this attempt or an earlier one."""
+        self._is_past_timeout, self._context._went_on_to = has_failed, None
+
+    def note_cursor_save(self) -> None:
+        if failures := self._context._failures:
+            failures.note_cursor_save(self.scope.enclosing())
 
     def read(self) -> dict[str, Map]:
         """Returns the checkpoints of earlier attempts by name. Only the first call blocks."""
@@ -136,7 +200,9 @@ class Ledger:
                 self.signals = {  # An unread value without a deadline has reached no wait.
                     it["name"]: it for it in signals if it["state"] != "unread" or "until_ms" in it
                 }
-                saved = [it for it in stored if it["kind"] != KIND]
+                saved = [it for it in stored if it["kind"] not in (KIND, FAILURE)]
+                if failed := [it for it in stored if it["kind"] == FAILURE]:
+                    self.stored_failures, context._failures = failed, Failures(context, failed)
                 # Only the delays since the last progress count, and the assignment lacks that.
                 if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
                     context._can_postpone = not context._at_most_once
@@ -156,11 +222,11 @@ class Ledger:
     def write(self, write: Write) -> None:
         self._context._store.write(write)
         if write.is_progress:
-            self._note_progress()
+            self._context._note_progress()
 
     def wait(self, wait: Wait) -> Map:
         if has_outcome(signal := self._context._store.wait(wait)):
-            self._note_progress()
+            self._context._note_progress()
         else:
             self._context._open_wait, self._context._waiting_for = wait, wait.name
         return signal
@@ -173,24 +239,19 @@ class Ledger:
         try:
             yield
         except (Final, RaftqError) as error:
-            self.seal(error)
+            self._context._seal(error)
             raise
-
-    def seal(self, error: Exception) -> None:
-        """Fails the attempt, whatever the task does with the error."""
-        self._context._wait_error = self._context._wait_error or error
-        self._keep_error(error)
 
     @contextlib.contextmanager
     def calling(self, name: str, new: bytes) -> Iterator[tuple[bytes, Write | None]]:
         """Claims the step of a call. Yields its value, and its save unless it is replayed."""
-        with self._lock:
+        with self.lock:
             other = self._running_call = self._running_call or name
         if other != name:
             raise Final(f"cannot call {other!r} and {name!r} at the same time: use call_all")
         try:
             if saved := self._claim("step", name):
-                with self._lock:  # It takes no turn, so it must not pass the steps before it.
+                with self.lock:  # It takes no turn, so it must not pass the steps before it.
                     self._unreplayed = [at for at in self._unreplayed if at != saved["position"]]
                 yield saved["value"], None
             else:  # An interrupted call may have saved its value.
@@ -202,16 +263,6 @@ class Ledger:
             raise
         finally:
             self._running_call = None
-
-    def _keep_error(self, error: BaseException) -> None:
-        """Lets an error decide the attempt's outcome, although the task may not raise it."""
-        with self._lock:
-            self._context._late_errors += (error,)
-
-    def _note_progress(self) -> None:
-        context = self._context
-        context.retries_left = context._retries
-        context._can_postpone = not context._at_most_once
 
     def save_later(self, run: Run, save: Callable[[], T]) -> Future[T]:
         """Ends a run with a save in another thread, which no cancellation can prevent."""
@@ -227,7 +278,7 @@ class Ledger:
         def offer(callback: Callable[[bool], None]) -> bool:
             def finish(is_saved: bool) -> None:
                 if is_saved:
-                    self._note_progress()
+                    self._context._note_progress()
                     self.scope.end(run)
                 callback(is_saved)
 
@@ -245,7 +296,8 @@ class Ledger:
     def _call(self, run: Run, name: str, function: Any, args: Any, kwargs: Map) -> object:
         if name in self._results:
             return None
-        with run.entered(), _NamingErrors(name):
+        run.thread = threading.get_ident()
+        with run.entered(), _NamingErrors(run):
             value = function(*args, **kwargs)
         if inspect.iscoroutine(value):
             value.close()
@@ -257,7 +309,7 @@ class Ledger:
             return None
         run.task = asyncio.current_task()
         try:
-            with self._ended_on_error(run), run.entered(), _NamingErrors(name):
+            with self._ended_on_error(run), run.entered(), _NamingErrors(run):
                 value = function(*args, **kwargs)
                 return await value if inspect.isawaitable(value) else value
         finally:
@@ -280,14 +332,11 @@ class Ledger:
                 thread.set_result(None)
 
         try:
-            self.scope.awaited_threads[run] = asyncio.get_running_loop()
             return await asyncio.to_thread(call)
         except BaseException:
             thread.cancel()
             thread.add_done_callback(lambda _: self.scope.end(run))
             raise
-        finally:
-            self.scope.awaited_threads.pop(run, None)
 
     def _finished(self, run: Run, codec: ValueCodec, value: object) -> _Result:
         """Returns the step's first result, and admits its save."""
@@ -299,80 +348,33 @@ class Ledger:
             write = Write("step", codec.name, data, duration_ms=duration_ms)
             self._results.setdefault(codec.name, _Result(write, codec.decode(data)))
         self.scope.start_save(run)
-        if self.caught_steps:
-            self.caught_steps.note_success(run.name)
+        self._last_step = run.name
         return self._results[codec.name]
 
-    async def wait_for_last_turn(self) -> None:
-        """New outcomes follow the replayed ones, in the order in which `sender` has stored them."""
-        # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
-        if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
-            await self._own_turns().wait(math.inf)
-
-    def seal_in_turn(self, name: str, request: Future[Map]) -> None:
-        """Gives a wait that opens a turn of its own, because its caller may be cancelled."""
-        requested = self.scope.requested_waits
-        requested[name] = asyncio.get_running_loop()
-
-        def on_response(_: object) -> None:
-            if self._context._waiting_for == name:
-                self._own_turns().call_last(lambda: requested.pop(name, None))
-            else:
-                requested.pop(name, None)
-
-        arrival(request).add_done_callback(on_response)
-
-    async def follow_seal(self) -> None:
-        """Holds back a result that takes no turn, until the caller can see the open wait."""
-        if self._context._waiting_for:
-            await self.wait_for_last_turn()
-
-    def send_in_order(self, send: Callable[[], Future[T]]) -> Future[T]:
-        turns = self._existing_turns()
-        return turns.send_in_order(send) if turns else send()
-
-    async def await_cursor_save(self, saved: Future[None]) -> None:
-        """Keeps the result from overtaking a wait. The save itself is never held, or an older
-        value could replace a newer one."""
-        if self.wait_calls:
-            saved = self.send_in_order(functools.partial(self.sender.submit, saved.result))
-        await completion(saved)
-        if self.wait_calls and (turns := self._existing_turns()) and turns.callers:
-            await self.wait_for_last_turn()
-        else:
-            await self.follow_seal()
+    def _replayed(self, codec: ValueCodec, saved: Map) -> Any:
+        self._last_step = codec.name
+        self._note_replayed(saved["position"])
+        return codec.decode(saved["value"])
 
     async def replay_wait(self, position: int) -> None:
-        """A wait's outcome has preceded the save with the same position."""
+        """A wait's outcome has preceded the save with the same position. The task's own coroutine
+        needs no turn if nothing else precedes the wait."""
         is_next = all(step >= position for step in self._unreplayed[-1:])
         is_main = asyncio.current_task() is self._context._main_task
-        await self._own_turns().replay_wait(position - 0.5, is_next, is_main)
+        if not is_next or not is_main or self.stored_failures or self._has_pending_turn():
+            await self._own_turns().wait(position - 0.5)
         self._note_replayed(position - 1)
 
     def _note_replayed(self, position: int) -> None:
         """Also passes the earlier steps that were not called, such as nested ones."""
-        with self._lock:
+        with self.lock:
             while self._unreplayed and self._unreplayed[-1] <= position:
                 self._unreplayed.pop()
 
-    def _note_failure(self, name: str) -> None:
-        task = _current_task()
-        self._failures[name] = weakref.ref(task) if task else None
-
-    def note_wait_call(self) -> None:
-        """Records the steps that have failed before the wait, rather than beside it. Only `gather`
-        and the like start a wait's coroutine after that of a parallel step has failed."""
-        task = _current_task()
-        is_branch = task not in (None, self._context._main_task)
-        self._context._failed_before_wait = frozenset(
-            name
-            for name, caller in self._failures.copy().items()
-            if not is_branch or caller and caller() in (task, self._context._main_task)
-        )
-
-    def _existing_turns(self) -> Turns | None:
+    def _has_pending_turn(self) -> bool:
         """Adds no entry, because a task can use a new loop for each of its unlimited calls."""
-        return self._turns.get(asyncio.get_running_loop()) if self._turns else None
+        turns = self._turns.get(asyncio.get_running_loop())
+        return turns is not None and turns.is_pending()
 
     def _own_turns(self) -> Turns:
         loop = asyncio.get_running_loop()
@@ -383,9 +385,7 @@ class Ledger:
     def _claim(self, kind: Kind, name: str) -> Map | None:
         """Marks a name as used, and returns what an earlier attempt has saved under it."""
         check_name(name)
-        parent = self.scope.check()
-        if self.caught_steps and kind == "step" and not parent:
-            self.caught_steps.note_call(name)
+        self.scope.check()
         if self._saved is None:
             self.read()
             self.scope.check()
@@ -395,14 +395,13 @@ class Ledger:
                 f"{name!r} was saved as a {saved['kind']}: use another name, or discard the job's "
                 "checkpoints with `raftq dead retry --restart`"
             )
-        with self._lock:
+        with self.lock:
             if name in self._used:
                 raise Final(
                     f"the name {name!r} is used twice in this attempt: give each step and cursor "
                     "its own name, for example with the loop's item or the call's argument in it"
                 )
             self._used.add(name)
-        self._failures.pop(name, None)
         return saved
 
     @contextlib.contextmanager
@@ -416,34 +415,30 @@ class Ledger:
     def _fail(self, run: Run, error: BaseException) -> None:
         """Ends a run, and keeps its error if the task can no longer receive it. The error of an
         abandoned step may only be a result of its cancellation."""
-        context = self._context
-        is_late = context._has_returned or self.scope.open_wait
-        if is_late and not run.parent and not run.is_abandoned:
-            self._keep_error(error)
-        is_abort = not isinstance(error, Exception) or isinstance(error, AttemptEnded)
-        if run.is_step and not (run.parent or is_abort or context._is_cancelled()):
-            self.scope.has_failed_step = True
-            if self.caught_steps:
-                self.caught_steps.note_failure(run.name)
+        if self._context._has_returned and not run.parent and not run.is_abandoned:
+            self._context._keep_error(error)
         self.scope.end(run)
 
 
 class _NamingErrors:
     """Records on an exception the innermost step that it came from."""
 
-    def __init__(self, step: str) -> None:
-        self._step = step
+    def __init__(self, run: Run) -> None:
+        self._run = run
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, Exception):
-            vars(error).setdefault(_FAILED_STEP, self._step)
+            self._run.has_raised = True
+            vars(error).setdefault(_FAILED_STEP, self._run.name)
 
 
-def _current_task() -> asyncio.Task[Any] | None:
-    return asyncio.current_task() if asyncio._get_running_loop() else None
+def _raise_saved(failures: Failures, name: str, round: str, parent: Run | None) -> None:
+    if (error := failures.replay((name, round), parent)) is not None:
+        vars(error)[_FAILED_STEP] = name
+        raise error
 
 
 def failed_step(error: BaseException) -> str | None:
@@ -481,6 +476,8 @@ class Cursor(Generic[T]):
         data, scope = self._codec.encode(value), self._ledger.scope
         run = scope.start_save()
         try:
+            if data != self._data:
+                self._ledger.note_cursor_save()
             self._save(data)
         finally:
             scope.end(run)
@@ -490,8 +487,10 @@ class Cursor(Generic[T]):
         await self._ledger.scope.abort_once(self._asave(self._codec.encode(value)))
 
     async def _asave(self, data: bytes) -> None:
+        if data != self._data:
+            self._ledger.note_cursor_save()
         run = self._ledger.scope.start_save()
-        await self._ledger.await_cursor_save(self._ledger.save_later(run, lambda: self._save(data)))
+        await completion(self._ledger.save_later(run, lambda: self._save(data)))
 
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)

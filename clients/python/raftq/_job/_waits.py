@@ -6,8 +6,7 @@ import contextlib
 import functools
 import json
 import shlex
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from collections.abc import Iterator
 from typing import Any
 
 from .._cluster._checkpoints import check_name
@@ -40,6 +39,13 @@ def encode_signal(name: str, value: object, hint: Any, key: str | None) -> bytes
     return data
 
 
+def _second_wait(first: str | None, second: str) -> Final:
+    return Final(
+        f"cannot wait for {first!r} and {second!r} at the same time: wait for one after the other, "
+        "since an early signal is kept"
+    )
+
+
 class WaitCall:
     """One call of `sleep` or `wait_for`. A misuse is final, because a retry cannot help."""
 
@@ -52,7 +58,7 @@ class WaitCall:
         signal: str | None = None,
         is_sleep: bool = False,
     ) -> None:
-        self._ledger, self._scope = ledger, ledger.scope
+        self._ledger, self._scope, self._context = ledger, ledger.scope, ledger._context
         with ledger.making_wait():
             self._parse(name, timeout, hint, signal, is_sleep)
 
@@ -80,9 +86,10 @@ class WaitCall:
         with self._ledger.making_wait():
             self._ledger.read()
         with self._ledger.making_wait(), self._claimed():
-            signal = self._replayed() or self._request()
-            if signal["state"] not in OUTCOMES:
-                self._scope.suspend()
+            if (signal := self._replayed()) is None:
+                with self._scope.new_wait(self._wait.name, is_async=False):
+                    signal = self._request()
+            self._pass(signal)
         return self._value(signal)
 
     async def arun(self) -> Any:
@@ -90,24 +97,41 @@ class WaitCall:
             await self._ledger.aread()
         with self._ledger.making_wait(), self._claimed():
             if (signal := self._replayed()) is None:
-                signal = await self._arequest()
-                if signal.get("position") is not None:
-                    await self._ledger.wait_for_last_turn()
+                with self._scope.new_wait(self._wait.name, is_async=True):
+                    signal = await self._arequest()
             elif signal.get("position") is not None:
                 await self._ledger.replay_wait(signal["position"])
-            if signal["state"] not in OUTCOMES:
-                await self._scope.await_steps()
-                await self._ledger.follow_seal()
-                self._scope.suspend()
+            self._pass(signal)
         return self._value(signal)
 
+    def _pass(self, signal: Map) -> None:
+        """Suspends the attempt, unless the wait has an outcome."""
+        if signal["state"] not in OUTCOMES:
+            self._scope.suspend()
+        if failures := self._context._failures:
+            failures.follow(self._wait.name, None)
+        is_late = signal["state"] == "timed_out" and not self._wait.sleep
+        self._ledger.note_outcome(is_late or signal.get("child_status") in ("failed", "cancelled"))
+
     def _request(self) -> Map:
-        return self._admit()().result()
+        """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
+        run = self._scope.start_wait(self._wait.name)
+        return self._ledger.save_later(run, self._begin).result()
 
     async def _arequest(self) -> Map:
-        request = self._ledger.send_in_order(self._admit())
-        self._ledger.seal_in_turn(self._wait.name, request)
-        return await completion(request)
+        run = await self._scope.astart_wait(self._wait.name)
+        return await completion(self._ledger.save_later(run, self._begin))
+
+    def _begin(self) -> Map:
+        name = self._wait.name
+        with self._ledger.making_wait():
+            if failures := self._context._failures:
+                failures.follow(name, None)
+                failures.save(None, may_retry=name not in self._ledger.signals)
+            signal = self._ask()
+            if signal["state"] not in OUTCOMES and (other := self._scope.other_wait(name)):
+                raise _second_wait(name, other)
+        return signal
 
     def _ask(self) -> Map:
         return self._ledger.wait(self._wait)
@@ -116,11 +140,10 @@ class WaitCall:
     def _claimed(self) -> Iterator[None]:
         """Marks the name as used. A call that gets no outcome can be repeated."""
         name, calls = self._wait.name, self._ledger.wait_calls
-        if self._scope.open_wait in calls and not self._replayed():
-            raise self._second_wait()
+        if (open_wait := self._context._waiting_for) in calls and not self._replayed():
+            raise _second_wait(open_wait, name)
         if step := self._scope.check():
-            while step:  # If these were saved, a retry would skip the wait.
-                step.is_abandoned, step = True, step.parent
+            self._scope.abandon(step)  # If it were saved, a retry would skip the wait.
             raise Final(f"cannot wait for {name!r} inside a step: wait before or after the step")
         if calls.setdefault(name, token := object()) is not token:
             raise Final(
@@ -128,10 +151,8 @@ class WaitCall:
                 "own name, for example with the loop's item in it, and pass `signal` to await one "
                 "signal again"
             )
-        caught = self._ledger.caught_steps
         try:
-            with caught.waiting() if caught else contextlib.nullcontext():
-                yield
+            yield
         except BaseException:
             del calls[name]
             raise
@@ -144,25 +165,6 @@ class WaitCall:
             return None
         stored = signal.get("sleep", False), signal.get("signal") or name, signal.get("child")
         return signal if stored == (is_sleep, signal_name or name, child) else None
-
-    def _admit(self) -> Callable[[], Future[Map]]:
-        """Returns the function that sends the request. That uses another thread, so that an
-        interrupted caller still leaves the attempt sealed."""
-        self._ledger.note_wait_call()
-
-        @self._ledger.making_wait()
-        def ask() -> Map:
-            if self._scope.open_wait not in (None, self._wait.name):
-                raise self._second_wait()
-            return self._ask()
-
-        return functools.partial(self._ledger.save_later, self._scope.start_save(), ask)
-
-    def _second_wait(self) -> Final:
-        return Final(
-            f"cannot wait for {self._scope.open_wait!r} and {self._wait.name!r} at the same time: "
-            "wait for one after the other, since an early signal is kept"
-        )
 
     def _value(self, signal: Map) -> Any:
         name = self._wait.signal_name

@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-import builtins
 import contextlib
 import contextvars
 import decimal
-import functools
 import json
 import logging
 import os
 import random
+import threading
 import traceback
-import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple
 
+from .._cluster._failures import FailureWrite
 from .._core import (
+    ERROR_BYTES_MAX,
     RETRY_AFTERS_MAX,
     Final,
     Map,
+    RaftqError,
     RetryAfter,
     _excerpt,
     _redact,
@@ -36,10 +37,10 @@ from .._core._phrases import (
     _is_consequence,
     _without_awaited_version,
 )
-from .._errors import AttemptEnded, Suspended
+from .._errors import AttemptEnded, Suspended, leaves
 from .._job._context import Context, activated, active
 from .._job._event_loop import EventLoop
-from .._job._steps import failed_step, failed_step_line
+from .._job._steps import failed_step_line
 from .._meta import POSITIONAL, UNSET, is_checked
 from .._tasks._hooks import AttemptOutcome
 from .._tasks._registry import Registry
@@ -52,16 +53,10 @@ from ._logs import sink
 # The mean delay before a job that this worker's code cannot run is offered again.
 UNKNOWN_TASK_DELAY_MS = 5000
 
-
-_GROUP = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
-
 _ABORTS = (asyncio.CancelledError, AttemptEnded)
 
 # These say that a step was stopped or postponed, whatever `retry_on` lists.
 _NEVER_FINAL = (*_ABORTS, RetryAfter, Suspended)
-
-# The tasks whose caught step this process has logged.
-_warned_tasks: set[str] = set()
 
 
 class Outcome(NamedTuple):
@@ -81,8 +76,6 @@ class Outcome(NamedTuple):
     """Whether the task was never called, because it had no process or its worker is stopping."""
     counts: bool = False
     """Whether the delay uses a retry."""
-    step_error: str | None = None
-    """The error of a step that ended the task beside an open wait for a signal."""
 
 
 class TaskError(Exception):
@@ -169,8 +162,7 @@ def run_attempt(
 ) -> tuple[Outcome, BaseException | None]:
     """Calls the task inside the hooks. Returns the outcome, and the exception behind a failure."""
     hooks, pid = task.app._run_hooks, os.getpid()
-    if task._warns_of_caught_steps:
-        context._warn_of_caught_step = functools.partial(_warn, task, context.id, write_log)
+    context._thread, context._is_final = threading.get_ident(), task._is_final
     tokens = active.set(context), sink.set(write_log)
     try:
         with hooks.around(context) if hooks else _NO_HOOKS:
@@ -187,13 +179,11 @@ def run_attempt(
             if reason := context._timeout_error():  # The hooks must not see a success.
                 raise TimeoutError(reason)
             result = _encode_result(task, value)
-            if context._caught_steps:
-                context._caught_steps.note_end()
         return Outcome(result), None
     except BaseException as error:
         if os.getpid() != pid:  # The task forked, and this is its child.
             raise
-        if context._waiting_for and error_despite_wait(task, context, error) is None:
+        if context._waiting_for and error_despite_wait(task, context) is None:
             log.warning("%s, job %s: a hook failed: %s", task.name, context.id, error_text(error))
             return _suspend(task, context, error), None
         if context._late_errors:
@@ -201,8 +191,11 @@ def run_attempt(
         if isinstance(error, _ABORTS) and context._is_stopping() and context._is_cancelled():
             # A traceback for every job would use up the time that the others have to clean up.
             return Outcome(error=error_text(error)), error
-        return failure(error, task._is_final, context.retries_left > 0), error
+        outcome = task_failure(task, context, error)
+        _prepare_retry(context, outcome, error)
+        return outcome, error
     finally:
+        context._failures = None  # Its exceptions refer to the task's frames.
         if context._late_errors or context._wait_error is not None:
             context._late_errors, context._wait_error = (), None
         active.reset(tokens[0])
@@ -213,19 +206,30 @@ def run_attempt(
             log.warning(message, context.task, context.id, count)
 
 
-def _warn(task: BaseTask[..., Any], job: str, write_log: Callable[[str], None], text: str) -> None:
-    write_log(f"raftq: {text}\n")
-    token = sink.set(None)  # The job's log must not get a second copy.
+def task_failure(task: BaseTask[..., Any], context: Context, raised: BaseException) -> Outcome:
+    """Like `failure`, with the task's options and the job's saved failures."""
+    advice = context._failures.advice if context._failures else _no_advice
+    return failure(raised, task._is_final, context.retries_left > 0, advice)
+
+
+def _no_advice(error: BaseException) -> str:
+    return ""
+
+
+def _prepare_retry(context: Context, outcome: Outcome, raised: BaseException) -> None:
+    """Tells the cluster which steps the next attempt runs again, and which timeout it keeps."""
+    writes = []
+    if context._failures and all(isinstance(it, RetryAfter) for it in leaves(raised)):
+        writes += [FailureWrite("forget", *key) for key in context._failures.causes_of(raised)]
+    if outcome.final and context._went_on_to:
+        writes.append(FailureWrite("go_on", context._went_on_to))
     try:
-        if task.app._memory:  # Unlike `warn`, this does not raise under `-W error`.
-            source = f"<task {task.name}>"
-            with contextlib.suppress(Exception):  # A test may have replaced the function.
-                warnings.showwarning(RuntimeWarning(text), RuntimeWarning, source, 0, None, None)
-        elif task.name not in _warned_tasks:
-            _warned_tasks.add(task.name)
-            log.warning("%s, job %s: %s", task.name, job, text)
-    finally:
-        sink.reset(token)
+        for write in writes:
+            context._store.write_failure(write)
+    except AttemptEnded:
+        pass  # The cluster ignores the report too.
+    except (Final, RaftqError) as error:
+        log.warning("%s, job %s: cannot prepare its retry: %s", context.task, context.id, error)
 
 
 def _call(
@@ -251,44 +255,20 @@ def _call(
 
 def _suspend(task: BaseTask[..., Any], context: Context, raised: BaseException | None) -> Outcome:
     """Returns the outcome of a sealed attempt: a plain failure, which the cluster turns into the
-    wait. The job's log keeps the task's exception, and only a step's error asks for a retry."""
-    if (error := error_despite_wait(task, context, raised)) is not None:
+    wait. The job's log keeps the task's exception."""
+    if (error := error_despite_wait(task, context)) is not None:
         raise error
     outcome = Outcome(error=f"waiting for {context._waiting_for!r}")
     if raised is not None:
-        if not all(isinstance(leaf, _NEVER_FINAL) for leaf in _leaves(raised)):
+        if not all(isinstance(leaf, _NEVER_FINAL) for leaf in leaves(raised)):
             outcome = outcome._replace(traceback=_traceback(raised))
-        may_retry = context._open_wait and not context._open_wait.sleep
-        if may_retry and not context._is_cancelled():
-            if (error := _step_error_beside_wait(task, context, raised)) is not None:
-                trace = failed_step_line(error) + outcome.traceback
-                outcome = outcome._replace(step_error=failure(error).error, traceback=trace)
         release(raised)
-    if context._caught_steps and not (outcome.step_error and context.retries_left):
-        context._caught_steps.note_end()
     return outcome
 
 
-def _step_error_beside_wait(
-    task: BaseTask[..., Any], context: Context, raised: Any
-) -> BaseException | None:
-    """Finds a step's retryable exception. It can be in a group, and can itself be a group."""
-    if step := failed_step(raised):
-        if step in context._failed_before_wait:
-            return None
-        is_failure = not all(isinstance(leaf, _NEVER_FINAL) for leaf in _leaves(raised))
-        return raised if is_failure and _first_final(task, [raised]) is None else None
-    members = raised.exceptions if isinstance(raised, _GROUP) else ()
-    errors = (_step_error_beside_wait(task, context, each) for each in members)
-    return next((error for error in errors if error is not None), None)
-
-
-def error_despite_wait(
-    task: BaseTask[..., Any], context: Context, raised: BaseException | None
-) -> BaseException | None:
-    """Returns what fails a sealed attempt: the final error of a step, or the misuse of a wait."""
-    of_steps = [] if raised is None else filter(failed_step_line, _leaves(raised))
-    return _first_final(task, (*context._late_errors, *of_steps))
+def error_despite_wait(task: BaseTask[..., Any], context: Context) -> BaseException | None:
+    """Returns what fails an attempt that has an open wait, such as a second wait."""
+    return _first_final(task, context._late_errors)
 
 
 def is_waiting(context: Context, outcome: Outcome) -> bool:
@@ -300,10 +280,8 @@ async def _as_main_task(coroutine: Awaitable[Any], context: Context) -> Any:
     context._main_task = asyncio.current_task()
     try:
         return await coroutine
-    except BaseException:
-        context._has_returned = True  # A step may fail before the worker's thread wakes up.
-        raise
     finally:
+        context._has_returned = True  # Other coroutines run before the worker's thread wakes up.
         context._main_task = None
 
 
@@ -318,7 +296,7 @@ def decisive_error(
 
 def _first_final(task: BaseTask[..., Any], errors: Iterable[BaseException]) -> BaseException | None:
     for error in errors:
-        for leaf in _leaves(error):
+        for leaf in leaves(error):
             if isinstance(leaf, _NEVER_FINAL):
                 continue
             if isinstance(leaf, Final) or task._is_final(leaf, error):
@@ -375,41 +353,40 @@ def failure(
     raised: BaseException,
     is_final: Callable[..., bool] = lambda *errors: False,
     has_retry: bool = True,
+    advice: Callable[[BaseException], str] = _no_advice,
 ) -> Outcome:
     """Returns the outcome of an attempt that raised an exception. In a group, a final error
-    outranks an ordinary one, which outranks the longest delay."""
-    leaves = _leaves(raised)
-    errors = [each for each in leaves if not isinstance(each, RetryAfter)]
+    outranks an ordinary one, which outranks the longest delay. `advice` explains a saved failure,
+    which is final."""
+    members = leaves(raised)
+    errors = [each for each in members if not isinstance(each, RetryAfter)]
     if not errors:
-        error = max(leaves, key=lambda each: each.seconds)
+        error = max(members, key=lambda each: each.seconds)
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
         text = f"{_RETRY_AFTER}{error.seconds:g} s" + (_excerpt(f": {reason}") if reason else "")
-        counts = any(getattr(each, "counts", False) for each in leaves)
+        counts = any(getattr(each, "counts", False) for each in members)
         if counts and not has_retry:
             text += "; the job has no retry left"
             return Outcome(error=text, final=True, traceback=_traceback(raised))
         return Outcome(
             error=text,
             retry_after_ms=round(error.seconds * 1000),
-            hold_group=any(each.hold_group for each in leaves),
+            hold_group=any(each.hold_group for each in members),
             counts=counts,
         )
     finals = [each for each in errors if isinstance(each, Final) or is_final(each, raised)]
+    finals += filter(advice, errors)
     error = (finals or errors)[0]
     if isinstance(error, _Outdated):
         return declined(str(error))
     text = _excerpt(str(error)) if type(error) is Final and str(error) else error_text(error)
-    if len(leaves) > 1:
+    if len(members) > 1:
         text = f"{error_text(raised)}; the first{' final one' if finals else ''}: {text}"
+    if remedy := next(filter(None, map(advice, finals)), ""):
+        room = max(0, ERROR_BYTES_MAX - len(remedy.encode()))
+        text = text.encode(errors="replace")[:room].decode(errors="ignore") + remedy
     trace = failed_step_line(error) + _traceback(raised)
     return Outcome(error=text, final=bool(finals), traceback=trace)
-
-
-def _leaves(error: Any) -> list[Any]:
-    """Returns the exceptions in a group, such as that of an `asyncio.TaskGroup`."""
-    if not isinstance(error, _GROUP):
-        return [error]
-    return [leaf for each in error.exceptions for leaf in _leaves(each)]
 
 
 def conclude(
@@ -423,8 +400,6 @@ def conclude(
     reason = context._timeout_error()
     if is_waiting(context, outcome):
         ended = AttemptOutcome("retrying", waiting_for=context.waiting_for)
-        if outcome.step_error and not in_test:
-            _log_failure(context, outcome._replace(error=outcome.step_error), None, is_last=False)
     elif reason:  # `Worker` logs it, even if the task never returns.
         ended = AttemptOutcome("retrying" if context.retries_left else "failed", error=reason)
     elif context._is_cancelled():

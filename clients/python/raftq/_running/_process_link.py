@@ -12,6 +12,7 @@ from multiprocessing.connection import Connection
 from typing import Any, Union
 
 from .._cluster._checkpoints import Write
+from .._cluster._failures import FailureWrite
 from .._cluster._signals import Wait
 from .._core import Final, Map
 from .._errors import AttemptEnded
@@ -20,7 +21,7 @@ from .._job._event_loop import CANCEL_CHECK_S
 from ._logs import TAIL_BYTES
 
 # None is a read.
-Request = Union[Write, Wait, None]
+Request = Union[Write, FailureWrite, Wait, None]
 
 # A result, and the exception that replaces it.
 Response = tuple[Any, "BaseException | None"]
@@ -75,6 +76,9 @@ class Link:
 
     def write(self, write: Write) -> None:
         self._call(write)
+
+    def write_failure(self, write: FailureWrite) -> bool:
+        return bool(self._call(write))
 
     def wait(self, wait: Wait) -> Map:
         return dict(self._call(wait))
@@ -135,9 +139,13 @@ def respond(context: Context, request: Request, check: Callable[[], None]) -> Re
 
     def serve() -> object:
         if request is None:
-            return [*ledger.read().values(), *ledger.signals.values()]
+            return [*ledger.read().values(), *ledger.signals.values(), *ledger.stored_failures]
         if isinstance(request, Wait):
             return ledger.wait(request)
+        if isinstance(request, FailureWrite):
+            if (is_stored := context._store.write_failure(request)) and request.operation == "save":
+                context._note_progress()
+            return is_stored
         ledger.write(request)
         return None
 

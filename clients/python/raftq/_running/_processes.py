@@ -110,6 +110,7 @@ class ProcessPool:
         finally:
             job._kill = bool
             context._end_steps()
+            context._failures = None  # They refer to their context.
             self._put_back(child, is_intact)
 
     def close(self) -> None:

@@ -182,8 +182,6 @@ class TaskWorker:
             hold_group=outcome.hold_group and job.group is not None,
         )
         report._counts = outcome.counts
-        if outcome.step_error and job._extended_reports:
-            report.error, report._step_failed = outcome.step_error, True
         return report
 
     def _context_of(self, job: Job, progress: ProgressReporter) -> Context:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, ov
 from .._cluster._backend import WAIT_GRACE_S, Backend, request_limit, unanswered
 from .._cluster._causes import cause_of
 from .._cluster._checkpoints import Checkpoint, checkpoint_of
+from .._cluster._failures import SavedFailure, failure_of
 from .._cluster._signals import signal_name_of
 from .._cluster._workflow_info import (
     WorkflowInfo,
@@ -22,6 +23,7 @@ from .._cluster._workflow_info import (
     retry_workflow,
 )
 from .._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
+from .._core._client import _redo_names
 from .._core._phrases import _failed_prerequisite, _is_consequence
 from .._errors import JobCancelled, JobFailed, ResultTimeout
 from .._job._waits import encode_signal
@@ -231,25 +233,30 @@ class JobHandle(Generic[R]):
     async def acancel(self) -> bool:
         return await self._app._backend().offload(self.cancel)
 
-    def retry(self, *, restart: bool = False) -> bool:
+    def retry(self, *, restart: bool = False, redo: str | Sequence[str] = ()) -> bool:
         """Runs a failed or cancelled job again. Returns False if there was nothing to retry.
 
         Steps, cursors and signals are kept, unless `restart` is set. Raises Refused if the job
         would wait for a failed or cancelled input: use `retry_workflow` for such a job.
+
+        `redo` names steps whose saved failures are forgotten, and timeouts or failed calls that are
+        reopened although the job went on. `*` matches any text. Raises Refused if a name matches
+        nothing.
         """
+        names = _redo_names(redo, restart)
         self._check_task()
         backend = self._app._backend()
         job = backend.get(self._id)
         if job["status"] not in _UNSUCCESSFUL:
             return False
         check_inputs(backend, job)
-        result = backend.retry([self._id], restart)[self._id]
+        result = backend.retry([self._id], restart, names)[self._id]
         if isinstance(result, RaftqError) and self.status in _UNSUCCESSFUL:
             raise result
         return not isinstance(result, RaftqError)
 
-    async def aretry(self, *, restart: bool = False) -> bool:
-        return await self._app._backend().offload(lambda: self.retry(restart=restart))
+    async def aretry(self, *, restart: bool = False, redo: str | Sequence[str] = ()) -> bool:
+        return await self._app._backend().offload(lambda: self.retry(restart=restart, redo=redo))
 
     def send(
         self, name: str, value: object = None, *, hint: Any = None, key: str | None = None
@@ -285,6 +292,14 @@ class JobHandle(Generic[R]):
     async def acheckpoints(self) -> list[Checkpoint]:
         return await self._app._backend().offload(self.checkpoints)
 
+    def failures(self) -> list[SavedFailure]:
+        """Reads the failures of steps after which the job went on, oldest first."""
+        self._check_task()
+        return list(map(failure_of, self._app._backend().failures(self._id)))
+
+    async def afailures(self) -> list[SavedFailure]:
+        return await self._app._backend().offload(self.failures)
+
     def workflow(self) -> WorkflowInfo:
         """Reads the state of all jobs that are connected to this one, in either direction."""
         self._check_task()
@@ -293,15 +308,17 @@ class JobHandle(Generic[R]):
     async def aworkflow(self) -> WorkflowInfo:
         return await self._app._backend().offload(self.workflow)
 
-    def retry_workflow(self, *, restart: bool = False) -> int:
+    def retry_workflow(self, *, restart: bool = False, redo: str | Sequence[str] = ()) -> int:
         """Retries the workflow's failed and cancelled jobs as one operation, and returns their
         number. If one cannot be retried, this raises Refused after retrying the others. It
-        skips a child whose parent has continued without its result."""
+        skips a child whose parent has continued without its result. See `retry` for `redo`."""
+        names = _redo_names(redo, restart)
         self._check_task()
-        return retry_workflow(self._app._backend(), self._id, restart)
+        return retry_workflow(self._app._backend(), self._id, restart, names)
 
-    async def aretry_workflow(self, *, restart: bool = False) -> int:
-        return await self._app._backend().offload(lambda: self.retry_workflow(restart=restart))
+    async def aretry_workflow(self, *, restart: bool = False, redo: str | Sequence[str] = ()) -> int:
+        backend = self._app._backend()
+        return await backend.offload(lambda: self.retry_workflow(restart=restart, redo=redo))
 
     def cancel_workflow(self) -> int:
         """Cancels the workflow's unfinished jobs as one operation, and returns their number."""

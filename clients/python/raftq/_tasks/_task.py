@@ -70,7 +70,6 @@ class BaseTask(Generic[P, R]):
         )
         self._retry_on: tuple[type[BaseException], ...] = options.pop("retry_on", (BaseException,))
         self._final_on: tuple[type[BaseException], ...] = options.pop("final_on", ())
-        self._warns_of_caught_steps: bool = options.pop("warn_caught_steps", True)
         self._keeps_positions: bool = options.pop("positional", False)
         self._in_process: bool = options.pop("process", False)
         self._options: Map = {"queue": app._queue}

@@ -27,7 +27,7 @@ from .._running._attempt import (
     _is_last,
     decisive_error,
     error_despite_wait,
-    failure,
+    task_failure,
 )
 from . import app
 from ._api import api_of
@@ -129,10 +129,10 @@ class _Run:
 
     def fail(self, error: BaseException) -> bool:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
-        if self._job._waiting_for and error_despite_wait(self._task, self._job, error) is None:
+        if self._job._waiting_for and error_despite_wait(self._task, self._job) is None:
             return False
         error = decisive_error(self._task, self._job, self._job._wait_error or error)
-        outcome = failure(error, self._task._is_final, self._job.retries_left > 0)
+        outcome = task_failure(self._task, self._job, error)
         if self._job._is_cancelled() or not _is_last(self._job, outcome):
             return False
         kind = type(error)

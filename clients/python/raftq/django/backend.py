@@ -16,7 +16,7 @@ from django.utils import timezone
 from .._core import NOT_FOUND, Refused, new_job_id
 from .._job._context import Context
 from .._meta import DJANGO
-from .._options import PRIORITY, JobOptions, binary_id, checked_name, convert_options
+from .._options import PRIORITY, JobOptions, binary_id, checked_name, convert_options, reject_removed
 from .._tasks._handles import _info
 from .._tasks._task import Task
 from . import _registry, app
@@ -37,15 +37,14 @@ _WORKER_OPTIONS = {
     "process": "_in_process",
     "retry_on": "_retry_on",
     "final_on": "_final_on",
-    "warn_caught_steps": "_warns_of_caught_steps",
 }
 
 
 class RaftqBackend(_BaseBackend):  # type: ignore[misc]
     """`OPTIONS` has options for every job, such as `retries`, and `on_commit`.
 
-    It also accepts `process`, `retry_on`, `final_on` and `warn_caught_steps`. Priorities from -100
-    to 100 become 0 to 9, and 0 becomes 5. Values pass through JSON, so the key `7` becomes `"7"`.
+    It also accepts `process`, `retry_on` and `final_on`. Priorities from -100 to 100 become 0 to 9,
+    and 0 becomes 5. Values pass through JSON, so the key `7` becomes `"7"`.
 
     With `"QUEUES": []`, workers serve `default`, the queues of other backends, and those of the
     tasks that they import at the start. Name any other with `--queue`. `enqueue` warns once if
@@ -69,6 +68,7 @@ class RaftqBackend(_BaseBackend):  # type: ignore[misc]
         if own.task_class is DEFAULT.base.Task:  # A subclass may have chosen another.
             self.task_class = self._api.base.Task
         options = dict(self.options)
+        reject_removed(options)
         self._on_commit = options.pop("on_commit", True)
         self._worker_options = {it: options.pop(it) for it in _WORKER_OPTIONS if it in options}
         self._job_options = options

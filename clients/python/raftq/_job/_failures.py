@@ -1,0 +1,263 @@
+"""Saves a step's failure once the job goes on after it, so that every later attempt gets it again.
+
+A failure is *open* until another step, a wait, a call or a cursor follows it. The step's next call
+is then in a new *round*. The failure is saved before the first thing that is not a replay.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import hashlib
+import json
+import shlex
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
+
+from .._cluster._failures import FAILURES_MAX, ROUND_BYTES_MAX, FailureWrite
+from .._core import Final, Map, RaftqError, RetryAfter
+from .._errors import Suspended, leaves
+from ._error_records import record_of, summary_of
+from ._restored_errors import Restorer
+
+if TYPE_CHECKING:
+    from ._context import Context
+    from ._scope import Run
+
+# The most steps that an error names for `--redo`.
+NAMED_MAX = 3
+
+Key = tuple[str, str]
+"""The name and the round of a step."""
+
+
+@dataclass(eq=False)
+class _Failure:
+    key: Key
+    parent: Run | None
+    error: Exception
+    is_saved: bool = False
+    is_parallel: bool = False
+    after: str | None = None
+    """The last step that had returned. A replay keeps that order."""
+    next: str | None = None
+    doubt: tuple[str, str] | None = None
+    """For a copy that lacks its class: the name of that class, and what followed the original."""
+
+
+class _Mark(NamedTuple):
+    """Says that an exception is a saved failure. It is not an attribute, because a program can
+    raise one exception object in several attempts."""
+
+    error: BaseException
+    keys: list[Key]
+    """Also those of the nested steps that the exception has come from."""
+    parent: Run | None
+
+
+class Failures:
+    """The failed steps of one attempt. Threads can share it."""
+
+    def __init__(self, context: Context, stored: list[Map]) -> None:
+        self._context = context
+        self._stored = {(it["name"], it["round"]): (at, it) for at, it in enumerate(stored)}
+        self._lock, self._saving = threading.RLock(), threading.Lock()
+        self._unsettled: list[_Failure] = []  # open, or followed and not yet saved
+        self._rounds: dict[Key, str] = {}  # by a step's name and the round of its outer step
+        self._round_counts: collections.Counter[tuple[Key, str]] = collections.Counter()
+        self._marks: dict[int, _Mark] = {}  # by the id of the exception
+
+    def enter_step(self, name: str, parent: Run | None) -> str:
+        """Returns the round of a step's call. An immediate repeat replaces the step's failure."""
+        with self._lock:
+            if self._unsettled:
+                self._remove([it for it in self._open(parent) if it.key[0] == name])
+                self.follow(name, parent)
+            outer = parent.round if parent else ""
+            own = self._rounds.get((name, outer), "")
+        full = f"{outer}/{own}".encode() if outer else own.encode()
+        return hashlib.sha256(full).hexdigest() if len(full) > ROUND_BYTES_MAX else full.decode()
+
+    def follow(self, name: str, parent: Run | None) -> None:
+        """Ends the rounds of the open failures."""
+        with self._lock:
+            for failure in self._open(parent):
+                if failure.doubt and failure.doubt[1] != name:
+                    self._fail(_lacks_class(failure.key[0], failure.doubt[0]), parent)
+                step = failure.key[0], parent.round if parent else ""
+                self._round_counts[step, name] = count = self._round_counts[step, name] + 1
+                self._rounds[step] = name if count == 1 else f"{name}#{count}"
+                failure.next = name
+                if failure.is_saved:
+                    self._remove([failure])
+
+    def turn_of(self, key: Key, checkpoints: dict[str, Map]) -> float | None:
+        """Returns a saved failure's place in the order of replay, or None if there is none. It
+        follows its previous step, and precedes the next wait."""
+        if key not in self._stored:
+            return None
+        index, stored = self._stored[key]
+        previous = checkpoints.get(_value_of(stored).get("after") or "")
+        return (previous["position"] if previous else -1) + (index + 1) / (4 * FAILURES_MAX)
+
+    def replay(self, key: Key, parent: Run | None) -> Exception | None:
+        """Returns a copy of the error that an earlier attempt has saved for this call."""
+        if key not in self._stored:
+            return None
+        restorer = Restorer(key[0], lambda error: self._fail(error, parent), self._is_live)
+        stored = self._stored[key][1]
+        value = _value_of(stored)
+        failure = _Failure(key, parent, restorer.restore(value.get("error")), is_saved=True)
+        if restorer.missing_class:
+            failure.doubt = restorer.missing_class, stored["next"]
+        with self._lock:
+            self._unsettled.append(failure)
+            self._mark(failure, [(name, round) for name, round in value.get("nested", ())])
+        return failure.error
+
+    def note_failure(self, run: Run, error: Exception, after: str | None) -> None:
+        """Must be called by the step's caller, when the error reaches it."""
+        failure = _Failure((run.name, run.round), run.parent, error, after=after)
+        failure.is_parallel = self._is_branch(run.parent)
+        with self._lock:
+            self._remove([it for it in self._unsettled if it.parent is run])
+            self._unsettled.append(failure)
+            for each in (error, *leaves(error)):
+                if mark := self._marks.pop(id(each), None):
+                    if mark.parent is run:
+                        self._marks[id(each)] = mark._replace(parent=run.parent)
+
+    def note_cursor_save(self, parent: Run | None) -> None:
+        """The cursor now says where the next attempt resumes."""
+        with self._lock:
+            self._remove([it for it in self._open(parent) if not it.is_saved])
+
+    def unsaved(self, parent: Run | None) -> list[_Failure]:
+        with self._lock:
+            return [it for it in self._unsettled if it.next and it.parent is parent]
+
+    def save(self, parent: Run | None, may_retry: bool = True) -> None:
+        """Saves the failures that something has followed. Among parallel steps, a new step does not
+        show that the task has seen the error, so the job first uses its retries."""
+        with self._saving:
+            failures = self.unsaved(parent)
+            for failure in failures:
+                if may_retry and failure.is_parallel and self._is_retried(failure.error):
+                    # This changes nothing, and tells whether the cluster can save failures.
+                    if self._write(FailureWrite("forget", *failure.key), parent):
+                        self._fail(failure.error, parent)
+            for failure in failures:
+                nested = self._keys(failure.error)
+                value = {"error": record_of(failure.error), "after": failure.after}
+                data = json.dumps({**value, "nested": nested[:NAMED_MAX]}, separators=",:").encode()
+                write = FailureWrite(
+                    "save", *failure.key, failure.next, summary_of(failure.error), data
+                )
+                if is_saved := self._write(write, parent):
+                    self._context._note_progress()
+                with self._lock:
+                    self._remove([failure])
+                    if is_saved:
+                        self._mark(failure, nested)
+
+    def check_end(self) -> None:
+        """A task that ends at a copy without its class has taken another branch."""
+        for failure in self._unsettled[:]:
+            if failure.doubt and not self._context._is_sealed():
+                self._context._seal(_lacks_class(failure.key[0], failure.doubt[0]))
+
+    def advice(self, error: BaseException) -> str:
+        """Says why a saved failure is final. It is empty for any other exception."""
+        names = list(dict.fromkeys(name for name, _ in self._keys(error)))[:NAMED_MAX]
+        if not names:
+            return ""
+        options = shlex.join(word for name in names for word in ("--redo", name))
+        return (
+            f"; this is final, because the job went on after step {names[0]!r} failed, so a retry "
+            "gets the same error. To run the step again, `raise RetryAfter(...) from error`, or "
+            f"use `raftq dead retry {options} {self._context.id}`"
+        )
+
+    def causes_of(self, error: BaseException) -> list[Key]:
+        """Returns the saved failures among an exception, its members and its causes."""
+        return list(dict.fromkeys(key for each in _chain(error) for key in self._keys(each)))
+
+    def _keys(self, error: BaseException) -> list[Key]:
+        mark = self._marks.get(id(error))
+        return mark.keys if mark else []
+
+    def _mark(self, failure: _Failure, nested: list[Key]) -> None:
+        """`except*` builds a new group around the same members."""
+        for each in (failure.error, *leaves(failure.error)):
+            keys = list(dict.fromkeys([*nested, *self._keys(each), failure.key]))
+            self._marks[id(each)] = _Mark(each, keys, failure.parent)
+
+    def _open(self, parent: Run | None) -> list[_Failure]:
+        return [it for it in self._unsettled if not it.next and it.parent is parent]
+
+    def _remove(self, failures: list[_Failure]) -> None:
+        if failures:
+            self._unsettled = [it for it in self._unsettled if it not in failures]
+
+    def _write(self, write: FailureWrite, parent: Run | None) -> bool:
+        try:
+            return self._context._store.write_failure(write)
+        except (Final, RaftqError) as error:  # The task could take it for the next step's error.
+            self._fail(error, parent)
+
+    def _fail(self, error: Exception, parent: Run | None) -> NoReturn:
+        """Ends the attempt with an error, whatever the task catches."""
+        self._context._seal(error)
+        self._context._ledger.scope.abandon(parent)
+        raise Suspended
+
+    def _is_live(self) -> bool:
+        return not self._context._has_returned
+
+    def _is_branch(self, parent: Run | None) -> bool:
+        """Whether the caller runs beside the task's own code, or that of its outer step."""
+        task = parent.task if parent else self._context._main_task
+        thread = parent.thread if parent else self._context._thread
+        if not asyncio._get_running_loop():
+            return threading.get_ident() != thread
+        if task is not None:
+            return asyncio.current_task() is not task
+        return threading.get_ident() != thread or len(asyncio.all_tasks()) > 1  # `asyncio.run`
+
+    def _is_retried(self, error: Exception) -> bool:
+        context, members = self._context, leaves(error)
+        errors = [it for it in members if not isinstance(it, RetryAfter)]
+        if not errors and not any(getattr(it, "counts", False) for it in members):
+            return context._can_postpone
+        is_final = context._is_final or (lambda *_: False)
+        return context.retries_left > 0 and not any(
+            isinstance(it, Final) or is_final(it, error) or self._keys(it) for it in errors
+        )
+
+
+def _value_of(stored: Map) -> Map:
+    """Another kind of worker may have saved something else."""
+    try:
+        value = json.loads(stored.get("value") or b"{}")
+    except ValueError:
+        return {}
+    return value if isinstance(value, dict) else {}
+
+
+def _chain(error: BaseException) -> Iterator[BaseException]:
+    errors, seen = [error], {id(error)}
+    for each in errors:
+        yield each
+        for other in (each.__cause__, *leaves(each)):
+            if other is not None and id(other) not in seen:
+                seen.add(id(other))
+                errors.append(other)
+
+
+def _lacks_class(step: str, name: str) -> Final:
+    return Final(
+        f"step {step!r} failed in an earlier attempt, and the task now takes another branch, "
+        f"because this worker has not imported {name}: import it at the top of the task's module"
+    )
