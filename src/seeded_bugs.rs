@@ -199,6 +199,10 @@ pub enum Bug {
     EndlessTakeovers,
     /// A lost or interrupted attempt is not repeated if its wait is open.
     LostAttemptWaits,
+    /// A script's step runs again, although its job has gone on after its failure.
+    FailedStepRunsAgain,
+    /// A retry reopens a timeout on which the job has acted.
+    HandledTimeoutReopens,
     /// A child that stops after it has finished does not wake its parent.
     ParentNeverWakes,
     /// Retention purges a child whose parent has not waited yet, so a repeated call runs it again.
@@ -206,7 +210,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 93] = [
+    pub const ALL: [Self; 95] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -298,6 +302,8 @@ impl Bug {
         Self::ShareIgnoresDevices,
         Self::EndlessTakeovers,
         Self::LostAttemptWaits,
+        Self::FailedStepRunsAgain,
+        Self::HandledTimeoutReopens,
         Self::ParentNeverWakes,
         Self::ChildSubmittedTwice,
     ];
@@ -396,6 +402,8 @@ impl Bug {
             Self::ShareIgnoresDevices => "share-ignores-devices",
             Self::EndlessTakeovers => "endless-takeovers",
             Self::LostAttemptWaits => "lost-attempt-waits",
+            Self::FailedStepRunsAgain => "failed-step-runs-again",
+            Self::HandledTimeoutReopens => "handled-timeout-reopens",
             Self::ParentNeverWakes => "parent-never-wakes",
             Self::ChildSubmittedTwice => "child-submitted-twice",
         }

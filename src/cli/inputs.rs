@@ -34,7 +34,8 @@ unavailable, the job waits.
 
 Without --json, printing stops at the first input that has no complete result. The exit code is \
 then 8 if that job failed or was cancelled, 6 if it has not finished, and 1 if its result was \
-truncated. If an input was purged, the exit code is 1.";
+truncated. If an input was purged, the exit code is 1. A pipeline would hide those codes, so an \
+error in a job's own inputs also kills its script, unless you pass --json or --partial.";
 
 /// Options of `inputs`.
 #[derive(Clone, Debug, Args)]

@@ -75,18 +75,22 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 failure.hints.extend(credentials::token_advice_for_command());
             }
             failure.report();
-            // A closed pipe follows a wait that has its outcome.
-            if matches!(
-                cli.verb,
-                MainCommand::Sleep(_) | MainCommand::WaitFor(_) | MainCommand::Call(_)
-            ) && !failure.is_unread
-            {
+            // A reader that has closed the pipe has all that it wants.
+            if must_stop_script_at_error(&cli) && !failure.is_unread {
                 waits::kill_enclosing_script(&failure.message, || open_session_for_verb(&cli).ok());
             }
             failure.exit.code()
         }
     };
     ExitCode::from(code)
+}
+
+/// Returns whether a script that ignored this subcommand's error would complete with a wrong result.
+fn must_stop_script_at_error(cli: &CommandLine) -> bool {
+    if let MainCommand::Inputs(args) = &cli.verb {
+        return args.is_for_own_job() && !args.partial && !cli.global.json;
+    }
+    matches!(cli.verb, MainCommand::Sleep(_) | MainCommand::WaitFor(_) | MainCommand::Call(_))
 }
 
 fn kill_script_after_usage_error(error: &clap::Error) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 
 use crate::cli::arrays::array_counts_and_size;
-use crate::cli::dead::{RetryNotices, report_jobs_with_stale_inputs, report_skipped_children};
+use crate::cli::dead::{parse_redo, report_jobs_with_stale_inputs, report_skipped_children};
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
@@ -18,7 +18,6 @@ use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{
     WorkflowChangedShape, WorkflowShape, format_counts, format_stale_input_notice,
 };
-use crate::jobs::bulk::KeptProgress;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::tasks::block_on;
@@ -54,9 +53,9 @@ enum WorkflowVerb {
         #[command(flatten)]
         member: Member,
 
-        /// Keep the timeout of each job's last wait, as `raftq dead retry --keep-waits` does.
-        #[arg(long)]
-        keep_waits: bool,
+        /// Run this step, wait or call again, as `raftq dead retry --redo` does.
+        #[arg(long, value_name = "NAME", value_parser = parse_redo)]
+        redo: Vec<String>,
     },
     /// Cancel all pending and running jobs of a workflow.
     ///
@@ -82,19 +81,14 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
                 false => print_workflow(&workflow, session, out)?,
             }
         }
-        WorkflowVerb::Retry { member, keep_waits } => {
+        WorkflowVerb::Retry { member, redo } => {
             let id = job_ids::resolve_one(&member.id, LookupPurpose::Change, session)?;
-            let keeps = KeptProgress::from_options(false, *keep_waits).map_err(Failure::usage)?;
-            let retryable = session.told(client.workflow(id), Effect::Writes)?.retryable;
-            let (notices, mut retried) =
-                (RetryNotices::find(&retryable, keeps, session), Vec::new());
+            let mut retried = Vec::new();
             let retry = session
                 .async_client()
-                .retry_workflow_with_observer(id, keeps, |id| retried.push(id));
+                .retry_workflow_with_observer(id, redo, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
             print_changed_jobs("retried", &retried, session);
-            let retried = BTreeSet::from_iter(retried);
-            notices.report(|id| retried.contains(&id));
             let (count, abandoned) = count?;
             report_skipped_children(&abandoned);
             print_changed_count(

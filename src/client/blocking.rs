@@ -253,6 +253,18 @@ impl Client {
         block_on(self.inner.retry_ignoring_after(ids))
     }
 
+    /// See [`client::Client::redo`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn redo(
+        &self,
+        ids: &[JobId],
+        names: &[impl AsRef<str>],
+    ) -> Result<Vec<Result<(), Refusal>>, Error> {
+        block_on(self.inner.redo(ids, names))
+    }
+
     /// See [`client::Client::restart`].
     ///
     /// # Errors

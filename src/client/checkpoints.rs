@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::bulk::Action;
-use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::checkpoints::{Checkpoint, JobCheckpoints};
 #[cfg(feature = "server")]
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 #[cfg(feature = "server")]
@@ -20,7 +20,8 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist.
     pub async fn checkpoints(&self, id: JobId) -> Result<Vec<Checkpoint>, Error> {
-        self.request_checkpoints(Request::ReadCheckpoints { id, fence: None, name: None }).await
+        let read = Request::ReadCheckpoints { id, fence: None, name: None };
+        Ok(self.request_checkpoints(read).await?.checkpoints)
     }
 
     /// Like [`Client::retry`], but discards the jobs' checkpoints, so that all their steps run
@@ -36,11 +37,11 @@ impl Client {
     pub(crate) async fn request_checkpoints(
         &self,
         request: Request,
-    ) -> Result<Vec<Checkpoint>, Error> {
+    ) -> Result<Box<JobCheckpoints>, Error> {
         let Reply::Checkpoints(listing) = self.request(request).await? else {
             return Err(unexpected_reply());
         };
-        Ok(listing.checkpoints)
+        Ok(listing)
     }
 
     /// Saves a cursor for a caller that does not know its version.
@@ -53,7 +54,12 @@ impl Client {
     ) -> Result<(), Error> {
         let write = CheckpointWrite::new((id, fence), Operation::SaveCursor, name);
         let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
-        let saved = self.request_checkpoints(read).await?.pop().map_or(0, |saved| saved.version);
+        let saved = self
+            .request_checkpoints(read)
+            .await?
+            .checkpoints
+            .pop()
+            .map_or(0, |saved| saved.version);
         let write = CheckpointWrite { value, version: saved.saturating_add(1), ..write };
         self.request_checkpoints(Request::WriteCheckpoint(Box::new(write))).await.map(drop)
     }

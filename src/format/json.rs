@@ -13,7 +13,7 @@ use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
 use crate::format::resources::JobUsageShape;
 use crate::format::schema;
-use crate::format::shapes::checkpoints::CheckpointShape;
+use crate::format::shapes::checkpoints::{CheckpointShape, SavedFailureShape};
 use crate::format::shapes::signals::SignalShape;
 use crate::format::timeline::{
     Event, EventShape, error_and_note, timeline, view_without_cancelled_wait,
@@ -100,6 +100,10 @@ pub struct JobShape {
     /// The saved steps and cursors. Present only if a single job was requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checkpoints: Vec<CheckpointShape>,
+    /// The failed steps after which the job has gone on. Present only if a single job was
+    /// requested.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failures: Vec<SavedFailureShape>,
     /// The sleep or signal that the job waits for. Its `name` is the one that a sender needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting_for: Option<SignalShape>,
@@ -110,8 +114,8 @@ pub struct JobShape {
     /// a single job was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stale_inputs: bool,
-    /// The wait that a retry without `keep_waits` starts again. Present only if a single job was
-    /// requested.
+    /// The wait that a retry starts again, because its timeout or its child's failure has ended the
+    /// job. Present only if a single job was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_reopens: Option<String>,
     /// The job that has called this one, or its array. Present only if a single job was requested.
@@ -167,6 +171,7 @@ impl JobShape {
             lease,
             usage,
             checkpoints,
+            failures,
             stale_inputs,
             signals,
             wait,
@@ -179,6 +184,7 @@ impl JobShape {
             attempt_lease: lease.map(AttemptLeaseShape::from),
             usage: usage.map(|(usage, last)| JobUsageShape::new(usage, last)).unwrap_or_default(),
             checkpoints: checkpoints.iter().map(CheckpointShape::without_value).collect(),
+            failures: failures.iter().map(SavedFailureShape::without_value).collect(),
             stale_inputs: *stale_inputs,
             retry_reopens: retry_reopens.clone(),
             parent: parent.map(|id| id.to_string()),
@@ -256,6 +262,7 @@ impl From<&JobView> for JobShape {
             attempt_lease: None,
             usage: JobUsageShape::default(),
             checkpoints: Vec::new(),
+            failures: Vec::new(),
             waiting_for: None,
             signals: Vec::new(),
             stale_inputs: false,

@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+#[cfg(feature = "server")]
+use crate::jobs::command::Command;
 use crate::jobs::job::Status;
 use crate::msgpack::unpack::list;
 use crate::types::JobId;
@@ -30,44 +32,49 @@ pub enum Action {
 
 /// How a manual retry differs from the plain one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RetryMode {
-    /// The jobs do not wait for prerequisites, batches or start times.
-    pub(crate) ignores_after: bool,
-    pub(crate) keeps: KeptProgress,
+pub struct RetryMode {
+    /// The jobs do not wait for prerequisites, batches or start times. This also unblocks a job that
+    /// is still waiting after an earlier retry.
+    pub ignores_after: bool,
+    pub keeps: KeptProgress,
 }
 
 /// What a manual retry keeps of a job's progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum KeptProgress {
+pub enum KeptProgress {
     /// The job loses its checkpoints, waits and signals.
     Nothing,
-    /// The job keeps those, but starts its last wait again if that timed out.
+    /// The job keeps those, but reopens the timeout or failed call at which it stopped.
     #[default]
     Steps,
-    /// The job also keeps that timeout.
+    /// The job also keeps that outcome. Only the frames and logs of 0.8.0 ask for this.
     StepsAndWaits,
 }
 
-#[cfg(feature = "server")]
-impl KeptProgress {
-    /// Interprets the options `restart` and `keep-waits`.
-    pub(crate) fn from_options(restart: bool, keep_waits: bool) -> Result<Self, String> {
-        match (restart, keep_waits) {
-            (false, false) => Ok(Self::Steps),
-            (false, true) => Ok(Self::StepsAndWaits),
-            (true, false) => Ok(Self::Nothing),
-            (true, true) => {
-                Err("a restart discards all waits, so it cannot keep them: choose one \
-                                 of the two options"
-                    .into())
-            }
+impl RetryMode {
+    /// A retry that starts from the beginning.
+    pub const RESTART: Self = Self { ignores_after: false, keeps: KeptProgress::Nothing };
+
+    /// Interprets the option `restart`, beside the names to redo.
+    #[cfg(feature = "server")]
+    pub(crate) fn from_options(restart: bool, redo: &[String]) -> Result<Self, String> {
+        match restart {
+            false => Ok(Self::default()),
+            true if redo.is_empty() => Ok(Self::RESTART),
+            true => Err("a restart runs every step again: omit `redo` or `restart`".into()),
         }
     }
-}
 
-impl RetryMode {
-    pub(crate) fn keeping(keeps: KeptProgress) -> Self {
-        Self { ignores_after: false, keeps }
+    #[cfg(feature = "server")]
+    pub(crate) fn command(self, ids: Vec<JobId>) -> Command {
+        match (self.keeps, self.ignores_after) {
+            (KeptProgress::Steps, false) => Command::RetryJob(ids),
+            (KeptProgress::Steps, true) => Command::RetryJobIgnoringAfter(ids),
+            (KeptProgress::Nothing, ignores_after) => Command::RestartJob(ids, ignores_after),
+            (KeptProgress::StepsAndWaits, ignores_after) => {
+                Command::RetryJobKeepingWaits(ids, ignores_after)
+            }
+        }
     }
 
     pub(crate) fn action(self) -> Action {

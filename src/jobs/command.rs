@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
 use crate::jobs::checkpoints::CheckpointWrite;
+use crate::jobs::checkpoints::failures::FailureWrite;
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::clock_change::{ClockChange, CronMove};
 use crate::jobs::command_setup::shared_env::SharedEnvSource;
@@ -201,6 +202,10 @@ commands! {
         RetryJobKeepingWaits(ids: Vec<JobId>, ignores_after: bool) = 57,
         /// Like [`Command::WaitForSignal`], but the wait ends when this child has finished.
         WaitForChild(request: Box<WaitRequest>, child: JobId) = 58,
+        /// Saves, notes or forgets a step's failure, or records that its job has gone on.
+        WriteFailure(write: Box<FailureWrite>) = 59,
+        /// Forgets the saved failures, timeouts and failed calls that match a pattern.
+        RedoJobs(ids: Vec<JobId>, name: String) = 60,
     }
 }
 
@@ -219,6 +224,7 @@ impl Command {
             | Self::RestartJob(..)
             | Self::RetryJobKeepingWaits(..)
             | Self::UpdateJobs(..)
+            | Self::RedoJobs(..)
             | Self::ChangeLimits(_)
             | Self::ChangeGroupRules(..)
             | Self::RunNow(_)
@@ -257,6 +263,7 @@ impl Command {
             | Self::ChangeClock(_)
             | Self::MoveCrons(_)
             | Self::WriteCheckpoints(_)
+            | Self::WriteFailure(_)
             | Self::WaitForSignal(_)
             | Self::WaitForChild(..)
             | Self::By(..) => false,
@@ -265,9 +272,15 @@ impl Command {
 
     /// Returns the level that the command requires.
     #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others exist at the floor")]
     pub fn level(&self) -> Level {
-        // A new cluster's limits precede the entry that sets its level.
-        if matches!(self, Self::SetLimits(_)) { Level::FIRST } else { Level::FLOOR }
+        match self {
+            // A new cluster's limits precede the entry that sets its level.
+            Self::SetLimits(_) => Level::FIRST,
+            Self::WriteFailure(_) | Self::RedoJobs(..) => Level::SAVED_FAILURES,
+            Self::By(_, command) => command.level(),
+            _ => Level::FLOOR,
+        }
     }
 
     /// Returns the existing jobs that this command changes at the request of a submitter. A bulk
@@ -282,6 +295,7 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
+            | Self::RedoJobs(ids, _)
             | Self::RunNow(ids) => ids,
             Self::SendSignal(signal) => std::slice::from_ref(&signal.job),
             Self::CloseBatch(callback) => std::slice::from_ref(callback),
@@ -300,6 +314,7 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
+            | Self::RedoJobs(ids, _)
             | Self::RunNow(ids) => Some(ids),
             _ => None,
         }
@@ -342,6 +357,7 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
+            | Self::RedoJobs(ids, _)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
             Self::WriteCheckpoints(writes) => describe_list(writes, |write| write.job),
             Self::ExtendAttempt(it) => format!("{} by {}", it.job, format_ms(it.total_ms)),
@@ -361,6 +377,7 @@ impl Command {
             Self::WaitForSignal(it) | Self::WaitForChild(it, _) => {
                 format!("{}: {}", it.job, it.name)
             }
+            Self::WriteFailure(it) => format!("{}: {}", it.job, it.name),
             Self::SendSignal(it) => format!("{}: {}", it.job, it.name),
             Self::SetOwners(enabled) => if *enabled { "on" } else { "off" }.into(),
             Self::ChangeGroupException(queue, group, change) => {
@@ -589,6 +606,7 @@ pub enum Outcome {
     KeysChanged(KeyOutcome),
     Bulk(BulkOutcome),
     Checkpoints(Vec<CheckpointOutcome>),
+    FailureWritten(CheckpointOutcome),
     /// Nothing changed, because this job is a command and the caller's token allows no commands.
     CommandDenied(JobId),
     /// Nothing changed, because this job belongs to another owner.

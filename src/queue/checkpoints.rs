@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind, JobCheckpoints};
 use crate::queue::digest::{Fold, Sum};
+use crate::queue::failures::Failures;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
 use crate::types::Fence;
@@ -13,14 +14,15 @@ use crate::types::Fence;
 /// The accounting overhead of one checkpoint, excluding its name and value.
 const RECORD_BYTES: u64 = 256;
 
-/// A job's checkpoints by name. The totals are kept up to date, so that changing a job costs the
-/// same however many checkpoints it has.
+/// A job's checkpoints by name, and its failures. The totals are kept up to date, so that changing a
+/// job costs the same however many checkpoints it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoints {
     records: Ordered<Arc<str>, Arc<Record>>,
     value_bytes: usize,
     accounted_bytes: u64,
     sum: Sum,
+    failures: Failures,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,17 +69,21 @@ impl Checkpoints {
         self.records.values().map(Arc::as_ref)
     }
 
-    /// Returns the number of checkpoints, and the bytes of their values.
+    /// Returns the number of checkpoints, and the bytes of all saved values.
     pub(in crate::queue) fn count_and_value_bytes(&self) -> (usize, usize) {
-        (self.records.len(), self.value_bytes)
+        (self.records.len(), self.value_bytes + self.failures.value_bytes())
     }
 
     pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
-        self.accounted_bytes
+        self.accounted_bytes + self.failures.accounted_bytes()
+    }
+
+    pub(in crate::queue) fn failures(&self) -> &Failures {
+        &self.failures
     }
 
     pub(in crate::queue) fn hash(&self) -> [u8; 16] {
-        self.sum.value().to_le_bytes()
+        self.sum.value().wrapping_add(self.failures.hash()).to_le_bytes()
     }
 
     fn put(&mut self, record: Record) {
@@ -98,8 +104,16 @@ impl Job {
         self.extra.as_ref()?.checkpoints.as_deref()
     }
 
+    /// Returns whether the job has a checkpoint or a saved failure.
     pub(crate) fn has_checkpoints(&self) -> bool {
-        self.checkpoint_records().is_some()
+        self.checkpoint_records()
+            .is_some_and(|it| !it.records.is_empty() || it.failures.has_saved())
+    }
+
+    /// Returns the number of failures, and the bytes of all saved values.
+    pub(in crate::queue) fn failure_count_and_value_bytes(&self) -> (usize, usize) {
+        self.checkpoint_records()
+            .map_or((0, 0), |it| (it.failures.len(), it.count_and_value_bytes().1))
     }
 
     /// Returns the checkpoints in the order of their first saves.
@@ -122,12 +136,23 @@ impl Job {
             checkpoints,
             signals: Vec::new(),
             position: None,
+            failures: Vec::new(),
+            saves_failures: false,
+            has_open_failure: false,
         })
     }
 
     pub(in crate::queue) fn put_checkpoint(&mut self, record: Record) {
         self.with_extra(|extra| {
             Arc::make_mut(extra.checkpoints.get_or_insert_default()).put(record)
+        });
+    }
+
+    /// Changes the failures, and drops their container if it becomes empty.
+    pub(in crate::queue) fn change_failures(&mut self, change: impl FnOnce(&mut Failures)) {
+        self.with_extra(|extra| {
+            change(&mut Arc::make_mut(extra.checkpoints.get_or_insert_default()).failures);
+            extra.checkpoints.take_if(|it| it.records.is_empty() && it.failures.len() == 0);
         });
     }
 }

@@ -387,6 +387,10 @@ impl Machine {
             Command::WriteCheckpoints(writes) => {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
             }
+            Command::WriteFailure(write) => Outcome::FailureWritten(self.write_failure(write)),
+            Command::RedoJobs(ids, name) => {
+                Outcome::JobsChanged(ids.iter().map(|id| self.redo(*id, name)).collect())
+            }
             Command::WaitForSignal(request) => {
                 Outcome::WaitState(self.start_or_resolve_wait(request, None, events).map(Box::new))
             }
@@ -835,7 +839,7 @@ impl Machine {
 
     /// Finishes a job and notifies its waiters.
     pub(in crate::queue) fn finish_job(&mut self, id: JobId, end: End, events: &mut Vec<Event>) {
-        let status = end.status;
+        let (status, level) = (end.status, self.level);
         assert!(status.is_final(), "{} is not a final status", status.as_str());
         let order = self.next_finish_order;
         let ending = end.at(order, self.applied_wall_time());
@@ -843,6 +847,7 @@ impl Machine {
         let (mut batch, mut is_of_cron, mut parent) = (None, false, None);
         self.change_job(id, |job| {
             job.status = status;
+            job.settle_failures(level, ending.reported);
             job.ending = Some(Arc::new(ending));
             job.drop_kept_output();
             if let Some(options) = job.asked() {

@@ -65,6 +65,7 @@ pub mod constraints;
 pub mod cron_slots;
 pub mod digest;
 pub(crate) mod ended_work;
+mod failures;
 pub mod index;
 pub mod job;
 pub mod job_extra;

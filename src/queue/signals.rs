@@ -56,7 +56,7 @@ pub struct Signals {
 pub(in crate::queue) struct LatestWaits {
     /// The last attempt that found a wait open, and that wait. Such an attempt is *sealed*.
     pub(in crate::queue) sealed: Option<(Fence, Arc<str>)>,
-    /// The wait that timed out, if the job has saved and awaited nothing since.
+    /// The wait that timed out, or the call that failed, unless the job has acted on that since.
     pub(in crate::queue) timed_out: Option<Arc<str>>,
     /// The number and worker of the last `PAST_MAX` sealed attempts, for reading their output.
     #[serde(deserialize_with = "list")]
@@ -191,8 +191,11 @@ impl SignalRecord {
 
     /// Returns the deadline, unless the wait has yet to start.
     pub(in crate::queue) fn deadline_ms(&self) -> Option<Millis> {
-        let is_reopened = self.call.as_ref().is_some_and(|call| call.is_reopened);
-        self.wait.filter(|_| !is_reopened).map(|wait| wait.deadline_ms)
+        self.wait.filter(|_| !self.is_reopened_call()).map(|wait| wait.deadline_ms)
+    }
+
+    pub(in crate::queue) fn is_reopened_call(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.is_reopened)
     }
 
     pub(in crate::queue) fn is_unread(&self) -> bool {
@@ -290,6 +293,16 @@ impl Signals {
         }
     }
 
+    /// Reopens the waits at these indexes, which are in ascending order.
+    pub(in crate::queue) fn reopen_each(&mut self, indexes: &[usize]) {
+        for &index in indexes.iter().rev() {
+            if let Some(record) = self.records.get(index) {
+                self.latest.timed_out.take_if(|name| *name == record.name);
+                self.reopen(index);
+            }
+        }
+    }
+
     fn insert(&mut self, index: usize, record: SignalRecord) {
         self.accounted_bytes += record.accounted_bytes();
         self.sum.add(record.hash());
@@ -369,7 +382,12 @@ impl Job {
     /// Returns the name of the wait that a plain retry of this job would start again.
     pub(crate) fn wait_reopened_by_retry(&self) -> Option<&str> {
         let is_retryable = matches!(self.status, Status::Failed | Status::Cancelled);
-        self.signals()?.latest.timed_out.as_deref().filter(|_| is_retryable)
+        self.last_timeout().filter(|_| is_retryable)
+    }
+
+    /// See [`LatestWaits::timed_out`].
+    pub(in crate::queue) fn last_timeout(&self) -> Option<&str> {
+        self.signals()?.latest.timed_out.as_deref()
     }
 
     /// Returns the limit on unread values, if the job has reached it.

@@ -72,6 +72,7 @@ pub(super) fn reply_for_outcome(outcome: &Outcome, machine: &Machine) -> Option<
         Outcome::PartlyDenied { denied, rest } => {
             insert_denied_results(reply_for_outcome(rest, machine)?, denied, machine)
         }
+        Outcome::FailureWritten(result) => checkpoint_reply(result),
         Outcome::WaitState(Ok(signal)) => Reply::WaitState(signal.clone()),
         Outcome::SignalSent(Ok(receipt)) => Reply::SignalSent(*receipt),
         Outcome::WaitState(Err(error)) | Outcome::SignalSent(Err(error)) => {
@@ -302,6 +303,7 @@ pub(super) fn checkpoint_reply(outcome: &CheckpointOutcome) -> Reply {
         )),
         CheckpointOutcome::Conflict(text) => Refusal::already_exists(text.clone()),
         CheckpointOutcome::Invalid(text) => Refusal::invalid(text.clone()),
+        CheckpointOutcome::RetryFirst(text) => Refusal::failed_precondition(text.clone()),
         CheckpointOutcome::Exhausted => Refusal::exhausted(
             "the cluster has no room for more checkpoints: retry when jobs have finished, or raise \
              the limit with `raftq cluster limits --resident-max SIZE`",

@@ -1,6 +1,6 @@
 //! Dispatches each request to the code that proposes or serves it.
 
-use crate::jobs::bulk::{RunStaged, Stage};
+use crate::jobs::bulk::{RetryMode, RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::signals::{NewSignal, SendOptions, WaitRequest};
@@ -61,6 +61,11 @@ impl<W> Replica<W> {
                 self.propose_for_request(Command::NoteAttempt(note), waiter, arrived)
             }
             Request::WriteCheckpoint(write) => self.buffer_checkpoint(*write, waiter, arrived),
+            Request::WriteFailure(write) => match self.checkpoint_disk_rejection(write.value.len())
+            {
+                Some(refusal) if self.raft.role() == Role::Leader => self.reject(waiter, refusal),
+                _ => self.propose_for_request(Command::WriteFailure(write), waiter, arrived),
+            },
             Request::WaitForSignal(wait) => {
                 self.propose_for_request(Command::WaitForSignal(wait), waiter, arrived);
             }
@@ -131,26 +136,9 @@ impl<W> Replica<W> {
             Request::CancelJobs { ids } => {
                 self.propose_for_request(Command::CancelJob(ids), waiter, arrived);
             }
-            Request::RetryJobs { ids } => self.retry_jobs(ids, Command::RetryJob, waiter, arrived),
-            Request::RestartJobs { ids, ignore_after: false } => {
-                self.retry_jobs(ids, |ids| Command::RestartJob(ids, false), waiter, arrived);
-            }
-            Request::RestartJobs { ids, ignore_after: true } => {
-                self.propose_for_request(Command::RestartJob(ids, true), waiter, arrived);
-            }
-            Request::RetryJobsKeepingWaits { ids, ignore_after: false } => {
-                self.retry_jobs(
-                    ids,
-                    |ids| Command::RetryJobKeepingWaits(ids, false),
-                    waiter,
-                    arrived,
-                );
-            }
-            Request::RetryJobsKeepingWaits { ids, ignore_after: true } => {
-                self.propose_for_request(Command::RetryJobKeepingWaits(ids, true), waiter, arrived);
-            }
-            Request::RetryJobsIgnoringAfter { ids } => {
-                self.propose_for_request(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
+            Request::RetryJobs { ids, mode } => self.retry_jobs(ids, mode, waiter, arrived),
+            Request::RedoJobs { ids, name } => {
+                self.propose_for_request(Command::RedoJobs(ids, name), waiter, arrived);
             }
             Request::UpdateJobs { ids, options, for_retry } => {
                 self.propose_for_request(
@@ -349,18 +337,13 @@ impl<W> Replica<W> {
         }
     }
 
-    fn retry_jobs(
-        &mut self,
-        ids: Vec<JobId>,
-        command: fn(Vec<JobId>) -> Command,
-        waiter: W,
-        arrived: Ticks,
-    ) {
-        let joined = self.machine.batches_for_cycle_search(ids.iter().copied());
+    fn retry_jobs(&mut self, ids: Vec<JobId>, mode: RetryMode, waiter: W, arrived: Ticks) {
+        let searched = ids.iter().copied().filter(|_| !mode.ignores_after);
+        let joined = self.machine.batches_for_cycle_search(searched);
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
             return self.reject(waiter, too_many_batches_rejection(joined));
         }
-        self.propose_for_request(command(ids), waiter, arrived);
+        self.propose_for_request(mode.command(ids), waiter, arrived);
     }
 
     /// Proposes a command that belongs to one request, unless the cluster's level is too low.

@@ -241,7 +241,15 @@ fn job_id_if_job_token_allows_route(own: JobId, method: &Method, path: &str) -> 
     let (id, action) = path.split_at(path.find(['/', ':']).unwrap_or(path.len()));
     let id: JobId = id.parse().ok()?;
     let actions: &[&str] = match *method {
-        Method::POST if id == own => &[":progress", ":save-step", ":save-cursor", ":wait-for"],
+        Method::POST if id == own => &[
+            ":progress",
+            ":save-step",
+            ":save-cursor",
+            ":save-failure",
+            ":forget-failure",
+            ":go-on",
+            ":wait-for",
+        ],
         Method::GET | Method::HEAD if id == own => &["", "/inputs", "/checkpoints"],
         Method::GET | Method::HEAD => &["/result", "/output", "/inputs"],
         _ => &[],

@@ -8,8 +8,10 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::KeyChange;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::change::Said;
 use crate::jobs::checkpoints::CheckpointWrite;
+use crate::jobs::checkpoints::failures::FailureWrite;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::NewCron;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
@@ -84,11 +86,9 @@ impl Request {
             | Self::GetLimits => {}
             Self::ChangeLimits(limits) => named::encode_into(&LimitsBody { limits: *limits }, out),
             Self::ExtendAttempt(extension) => named::encode_into(extension, out),
-            Self::RetryJobs { ids } => {
-                named::encode_into(&RetryBody { ids: ids.clone(), ignore_after: false }, out)
-            }
-            Self::RetryJobsIgnoringAfter { ids } => {
-                named::encode_into(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
+            Self::RetryJobs { ids, mode } => {
+                let body = RetryBody { ids: ids.clone(), ignore_after: mode.ignores_after };
+                named::encode_into(&body, out);
             }
             Self::SubmitJob(job) => fast_path::write_job(job, out),
             Self::SubmitBatch(jobs) => fast_path::write_batch(jobs.iter(), out),
@@ -130,6 +130,7 @@ impl Request {
                 named::encode_into(&UpdatesBody { updates }, out);
             }
             Self::WriteCheckpoint(write) => named::encode_into(write, out),
+            Self::WriteFailure(write) => named::encode_into(write, out),
             Self::WaitForSignal(wait) => named::encode_into(wait, out),
             Self::NoteAttempt(note) => named::encode_into(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::encode_into(&ReleaseBody::from(release), out),
@@ -204,12 +205,15 @@ impl Request {
             kind::SUBMIT_BATCH => read_submit_batch(name, body),
             kind::GET_JOB => read_get_job(name, body),
             kind::LIST_JOBS => read_list_jobs(name, body),
-            kind::RETRY_JOBS => read_retry_jobs(name, body),
+            kind::RETRY_JOBS => read_retry_jobs(name, body, KeptProgress::Steps),
+            kind::RESTART_JOBS => read_retry_jobs(name, body, KeptProgress::Nothing),
+            kind::RETRY_KEEPING_WAITS => read_retry_jobs(name, body, KeptProgress::StepsAndWaits),
             kind::EXTEND_ATTEMPT => named::decode(name, body).map(Self::ExtendAttempt),
             kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
             kind::CHANGE_LIMITS => read_change_limits(name, body),
             kind::LIST_QUEUES => read_list_queues(name, body),
             kind::WRITE_CHECKPOINT => read_checkpoint_write(name, body),
+            kind::WRITE_FAILURE => read_failure_write(name, body),
             kind::WAIT_FOR_SIGNAL | kind::WAIT_FOR_NEXT_SIGNAL => read_wait_for_signal(name, frame),
             kind::GET_OWNERS => named::decode(name, body).map(|Nothing {}| Self::GetOwners),
             kind::NOTE_ATTEMPT => read_attempt_note(name, body),
@@ -317,14 +321,14 @@ fn read_list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError>
     })
 }
 
-fn read_retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_retry_jobs(
+    name: &'static str,
+    body: &[u8],
+    keeps: KeptProgress,
+) -> Result<Request, WireError> {
     let RetryBody { ids, ignore_after } = named::decode(name, body)?;
     check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
-    Ok(if ignore_after {
-        Request::RetryJobsIgnoringAfter { ids }
-    } else {
-        Request::RetryJobs { ids }
-    })
+    Ok(Request::RetryJobs { ids, mode: RetryMode { ignores_after: ignore_after, keeps } })
 }
 
 fn read_change_limits(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
@@ -344,6 +348,12 @@ fn read_checkpoint_write(name: &'static str, body: &[u8]) -> Result<Request, Wir
     let write: CheckpointWrite = named::decode(name, body)?;
     reject_if_invalid(name, write.validation_error())?;
     Ok(Request::WriteCheckpoint(Box::new(write)))
+}
+
+fn read_failure_write(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let write: FailureWrite = named::decode(name, body)?;
+    reject_if_invalid(name, write.validation_error())?;
+    Ok(Request::WriteFailure(Box::new(write)))
 }
 
 fn read_wait_for_signal(name: &'static str, frame: &Frame) -> Result<Request, WireError> {

@@ -21,18 +21,12 @@ pub struct BulkState {
 impl Action {
     /// Returns the request that applies this action in one log entry.
     pub(crate) fn to_request(self, ids: Vec<JobId>) -> Request {
-        match self {
-            Self::Cancel => Request::CancelJobs { ids },
-            Self::Retry => Request::RetryJobs { ids },
-            Self::RetryIgnoringAfter => Request::RetryJobsIgnoringAfter { ids },
-            Self::Restart => Request::RestartJobs { ids, ignore_after: false },
-            Self::RestartIgnoringAfter => Request::RestartJobs { ids, ignore_after: true },
-            Self::RetryKeepingWaits => Request::RetryJobsKeepingWaits { ids, ignore_after: false },
-            Self::RetryKeepingWaitsIgnoringAfter => {
-                Request::RetryJobsKeepingWaits { ids, ignore_after: true }
-            }
-            Self::RunNow => Request::RunNow { ids },
-            Self::Purge => Request::PurgeJobs { ids },
+        match self.retry_mode() {
+            Some(mode) => Request::RetryJobs { ids, mode },
+            None if self == Self::Cancel => Request::CancelJobs { ids },
+            None if self == Self::RunNow => Request::RunNow { ids },
+            None if self == Self::Purge => Request::PurgeJobs { ids },
+            None => unreachable!("{self:?} is a retry"),
         }
     }
 }

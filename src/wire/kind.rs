@@ -222,6 +222,10 @@ kinds! {
     ANSWER_WAIT = 0x78 in crate,
     /// Asks for the outcome of a job's child.
     WAIT_FOR_CHILD = 0x79 in crate,
+    /// Saves or forgets a step's failure.
+    WRITE_FAILURE = 0x7a in crate,
+    /// Lets the next retry of jobs run steps and waits again.
+    REDO_JOBS = 0x7b in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -317,7 +321,7 @@ kinds! {
     FULL_OUTPUT = 0xe4 in crate,
     /// The response to `CHECK_OUTPUT_FILES`.
     UNUSED_OUTPUT_FILES = 0xe5 in crate,
-    /// The response to `READ_CHECKPOINTS` and `WRITE_CHECKPOINT`.
+    /// The response to `READ_CHECKPOINTS`, `WRITE_CHECKPOINT` and `WRITE_FAILURE`.
     CHECKPOINTS = 0xe6 in crate,
     /// The response to `GET_WORKFLOW`.
     WORKFLOW = 0xe9 in crate,

@@ -7,6 +7,7 @@ use tokio_util::codec::Encoder;
 
 use crate::jobs::access::TokenView;
 use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
@@ -217,6 +218,7 @@ impl Reply {
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
             Self::Checkpoints(it) => {
                 checkpoints_bytes_max(&it.checkpoints)
+                    + failures_bytes_max(&it.failures)
                     + it.signals.iter().map(signal_bytes_max).sum::<usize>()
             }
             Self::WaitState(signal) => signal_bytes_max(signal),
@@ -591,6 +593,8 @@ struct RecordBody {
     usage: Option<JobUsage>,
     #[serde(default, deserialize_with = "list")]
     checkpoints: Vec<Checkpoint>,
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    failures: Vec<SavedFailure>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     stale_inputs: bool,
     #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
@@ -609,6 +613,7 @@ fn encode_job_record(record: &JobRecord) -> Bytes {
         lease,
         usage,
         checkpoints,
+        failures,
         stale_inputs,
         signals,
         wait,
@@ -619,6 +624,7 @@ fn encode_job_record(record: &JobRecord) -> Bytes {
         lease: *lease,
         usage: usage.clone(),
         checkpoints: checkpoints.clone(),
+        failures: failures.clone(),
         stale_inputs: *stale_inputs,
         signals: signals.clone(),
         wait: wait.clone(),
@@ -637,6 +643,7 @@ fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
             lease,
             usage,
             checkpoints,
+            failures,
             stale_inputs,
             signals,
             wait,
@@ -647,6 +654,7 @@ fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
             lease,
             usage,
             checkpoints,
+            failures,
             stale_inputs,
             signals,
             wait,
@@ -719,6 +727,7 @@ fn record_bytes_max(record: &JobRecord) -> usize {
         + reopened
         + usage
         + checkpoints_bytes_max(&record.checkpoints)
+        + failures_bytes_max(&record.failures)
         + signals
 }
 
@@ -741,6 +750,10 @@ fn usage_bytes_max(usage: &JobUsage) -> usize {
 fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
     let each = checkpoints.iter().map(|it| ITEM_OVERHEAD_BYTES + it.value.len());
     ITEM_OVERHEAD_BYTES + each.sum::<usize>()
+}
+
+fn failures_bytes_max(failures: &[SavedFailure]) -> usize {
+    failures.iter().map(|it| ITEM_OVERHEAD_BYTES + it.round.len() + it.value_bytes()).sum()
 }
 
 fn assignment_bytes_max(job: &Attempt) -> usize {

@@ -4,9 +4,10 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange, Right};
-use crate::jobs::bulk::{Action, OperationId};
+use crate::jobs::bulk::{Action, KeptProgress, OperationId, RetryMode};
 use crate::jobs::change::Position;
 use crate::jobs::checkpoints::CheckpointWrite;
+use crate::jobs::checkpoints::failures::{FailureWrite, invalid_redo_error};
 use crate::jobs::checkpoints::limits::invalid_name_error;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
@@ -187,6 +188,8 @@ requests! {
         NoteAttempt(AttemptNote),
         /// Saves or claims a running attempt's checkpoint: `Reply::Checkpoints`. Leader only.
         WriteCheckpoint(Box<CheckpointWrite>),
+        /// Saves or forgets a step's failure: `Reply::Checkpoints`. Leader only.
+        WriteFailure(Box<FailureWrite>),
         /// Asks for the outcome of a running attempt's wait: `Reply::WaitState`. Leader only.
         WaitForSignal(Box<WaitRequest>),
         /// Reads the switch for owners: `Reply::Owners`. Linearizable on any node.
@@ -217,13 +220,7 @@ requests! {
         RetryJobs {
             /// At most [`WAIT_JOBS_MAX`].
             ids: Vec<JobId>,
-        },
-        /// Like [`Request::RetryJobs`], but the jobs do not wait for prerequisites, batches or
-        /// start times. This request also unblocks a job that is still waiting after an earlier
-        /// retry.
-        RetryJobsIgnoringAfter {
-            /// At most [`WAIT_JOBS_MAX`] jobs.
-            ids: Vec<JobId>,
+            mode: RetryMode,
         },
         /// Postpones the timeout of a running attempt: `Reply::ProgressNoted`. Leader only.
         ExtendAttempt(Extension),
@@ -481,15 +478,6 @@ requests! {
             #[serde(skip_serializing_if = "Option::is_none")]
             name: Option<String>,
         } = READ_CHECKPOINTS,
-        /// Like [`Request::RetryJobs`], but the jobs lose their checkpoints.
-        RestartJobs {
-            /// At most [`WAIT_JOBS_MAX`].
-            #[serde(deserialize_with = "list")]
-            ids: Vec<JobId>,
-            /// See [`Request::RetryJobsIgnoringAfter`].
-            #[serde(default)]
-            ignore_after: bool,
-        } = RESTART_JOBS,
         /// Reads the jobs that are connected to a job: `Reply::Workflow`. Linearizable on any node.
         GetWorkflow { id: JobId } = GET_WORKFLOW,
         /// Changes the options of pending jobs: `Reply::Retried`. Leader only.
@@ -560,15 +548,14 @@ requests! {
         } = LIST_WAITING_JOBS,
         /// Says why a script is about to be killed at a wait: `Reply::ProgressNoted`. Leader only.
         NoteWaitError { job: JobId, fence: Fence, error: String } = NOTE_WAIT_ERROR,
-        /// Like [`Request::RetryJobs`], but a wait that timed out does not start again.
-        RetryJobsKeepingWaits {
-            /// At most [`WAIT_JOBS_MAX`].
+        /// Lets the next retry of failed or cancelled jobs run the matching steps, waits and calls
+        /// again: `Reply::Retried`. Leader only.
+        RedoJobs {
+            /// At most [`BATCH_JOBS_MAX`], because all failures and waits of each job are compared.
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
-            /// See [`Request::RetryJobsIgnoringAfter`].
-            #[serde(default)]
-            ignore_after: bool,
-        } = RETRY_KEEPING_WAITS,
+            name: String,
+        } = REDO_JOBS,
         /// Finds the waits that [`Request::RetryJobs`] would start again: `Reply::RetryChecked`.
         /// Linearizable on any node.
         CheckRetry {
@@ -640,6 +627,12 @@ impl Request {
         Self::WaitForChild { job, fence, name: name.to_string(), timeout_ms, stop, call, child }
     }
 
+    /// Builds the request for a plain retry.
+    #[must_use]
+    pub fn retrying(ids: Vec<JobId>) -> Self {
+        Self::RetryJobs { ids, mode: RetryMode::default() }
+    }
+
     /// Builds the request for these reports.
     #[must_use]
     pub fn reporting(reports: Vec<AttemptReport>) -> Self {
@@ -671,6 +664,7 @@ impl Request {
             Self::BatchUpdateJobStatus(updates) => updates.iter().map(bytes).sum(),
             Self::ReportAttempts(reports) => reports.iter().map(|it| bytes(&it.update)).sum(),
             Self::WriteCheckpoint(write) => write.value.len(),
+            Self::WriteFailure(write) => write.value.len(),
             _ => 0,
         }
     }
@@ -696,10 +690,10 @@ impl Request {
             Self::CloseBatch { .. } => const { &define_call((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, IS_WRITE | RECORDS_CALLER, "close the batch of") },
             Self::CancelJobs { .. } => const { &define_call((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "cancel") },
             // Repeating the request would retry a job that has failed again in the meantime.
-            Self::RetryJobs { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
-            Self::RetryJobsIgnoringAfter { .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
-            Self::RestartJobs { .. } => const { &define_call((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart") },
-            Self::RetryJobsKeepingWaits { .. } => const { &define_call((k::RETRY_KEEPING_WAITS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "keep the waits of") },
+            Self::RetryJobs { mode: RetryMode { keeps: KeptProgress::Steps, .. }, .. } => const { &define_call((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
+            Self::RetryJobs { mode: RetryMode { keeps: KeptProgress::Nothing, .. }, .. } => const { &define_call((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart") },
+            Self::RetryJobs { mode: RetryMode { keeps: KeptProgress::StepsAndWaits, .. }, .. } => const { &define_call((k::RETRY_KEEPING_WAITS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "keep the waits of") },
+            Self::RedoJobs { .. } => const { &define_call((k::REDO_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "redo steps of") },
             // Repeating the request could skip the job's next backoff too.
             Self::RunNow { .. } => const { &define_call((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of") },
             // A repeat would be rejected if the update has let the job start.
@@ -759,6 +753,7 @@ impl Request {
             Self::ReportAttempts(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
             Self::NoteAttempt(_) => const { &define_call((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on") },
             Self::WriteCheckpoint(_) => const { &define_call((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of") },
+            Self::WriteFailure(_) => const { &define_call((k::WRITE_FAILURE, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "save a failure of") },
             Self::NoteWaitError { .. } => const { &define_call((k::NOTE_WAIT_ERROR, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "explain a failed wait of") },
             Self::WaitForSignal(wait) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
             Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
@@ -796,8 +791,6 @@ impl Request {
             Self::CancelJobs { ids }
             | Self::PurgeJobs { ids }
             | Self::RunNow { ids }
-            | Self::RestartJobs { ids, .. }
-            | Self::RetryJobsKeepingWaits { ids, .. }
             | Self::CheckRetry { ids }
             | Self::StageJobs { ids, .. } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
@@ -805,6 +798,10 @@ impl Request {
             Self::UpdateJobs { ids, options, .. } => {
                 check_count(name, "ids", ids.len(), BATCH_JOBS_MAX)?;
                 reject_if_invalid(name, options.validation_error())?;
+            }
+            Self::RedoJobs { ids, name: pattern } => {
+                check_count(name, "ids", ids.len(), BATCH_JOBS_MAX)?;
+                reject_if_invalid(name, invalid_redo_error(pattern))?;
             }
             Self::WaitJobs { ids, wait_ms } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
@@ -906,6 +903,7 @@ impl Request {
             | Self::WaitForSignal(_)
             | Self::GetOwners
             | Self::WriteCheckpoint(_)
+            | Self::WriteFailure(_)
             | Self::ReleaseJobs(_)
             | Self::GetJob { .. }
             | Self::GetJobRecord { .. }
@@ -917,7 +915,6 @@ impl Request {
             | Self::HoldLevel { .. }
             | Self::ListQueues(_)
             | Self::RetryJobs { .. }
-            | Self::RetryJobsIgnoringAfter { .. }
             | Self::ExtendAttempt(_)
             | Self::GetLimits
             | Self::ChangeLimits(_)
@@ -985,6 +982,7 @@ impl Request {
             | Self::WaitForChild { job, fence, .. }
             | Self::NoteAttempt(AttemptNote { job, fence, .. }) => Some((*job, *fence)),
             Self::WriteCheckpoint(write) => Some((write.job, write.fence)),
+            Self::WriteFailure(write) => Some((write.job, write.fence)),
             Self::WaitForSignal(wait) => Some((wait.job, wait.fence)),
             _ => None,
         }
@@ -1074,12 +1072,10 @@ impl Request {
             | Self::ChangeCron { change: CronChange::Trigger(id), .. } => vec![*id],
             Self::WaitJobs { ids, .. }
             | Self::CancelJobs { ids }
-            | Self::RetryJobs { ids }
-            | Self::RetryJobsIgnoringAfter { ids }
+            | Self::RetryJobs { ids, .. }
             | Self::RunNow { ids }
             | Self::StageJobs { ids, .. }
-            | Self::RestartJobs { ids, .. }
-            | Self::RetryJobsKeepingWaits { ids, .. }
+            | Self::RedoJobs { ids, .. }
             | Self::CheckRetry { ids }
             | Self::UpdateJobs { ids, .. }
             | Self::PurgeJobs { ids } => ids.clone(),
@@ -1087,6 +1083,7 @@ impl Request {
             Self::ExtendAttempt(extension) => vec![extension.job],
             Self::NoteAttempt(note) => vec![note.job],
             Self::WriteCheckpoint(write) => vec![write.job],
+            Self::WriteFailure(write) => vec![write.job],
             Self::WaitForSignal(wait) => vec![wait.job],
             Self::ReportAttempts(reports) => reports.iter().map(|it| it.update.job).collect(),
             Self::ReportProgress(report) => vec![report.job],

@@ -150,9 +150,17 @@ pub(super) fn name_of(pid: Pid) -> String {
 /// Returns whether a process ignores a signal. This also works after it has exited, until it is
 /// reaped.
 pub(crate) fn ignores_signal(pid: Pid, signal: i32) -> bool {
+    is_signal_in_mask(pid, signal, "SigIgn:")
+}
+
+pub(super) fn catches_signal(pid: Pid, signal: i32) -> bool {
+    is_signal_in_mask(pid, signal, "SigCgt:")
+}
+
+fn is_signal_in_mask(pid: Pid, signal: i32, label: &str) -> bool {
     let status = fs::read(format!("/proc/{}/status", pid.as_raw_pid())).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = status.lines().find_map(|line| line.strip_prefix(label));
     let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }

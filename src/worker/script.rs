@@ -32,8 +32,28 @@ impl Script {
         Self(own.map(|(pid, _)| *pid).collect())
     }
 
+    /// Returns false if this process is itself the job's command.
+    pub(crate) fn exists(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     pub(crate) fn is_inside_step(&self) -> bool {
-        self.0.iter().any(|pid| proc::name_of(*pid).as_bytes() == RUNNING_NAME.to_bytes())
+        self.0.iter().copied().any(is_step)
+    }
+
+    /// Returns whether the script runs a step beside this process, and not around it.
+    pub(crate) fn has_other_running_step(&self) -> bool {
+        let processes = proc::process_trees(self.0.last().copied());
+        processes.iter().any(|(pid, _)| *pid != getpid() && !self.0.contains(pid) && is_step(*pid))
+    }
+
+    /// Passes SIGTERM on to the processes that it ends at once. A process with a trap gets the
+    /// signal only from its worker, so that the trap runs once.
+    pub(crate) fn terminate_unless_trapped(&self) {
+        let untrapped = |pid: &&Pid| !proc::catches_signal(**pid, Signal::TERM.as_raw());
+        for &pid in self.0.iter().rev().filter(untrapped) {
+            kill_process(pid, Signal::TERM).ok();
+        }
     }
 
     /// Keeps the script from continuing before it is killed, for example after a `timeout`.
@@ -55,4 +75,8 @@ impl Script {
             kill_process_group(pid, Signal::KILL).ok();
         }
     }
+}
+
+fn is_step(pid: Pid) -> bool {
+    proc::name_of(pid).as_bytes() == RUNNING_NAME.to_bytes()
 }

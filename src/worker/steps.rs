@@ -6,7 +6,7 @@ use rustix::process::Pid;
 
 use crate::worker::proc;
 
-/// The process name of `raftq step` while its command runs or its result is being saved. It
+/// The process name of `raftq step` from its claim until its result is saved. It
 /// must not contain `raftq`, or `pkill -HUP raftq` would end the step.
 pub(super) const RUNNING_NAME: &CStr = c"running-step";
 
@@ -17,6 +17,11 @@ const PROCESSES_MAX: usize = 4096;
 pub(crate) fn mark_process_as_step() {
     // Without the name, the step gets no more time than other processes.
     let _is_named = rustix::thread::set_name(RUNNING_NAME).is_ok();
+}
+
+/// Says that this process will not run its step after all.
+pub(crate) fn unmark_process_as_step() {
+    let _is_named = rustix::thread::set_name(c"raftq").is_ok();
 }
 
 /// Returns whether `raftq step` is at work in any of these process trees.

@@ -366,6 +366,8 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::ShareIgnoresDevices
         | Bug::EndlessTakeovers
         | Bug::LostAttemptWaits
+        | Bug::FailedStepRunsAgain
+        | Bug::HandledTimeoutReopens
         | Bug::ParentNeverWakes
         | Bug::ChildSubmittedTwice
         | Bug::LevelUnasked => return None,

@@ -530,7 +530,7 @@ fn retry_cost(jobs: u64) -> Cost {
     let mut node = Node::new(fixture);
     let ids = job_ids(first..first + count);
     node.measure_worst_turn(|node| {
-        let Reply::Retried(results) = node.request(Request::RetryJobs { ids }) else { panic!() };
+        let Reply::Retried(results) = node.request(Request::retrying(ids)) else { panic!() };
         assert!(results.iter().all(Result::is_ok));
     })
 }
@@ -550,7 +550,7 @@ fn retry_chain_cost(jobs: u64) -> Cost {
     let half = (jobs / 2).min(WAIT_JOBS_MAX as u64);
     fixture.apply(Command::RetryJob(job_ids(half..jobs)));
     let mut node = Node::new(fixture);
-    node.measure_worst_turn(|node| drop(node.request(Request::RetryJobs { ids: job_ids(0..half) })))
+    node.measure_worst_turn(|node| drop(node.request(Request::retrying(job_ids(0..half)))))
 }
 
 /// Returns a node with a fully occupied worker, and a request that cancels the worker's jobs.

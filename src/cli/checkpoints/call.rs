@@ -12,7 +12,6 @@ use crate::cli::support::exit::{Effect, Exit, Failure, narrate};
 use crate::cli::support::job_output::print_output;
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::attempt_from_env;
-use crate::cli::support::read_options::unexpected_reply_error;
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::format::display::plain;
@@ -22,7 +21,7 @@ use crate::jobs::job::children::{ChildStatus, SavedCall, purged_child_error, res
 use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::types::JobId;
-use crate::wire::message::{Code, Reply, Request};
+use crate::wire::message::{Code, Request};
 
 /// The options of `submit` that a call rejects.
 const UNSUPPORTED: [&str; 15] = [
@@ -140,17 +139,15 @@ impl Call<'_> {
     /// Saves the child's id, and submits the child unless an earlier attempt has waited for it.
     /// Returns that id, and the size of an array.
     fn submit_once(&self) -> Result<(JobId, Option<usize>), Failure> {
-        let (name, OwnAttempt { session, id: attempt }) = (&self.args.name, &self.attempt);
+        let name = &self.args.name;
         let send = |write: &CheckpointWrite| {
-            let request = Request::WriteCheckpoint(Box::new(write.clone()));
-            let client = session.async_client();
-            self.attempt.retry_through_outage(|| client.request_checkpoints(request.clone()))
+            self.attempt.send(&Request::WriteCheckpoint(Box::new(write.clone())))
         };
         let claim = CheckpointWrite {
             call: fastrand::u64(1..),
-            ..CheckpointWrite::new(*attempt, Operation::ClaimStep, name)
+            ..CheckpointWrite::new(self.attempt.id, Operation::ClaimStep, name)
         };
-        let Some(step) = send(&claim)?.pop() else {
+        let Some(step) = send(&claim)?.checkpoints.pop() else {
             let child = Session::new_id();
             let jobs = self.build_jobs(child)?;
             let count = element_count(&jobs);
@@ -200,11 +197,9 @@ impl Call<'_> {
     /// Returns whether an earlier attempt has waited under this name, and so has submitted the
     /// child.
     fn has_wait_record(&self) -> Result<bool, Failure> {
-        let OwnAttempt { session, id: (id, fence) } = self.attempt;
-        let read = Request::ReadCheckpoints { id, fence: Some(fence), name: None };
-        let reply = session.retry_until_outcome_known(|| session.call(read.clone()));
-        let reply = session.told(reply, Effect::Reads)?;
-        let Reply::Checkpoints(listing) = reply else { return Err(unexpected_reply_error(&reply)) };
+        let (id, fence) = self.attempt.id;
+        let listing =
+            self.attempt.send(&Request::ReadCheckpoints { id, fence: Some(fence), name: None })?;
         Ok(listing.signals.iter().any(|it| it.is_wait_named(&self.args.name)))
     }
 

@@ -1,6 +1,7 @@
 //! The `step` and `cursor` subcommands, with which a script resumes where it stopped.
 
 pub(super) mod call;
+mod failures;
 pub(super) mod send;
 pub(super) mod waits;
 
@@ -23,10 +24,13 @@ use crate::cli::support::own_attempt::{attempt_from_env, send_attempt_note_with_
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::clock;
+use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite};
 use crate::jobs::checkpoints::limits::{
     VALUE_BYTES_MAX, invalid_name_error, oversized_value_error,
 };
-use crate::jobs::checkpoints::{CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error};
+use crate::jobs::checkpoints::{
+    CheckpointKind, CheckpointWrite, JobCheckpoints, Operation, kind_mismatch_error,
+};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::phrases::STEP_FAILED;
 use crate::tasks::block_on;
@@ -47,6 +51,9 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         A step runs at least once: if the host dies before the save, the step runs again. Local \
         files do not follow a job to another host. Use `set -e`, so that the script stops when a \
         step fails. Put a pipeline inside COMMAND, because a saved step reads no input.\n\n\
+        If the script goes on to another step, a wait, a call or a cursor after COMMAND has failed, \
+        that failure is saved, and later attempts get the same exit code and stdout. To try again, \
+        call the step again, or use `raftq dead retry --redo NAME`.\n\n\
         The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
         unavailable, this waits. After SIGTERM, a step waits for COMMAND, and is saved only if \
         COMMAND ignores that signal (trap '' TERM) and succeeds within the job's --kill-after.\n\n\
@@ -109,24 +116,28 @@ pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Res
         call: fastrand::u64(1..),
         ..CheckpointWrite::new(attempt.id, Operation::ClaimStep, &args.name)
     };
-    let send = |write: &CheckpointWrite| {
-        let request = Request::WriteCheckpoint(Box::new(write.clone()));
-        attempt.retry_through_outage(|| session.async_client().request_checkpoints(request.clone()))
-    };
-    if let Some(saved) = send(&claim)?.pop() {
+    let send =
+        |write: &CheckpointWrite| attempt.send(&Request::WriteCheckpoint(Box::new(write.clone())));
+    steps::mark_process_as_step();
+    let mut found = send(&claim)?;
+    if let Some(saved) = found.failures.pop() {
+        return failures::replay(&saved, claim.job, out);
+    }
+    if let Some(saved) = found.checkpoints.pop() {
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
         return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
     }
-    steps::mark_process_as_step();
     let started = clock::monotonic();
-    let CommandResult { code, output, output_bytes } = match run_and_capture_stdout(args) {
-        Ok(ran) => ran,
-        Err(error) => {
-            narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
-            let is_missing = error.kind() == io::ErrorKind::NotFound;
-            return Ok(if is_missing { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE });
-        }
-    };
+    let CommandResult { code, output, output_bytes, was_signalled } =
+        match run_and_capture_stdout(args) {
+            Ok(ran) => ran,
+            Err(error) => {
+                narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
+                let is_missing = error.kind() == io::ErrorKind::NotFound;
+                let code = if is_missing { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE };
+                return attempt.note_failure((&claim, &found), code, Bytes::new()).map(|()| code);
+            }
+        };
     if code == 0 {
         if let Some(fault) = oversized_value_error("step", &args.name, output_bytes) {
             let hint = "If the output is only a log, use: raftq step NAME --stream";
@@ -138,6 +149,10 @@ pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Res
     } else {
         // The web UI looks for this line.
         narrate(&STEP_FAILED.format_with([&format!("{:?}", args.name)]));
+        // A step that its worker has stopped must run again, whatever the script's traps do.
+        if !was_signalled {
+            attempt.note_failure((&claim, &found), code, output.clone())?;
+        }
     }
     out.bytes(&output).and_then(|()| out.flush()).map(|()| code)
 }
@@ -155,9 +170,14 @@ pub(super) fn run_cursor(args: &CursorArgs, session: &Session, out: &mut Out) ->
     }
     let (id, fence) = attempt.id;
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
-    let saved = attempt.retry_through_outage(|| client.request_checkpoints(read.clone()))?.pop();
+    let mut found = attempt.send(&read)?;
+    let saved = found.checkpoints.pop();
     if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != CheckpointKind::Cursor) {
         return Err(attempt.fail_permanently(kind_mismatch_error(saved)));
+    }
+    if found.has_open_failure {
+        let write = FailureWrite::new(attempt.id, FailureOperation::OpenCursor, name);
+        attempt.send(&Request::WriteFailure(Box::new(write)))?;
     }
     let default = args.default.as_deref().map(OsStrExt::as_bytes);
     if let Some(value) = saved.as_ref().map(|saved| &*saved.value).or(default) {
@@ -173,18 +193,28 @@ struct OwnAttempt<'a> {
 }
 
 impl OwnAttempt<'_> {
+    /// Sends a request that reads or writes checkpoints.
+    fn send(&self, request: &Request) -> Result<Box<JobCheckpoints>, Failure> {
+        self.retry_through_outage(|| {
+            self.session.async_client().request_checkpoints(request.clone())
+        })
+    }
+
     /// Waits out an outage. A request that is invalid for this job fails the job.
     fn retry_through_outage<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let decided = self.session.retry_until_outcome_known(|| block_on(request()));
-        if let Some(refusal) = decided.as_ref().err().and_then(Error::refusal)
-            && matches!(refusal.code, Code::AlreadyExists | Code::InvalidArgument)
-        {
-            return Err(self.fail_permanently(refusal.message.clone()));
+        match decided.as_ref().err().and_then(Error::refusal) {
+            Some(it) if matches!(it.code, Code::AlreadyExists | Code::InvalidArgument) => {
+                Err(self.fail_permanently(it.message.clone()))
+            }
+            Some(it) if it.code == Code::FailedPrecondition => {
+                Err(self.stop_for_retry(&it.message))
+            }
+            Some(_) | None => self.session.told(decided, Effect::Writes),
         }
-        self.session.told(decided, Effect::Writes)
     }
 
     /// Returns an error that every retry would repeat, and asks the cluster not to retry.
@@ -203,6 +233,8 @@ struct CommandResult {
     /// Empty if the output is too large to save.
     output: Bytes,
     output_bytes: usize,
+    /// Whether this process was asked to stop while the command ran.
+    was_signalled: bool,
 }
 
 fn run_and_capture_stdout(args: &StepArgs) -> io::Result<CommandResult> {
@@ -232,7 +264,7 @@ fn run_and_capture_stdout(args: &StepArgs) -> io::Result<CommandResult> {
     let code = shell_style_exit_code(child.wait()?);
     let (output, output_bytes) = captured?;
     let code = if code == 0 && may_be_partial { 128 + signal } else { code };
-    Ok(CommandResult { code, output, output_bytes })
+    Ok(CommandResult { code, output, output_bytes, was_signalled: signal > 0 })
 }
 
 /// Reads a command's stdout, and returns it with its size. Output that is too large to save goes to

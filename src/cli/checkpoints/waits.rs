@@ -1,10 +1,15 @@
 //! The `sleep` and `wait-for` subcommands, with which a script waits without a process.
 
+use std::borrow::Borrow;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::Args;
+use rustix::process::getpid;
+use signal_hook::consts::SIGTERM;
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
 
 use crate::cli::checkpoints::OwnAttempt;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -17,6 +22,7 @@ use crate::client::error::Error;
 use crate::format::job_options::Pause;
 use crate::jobs::job::signals::{Signal, SignalState, WaitRequest, signal_name_error};
 use crate::wire::message::{Code, Reply, Request};
+use crate::worker::proc::ignores_signal;
 use crate::worker::script::Script;
 
 /// The exit code of the program `timeout`.
@@ -51,13 +57,10 @@ pub(in crate::cli) struct SleepArgs {
 #[command(after_help = format!(
     "{WAIT_HELP}\n\n\
     Only the exit codes 0 and 124 are answers. After any other, the script must exit.\n\n\
-    A step's failure is not saved, so the step runs again after the wait. To choose a fallback once, \
-    let the step succeed, and print the decision.\n\n\
     Examples:\n  \
     answer=$(raftq wait-for approval --within 3d --default no)\n  \
     answer=$(raftq wait-for round-$n --signal approval --within 1d --default '')\n  \
-    paid=$(raftq step card -- sh -c './charge >&2 && echo yes || echo no')\n  \
-    [ \"$paid\" = yes ] || raftq wait-for transfer --within 14d"
+    raftq step card -- ./charge || raftq wait-for transfer --within 14d"
 ))]
 pub(in crate::cli) struct WaitForArgs {
     /// 1 to 128 bytes. An attempt may use each name only once.
@@ -143,6 +146,7 @@ pub(super) fn request_outcome(
     request: &Request,
 ) -> Result<Signal, Failure> {
     let session = attempt.session;
+    outlive_script_at_sigterm()?;
     let send = || session.call(request.clone());
     let result = session.retry_until_outcome_known(send);
     let rejection = result.as_ref().err().filter(|it| it.is_definite() && !it.is_retryable());
@@ -150,6 +154,9 @@ pub(super) fn request_outcome(
         if refusal.code == Code::StaleFence {
             narrate("raftq: this attempt has ended, and waits for its worker to stop it");
             block_forever();
+        }
+        if refusal.code == Code::FailedPrecondition {
+            return Err(attempt.stop_for_retry(&refusal.message));
         }
         return Err(attempt.fail_at(name, &refusal.message));
     }
@@ -161,6 +168,23 @@ pub(super) fn request_outcome(
     Ok(*signal)
 }
 
+/// Ends the script before this process when SIGTERM arrives. The signal can reach them in either
+/// order, and a script that outlived its wait would take the exit code for an answer.
+fn outlive_script_at_sigterm() -> Result<(), Failure> {
+    if ignores_signal(getpid(), SIGTERM) {
+        return Ok(());
+    }
+    let listen = |mut signals: Signals| {
+        std::thread::Builder::new().spawn(move || {
+            signals.forever().next();
+            Script::from_ancestor_processes().terminate_unless_trapped();
+            emulate_default_handler(SIGTERM)
+        })
+    };
+    let listening = Signals::new([SIGTERM]).and_then(listen);
+    listening.map(drop).map_err(|error| Failure::other(format!("cannot handle SIGTERM: {error}")))
+}
+
 /// Keeps the script from continuing, which no exit code could do.
 fn block_forever() -> ! {
     loop {
@@ -168,11 +192,11 @@ fn block_forever() -> ! {
     }
 }
 
-/// Kills the calling script after a wait has failed. Without `set -e`, it would skip the wait. The
-/// job's error gets the reason, if the cluster is reachable and new enough.
-pub(in crate::cli) fn kill_enclosing_script(
+/// Kills the calling script after an error that it must not ignore, as it would in a pipeline or
+/// without `set -e`. The job's error gets the reason, if the cluster is reachable.
+pub(in crate::cli) fn kill_enclosing_script<S: Borrow<Session>>(
     reason: &str,
-    session: impl FnOnce() -> Option<Session>,
+    session: impl FnOnce() -> Option<S>,
 ) {
     let script = Script::from_ancestor_processes();
     script.freeze();
@@ -180,7 +204,7 @@ pub(in crate::cli) fn kill_enclosing_script(
         && let Some(session) = session()
     {
         let note = Request::NoteWaitError { job, fence, error: reason.into() };
-        session.client().call(note, CallOptions::timeout(NOTE_TIMEOUT)).ok();
+        session.borrow().client().call(note, CallOptions::timeout(NOTE_TIMEOUT)).ok();
     }
     script.kill();
 }

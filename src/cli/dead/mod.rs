@@ -1,8 +1,8 @@
 //! The `dead` subcommand: lists, retries and purges failed jobs.
 
+mod child_notices;
 mod dependents;
 mod purged_inputs;
-mod retry_notices;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,8 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::arrays::{advice, array_counts_and_size};
+pub(in crate::cli) use crate::cli::dead::child_notices::report_skipped_children;
 pub(in crate::cli) use crate::cli::dead::dependents::report_jobs_with_stale_inputs;
-pub(in crate::cli) use crate::cli::dead::retry_notices::{RetryNotices, report_skipped_children};
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, print_status_changes, report_failure_per_job};
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
@@ -33,6 +33,7 @@ use crate::format::shapes::correction::CorrectionOptions;
 use crate::format::shapes::workflow::StaleShape;
 use crate::format::values;
 use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::checkpoints::failures::invalid_redo_error;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, Status};
 use crate::types::{GroupName, JobId, Millis, QueueName};
@@ -79,10 +80,10 @@ pub enum DeadVerb {
     /// A retried job keeps its place in the queue and gets all its attempts again. It still waits
     /// for its start time and for its dependencies (--after). If a dependency has failed, the job
     /// waits until that dependency is retried and completes. Saved steps do not run again.
-    /// If an input has run again since they were saved, the job needs --restart. If the last wait
-    /// timed out, and the job has saved nothing since, it waits again unless you add --keep-waits.
+    /// If an input has run again since they were saved, the job needs --restart. Only the step,
+    /// timeout or call whose failure ended the job runs again. For an earlier one, add --redo.
     #[command(
-        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart|--keep-waits] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID] [--ignore-after] [--restart|--keep-waits] [NEW OPTIONS]",
+        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart|--redo NAME] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID] [--ignore-after] [--restart|--redo NAME] [NEW OPTIONS]",
         after_help = format!(
             "{SELECTION_HELP} A retry skips and reports a job that cannot run and would block an \
              ordered group; the exit code is then 1. It also skips the commands that you may not \
@@ -96,7 +97,7 @@ pub enum DeadVerb {
         override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID]",
         mut_arg("ignore_after", |arg| arg.hide(true)),
         mut_arg("restart", |arg| arg.hide(true)),
-        mut_arg("keep_waits", |arg| arg.hide(true)),
+        mut_arg("redo", |arg| arg.hide(true)),
         mut_arg("need", |arg| arg.hide(true)),
         mut_arg("slots", |arg| arg.hide(true)),
         mut_arg("job_timeout", |arg| arg.hide(true)),
@@ -185,10 +186,12 @@ pub struct PickArgs {
     #[arg(long)]
     pub restart: bool,
 
-    /// Keep the last wait's timeout, so that a job continues after that wait and does not wait
-    /// again.
-    #[arg(long, conflicts_with = "restart")]
-    pub keep_waits: bool,
+    /// Run this step, wait or call again, although the job has gone on after its failure.
+    ///
+    /// `*` matches any text, and the flag can be repeated. `raftq show` lists the names. If a name
+    /// matches in none of the jobs, none is retried. The steps that followed stay saved.
+    #[arg(long, value_name = "NAME", value_parser = parse_redo, conflicts_with = "restart")]
+    pub redo: Vec<String>,
 
     /// Also accept jobs that were cancelled.
     #[arg(long, conflicts_with = "all")]
@@ -197,6 +200,10 @@ pub struct PickArgs {
     /// New options for the retried jobs.
     #[command(flatten)]
     pub options: CorrectionOptions,
+}
+
+pub(in crate::cli) fn parse_redo(text: &str) -> Result<String, String> {
+    invalid_redo_error(text).map_or_else(|| Ok(text.into()), Err)
 }
 
 impl DeadArgs {
@@ -209,11 +216,19 @@ impl DeadArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation<'a> {
-    Retry(RetryMode, &'a Correction),
+    /// The last field has the names to redo.
+    Retry(RetryMode, &'a Correction, &'a [String]),
     Purge,
 }
 
 impl Operation<'_> {
+    /// Precedes [`Operation::send`], once for all jobs.
+    fn forget_failures(self, ids: &[JobId], session: &Session) -> Result<(), Failure> {
+        let Self::Retry(.., redo) = self else { return Ok(()) };
+        let forget = session.async_client().forget_failures(ids, redo);
+        session.told(crate::tasks::block_on(forget), Effect::Writes)
+    }
+
     fn send(
         self,
         ids: &[JobId],
@@ -221,13 +236,16 @@ impl Operation<'_> {
         session: &Session,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
-            Self::Retry(mode, correction) => {
-                let notices = RetryNotices::find(&elements.expand_ids(ids), mode.keeps, session);
+            Self::Retry(mode, correction, _) => {
+                let abandoned =
+                    child_notices::find_abandoned_children(&elements.expand_ids(ids), session);
                 let results = session.retry_jobs(ids, elements, mode, correction)?;
                 let rejected = ids.iter().zip(&results).filter(|(_, result)| result.is_err());
                 let rejected: Vec<JobId> = rejected.map(|(id, _)| *id).collect();
                 let rejected = BTreeSet::from_iter(elements.expand_ids(&rejected));
-                notices.report(|id| !rejected.contains(&id));
+                if let Some(id) = abandoned.into_iter().find(|id| !rejected.contains(id)) {
+                    child_notices::report_retried_child(id);
+                }
                 Ok(results)
             }
             Self::Purge => session.purge(ids),
@@ -236,7 +254,7 @@ impl Operation<'_> {
 
     /// Warns about the consequences for the changed jobs, and returns the jobs with stale results.
     fn warn_and_find_stale_results(self, changed: &[JobId], session: &Session) -> Vec<JobId> {
-        let Self::Retry(_, correction) = self else { return Vec::new() };
+        let Self::Retry(_, correction, _) = self else { return Vec::new() };
         update::warn_if_no_worker_fits(changed.first().copied(), correction, session);
         report_jobs_with_stale_inputs(changed, session)
     }
@@ -267,7 +285,7 @@ impl Operation<'_> {
     }
 
     fn ignores_prerequisites(self) -> bool {
-        matches!(self, Self::Retry(mode, _) if mode.ignores_after)
+        matches!(self, Self::Retry(mode, ..) if mode.ignores_after)
     }
 
     /// Returns whether the jobs wait for their prerequisites again.
@@ -325,20 +343,17 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
             Err(Failure::usage("--array-limit needs the id of an array instead of --all"))
         }
         DeadVerb::Retry(args) => {
-            let keeps = KeptProgress::from_options(args.restart, args.keep_waits);
-            let mode = RetryMode {
-                ignores_after: args.ignore_after,
-                keeps: keeps.map_err(Failure::usage)?,
-            };
+            let mode = RetryMode::from_options(args.restart, &args.redo).map_err(Failure::usage)?;
+            let mode = RetryMode { ignores_after: args.ignore_after, ..mode };
             let correction = args.options.to_correction().map_err(Failure::usage)?;
-            retry_or_purge_jobs(Operation::Retry(mode, &correction), args, session, out)
+            retry_or_purge_jobs(Operation::Retry(mode, &correction, &args.redo), args, session, out)
         }
         DeadVerb::Purge(args) if !args.options.format_flags().is_empty() => {
             let flags = args.options.format_flags();
             Err(Failure::usage(format!("{} applies only to `dead retry`", flags.trim_start())))
         }
-        DeadVerb::Purge(args) if args.keep_waits => {
-            Err(Failure::usage("--keep-waits applies only to `dead retry`"))
+        DeadVerb::Purge(args) if !args.redo.is_empty() => {
+            Err(Failure::usage("--redo applies only to `dead retry`"))
         }
         DeadVerb::Purge(args) if args.ignore_after || args.restart => {
             let flag = if args.restart { "--restart" } else { "--ignore-after" };
@@ -484,6 +499,7 @@ fn retry_or_purge_by_id(
     let listing = session.async_client().elements_to_retry(&retried, cancelled_too);
     let elements =
         session.told(crate::tasks::block_on(listing), Effect::Reads).inspect_err(stopped)?;
+    deed.forget_failures(&elements.expand_ids(&picked), session).inspect_err(stopped)?;
     let sent = deed.send(&picked, &elements, session).inspect_err(stopped)?;
     let changed = picked.iter().zip(&sent).filter(|(_, result)| result.is_ok());
     let changed: Vec<JobId> = changed.map(|(id, _)| *id).collect();
@@ -535,8 +551,8 @@ fn retry_or_purge_all(
         exclude_others_jobs_unless_admin(&mut dead, session)?
     };
     owner_filter::report_skipped_jobs(of_others);
-    if let Operation::Retry(mode, _) = deed {
-        exclude_unwanted_children(&mut dead, mode.keeps, session)?;
+    if !is_purge {
+        exclude_unwanted_children(&mut dead, session)?;
     }
     let skipped = if is_purge {
         BTreeMap::new()
@@ -545,6 +561,7 @@ fn retry_or_purge_all(
     };
     // The failed elements of an array are listed too, and their retry extends to the array.
     dead.retain(|it| is_purge || it.job.options().array_size().is_none());
+    deed.forget_failures(&dead.iter().map(|it| it.job.id).collect::<Vec<_>>(), session)?;
     let total = (dead.len() + skipped.len()) as u64;
     let mut progress = Progress::default();
     for (id, why) in &skipped {
@@ -615,16 +632,12 @@ fn retry_or_purge_all(
 }
 
 /// Removes and names the children whose parents would not read their results.
-fn exclude_unwanted_children(
-    dead: &mut Vec<FailedJob>,
-    keeps: KeptProgress,
-    session: &Session,
-) -> Result<(), Failure> {
+fn exclude_unwanted_children(dead: &mut Vec<FailedJob>, session: &Session) -> Result<(), Failure> {
     let is_linked =
         |it: &&FailedJob| it.job.options().parent().or(it.job.options().batch).is_some();
     let linked: Vec<JobId> = dead.iter().filter(is_linked).map(|it| it.job.id).collect();
     let check = crate::tasks::block_on(session.async_client().check_retry(&linked));
-    let unwanted = session.told(check, Effect::Reads)?.unwanted_failed_jobs(keeps);
+    let unwanted = session.told(check, Effect::Reads)?.unwanted_failed_jobs();
     dead.retain(|it| !unwanted.contains(&it.job.id));
     report_skipped_children(&Vec::from_iter(unwanted));
     Ok(())
@@ -729,13 +742,10 @@ fn format_resume_command(
     session: &Session,
 ) -> String {
     let verb = match deed {
-        Operation::Retry(RetryMode { ignores_after, keeps }, _) => {
+        // The failures to redo were forgotten before the first retry.
+        Operation::Retry(RetryMode { ignores_after, keeps }, ..) => {
             let after = if ignores_after { " --ignore-after" } else { "" };
-            let progress = match keeps {
-                KeptProgress::Nothing => " --restart",
-                KeptProgress::Steps => "",
-                KeptProgress::StepsAndWaits => " --keep-waits",
-            };
+            let progress = if keeps == KeptProgress::Nothing { " --restart" } else { "" };
             ["retry", after, progress].concat() + &args.options.format_flags()
         }
         Operation::Purge => "purge".into(),

@@ -1,4 +1,4 @@
-//! Advice for words that mean something in other job queues, but not in raftq.
+//! Advice for words that mean something in other job queues or earlier releases, but not here.
 
 use std::ffi::OsString;
 
@@ -39,6 +39,9 @@ fn tip_for_rejected_word(kind: ErrorKind, command: &Command, word: &str) -> Opti
             "to stop a job: raftq cancel ID; to delete a failed job: raftq dead purge ID"
         }
         ("raftq", "jobs" | "ls" | "ps") => "to list jobs: raftq list",
+        ("retry", "--keep-waits") => {
+            "omit it: a retry keeps every timeout that the job has handled"
+        }
         ("log", _) => "for a job's output: raftq logs ID; for the replicated log: raftq log list",
         ("list", "--task") if has("meta") => "to list the jobs of a task: --meta task=NAME",
         (_, "--mem" | "--memory") if has("need") => "to reserve memory: --need mem=8GiB",

@@ -1,4 +1,4 @@
-//! Prints a job's checkpoints and signals.
+//! Prints a job's checkpoints, saved failures and signals.
 
 use crate::cli::support::exit::Failure;
 use crate::cli::support::output::{Column, Out, Table};
@@ -6,6 +6,7 @@ use crate::format::display::{moment, plain};
 use crate::format::shapes::checkpoints::{format_step_duration, format_value};
 use crate::format::shapes::signals::format_signal_value;
 use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 
@@ -40,6 +41,34 @@ pub(super) fn print_checkpoints(checkpoints: &[Checkpoint], out: &mut Out) -> Re
         )),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Prints a table after an empty line, unless there are no failures.
+pub(super) fn print_failures(failures: &[SavedFailure], out: &mut Out) -> Result<(), Failure> {
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(&[
+        Column::Left("SAVED"),
+        Column::Left("FAILED STEP"),
+        Column::Right("ATTEMPT"),
+        Column::Left("FOLLOWED BY"),
+        Column::Left("ERROR"),
+    ]);
+    for saved in failures {
+        table.row(vec![
+            moment(saved.saved_ms),
+            plain(&saved.name),
+            saved.attempt.to_string(),
+            plain(&saved.next),
+            plain(&saved.error),
+        ]);
+    }
+    out.line("")?;
+    table.write(out, true)?;
+    out.line(
+        "The job has gone on after these failures. Only `dead retry --redo NAME` runs them again.",
+    )
 }
 
 /// Prints a table after an empty line, unless there are no waits or signals.

@@ -108,6 +108,7 @@ pub(crate) fn print_record(
         out.line(&format!("{:<24}  attempt {attempt}: {}", "warning", plain(&notice)))?;
     }
     checkpoints::print_checkpoints(&record.checkpoints, out)?;
+    checkpoints::print_failures(&record.failures, out)?;
     checkpoints::print_signals(&record.signals, out)?;
     out.flush()?;
     // The summary lists the elements as they are now.
@@ -321,10 +322,10 @@ pub(super) fn option_and_usage_fields(
     fields.extend(record.retry_reopens.as_ref().map(|name| {
         let is_failed_call = |it: &&Signal| it.is_wait_named(name) && it.child_status.is_some();
         let advice = match record.signals.iter().find(is_failed_call) {
-            Some(_) => "to run its child again too, use `workflow retry`",
-            None => "to continue after that wait instead, use `dead retry --keep-waits`",
+            Some(_) => "; to run its child again too, use `workflow retry`",
+            None => "",
         };
-        ("on retry", format!("it waits again in '{name}', with the full timeout; {advice}"))
+        ("on retry", format!("it waits again in '{name}', with the full timeout{advice}"))
     }));
     if record.stale_inputs {
         let work = match record.job.status == Status::Completed {

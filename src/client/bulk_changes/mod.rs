@@ -6,6 +6,7 @@ mod blocked_retries;
 #[cfg(feature = "server")]
 mod corrections;
 mod owners;
+mod redo;
 mod workflows;
 
 use std::time::Duration;

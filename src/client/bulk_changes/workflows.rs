@@ -8,12 +8,15 @@ use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::collections::CollectExt;
-use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+#[cfg(feature = "server")]
 use crate::jobs::job::children::RetryCheck;
 use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
-use crate::wire::message::{Refusal, Reply, Request, WAIT_JOBS_MAX};
+#[cfg(feature = "server")]
+use crate::wire::message::WAIT_JOBS_MAX;
+use crate::wire::message::{Refusal, Reply, Request};
 
 /// Running jobs can add jobs, so a workflow is read again until nothing is left to cancel. This is
 /// the maximum number of passes.
@@ -48,24 +51,25 @@ impl Client {
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
     /// because of its unique key or a purged prerequisite. The other jobs are still retried.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
-        Ok(self.retry_workflow_with_observer(id, KeptProgress::Steps, |_| {}).await?.0.changed)
+        Ok(self.retry_workflow_with_observer(id, &[], |_| {}).await?.0.changed)
     }
 
-    /// Like [`Client::retry_workflow`], and passes each retried job to `retried`. Also returns the
-    /// children that were left out.
+    /// Like [`Client::retry_workflow`], with names to [redo](Client::redo). Passes each retried job
+    /// to `retried`, and also returns the children that were left out.
     pub(crate) async fn retry_workflow_with_observer(
         &self,
         id: JobId,
-        keeps: KeptProgress,
+        redo: &[String],
         mut retried: impl FnMut(JobId),
     ) -> Result<(ChangeCounts, Vec<JobId>), Error> {
-        let Workflow { retryable: mut ids, mut abandoned, .. } =
-            self.fetch_untruncated_workflow(id).await?;
-        if keeps == KeptProgress::StepsAndWaits {
-            let unwanted = self.check_retry(&ids).await?.unwanted_jobs(keeps);
-            abandoned.extend(ids.extract_if(.., |id| unwanted.contains(id)));
+        let mut workflow = self.fetch_untruncated_workflow(id).await?;
+        if !redo.is_empty() {
+            self.forget_failures_with_elements(&workflow.retryable, redo).await?;
+            // A parent needs the child of a reopened call again.
+            workflow = self.fetch_untruncated_workflow(id).await?;
         }
-        let results = self.retry_expanding_arrays(RetryMode::keeping(keeps).action(), &ids).await?;
+        let Workflow { retryable: ids, abandoned, .. } = workflow;
+        let results = self.retry_expanding_arrays(Action::Retry, &ids).await?;
         ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
         let skipped = self.denied_jobs_of_other_owners(&ids, &results).await?;
@@ -87,15 +91,14 @@ impl Client {
         Ok((ChangeCounts::unless_all_skipped(count as u64, &skipped)?, abandoned))
     }
 
-    /// Finds out what a retry of these jobs would mean for their waits and their parents.
+    /// Finds out what a retry of these jobs would mean for their parents.
+    #[cfg(feature = "server")]
     pub(crate) async fn check_retry(&self, ids: &[JobId]) -> Result<RetryCheck, Error> {
         let mut all = RetryCheck::default();
         for part in ids.chunks(WAIT_JOBS_MAX) {
             let reply = self.request(Request::CheckRetry { ids: part.to_vec() }).await?;
             let Reply::RetryChecked(check) = reply else { return Err(unexpected_reply()) };
-            all.waits.extend(check.waits);
             all.abandoned.extend(check.abandoned);
-            all.kept.extend(check.kept);
             all.cancelled.extend(check.cancelled);
         }
         Ok(all)

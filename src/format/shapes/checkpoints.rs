@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::format::number::Number;
 use crate::format::schema;
+use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::duration::format_ms;
 use crate::jobs::resources::format_bytes;
@@ -58,9 +59,64 @@ impl CheckpointShape {
     }
 
     pub(crate) fn with_value(saved: &Checkpoint) -> Self {
-        let value = str::from_utf8(&saved.value).ok().map(String::from);
-        let value_base64 = value.is_none().then(|| BASE64_STANDARD.encode(&saved.value));
+        let (value, value_base64) = text_or_base64(&saved.value);
         Self { value, value_base64, ..Self::without_value(saved) }
+    }
+}
+
+/// The failure of a step after which its job has gone on. Later attempts get it again.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "SavedFailure")]
+pub(crate) struct SavedFailureShape {
+    /// The name of the step.
+    name: String,
+    /// Empty for the step's first call. A call after something else has followed is a new round.
+    round: String,
+    /// The step, wait, call or cursor that followed.
+    next: String,
+    error: String,
+    /// The exit code of a script's step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exit_code: Option<u8>,
+    /// The attempt that saved the failure.
+    attempt: u32,
+    saved_ms: Number,
+    value_bytes: Number,
+    /// The value, if it is UTF-8. A job lists its failures without their values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// The value, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schema::Base64>")]
+    value_base64: Option<String>,
+}
+
+impl SavedFailureShape {
+    pub(crate) fn without_value(saved: &SavedFailure) -> Self {
+        Self {
+            name: saved.name.clone(),
+            round: saved.round.clone(),
+            next: saved.next.clone(),
+            error: saved.error.clone(),
+            exit_code: saved.exit_code,
+            attempt: saved.attempt,
+            saved_ms: Number(saved.saved_ms.0),
+            value_bytes: Number(saved.value.len() as u64),
+            value: None,
+            value_base64: None,
+        }
+    }
+
+    pub(crate) fn with_value(saved: &SavedFailure) -> Self {
+        let (value, value_base64) = text_or_base64(&saved.value);
+        Self { value, value_base64, ..Self::without_value(saved) }
+    }
+}
+
+fn text_or_base64(value: &[u8]) -> (Option<String>, Option<String>) {
+    match str::from_utf8(value) {
+        Ok(text) => (Some(text.into()), None),
+        Err(_) => (None, Some(BASE64_STANDARD.encode(value))),
     }
 }
 

@@ -8,7 +8,11 @@ pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
 #[cfg(any(feature = "json", feature = "server"))]
 pub(crate) const CHECKPOINTS_MAX: usize = 1000;
 
-/// Maximum size of all values of one job.
+/// Maximum number of saved failures per job, including those that were forgotten.
+#[cfg(any(feature = "json", feature = "server"))]
+pub(crate) const FAILURES_MAX: usize = 1000;
+
+/// Maximum size of all values of one job, including those of its failures.
 #[cfg(any(feature = "json", feature = "server"))]
 pub(crate) const JOB_BYTES_MAX: usize = 1 << 20;
 
@@ -47,6 +51,18 @@ pub(crate) fn checkpoint_quota_error(
         return None;
     };
     Some(format!("cannot save {name:?}, because a job may have at most {limit}: {advice}"))
+}
+
+/// Like [`checkpoint_quota_error`], for a job that would have this many failures.
+#[cfg(any(feature = "json", feature = "server"))]
+pub(crate) fn failure_quota_error(name: &str, count: usize, value_bytes: usize) -> Option<String> {
+    if count > FAILURES_MAX {
+        return Some(format!(
+            "cannot save the failure of {name:?}, because a job may have at most {FAILURES_MAX} \
+             saved failures: handle expected errors inside the step"
+        ));
+    }
+    checkpoint_quota_error(name, 0, value_bytes)
 }
 
 /// Returns the error for a name that one attempt uses twice.

@@ -1,5 +1,6 @@
 //! Checkpoints: the steps and cursors that a running attempt saves for its job's later attempts.
 
+pub(crate) mod failures;
 pub(crate) mod limits;
 pub(crate) mod outcome;
 
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::checkpoints::limits::{invalid_name_error, oversized_value_error};
 use crate::jobs::job::signals::Signal;
 use crate::msgpack::unpack::list;
@@ -70,6 +72,16 @@ pub struct JobCheckpoints {
     /// After a save, the number of checkpoints that were first saved before this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<u64>,
+    /// The saved failures of the steps that were read, oldest first. After a claim, the one that
+    /// the step replays.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failures: Vec<SavedFailure>,
+    /// After a claim, whether the cluster's level lets the script note the step's failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) saves_failures: bool,
+    /// Tells a script that reads a cursor to send `FailureOperation::OpenCursor`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_open_failure: bool,
 }
 
 /// What a [`CheckpointWrite`] does.

@@ -14,6 +14,8 @@ pub enum CheckpointOutcome {
     Conflict(String),
     /// The write is invalid, or exceeds a limit of the job.
     Invalid(String),
+    /// A parallel step has failed, and the job must use a retry before it goes on.
+    RetryFirst(String),
     /// The cluster has no memory for more checkpoints.
     Exhausted,
 }

@@ -1,10 +1,10 @@
 //! Child jobs: the option that links a job to its parent, and what a parent learns from its wait.
 
+#[cfg(feature = "server")]
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::bulk::KeptProgress;
 use crate::jobs::options::Options;
 #[cfg(any(feature = "json", feature = "server"))]
 use crate::jobs::{command_setup::Setup, job::Body, job::NewJob};
@@ -117,19 +117,12 @@ pub struct RetryCheck {
     pub(crate) cancelled: Vec<JobId>,
 }
 
+#[cfg(feature = "server")]
 impl RetryCheck {
-    /// Returns the jobs that a repair of failed jobs must not run. It leaves cancelled jobs alone,
-    /// so those would not read their children's results either.
-    #[cfg(feature = "server")]
-    pub(crate) fn unwanted_failed_jobs(&self, keeps: KeptProgress) -> BTreeSet<JobId> {
-        self.unwanted_jobs(keeps).into_iter().chain(self.cancelled.iter().copied()).collect()
-    }
-
-    /// Returns the jobs that a repair of a workflow must not run, because no parent would read
-    /// their results.
-    pub(crate) fn unwanted_jobs(&self, keeps: KeptProgress) -> BTreeSet<JobId> {
-        let kept = self.kept.iter().filter(|_| keeps != KeptProgress::Steps);
-        self.abandoned.iter().chain(kept).copied().collect()
+    /// Returns the jobs that a repair of failed jobs must not run, because no parent would read
+    /// their results. Such a repair leaves cancelled parents alone.
+    pub(crate) fn unwanted_failed_jobs(&self) -> BTreeSet<JobId> {
+        self.abandoned.iter().chain(&self.cancelled).copied().collect()
     }
 }
 

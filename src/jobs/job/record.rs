@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::job::JobView;
 use crate::jobs::job::signals::Signal;
 #[cfg(feature = "server")]
@@ -22,6 +23,8 @@ pub struct JobRecord {
     pub(crate) usage: Option<JobUsage>,
     /// In the order of their first saves.
     pub(crate) checkpoints: Vec<Checkpoint>,
+    /// Oldest first, and read together with the checkpoints.
+    pub(crate) failures: Vec<SavedFailure>,
     /// An input has run again since the job produced its result or checkpoints.
     pub(crate) stale_inputs: bool,
     /// Read together with the checkpoints.
@@ -44,6 +47,7 @@ impl JobRecord {
             lease: None,
             usage: None,
             checkpoints: Vec::new(),
+            failures: Vec::new(),
             stale_inputs: false,
             signals: Vec::new(),
             wait: None,

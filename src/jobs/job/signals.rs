@@ -141,6 +141,12 @@ impl Signal {
     pub(crate) fn signal_name(&self) -> &str {
         self.signal.as_ref().unwrap_or(&self.name)
     }
+
+    /// Returns whether the outcome is a timeout, or a child that did not complete.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.state == SignalState::TimedOut && !self.sleep
+            || self.child_status.is_some_and(|status| status != ChildStatus::Completed)
+    }
 }
 
 /// A signal's value, and its sender's key.
@@ -226,7 +232,7 @@ pub enum SignalError {
     /// The request contradicts an earlier one.
     Conflict(String),
     Invalid(String),
-    /// The job's state does not allow the signal.
+    /// The job's state does not allow the wait or the signal.
     Rejected(String),
     /// The cluster has reached its resident limit.
     Exhausted,

@@ -62,6 +62,7 @@ impl Machine {
             let (queue, group) = (job.queue.clone(), job.group().cloned());
             self.change_group(&queue, group.as_ref(), |group| group.hold_until(held));
         }
+        self.keep_timeout_unless_cause(id, &end, next);
         if is_over && !is_repeat {
             return self.finish_job(id, end, events);
         }
@@ -143,9 +144,10 @@ impl Machine {
         end: &End,
         held: Option<Millis>,
     ) {
-        let (now, wall) = (self.now, self.applied_wall_time());
-        let may_be_death = !end.reported && self.level >= Level::RESILIENCE;
+        let (now, wall, level) = (self.now, self.applied_wall_time(), self.level);
+        let may_be_death = !end.reported && level >= Level::RESILIENCE;
         self.change_job(id, |job| {
+            job.settle_failures(level, end.reported);
             let end = (end.reported, end.exit_code, end.error.as_deref());
             let past = attempt_record(job, end, wall);
             job.status = Status::Pending;
@@ -206,7 +208,9 @@ impl Machine {
         interrupted: Option<u32>,
     ) {
         let (now, error) = (self.applied_wall_time(), append_cause(GIVEN_BACK.text(), why));
+        let level = self.level;
         self.change_job(id, |job| {
+            job.settle_failures(level, false);
             let past = attempt_record(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
             job.with_extra(|extra| {

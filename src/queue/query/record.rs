@@ -15,6 +15,7 @@ impl Machine {
             lease: (job.status == Status::Running).then(lease),
             usage: Some(self.job_usage(job)),
             checkpoints: job.checkpoints(),
+            failures: job.saved_failures().cloned().collect(),
             stale_inputs: self.has_stale_result_or_steps(job),
             signals: self.signals_of(job),
             wait: self.current_wait(job),

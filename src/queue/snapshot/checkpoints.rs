@@ -1,12 +1,18 @@
-//! Writes and restores the snapshot records of checkpoints.
+//! Writes and restores the snapshot records of checkpoints and failures.
+
+use serde::Serialize;
 
 use crate::jobs::checkpoints::limits::{
-    checkpoint_quota_error, invalid_name_error, oversized_value_error,
+    FAILURES_MAX, checkpoint_quota_error, failure_quota_error, invalid_name_error,
+    oversized_value_error,
 };
 use crate::queue::checkpoints::{Checkpoints, Record};
+use crate::queue::failures::FailureRecord;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::snapshot::image::{CHECKPOINTS, GROUP_BYTES, ImageError, Part, encode_part};
+use crate::queue::snapshot::image::{
+    CHECKPOINTS, FAILURES, GROUP_BYTES, ImageError, Part, encode_part,
+};
 use crate::queue::snapshot::restore_job::{inconsistency_error, is_issued_fence};
 use crate::types::{JobId, Level};
 
@@ -20,17 +26,39 @@ impl Machine {
     pub(super) fn encode_checkpoint_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
         let jobs = self.jobs_with_checkpoints();
         let jobs = jobs.filter_map(|job| Some((job.id, job.checkpoint_records()?)));
-        let mut all = jobs.flat_map(|(id, all)| all.records().map(move |record| (id, record)));
-        std::iter::from_fn(move || {
-            let (mut group, mut bytes) = (Vec::new(), 0);
-            while bytes < GROUP_BYTES as u64
-                && let Some((id, record)) = all.next()
-            {
-                bytes += record.accounted_bytes();
-                group.push((id, record));
-            }
-            (!group.is_empty()).then(|| encode_part(CHECKPOINTS, &group))
-        })
+        let all = jobs.flat_map(|(id, all)| all.records().map(move |record| (id, record)));
+        encode_in_groups(CHECKPOINTS, all, Record::accounted_bytes)
+    }
+
+    /// Iterates over the records of all failures, by job and age.
+    pub(super) fn encode_failure_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
+        let jobs = self.jobs_with_checkpoints();
+        let all = jobs.flat_map(|job| job.failure_records().map(|record| (job.id, record)));
+        encode_in_groups(FAILURES, all, FailureRecord::accounted_bytes)
+    }
+
+    pub(super) fn restore_failure(
+        &mut self,
+        id: JobId,
+        record: FailureRecord,
+    ) -> Result<(), ImageError> {
+        let failure = &record.failure;
+        let has_room = |job: &Job| {
+            let (count, bytes) = job.failure_count_and_value_bytes();
+            job.find_failure(&failure.name, &failure.round).is_none()
+                && failure_quota_error(&failure.name, count + 1, bytes + failure.value_bytes())
+                    .is_none()
+        };
+        let is_valid = self.level >= Level::SAVED_FAILURES
+            && invalid_name_error(&failure.name).is_none()
+            && record.delivery.as_ref().is_none_or(|it| it.turn < FAILURES_MAX as u64)
+            && self.jobs.get(&id).is_some_and(|job| has_room(job));
+        if !is_valid {
+            return Err(inconsistency_error(&format!("job {id} has an invalid failure")));
+        }
+        self.change_job(id, |job| job.change_failures(|it| it.put(record)));
+        self.indexes.take_touched();
+        Ok(())
     }
 
     pub(super) fn restore_checkpoint(
@@ -58,4 +86,21 @@ impl Machine {
         self.indexes.take_touched();
         Ok(())
     }
+}
+
+fn encode_in_groups<'a, T: Serialize + 'a>(
+    code: u8,
+    mut records: impl Iterator<Item = (JobId, &'a T)>,
+    accounted_bytes: fn(&T) -> u64,
+) -> impl Iterator<Item = Result<Part, JobId>> {
+    std::iter::from_fn(move || {
+        let (mut group, mut bytes) = (Vec::new(), 0);
+        while bytes < GROUP_BYTES as u64
+            && let Some((id, record)) = records.next()
+        {
+            bytes += accounted_bytes(record);
+            group.push((id, record));
+        }
+        (!group.is_empty()).then(|| encode_part(code, &group))
+    })
 }

@@ -4,9 +4,9 @@
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, leases, jobs, purged ids, timed unique keys, pending notifications, tokens,
 //! revocations, stopping attempts, draining workers, kept outputs, retained jobs, checkpoints,
-//! signals, groups, sweeps, the number of starts, turns, bulk operations, the calendar, offers and
-//! grants of resources, the switch for owners, and a trailer with the counts and the digest.
-//! Each kind is sorted by key.
+//! signals, failures, groups, sweeps, the number of starts, turns, bulk operations, the calendar,
+//! offers and grants of resources, the switch for owners, and a trailer with the counts and the
+//! digest. Each kind is sorted by key.
 //!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
@@ -137,6 +137,8 @@ pub(in crate::queue) const OWNERS: u8 = 25;
 pub(in crate::queue) const EXCEPTIONS: u8 = 26;
 /// One set of shared variables, from [`Level::SHARED_ENV`] on. These records precede the jobs.
 pub(in crate::queue) const SHARED_ENV: u8 = 27;
+/// Failures of steps as (job, record), from [`Level::SAVED_FAILURES`] on.
+pub(in crate::queue) const FAILURES: u8 = 28;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -509,6 +511,7 @@ impl Machine {
             ))
             .chain(self.encode_checkpoint_parts())
             .chain(self.encode_signal_parts())
+            .chain(self.encode_failure_parts())
             .chain(self.encode_group_parts())
             .chain(encode_in_chunks(BULK, self.bulk.snapshot_records()))
             .chain(

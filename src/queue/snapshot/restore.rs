@@ -33,10 +33,10 @@ use crate::queue::queues::Rules;
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     BULK, CALENDAR, CHECKPOINTS, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord,
-    EXCEPTIONS, FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord,
-    KEYS, LEASES, OUTPUTS, OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED,
-    SHARED_ENV, SIGNALS, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn,
-    WORKERS, WorkerRecord, level_for_image_version,
+    EXCEPTIONS, FAILURES, FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS,
+    JobRecord, KEYS, LEASES, OUTPUTS, OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED,
+    REVOKED, SHARED_ENV, SIGNALS, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES,
+    UniqueIn, WORKERS, WorkerRecord, level_for_image_version,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, check_job_consistent, decode_ending, inconsistency_error, is_issued_fence,
@@ -106,15 +106,16 @@ impl Restore {
         let place = |code: u8| match code {
             TRAILER => (u8::MAX, 0),
             LEASES | SHARED_ENV => (WORKERS, code),
-            OUTPUTS | RETAINED | CHECKPOINTS | SIGNALS => (DRAINING, code),
+            OUTPUTS | RETAINED | CHECKPOINTS | SIGNALS | FAILURES => (DRAINING, code),
             _ => (code, 0),
         };
         if place(code) < place(self.last_code) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
                 "expected header, queues, crons, workers, leases, shared variables, jobs, purged \
                  ids, unique keys, notifications, tokens, revocations, stopping attempts, \
-                 draining workers, kept outputs, retained jobs, checkpoints, signals, groups, \
-                 sweeps, starts, turns, bulk operations, calendar, resources, owners, trailer",
+                 draining workers, kept outputs, retained jobs, checkpoints, signals, failures, \
+                 groups, sweeps, starts, turns, bulk operations, calendar, resources, owners, \
+                 trailer",
             ));
         }
         self.last_code = code;
@@ -190,6 +191,11 @@ impl Restore {
                 let (machine, List(records)) =
                     (require_machine(&mut self.machine)?, decode_record_argument(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_signals(it))
+            }
+            FAILURES => {
+                let (machine, List(records)) =
+                    (require_machine(&mut self.machine)?, decode_record_argument(record)?);
+                records.into_iter().try_for_each(|(id, it)| machine.restore_failure(id, it))
             }
             SHARED_ENV => self.restore_shared_env(decode_record_argument(record)?),
             OWNERS => self.restore_owners_setting(decode_record_argument(record)?),

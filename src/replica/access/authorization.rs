@@ -422,6 +422,10 @@ impl<W> Replica<W> {
                 write.fence = self.zero_fence_if_not_owned(owner, write.job, write.fence)?;
                 Ok(Request::WriteCheckpoint(write))
             }
+            Request::WriteFailure(mut write) => {
+                write.fence = self.zero_fence_if_not_owned(owner, write.job, write.fence)?;
+                Ok(Request::WriteFailure(write))
+            }
             Request::WaitForSignal(mut wait) => {
                 wait.fence = self.zero_fence_if_not_owned(owner, wait.job, wait.fence)?;
                 Ok(Request::WaitForSignal(wait))

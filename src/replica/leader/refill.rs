@@ -84,6 +84,7 @@ impl UnappliedEntries {
             | Command::BatchUpdateJobStatus(_)
             | Command::ReportProgress(_)
             | Command::WriteCheckpoints(_)
+            | Command::WriteFailure(_)
             | Command::ExtendAttempt(_)
             | Command::GrowLeases(_)
             | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })

@@ -1,4 +1,4 @@
-//! Adds the reason to the error of a script that was killed at a misused wait.
+//! Adds the reason to the error of a script that was killed at a wait, a step or an input.
 //!
 //! The script's worker sees only SIGKILL. Its report follows the note within moments, and only the
 //! wording depends on the note, so the leader does not replicate it.

@@ -21,7 +21,7 @@ use crate::queue::tokens::Token;
 use crate::raft::configuration::{self, Member};
 use crate::raft::message::{Entry, EntryKind};
 use crate::replica::leader::crons::list_crons;
-use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
+use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
@@ -150,6 +150,7 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
             Ok(record) if *checkpoints => Reply::JobRecord(Box::new(record)),
             Ok(record) => Reply::JobRecord(Box::new(JobRecord {
                 checkpoints: Vec::new(),
+                failures: Vec::new(),
                 signals: Vec::new(),
                 ..record
             })),
@@ -266,8 +267,14 @@ fn checkpoints_reply(
     let job = find_job_if_fence_is_current(machine, id, fence)?;
     let named = |name| job.checkpoint(name).cloned().into_iter().collect();
     let mut listing = job.checkpoint_listing(name.map_or_else(|| job.checkpoints(), named));
-    if name.is_none() {
-        listing.signals = machine.signals_of(job);
+    let failures = job.saved_failures().filter(|it| name.is_none_or(|name| it.name == name));
+    listing.failures = failures.cloned().collect();
+    match (name, fence) {
+        (None, _) => listing.signals = machine.signals_of(job),
+        (Some(_), Some(fence)) if machine.level() >= Level::SAVED_FAILURES => {
+            listing.has_open_failure = job.has_open_failure(fence);
+        }
+        (Some(_), _) => {}
     }
     Ok(Reply::Checkpoints(listing))
 }

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use crate::jobs::bulk::{Action, OperationId};
+use crate::jobs::bulk::{Action, OperationId, RetryMode};
 use crate::types::JobId;
 use crate::wire::message::Request;
 
@@ -23,7 +23,9 @@ impl BulkCaller {
         #[expect(clippy::wildcard_enum_match_arm, reason = "other requests are sent as they are")]
         let (action, ids) = match &request {
             Request::CancelJobs { ids } => (Action::Cancel, ids),
-            Request::RetryJobs { ids } => (Action::Retry, ids),
+            Request::RetryJobs { ids, mode } if *mode == RetryMode::default() => {
+                (Action::Retry, ids)
+            }
             _ => return request,
         };
         if ids.len() < 2 || rng.u32(0..3) > 0 {

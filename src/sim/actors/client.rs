@@ -6,6 +6,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use crate::client::error::Error;
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, JobView, NewJob, Status};
 use crate::jobs::options::Options;
@@ -347,7 +348,10 @@ impl Client {
                     self.calls.begin((), next, now, CALL_TIMEOUT, recorder.moment(now));
                 }
                 self.enforces_timeouts |= done.result.is_ok()
-                    && matches!(*done.request, Request::RetryJobsIgnoringAfter { .. });
+                    && matches!(
+                        *done.request,
+                        Request::RetryJobs { mode: RetryMode { ignores_after: true, .. }, .. }
+                    );
                 self.rules_changed |= done
                     .result
                     .as_ref()

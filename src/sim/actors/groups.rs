@@ -46,7 +46,7 @@ pub(super) fn random_group_workload_request(now: u64, rng: &mut Rng) -> Request 
         ),
         8..15 => Request::SubmitBatch((0..2).map(|_| numbered_job(now, rng.u8(SINGLES))).collect()),
         15..17 => Request::CancelJobs { ids: some(rng) },
-        17 => Request::RetryJobs { ids: some(rng) },
+        17 => Request::retrying(some(rng)),
         _ => Request::RunNow { ids: some(rng) },
     }
 }

@@ -8,6 +8,7 @@ use fastrand::Rng;
 
 use crate::client::error::Error;
 use crate::collections::CollectExt;
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
@@ -46,8 +47,11 @@ pub(super) fn random_checkpoint_job_request(now: u64, rng: &mut Rng) -> Request 
             Request::SubmitBatch(numbers.map(|number| numbered_job(now, number)).collect())
         }
         5..8 => Request::CancelJobs { ids },
-        8..13 => Request::RetryJobs { ids },
-        13 | 14 => Request::RestartJobs { ids, ignore_after: rng.bool() },
+        8..13 => Request::retrying(ids),
+        13 | 14 => Request::RetryJobs {
+            ids,
+            mode: RetryMode { ignores_after: rng.bool(), ..RetryMode::RESTART },
+        },
         _ => Request::PurgeJobs { ids },
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use std::sync::Arc;
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
@@ -73,10 +74,13 @@ pub(in crate::sim) fn random_workflow_request(now: u64, may_hang: bool, rng: &mu
             Request::ReadInputs(ReadInputs::new(workflow_job_id(now, CALLBACK), None))
         }
         4..8 => Request::CancelJobs { ids },
-        8..13 => Request::RetryJobs { ids },
+        8..13 => Request::retrying(ids),
         13 => Request::CloseBatch { id: workflow_job_id(now, CALLBACK) },
         14 => Request::PurgeJobs { ids },
-        _ => Request::RetryJobsIgnoringAfter { ids },
+        _ => Request::RetryJobs {
+            ids,
+            mode: RetryMode { ignores_after: true, ..RetryMode::default() },
+        },
     }
 }
 

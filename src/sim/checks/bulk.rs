@@ -102,17 +102,13 @@ fn compare_with_single_entry(
     Ok(())
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other action is a retry")]
 fn equivalent_non_bulk_command(action: Action, ids: Vec<JobId>) -> Command {
     match action {
         Action::Cancel => Command::CancelJob(ids),
-        Action::Retry => Command::RetryJob(ids),
-        Action::RetryIgnoringAfter => Command::RetryJobIgnoringAfter(ids),
-        Action::Restart => Command::RestartJob(ids, false),
-        Action::RestartIgnoringAfter => Command::RestartJob(ids, true),
-        Action::RetryKeepingWaits => Command::RetryJobKeepingWaits(ids, false),
-        Action::RetryKeepingWaitsIgnoringAfter => Command::RetryJobKeepingWaits(ids, true),
         Action::RunNow => Command::RunNow(ids),
         Action::Purge => Command::PurgeJob(ids),
+        retry => retry.retry_mode().expect("the other actions are retries").command(ids),
     }
 }
 

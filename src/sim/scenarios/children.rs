@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::children::child_array;
@@ -60,8 +61,11 @@ impl Calls {
                 let child = recent.iter().find_map(|id| machine.job(*id)?.awaited_child());
                 Request::CancelJobs { ids: vec![child.or(id)?] }
             }
-            5 => Request::RetryJobs { ids: vec![id?] },
-            6 => Request::RetryJobsKeepingWaits { ids: vec![id?], ignore_after: false },
+            5 => Request::retrying(vec![id?]),
+            6 => Request::RetryJobs {
+                ids: vec![id?],
+                mode: RetryMode { ignores_after: false, keeps: KeptProgress::StepsAndWaits },
+            },
             7 => Request::RunNow { ids: vec![id?] },
             _ => return self.continue_call(scenario, &recent),
         })

@@ -46,7 +46,7 @@ fn random_request(scenario: &mut Scenario, array: JobId) -> Request {
     let rate = rng.bool().then(|| Rate { count: 1, per_ms: rng.u64(50..250) });
     match rng.u32(0..24) {
         0 | 1 => Request::CancelJobs { ids },
-        2..6 => Request::RetryJobs { ids },
+        2..6 => Request::retrying(ids),
         6 => Request::RunNow { ids },
         7 => {
             let options =

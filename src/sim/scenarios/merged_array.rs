@@ -54,7 +54,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
                 },
             );
         }
-        scenario.call_leader(Request::RetryJobs { ids })?;
+        scenario.call_leader(Request::retrying(ids))?;
     }
     Err("the job after an array failed in every retry; expected it to complete".into())
 }

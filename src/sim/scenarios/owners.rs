@@ -9,6 +9,7 @@ use serde_bytes::ByteArray;
 
 use crate::client::error::Error;
 use crate::jobs::access::{By, KeyChange, NewToken, Role, TokenId};
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::Options;
 use crate::sim::actors::calls::Calling;
@@ -112,8 +113,8 @@ impl Users<'_> {
         let ids = vec![id];
         let request = match self.scenario.rng.u32(0..6) {
             0 => Request::CancelJobs { ids },
-            1 => Request::RetryJobs { ids },
-            2 => Request::RestartJobs { ids, ignore_after: false },
+            1 => Request::retrying(ids),
+            2 => Request::RetryJobs { ids, mode: RetryMode::RESTART },
             3 => Request::RunNow { ids },
             4 => Request::SendSignal {
                 id,

@@ -2,6 +2,7 @@
 //!
 //! `checks/stale_inputs.rs` checks that the job does not complete with those steps.
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
@@ -31,14 +32,14 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     }
     scenario.rng.shuffle(&mut ids);
     for part in ids.chunks(scenario.rng.usize(1..=2)) {
-        scenario.call_leader(Request::RetryJobs { ids: part.to_vec() })?;
+        scenario.call_leader(Request::retrying(part.to_vec()))?;
     }
     let is_final = |machine: &Machine, id| machine.status_of(id).is_some_and(Status::is_final);
     scenario.wait_until("the retried job to finish", &|machine| {
         is_final(machine, input) && is_final(machine, reader)
     })?;
     let before = scenario.world.leader_machine().and_then(|machine| machine.job(reader)?.fence());
-    scenario.call_leader(Request::RestartJobs { ids: vec![reader], ignore_after: false })?;
+    scenario.call_leader(Request::RetryJobs { ids: vec![reader], mode: RetryMode::RESTART })?;
     // A simulated command sometimes exits with 1. A job that the cluster stops has no exit code.
     scenario.wait_until("the restarted job to run to its end", &|machine| {
         machine.job(reader).is_some_and(|job| {

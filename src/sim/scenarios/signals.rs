@@ -3,6 +3,7 @@
 //! An attempt runs on after its wait opens, and then succeeds, fails or loses its worker.
 //! `checks/signals.rs` checks that each wait has one outcome, and that no value or wake-up is lost.
 
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{SendOptions, WaitRequest};
 use crate::jobs::options::Options;
@@ -83,9 +84,12 @@ fn random_request(
         (*rng.choice(jobs)?, if is_conversation || rng.bool() { SIGNAL } else { SLEEP });
     Some(match rng.u32(0..26) {
         0 => Request::CancelJobs { ids: vec![id] },
-        1 if rng.bool() => Request::RetryJobs { ids: jobs.to_vec() },
-        1 => Request::RetryJobsKeepingWaits { ids: jobs.to_vec(), ignore_after: false },
-        2 => Request::RestartJobs { ids: vec![id], ignore_after: false },
+        1 if rng.bool() => Request::retrying(jobs.to_vec()),
+        1 => Request::RetryJobs {
+            ids: jobs.to_vec(),
+            mode: RetryMode { ignores_after: false, keeps: KeptProgress::StepsAndWaits },
+        },
+        2 => Request::RetryJobs { ids: vec![id], mode: RetryMode::RESTART },
         3 => Request::RunNow { ids: vec![id] },
         4..14 => {
             let value = if rng.bool() { "yes" } else { "no" };

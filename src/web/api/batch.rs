@@ -18,7 +18,7 @@ use crate::format::resources::NeedList;
 use crate::format::schema::{Amounts, OneOrMany, merge_variants_into_object};
 use crate::format::shapes::correction::{ArrayLimit, CorrectionOptions, TagOrNothing, TimeLimit};
 use crate::format::shapes::workflow::StaleShape;
-use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::types::{JobId, Tag};
 use crate::web::api::arrays::{self, ChildArray};
@@ -225,7 +225,7 @@ pub(super) async fn cancel(call: Call, body: IdsBody) -> Result<Json<Results<'st
 /// Declares a body with ids, its own keys, and the keys that correct a job. `#[serde(flatten)]`
 /// would buffer the values of unknown keys, and omit the key from an error.
 macro_rules! correcting_body {
-    ($(#[$attribute:meta])* $name:ident { $($(#[$doc:meta])* $flag:ident,)* }) => {
+    ($(#[$attribute:meta])* $name:ident { $($(#[$key_attribute:meta])* $key:ident: $type:ty,)* }) => {
         #[derive(Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
         $(#[$attribute])*
@@ -233,7 +233,7 @@ macro_rules! correcting_body {
             #[serde(deserialize_with = "deserialize_bounded_list")]
             #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
             ids: Vec<String>,
-            $($(#[$doc])* #[serde(default)] $flag: bool,)*
+            $($(#[$key_attribute])* #[serde(default)] $key: $type,)*
             /// New amounts of resources. The other needs stay, and an amount of 0 removes a need.
             #[serde(default, alias = "needs", deserialize_with = "deserialize_needs")]
             #[schemars(with = "Option<Amounts>")]
@@ -276,11 +276,14 @@ correcting_body! {
     #[schemars(rename = "Retry")]
     RetryBody {
         /// Start the jobs regardless of their prerequisites, batch members and start times.
-        ignore_after,
+        ignore_after: bool,
         /// Discard the saved steps, cursors and signals.
-        restart,
-        /// Keep the last wait's timeout, so that the job does not wait again.
-        keep_waits,
+        restart: bool,
+        /// Run these steps, waits or calls again, although the job has gone on after their failures.
+        /// `*` matches any text. If a name matches in none of the jobs, none is retried.
+        #[serde(deserialize_with = "deserialize_one_or_many")]
+        #[schemars(with = "Option<OneOrMany<String>>")]
+        redo: Option<Vec<String>>,
     }
 }
 
@@ -290,13 +293,17 @@ correcting_body! {
     UpdateBody {}
 }
 
-pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'static>>, Refusal> {
+pub(super) async fn retry(
+    call: Call,
+    mut body: RetryBody,
+) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
-    let keeps =
-        KeptProgress::from_options(body.restart, body.keep_waits).map_err(Refusal::invalid)?;
-    let mode = RetryMode { ignores_after: body.ignore_after, keeps };
+    let redo = body.redo.take().unwrap_or_default();
+    let mode = RetryMode::from_options(body.restart, &redo).map_err(Refusal::invalid)?;
+    let mode = RetryMode { ignores_after: body.ignore_after, ..mode };
     let correction = body.into_correction()?;
+    call.client().forget_failures_with_elements(&ids, &redo).await?;
     let results = call.client().find_elements_and_retry(&ids, &correction, mode).await?;
     let retried = succeeded_ids(&ids, &results);
     let stale = StaleShape::new(&call.client().jobs_with_stale_inputs(&retried).await);

@@ -60,6 +60,12 @@ pub(super) const ROUTES: &[Route] = routes! {
         "saveStep", "Save the result of a running attempt's step. Safe to retry.";
     POST "jobs/{id}:save-cursor" => checkpoints::save_cursor, Work,
         "saveCursor", "Save a running attempt's position in a loop.";
+    POST "jobs/{id}:save-failure" => checkpoints::failures::save, Work,
+        "saveFailure", "Save a step's failure before the job goes on. Safe to retry.";
+    POST "jobs/{id}:forget-failure" => checkpoints::failures::forget, Work,
+        "forgetFailure", "Let a later attempt run a failed step again. Safe to retry.";
+    POST "jobs/{id}:go-on" => checkpoints::failures::go_on, Work,
+        "goOn", "Keep a retry from reopening the last timeout or failed call. Safe to retry.";
     POST "jobs:save-checkpoints" => checkpoints::merged::save_checkpoints, Work,
         "saveCheckpoints", "Save steps and cursors of many running attempts. Safe to retry.";
     POST "jobs/{id}:wait-for" => signals::wait_for_signal, Work,

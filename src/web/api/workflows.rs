@@ -3,8 +3,9 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::format::fields::deserialize_one_or_many;
+use crate::format::schema::OneOrMany;
 use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape};
-use crate::jobs::bulk::KeptProgress;
 use crate::types::JobId;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
@@ -21,9 +22,11 @@ pub(super) async fn get(call: Call) -> Result<Json<WorkflowShape>, Refusal> {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ChangeWorkflow")]
 pub(super) struct ChangeBody {
-    /// Only for a retry: keep the timeout of each job's last wait, so that it does not wait again.
-    #[serde(default)]
-    keep_waits: bool,
+    /// Only for a retry: run these steps, waits or calls again, although their jobs have gone on
+    /// after their failures. `*` matches any text.
+    #[serde(default, deserialize_with = "deserialize_one_or_many")]
+    #[schemars(with = "Option<OneOrMany<String>>")]
+    redo: Option<Vec<String>>,
 }
 
 pub(super) async fn retry(
@@ -32,8 +35,8 @@ pub(super) async fn retry(
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    let keeps = KeptProgress::from_options(false, body.keep_waits).map_err(Refusal::invalid)?;
-    let (counts, abandoned) = call.client().retry_workflow_with_observer(id, keeps, |_| {}).await?;
+    let redo = body.redo.unwrap_or_default();
+    let (counts, abandoned) = call.client().retry_workflow_with_observer(id, &redo, |_| {}).await?;
     let stale = call.client().jobs_with_stale_inputs(&[id]).await;
     Ok(Json::new(
         &WorkflowChangedShape::new(id, counts.changed, &stale)
@@ -48,8 +51,8 @@ pub(super) async fn cancel(
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    if body.keep_waits {
-        return Err(Refusal::invalid("`keep_waits` applies only to a retry: omit it"));
+    if body.redo.is_some() {
+        return Err(Refusal::invalid("`redo` applies only to a retry: omit it"));
     }
     let counts = call.client().cancel_workflow_with_observer(id, |_| {}).await?;
     Ok(Json::new(&WorkflowChangedShape::new(id, counts.changed, &[]).with_skipped(counts.skipped)))

@@ -1,6 +1,7 @@
 //! Sample messages about checkpoints, corrections and workflows.
 
 use bytes::Bytes;
+use raftq::jobs::bulk::RetryMode;
 use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
 use serde::Serialize;
@@ -53,7 +54,7 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         "counts": {"pending": 1, "running": 0, "completed": 0, "failed": 0, "cancelled": 0},
     });
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: None };
-    let restart = Request::RestartJobs { ids: vec![id], ignore_after: false };
+    let restart = Request::RetryJobs { ids: vec![id], mode: RetryMode::RESTART };
     let options = private(json!({"priority": 9, "need": {"gpu": 2}}));
     let update = Request::UpdateJobs { ids: vec![id], options, for_retry: false };
     let workflow = Reply::Workflow(private(Workflow { id, unfinished: [id], rest }));

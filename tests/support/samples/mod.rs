@@ -549,7 +549,7 @@ fn queues() -> Vec<(&'static str, u32, Any)> {
                 change: QueueChange::Retain(Some(retain)),
             }),
         ),
-        ("RETRY_JOBS", 46, Any::Request(Request::RetryJobs { ids: vec![job(), other_job()] })),
+        ("RETRY_JOBS", 46, Any::Request(Request::retrying(vec![job(), other_job()]))),
         ("RETRIED", 46, Any::Reply(Reply::Retried(done()))),
         ("PURGE_JOBS", 47, Any::Request(Request::PurgeJobs { ids: vec![job(), other_job()] })),
         ("PURGED", 47, Any::Reply(Reply::Purged(done()))),

@@ -1,5 +1,6 @@
 //! Sample messages about owners, exceptions for groups, waits and signals.
 
+use raftq::jobs::bulk::{KeptProgress, RetryMode};
 use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
 use serde::Serialize;
@@ -82,7 +83,10 @@ fn signal_queues() -> Vec<(&'static str, u32, Any)> {
 }
 
 fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
-    let retry = Request::RetryJobsKeepingWaits { ids: vec![job()], ignore_after: false };
+    let retry = Request::RetryJobs {
+        ids: vec![job()],
+        mode: RetryMode { ignores_after: false, keeps: KeptProgress::StepsAndWaits },
+    };
     let answer = Request::AnswerWait {
         id: job(),
         name: "say".into(),

@@ -46,7 +46,9 @@ fn node() -> FakeNode {
             Ok(job) => Reply::Job(Box::new(job)),
             Err(refusal) => Reply::Refused(refusal),
         }),
-        Request::RetryJobs { ids } => Some(Reply::Retried(ids.iter().map(|_| Ok(())).collect())),
+        Request::RetryJobs { ids, .. } => {
+            Some(Reply::Retried(ids.iter().map(|_| Ok(())).collect()))
+        }
         Request::PurgeJobs { ids } => Some(Reply::Purged(ids.iter().map(|_| Ok(())).collect())),
         _ => None,
     })
@@ -55,7 +57,7 @@ fn node() -> FakeNode {
 /// Returns the ids in all retry and purge requests.
 fn retried_or_purged(node: &FakeNode) -> Vec<JobId> {
     let ids = node.received().into_iter().filter_map(|request| match request {
-        Request::RetryJobs { ids } | Request::PurgeJobs { ids } => Some(ids),
+        Request::RetryJobs { ids, .. } | Request::PurgeJobs { ids } => Some(ids),
         _ => None,
     });
     ids.flatten().collect()
@@ -156,7 +158,7 @@ fn many(count: u32, answer: impl Fn(&[JobId]) -> Reply + Send + Sync + 'static) 
         Request::WaitJobs { ids, .. } => {
             Some(Reply::Waited(ids.iter().map(|id| Ok(seen(*id))).collect()))
         }
-        Request::RetryJobs { ids } | Request::PurgeJobs { ids } => Some(answer(ids)),
+        Request::RetryJobs { ids, .. } | Request::PurgeJobs { ids } => Some(answer(ids)),
         _ => None,
     })
 }
@@ -195,12 +197,12 @@ fn retry_all_skips_jobs_that_were_cancelled_meanwhile() {
             let status = |id| if is_cancelled(id) { Status::Cancelled } else { Status::Failed };
             Some(Reply::Waited(ids.iter().map(|id| Ok(job(*id, status(id)))).collect()))
         }
-        Request::RetryJobs { ids } => Some(Reply::Retried(vec![Ok(()); ids.len()])),
+        Request::RetryJobs { ids, .. } => Some(Reply::Retried(vec![Ok(()); ids.len()])),
         _ => None,
     });
     let output = node.raftq(&["dead", "retry", "--all"]);
     assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), "298\n"));
-    let retry = Request::RetryJobs { ids: (1..299).map(nth).collect() };
+    let retry = Request::retrying((1..299).map(nth).collect());
     assert_eq!(node.received().last(), Some(&retry), "the other jobs are retried in one request");
 }
 

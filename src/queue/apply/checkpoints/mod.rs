@@ -1,7 +1,9 @@
-//! Saves, claims and discards checkpoints, from [`crate::types::Level::RESILIENCE`] on.
+//! Saves, claims and discards checkpoints, from [`Level::RESILIENCE`] on.
 
 mod children;
+mod failures;
 mod repeats;
+mod script_failures;
 mod signals;
 pub(super) mod stale_inputs;
 mod waits;
@@ -11,10 +13,11 @@ use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::jobs::job::Status;
 use crate::queue::checkpoints::{Checkpoints, Record};
+use crate::queue::failures::FailureRecord;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::JobId;
+use crate::types::{JobId, Level};
 
 /// Checkpoints may exceed the resident limit by this fraction of it. Submits cannot use that room,
 /// so the jobs of a full queue can still save their steps and finish.
@@ -48,11 +51,19 @@ impl Machine {
         }
         let mut listing = job.checkpoint_listing(Vec::new());
         match (write.operation, former) {
-            (Operation::ClaimStep, None) => {}
-            (Operation::ClaimStep, Some(former)) => {
-                listing.checkpoints.push(former.saved.clone());
-                let record = Record { user: (write.fence, write.call), ..former.clone() };
-                self.change_job(write.job, |job| job.put_checkpoint(record));
+            (Operation::ClaimStep, _) => {
+                listing.saves_failures = self.level >= Level::SAVED_FAILURES;
+                let user = (write.fence, write.call);
+                let claimed = former.map(|former| Record { user, ..former.clone() });
+                match (self.claim_step_round(write), claimed) {
+                    (Err(why), _) => return CheckpointOutcome::RetryFirst(why),
+                    (Ok(Some(failure)), _) => listing.failures.push(failure),
+                    (Ok(None), Some(record)) => {
+                        listing.checkpoints.push(record.saved.clone());
+                        self.change_job(write.job, |job| job.put_checkpoint(record));
+                    }
+                    (Ok(None), None) => {}
+                }
             }
             (_, Some(former)) if has_same_version_and_value(former, write) => {
                 listing.position = Some(former.position);
@@ -67,8 +78,11 @@ impl Machine {
                 self.change_job(write.job, |job| {
                     job.put_checkpoint(record);
                     if is_progress {
-                        job.make_wait_outcome_final();
-                        job.reset_attempt_count();
+                        job.record_progress();
+                    }
+                    // The cursor now says where the next attempt resumes.
+                    if is_progress && write.operation == Operation::SaveCursor {
+                        job.forget_failures(FailureRecord::is_noted);
                     }
                 });
             }
@@ -119,7 +133,10 @@ impl Machine {
     }
 
     pub(super) fn discard_checkpoints(&mut self, id: JobId) {
-        if self.jobs.get(&id).is_some_and(|job| job.has_checkpoints() || job.has_waits_or_signals())
+        if self
+            .jobs
+            .get(&id)
+            .is_some_and(|job| job.checkpoint_records().is_some() || job.has_waits_or_signals())
         {
             self.change_job(id, |job| {
                 job.with_extra(|it| (it.checkpoints, it.signals) = (None, None))
@@ -129,6 +146,11 @@ impl Machine {
 }
 
 impl Job {
+    fn record_progress(&mut self) {
+        self.make_wait_outcome_final();
+        self.reset_attempt_count();
+    }
+
     /// Makes the running attempt count as the job's first, because the job has made progress.
     fn reset_attempt_count(&mut self) {
         let earlier = self.attempt.saturating_sub(1);

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use crate::jobs::bulk::KeptProgress;
 use crate::jobs::command::Event;
-use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
 use crate::jobs::job::{PAST_MAX, Status, StatusUpdate, Verdict};
 use crate::jobs::next_step::NextStep;
@@ -43,6 +42,13 @@ impl Machine {
             return Err(SignalError::StaleFence);
         }
         validate_wait_request(job, request, child)?;
+        if job.has_open_failure(fence) && self.level >= Level::SAVED_FAILURES {
+            match job.find_wait(name).is_some_and(|(_, it)| it.is_resolved()) {
+                true => self.follow_failures((id, fence), name, |_| true),
+                false => self.go_on_in_script((id, fence), name).map_err(SignalError::Rejected)?,
+            }
+        }
+        let job = self.jobs.get(&id).ok_or(SignalError::StaleFence)?;
         let own = job.find_wait(name);
         if let Some((index, former)) = own.filter(|(_, it)| it.is_resolved()) {
             let wait = former.wait.map(|it| StartedWait { last_call: (fence, call), ..it });
@@ -59,11 +65,6 @@ impl Machine {
         let deadline_ms = own.and_then(|(_, it)| it.deadline_ms());
         let deadline_ms = deadline_ms.unwrap_or(Millis(self.now.0.saturating_add(timeout_ms)));
         let is_resolved = sent.is_some() || outcome.is_some() || deadline_ms <= self.now;
-        // A manual retry starts such a wait again.
-        let has_failed = is_resolved
-            && sent.is_none()
-            && !sleep
-            && outcome.as_ref().is_none_or(|it| it.status != ChildStatus::Completed);
         let saves = job.checkpoint_records().map_or(0, |it| it.count_and_value_bytes().0 as u64);
         let position = (is_resolved && self.level >= Level::SIGNAL_QUEUES).then_some(saves);
         let is_replaceable = sent.is_some() && !sleep && self.level >= Level::SIGNAL_QUEUES;
@@ -91,7 +92,7 @@ impl Machine {
                     source.filter(|_| !is_planted(Bug::ValueReceivedTwice)),
                     record,
                 );
-                signals.latest.timed_out = has_failed.then(|| Arc::clone(name));
+                signals.latest.timed_out = view.has_failed().then(|| Arc::clone(name));
                 signals.latest.received = is_replaceable.then(|| Arc::clone(name));
                 let is_awaited = signals.latest.sealed.as_ref().is_some_and(|it| it.1 == *name);
                 signals.latest.is_repeating &= !(is_resolved && is_awaited);
@@ -209,7 +210,7 @@ impl Job {
     }
 
     /// Records that the job has made progress, so that its last wait keeps its outcome.
-    pub(in crate::queue) fn make_wait_outcome_final(&mut self) {
+    pub(super) fn make_wait_outcome_final(&mut self) {
         let latest = self.signals().map(|signals| &signals.latest);
         if latest.is_some_and(|it| it.timed_out.is_some() || it.received.is_some()) {
             self.change_signals(|it| (it.latest.timed_out, it.latest.received) = (None, None));

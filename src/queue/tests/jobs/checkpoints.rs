@@ -51,6 +51,7 @@ fn write(rig: &mut Rig, writes: impl IntoIterator<Item = CheckpointWrite>) -> Ve
         CheckpointOutcome::NotRunning(_) => "stale".into(),
         CheckpointOutcome::Conflict(_) => "conflict".into(),
         CheckpointOutcome::Invalid(_) => "invalid".into(),
+        CheckpointOutcome::RetryFirst(_) => "retry first".into(),
         CheckpointOutcome::Exhausted => "exhausted".into(),
     };
     outcomes.into_iter().map(word).collect()

@@ -1,7 +1,6 @@
 //! Child jobs: links, waits, retention, repairs and rights.
 
 use crate::jobs::access::{By, KeyChange, NewToken, Role};
-use crate::jobs::bulk::KeptProgress;
 use crate::jobs::checkpoints::Operation;
 use crate::jobs::command::{Command, Limits, Outcome, Pair, RetryOutcome, SubmitOutcome, Untied};
 use crate::jobs::command_setup::Setup;
@@ -395,7 +394,7 @@ fn child_of_a_cancelled_parent_is_repaired_only_with_its_workflow() {
     rig.cancel(PARENT);
     rig.run(CHILD, false);
     let check = rig.machine.check_retry([rig.job(CHILD)].into_iter());
-    assert!(check.unwanted_failed_jobs(KeptProgress::Steps).contains(&id(CHILD)));
+    assert!(check.unwanted_failed_jobs().contains(&id(CHILD)));
     assert_eq!(retryable(&rig), [id(PARENT), id(CHILD)]);
 }
 

@@ -1,5 +1,6 @@
 //! API routes that read and save a job's steps and cursors.
 
+pub(super) mod failures;
 pub(super) mod merged;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
-use crate::format::shapes::checkpoints::CheckpointShape;
+use crate::format::shapes::checkpoints::{CheckpointShape, SavedFailureShape};
 use crate::format::shapes::signals::SignalShape;
 use crate::format::{schema, values};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
@@ -29,6 +30,9 @@ const POSITIONS_MAX: usize = 500;
 #[schemars(rename = "Checkpoints")]
 pub(super) struct CheckpointsShape {
     checkpoints: Vec<CheckpointShape>,
+    /// The failed steps after which the job has gone on, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failures: Vec<SavedFailureShape>,
     /// The job's waits, and the signals that it has been sent.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     signals: Vec<SignalShape>,
@@ -49,7 +53,8 @@ pub(super) async fn list(mut call: Call) -> Result<Json<CheckpointsShape>, Refus
     }
     let checkpoints = all.checkpoints.iter().map(CheckpointShape::with_value).collect();
     let signals = all.signals.iter().map(SignalShape::with_value).collect();
-    Ok(Json::new(&CheckpointsShape { checkpoints, signals }))
+    let failures = all.failures.iter().map(SavedFailureShape::with_value).collect();
+    Ok(Json::new(&CheckpointsShape { checkpoints, failures, signals }))
 }
 
 /// The result of a step.

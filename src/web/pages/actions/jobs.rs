@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use crate::client::bulk_changes::DependencyInfo;
-use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::owners::format_owners;
@@ -412,7 +412,7 @@ pub(super) async fn perform_operation(
     let client = call.client();
     // Only a job's own page warns that its parent has given up on it.
     if let (Operation::Retry, [id], false) = (operation, ids.as_slice(), is_own_page)
-        && !client.check_retry(&ids).await?.unwanted_failed_jobs(KeptProgress::Steps).is_empty()
+        && !client.check_retry(&ids).await?.unwanted_failed_jobs().is_empty()
     {
         return Err(Refusal::failed_precondition(format!("job {id}: {GIVEN_UP}")));
     }
@@ -420,8 +420,7 @@ pub(super) async fn perform_operation(
         Operation::RunNow => client.run_now(&ids).await?,
         Operation::Retry => retry_skipping_group_blockers(call, &ids).await?,
         Operation::Restart => {
-            let mode = RetryMode::keeping(KeptProgress::Nothing);
-            client.find_elements_and_retry(&ids, &Correction::default(), mode).await?
+            client.find_elements_and_retry(&ids, &Correction::default(), RetryMode::RESTART).await?
         }
         Operation::Cancel => {
             client.cancel(&ids).await?.into_iter().map(|it| it.map(drop)).collect()
@@ -479,7 +478,7 @@ pub(super) async fn retry_skipping_group_blockers(
     };
     let jobs = replica_queries::queue(&call.ctx, Consistency::Linearizable, outlines).await?;
     let mut skipped = client.retries_that_would_block_groups(&jobs).await?;
-    let unwanted = client.check_retry(ids).await?.unwanted_failed_jobs(mode.keeps);
+    let unwanted = client.check_retry(ids).await?.unwanted_failed_jobs();
     skipped.extend(unwanted.into_iter().map(|id| (id, GIVEN_UP.into())));
     let rest: Vec<JobId> = ids.iter().copied().filter(|id| !skipped.contains_key(id)).collect();
     let refusal = |(id, why)| Err(Refusal::failed_precondition(format!("job {id}: {why}")));

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::format::resources::NeedList;
 use crate::format::shapes::correction::CorrectionOptions;
-use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::PRIORITY_DEFAULT;
 use crate::types::JobId;
@@ -27,13 +27,13 @@ pub(super) async fn update_or_retry_job(
     is_retry: bool,
 ) -> Result<Outcome, Refusal> {
     let id: JobId = require_field(form.get("id")?, "id")?;
-    let (restart, keep_waits) = (form.text("restart")?, form.text("keep-waits")?);
-    let keeps = KeptProgress::from_options(restart.is_some(), keep_waits.is_some());
-    let mode = RetryMode::keeping(keeps.map_err(Refusal::invalid)?);
+    let (restart, redo) = (form.text("restart")?, Vec::from_iter(form.text("redo")?));
+    let mode = RetryMode::from_options(restart.is_some(), &redo).map_err(Refusal::invalid)?;
     let correction = parse_edited_fields(form)?;
     let with_dependents = form.text(DEPENDENTS)?.is_some();
     form.end()?;
     let message = if is_retry {
+        call.client().forget_failures(&[id], &redo).await?;
         retry_job(call, id, &correction, mode, with_dependents).await?
     } else if correction.is_empty() {
         "Job unchanged.".into()

@@ -2,7 +2,6 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::bulk::KeptProgress;
 use crate::net::replica_queries;
 use crate::queue::job::Job;
 use crate::queue::query::workflow::Stage;
@@ -138,9 +137,7 @@ impl WorkflowAction {
         let id: JobId = require_field(form.get("id")?, "id")?;
         form.end()?;
         let (counts, abandoned) = match self {
-            Self::Retry => {
-                call.client().retry_workflow_with_observer(id, KeptProgress::Steps, |_| {}).await?
-            }
+            Self::Retry => call.client().retry_workflow_with_observer(id, &[], |_| {}).await?,
             Self::Cancel => {
                 (call.client().cancel_workflow_with_observer(id, |_| {}).await?, Vec::new())
             }

@@ -24,7 +24,7 @@ use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_pag
 use crate::web::pages::search::is_blocked_by_failed_input;
 use crate::web::pages::views::job_output::{self, LiveOutput};
 use crate::web::pages::views::{
-    array, job_checkpoints, job_edit, job_relations, job_signals, wait_reasons,
+    array, job_checkpoints, job_edit, job_failures, job_relations, job_signals, wait_reasons,
 };
 use crate::web::pages::widgets::buttons::{
     button, confirm_button, primary_button, primary_confirm_button,
@@ -130,6 +130,7 @@ fn page_content(
                 (wait_reasons::render_section(seen, frame, job))
                 (job_relations::render_parent_and_children(seen, frame, job))
                 (job_output::render_section(frame, job, live, is_detached))
+                (job_failures::render_section(seen, frame, job))
                 (job_checkpoints::render_section(frame, job.id, &checkpoints))
                 (job_signals::render_section(seen, frame, job))
                 (job_relations::task_input_section(frame, job))

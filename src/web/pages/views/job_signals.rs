@@ -7,7 +7,7 @@ use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
 use crate::web::pages::actions::{
-    Operation, REPLACE_SIGNAL, RETRY_CORRECTED, SEND_SIGNAL, retry_dependents_checkbox,
+    Operation, REPLACE_SIGNAL, SEND_SIGNAL, retry_dependents_checkbox,
 };
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
@@ -103,27 +103,19 @@ pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job
     }
 }
 
-/// Says that a retry starts the last wait again, and offers one that does not.
+/// Says that a retry starts the wait again at which the job has stopped.
 pub(super) fn render_retry_notice(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let Some(name) = job.wait_reopened_by_retry() else { return html! {} };
-    let may_keep = frame.may_change(job) && !seen.machine.has_stale_checkpoints(job);
     let call = seen.machine.signals_of(job).into_iter().rfind(|it| it.is_wait_named(name));
     let child = call.and_then(|it| it.child).and_then(|id| seen.machine.job(id));
     let failed = child.filter(|it| matches!(it.status, Status::Failed | Status::Cancelled));
     html! {
-        section #keep-waits .card {
+        section #reopened-wait .card {
             h2 { "A retry waits again" }
             p { "The wait " bdi .task { (name) } " starts again, with its full timeout." }
             @if let Some(child) = failed { p {
                 "It reads the same failure, unless you also retry its child, job "
                 (job_link(frame, child.id)) "."
-            } }
-            @if may_keep { form method="post" action={ (frame.root_path) "do" } {
-                input type="hidden" name="id" value=(job.id);
-                input type="hidden" name="keep-waits" value="yes";
-                p .dim { "If the job handled the outcome, and failed later, keep that outcome." }
-                button name="do" value=(RETRY_CORRECTED) { "Retry and keep waits" }
-                (retry_dependents_checkbox(seen.machine, Operation::Retry, &[job]))
             } }
         }
     }

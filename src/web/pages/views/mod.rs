@@ -12,6 +12,7 @@ mod health;
 pub(super) mod job;
 mod job_checkpoints;
 pub(super) mod job_edit;
+mod job_failures;
 mod job_output;
 mod job_relations;
 mod job_signals;

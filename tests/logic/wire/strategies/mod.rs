@@ -12,6 +12,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use raftq::jobs::access::Secret;
+use raftq::jobs::bulk::{KeptProgress, RetryMode};
 use raftq::jobs::change::{Change, Event, OfCron, Position, Said, What};
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::command_setup::Setup;
@@ -448,7 +449,7 @@ fn requests() -> impl Strategy<Value = Request> {
             .prop_map(|(after, limit)| { Request::ListQueues(QueueFilter { after, limit }) }),
         (queue(), queue_change())
             .prop_map(|(queue, change)| Request::ChangeQueue { queue, change }),
-        vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobs { ids }),
+        vec(job_id(), 0..9).prop_map(|ids| Request::retrying(ids)),
         vec(job_id(), 0..9).prop_map(|ids| Request::PurgeJobs { ids }),
         watches().prop_map(Request::Watch),
         (worker(), intake()).prop_map(|(worker, intake)| Request::ChangeWorker { worker, intake }),
@@ -998,10 +999,15 @@ fn level_7_request() -> impl Strategy<Value = Request> {
         (job_id(), number(), number()).prop_map(|(job, fence, ms)| Request::ExtendAttempt(
             raftq::jobs::intake::Extension::new(job, Fence(fence), ms)
         )),
-        vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
+        vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobs {
+            ids,
+            mode: RetryMode { ignores_after: true, ..RetryMode::default() }
+        }),
         vec(job_id(), 0..9).prop_map(|ids| Request::RunNow { ids }),
-        (vec(job_id(), 0..9), any::<bool>())
-            .prop_map(|(ids, ignore_after)| Request::RetryJobsKeepingWaits { ids, ignore_after }),
+        (vec(job_id(), 0..9), any::<bool>()).prop_map(|(ids, ignore_after)| Request::RetryJobs {
+            ids,
+            mode: RetryMode { ignores_after: ignore_after, keeps: KeptProgress::StepsAndWaits }
+        }),
         vec(job_id(), 0..9).prop_map(|ids| Request::CheckRetry { ids }),
         (job_id(), "[a-z]{1,9}", vec(any::<u8>(), 0..9), any::<bool>()).prop_map(
             |(id, name, value, json)| Request::SendSignal { id, name, value: value.into(), json }
