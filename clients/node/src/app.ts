@@ -295,7 +295,7 @@ export class App {
     const retries = own.atMostOnce && shared?.retries ? { retries: 0 } : {};
     const given = { ...shared, ...retries, ...own, meta: { ...shared?.meta, ...own.meta } };
     const { queue = QUEUE_DEFAULT, group, unique, finalOn, parse, schema, ...others } = given;
-    const { version = 1, discardResult = false, warnCaughtSteps = true, ...rest } = others;
+    const { version = 1, discardResult = false, ...rest } = others;
     if (parse && schema) throw new TypeError(`${call}: specify \`schema\` or \`parse\`, not both`);
     const isRule = ([key]: [string, unknown]) => key in options.RULES;
     const rules: CheckedRules = Object.fromEntries(Object.entries(rest).filter(isRule));
@@ -304,7 +304,6 @@ export class App {
     options.checkCombination(call, { ...defaults, unique: 'any' });
     const declaration: Declaration = {
       name, queue, defaults, rules, group, unique, finalOn, parse, schema, version, discardResult,
-      warnCaughtSteps,
       app: given.queue === undefined ? this.#options.name : undefined,
     };
     this.#registry.addTask(call, declaration);

@@ -4,13 +4,12 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { inspect } from 'node:util';
 
 import { type CallOptions, Calls } from './calls.js';
-import { CaughtSteps } from './caught-steps.js';
 import { wrong } from './check.js';
 import {
-  type CheckpointStore, Checkpoints, type Cursor, type Saved, failedStepLine,
+  type CheckpointStore, Checkpoints, type Cursor, type Saved, failedStepLine, isFromStep,
 } from './checkpoints.js';
 import type { Duration } from './duration.js';
-import { stackTrace, summarize } from './error-text.js';
+import { SUMMARY_BYTES_MAX, stackTrace, summarize, unwrap } from './error-text.js';
 import { Aborted, Final, RetryAfter, Suspended, messageOf } from './errors.js';
 import type { Flow, Parallel } from './flow.js';
 import { around } from './hooks.js';
@@ -23,6 +22,7 @@ import { NEEDS_VERSION, NOT_UNDERSTOOD, TIMED_OUT } from './phrases.js';
 import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
+import { RetryFirst, StepFailures, whyFinal } from './step-failures.js';
 import { StepOrder } from './step-order.js';
 import { type Ending, type StepHost, StepScope } from './step-scope.js';
 import { type WaitOptions, Waits, signalOf } from './waits.js';
@@ -40,7 +40,7 @@ const NO_ARGUMENTS = /^\s*(?:(?:null|\{\s*\})\s*)?$/;
 
 /** Explains a deadlock, which the attempt cannot tell from a slow step. */
 const STEPS_DELAY_WAIT =
-  '[raftq: running steps finish before the wait, so they must not await it or a later step]\n';
+  '[raftq: running steps finish before the wait, so they must not await it]\n';
 
 const NOTE_BYTES_MAX = 256;
 
@@ -94,7 +94,15 @@ export interface DurableJob extends JobContext {
   readonly devices: (resource: string) => readonly string[];
   /**
    * Runs `work` and saves its result, unless an earlier attempt has done so. Either way, returns
-   * the value as it is decoded from JSON. An error is not saved.
+   * the value as it is decoded from JSON.
+   *
+   * Once the job goes on after a failed step, with another step, a wait or a cursor, **the failure
+   * is saved,** and later attempts get a copy of the error. That error is then final. To try again,
+   * call the step again, or throw a `RetryAfter` with the error as its `cause`. If the step has
+   * overlapped another step or a wait, the job first uses its retries.
+   *
+   * The copy has the error's class names, its message, and what the handler has read from it by
+   * name, except secrets. Any other question, or another branch than the first, fails the job.
    *
    * A step runs **at least once**: if the worker dies before the save, the step runs again. If the
    * handler ends first, the attempt waits up to `killAfter` for the step.
@@ -121,10 +129,10 @@ export interface DurableJob extends JobContext {
    * again from the top,** so put its earlier work into steps. A signal of the same name ends the
    * sleep early.
    *
-   * Running steps finish first. The call then rejects with `Suspended`, so `catch` and `finally`
-   * blocks run, but no further step starts, and the handler's result or error is discarded. Only a
-   * running step's final error fails the job. A running step that awaits this call, or a later
-   * step of another branch, hangs until the job's `timeout`.
+   * The sleep begins once no step is running, and not at all if the handler ends first. The call
+   * then rejects with `Suspended`, so `catch` and `finally` blocks run, but no further step starts.
+   * **Rethrow it:** a handler that returns or throws `Final` fails the job. Any other error is
+   * ignored. A running step that awaits this call hangs until the job's `timeout`.
    *
    * A handler that keeps catching `Suspended` loses its slot at its third step or wait after
    * `killAfter`. A race with steps has the same winner in every attempt.
@@ -137,9 +145,6 @@ export interface DurableJob extends JobContext {
   /**
    * Returns the value that a handle's `send()` has sent under this name. Until there is one, the
    * job waits as in `sleep()`. `T` alone checks nothing at run time, so pass `schema` or `parse`.
-   *
-   * If the handler ends with the error of a parallel step, and a retry is left, the job runs again
-   * after its backoff. The wait keeps its deadline.
    *
    * @throws {WaitTimeout} if no signal has arrived in time.
    * @throws {Final} if `schema` or `parse` rejects the value.
@@ -216,10 +221,7 @@ export interface Assignment extends RetryBudget {
 /** The fields of a report that describe how an attempt ended. */
 export type Outcome =
   | { output: string }
-  | {
-    error: string; final?: true; retry_after_ms?: number; hold_group?: true; counts?: true;
-    step_failed?: true;
-  };
+  | { error: string; final?: true; retry_after_ms?: number; hold_group?: true; counts?: true };
 
 /** An item of `GET jobs/ID/inputs`. */
 export interface Input {
@@ -244,7 +246,7 @@ export interface Host extends StepHost {
   /** Advice alone adds no newline to the stored result. */
   log(text: string, isAdvice?: true): void;
   /** Logs a flaw of the task's code. The `onError` hooks do not receive it. */
-  advise(topic: 'caught' | 'abandoned', message: string): void;
+  advise(message: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
   /** Separates the returns of new steps and waits. Default: a turn of the event loop. */
@@ -334,7 +336,7 @@ type Served = Declaration & Required<Pick<Declaration, 'handler'>>;
 const RELAY: Served = {
   name: RELAY_TASK, queue: '', defaults: {}, rules: {}, version: 1, discardResult: false,
   group: undefined, unique: undefined, finalOn: undefined, parse: undefined, schema: undefined,
-  app: undefined, warnCaughtSteps: true, handler: (result: unknown) => result,
+  app: undefined, handler: (result: unknown) => result,
 };
 
 /** Returns the job's task, or throws unless this worker understands the job's metadata. */
@@ -379,36 +381,35 @@ export async function whyDeclined(
 interface Lifetime {
   isOver: boolean;
   scope?: StepScope;
-  caught?: CaughtSteps;
-  /** Set beside an open wait for a signal. Returns whether the cluster would retry a step. */
-  canRetryStep?: () => boolean;
-  /** The step's error with which the handler has ended beside that wait. */
-  stepError?: string;
+  failures?: StepFailures;
   /** The attempt has aborted a step that outlasted the handler. The handler's outcome stands. */
   hasAbandonedStep?: boolean;
   /** Stops waiting for the handler or, outside the handler, for the hooks. */
   abandon?: Abandon | undefined;
 }
 
-function isRetriedBesideWait({ scope, caught, canRetryStep }: Lifetime, error: unknown): boolean {
-  if (!canRetryStep?.() || error instanceof RetryAfter) return false;
-  return Boolean(scope?.errorsBesideWait.includes(error) && caught?.isFailureBesideWait(error));
-}
-
 /** In a sealed attempt, throws what replaces the result or error of the handler or a hook. */
-function throwIfSealed(life: Lifetime, task: Served, host: Host, thrown: unknown): void {
-  const { scope } = life;
+function throwIfSealed({ scope }: Lifetime, task: Served, host: Host, thrown: unknown): void {
+  if (scope?.rejection instanceof RetryFirst) {
+    // The retry would also run a step whose error is final.
+    throw isFromStep(thrown) && isFinalError(thrown, task) ? thrown : scope.rejection.stepError();
+  }
   if (scope?.rejection) throw scope.rejection;
   if (!scope?.suspension) return;
-  for (const error of scope.errorsBesideWait) if (isFinalError(error, task)) throw error;
-  if (thrown === undefined || thrown instanceof Suspended) throw scope.suspension;
-  if (isRetriedBesideWait(life, thrown)) {
-    life.stepError = summarize(thrown);
-    host.log(`${failedStepLine(thrown)}${stackTrace(thrown)}\n`);
-  } else {
+  if (thrown !== undefined && !(thrown instanceof Suspended)) {
     host.log(`[raftq: ${scope.suspension.message}, and ignores this: ${summarize(thrown)}]\n`);
   }
   throw scope.suspension;
+}
+
+/** Fails the job if the handler has reached an end of its own after a suspension or a failure. */
+function checkEnding({ scope, failures }: Lifetime, thrown?: { error: unknown }): void {
+  failures?.handlerEnded(thrown);
+  // Any other error may come from a `finally` block, and must not end the job.
+  if (!scope?.hasThrownSuspension || (thrown && !(thrown.error instanceof Final))) return;
+  const message = `${scope.suspension?.message ?? ''}, but its handler has ` +
+    `${thrown ? 'thrown `Final`' : 'returned'}: rethrow \`Suspended\` wherever it is caught`;
+  scope.reject(new Final(message, thrown && { cause: thrown.error }));
 }
 
 /** Runs `action`, and then waits for the steps that it has left behind. */
@@ -447,12 +448,19 @@ async function withSteps<T>(
   }
 }
 
-function advise(host: Host, ...advice: Parameters<Host['advise']>): void {
+function advise(host: Host, message: string): void {
   try {
-    host.advise(...advice);
+    host.advise(message);
   } catch {
     // A logger that treats warnings as errors must not change the attempt's outcome.
   }
+}
+
+/** Returns whether the job runs again if its attempt ends with this error. */
+function isRetried(error: unknown, job: Assignment, task: Served): boolean {
+  if (job.at_most_once === true || isFinalError(error, task)) return false;
+  const isFree = error instanceof RetryAfter && !error.counts && !hasUsedAllDelays(job);
+  return isFree || job.retries_left > 0;
 }
 
 function newDurableState(
@@ -460,17 +468,12 @@ function newDurableState(
 ) {
   const killAfterMs = job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT;
   const scope = (life.scope = new StepScope(host, killAfterMs, (reason) => {
-    advise(host, 'abandoned', reason.message);
+    advise(host, reason.message);
     // An abandoned handler may go on calling, which must not cut its hooks' cleanup short.
     const caller = current.getStore();
     ((caller?.host === host ? caller.abandon : undefined) ?? life.abandon)?.(reason);
   }));
   const order = new StepOrder(scope, host.quickTurn);
-  const caught = (life.caught = new CaughtSteps((message) => {
-    if (!task.warnCaughtSteps || host.aborter.isAborted) return;
-    host.log(`[raftq: ${message}]\n`, true);
-    advise(host, 'caught', message);
-  }));
   if (life.isOver) scope.end();
   const revise = (retries_left: number, forgiven: number) => {
     const known = job.has_checkpoints ? job.forgiven : (job.forgiven ?? 0);
@@ -479,17 +482,25 @@ function newDurableState(
     host.revised?.({ retries_left, forgiven });
   };
   const progressed = () => {
+    failures.noteOutcome(false);
     revise(job.retries, job.attempt - 1);
     Object.assign(context, { isLastAttempt: job.retries_left === 0 });
   };
   const store = host.checkpoints(scope);
+  const failures: StepFailures = (life.failures = new StepFailures(scope, {
+    order,
+    write: (write) => store.writeFailure(write),
+    isRetried: (error) => isRetried(error, job, task),
+    progressed,
+  }));
   const checkpoints = new Checkpoints(store, scope, {
     order,
-    caught,
-    loaded: ({ checkpoints: saved, signals }) => {
+    failures,
+    loaded: (history) => {
       // A wait does not record its attempts, so any earlier attempt may have been free.
-      if (signals.length > 0) return;
-      revise(job.retries_left, Math.max(1, ...saved.map((it) => it.attempt)) - 1);
+      if (history.signals.length > 0) return;
+      const attempts = [...history.checkpoints, ...history.failures].map((it) => it.attempt);
+      revise(job.retries_left, Math.max(1, ...attempts) - 1);
     },
     progressed,
   });
@@ -497,17 +508,15 @@ function newDurableState(
   const openWaits = () => (waits ??= new Waits(scope, {
     jobId: job.id,
     order,
-    caught,
+    failures,
     earlier: (name) => checkpoints.earlierSignal(name),
     ask: (request) => store.wait(request),
     progressed,
+    delayed: () => host.log(STEPS_DELAY_WAIT, true),
     sealed: (request) => {
       Object.assign(context, { waitingFor: signalOf(request) });
-      if (!request.sleep) {
-        life.canRetryStep = () => job.retries_left > 0 && !host.aborter.isAborted;
-      }
+      failures.noteOutcome(false);
       job.isSealed = true;
-      if (scope.runningSteps > 0) host.log(STEPS_DELAY_WAIT);
       host.revised?.({ retries_left: job.retries_left, isSealed: true });
     },
   }));
@@ -517,7 +526,7 @@ function newDurableState(
     isAtMostOnce: job.at_most_once === true,
     signal: scope.signal,
     waits: openWaits(),
-    step: (name, value) => checkpoints.stepOfCall(name, value),
+    step: (call, value) => checkpoints.stepOfCall(call, value),
   }));
   return { checkpoints, waits: openWaits, calls: openCalls };
 }
@@ -606,8 +615,9 @@ function isFinalError(error: unknown, task: Served | undefined): boolean {
   return error instanceof Final || task?.finalOn?.some((kind) => error instanceof kind) === true;
 }
 
-function failure(error: unknown, job: Assignment, task: Served | undefined, host: Host): Outcome {
-  const outcome = { error: summarize(error) };
+function failure(
+  error: unknown, job: Assignment, task: Served | undefined, host: Host, life: Lifetime,
+): Outcome {
   if (error instanceof Declined) host.declined?.(error.message);
   if (error instanceof RetryAfter) {
     if (error.counts && job.retries_left === 0) {
@@ -623,25 +633,42 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   }
   // An abort's stack trace shows only this package.
   if (!(error instanceof Aborted)) host.log(`${failedStepLine(error)}${stackTrace(error)}\n`);
-  return isFinalError(error, task) ? { ...outcome, final: true } : outcome;
-}
-
-/** The cluster turns the plain failure of a sealed attempt into the wait. */
-function suspended({ message }: Suspended, life: Lifetime): Outcome {
-  if (life.stepError !== undefined && life.canRetryStep?.()) {
-    return { error: life.stepError, step_failed: true };
+  const step = life.failures?.savedStep(error);
+  if (step !== undefined) {
+    const why = whyFinal(step);
+    const bytesMax = SUMMARY_BYTES_MAX - Buffer.byteLength(why);
+    return { error: summarize(error, bytesMax) + why, final: true };
   }
-  life.caught?.wentOn();
-  return { error: message };
+  return { error: summarize(error), ...(isFinalError(error, task) && { final: true }) };
 }
 
-async function callHandler(task: Served, job: Assignment, context: CallingJob, host: Host) {
+/** Without these writes, a later attempt replays a failure or fails with a remedy. */
+async function beforeReport(life: Lifetime, host: Host, error: unknown, outcome: Outcome) {
+  try {
+    await life.failures?.beforeReport(error, 'final' in outcome);
+  } catch (cause) {
+    if (host.aborter.isAborted || cause === error) return;
+    host.log(`[raftq: cannot update the job's saved failures: ${summarize(cause)}]\n`);
+  }
+}
+
+async function callHandler(
+  task: Served, job: Assignment, context: CallingJob, host: Host, life: Lifetime,
+) {
   const value = conformed(task, await readArgument(job, () => host.inputs()));
   const { parse } = task;
   const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
   // A hook or `parse` may have waited, and another worker may have the job by now.
   host.aborter.throwIfAborted();
-  const result = await task.handler(argument, context);
+  let result: unknown;
+  try {
+    result = await task.handler(argument, context);
+  } catch (error) {
+    checkEnding(life, { error });
+    // The hooks get a step's real error.
+    throw unwrap(error);
+  }
+  checkEnding(life);
   // The result of an aborted attempt is discarded, so the hooks must not see a success.
   context.throwIfAborted();
   if (task.discardResult) return 'null';
@@ -661,32 +688,32 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
   try {
     const served = (task = taskOf(app, job));
     const context = newContext(job, served, host, life);
-    const handle = () => callHandler(served, job, context, host);
+    const handle = () => callHandler(served, job, context, host, life);
     // The hooks enclose the handler's steps, and can also start their own.
     const handleInHooks = (abandon: Abandon) => current.run({ context, host, abandon }, handle);
     const inHooks = () => withSteps(served, life, host, handleInHooks, true);
     const hooked = () => around(app.runHooks, context, inHooks);
     const run = () => withSteps(served, life, host, app.runHooks.length > 0 ? hooked : handle);
-    const output = await current.run({ context, host }, run);
-    life.caught?.wentOn();
-    return { output };
+    return { output: await current.run({ context, host }, run) };
   } catch (thrown) {
     const suspension = life.scope?.suspension;
-    if (suspension && thrown === suspension) return suspended(suspension, life);
-    let error = thrown;
+    // The cluster turns the plain failure of a sealed attempt into the wait.
+    if (suspension && thrown === suspension) return { error: suspension.message };
+    let error = unwrap(thrown);
     let outcome: Outcome;
     try {
       // A retry would run the step again, although its error is final.
-      const errors = [thrown, ...(life.scope?.lateErrors ?? [])];
-      error = errors.find((each) => isFinalError(each, task)) ?? thrown;
-      outcome = failure(error, job, task, host);
+      const errors = [error, ...(life.scope?.lateErrors ?? [])];
+      error = errors.find((each) => isFinalError(each, task)) ?? error;
+      outcome = failure(error, job, task, host, life);
     } catch {
       outcome = { error: 'the handler threw a value that cannot be printed' };
     }
     // The code that aborted the attempt reports the reason.
     const stands = life.hasAbandonedStep ?? life.scope?.isInTime('threw');
-    if ((stands === true || !host.aborter.isAborted) && isFailure(job, outcome)) {
-      app.monitor.notify(error, failedAttempt(job, outcome));
+    if (stands === true || !host.aborter.isAborted) {
+      if (life.failures) await beforeReport(life, host, error, outcome);
+      if (isFailure(job, outcome)) app.monitor.notify(error, failedAttempt(job, outcome));
     }
     return outcome;
   } finally {

@@ -171,15 +171,18 @@ export interface Backend {
   wait(id: string, timeoutMs: number, signal: AbortSignal): Promise<StoredJob | undefined>;
   /** Lists the members of a batch oldest first, and other jobs newest first. */
   list(filter: JobFilter, signal?: AbortSignal): AsyncIterable<StoredJob>;
-  /** Returns for each job the reason why the action did not apply, or `null`. */
-  act(action: JobAction, ids: string[]): Promise<(string | null)[]>;
+  /**
+   * Returns for each job the reason why the action did not apply, or `null`. A retry first reopens
+   * what matches `redo`, and throws if a name matches in none of the jobs.
+   */
+  act(action: JobAction, ids: string[], redo?: string[]): Promise<(string | null)[]>;
   sendSignal(id: string, name: string, json: string, key?: string): Promise<SignalReceipt>;
   why(id: string): Promise<string[]>;
   /** Returns a job's steps and cursors, in the order of their first saves. */
   checkpoints(id: string): Promise<Checkpoint[]>;
   workflow(id: string): Promise<Workflow>;
   /** Returns the number of changed jobs, or nothing if the cluster does not know workflows. */
-  actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number>;
+  actOnWorkflow(action: 'cancel' | 'retry', id: string, redo?: string[]): Promise<number>;
   counts(queue: string): Promise<QueueCounts>;
   setPaused(queue: string, isPaused: boolean): Promise<void>;
   setRules(queue: string, rules: CheckedRules): Promise<void>;

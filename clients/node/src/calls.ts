@@ -9,6 +9,7 @@ import { PARTS, type Parts } from './flow.js';
 import { elementId, newJobId } from './ids.js';
 import { fromJson } from './json.js';
 import type { Step } from './plan.js';
+import type { Call as Tracked } from './step-failures.js';
 import type { Submitter } from './submit.js';
 import { type Wait, type Waits, quietIfSuspended } from './waits.js';
 
@@ -54,7 +55,7 @@ interface Owner {
   signal: AbortSignal;
   waits: Waits;
   /** Saves a step, or replays it, and returns its JSON. */
-  step(name: string, value: () => unknown): Promise<string>;
+  step(call: Tracked, value: () => unknown): Promise<string>;
 }
 
 function partsOf(given: unknown): Parts | undefined {
@@ -134,7 +135,7 @@ export class Calls {
     const { child = '', child_status: status, child_error: error = '' } =
       await this.#owner.waits.outcome(
         () => this.#validate(method, name, children, options),
-        (call, wait) => this.#run(call, wait, results),
+        (call, wait, tracked) => this.#run(call, wait, tracked, results),
       );
     // A handler may catch these two errors. Any other one has sealed the attempt.
     if (status === 'failed' || status === 'cancelled') throw new ChildFailed(child, status, error);
@@ -158,13 +159,14 @@ export class Calls {
     return { ...children, name, timeoutMs, sleep: false };
   }
 
-  /** Returns the state of the call's wait. If the child has completed, also fills `results`. */
-  async #run(call: Call, wait: Wait, results: unknown[]): ReturnType<Wait> {
+  /** Returns the outcome of the call's wait. If the child has completed, also fills `results`. */
+  async #run(call: Call, wait: Wait, tracked: Tracked, results: unknown[]): ReturnType<Wait> {
     const { name, timeoutMs, steps, submitter, count } = call;
     const { jobId: parent, signal } = this.#owner;
     this.#current = name;
     try {
-      const json = await this.#owner.step(name, (): SavedCall => ({ child: newJobId(), count }));
+      const newCall = (): SavedCall => ({ child: newJobId(), count });
+      const json = await this.#owner.step(tracked, newCall);
       const child = savedId(call, json);
       if (!submitter || count === 0) {
         return { name, state: 'received', sleep: false, child, child_status: 'completed' };

@@ -25,6 +25,15 @@ const SYNONYMS = new Map([
   ['holdKey', 'holdGroup'],
 ]);
 
+/** The options of earlier releases, with their upgrade steps. */
+const REMOVED = new Map([
+  [
+    'warnCaughtSteps',
+    'a job that goes on after a failed step now keeps that failure. Delete the option, and where ' +
+      'the step must run again, call it again or throw `new RetryAfter(delay, { cause: error })`',
+  ],
+]);
+
 export function wrong(name: string, value: unknown, expected: string): TypeError {
   const shown = isError(value)
     ? summarize(value)
@@ -44,6 +53,8 @@ export function checked<C extends Record<string, Check<unknown>>>(
   for (const [key, value] of Object.entries(options)) {
     const check = Object.hasOwn(checks, key) ? checks[key] : undefined;
     if (!check) {
+      const upgrade = REMOVED.get(key);
+      if (upgrade) throw new TypeError(`${call}: \`${key}\` was removed, because ${upgrade}`);
       const known = Object.keys(checks);
       // A job's `slots`, unlike a worker's, is not a concurrency.
       const synonym = key === 'concurrency' && 'need' in checks ? 'limit' : SYNONYMS.get(key);

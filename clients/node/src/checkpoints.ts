@@ -1,11 +1,11 @@
 // Steps and cursors, with which a handler resumes where an earlier attempt stopped (docs/steps.md).
 
-import type { CaughtSteps } from './caught-steps.js';
 import { handlerFunction, text } from './check.js';
-import { isObject } from './error-text.js';
-import { Final, messageOf } from './errors.js';
+import { isObject, unwrap } from './error-text.js';
+import { Final, Suspended, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
 import { STEP_FAILED } from './phrases.js';
+import type { Call, FailureWrite, SavedFailure, StepFailures } from './step-failures.js';
 import type { Position, StepOrder } from './step-order.js';
 import type { StepScope } from './step-scope.js';
 import type { Signal, WaitRequest } from './waits.js';
@@ -46,12 +46,15 @@ export interface History {
   /** In the order of their first saves. */
   checkpoints: Checkpoint[];
   signals: Signal[];
+  failures: (SavedFailure & Pick<Checkpoint, 'attempt'>)[];
 }
 
-/** Where an attempt's checkpoints and waits are kept. */
+/** Where an attempt's checkpoints, failures and waits are kept. */
 export interface CheckpointStore {
   read(): Promise<History>;
   save(write: CheckpointWrite): Promise<Position>;
+  /** Returns false if the cluster is too old to save failures. */
+  writeFailure(write: FailureWrite): Promise<boolean>;
   /** Returns the outcome of a wait, or else seals the attempt. */
   wait(request: WaitRequest): Promise<Signal>;
 }
@@ -59,10 +62,18 @@ export interface CheckpointStore {
 /** What the checkpoints need from their attempt. */
 export interface Owner {
   order: StepOrder;
-  caught: CaughtSteps;
+  failures: StepFailures;
   loaded(history: History): void;
   /** A new step or a changed cursor has restored the job's retries. */
   progressed(): void;
+}
+
+/** The errors of a misuse or a failed save. They are not failures of an enclosing step. */
+const ownErrors = new WeakSet<object>();
+
+function own<T>(error: T): T {
+  if (isObject(error)) ownErrors.add(error);
+  return error;
 }
 
 /** Runs an action whose failure would only repeat in a retry. */
@@ -70,7 +81,7 @@ export function orFinal<T>(action: () => T, prefix = ''): T {
   try {
     return action();
   } catch (cause) {
-    throw new Final(prefix + messageOf(cause));
+    throw own(new Final(prefix + messageOf(cause)));
   }
 }
 
@@ -81,9 +92,17 @@ function label(kind: CheckpointWrite['kind'], name: string): string {
 /** The innermost step that each error came from. */
 const failedSteps = new WeakMap<object, string>();
 
+function noteStepOf(error: unknown, name: string): void {
+  if (isObject(error) && !failedSteps.has(unwrap(error))) failedSteps.set(unwrap(error), name);
+}
+
+export function isFromStep(error: unknown): boolean {
+  return isObject(error) && failedSteps.has(unwrap(error));
+}
+
 /** Returns the log line that names the step of an error, if any. The web UI looks for it. */
 export function failedStepLine(error: unknown): string {
-  const name = isObject(error) ? failedSteps.get(error) : undefined;
+  const name = isObject(error) ? failedSteps.get(unwrap(error)) : undefined;
   return name === undefined ? '' : `${STEP_FAILED.with(JSON.stringify(name)).text}\n`;
 }
 
@@ -98,6 +117,19 @@ function decode(what: string, json: string): unknown {
 
 /** A checkpoint of an earlier attempt, with its position and the next step's among the saves. */
 type Earlier = Checkpoint & { position: number; following: number };
+
+/** What earlier attempts have saved, by name. */
+interface Index {
+  saved: Map<string, Earlier>;
+  signals: Map<string, Signal>;
+  /** By `failureKey`. */
+  failures: Map<string, SavedFailure>;
+}
+
+/** A name has no control characters. */
+export function failureKey({ name, round }: Pick<SavedFailure, 'name' | 'round'>): string {
+  return `${name}\n${round}`;
+}
 
 function byName(checkpoints: Checkpoint[]): Map<string, Earlier> {
   const saved = new Map<string, Earlier>();
@@ -117,33 +149,42 @@ export class Checkpoints {
   /** The names of this attempt's cursors, and of its running and finished steps. */
   readonly #used = new Set<string>();
   /** What earlier attempts have saved. It is read at the first use. */
-  #earlier: Promise<{ saved: Map<string, Earlier>; signals: Map<string, Signal> }> | undefined;
+  #earlier: Promise<Index> | undefined;
   readonly #order: StepOrder;
+  readonly #failures: StepFailures;
 
   constructor(store: CheckpointStore, scope: StepScope, owner: Owner) {
     this.#store = store;
     this.#scope = scope;
     this.#owner = owner;
     this.#order = owner.order;
+    this.#failures = owner.failures;
   }
 
   async step(name: string, work: unknown): Promise<unknown> {
     const run = orFinal(() => handlerFunction(work, 'job.step: `work`'));
     if (this.#scope.isSealedForCaller()) return this.#scope.suspend('step');
     this.#scope.checkOpen();
-    const value = await this.#scope.track(() => this.#stepValue(name, run));
+    orFinal(() => checkName(name, 'job.step: `name`'));
+    const value = await this.#scope.track('step', () => this.#stepValue(name, run));
     return decode(label('step', name), value);
   }
 
   /** Saves or replays the step of a call, which the scope already tracks. Returns its JSON. */
-  stepOfCall(name: string, value: () => unknown): Promise<string> {
-    return this.#stepValue(name, value);
+  async stepOfCall(call: Call, value: () => unknown): Promise<string> {
+    const earlier = this.#claim('step', call.name, await this.#read());
+    if (earlier) return this.#replay(earlier);
+    await this.#failures.goOn(call);
+    return this.#run(call.name, value);
   }
 
   async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
     if (scope.isSealedForCaller()) return scope.suspend('cursor');
-    const earlier = await this.#claim('cursor', name);
+    orFinal(() => checkName(name, 'job.cursor: `name`'));
+    const earlier = this.#claim('cursor', name, await this.#read());
+    const saving = this.#failures.openCursor(name, earlier !== undefined);
+    if (saving) await scope.track('cursor', () => saving);
     const what = label('cursor', name);
     let [last, version] = [earlier?.value, earlier?.version ?? 0];
     let previous: Promise<unknown> = Promise.resolve();
@@ -156,11 +197,12 @@ export class Checkpoints {
         const saving = previous.then(async () => {
           const write = { name, kind: 'cursor', value, version: ++version } as const;
           this.#order.noteTaken(await this.#save(write, value !== last));
+          if (value !== last) this.#failures.cursorChanged();
           last = value;
           cursor.value = decode(what, value);
         });
         previous = saving.catch(() => undefined);
-        await scope.track(() => saving.then(() => scope.checkMayContinue()));
+        await scope.track('cursor', () => saving.then(() => scope.checkMayContinue()));
       },
     };
     return cursor;
@@ -171,7 +213,7 @@ export class Checkpoints {
     return (await this.#read()).signals.get(name);
   }
 
-  #read() {
+  #read(): Promise<Index> {
     return (this.#earlier ??= this.#store.read().then((history) => {
       this.#owner.loaded(history);
       for (const position of history.checkpoints.keys()) this.#order.noteTaken(position);
@@ -180,61 +222,88 @@ export class Checkpoints {
       return {
         saved: byName(history.checkpoints),
         signals: new Map(waits.map((it) => [it.name, it])),
+        failures: new Map(history.failures.map((it) => [failureKey(it), it])),
       };
     }));
   }
 
   /** Returns a step's value as JSON. */
   async #stepValue(name: string, run: () => unknown): Promise<string> {
-    const { caught } = this.#owner;
-    const noteFailure = this.#scope.isInStep() ? undefined : caught.stepCalled(name);
-    const earlier = await this.#claim('step', name);
-    if (earlier) {
-      await this.#order.replayed(earlier.position, earlier.following);
-      return earlier.value;
+    const [scope, failures] = [this.#scope, this.#failures];
+    const call = failures.called(name, 'step');
+    try {
+      const index = await this.#read();
+      const earlier = this.#claim('step', name, index);
+      const failure = index.failures.size > 0 ? index.failures.get(failureKey(call)) : undefined;
+      const replaying = failure && failures.replay(call, failure, earlier !== undefined);
+      if (replaying) {
+        const [error] = await replaying;
+        this.#used.delete(name);
+        noteStepOf(error, name);
+        throw error;
+      }
+      if (earlier) return await this.#replay(earlier);
+      const held = scope.afterWaitRequest();
+      if (held) await held;
+      const saving = failures.goOn(call);
+      if (saving) await saving;
+      return await this.#run(name, run, call);
+    } finally {
+      failures.settled(call);
     }
+  }
+
+  async #replay({ position, following, value }: Earlier): Promise<string> {
+    await this.#order.replayed(position, following);
+    return value;
+  }
+
+  /** Runs and saves a new step. Without a `call`, its failure is never saved. */
+  async #run(name: string, run: () => unknown, call?: Call): Promise<string> {
     const started = performance.now();
+    const body = { hasThrown: false };
     const work = async () => {
       try {
-        return encode(label('step', name), await run());
+        const value = await run();
+        this.#failures.checkBranch();
+        return encode(label('step', name), value);
       } catch (error) {
+        body.hasThrown = true;
         this.#used.delete(name);
-        if (isObject(error) && !failedSteps.has(error)) failedSteps.set(error, name);
+        noteStepOf(error, name);
         throw error;
       }
     };
     try {
       // A step counts as running until its turn, so that a stopping worker lets it return.
-      const saved = await this.#scope.runStep(work, (value) => {
+      return await this.#scope.runStep(work, (value) => {
         const durationMs = Math.round(performance.now() - started);
         return this.#order.save(() => this.#save({ name, kind: 'step', value, durationMs }, true));
       });
-      caught.stepSucceeded(name);
-      return saved;
     } catch (error) {
       const turn = this.#order.afterReady();
       if (turn) await turn;
-      if (!this.#scope.signal.aborted) noteFailure?.(error);
-      throw error;
+      const isOwn = error instanceof Suspended || (isObject(error) && ownErrors.has(error));
+      const isOver = this.#scope.signal.aborted || this.#scope.rejection !== undefined;
+      throw call && body.hasThrown && !isOwn && !isOver ? this.#failures.failed(call, error) : error;
     }
   }
 
   /** Marks a name as used, and returns what an earlier attempt has saved under it. */
-  async #claim(kind: CheckpointWrite['kind'], name: string): Promise<Earlier | undefined> {
-    orFinal(() => checkName(name, `job.${kind}: \`name\``));
-    const earlier = (await this.#read()).saved.get(name);
+  #claim(kind: CheckpointWrite['kind'], name: string, { saved }: Index): Earlier | undefined {
+    const earlier = saved.get(name);
     this.#scope.checkRunning();
     if (earlier && earlier.kind !== kind) {
-      throw new Final(
+      throw own(new Final(
         `${JSON.stringify(name)} was saved as a ${earlier.kind}: use another name, or discard ` +
           "the job's checkpoints with `raftq dead retry --restart`",
-      );
+      ));
     }
     if (this.#used.has(name)) {
-      throw new Final(
+      throw own(new Final(
         `the name ${JSON.stringify(name)} is used twice in this attempt: give each step and ` +
           "cursor its own name, for example with the loop's item in it",
-      );
+      ));
     }
     this.#used.add(name);
     return earlier;
@@ -243,8 +312,12 @@ export class Checkpoints {
   async #save(write: CheckpointWrite, isProgress: boolean): Promise<Position> {
     // After an abort, the value may be incomplete.
     this.#scope.checkRunning();
-    const position = await this.#store.save(write);
-    if (isProgress) this.#owner.progressed();
-    return position;
+    try {
+      const position = await this.#store.save(write);
+      if (isProgress) this.#owner.progressed();
+      return position;
+    } catch (error) {
+      throw own(error);
+    }
   }
 }

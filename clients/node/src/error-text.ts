@@ -6,7 +6,7 @@ import { inspect, types } from 'node:util';
 import { redact } from './redaction.js';
 
 /** The properties that are shown, if they are strings or numbers. */
-const DETAILS = ['code', 'errno', 'syscall', 'status', 'statusCode', 'exitCode', 'signal'];
+export const DETAILS = ['code', 'errno', 'syscall', 'status', 'statusCode', 'exitCode', 'signal'];
 
 /** Maximum number of errors in one description. */
 const ERRORS_MAX = 16;
@@ -15,7 +15,15 @@ const ERRORS_MAX = 16;
 const KEYS_MAX = 8;
 
 /** The cluster's limit for a job's error. */
-const SUMMARY_BYTES_MAX = 1024;
+export const SUMMARY_BYTES_MAX = 1024;
+
+/** The object behind each proxy of a step's error (saved-errors.ts). */
+export const behindProxy = new WeakMap<object, object>();
+
+/** Returns the real error of a step, or its plain copy in a replay. Reading it is not recorded. */
+export function unwrap<T>(error: T): T {
+  return isObject(error) ? ((behindProxy.get(error) as T | undefined) ?? error) : error;
+}
 
 export function isObject(value: unknown): value is object {
   return typeof value === 'object' && value !== null;
@@ -25,14 +33,14 @@ export function isObject(value: unknown): value is object {
 export function isError(value: unknown): boolean {
   if (value instanceof Error || types.isNativeError(value)) return true;
   if (!isObject(value)) return false;
-  const stack: unknown = Object.getOwnPropertyDescriptor(value, 'stack')?.value;
+  const stack: unknown = Object.getOwnPropertyDescriptor(unwrap(value), 'stack')?.value;
   return typeof stack === 'string' && /\n\s+at /.test(stack) && 'message' in value;
 }
 
 /** A getter that throws counts as a missing property. */
 function property(value: unknown, name: string): unknown {
   try {
-    return Reflect.get(Object(value) as object, name);
+    return Reflect.get(Object(unwrap(value)) as object, name);
   } catch {
     return undefined;
   }
@@ -60,27 +68,29 @@ function headline(error: unknown): string {
   const name = ownName || text(property(error, 'constructor'), 'name') || 'Error';
   const what = message(error) || details(error);
   if (what) return `${name}: ${what}`;
-  const keys = isError(error) || Array.isArray(error) ? [] : Object.keys(error).slice(0, KEYS_MAX);
+  const isNamed = isError(error) || Array.isArray(error);
+  const keys = isNamed ? [] : Object.keys(unwrap(error)).slice(0, KEYS_MAX);
   return keys.length > 0 ? `${name} with the properties ${keys.join(', ')}` : name;
 }
 
 /** Returns the `cause`, and the members of an `AggregateError` or a `SuppressedError`. */
-function causes(error: unknown): unknown[] {
-  const members = Array.isArray(error) ? error : property(error, 'errors');
+export function causes(error: unknown, membersMax = ERRORS_MAX): unknown[] {
+  const members = Array.isArray(error) ? unwrap(error) : property(error, 'errors');
   return [
     property(error, 'cause'),
     ...['error', 'suppressed'].map((name) => property(error, name)).filter(isObject),
-    ...(Array.isArray(members) ? (members as unknown[]).slice(0, ERRORS_MAX) : []),
+    ...(Array.isArray(members) ? (members as unknown[]).slice(0, membersMax) : []),
   ].filter((cause) => cause !== undefined && cause !== null);
 }
 
-function oneLine(lines: string, bytesMax: number): string {
+/** Returns redacted text as one line of at most `bytesMax` bytes. */
+export function oneLine(lines: string, bytesMax: number): string {
   const line = redact(lines).replace(/\s+/g, ' ').trim();
   return line.slice(0, new TextEncoder().encodeInto(line, new Uint8Array(bytesMax)).read);
 }
 
 /** Returns one line with the error and its innermost cause. */
-export function summarize(error: unknown): string {
+export function summarize(error: unknown, bytesMax = SUMMARY_BYTES_MAX): string {
   const chain = [error];
   while (chain.length < ERRORS_MAX) {
     const [cause] = causes(chain.at(-1));
@@ -89,9 +99,9 @@ export function summarize(error: unknown): string {
   }
   const [outer, root] = [headline(error), chain.at(-1)];
   // Many errors already quote their cause.
-  if (outer.includes(message(root) || headline(root))) return oneLine(outer, SUMMARY_BYTES_MAX);
-  const ending = `; caused by ${oneLine(headline(root), SUMMARY_BYTES_MAX / 2)}`;
-  return oneLine(outer, SUMMARY_BYTES_MAX - Buffer.byteLength(ending)) + ending;
+  if (outer.includes(message(root) || headline(root))) return oneLine(outer, bytesMax);
+  const ending = `; caused by ${oneLine(headline(root), bytesMax >> 1)}`;
+  return oneLine(outer, Math.max(bytesMax - Buffer.byteLength(ending), 0)) + ending;
 }
 
 /** Returns the stack traces of the error and its causes. */

@@ -84,7 +84,10 @@ export class ChildFailed extends Final {
   }
 }
 
-/** Unwinds a handler whose job must sleep or wait. The job waits even if the handler catches it. */
+/**
+ * Unwinds a handler whose job must sleep or wait, or must first retry a parallel step. Rethrow it:
+ * a handler that returns or throws `Final` after the start of a wait fails the job.
+ */
 export class Suspended extends Error {
   override name = 'Suspended';
 }
@@ -92,7 +95,11 @@ export class Suspended extends Error {
 interface RetryAfterOptions {
   holdGroup?: boolean | undefined;
   counts?: boolean | undefined;
+  /** A step's saved error, or an `AggregateError` of several. Those steps then run again. */
+  cause?: unknown;
 }
+
+const RETRY_AFTER_OPTIONS = { holdGroup: boolean, counts: boolean, cause: (it: unknown) => it };
 
 /** Throw this in a handler to run the job again after a delay. By default, that uses no retry. */
 export class RetryAfter extends Error {
@@ -106,9 +113,8 @@ export class RetryAfter extends Error {
   constructor(delay: Duration, options: RetryAfterOptions = {}) {
     const delayMs = remainingMs(delay, 'RetryAfter: the delay');
     if (delayMs > RETRY_AFTER_MS_MAX) throw wrong('RetryAfter: the delay', delay, 'up to 30 days');
-    const checks = { holdGroup: boolean, counts: boolean };
-    const { holdGroup, counts } = checked('RetryAfter', options, checks);
-    super(`${RETRY_AFTER.text}${delayMs} ms`);
+    const { holdGroup, counts, cause } = checked('RetryAfter', options, RETRY_AFTER_OPTIONS);
+    super(`${RETRY_AFTER.text}${delayMs} ms`, cause === undefined ? undefined : { cause });
     this.delayMs = delayMs;
     this.holdGroup = holdGroup ?? false;
     this.counts = counts ?? false;
@@ -122,7 +128,7 @@ export class RetryAfter extends Error {
     header: string | null | undefined,
     options: RetryAfterOptions & { fallback?: Duration | undefined } = {},
   ): RetryAfter {
-    const checks = { fallback: durationMs, holdGroup: boolean, counts: boolean };
+    const checks = { fallback: durationMs, ...RETRY_AFTER_OPTIONS };
     const { fallback = 30_000, ...rest } = checked('RetryAfter.fromHeader', options, checks);
     const text = header?.trim() ?? '';
     let ms = NaN;
@@ -152,14 +158,14 @@ export class Aborted extends Error {
 
 /**
  * Makes `instanceof` accept the errors of another copy of the package, as in a monorepo or a
- * bundle. A subclass keeps the ordinary test.
+ * bundle. A subclass keeps the test of `Error`, which knows saved errors.
  */
 function brand(kind: abstract new (...values: never[]) => Error, name: string): void {
   const key = Symbol.for(`raftq.${name}`);
   Object.defineProperty(kind.prototype, key, { value: true });
   Object.defineProperty(kind, Symbol.hasInstance, {
     value(this: unknown, value: unknown): boolean {
-      if (this !== kind) return Function.prototype[Symbol.hasInstance].call(this, value);
+      if (this !== kind) return Error[Symbol.hasInstance].call(this, value);
       return typeof value === 'object' && value !== null && key in value;
     },
   });

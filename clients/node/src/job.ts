@@ -11,7 +11,7 @@ import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
 import type { SubmittedGraph } from './flow-cancel.js';
 import { firstFailure, incompleteSteps } from './flow-inputs.js';
 import { fromJson, isPlainObject, toJson } from './json.js';
-import { RESULT, RETRY, TIMER_MS_MAX } from './options.js';
+import { RESULT, RETRY, RETRY_WORKFLOW, TIMER_MS_MAX } from './options.js';
 import { SIGNAL_BYTES_MAX } from './waits.js';
 import type { Workflow } from './workflow.js';
 
@@ -21,6 +21,18 @@ const RESPONSE_MS = 1000;
 /** Any value. Unlike `unknown`, it does not hide the other members of a union from an editor. */
 // eslint-disable-next-line @typescript-eslint/no-empty-object-type
 type Ignored = {} | null;
+
+interface RedoOptions {
+  /**
+   * The steps whose saved failures the retry forgets, and the timeouts and failed calls that it
+   * reopens. `*` matches any text. The retry is rejected if a name matches nothing.
+   */
+  redo?: string | readonly string[] | undefined;
+}
+
+function nonEmpty(names: string[] | undefined): string[] | undefined {
+  return names?.length ? names : undefined;
+}
 
 function throwIfRejected(reasons: (string | null)[]): void {
   const reason = reasons.find(Boolean);
@@ -132,12 +144,16 @@ export class Job<R = unknown> {
    * Runs a failed or cancelled job again. `restart` discards its checkpoints and signals. The
    * handle from a flow's `submit()` retries all such jobs of the flow.
    */
-  async retry(options?: { restart?: boolean | undefined }): Promise<void> {
-    const action = checked('job.retry', options, RETRY).restart ? 'restart' : 'retry';
+  async retry(options?: RedoOptions & { restart?: boolean | undefined }): Promise<void> {
+    const given = checked('job.retry', options, RETRY);
+    const [action, redo] = [given.restart ? 'restart' : 'retry', nonEmpty(given.redo)] as const;
+    if (redo && given.restart) {
+      throw new TypeError('job.retry: specify `redo` or `restart`, not both');
+    }
     // If nothing can be retried, the cluster explains why below.
-    if (this.#flow && (await this.#retryFlow(action)) > 0) return;
+    if (this.#flow && (await this.#retryFlow(action, redo)) > 0) return;
     const cause = await firstFailure(this.#backend, await this.#get()).catch(() => undefined);
-    throwIfRejected(await this.#backend.act(action, [this.id]));
+    throwIfRejected(await this.#backend.act(action, [this.id], redo));
     if (!cause) return;
     this.#backend.warn(
       `job ${this.id} waits until its ${cause.status} input ${cause.id} is retried too: ` +
@@ -152,8 +168,9 @@ export class Job<R = unknown> {
   }
 
   /** Retries the failed and cancelled jobs of the `workflow()`, and returns their number. */
-  retryWorkflow(): Promise<number> {
-    return this.#actOnWorkflow('retry');
+  async retryWorkflow(options?: RedoOptions): Promise<number> {
+    const { redo } = checked('job.retryWorkflow', options, RETRY_WORKFLOW);
+    return this.#actOnWorkflow('retry', nonEmpty(redo));
   }
 
   /** Cancels the unfinished jobs of the `workflow()`, and returns their number. */
@@ -191,17 +208,17 @@ export class Job<R = unknown> {
     throwIfRejected(await this.#backend.act('run-now', [this.id]));
   }
 
-  async #actOnWorkflow(action: 'cancel' | 'retry'): Promise<number> {
+  async #actOnWorkflow(action: 'cancel' | 'retry', redo?: string[]): Promise<number> {
     await this.#checkTask();
-    return this.#backend.actOnWorkflow(action, this.id);
+    return this.#backend.actOnWorkflow(action, this.id, redo);
   }
 
   /** Retries this job and the earlier jobs of its flow, and returns their number. */
-  async #retryFlow(action: 'retry' | 'restart'): Promise<number> {
+  async #retryFlow(action: 'retry' | 'restart', redo?: string[]): Promise<number> {
     const ids = (await incompleteSteps(this.#backend, await this.#get()))
       .filter(({ status }) => status !== 'completed' && isFinished(status))
       .map(({ id }) => id);
-    throwIfRejected(await this.#backend.act(action, ids));
+    throwIfRejected(await this.#backend.act(action, ids, redo));
     return ids.length;
   }
 

@@ -4,7 +4,7 @@
 import { IncomingMessage, OutgoingMessage } from 'node:http';
 import { format, inspect, types } from 'node:util';
 
-import { isError, isObject, stackTrace, summarize } from './error-text.js';
+import { isError, isObject, stackTrace, summarize, unwrap } from './error-text.js';
 import { redact } from './redaction.js';
 
 /** `%o` prints five levels of an argument, and the name of the sixth. Only `%j` goes deeper. */
@@ -90,7 +90,8 @@ function withoutSecrets(values: unknown[], paths: object[]): unknown[] {
   return values.map(replaced);
 }
 
-export function formatLog(values: unknown[]): string {
+export function formatLog(given: unknown[]): string {
+  const values = given.map(unwrap);
   const hasJson = typeof values[0] === 'string' && values[0].includes('%j');
   try {
     const paths = [...pathsToSecrets(values, hasJson ? Infinity : DEPTH_MAX)];

@@ -144,8 +144,6 @@ export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   version: number;
   /** Stores `null` instead of the handler's result. */
   discardResult: boolean;
-  /** Warns if a job sleeps or waits after a failed step, which then runs again. Default true. */
-  warnCaughtSteps: boolean;
 }>;
 
 export type CronOptions = Omit<TaskOptions<void>, 'parse' | 'schema'> & Timing;
@@ -389,7 +387,6 @@ const DECLARATION = {
   finalOn: list(callable, 64),
   version: integer(1, Number.MAX_SAFE_INTEGER),
   discardResult: boolean,
-  warnCaughtSteps: boolean,
   ...RULES,
 };
 
@@ -444,7 +441,15 @@ export const TESTING = { resources };
 
 export const RESULT = { timeout: remainingMs, signal: abortSignal };
 
-export const RETRY = { restart: boolean };
+const stepPattern = text(128);
+
+const redo: Check<string[]> = (value, name) => (
+  typeof value === 'string' ? [stepPattern(value, name)] : list(stepPattern, 64)(value, name)
+);
+
+export const RETRY_WORKFLOW = { redo };
+
+export const RETRY = { restart: boolean, redo };
 
 // In the checked forms, durations and dates are milliseconds.
 export type CheckedJob = Checked<typeof JOB>;

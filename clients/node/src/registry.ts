@@ -20,7 +20,6 @@ export interface Declaration {
   /** The app's name, if the task has not chosen a queue. */
   app: string | undefined;
   discardResult: boolean;
-  warnCaughtSteps: boolean;
   defaults: CheckedJob;
   /** The queue rules that the task has declared itself. */
   rules: CheckedRules;

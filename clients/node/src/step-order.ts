@@ -6,7 +6,8 @@
 // responses has to do.
 //
 // A wait's position is the number of checkpoints at its first outcome. It returns just before the
-// step with that position.
+// step with that position. No step runs during its request, so it never waits for a save. A saved
+// failure returns just after whatever had returned before it.
 
 import { nextTurn } from './clock.js';
 import type { StepScope } from './step-scope.js';
@@ -16,6 +17,9 @@ export type Position = number | undefined;
 
 /** Places a turn between two positions. */
 const justBefore = (position: number) => position - 0.5;
+
+/** Separates the positions of consecutive failures. */
+const FAILURE_SPACING = 2 ** -20;
 
 /** A step or wait that is ready to return. */
 interface Turn {
@@ -52,8 +56,8 @@ export class StepOrder {
   #unsent = 0;
   /** The job has checkpoints of an earlier attempt, or a cursor. */
   #hasHistory = false;
-  /** Set during the request of a wait, which may precede the steps that are saved meanwhile. */
-  #heldByWait: (() => void)[] | undefined;
+  /** The highest position that has returned. */
+  #returned = -1;
 
   /** `quickTurn` replaces a turn of the event loop, except while a replayed step is waiting. */
   constructor(scope: StepScope, quickTurn?: () => Promise<void>) {
@@ -73,28 +77,22 @@ export class StepOrder {
     return this.#wait('replayed', position, following);
   }
 
-  /** Resolves when a wait with an outcome may return. Only saves in flight can delay it. */
-  async waited(position: number): Promise<void> {
-    if (position > this.#frontier) this.#gaps.push({ position, lastSave: this.#lastSave });
+  /** Resolves when a failure of an earlier attempt may be thrown. */
+  replayedFailure(position: number): Promise<void> {
+    return this.replayed(Math.min(position, this.#frontier - FAILURE_SPACING), this.#nextReplayed);
+  }
+
+  /** Returns the position of a new failure that is thrown now. */
+  failed(): number {
+    return (this.#returned += FAILURE_SPACING);
+  }
+
+  /** Resolves when a wait with an outcome may return. */
+  waited(position: number): Promise<void> {
+    // The save of a cursor may be unacknowledged, or a proxy may have dropped positions.
+    this.#frontier = Math.max(this.#frontier, position);
     this.#advance(undefined);
-    await this.#wait('wait', justBefore(position));
-    if (position > this.#frontier) this.#scope.signal.throwIfAborted();
-  }
-
-  /** Holds newly saved steps back until `request` has settled, and has called `waited`. */
-  async holdDuring<T>(request: Promise<T>): Promise<T> {
-    this.#heldByWait = [];
-    await request.catch(() => undefined);
-    this.#endHold();
-    return request;
-  }
-
-  /**
-   * Returns a promise if outcomes that arrived before an open wait's response have yet to return.
-   * Their branches must reach their next steps, which may be the ones that ask for the signal.
-   */
-  beforeSeal(): Promise<void> | undefined {
-    return this.#endHold() > 0 ? this.#nextTurn().then(() => this.afterReady()) : this.afterReady();
+    return this.#wait('wait', justBefore(position));
   }
 
   /** Saves a running step with `send`, and resolves when the step may return. */
@@ -115,8 +113,6 @@ export class StepOrder {
     let isNext: boolean;
     try {
       position = await send();
-      const held = this.#heldByWait;
-      if (held && position !== undefined) await new Promise<void>((resolve) => held.push(resolve));
       isNext = !this.#isTakingTurns && this.#waiting.length === 0;
       if (position !== undefined && position > this.#frontier) {
         this.#gaps.push({ position, lastSave: this.#lastSave });
@@ -128,22 +124,29 @@ export class StepOrder {
     }
     position ??= justBefore(this.#frontier);
     if (!isNext || position >= this.#frontier) await this.#wait('saved', position);
+    this.#returned = Math.max(this.#returned, position);
     // An abort has ended the wait for a step that may precede this one.
     if (position >= this.#frontier) this.#scope.signal.throwIfAborted();
   }
 
-  /** Returns a promise if an error or a seal must wait for the saved steps and waits before it. */
+  /** Returns a promise if an error must wait for the saved steps and waits before it. */
   afterReady(): Promise<void> | undefined {
     const last = this.#waiting.findLast(({ kind }) => kind !== 'replayed');
     return last && this.#wait('unsaved', last.position);
   }
 
-  /** Returns the number of steps that the request of a wait has held back. */
-  #endHold(): number {
-    const held = this.#heldByWait ?? [];
-    this.#heldByWait = undefined;
-    for (const resolve of held) resolve();
-    return held.length;
+  /**
+   * Resolves once the branches that have just continued have reached their next calls. A replayed
+   * step may have been slow, so other branches may need more than their microtasks.
+   */
+  nextTurn(): Promise<void> {
+    if (!this.#quickTurn) return nextTurn();
+    if (!this.#hasHistory) return this.#quickTurn();
+    if (this.#isReplaying()) return this.#realTurn();
+    return this.#quickTurn().then(() => {
+      if (this.#isReplaying()) return this.#realTurn();
+      return this.#endOfRealTurn?.then(() => (this.#isReplaying() ? this.#realTurn() : undefined));
+    });
   }
 
   /** Moves the frontier past known positions, and past gaps that no save in flight can fill. */
@@ -156,17 +159,6 @@ export class StepOrder {
       this.#gaps.shift();
     }
     while (this.#ahead.delete(this.#frontier)) this.#frontier++;
-  }
-
-  /** A replayed step may have been slow, so other branches may need more than their microtasks. */
-  #nextTurn(): Promise<void> {
-    if (!this.#quickTurn) return nextTurn();
-    if (!this.#hasHistory) return this.#quickTurn();
-    if (this.#isReplaying()) return this.#realTurn();
-    return this.#quickTurn().then(() => {
-      if (this.#isReplaying()) return this.#realTurn();
-      return this.#endOfRealTurn?.then(() => (this.#isReplaying() ? this.#realTurn() : undefined));
-    });
   }
 
   /** The two immediates are adjacent, so a test cannot advance its fake clock between them. */
@@ -197,7 +189,7 @@ export class StepOrder {
   async #takeTurns(): Promise<void> {
     this.#isTakingTurns = true;
     for (;;) {
-      await this.#nextTurn();
+      await this.nextTurn();
       const [next] = this.#waiting;
       if (!next || (next.position >= this.#frontier && !this.#scope.signal.aborted)) break;
       // Only saved steps are worth the wait: a replay is long, and failures can go on for ever.
@@ -206,6 +198,7 @@ export class StepOrder {
       if (next.kind === 'replayed' || next.position > this.#nextReplayed) {
         this.#nextReplayed = next.following;
       }
+      this.#returned = Math.max(this.#returned, next.position);
       next.resolve();
       // Another running step must not return in this turn.
       const own = next.kind === 'saved' ? 1 : 0;

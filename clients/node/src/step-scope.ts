@@ -1,10 +1,13 @@
 // Keeps an attempt's steps inside the attempt: decides when one may start, and waits for them.
+//
+// A wait begins only when no step is running, and no step starts until the queue has responded.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { setMaxListeners } from 'node:events';
 
 import { nextTurn } from './clock.js';
-import { Aborted, type Suspended } from './errors.js';
+import { unwrap } from './error-text.js';
+import { Aborted, Suspended } from './errors.js';
 import type { LazyAbort } from './lazy-abort.js';
 
 /** What the steps need from the worker or the test queue. */
@@ -21,11 +24,13 @@ export interface StepHost {
 /** How a handler has ended. */
 export type Ending = 'returned' | 'threw';
 
+type CallKind = 'step' | 'wait' | 'cursor';
+
 /** A call of a step's function. */
 interface Frame {
   scope: StepScope;
   isRunning: boolean;
-  /** Shared by a step and its nested steps, which all fail if one of them tries to wait. */
+  /** Shared by a step and its nested steps, which all fail if one of them seals the attempt. */
   nest: { rejection?: Error };
 }
 
@@ -42,13 +47,16 @@ const ended = () => new Error('the attempt has ended: await every step and save'
 export class StepScope {
   /** The errors of steps that outlasted a failed handler, which cannot receive them. */
   readonly lateErrors: unknown[] = [];
-  /** The errors of steps and waits since the open wait was called. A final one outranks it. */
-  readonly errorsBesideWait: unknown[] = [];
   readonly #host: StepHost;
   readonly #killAfterMs: number;
   readonly #storing = new AbortController();
-  /** The number of steps and saves that have been called, and have not settled. */
+  /** The number of steps, saves and waits that have been called, and have not settled. */
   #active = 0;
+  /** The number of those that have settled. */
+  #settled = 0;
+  /** The active waits that have yet to begin, oldest first. */
+  readonly #queuedWaits: object[] = [];
+  #isRequestingWait = false;
   /** The number of steps that have started, and have neither failed nor returned. */
   #running = 0;
   /** Calls that wait for a change of the fields. */
@@ -64,8 +72,6 @@ export class StepScope {
   #endedInTime: Ending | undefined;
   /** When the wait for those steps ends, on the clock of `performance.now()`. */
   #waitEndMs = 0;
-  /** The number of sleeps and waits that do not know yet whether they are open. */
-  #undecidedWaits = 0;
   #suspension: Suspended | undefined;
   #rejection: Error | undefined;
   #suspensionsThrown = 0;
@@ -96,9 +102,14 @@ export class StepScope {
     return this.#suspension;
   }
 
-  /** The error of a wait that could not be made. It seals the attempt, and is its outcome. */
+  /** Why the job must not go on, as after a wait that could not be made. It seals the attempt. */
   get rejection(): Error | undefined {
     return this.#rejection;
+  }
+
+  /** Whether a call has rejected because a wait is open. */
+  get hasThrownSuspension(): boolean {
+    return this.#suspension !== undefined && this.#suspensionsThrown > 0;
   }
 
   /** Whether the handler of a sealed attempt has received its suspension, or has ended. */
@@ -111,9 +122,14 @@ export class StepScope {
     return this.#running;
   }
 
-  isInStep(): boolean {
+  /** Identifies the running step to which the caller belongs. */
+  currentStep(): object | undefined {
     const frame = frames.getStore();
-    return frame?.scope === this && frame.isRunning;
+    return frame?.scope === this && frame.isRunning ? frame : undefined;
+  }
+
+  isInStep(): boolean {
+    return this.currentStep() !== undefined;
   }
 
   /** A running step may still use nested steps and cursors, or it could not finish. */
@@ -125,15 +141,16 @@ export class StepScope {
     this.#suspension = suspension;
   }
 
-  /** Seals the attempt with a wait's error, unless the attempt was aborted or has ended. */
-  rejectWait(error: Error): void {
-    if (this.signal.aborted) return;
+  /** Seals the attempt with an error, unless it was aborted or has ended. Returns the error. */
+  reject(error: Error): Error {
+    if (this.signal.aborted) return error;
     this.#rejection ??= error;
     this.#nest().rejection = error;
+    return error;
   }
 
   /** Unwinds a sealed attempt once its running steps have ended, so no cleanup overlaps them. */
-  async suspend(call: 'step' | 'wait' | 'cursor'): Promise<never> {
+  async suspend(call: CallKind): Promise<never> {
     const isLate = performance.now() - this.#unwindingSince > this.#killAfterMs;
     const earlierCalls = this.#lateCalls;
     while (this.#active > 0 && !this.signal.aborted) await this.#changed();
@@ -178,31 +195,70 @@ export class StepScope {
     if (this.#ending === 'threw') this.checkOpen();
   }
 
-  /** Makes the attempt wait for `action`. The returned promise's rejection stays unhandled. */
-  async track<T>(action: () => Promise<T>): Promise<T> {
+  /** Throws if a step that has been delayed must no longer start. */
+  checkMayStart(): void {
+    this.checkRunning();
+    if (this.isSealedForCaller()) throw (this.#rejection ?? this.#suspension) as Error;
+    this.checkMayContinue();
+  }
+
+  /**
+   * Makes the attempt wait for `action`. The returned promise's rejection stays unhandled. A
+   * suspension is thrown only once nothing else is running.
+   */
+  async track<T>(call: CallKind, action: () => Promise<T>): Promise<T> {
     this.#active++;
     try {
       return await action();
     } catch (error) {
       const isLate = this.#ending === 'threw' && !this.isInStep();
       // An abort may have caused the error.
-      if (isLate && !this.signal.aborted) this.lateErrors.push(error);
-      const isBesideWait = (this.#undecidedWaits > 0 || this.#suspension) && !this.isInStep();
-      if (isBesideWait && !this.signal.aborted) this.errorsBesideWait.push(error);
-      throw error;
+      if (isLate && !this.signal.aborted) this.lateErrors.push(unwrap(error));
+      if (!(error instanceof Suspended && this.isSealedForCaller())) throw error;
     } finally {
-      if (--this.#active === 0) this.#wake();
+      this.#settled++;
+      if (--this.#active === this.#queuedWaits.length) this.#wake();
+    }
+    return this.suspend(call);
+  }
+
+  /**
+   * Calls `request` for a tracked wait, once nothing else is running, and no branch has made a
+   * further call within a `turn`. If the handler ends first, the wait never begins.
+   */
+  async beginWait<T>(turn: () => Promise<void>, request: () => Promise<T>): Promise<T> {
+    const [queue, own] = [this.#queuedWaits, {}];
+    const isBusy = () => queue[0] !== own || this.#active > queue.length;
+    if (queue.push(own) === this.#active) this.#wake();
+    try {
+      for (let settled = -1; settled !== this.#settled || isBusy();) {
+        while (isBusy() && !this.#ending && !this.signal.aborted) await this.#changed();
+        settled = this.#settled;
+        await turn();
+        this.checkRunning();
+        // A wait that is queued behind an open one is a misuse, which `request` reports.
+        if (this.#suspension) break;
+        if (this.#ending) throw new Suspended('the handler has ended before its wait began');
+      }
+    } finally {
+      queue.splice(queue.indexOf(own), 1);
+    }
+    this.#isRequestingWait = true;
+    try {
+      return await request();
+    } finally {
+      this.#isRequestingWait = false;
+      this.#wake();
     }
   }
 
-  /** Like `track`, for an action that may seal the attempt. */
-  async trackWait<T>(action: () => Promise<T>): Promise<T> {
-    if (this.#undecidedWaits++ === 0) this.errorsBesideWait.length = 0;
-    try {
-      return await this.track(action);
-    } finally {
-      this.#undecidedWaits--;
-    }
+  /** Returns a promise if a new step must first learn whether a wait seals the attempt. */
+  afterWaitRequest(): Promise<void> | undefined {
+    if (!this.#isRequestingWait && !this.#suspension) return undefined;
+    return (async () => {
+      while (this.#isRequestingWait) await this.#changed();
+      this.checkMayStart();
+    })();
   }
 
   /** Runs a step and saves it. After the grace period, only a nested step starts. */
@@ -256,6 +312,7 @@ export class StepScope {
     if (!this.#endedInTime) this.#waitEndMs = performance.now() + this.#killAfterMs;
     if (!this.signal.aborted) this.#endedInTime = ending;
     this.#ending = ending;
+    this.#wake();
     if (this.#hasHeldStep) this.#interruptUnlessInStep();
     await this.#waitWhile(isBusy);
     this.#ending = undefined;
@@ -296,8 +353,7 @@ export class StepScope {
       wait.isLate = true;
       this.#wake();
     }, Math.max(this.#waitEndMs - performance.now(), 0));
-    // The steps beside an open wait have no time limit of their own.
-    while (holds() && (!wait.isLate || (this.#suspension && !this.signal.aborted))) {
+    while (holds() && !wait.isLate) {
       // The host's own deadline follows an abort, and the process may exit then.
       if (this.signal.aborted) timer.unref();
       await this.#changed();

@@ -2,7 +2,9 @@
 
 import type { JobStatus, SignalReceipt } from './backend.js';
 import { Final, RaftqError } from './errors.js';
-import { type Signal, type WaitRequest, checkSameWait, signalOf } from './waits.js';
+import {
+  type Signal, type WaitRequest, checkSameWait, isTimeoutOrFailedCall, signalOf,
+} from './waits.js';
 
 // The cluster's limits for one job.
 const WAITS_MAX = 1000;
@@ -27,7 +29,7 @@ export class MemorySignals {
   readonly #waits = new Map<string, Wait>();
   readonly #sent: Sent[] = [];
   #open: Wait | undefined;
-  /** The last timeout or failed call, if nothing was saved or awaited after it. */
+  /** The last timeout or failed call, if the job has not gone on after it. */
   #lastTimeout: string | undefined;
   readonly #childOutcome: ChildOutcome;
 
@@ -62,18 +64,22 @@ export class MemorySignals {
     this.#open = undefined;
   }
 
-  /** After progress, a retry replays the timeout. */
+  /** Once the job has gone on, or has ended for another reason, a retry replays the timeout. */
   keepLastTimeout(): void {
     this.#lastTimeout = undefined;
   }
 
   /** Prepares a manual retry, which would otherwise fail on the same timeout. */
   reopenLastTimeout(): void {
-    const { name = '', child } = this.#waits.get(this.#lastTimeout ?? '') ?? {};
+    const last = this.#waits.get(this.#lastTimeout ?? '');
+    if (last) this.reopen(last);
+    this.#open = this.#lastTimeout = undefined;
+  }
+
+  reopen({ name, child }: Signal): void {
     // A call keeps its record, so that its child is not submitted again.
     if (child === undefined) this.#waits.delete(name);
     else this.#waits.set(name, { name, child, state: 'open', sleep: false, deadlineMs: Infinity });
-    this.#open = this.#lastTimeout = undefined;
   }
 
   /** Starts or continues a wait that has no outcome yet. */
@@ -98,8 +104,7 @@ export class MemorySignals {
     else if (ended) wait.state = 'received';
     else if (deadlineMs <= nowMs) wait.state = 'timed_out';
     else this.#open = wait;
-    const hasFailed = ended ? ended.child_status !== 'completed' : wait.state === 'timed_out';
-    this.#lastTimeout = hasFailed && !sleep ? name : undefined;
+    this.#lastTimeout = isTimeoutOrFailedCall(wait) ? name : undefined;
     this.#waits.delete(name);
     this.#waits.set(name, wait);
     return wait;

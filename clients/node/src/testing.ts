@@ -23,18 +23,18 @@ import { TIMER_MS_MAX } from './options.js';
 import { PREREQUISITE, TIMED_OUT } from './phrases.js';
 import type { Registry } from './registry.js';
 import type { Grant } from './resources.js';
+import type { FailureWrite } from './step-failures.js';
 import type { StepScope } from './step-scope.js';
+import { MemoryCheckpoints, matcher } from './testing-checkpoints.js';
 import { arrayEnding, childOutcome } from './testing-children.js';
 import { MemorySignals } from './testing-signals.js';
-import { type Signal, type WaitRequest, signalOf, waitLabel } from './waits.js';
+import {
+  type Signal, type WaitRequest, isTimeoutOrFailedCall, signalOf, waitLabel,
+} from './waits.js';
 import { type Vertex, type Workflow, connected, summarize } from './workflow.js';
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
 const ATTEMPTS_MAX = 100_000;
-
-// The cluster's limits for the checkpoints of one job.
-const CHECKPOINTS_MAX = 1000;
-const CHECKPOINT_BYTES_MAX = 1 << 20;
 
 /** Replaces the cluster until it is closed. Jobs run one at a time, and only when asked to. */
 export interface TestQueue {
@@ -65,7 +65,7 @@ interface Entry extends Vertex {
   runs: number;
   failures: number;
   retryAfters: number;
-  checkpoints: Map<string, Checkpoint>;
+  saved: MemoryCheckpoints;
   signals: MemorySignals;
   abort?: LazyAbort | undefined;
 }
@@ -216,8 +216,10 @@ export class MemoryQueue implements Backend, TestQueue {
     this.#app.monitor.warn(message);
   }
 
-  async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
+  async act(action: JobAction, ids: string[], redo: string[] = []): Promise<(string | null)[]> {
     await Promise.resolve();
+    const named = redo.length > 0 ? ids.map((id) => this.#find(id)) : [];
+    this.#redo(named.flatMap((it) => (it.isArray ? it.inputs : it)), redo);
     return ids.map((id) => {
       if (action === 'cancel' && !this.#entries.has(id)) return `there is no job ${id}`;
       const entry = this.#find(id);
@@ -247,7 +249,7 @@ export class MemoryQueue implements Backend, TestQueue {
 
   async checkpoints(id: string): Promise<Checkpoint[]> {
     await Promise.resolve();
-    return [...this.#find(id).checkpoints.values()];
+    return this.#find(id).saved.checkpoints;
   }
 
   async workflow(id: string): Promise<Workflow> {
@@ -255,8 +257,9 @@ export class MemoryQueue implements Backend, TestQueue {
     return summarize(this.#connected(id));
   }
 
-  async actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number> {
+  async actOnWorkflow(action: 'cancel' | 'retry', id: string, redo: string[] = []): Promise<number> {
     const isWanted = (entry: Entry) => action === 'cancel' || !this.#isAbandoned(entry);
+    if (redo.length > 0) this.#redo(this.#connected(id).filter(isWanted), redo);
     const entries = this.#connected(id).filter((it) => isApplicable(action, it) && isWanted(it));
     // An action on an array includes its elements, so the results would not count those.
     await this.act(action, entries.map(({ job }) => job.id));
@@ -317,11 +320,31 @@ export class MemoryQueue implements Backend, TestQueue {
     return connected([...this.#entries.values()], this.#find(id));
   }
 
+  /** Forgets the matching saved failures, and reopens the matching timeouts and failed calls. */
+  #redo(entries: Entry[], patterns: string[]): void {
+    const ended = entries.filter((it) => isApplicable('retry', it));
+    for (const pattern of patterns) {
+      const matches = matcher(pattern);
+      let count = 0;
+      for (const { saved, signals } of ended) {
+        const failures = saved.failures.filter(({ name }) => matches(name));
+        const waits = signals.waits().filter((it) => isTimeoutOrFailedCall(it) && matches(it.name));
+        for (const failure of failures) saved.forgetFailure(failure);
+        for (const wait of waits) signals.reopen(wait);
+        count += failures.length + waits.length;
+      }
+      if (count > 0) continue;
+      const message = `no saved failure, timeout or failed call matches ${JSON.stringify(pattern)}`;
+      throw new RaftqError('FAILED_PRECONDITION', message);
+    }
+  }
+
   #apply(action: JobAction, entry: Entry): void {
     if (entry.isArray && action !== 'run-now') {
       for (const it of entry.inputs) if (isApplicable(action, it)) this.#apply(action, it);
     } else if (action === 'cancel') {
       this.#finish(entry, 'cancelled', null);
+      entry.signals.keepLastTimeout();
       entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));
     } else if (action === 'run-now') {
       entry.dueMs = this.#nowMs;
@@ -333,7 +356,7 @@ export class MemoryQueue implements Backend, TestQueue {
       if (entry.signals.open) entry.dueMs = this.#nowMs;
       entry.signals.reopenLastTimeout();
       if (action === 'restart') {
-        entry.checkpoints.clear();
+        entry.saved = new MemoryCheckpoints();
         entry.signals = this.#newSignals();
       }
     }
@@ -422,7 +445,7 @@ export class MemoryQueue implements Backend, TestQueue {
       runs: 0,
       failures: 0,
       retryAfters: 0,
-      checkpoints: new Map(),
+      saved: new MemoryCheckpoints(),
       signals: this.#newSignals(),
     };
     this.#entries.set(id, entry);
@@ -470,7 +493,8 @@ export class MemoryQueue implements Backend, TestQueue {
     // A woken job has all its retries.
     if (entry.signals.open && entry.signals.wakeMs <= this.#nowMs) entry.failures = 0;
     entry.signals.startAttempt();
-    const signals = entry.signals.waits();
+    const { checkpoints, failures } = entry.saved;
+    const history = { checkpoints, failures, signals: entry.signals.waits() };
     const killAfterMs = job.killAfter ?? KILL_AFTER_MS_DEFAULT;
     const assignment: Assignment = {
       id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
@@ -478,7 +502,8 @@ export class MemoryQueue implements Backend, TestQueue {
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
       retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
       slots: job.slots ?? 1, resources: this.#grant(job),
-      has_checkpoints: entry.checkpoints.size > 0 || signals.length > 0, kill_after_ms: killAfterMs,
+      has_checkpoints: Object.values(history).some((it) => it.length > 0),
+      kill_after_ms: killAfterMs,
     };
     const abort = (entry.abort = new LazyAbort());
     const { signal } = abort;
@@ -498,7 +523,7 @@ export class MemoryQueue implements Backend, TestQueue {
       poll,
       abort: (reason) => abort.abort(reason),
       log: (text) => log.append(text),
-      advise: (_, message) => this.#app.monitor.logger.warn(`${label(assignment)}: ${message}`),
+      advise: (message) => this.#app.monitor.logger.warn(`${label(assignment)}: ${message}`),
       progress: (percent, note) => (info.progress = { percent, note }),
       inputs: () => Promise.resolve(entry.inputs.map(({ info: { id, status }, result }) => (
         { id, status, stdout: result }
@@ -508,9 +533,10 @@ export class MemoryQueue implements Backend, TestQueue {
       checkpoints: (scope) => {
         steps = scope;
         return {
-          read: async () => ({ checkpoints: await this.checkpoints(job.id), signals }),
+          read: () => Promise.resolve(history),
           wait: (request) => Promise.resolve().then(() => this.#waitForSignal(entry, request)),
           save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
+          writeFailure: (write) => Promise.resolve().then(() => this.#writeFailure(entry, write)),
         };
       },
     });
@@ -530,24 +556,23 @@ export class MemoryQueue implements Backend, TestQueue {
 
   /** Returns the checkpoint's position. */
   #save(entry: Entry, write: CheckpointWrite): number {
-    const { checkpoints, info } = entry;
-    const saved = { ...write, attempt: info.attempt, savedMs: this.#nowMs };
-    const all = [...checkpoints.values()].filter(({ name }) => name !== write.name).concat(saved);
-    const exceeded = (limit: string) => new Final(
-      `cannot save ${JSON.stringify(write.name)}, because a job may have at most ${limit}`,
-    );
-    if (all.length > CHECKPOINTS_MAX) {
-      throw exceeded(`${CHECKPOINTS_MAX} steps and cursors: use one cursor for a loop`);
-    }
-    if (all.reduce((sum, { value }) => sum + Buffer.byteLength(value), 0) > CHECKPOINT_BYTES_MAX) {
-      throw exceeded(`${CHECKPOINT_BYTES_MAX} bytes of saved values: save references to the data`);
-    }
-    if (checkpoints.get(write.name)?.value !== write.value) {
+    const checkpoint = { ...write, attempt: entry.info.attempt, savedMs: this.#nowMs };
+    const { position, isProgress } = entry.saved.save(checkpoint);
+    if (isProgress) {
       entry.failures = entry.retryAfters = 0;
       entry.signals.keepLastTimeout();
     }
-    checkpoints.set(write.name, saved);
-    return [...checkpoints.keys()].indexOf(write.name);
+    return position;
+  }
+
+  #writeFailure(entry: Entry, write: FailureWrite): true {
+    const { saved, signals, info: { attempt } } = entry;
+    if (write.operation === 'forget') saved.forgetFailure(write);
+    else signals.keepLastTimeout();
+    if (write.operation === 'save' && saved.saveFailure({ ...write, attempt })) {
+      entry.failures = entry.retryAfters = 0;
+    }
+    return true;
   }
 
   #waitForSignal(entry: Entry, request: WaitRequest): Signal {
@@ -555,7 +580,7 @@ export class MemoryQueue implements Backend, TestQueue {
       const reason = 'because a woken job runs again: omit `atMostOnce`';
       throw new Final(`cannot wait for ${JSON.stringify(request.name)}, ${reason}`);
     }
-    const signal = entry.signals.wait(request, this.#nowMs, entry.checkpoints.size);
+    const signal = entry.signals.wait(request, this.#nowMs, entry.saved.checkpoints.length);
     if (signal.state !== 'open') entry.failures = entry.retryAfters = 0;
     return signal;
   }
@@ -567,12 +592,9 @@ export class MemoryQueue implements Backend, TestQueue {
       entry.info.status = 'pending';
       delete entry.info.cause;
       entry.dueMs = entry.signals.wakeMs;
-      if ('step_failed' in outcome) {
-        entry.failures++;
-        entry.dueMs = Math.min(entry.dueMs, this.#nowMs + backoffMs());
-      }
       return;
     }
+    if (!('final' in outcome)) entry.signals.keepLastTimeout();
     if ('error' in outcome) entry.info.cause = causeOf(outcome.error);
     const retryIn = (ms: number) => {
       entry.info.status = 'pending';
@@ -584,8 +606,8 @@ export class MemoryQueue implements Backend, TestQueue {
     } else if (entry.job.atMostOnce) {
       this.#finish(entry, 'failed', outcome.error);
     } else if (outcome.retry_after_ms !== undefined && outcome.counts) {
-      entry.failures++;
-      retryIn(outcome.retry_after_ms);
+      if (++entry.failures > retries) this.#finish(entry, 'failed', outcome.error);
+      else retryIn(outcome.retry_after_ms);
     } else if (outcome.retry_after_ms !== undefined && entry.retryAfters++ < RETRY_AFTERS_MAX) {
       retryIn(outcome.retry_after_ms);
     } else if (++entry.failures > retries || outcome.final) {

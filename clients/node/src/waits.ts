@@ -1,12 +1,12 @@
 // Sleeps and waits for signals, which end their attempt unless they already have an outcome.
 
-import type { CaughtSteps } from './caught-steps.js';
 import { callable, checked } from './check.js';
 import { checkName, orFinal } from './checkpoints.js';
 import { type Duration, remainingMs } from './duration.js';
 import { Final, Suspended, WaitTimeout, messageOf } from './errors.js';
 import { fromJson } from './json.js';
 import { type Schema, conform, schema } from './schema.js';
+import { type Call, type StepFailures, shellWord } from './step-failures.js';
 import type { Position, StepOrder } from './step-order.js';
 import type { StepScope } from './step-scope.js';
 
@@ -54,25 +54,21 @@ export interface Signal {
   child_error?: string;
 }
 
-/** Returns a wait's state. Calls `prepare` first, unless the job has ever started that wait. */
+/** Returns a wait's outcome. Calls `prepare` first, unless the job has ever started that wait. */
 export type Wait = (request: WaitRequest, prepare?: () => Promise<void>) => Promise<Signal>;
-
-/** The state of a wait, and when it may return. */
-interface Answer {
-  signal: Signal;
-  turn?: Promise<void>;
-}
 
 /** What the waits need from their attempt. */
 interface Owner {
   jobId: string;
   order: StepOrder;
-  caught: CaughtSteps;
+  failures: StepFailures;
   /** Returns a wait that an earlier attempt has started. */
   earlier(name: string): Promise<Signal | undefined>;
   ask(request: WaitRequest): Promise<Signal>;
   /** A wait's first outcome has restored the job's retries. */
   progressed(): void;
+  /** Running steps delay a new wait. */
+  delayed(): void;
   sealed(request: WaitRequest): void;
 }
 
@@ -94,8 +90,9 @@ export function checkSameWait(first: Identity, call: Identity): void {
   if (!isSame || signalOf(first) !== signalOf(call)) throw nameReused(call.name);
 }
 
-function shellWord(text: string): string {
-  return /^[\w.:/@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+/** Returns whether the outcome is one that a manual retry can reopen. */
+export function isTimeoutOrFailedCall({ state, sleep, child_status: child }: Signal): boolean {
+  return child === undefined ? state === 'timed_out' && !sleep : child !== 'completed';
 }
 
 /** A value without a position was received below level 12, and cannot be replaced. */
@@ -129,8 +126,6 @@ export class Waits {
   readonly #scope: StepScope;
   readonly #owner: Owner;
   readonly #used = new Set<string>();
-  /** Requests take turns, so that each knows whether an earlier one has sealed the attempt. */
-  #previous: Promise<unknown> = Promise.resolve();
 
   constructor(scope: StepScope, owner: Owner) {
     this.#scope = scope;
@@ -179,81 +174,78 @@ export class Waits {
    */
   async outcome<R extends WaitRequest>(
     validate: () => R,
-    around?: (request: R, wait: Wait) => Promise<Signal>,
+    around?: (request: R, wait: Wait, call: Call) => Promise<Signal>,
   ): Promise<Signal> {
     const scope = this.#scope;
     // Before the unwinding, this wait runs beside the open one, however early that has opened.
     if ((scope.rejection || scope.isUnwinding) && !scope.isInStep()) return scope.suspend('wait');
     scope.checkOpen();
-    const signal = await scope.trackWait(async () => {
-      this.#owner.caught.waitCalled();
+    const { failures } = this.#owner;
+    return scope.track('wait', async () => {
+      let call: Call | undefined;
       try {
         const request = orFinal(validate);
         if (scope.isInStep()) {
           const name = JSON.stringify(request.name);
           throw new Final(`cannot wait for ${name} inside a step: wait before or after the step`);
         }
-        if (around) return await around(request, (...given) => this.#waitInTurn(...given));
-        const answer = await this.#replayOrAsk(request);
-        if (answer.turn) await answer.turn;
-        return answer.signal;
+        const own = (call = failures.called(request.name, 'wait'));
+        const wait: Wait = (...given) => this.#replayOrAsk(own, ...given);
+        const signal = await (around ? around(request, wait, call) : wait(request));
+        failures.follow(call.block, call.name);
+        return signal;
       } catch (error) {
-        scope.rejectWait(error as Error);
-        throw error;
+        throw error instanceof Suspended ? error : scope.reject(error as Error);
       } finally {
-        this.#owner.caught.waitSettled();
+        if (call) failures.settled(call);
       }
     });
-    return signal.state === 'open' ? scope.suspend('wait') : signal;
   }
 
-  async #waitInTurn(...given: Parameters<Wait>): Promise<Signal> {
-    const { signal, turn } = await this.#replayOrAsk(...given);
-    await turn;
-    return signal;
-  }
-
-  async #replayOrAsk(request: WaitRequest, prepare?: () => Promise<void>): Promise<Answer> {
-    const { name } = request;
+  async #replayOrAsk(call: Call, ...[request, prepare]: Parameters<Wait>): Promise<Signal> {
+    const [{ name }, { order, failures }] = [request, this.#owner];
     const earlier = await this.#owner.earlier(name);
     this.#scope.checkRunning();
     if (this.#used.has(name)) throw nameReused(name);
     this.#used.add(name);
+    let signal: Signal;
     if (earlier?.state === 'received' || earlier?.state === 'timed_out') {
-      checkSameWait(earlier, request);
-      return this.#inTurn(earlier);
+      checkSameWait((signal = earlier), request);
+    } else {
+      if (this.#scope.runningSteps > 0) this.#owner.delayed();
+      const ask = () => this.#ask(call, request, earlier ? undefined : prepare);
+      signal = await this.#scope.beginWait(() => order.nextTurn(), ask);
     }
-    const ask = () => this.#ask(request, earlier ? undefined : prepare);
-    const asking = this.#previous.then(() => this.#owner.order.holdDuring(ask()));
-    this.#previous = asking.catch((error: unknown) => this.#scope.rejectWait(error as Error));
-    return asking;
+    if (signal.position !== undefined) await order.waited(signal.position);
+    failures.noteOutcome(isTimeoutOrFailedCall(signal));
+    return signal;
   }
 
-  async #ask(request: WaitRequest, prepare?: () => Promise<void>): Promise<Answer> {
-    const { rejection, suspension } = this.#scope;
-    if (rejection) throw rejection;
-    if (suspension) {
-      throw new Final(
-        `cannot wait for ${JSON.stringify(request.name)} while ${suspension.message}: wait for ` +
-          'one at a time, since an early signal is kept',
-      );
+  /** Returns the outcome of a new wait, or else seals the attempt and throws its suspension. */
+  async #ask(call: Call, request: WaitRequest, prepare?: () => Promise<void>): Promise<Signal> {
+    const scope = this.#scope;
+    try {
+      if (scope.rejection) throw scope.rejection;
+      if (scope.suspension) {
+        throw new Final(
+          `cannot wait for ${JSON.stringify(request.name)} while ${scope.suspension.message}: ` +
+            'wait for one at a time, since an early signal is kept',
+        );
+      }
+      await this.#owner.failures.goOnToWait(call);
+      if (prepare) await prepare();
+      const signal = await this.#owner.ask(request);
+      if (signal.state !== 'open') {
+        this.#owner.progressed();
+        return signal;
+      }
+    } catch (error) {
+      // The steps that were called meanwhile must find the attempt sealed.
+      throw error instanceof Suspended ? error : scope.reject(error as Error);
     }
-    this.#scope.checkRunning();
-    if (prepare) await prepare();
-    const signal = await this.#owner.ask(request);
-    if (signal.state === 'open') {
-      const turn = this.#owner.order.beforeSeal();
-      if (turn) await turn;
-      this.#scope.seal(new Suspended(`the job is ${waitLabel(request)}`));
-      this.#owner.sealed(request);
-      return { signal };
-    }
-    this.#owner.progressed();
-    return this.#inTurn(signal);
-  }
-
-  #inTurn(signal: Signal): Answer {
-    if (signal.position === undefined) return { signal };
-    return { signal, turn: this.#owner.order.waited(signal.position) };
+    const suspension = new Suspended(`the job is ${waitLabel(request)}`);
+    scope.seal(suspension);
+    this.#owner.sealed(request);
+    throw suspension;
   }
 }

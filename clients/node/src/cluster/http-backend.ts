@@ -125,12 +125,12 @@ export class HttpBackend implements Backend {
     }
   }
 
-  async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
+  async act(action: JobAction, ids: string[], redo?: string[]): Promise<(string | null)[]> {
     type Results = { jobs: { error?: string }[] };
     const reasons: (string | null)[] = [];
     const [verb, mode] = action === 'restart' ? ['retry', { restart: true }] : [action, {}];
     for (let start = 0; start < ids.length; start += ACTION_IDS_MAX) {
-      const body = { ids: ids.slice(start, start + ACTION_IDS_MAX), ...mode };
+      const body = { ids: ids.slice(start, start + ACTION_IDS_MAX), ...mode, redo };
       const { jobs } = await this.#transport.request<Results>('POST', `jobs:${verb}`, { body });
       for (const job of jobs) reasons.push(job.error ?? null);
     }
@@ -162,9 +162,10 @@ export class HttpBackend implements Backend {
     return { counts, firstFailure, stages, omittedStages, isTooLarge: body.too_large };
   }
 
-  async actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number> {
+  async actOnWorkflow(action: 'cancel' | 'retry', id: string, redo?: string[]): Promise<number> {
     const path = `workflows/${id}:${action}`;
-    return (await this.#transport.request<{ changed: number }>('POST', path, { body: {} })).changed;
+    const body = { redo };
+    return (await this.#transport.request<{ changed: number }>('POST', path, { body })).changed;
   }
 
   async counts(queue: string): Promise<QueueCounts> {

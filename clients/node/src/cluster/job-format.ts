@@ -3,7 +3,7 @@
 import {
   type Cron, DATA_BYTES_MAX, type JobStatus, type NewJob, type StoredJob,
 } from '../backend.js';
-import type { Checkpoint } from '../checkpoints.js';
+import type { Checkpoint, History } from '../checkpoints.js';
 import { visibleMeta } from '../meta.js';
 import type { CheckedRules } from '../options.js';
 import { isEmpty } from '../resources.js';
@@ -43,6 +43,7 @@ export interface CheckpointsBody {
     duration_ms?: number;
   })[];
   signals?: Signal[];
+  failures?: History['failures'];
 }
 
 /** Returns a job in the format of a batch line. */

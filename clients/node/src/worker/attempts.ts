@@ -367,8 +367,7 @@ export class Attempts {
     const hasLog = stderr && !attempt.isOnlyAdvice;
     const ended = hasLog && 'output' in outcome ? { output: `${outcome.output}\n` } : outcome;
     this.#reporter.report(job, ended, stderr, isLeased(attempt));
-    const hasFailed = isFailure(job, outcome) || 'step_failed' in outcome;
-    if ('error' in outcome && hasFailed && aborted?.why !== 'cancelled') {
+    if ('error' in outcome && isFailure(job, outcome) && aborted?.why !== 'cancelled') {
       const message = `${label(job)} failed in attempt ${job.attempt}: ${outcome.error}`;
       const timeout = aborted?.why === 'timeout' ? aborted.message : undefined;
       this.#owner.send({ type: 'failed', message, attempt: failedAttempt(job, outcome), timeout });

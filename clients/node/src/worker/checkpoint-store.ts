@@ -1,4 +1,4 @@
-// Reads and saves an attempt's checkpoints and waits in the cluster, and retries through outages.
+// Reads and saves an attempt's checkpoints, failures and waits, and retries through outages.
 
 import { type Assignment, label } from '../attempt.js';
 import type { CheckpointStore, CheckpointWrite, History } from '../checkpoints.js';
@@ -8,11 +8,19 @@ import {
   type Positions, type RequestOptions, type Transport, isDenial, isTemporary,
 } from '../cluster/transport.js';
 import { Final, RaftqError } from '../errors.js';
+import type { FailureWrite } from '../step-failures.js';
 import type { Position } from '../step-order.js';
 import type { Signal, WaitRequest } from '../waits.js';
 import type { SaveMerger } from './save-merger.js';
 
 const RETRY_MS = 250;
+
+/** Time for a `go-on` after an abort, since the handler's final error can still be reported. */
+const LAST_REQUEST_MS = 2000;
+
+const FAILURE_VERBS = { 'save': 'save-failure', 'forget': 'forget-failure', 'go-on': 'go-on' };
+
+let hasWarnedOfLevel = false;
 
 export class ClusterStore implements CheckpointStore {
   readonly #transport: Transport;
@@ -39,10 +47,11 @@ export class ClusterStore implements CheckpointStore {
 
   async read(): Promise<History> {
     const { id, fence, has_checkpoints } = this.#job;
-    if (!has_checkpoints) return { checkpoints: [], signals: [] };
+    if (!has_checkpoints) return { checkpoints: [], signals: [], failures: [] };
     const path = `jobs/${id}/checkpoints?fence=${fence}`;
     const body = await this.#request<CheckpointsBody>('GET', path, { isLarge: true });
-    return { checkpoints: checkpointsOf(body), signals: body.signals ?? [] };
+    const { signals = [], failures = [] } = body;
+    return { checkpoints: checkpointsOf(body), signals, failures };
   }
 
   async save({ kind, name, value, version, durationMs }: CheckpointWrite): Promise<Position> {
@@ -57,6 +66,28 @@ export class ClusterStore implements CheckpointStore {
     return position;
   }
 
+  /** Asks every time, because the cluster's level can rise. */
+  async writeFailure({ operation, ...write }: FailureWrite): Promise<boolean> {
+    const { id, fence } = this.#job;
+    const isLast = operation === 'go-on' && this.#signal.aborted;
+    const signal = isLast ? AbortSignal.timeout(LAST_REQUEST_MS) : this.#signal;
+    try {
+      const path = `jobs/${id}:${FAILURE_VERBS[operation]}`;
+      await this.#request('POST', path, { body: { fence, ...write } }, signal);
+      return true;
+    } catch (error) {
+      const code = error instanceof RaftqError && error.code;
+      if (code !== 'FAILED_PRECONDITION' && code !== 'UNIMPLEMENTED') throw error;
+      if (operation !== 'save' || hasWarnedOfLevel) return false;
+      hasWarnedOfLevel = true;
+      this.#warn(
+        `${label(this.#job)} goes on without saving the failure of a step, which a later attempt ` +
+          'runs again, because the cluster is below level 14: finish its upgrade',
+      );
+      return false;
+    }
+  }
+
   /** Omits `call`, because `Waits` itself detects the second use of a name. */
   wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
     const { id, fence } = this.#job;
@@ -64,8 +95,10 @@ export class ClusterStore implements CheckpointStore {
     return this.#request('POST', `jobs/${id}:wait-for`, { body });
   }
 
-  async #request<T>(method: string, path: string, options: RequestOptions): Promise<T> {
-    for (const signal = this.#signal; ;) {
+  async #request<T>(
+    method: string, path: string, options: RequestOptions, signal = this.#signal,
+  ): Promise<T> {
+    for (;;) {
       try {
         return await this.#transport.request<T>(method, path, { ...options, signal });
       } catch (error) {

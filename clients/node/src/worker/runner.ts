@@ -45,7 +45,7 @@ const REPEATED_SIGNAL_MS = 1000;
 /** Time for all `onStop` hooks together. */
 const STOP_HOOKS_MS = 10_000;
 
-/** The tasks and topics on which this process has logged advice. */
+/** The tasks on which this process has logged advice. */
 const advised = new Set<string>();
 
 /** Defined in the build for bundlers, whose output has no files of this package beside it. */
@@ -229,7 +229,7 @@ class Runner {
       },
       noteSteps: (isRunning) => this.#noteSteps(key, isRunning),
       log: (text, isAdvice) => outbox.log(text, isAdvice),
-      advise: (topic, message) => this.#advise(job, topic, message),
+      advise: (message) => this.#advise(job, message),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
       checkpoints: (scope) => {
@@ -292,8 +292,8 @@ class Runner {
     );
   }
 
-  #advise(job: Assignment, topic: string, message: string): void {
-    const key = [job.queue, job.meta?.task, topic].join();
+  #advise(job: Assignment, message: string): void {
+    const key = [job.queue, job.meta?.task].join();
     if (advised.has(key)) return;
     advised.add(key);
     this.#app.monitor.logger.warn(`${label(job)}: ${message}`);
