@@ -33,7 +33,6 @@ from .._core import (
     log,
 )
 from .._core._base import (
-    _UNIMPLEMENTED,
     _WAIT_FOR_CHILD,
     _WAIT_FOR_NEXT_SIGNAL,
     _WAIT_FOR_SIGNAL,
@@ -204,17 +203,28 @@ class ClusterStore:
         return [*saved["checkpoints"], *signals, *failures]
 
     def write_failure(self, write: FailureWrite) -> bool:
+        """A 0.8.0 node rejects the request as invalid, like a save above a limit. Only that node
+        also rejects a `forget`, which changes nothing after a rejected save."""
+        try:
+            is_stored = self._send_failure(write)
+        except Final:
+            probe = FailureWrite("forget", write.name, write.round)
+            is_known = write.operation == "save" and self.write_failure(probe)
+            is_stored = is_known and self._send_failure(write)  # The level may just have risen.
+        if not is_stored and write.operation != "go_on":
+            _warn_of_level()
+        elif write.operation == "save":
+            self._job.retries_left = self._job.retries
+        return is_stored
+
+    def _send_failure(self, write: FailureWrite) -> bool:
         body = {key: value for key, value in write._asdict().items() if value is not None}
         try:
             self._call(_WRITE_FAILURE, {"job": self._job.id, "fence": self._job.fence, **body})
         except RaftqError as error:
-            if error.code not in (FAILED_PRECONDITION, _UNIMPLEMENTED):
+            if error.code != FAILED_PRECONDITION:
                 raise
-            if write.operation != "go_on":
-                _warn_of_level()
             return False
-        if write.operation == "save":
-            self._job.retries_left = self._job.retries
         return True
 
     def wait(self, wait: Wait) -> Map:

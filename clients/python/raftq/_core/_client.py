@@ -26,7 +26,7 @@ from ._base import (
     CHECK_NEEDS, NEEDS_CHECKS_MAX, NEEDS_SECONDS, NEEDS_WAIT_SECONDS, WARNING_SECONDS,
     GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS, _SEND_KEYED_SIGNAL, _SEND_SIGNAL,
     POLL_SECONDS, _BULK_ACTIONS, _BadCredentials, _DIAL_SECONDS, _READ_FULL_OUTPUT, _TlsFailed, _UNREPEATABLE,
-    _WORKER_KINDS, clock, log)
+    _REDO_JOBS, _REDO_JOBS_MAX, _WORKER_KINDS, clock, log)
 from ._phrases import _HAS_OPEN_ELEMENTS, _NEEDS_ELEMENTS, _Phrase
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
@@ -508,8 +508,14 @@ class Client:
     def _redo(self, order: List[bytes], names: List[str]) -> None:
         ids = list(dict.fromkeys(each for job_id, job in self.wait(order, 0).items() for each in self._to_retry(job_id, job)))
         for name in names:
-            results = [result for start in range(0, len(ids), WAIT_JOBS_MAX)
-                       for result in self._each(_REDO_JOBS, {"ids": ids[start:start + WAIT_JOBS_MAX], "name": name}).values()]
+            results: List[Result] = []
+            try:
+                for start in range(0, len(ids), _REDO_JOBS_MAX):
+                    results += self._each(_REDO_JOBS, {"ids": ids[start:start + _REDO_JOBS_MAX], "name": name}).values()
+            except Refused as error:
+                if error.code == INVALID_ARGUMENT:  # also the response of a node that lacks the request
+                    error.args = (f"cannot redo {name!r}, which needs a valid name and level 14: {error.args[0]}",)
+                raise
             refusals = [result for result in results if isinstance(result, RaftqError)]
             if refusals and len(refusals) == len(results):
                 raise refusals[0]

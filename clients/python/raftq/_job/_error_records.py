@@ -154,7 +154,7 @@ def _part(name: str, value: Any, depth: int) -> Any:
         return value if _is_plain(str(value)) else LOST
     if depth + 1 >= DEPTH_MAX or _REQUEST_NAME.fullmatch(name):
         return LOST
-    parts = {}
+    parts: Map = {}
     for key, inner in _contents(value):
         if type(key) is not str or _SECRET_NAME.search(key) or not _is_plain(key):
             continue

@@ -124,10 +124,9 @@ class Failures:
         with self._lock:
             self._remove([it for it in self._unsettled if it.parent is run])
             self._unsettled.append(failure)
-            for each in (error, *leaves(error)):
-                if mark := self._marks.pop(id(each), None):
-                    if mark.parent is run:
-                        self._marks[id(each)] = mark._replace(parent=run.parent)
+            for key in {id(error), *map(id, leaves(error))}:
+                if (mark := self._marks.pop(key, None)) and mark.parent is run:
+                    self._marks[key] = mark._replace(parent=run.parent)
 
     def note_cursor_save(self, parent: Run | None) -> None:
         """The cursor now says where the next attempt resumes."""
@@ -151,10 +150,9 @@ class Failures:
             for failure in failures:
                 nested = self._keys(failure.error)
                 value = {"error": record_of(failure.error), "after": failure.after}
-                data = json.dumps({**value, "nested": nested[:NAMED_MAX]}, separators=",:").encode()
-                write = FailureWrite(
-                    "save", *failure.key, failure.next, summary_of(failure.error), data
-                )
+                data = json.dumps({**value, "nested": nested[:NAMED_MAX]}).encode()
+                summary = summary_of(failure.error)
+                write = FailureWrite("save", *failure.key, failure.next, summary, data)
                 if is_saved := self._write(write, parent):
                     self._context._note_progress()
                 with self._lock:
@@ -223,8 +221,10 @@ class Failures:
         if not asyncio._get_running_loop():
             return threading.get_ident() != thread
         if task is not None:
-            return asyncio.current_task() is not task
-        return threading.get_ident() != thread or len(asyncio.all_tasks()) > 1  # `asyncio.run`
+            return not _runs_for(task)
+        if threading.get_ident() != thread:
+            return True
+        return not all(map(_runs_for, asyncio.all_tasks()))  # The code has called `asyncio.run`.
 
     def _is_retried(self, error: Exception) -> bool:
         context, members = self._context, leaves(error)
@@ -235,6 +235,18 @@ class Failures:
         return context.retries_left > 0 and not any(
             isinstance(it, Final) or is_final(it, error) or self._keys(it) for it in errors
         )
+
+
+def _runs_for(task: asyncio.Task[Any]) -> bool:
+    """Whether the caller is this task, or its call of `asyncio.wait_for`. That function starts a
+    task only before Python 3.12, so these private names can no longer change."""
+    current = asyncio.current_task()
+    release = getattr(asyncio.tasks, "_release_waiter", None)
+    awaited = getattr(task, "_fut_waiter", None)
+    return current is task or any(
+        getattr(callback, "func", False) is release and callback.args == (awaited,)
+        for callback, _ in getattr(current, "_callbacks", None) or ()
+    )
 
 
 def _value_of(stored: Map) -> Map:

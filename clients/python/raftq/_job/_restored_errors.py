@@ -215,7 +215,8 @@ def _subclasses(root: type) -> dict[str, list[Any]]:
     classes, seen = [root], {id(root)}
     for cls in classes:
         found.setdefault(name_of(cls), []).append(cls)
-        for each in type.__subclasses__(cls):
+        children: list[type] = type.__subclasses__(cls)
+        for each in children:
             if id(each) not in seen and _COPY not in vars(each):
                 seen.add(id(each))
                 classes.append(each)

@@ -188,7 +188,8 @@ class Scope:
             with self._lock:
                 if self._is_closed or is_ready():
                     return
-                self._listeners.append(change := Future())
+                change: Future[None] = Future()
+                self._listeners.append(change)
             await arrival(change)
 
     def _notify(self) -> None:

@@ -316,7 +316,9 @@ class JobHandle(Generic[R]):
         self._check_task()
         return retry_workflow(self._app._backend(), self._id, restart, names)
 
-    async def aretry_workflow(self, *, restart: bool = False, redo: str | Sequence[str] = ()) -> int:
+    async def aretry_workflow(
+        self, *, restart: bool = False, redo: str | Sequence[str] = ()
+    ) -> int:
         backend = self._app._backend()
         return await backend.offload(lambda: self.retry_workflow(restart=restart, redo=redo))
 

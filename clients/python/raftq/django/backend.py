@@ -16,7 +16,14 @@ from django.utils import timezone
 from .._core import NOT_FOUND, Refused, new_job_id
 from .._job._context import Context
 from .._meta import DJANGO
-from .._options import PRIORITY, JobOptions, binary_id, checked_name, convert_options, reject_removed
+from .._options import (
+    PRIORITY,
+    JobOptions,
+    binary_id,
+    checked_name,
+    convert_options,
+    reject_removed,
+)
 from .._tasks._handles import _info
 from .._tasks._task import Task
 from . import _registry, app
