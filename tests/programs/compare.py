@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs generated handlers with the newest release's libraries and today's, and compares them.
 
-It also compares the sequential programs of `waits.py`.
+It also compares the programs of `waits.py` that catch their errors inside steps.
 
 It needs what `run.py` needs. Rust is compared only with --released-rust, whose argument
 `build-released.sh` builds.
@@ -204,7 +204,9 @@ def run_side(binary: str, library: Runtime, programs: list[Program]) -> Traces:
 def differences_with_waits(
     name: str, count: int, options: argparse.Namespace, released: argparse.Namespace
 ) -> Iterator[str]:
-    programs = [wait_generator.program(f"{options.seed}/{name}", n, False) for n in range(count)]
+    seed = f"{options.seed}/{name}"
+    generated = (wait_generator.program(seed, number, False) for number in itertools.count())
+    programs = list(itertools.islice((it for it in generated if it.kind == "inside"), count))
 
     def traces(version: argparse.Namespace) -> list[list[str]]:
         with waits.Site(existing(version.raftq), runtime(name, version)) as site:

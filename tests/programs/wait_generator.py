@@ -37,6 +37,8 @@ class Program(NamedTuple):
     # The names of all waits and sleeps, and of those whose signals are early in the mixed run.
     signals: list[str]
     mixture: list[str]
+    # Whether it may go on after a failure, and then raise it.
+    rethrows: bool
 
 
 class Builder:
@@ -44,6 +46,7 @@ class Builder:
         self.rng, self.is_inside = rng, kind != "outside"
         self.names = (f"s{n}" for n in itertools.count())
         self.signals: list[str] = []
+        self.rethrows = False
 
     def step(self, *fails: int) -> Op:
         return {"op": "step", "name": next(self.names), "fails": self.rng.choice(fails)}
@@ -56,6 +59,7 @@ class Builder:
         step, ops = self.step(0, 1, 1, 1, 2), self.ops(depth - 1, 0)
         ending = None if self.is_inside else self.rng.choice([None] * 4 + ["rethrow", "repeat"])
         ops += [step] if ending == "repeat" else []
+        self.rethrows |= ending == "rethrow" and bool(ops)
         options = {"inside": self.is_inside, "rethrows": ending == "rethrow"}
         return {**step, "op": "try", "ops": ops, **options}
 
@@ -86,4 +90,5 @@ def program(seed: str, number: int, has_races: bool) -> Program:
     else:
         ops = [*builder.ops(2, 0), builder.fallback(2), builder.wait(), *builder.ops(0, 0)]
     signals = builder.signals
-    return Program(number, kind, ops, signals, rng.sample(signals, len(signals) // 2))
+    mixture = rng.sample(signals, len(signals) // 2)
+    return Program(number, kind, ops, signals, mixture, builder.rethrows)

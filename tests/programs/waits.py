@@ -1,9 +1,8 @@
 #!/usr/bin/env python3
 """Runs generated programs with their signals early, late and mixed. It needs what `run.py` needs.
 
-The three runs must have the same effects and result, or each must warn. A program that catches
-errors inside its steps must agree without a warning. A race must have one winner in all attempts.
-When the worker is killed at any event after a wait, only running and failed steps may repeat.
+The three runs must have the same effects and result. A race must have one winner in all attempts.
+When the worker is killed at any event after a wait, only a running step may repeat.
 """
 
 from __future__ import annotations
@@ -27,7 +26,8 @@ sys.path.append(str(HERE.parent / "support"))
 
 from cluster import Failure, end_on_signals, isolate, until  # noqa: E402
 
-WARNING = "failed, and the job went on"
+# A job whose error offers this remedy has ended with a saved failure, so a retry cannot help.
+REMEDY, GAVE_UP = "--redo", "failed for good"
 ATTEMPTS_MAX = 100
 DRIVERS = 4
 # How many jobs hang in a worker when it is killed.
@@ -36,11 +36,11 @@ SHOWN_MAX = 3
 
 
 class Job:
-    """One run of a program. It has no retries, so that the driver sees each attempt's log."""
+    """One run of a program. It has no retries, so the driver retries it."""
 
     def __init__(self, site: Site, program: Program, early: list[str], hangs_at: int = 0) -> None:
         self.site, self.program, self.early, self.hangs_at = site, program, early, hangs_at
-        self.id, self.has_warned, self.result = os.urandom(16).hex(), False, ""
+        self.id, self.result = os.urandom(16).hex(), ""
         self.path = site.folder / f"{self.id}.events"
 
     def events(self) -> list[str]:
@@ -71,12 +71,14 @@ class Job:
         return info if is_waiting or info["status"] in ("completed", "failed") else None
 
     def drive(self) -> None:
-        """Signals and retries the job until it completes or hangs."""
+        """Signals and retries the job until it ends or hangs."""
         for _ in range(ATTEMPTS_MAX):
             info = until(f"program {self.program.number} stops", self.stopped, SILENCE_S)
-            self.has_warned |= WARNING in str(info)
             if info["status"] == "pending":
                 self.send(info["waiting_for"]["name"])
+            elif info["status"] == "failed" and REMEDY in info["error"]:
+                self.result = GAVE_UP
+                return
             elif info["status"] == "failed" and "planned" in info["error"]:
                 self.site.api("POST", "jobs:retry", {"ids": [self.id]})
             else:
@@ -131,7 +133,7 @@ def faults_of_run(job: Job) -> Iterator[str]:
             yield f"the wait {name} returned {value}"
         elif kind == "won" and winners.setdefault(name, value) != value:
             yield f"the race {name} had two winners"
-    if not job.result.startswith("completed"):
+    if not job.result.startswith(("completed", GAVE_UP) if job.program.rethrows else "completed"):
         yield f"the job is {job.result}"
 
 
@@ -140,13 +142,10 @@ def agree(runs: list[Job]) -> bool:
 
 
 def faults_of_timings(runs: list[Job]) -> Iterator[str]:
-    kind = runs[0].program.kind
     for job in runs:
         yield from faults_of_run(job)
-    if kind != "outside" and any(it.has_warned for it in runs):
-        yield "a needless warning"
-    if kind != "race" and not agree(runs) and not all(it.has_warned for it in runs):
-        yield "the effects depend on the timing, without a warning"
+    if runs[0].program.kind != "race" and not agree(runs):
+        yield "the effects depend on the timing"
 
 
 def kill_points(late: Job) -> Iterator[tuple[int, str]]:
@@ -160,7 +159,7 @@ def kill_points(late: Job) -> Iterator[tuple[int, str]]:
 
 def faults_of_kill(job: Job, late: Job, event: str) -> Iterator[str]:
     yield from faults_of_run(job)
-    if job.program.kind == "inside" and not event.startswith("call") and not agree([job, late]):
+    if job.program.kind != "race" and not event.startswith("call") and not agree([job, late]):
         yield f"a kill after `{event}` changed the effects"
 
 
@@ -184,11 +183,8 @@ def try_runtime(name: str, options: argparse.Namespace) -> bool:
             lines += [f"{name} FAILED program {program.number}, seed {options.seed}: {text}"]
             lines += [f"    {json.dumps(program.ops):.2000}"]
             lines += [f"    early {it.early}: {', '.join(it.events())}" for it in jobs]
-        dependent = sum(not agree(each) for each in runs if each[0].program.kind != "race")
-    if not dependent:
-        lines.append(f"{name} FAILED: no program depends on the timing; use more programs")
     races = Counter(each.kind for each in programs)["race"]
-    summary = f"{name}: {len(programs)} programs with waits, {dependent} depend on the timing, "
+    summary = f"{name}: {len(programs)} programs with waits, "
     summary += f"{races} races, {len(kills)} kills, {len(faults)} violations"
     print("\n".join([*lines, f"{summary}; {time.monotonic() - started:.0f} s"]), flush=True)
     return not lines
