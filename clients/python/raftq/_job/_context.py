@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
@@ -94,8 +95,10 @@ class Context:
     """The request of the wait that `_waiting_for` names."""
     _failures: Failures | None = field(default=None, repr=False, compare=False)
     """None until a step has failed, in this attempt or an earlier one."""
+    _is_past_timeout: bool = field(default=False, repr=False, compare=False)
+    """Whether the last wait has timed out or its child has failed, and nothing was saved since."""
     _went_on_to: str | None = field(default=None, repr=False, compare=False)
-    """The step or cursor that has followed a timeout or failed call, while nothing is saved."""
+    """The step or cursor that has started meanwhile."""
     _thread: int | None = field(default=None, repr=False, compare=False)
     """The thread that calls the task's function."""
     _is_final: Callable[..., bool] | None = field(default=None, repr=False, compare=False)
@@ -315,10 +318,13 @@ class Context:
 
     def _note_progress(self) -> None:
         self.retries_left, self._can_postpone = self._retries, not self._at_most_once
-        self._went_on_to = None
+        self._is_past_timeout, self._went_on_to = False, None
 
     def _is_active(self) -> bool:
         return active.get() is self
+
+    def _owns(self, variables: contextvars.Context) -> bool:
+        return variables.get(active) is self
 
     def _end_steps(self) -> None:
         """Waits for the steps that outlive the task, and rejects new ones."""

@@ -30,7 +30,7 @@ _SECRET_NAME = re.compile(
     r"|card|iban|ssn|cv[cv]|(?<![a-z])(pin|pan|otp|pw|jwt|sig|dsn)(?![a-z])"
 )
 _REQUEST_NAME = re.compile(r"(?i)_*(request|config|headers|params|connection|env|environ)")
-_WORDS = re.compile(r"[\w .,:/'()+-]*")
+_WORDS = re.compile(r"(?i)(?!basic |bearer )[\w .,:/'()+-]*")
 _CARD = re.compile(r"(?<![0-9])[2-6](?:[ -]?[0-9]){12,18}(?![0-9])")
 _LONG_WORD = re.compile(r"[A-Za-z0-9_+=-]{20,}")
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -104,13 +104,15 @@ class _Recorder:
             return value
         if type(value) in (str, int, float) and self._is_shown(value):
             return value
-        if depth >= DEPTH_MAX or _SECRET_NAME.search(name):
+        if depth >= DEPTH_MAX or _SECRET_NAME.search(name) or _REQUEST_NAME.fullmatch(name):
             return LOST
         if value is self._path[-1]:
             return {"self": None}
         if isinstance(value, Exception):
             return LOST if any(value is it for it in self._path) else self._nested(value, depth)
         if type(value) in (list, tuple) and len(value) <= ITEMS_MAX:
+            if any(type(it) is str and _SECRET_NAME.search(it) for it in value[:-1]):
+                return LOST  # The next item may be the value of a header or an option.
             items = [self._attribute(name, it, depth + 1) for it in value]
             return LOST if LOST in items else {type(value).__name__: items}
         return LOST if name == "args" else _part(name, value, depth)

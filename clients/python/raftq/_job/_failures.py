@@ -2,12 +2,14 @@
 
 A failure is *open* until another step, a wait, a call or a cursor follows it. The step's next call
 is then in a new *round*. The failure is saved before the first thing that is not a replay.
+
+A step that is called again after a cursor's save is inside that cursor's loop. The next attempt
+resumes at this call, so the step's rounds since the opening of the cursor are forgotten.
 """
 
 from __future__ import annotations
 
 import asyncio
-import collections
 import hashlib
 import json
 import shlex
@@ -43,6 +45,9 @@ class _Failure:
     after: str | None = None
     """The last step that had returned. A replay keeps that order."""
     next: str | None = None
+    next_round: str = ""
+    number: int = 0
+    """How many failures the attempt had got before."""
     doubt: tuple[str, str] | None = None
     """For a copy that lacks its class: the name of that class, and what followed the original."""
 
@@ -65,20 +70,37 @@ class Failures:
         self._stored = {(it["name"], it["round"]): (at, it) for at, it in enumerate(stored)}
         self._lock, self._saving = threading.RLock(), threading.Lock()
         self._unsettled: list[_Failure] = []  # open, or followed and not yet saved
-        self._rounds: dict[Key, str] = {}  # by a step's name and the round of its outer step
-        self._round_counts: collections.Counter[tuple[Key, str]] = collections.Counter()
+        self._rounds: dict[Key, list[_Failure]] = {}  # by a step's name and its outer step's round
+        self.count = 0
+        self._loops: dict[str, range] = {}  # the failures between each cursor's opening and save
+        self._obsolete: list[Key] = []  # the saved failures of such loops' earlier iterations
         self._marks: dict[int, _Mark] = {}  # by the id of the exception
 
     def enter_step(self, name: str, parent: Run | None) -> str:
         """Returns the round of a step's call. An immediate repeat replaces the step's failure."""
         with self._lock:
-            if self._unsettled:
-                self._remove([it for it in self._open(parent) if it.key[0] == name])
-                self.follow(name, parent)
             outer = parent.round if parent else ""
-            own = self._rounds.get((name, outer), "")
+            if rounds := self._rounds.get((name, outer)):
+                self._rewind(rounds)
+            if self._unsettled:
+                self.follow(name, parent)
+            own = rounds[-1].next_round if rounds else ""
         full = f"{outer}/{own}".encode() if outer else own.encode()
         return hashlib.sha256(full).hexdigest() if len(full) > ROUND_BYTES_MAX else full.decode()
+
+    def _rewind(self, rounds: list[_Failure]) -> None:
+        loops = self._loops.values()
+        in_loop = (at for at, it in enumerate(rounds) if any(it.number in each for each in loops))
+        if (first := next(in_loop, None)) is not None:
+            for failure in rounds[first:]:
+                self._stored.pop(failure.key, None)
+                self._obsolete += [failure.key] * failure.is_saved
+        elif rounds[-1].next:
+            return
+        else:
+            first = -1
+        self._remove(rounds[first:])
+        del rounds[first:]
 
     def follow(self, name: str, parent: Run | None) -> None:
         """Ends the rounds of the open failures."""
@@ -86,10 +108,8 @@ class Failures:
             for failure in self._open(parent):
                 if failure.doubt and failure.doubt[1] != name:
                     self._fail(_lacks_class(failure.key[0], failure.doubt[0]), parent)
-                step = failure.key[0], parent.round if parent else ""
-                self._round_counts[step, name] = count = self._round_counts[step, name] + 1
-                self._rounds[step] = name if count == 1 else f"{name}#{count}"
-                failure.next = name
+                count = 1 + sum(it.next == name for it in self._rounds[_step_of(failure)])
+                failure.next, failure.next_round = name, name if count == 1 else f"{name}#{count}"
                 if failure.is_saved:
                     self._remove([failure])
 
@@ -113,7 +133,7 @@ class Failures:
         if restorer.missing_class:
             failure.doubt = restorer.missing_class, stored["next"]
         with self._lock:
-            self._unsettled.append(failure)
+            self._add(failure)
             self._mark(failure, [(name, round) for name, round in value.get("nested", ())])
         return failure.error
 
@@ -123,25 +143,34 @@ class Failures:
         failure.is_parallel = self._is_branch(run.parent)
         with self._lock:
             self._remove([it for it in self._unsettled if it.parent is run])
-            self._unsettled.append(failure)
+            self._add(failure)
             for key in {id(error), *map(id, leaves(error))}:
                 if (mark := self._marks.pop(key, None)) and mark.parent is run:
                     self._marks[key] = mark._replace(parent=run.parent)
 
-    def note_cursor_save(self, parent: Run | None) -> None:
+    def note_cursor_save(self, name: str, count_at_opening: int, parent: Run | None) -> None:
         """The cursor now says where the next attempt resumes."""
         with self._lock:
-            self._remove([it for it in self._open(parent) if not it.is_saved])
+            self._loops[name] = range(count_at_opening, self.count)
+            dropped = [it for it in self._open(parent) if not it.is_saved]
+            self._remove(dropped)
+            for failure in dropped:
+                self._rounds[step := _step_of(failure)].remove(failure)
+                if not self._rounds[step]:  # A loop can fail under any number of names.
+                    del self._rounds[step]
 
-    def unsaved(self, parent: Run | None) -> list[_Failure]:
-        with self._lock:
-            return [it for it in self._unsettled if it.next and it.parent is parent]
+    def is_due(self, parent: Run | None) -> bool:
+        """Whether `save` has anything to do."""
+        return bool(self._obsolete or self._unsettled and self._unsaved(parent))
 
     def save(self, parent: Run | None, may_retry: bool = True) -> None:
         """Saves the failures that something has followed. Among parallel steps, a new step does not
         show that the task has seen the error, so the job first uses its retries."""
         with self._saving:
-            failures = self.unsaved(parent)
+            while self._obsolete:
+                self._write(FailureWrite("forget", *self._obsolete[0]), parent)
+                del self._obsolete[0]
+            failures = self._unsaved(parent)
             for failure in failures:
                 if may_retry and failure.is_parallel and self._is_retried(failure.error):
                     # This changes nothing, and tells whether the cluster can save failures.
@@ -153,11 +182,12 @@ class Failures:
                 data = json.dumps({**value, "nested": nested[:NAMED_MAX]}).encode()
                 summary = summary_of(failure.error)
                 write = FailureWrite("save", *failure.key, failure.next, summary, data)
-                if is_saved := self._write(write, parent):
+                failure.is_saved = self._write(write, parent)
+                if failure.is_saved:
                     self._context._note_progress()
                 with self._lock:
                     self._remove([failure])
-                    if is_saved:
+                    if failure.is_saved:
                         self._mark(failure, nested)
 
     def check_end(self) -> None:
@@ -191,6 +221,15 @@ class Failures:
         for each in (failure.error, *leaves(failure.error)):
             keys = list(dict.fromkeys([*nested, *self._keys(each), failure.key]))
             self._marks[id(each)] = _Mark(each, keys, failure.parent)
+
+    def _add(self, failure: _Failure) -> None:
+        failure.number, self.count = self.count, self.count + 1
+        self._unsettled.append(failure)
+        self._rounds.setdefault(_step_of(failure), []).append(failure)
+
+    def _unsaved(self, parent: Run | None) -> list[_Failure]:
+        with self._lock:
+            return [it for it in self._unsettled if it.next and it.parent is parent]
 
     def _open(self, parent: Run | None) -> list[_Failure]:
         return [it for it in self._unsettled if not it.next and it.parent is parent]
@@ -235,6 +274,10 @@ class Failures:
         return context.retries_left > 0 and not any(
             isinstance(it, Final) or is_final(it, error) or self._keys(it) for it in errors
         )
+
+
+def _step_of(failure: _Failure) -> Key:
+    return failure.key[0], failure.parent.round if failure.parent else ""
 
 
 def _runs_for(task: asyncio.Task[Any]) -> bool:

@@ -29,6 +29,9 @@ UNWIND_S = 0.5
 # checks for it, and raises AttemptEnded only if the task does not pass it on.
 CANCEL_CHECKS = 3
 
+# Looking through more of a loop's callbacks costs more than waiting for them.
+READY_SCAN_MAX = 64
+
 _current: ContextVar[Run | None] = ContextVar("raftq.step", default=None)
 
 
@@ -166,17 +169,26 @@ class Scope:
             waits = [other for other, is_async in self._new_waits.items() if is_async]
             return not self._runs and len(self._calls) <= len(waits) and waits[0] == name
 
+        ticks = 0
         while True:
-            await self._until(is_next)
-            for _ in range(TICKS):
+            with self._lock:
+                is_idle = is_next()
+                if is_idle and (ticks == TICKS or not self._has_ready_callbacks()):
+                    return self._start_request()
+            if is_idle:
                 await asyncio.sleep(0)
-                if self._runs or len(self._calls) > len(self._new_waits):
-                    break
             else:
-                with self._lock:
-                    if is_next():
-                        return self._start_request()
-            self.check()
+                await self._until(is_next)
+                self.check()
+            ticks = ticks + 1 if is_idle else 0
+
+    def _has_ready_callbacks(self) -> bool:
+        """Whether another coroutine of this attempt may be about to run. Only asyncio's own loops
+        tell, and iterations for nothing would cost a short job a quarter more CPU time."""
+        ready = getattr(asyncio.get_running_loop(), "_ready", None)
+        if ready is None or len(ready) > READY_SCAN_MAX or not self._context._is_active():
+            return True
+        return any(self._context._owns(handle._context) for handle in list(ready))
 
     def _start_request(self) -> Run:
         self.check()

@@ -45,7 +45,6 @@ class Ledger:
 
     _running_call: str | None = None
     _last_step: str | None = None  # that has returned
-    _is_past_timeout = False  # whether the last wait has timed out, or its child has failed
     stored_failures: Sequence[Map] = ()
 
     def __init__(self, context: Context) -> None:
@@ -78,7 +77,7 @@ class Ledger:
                 return self._replayed(codec, saved)
             run = self.scope.start_step()
             run.name, run.round = name, round
-            if self._is_past_timeout:
+            if self._context._is_past_timeout:
                 self._context._went_on_to = name
             result = self._finished(run, codec, self._call(run, name, function, args, kwargs))
             self.write(result.write)
@@ -110,7 +109,7 @@ class Ledger:
                 return self._replayed(codec, saved)
             run = await self.scope.astart_step()
             run.name, run.round = name, round
-            if self._is_past_timeout:
+            if self._context._is_past_timeout:
                 self._context._went_on_to = name
             if function is asyncio.to_thread and args:
                 value = await self._call_in_thread(run, name, args[0], args[1:], kwargs)
@@ -150,14 +149,14 @@ class Ledger:
     def _open_cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
         codec = ValueCodec("cursor", name, hint_of_initial(initial) if hint is None else hint)
         saved = self._claim("cursor", name)
-        if self._is_past_timeout:
+        if self._context._is_past_timeout:
             self._context._went_on_to = name
         if saved:
             return Cursor(self, codec, codec.decode(saved["value"]), saved)
         return Cursor(self, codec, initial, {})
 
     def _save_failures(self, failures: Failures, parent: Run | None) -> None:
-        if failures.unsaved(parent):
+        if failures.is_due(parent):
             try:
                 self._ending(self.scope.start_save(), failures.save, parent)
             except Suspended:
@@ -166,7 +165,7 @@ class Ledger:
                 self.scope.suspend()
 
     async def _asave_failures(self, failures: Failures, parent: Run | None) -> None:
-        if failures.unsaved(parent):
+        if failures.is_due(parent):
             if asyncio.current_task() is not self._context._main_task:
                 await self._own_turns().wait(math.inf)  # An uncaught error ends the task first.
             run = self.scope.start_save()
@@ -182,13 +181,9 @@ class Ledger:
             if failures := context._failures:
                 failures.note_failure(run, error, self._last_step)
 
-    def note_outcome(self, has_failed: bool) -> None:
-        """Records how a wait has ended, in this attempt or an earlier one."""
-        self._is_past_timeout, self._context._went_on_to = has_failed, None
-
-    def note_cursor_save(self) -> None:
+    def note_cursor_save(self, name: str, earlier_failures: int) -> None:
         if failures := self._context._failures:
-            failures.note_cursor_save(self.scope.enclosing())
+            failures.note_cursor_save(name, earlier_failures, self.scope.enclosing())
 
     def read(self) -> dict[str, Map]:
         """Returns the checkpoints of earlier attempts by name. Only the first call blocks."""
@@ -459,6 +454,7 @@ class Cursor(Generic[T]):
         self._data: bytes | None = saved.get("value")
         self._version: int = saved.get("version", 0)
         self._saving = threading.Lock()
+        self._earlier_failures = failures.count if (failures := ledger._context._failures) else 0
 
     def __repr__(self) -> str:
         return f"<Cursor {self._codec.name!r}>"
@@ -477,7 +473,7 @@ class Cursor(Generic[T]):
         run = scope.start_save()
         try:
             if data != self._data:
-                self._ledger.note_cursor_save()
+                self._ledger.note_cursor_save(self._codec.name, self._earlier_failures)
             self._save(data)
         finally:
             scope.end(run)
@@ -488,7 +484,7 @@ class Cursor(Generic[T]):
 
     async def _asave(self, data: bytes) -> None:
         if data != self._data:
-            self._ledger.note_cursor_save()
+            self._ledger.note_cursor_save(self._codec.name, self._earlier_failures)
         run = self._ledger.scope.start_save()
         await completion(self._ledger.save_later(run, lambda: self._save(data)))
 

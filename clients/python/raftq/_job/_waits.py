@@ -111,7 +111,8 @@ class WaitCall:
         if failures := self._context._failures:
             failures.follow(self._wait.name, None)
         is_late = signal["state"] == "timed_out" and not self._wait.sleep
-        self._ledger.note_outcome(is_late or signal.get("child_status") in ("failed", "cancelled"))
+        has_failed = is_late or signal.get("child_status") in ("failed", "cancelled")
+        self._context._is_past_timeout, self._context._went_on_to = has_failed, None
 
     def _request(self) -> Map:
         """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
