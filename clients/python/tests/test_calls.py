@@ -312,7 +312,7 @@ class Faults(unittest.TestCase):
             with mock.patch.object(self, "effects", None):  # The fallback fails after the timeout.
                 self.assertRaisesRegex(raftq.JobFailed, "AttributeError", job.result)
             self.jobs.run()
-            job.retry()
+            job.retry(redo="a")
             self.assertEqual((job.result(), it.call_count), (1, 1))
 
     def test_unreadable_records_fail_the_attempt(self):
@@ -368,7 +368,7 @@ class Faults(unittest.TestCase):
         self.assertEqual((job.result(), seen), ([1, 2], ["runs"]))
         self.assertEqual([it.meta["tenant"] for it in self.jobs.submitted[1:]], ["ada shop"] * 2)
 
-    def test_cancelled_call_can_be_repeated(self):
+    def test_call_that_is_cancelled_before_it_begins_can_be_repeated(self):
         @self.app.task
         async def parent():
             job = raftq.current()
@@ -378,7 +378,7 @@ class Faults(unittest.TestCase):
                 await asyncio.wait([call])
             return await job.acall("a", self.child.prepare(2), timeout=60)
 
-        self.assertEqual((parent.submit().result(), self.effects), (1, [1]))
+        self.assertEqual((parent.submit().result(), self.effects), (2, [2]))
 
     def test_task_that_is_called_as_a_function_submits_nothing(self):
         with self.assertRaisesRegex(raftq.Final, "called as a function"), tasks.app.testing() as it:

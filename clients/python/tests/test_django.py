@@ -460,12 +460,25 @@ class Results(unittest.TestCase):
                     self.assertEqual(seen, [expected])
                     self.assertEqual((result.attempts, result.errors[-1].exception_class), expected)
 
-    def test_a_backend_can_silence_the_warning_about_caught_steps(self):
-        for backend, count in ("quiet", 0), ("default", 1):
-            with shop.app.testing() as jobs, mock.patch("warnings.showwarning") as show:
-                shop.fall_back.using(backend=backend).enqueue()
-                jobs.run()
-            self.assertEqual(str(show.mock_calls).count("the job went on"), count)
+    def test_a_removed_option_fails_with_the_upgrade_step(self):
+        backend = type(shop.fall_back.get_backend())
+        with self.assertRaisesRegex(TypeError, "was removed.*delete the option"):
+            backend("quiet", {"OPTIONS": {"warn_caught_steps": False}})
+
+    def test_a_saved_failure_finishes_the_task_despite_its_retries(self):
+        seen = []
+
+        def receive(task_result, **_):
+            seen.append((task_result.status, task_result.errors[-1].exception_class))
+
+        signals.task_finished.connect(receive)
+        self.addCleanup(signals.task_finished.disconnect, receive)
+        with shop.app.testing() as jobs:
+            result = shop.fall_back.enqueue()
+            jobs.run(check=False)
+            result.refresh()
+        self.assertEqual(seen, [("FAILED", ValueError)])
+        self.assertIs(result.errors[-1].exception_class, ValueError)
 
     def test_a_sleep_does_not_finish_the_task(self):
         seen = []

@@ -1,173 +1,423 @@
-"""When a failed step in a job that waits causes a warning, and when it causes a retry."""
+"""When the failure of a step is saved, and what a retry reopens. tests/programs has the programs
+that every language can express."""
 
 import asyncio
 import contextlib
 import sys
-import time
+import threading
 import unittest
-import warnings
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import raftq
-from raftq._job._caught_steps import CaughtSteps
-from raftq._job._steps import Ledger
-from support import until
+from raftq import current
+from raftq._memory_jobs import MemoryStore
+
+needs_groups = unittest.skipIf(sys.version_info < (3, 11), "needs exception groups")
 
 
-def run(body, **options):
-    """Returns the steps that were warned of, and the number of attempts within an hour."""
-    app = raftq.App(defaults=options)
-    task = app.task(body, name="body")
-    with app.testing() as jobs, warnings.catch_warnings(record=True) as shown:
-        warnings.simplefilter("error", RuntimeWarning)
-        job = task.submit()
-        jobs.run("1h")
-        info = job.info()
-    names = [str(it.message).split('"')[1] for it in shown if it.filename == "<task body>"]
-    return "".join(names), info.attempt - (info.status == "pending")
+class Case(unittest.TestCase):
+    """In `calls`, `a!` is a call of `a` that has failed."""
+
+    def setUp(self):
+        self.app, self.calls, self.down = raftq.App(), [], {}
+        testing = self.app.testing()
+        self.jobs = testing.__enter__()
+        self.addCleanup(testing.__exit__, None, None, None)
+
+    def do(self, name):
+        is_down = self.down.get(name, 0) > 0
+        self.calls.append(name + "!" * is_down)
+        if is_down:
+            self.down[name] -= 1
+            raise ConnectionError(name)
+
+    def step(self, name):
+        current().step(name, self.do, name)
+
+    def tries(self, name):
+        with contextlib.suppress(ConnectionError):
+            self.step(name)
+            return True
+
+    async def astep(self, name, seconds=0.0):
+        async def work():
+            if seconds:
+                await asyncio.sleep(seconds)
+            self.do(name)
+
+        await current().astep(name, work)
+
+    def start(self, body, retries=0, **down):
+        self.calls.clear()
+        self.down = down
+        self.job = self.app.task(body, name=f"t{len(self.app.tasks)}", retries=retries).submit()
+        self.jobs.run(check=False)
+
+    def retry(self, **options):
+        self.calls.append("|")
+        self.job.retry(**options)
+        self.jobs.run(check=False)
+
+    def expect(self, calls, status="completed"):
+        info = self.job.info()
+        self.assertEqual((" ".join(self.calls), info.status), (calls, status), info.error)
+
+    def saved(self):
+        return [(it.name, it.next) for it in self.job.failures()]
 
 
-def sequence(calls):
-    """A capital is a step that fails, `.` a sleep that is over, and `-` one that is not."""
+class Sequential(Case):
+    def alerts(self):
+        try:
+            self.step("store")
+        except ConnectionError:
+            self.step("alert")
+            raise
 
-    def body():
-        job = raftq.current()
-        for number, call in enumerate(calls):
-            if call in ".-":
-                job.sleep(str(number), 0 if call == "." else "1d")
-                continue
-            with contextlib.suppress(ValueError):
-                job.step(call.lower(), int, "x" if call.isupper() else "1")
+    def test_saved_failure_is_final_and_names_its_remedies(self):
+        self.start(self.alerts, retries=3, store=1)
+        self.expect("store! alert", "failed")
+        self.assertEqual(self.job.failures()[0].error, "ConnectionError: store")
+        self.retry()
+        self.expect("store! alert |", "failed")
+        remedies = rf"RetryAfter\(...\) from error.*`raftq dead retry --redo store {self.job.id}`"
+        self.assertRegex(self.job.info().error, f"^ConnectionError: store; .*went on.*{remedies}")
+        self.retry(redo="st*")
+        self.expect("store! alert | | store")
+        self.assertEqual(self.saved(), [])
 
-    return body
+    def test_long_message_leaves_room_for_the_remedy(self):
+        with mock.patch.object(self, "do", side_effect=[ConnectionError("é" * 5000), None]):
+            self.start(self.alerts)
+        self.assertLessEqual(len(self.job.info().error.encode()), 1024)
+        self.assertIn("--redo store", self.job.info().error)
 
+    def test_redo_rejects_what_cannot_work(self):
+        self.start(self.alerts, store=1)
+        for name in "alert", "st.re", "sto":
+            self.assertRaisesRegex(raftq.Refused, "matches", self.job.retry, redo=name)
+        self.assertRaisesRegex(ValueError, "conflicts", self.job.retry, redo="a", restart=True)
+        self.assertRaisesRegex(ValueError, "invalid redo", self.job.retry_workflow, redo=[""])
+        self.assertEqual((self.job.status, self.saved()), ("failed", [("store", "alert")]))
+        self.assertEqual(self.job.retry_workflow(redo=["store"]), 1)
+        self.job.result()
 
-def beside(error, is_sleep=False, combine=asyncio.gather):
-    """A step raises `error` once the wait is open."""
+    def test_each_round_of_alternating_steps_has_its_own_failure(self):
+        def body():
+            for _ in range(3):
+                if self.tries("a") or self.tries("b"):
+                    break
+            current().sleep("nap", 1)
 
-    async def body():
-        job = raftq.current()
+        self.start(body, a=3, b=3)
+        self.expect("a! b! a! b! a! b!")
 
-        def fail():
-            until(lambda: job.waiting_for, "the wait")
-            raise error
+    def test_loop_with_a_cursor_forgets_the_failures_of_its_earlier_iterations(self):
+        def body():
+            job = current()
+            self.tries("before")
+            tries = job.cursor("tries", 0)
+            while not self.tries("card"):
+                self.step(f"remind-{tries.value}")
+                job.sleep(f"pause-{tries.value}", 1)
+                tries.save(tries.value + 1)
+            self.step(f"thanks-{tries.value}")
+            self.tries("before")
+            job.sleep("later", 1)
 
-        wait = job.asleep("w", "1d") if is_sleep else job.await_for("w", timeout="1d")
-        await combine(job.astep("a", asyncio.to_thread, fail), wait)
+        self.start(body, before=1, card=2)
+        self.expect("before! card! remind-0 card! remind-1 card thanks-2 before")
+        self.assertEqual(self.saved(), [("before", "tries")])
 
-    return body
+    def test_failure_stays_if_its_step_is_not_in_the_cursors_loop(self):
+        def body():
+            sent = current().cursor("sent", 0)
+            self.tries("card") or self.step("invoice")
+            sent.save(1)
+            current().sleep("later", 1)
 
+        self.start(body, card=1)
+        self.expect("card! invoice")
 
-async def catching(*calls):
-    await asyncio.gather(*calls, return_exceptions=True)
+    def test_nested_step_runs_again_in_the_next_round_of_its_outer_step(self):
+        def body():
+            for number in range(2):
+                with contextlib.suppress(ConnectionError):
+                    return current().step("o" * 128, lambda: self.tries("a") or self.step("b"))
+                current().sleep(str(number), 1)
 
+        self.start(body, a=1, b=1)
+        self.expect("a! b! a")
 
-class Warnings(unittest.TestCase):
-    def test_only_a_failure_that_was_passed_before_a_wait_warns(self):
-        warned = {"A-": "a", "A.": "a", "Ab.": "a", "Aba.": "a", "A.A.-": "a", "AB.": "ab"}
-        for calls in (*warned, "Ab", "AAa.", "Aab-", ".Ab", "ab-"):
-            with self.subTest(calls):
-                self.assertEqual(run(sequence(calls))[0], warned.get(calls, ""))
-                self.assertEqual(run(sequence(calls), warn_caught_steps=False)[0], "")
+    def test_nested_failure_ends_with_its_outer_step(self):
+        self.start(lambda: [current().step("outer", self.tries, "a"), self.step("b")], a=1)
+        self.assertEqual((self.job.status, self.saved()), ("completed", []))
 
-    def test_nested_and_cancelled_steps_do_not_warn(self):
+    def test_retry_after_forgets_a_failure_inside_a_failure(self):
+        def body():
+            try:
+                current().step("outer", self.alerts)
+            except ConnectionError as error:
+                current().sleep("nap", 1)
+                raise raftq.RetryAfter(1) from error
+
+        self.start(body, store=1)
+        self.expect("store! alert store")
+
+    def test_retry_after_of_a_step_is_not_replayed(self):
+        def body():
+            try:
+                current().step("api", call)
+            finally:
+                self.step("close")
+
+        call = mock.Mock(side_effect=[raftq.RetryAfter(1), None])
+        self.start(body)
+        self.assertEqual((self.job.status, call.call_count), ("completed", 2))
+
+    def test_saving_a_failure_again_restores_no_retry(self):
+        def body():
+            try:
+                self.alerts()
+            except ConnectionError as error:
+                raise raftq.RetryAfter(1, counts=True) from error
+
+        self.start(body, retries=2, store=9, alert=0)
+        self.expect("store! alert store! store!", "failed")
+
+    def test_one_exception_object_is_final_only_where_it_was_saved(self):
+        error = ConnectionError()
+        with mock.patch.object(self, "do", side_effect=[error, error, None]):
+            self.start(lambda: self.tries("a") or self.step("b"), retries=1)
+        self.assertEqual(self.job.status, "completed")
+
+    def test_usage_error_and_cancellation_are_no_failures(self):
         async def body():
-            job = raftq.current()
-            job.step("outer", sequence("Ab"))
+            with contextlib.suppress(raftq.Final):
+                await current().astep("unsavable", object)
+            with contextlib.suppress(raftq.Final):
+                current().step("unsavable", lambda: object())
             with contextlib.suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(job.astep("slow", asyncio.Event().wait), 0.01)
-            await job.asleep("nap", "1d")
+                await asyncio.wait_for(self.astep("slow", 60), 0.01)
+            await self.astep("next")
 
-        self.assertEqual(run(body), ("", 1))
+        self.start(body)
+        self.assertEqual((self.job.status, self.saved()), ("completed", []))
 
-    def test_failure_beside_a_wait_warns_even_if_the_wait_is_over(self):
+    def test_failure_above_the_limit_fails_the_job_whatever_it_catches(self):
+        def body(count):
+            for number in range(count):
+                with contextlib.suppress(BaseException):
+                    current().step(str(number), int, "x")
+            with contextlib.suppress(BaseException):
+                self.step("last")
+
+        self.start(lambda: body(1000))
+        self.expect("last")
+        self.start(lambda: body(1001))
+        self.expect("", "failed")
+        self.assertIn("1000 saved failures", self.job.info().error)
+
+    def test_removed_option_fails_with_the_upgrade_step(self):
+        with self.assertRaisesRegex(TypeError, "was removed.*delete the option"):
+            self.app.task(warn_caught_steps=False)(self.alerts)
+        self.assertRaisesRegex(TypeError, "removed", raftq.App, defaults={"warn_caught_steps": 0})
+
+
+class Timeouts(Case):
+    def after_timeout(self, action):
+        """Returns whether a retry has reopened the timeout, and the requests for failures."""
+
+        def body():
+            try:
+                current().wait_for("answer", timeout=1)
+            except raftq.WaitTimeout:
+                self.calls.append("late")
+                action()
+
+        write = MemoryStore.write_failure
+        with mock.patch.object(MemoryStore, "write_failure", autospec=True) as spy:
+            spy.side_effect = write
+            self.start(body)
+        self.job.retry()
+        self.jobs.run(0, check=False)
+        is_reopened = self.job.info().waiting_for == "answer"
+        self.job.cancel()
+        return is_reopened, [it.args[1].operation for it in spy.call_args_list]
+
+    def test_retry_reopens_a_timeout_only_if_the_job_has_stopped_there(self):
+        def give_up():
+            raise raftq.Final("no answer")
+
+        for action, expected in [
+            (give_up, (True, [])),
+            (lambda: 1 / 0, (False, [])),
+            (lambda: current().step("a", int, "x"), (False, [])),
+            (lambda: current().step("a", give_up), (False, ["go_on"])),
+            (lambda: [current().cursor("a", 0), give_up()], (False, ["go_on"])),
+            (lambda: [self.step("a"), give_up()], (False, [])),
+        ]:
+            self.assertEqual(self.after_timeout(action), expected)
+
+    def test_redo_reopens_a_kept_timeout_but_no_sleep(self):
+        def body():
+            current().sleep("nap", 1)
+            with contextlib.suppress(raftq.WaitTimeout):
+                return current().wait_for("answer", timeout=1)
+            self.step("a")
+
+        self.start(body, a=1)
+        self.assertRaises(raftq.Refused, self.job.retry, redo="nap")
+        self.job.retry(redo="*")
+        self.job.send("answer", "yes")
+        self.assertEqual((self.job.result(), self.jobs.elapsed), ("yes", 2))
+
+
+class Parallel(Case):
+    async def falls_back(self, wrap=lambda call: call):
+        try:
+            await wrap(self.astep("a"))
+        except ConnectionError:
+            await wrap(self.astep("backup"))
+
+    def test_step_that_starts_with_a_failed_one_does_not_save_it(self):
         async def body():
-            async def fail():
-                await sleep
-                raise OSError
+            await asyncio.gather(self.astep("a"), self.astep("b"))
 
-            step = asyncio.ensure_future(raftq.current().astep("a", fail))
-            sleep = asyncio.ensure_future(raftq.current().asleep("nap", 0))
-            await catching(step, sleep)
+        self.start(body, a=1)
+        self.retry()
+        self.expect("a! b | a")
 
-        self.assertEqual(run(body), ("a", 1))
-        self.assertEqual(run(beside(OSError(), combine=catching), retries=1), ("a", 1))
+    def test_uncaught_error_ends_the_task_before_the_next_branch_starts(self):
+        async def body():
+            one = asyncio.Semaphore(1)
 
-    def test_replaced_showwarning_gets_all_arguments_and_cannot_fail_the_job(self):
-        show = mock.Mock(side_effect=AssertionError)
+            async def limited(name):
+                async with one:
+                    await self.astep(name, 0.01)
+
+            await asyncio.gather(limited("a"), limited("b"))
+
+        self.start(body, a=1)
+        self.retry()
+        self.expect("a! | a b")
+
+    def test_branch_uses_the_retries_before_it_goes_on(self):
+        async def body():
+            await asyncio.gather(self.falls_back())
+            await current().asleep("nap", 1)
+
+        self.start(body, retries=2, a=1)
+        self.expect("a! a")
+        self.start(body, retries=2, a=3)
+        self.expect("a! a! a! backup")
+
+    def test_final_error_of_a_branch_is_saved_at_once(self):
+        async def body():
+            await asyncio.gather(self.falls_back())
+
+        self.down = {"a": 1}
+        self.job = self.app.task(body, retries=2, final_on=ConnectionError).submit()
+        self.jobs.run()
+        self.expect("a! backup")
+
+    def test_retry_lets_the_other_branches_save_their_steps(self):
+        async def body():
+            await asyncio.gather(self.falls_back(), self.astep("b", 0.1))
+
+        self.start(body, retries=1, a=1)
+        self.expect("a! b a")
+
+    def test_sequential_code_in_a_helper_task_is_not_parallel(self):
+        def limited(call):
+            return asyncio.wait_for(call, 60)
+
+        async def nested():
+            await asyncio.gather(current().astep("outer", self.falls_back))
+
+        for body in (
+            lambda: self.falls_back(limited),
+            lambda: asyncio.run(self.falls_back()),
+            lambda: asyncio.run(self.falls_back(limited)),
+            nested,
+        ):
+            self.start(body, retries=2, a=1)
+            self.expect("a! backup")
+
+    def test_thread_pool_uses_the_retries(self):
+        def body():
+            job = current()
+            with ThreadPoolExecutor(1) as pool:
+                for it in [pool.submit(job.step, name, self.do, name) for name in "ab"]:
+                    it.result()
+
+        self.start(body, retries=1, a=1)
+        self.expect("a! a b")
+
+    def test_threads_start_no_step_before_the_failure_is_saved(self):
+        write, is_saving = MemoryStore.write_failure, threading.Event()
+
+        def slowly(*args):
+            is_saving.set()
+            threading.Event().wait(0.1)
+            self.calls.append("saved")
+            return write(*args)
 
         def body():
-            with mock.patch("warnings.showwarning", show):
-                sequence("A.")()
+            job = current()
+            self.tries("a")
+            with ThreadPoolExecutor(2) as pool:
+                pool.submit(job.step, "b", self.do, "next")
+                is_saving.wait()
+                pool.submit(job.step, "c", self.do, "next")
 
-        self.assertEqual((run(body, retries=1)[1], len(show.call_args.args)), (1, 6))
+        with mock.patch.object(MemoryStore, "write_failure", slowly):
+            self.start(body, a=1)
+        self.expect("a! saved next next")
 
-    def test_call_does_not_revisit_earlier_failures(self):
-        caught = CaughtSteps(self.fail)
-        for name in "abc":
-            caught.note_call(name)
-            caught.note_failure(name)
-        self.assertEqual(caught._recent, {"c"})
-
-
-class Retries(unittest.TestCase):
-    def attempts(self, body):
-        return run(body, retries=1)[1]
-
-    def test_only_a_steps_ordinary_error_beside_a_signal_is_retried(self):
-        async def raising_its_own(*calls):
-            await catching(*calls)
-            raise OSError
-
-        self.assertEqual(self.attempts(beside(OSError())), 2)
-        self.assertEqual(self.attempts(beside(OSError(), is_sleep=True)), 1)
-        self.assertEqual(self.attempts(beside(OSError(), combine=raising_its_own)), 1)
-        self.assertEqual(self.attempts(beside(raftq.RetryAfter(1))), 1)
-        self.assertEqual(self.attempts(beside(raftq.AttemptEnded())), 1)
-
-    def test_error_that_was_caught_before_the_wait_is_not_retried(self):
-        def body():
+    def test_error_of_a_thread_is_saved_as_its_coroutine_got_it(self):
+        async def body():
             try:
-                raftq.current().step("a", raftq.current().step, "nested", int, "x")
-            except ValueError:
-                with contextlib.suppress(raftq.Suspended):
-                    raftq.current().wait_for("w", timeout="1d")
+                await current().astep("a", asyncio.to_thread, call)
+            except OSError:
+                await self.astep("alert")
                 raise
 
-        async def abody(step=lambda it: it, wait=lambda it: it):
-            try:
-                await step(raftq.current().astep("a", int, "x"))
-            except ValueError:
-                with contextlib.suppress(raftq.Suspended):
-                    await wait(raftq.current().await_for("w", timeout="1d"))
-                raise
+        call = mock.Mock(side_effect=TimeoutError)  # asyncio replaces this exception.
+        self.start(body, retries=1)
+        self.assertEqual((self.job.info().attempt, self.saved()), (1, [("a", "alert")]))
 
-        async def branches(*calls):
-            await asyncio.gather(*calls)
+    @needs_groups
+    def test_task_group_stops_at_its_failure(self):
+        async def body():
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self.astep("a"))
+                group.create_task(current().await_for("answer", timeout=0))
 
-        def parallel():
-            job = raftq.current()
-            return branches(job.astep("a", int, "x"), job.await_for("w", timeout="1d"))
+        self.start(body, a=1)
+        self.assertEqual(self.saved(), [])
+        self.job.send("answer")
+        self.retry()
+        self.expect("a! | a")
 
-        self.assertEqual(self.attempts(body), 1)
-        self.assertEqual(self.attempts(lambda: abody(step=branches)), 1)
-        self.assertEqual(self.attempts(lambda: abody(wait=branches)), 1)
-        self.assertEqual(self.attempts(lambda: branches(abody())), 1)
-        self.assertEqual(self.attempts(parallel), 2)
-
-    def test_error_of_a_delayed_thread_precedes_the_suspension(self):
-        fail = Ledger._fail
-        with mock.patch.object(Ledger, "_fail", lambda *args: fail(*args) or time.sleep(0.1)):
-            self.assertEqual(self.attempts(beside(OSError())), 2)
-
-    @unittest.skipIf(sys.version_info < (3, 11), "needs exception groups")
-    def test_groups_around_and_inside_a_step_are_retried(self):
+    @needs_groups
+    def test_group_of_saved_failures_is_final_unless_it_causes_a_retry_after(self):
         from builtins import ExceptionGroup
 
-        async def grouped(*calls):
-            async with asyncio.TaskGroup() as group:
-                for call in calls:
-                    group.create_task(call)
+        def body(asks):
+            errors = []
+            for name in "abc":
+                try:
+                    self.step(name)
+                except ConnectionError as error:
+                    errors.append(error)
+            if errors and asks:
+                raise raftq.RetryAfter(1) from ExceptionGroup("rows", errors)
+            if errors:
+                raise ExceptionGroup("rows", errors)
 
-        for error in OSError(), ExceptionGroup("inside", [OSError()]):
-            self.assertEqual(self.attempts(beside(error, combine=grouped)), 2)
+        self.start(lambda: body(True), a=1, b=1)
+        self.expect("a! b! c a b")
+        self.start(lambda: body(False), retries=3, a=1, b=1)
+        self.assertEqual((self.job.status, self.job.info().attempt), ("failed", 1))

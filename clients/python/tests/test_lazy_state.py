@@ -7,7 +7,7 @@ import unittest
 from unittest import mock
 
 import raftq
-from raftq._job import _steps
+from raftq._job import _context
 from raftq._running._worker import TaskWorker
 from support import DEADLINE_S
 
@@ -33,22 +33,20 @@ class LazyState(unittest.TestCase):
             if not field.name.startswith("_") or callable(field.default):
                 self.assertIn(field.name, vars(context))
 
-    def test_threads_that_start_their_first_steps_together_share_the_warnings(self):
+    def test_threads_that_start_their_first_steps_together_share_a_ledger(self):
         context, both, ledgers = new_attempt()[1], threading.Barrier(2, timeout=DEADLINE_S), []
-        context._warn_of_caught_step, create = print, _steps.CaughtSteps
+        create = _context.Ledger
 
-        def create_together(warn):
+        def create_together(context):
             both.wait()
-            return create(warn)
+            return create(context)
 
-        with mock.patch.object(_steps, "CaughtSteps", create_together):
+        with mock.patch.object(_context, "Ledger", create_together):
             other = threading.Thread(target=lambda: ledgers.append(context._ledger))
             other.start()
             ledger = context._ledger
             other.join()
         self.assertEqual(ledgers, [ledger])
-        self.assertIsInstance(ledger.caught_steps, create)
-        self.assertIs(context._caught_steps, ledger.caught_steps)
 
     def test_subclass_of_worker_may_have_its_own_lock(self):
         worker = raftq.Worker("127.0.0.1:1")

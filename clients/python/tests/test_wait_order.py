@@ -6,8 +6,11 @@ import gc
 import time
 import unittest
 import weakref
+from unittest import mock
 
 import raftq
+from raftq._cluster._signals import Wait
+from raftq._memory_jobs import MemoryStore
 
 
 async def on_busy_loop(call):
@@ -29,7 +32,7 @@ def twice(body):
     """Returns the values of a coroutine function in a first attempt and in its replay."""
     app, seen = raftq.App(), []
 
-    @app.task(warn_caught_steps=False)
+    @app.task
     async def replays():
         seen.append(await body(raftq.current()))
         await raftq.current().asleep("replay", "1d")
@@ -49,10 +52,9 @@ async def race(*calls):
     return [task in done for task in tasks]
 
 
-async def lose(job):
-    if job.attempt > 1:
-        raise OSError
-    await asyncio.Event().wait()
+async def fail_after(seconds):
+    await asyncio.sleep(seconds)
+    raise OSError
 
 
 class Replay(unittest.TestCase):
@@ -66,24 +68,47 @@ class Replay(unittest.TestCase):
             return len(yields)
 
         self.assertEqual(twice(body), [1, 0])
-        self.assertEqual(twice(lambda job: asyncio.ensure_future(body(job))), [1, 0])
 
-    def test_loser_does_not_win_by_failing_at_once(self):
-        seen = twice(lambda job: race(job.astep("late", lose, job), job.asleep("nap", 0)))
-        self.assertEqual([has_slept for _, has_slept in seen], [True, True])
+    def test_wait_follows_a_step_that_nothing_awaits(self):
+        async def body(job):
+            step = asyncio.ensure_future(job.astep("s", asyncio.sleep, 0.01))
+            await job.asleep("nap", 0)
+            return step.done()
 
-    def test_failure_follows_a_wait_that_needs_its_turn(self):
-        async def steps(job):
-            await job.astep("early", int)
-            await job.astep("late", lose, job)
+        self.assertEqual(twice(body), [True, True])
 
-        seen = twice(lambda job: race(steps(job), job.asleep("nap", 0)))
-        self.assertEqual(seen, [[False, True]] * 2)
+    def test_saved_failure_keeps_its_place(self):
+        async def body(job):
+            order = []
+
+            async def note(name, function, seconds):
+                with contextlib.suppress(OSError):
+                    await job.astep(name, function, seconds)
+                order.append(name)
+
+            calls = ("c", asyncio.sleep, 0.4), ("b", fail_after, 0.2), ("a", asyncio.sleep, 0)
+            await asyncio.gather(*(note(*it) for it in calls))
+            return order
+
+        first, replay = twice(body)
+        self.assertEqual(replay, first)
+
+    def test_new_failure_follows_the_replayed_results(self):
+        async def body(job):
+            async def lose():
+                if job.attempt > 1:
+                    raise OSError
+                await asyncio.Event().wait()
+
+            return await race(job.astep("late", lose), job.astep("early", int))
+
+        self.assertEqual([has_won for _, has_won in twice(body)], [True, True])
 
     def test_later_outcome_keeps_its_distance(self):
-        for other in lambda job: job.astep("b", int), lambda job: job.asleep("b", 0):
-            seen = twice(lambda job, other=other: race(job.asleep("a", 0), other(job)))
-            self.assertEqual(seen, [[True, False]] * 2)
+        seen = twice(lambda job: race(job.asleep("a", 0), job.asleep("b", 0)))
+        self.assertEqual(seen, [[True, False]] * 2)
+        seen = twice(lambda job: race(job.asleep("a", 0), job.astep("b", int)))
+        self.assertEqual(seen, [[False, True]] * 2)
 
     def test_race_with_two_waits_keeps_its_winner(self):
         def body(job):
@@ -108,17 +133,17 @@ class Replay(unittest.TestCase):
         self.assertEqual(twice(body), [True, True])
 
 
-class SecondWait(unittest.TestCase):
-    """One branch opens a wait while the results of other branches need their turns."""
+class Branches(unittest.TestCase):
+    """One branch calls a wait while the others have work to do."""
 
     def define(self, app, handler):
         return app.task(name="branches", retries=1, backoff=0)(handler)
 
-    def run_branches(self, *branches, saved="", join=asyncio.gather):
+    def run_branches(self, *branches, saved=""):
         """Runs branches in a second attempt, and returns the steps that it has run.
 
         Each word is a call. `a`, `b` and `c` wait for early signals, and `open` for a missing one.
-        `cancel` abandons that wait at once, `cursor` saves a cursor, and other words are steps.
+        `cursor` saves a cursor, and other words are steps.
         """
         app, steps = raftq.App(), []
 
@@ -127,10 +152,6 @@ class SecondWait(unittest.TestCase):
             for name in calls.split():
                 if name in ("a", "b", "c", "open"):
                     await job.await_for(name, timeout="1d")
-                elif name == "cancel":
-                    call = asyncio.ensure_future(run("open"))
-                    await asyncio.sleep(0)
-                    call.cancel()
                 elif name == "cursor":
                     await (await job.acursor(name, 0)).asave(1)
                 elif name == "mail":  # It needs more than one iteration of the loop to start.
@@ -143,7 +164,7 @@ class SecondWait(unittest.TestCase):
                 await run(saved)
                 steps.clear()
                 raise OSError
-            await on_busy_loop(join(*map(run, branches)))
+            await on_busy_loop(asyncio.gather(*map(run, branches)))
 
         task = self.define(app, handler)
         with app.testing() as queue:
@@ -161,44 +182,94 @@ class SecondWait(unittest.TestCase):
         self.assertEqual(self.run_branches("a mail", "0 open", "1", saved="0 1"), ["mail"])
         self.assertEqual(self.run_branches("a mail", "open"), ["mail"])
 
-    def test_step_starts_although_the_second_call_is_cancelled(self):
-        for saved in "0 1 a", "0 1":
-            self.assertEqual(self.run_branches("a mail", "0 cancel", "1", saved=saved), ["mail"])
+    def test_every_branch_runs_its_steps_first(self):
+        for saved in "", "0", "0 1":
+            self.assertIn("3", self.run_branches("open", "0 1 cursor 2 3", saved=saved))
 
-    def test_later_result_starts_no_step(self):
-        for opens in "0 open", "0 cancel":
-            self.assertEqual(self.run_branches(opens, "1 2 never"), ["0", "1", "2"])
-            self.assertEqual(self.run_branches(opens, "1 cursor never"), ["0", "1"])
+    def test_replayed_waits_precede_a_new_one(self):
+        self.assertEqual(self.run_branches("open", "a b mail", "0 c", saved="0 a c b"), ["mail"])
 
-    def test_new_outcome_does_not_delay_other_requests(self):
-        self.assertEqual(self.run_branches("0 a b", "1 2 open", "c"), ["0", "1", "2"])
-
-    def test_branch_does_not_fall_behind_during_a_replay(self):
-        self.assertEqual(self.run_branches("a b", "0 cancel", saved="0 a"), [])
-        self.assertEqual(self.run_branches("0 1 never", "a open", saved="0 a"), ["1"])
-        self.assertEqual(self.run_branches("0", "a open", "b 1 never", saved="0 b a"), ["1"])
-
-    def test_cursor_does_not_overtake_a_new_outcome(self):
-        self.assertEqual(self.run_branches("a b", "cursor open"), [])
-        self.assertEqual(self.run_branches("0 cursor open", "a b"), ["0"])
-
-    def test_cursor_does_not_overtake_a_held_request(self):
-        self.assertEqual(self.run_branches("0", "a open", "cursor never", saved="0 a"), [])
-        self.assertEqual(self.run_branches("0", "a c b", "cursor open", saved="0 a"), [])
-
-    def test_wait_opens_although_the_task_returns_first(self):
-        def first(*calls):
-            tasks = list(map(asyncio.ensure_future, calls))
-            return asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-
-        self.run_branches("0", "1", "a", "open", saved="0 1 a", join=first)
+    def test_second_wait_is_final_even_after_steps(self):
+        with self.assertRaisesRegex(raftq.JobFailed, "'open' and 'a' at the same time"):
+            self.run_branches("open", "0 1 a")
 
 
-class SecondWaitInOwnLoop(SecondWait):
+class BranchesInOwnLoop(Branches):
     """The same in a sync task, whose loop stops when its coroutine ends."""
 
     def define(self, app, handler):
         return super().define(app, lambda: asyncio.run(handler()))
+
+
+class Beginning(unittest.TestCase):
+    def run_task(self, body):
+        app = raftq.App()
+        task = app.task(body, name="body")
+        with app.testing() as queue:
+            job = task.submit()
+            queue.run(0)
+            return job.info(), [it.name for it in job.checkpoints()]
+
+    def test_no_step_starts_beside_the_request(self):
+        request, started = MemoryStore.wait, []
+
+        def slowly(store, wait):
+            started.append("request")
+            time.sleep(0.1)
+            return request(store, wait)
+
+        async def body(step):
+            async def later():
+                while not started:
+                    await asyncio.sleep(0.001)
+                await step(raftq.current(), "late", started.append, "step")
+
+            await asyncio.gather(raftq.current().asleep("nap", 1), later())
+
+        def in_thread(job, *args):
+            return asyncio.to_thread(job.step, *args)
+
+        for step in raftq.Context.astep, in_thread:
+            started.clear()
+            with mock.patch.object(MemoryStore, "wait", slowly):
+                info, _ = self.run_task(lambda step=step: body(step))
+            self.assertEqual((info.waiting_for, started), ("nap", ["request"]))
+
+    def test_wait_does_not_begin_after_the_task_has_returned(self):
+        async def body():
+            job = raftq.current()
+            calls = job.asleep("nap", 1), job.astep("s", int)
+            await asyncio.wait(map(asyncio.ensure_future, calls), return_when="FIRST_COMPLETED")
+
+        info, saved = self.run_task(body)
+        self.assertEqual((info.status, saved), ("completed", ["s"]))
+
+    def test_blocking_wait_beside_a_coroutines_step_is_final(self):
+        async def body():
+            step = asyncio.ensure_future(raftq.current().astep("s", asyncio.sleep, 0.05))
+            await asyncio.sleep(0)
+            raftq.current().sleep("nap", 1)
+            await step
+
+        self.assertRaisesRegex(raftq.JobFailed, "use asleep", self.run_task, body)
+
+    def test_job_with_a_failed_step_beside_its_open_wait_completes(self):
+        """A 0.8.0 worker can leave a job in this state."""
+        app = raftq.App()
+
+        @app.task(retries=1)
+        async def asks():
+            job = raftq.current()
+            if job.attempt == 1:
+                job._ledger.wait(Wait("answer", 1000, sleep=False))
+            return await asyncio.gather(job.await_for("answer", timeout=1), job.astep("ask", int))
+
+        with app.testing() as queue:
+            job = asks.submit()
+            queue.run(0)
+            self.assertEqual((job.info().waiting_for, job.checkpoints()), ("answer", []))
+            job.send("answer", "yes")
+            self.assertEqual(job.result(), ["yes", 0])
 
 
 class LoopPerCall(unittest.TestCase):
@@ -212,7 +283,7 @@ class LoopPerCall(unittest.TestCase):
             with contextlib.suppress(ValueError):
                 await call
 
-        @app.task(warn_caught_steps=False)
+        @app.task
         def count_loops():
             job = raftq.current()
             job.sleep("nap", 0)

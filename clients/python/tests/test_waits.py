@@ -54,7 +54,7 @@ class Everywhere:
             job.result(DEADLINE_S)
             self.assertEqual(words(path), ["retrying:nap", "completed"])
 
-    def test_running_step_may_nest_and_its_ordinary_error_costs_nothing(self):
+    def test_wait_begins_after_the_running_steps(self):
         for job, path in self.start(tasks.NESTING):
             self.wake(job, "nap")
             job.result(DEADLINE_S)
@@ -93,25 +93,24 @@ class Everywhere:
                     job.send("message", 3, key=key)
                 self.assertEqual(caught.exception.name, name)
 
-    def test_race_with_a_sleep_keeps_its_winner(self):
+    def test_step_wins_every_race_with_a_sleep(self):
         for task in tasks.RACING:
-            for winner in ("step", "sleep"):
-                job = task.submit(path := self.new_path(), winner == "sleep")
-                if winner == "step":
-                    self.wake(job, "limit")
+            for duration in ("0s", "1d"):
+                job = task.submit(path := self.new_path(), duration)
                 self.wake(job, "later")
                 job.result(DEADLINE_S)
-                self.assertEqual(words(path)[-4:], [winner, "retrying:later", winner, "completed"])
+                self.assertEqual(words(path), ["step", "retrying:later", "step", "completed"])
 
-    def test_step_that_fails_beside_a_wait_uses_the_retries_and_then_waits(self):
+    def test_job_does_not_wait_until_its_parallel_step_has_asked(self):
+        failed = ["asked", "raised:ConnectionError", "retrying:error"]
         for task in tasks.ASKING:
-            for failures, attempts, rest in (1, 2, []), (3, 3, ["asked"]):
-                job = task.submit(path := self.new_path(), failures)
-                until(lambda j=job, n=attempts: self.run_due() or j.info().attempt > n, "retries")
-                self.wake(job, "a")
-                job.result(DEADLINE_S)
-                expected = ["asked", "retrying:a"] * attempts + [*rest, "completed"]
-                self.assertEqual(words(path), expected)
+            job = task.submit(path := self.new_path(), 1)
+            until(lambda j=job: self.run_due() or j.info().waiting_for, "the wait")
+            job.send("a")
+            job.result(DEADLINE_S)
+            self.assertEqual(words(path), [*failed, "asked", "retrying:a", "completed"])
+            job = task.submit(self.new_path(), 3)
+            self.assertRaisesRegex(raftq.JobFailed, "no route", job.result, DEADLINE_S)
 
     def test_sender_is_told_of_its_mistakes(self):
         job = tasks.REFUNDING[0].options(delay="1h").submit(self.new_path())
@@ -148,14 +147,6 @@ class InMemory(Everywhere, Case):
         job.send("day-0")
         job.result()
         self.assertEqual((self.jobs.elapsed, job.info().attempt), (25 * 3600, 3))
-
-    def test_step_retry_has_its_backoff_and_keeps_the_deadline(self):
-        job = tasks.ASKING[0].options(backoff="1m").submit(self.new_path(), 2)
-        for duration, attempt in ("59s", 2), ("1s", 3), ("119s", 3), ("1s", 4):
-            self.jobs.run(duration)
-            self.assertEqual((job.info().attempt, job.info().waiting_for), (attempt, "a"))
-        self.assertRaisesRegex(raftq.JobFailed, "did not arrive", job.result)
-        self.assertEqual(self.jobs.elapsed, 72 * 3600)
 
     def test_only_an_awaited_value_may_exceed_1000_unread(self):
         job = tasks.CONVERSING[2].submit(self.new_path())
@@ -204,12 +195,6 @@ class InCluster(Everywhere, Case):
         for command in re.findall("`raftq (.*?)`", job.info().error):
             self.cluster.cli(*shlex.split(command.replace("VALUE", "1")))
         self.assertEqual(job.result(DEADLINE_S), [0, 1, 2])
-
-    def test_caught_step_is_logged_once_per_attempt_and_once_per_worker(self):
-        for job, _ in self.start(tasks.FALLING_BACK * 2):
-            job.result(DEADLINE_S)
-            self.assertEqual(job.info().logs.count('step "card" failed, and'), 1)
-        self.assertEqual(self.cluster.log("worker").count("falls_back, job"), 1)
 
     def test_rejected_wait_seals_the_attempt(self):
         client = mock.Mock(**{"call.side_effect": raftq.Refused("no", raftq.FAILED_PRECONDITION)})

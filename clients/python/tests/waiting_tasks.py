@@ -2,9 +2,13 @@
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import os
+import threading
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
@@ -87,22 +91,35 @@ def converts(path: Path) -> None:
 async def cancels(path: Path) -> None:
     job = raftq.current()
     sleep = asyncio.ensure_future(job.asleep("nap", "1d"))
-    await asyncio.sleep(0)
+    while not job.waiting_for and not sleep.done():
+        await asyncio.sleep(0)
     sleep.cancel()
 
 
 async def nests(path: Path) -> None:
-    """The running step starts another one after the seal, and then has an ordinary error."""
+    """The running step starts another one after the sleep was called."""
     job = raftq.current()
 
     async def outer() -> None:
-        while job.attempt == 1 and not job._waiting_for:
-            await asyncio.sleep(0.01)
-        await job.astep("inner", asyncio.to_thread, note, "inner")
-        if job.attempt == 1:
-            raise ConnectionError
+        await asyncio.sleep(0.05)
+        await job.astep("inner", asyncio.to_thread, note, job.waiting_for or "inner")
 
-    await asyncio.gather(job.astep("outer", outer), job.asleep("nap", "1d"))
+    await asyncio.gather(job.asleep("nap", "1d"), job.astep("outer", outer))
+
+
+def waits_for_a_thread(path: Path) -> None:
+    job, is_running = raftq.current(), threading.Event()
+
+    def work() -> None:
+        is_running.set()
+        time.sleep(0.05)
+        note(job.waiting_for or "inner")
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(contextvars.copy_context().run, job.step, "work", work)
+        if job.attempt == 1:
+            is_running.wait()
+        job.sleep("nap", "1d")
 
 
 def ignores(path: Path, name: str, duration: str) -> None:
@@ -159,20 +176,14 @@ async def aconverses(path: Path) -> list[int]:
     return [await job.await_for(f"turn-{n}", int, signal="message", timeout="1d") for n in range(3)]
 
 
-async def races(path: Path, is_step_slow: bool) -> None:
+async def races(path: Path, duration: str) -> None:
     """Notes the winner in each attempt that gets past the race."""
-    job, is_decided = raftq.current(), asyncio.Event()
-
-    async def work() -> None:
-        if is_step_slow:
-            await is_decided.wait()
-
+    job = raftq.current()
     job.cursor("counted", 0).save(1)
-    step = asyncio.ensure_future(job.astep("work", work))
-    sleep = asyncio.ensure_future(job.asleep("limit", 0 if is_step_slow else "1d"))
+    sleep = asyncio.ensure_future(job.asleep("limit", duration))
+    step = asyncio.ensure_future(job.astep("work", asyncio.sleep, 0.05))
     done, _ = await asyncio.wait([step, sleep], return_when=asyncio.FIRST_COMPLETED)
-    is_decided.set()
-    await asyncio.gather(step, sleep)
+    sleep.cancel()
     note("both" if len(done) > 1 else "step" if step in done else "sleep")
     await job.asleep("later", "1d")
 
@@ -188,20 +199,11 @@ async def asks(path: Path, failures: int) -> None:
     await asyncio.gather(job.astep("ask", asyncio.to_thread, ask), job.await_for("a", timeout="3d"))
 
 
-def falls_back(path: Path) -> None:
-    job = raftq.current()
-    with contextlib.suppress(ValueError):
-        job.step("card", int, "declined")
-    job.sleep("first", 0)
-    job.sleep("second", 0)
-
-
 REFUNDING = everywhere(refunds, arefunds)
 MAILING = everywhere(mails)
 EVADING = everywhere(converts, cancels)
 IGNORING = everywhere(ignores, aignores)
-NESTING = everywhere(nests, warn_caught_steps=False)
+NESTING = everywhere(nests, waits_for_a_thread)
 CONVERSING = everywhere(converses, aconverses)
 RACING = everywhere(races)
-ASKING = everywhere(asks, retries=2, warn_caught_steps=False)
-FALLING_BACK = everywhere(falls_back)
+ASKING = everywhere(asks, retries=2)

@@ -37,7 +37,6 @@ TASKS: dict[str, Any] = {
     "tagged": {"BACKEND": BACKEND, "OPTIONS": {"tags": ["tagged"]}},
     "process": {"BACKEND": BACKEND, "OPTIONS": {"process": True}},
     "picky": {"BACKEND": BACKEND, "OPTIONS": {"retries": 3, "backoff": 0, "retry_on": KeyError}},
-    "quiet": {"BACKEND": BACKEND, "OPTIONS": {"warn_caught_steps": False}},
     "immediate": {"BACKEND": f"{PACKAGE}.backends.immediate.ImmediateBackend"},
 }
 RAFTQ = {"defaults": {"timeout": "10m"}}

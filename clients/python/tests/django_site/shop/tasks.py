@@ -224,7 +224,8 @@ def fall_back() -> None:
     try:
         current().step("card", int, "declined")
     except ValueError:
-        current().sleep("nap", 0)
+        current().sleep("nap", 1)
+        raise
 
 
 @tasks.task
