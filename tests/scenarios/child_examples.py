@@ -1,21 +1,18 @@
 """The scenarios that run every code block of `docs/children.md`, as it is written."""
 
 import json
-import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from wait_examples import execute, start, waits_in
+from wait_examples import blocks, execute, start, waits_in
 from wait_queues import ClusterJob
 from world import World, expect
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/children.md"
 
 # A new block on the page fails here, until it has a name and a scenario.
-PUBLISH, NODE, SCRIPT, COLLECT, REPAIR, CANCEL = re.findall(
-    r"^```\S+\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL
-)
+PUBLISH, NODE, SCRIPT, COLLECT, REPAIR, CANCEL = blocks(PAGE.read_text())
 
 APPLICATION = f"""
 import os

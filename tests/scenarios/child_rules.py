@@ -47,17 +47,17 @@ def repair_skips_a_child_that_was_given_up(queue: ClusterQueue) -> None:
         expect_runs(1, leaf)
 
 
-def repair_that_keeps_waits_skips_the_child(queue: ClusterQueue) -> None:
-    for flags, result in [(["--keep-waits"], "failed"), ([], "done")]:
+def repair_skips_a_handled_child_unless_it_is_redone(queue: ClusterQueue) -> None:
+    for flags, result in [([], "failed"), (["--redo", "c"], "done")]:
         child = Child(queue, "fail:", "say:done")
         parent = submit(queue, "rescue:c bill:fallback", {"c": child})
         parent.error()
         parent.release()
         child.job().release()
         notice = queue.world.call("workflow", "retry", parent.id, *flags).stderr
-        assert (f"skipped job {child.job().id}" if flags else "waits again") in notice, notice
+        assert (f"skipped job {child.job().id}" in notice) != bool(flags), notice
         expect(parent.result(attempt=None), [result])
-        expect(child.job().info()["status"], "failed" if flags else "completed")
+        expect(child.job().info()["status"], "completed" if flags else "failed")
 
 
 def workflow_cancel_reaches_all_descendants(queue: ClusterQueue) -> None:
@@ -284,7 +284,7 @@ ROWS = {
         views_link_both_ways,
         workflow_retry_repairs_all_levels,
         repair_skips_a_child_that_was_given_up,
-        repair_that_keeps_waits_skips_the_child,
+        repair_skips_a_handled_child_unless_it_is_redone,
         workflow_cancel_reaches_all_descendants,
         longer_cycle_is_named_and_ends_at_the_timeout,
     ),

@@ -158,17 +158,16 @@ def parent_with_a_failed_fallback(queue: Queue) -> ClusterJob:
     return parent
 
 
-def retry_after_a_failed_fallback_waits_again(queue: Queue) -> None:
+def retry_after_a_failed_fallback_keeps_the_branch(queue: Queue) -> None:
     parent = parent_with_a_failed_fallback(queue)
     parent.retry()
-    expect(parent.result(attempt=3), ["done"])
-
-
-def retry_that_keeps_waits_keeps_the_branch(queue: ClusterQueue) -> None:
-    parent = parent_with_a_failed_fallback(queue)
-    assert "waits again in 'c'" in queue.world.raftq("show", parent.id)
-    queue.world.raftq("dead", "retry", parent.id, "--keep-waits")
     expect((parent.result(attempt=3), parent.steps()), (["failed"], ["fallback"] * 2))
+
+
+def redo_after_a_failed_fallback_waits_again(queue: ClusterQueue) -> None:
+    parent = parent_with_a_failed_fallback(queue)
+    queue.world.raftq("dead", "retry", parent.id, "--redo", "c")
+    expect((parent.result(attempt=3), parent.steps()), (["done"], ["fallback"] * 2))
 
 
 def child_may_be_retried_before_its_parent_reads_it(queue: Queue) -> None:
@@ -464,7 +463,7 @@ def cases(library: str) -> dict[str, list[Callable]]:
         failed_child_fails_its_parent_until_it_is_repaired,
         list_fails_once_all_have_finished,
         saved_fallback_outlasts_a_repair,
-        retry_after_a_failed_fallback_waits_again,
+        retry_after_a_failed_fallback_keeps_the_branch,
         child_may_be_retried_before_its_parent_reads_it,
     ]
     misuse: list[Callable] = [unfit_child_is_final, at_most_once_job_cannot_call]
@@ -478,7 +477,7 @@ def cases(library: str) -> dict[str, list[Callable]]:
         misuse.append(usage_error_kills_the_script)
     if "testing" not in library:
         calls += [expired_child_is_a_failure, child_that_ends_before_the_attempt_wakes_its_parent]
-        repairs.append(retry_that_keeps_waits_keeps_the_branch)
+        repairs.append(redo_after_a_failed_fallback_waits_again)
         misuse += [truncated_result_is_final] * (library != "http")
         misuse.append(child_cannot_join_its_parents_ordered_group)
         crashes += [

@@ -41,7 +41,7 @@ def record(task, event):
         file.write(f"{event}\n")
 
 
-def steps(task, path, fence, saved):
+def steps(task, path, fence, saved, _failed):
     for name in map(str, range(task["count"])):
         if name not in saved:
             record(task, f"run:{name}:{fence}")
@@ -141,25 +141,39 @@ def run_call(task: dict[str, Any], verb: str, state: dict, values: list[str]) ->
     return None
 
 
-def run_actions(task, path, fence, saved):
-    values, deployed = [], Path(f"{task['name']}.actions")
+def call_if_supported(path: str, body: dict[str, Any]) -> None:
+    with contextlib.suppress(Rejected):  # The cluster is below level 14.
+        call(path, body)
+
+
+def run_actions(task, path, fence, saved, failed):
+    values, unsaved, deployed = [], None, Path(f"{task['name']}.actions")
     actions = deployed.read_text().split() if deployed.exists() else task["actions"]
     for verb, name in (action.split(":") for action in actions):
-        if verb == "step" and name not in saved:
+        if unsaved and verb not in ("hold", "fail", "trip", "say", "big"):
+            failure = {"fence": fence, "name": unsaved, "next": name, "error": "declined"}
+            call_if_supported(f"{path}:save-failure", failure)
+            unsaved = None
+        if verb in ("step", "work") and name not in saved:
             record(task, f"run:{name}")
+            if verb == "work":
+                hold(task)
             call(f"{path}:save-step", {"fence": fence, "name": name, "value": "null"})
-        elif verb == "try":
+        elif verb == "try" and name not in failed:
             record(task, f"run:{name}")
             if count(task, f"run:{name}") > 1 and not name.startswith("down"):
                 return {"output": json.dumps([name])}
+            unsaved = name
         elif verb == "hold":
             hold(task)
         elif verb == "fail" and not os.path.exists(f"{task['name']}.release"):
             return {"error": "not released"}
-        elif verb == "bill" and name not in saved:
+        elif verb in ("bill", "deny") and name not in saved:
+            if verb == "deny":
+                call_if_supported(f"{path}:go-on", {"fence": fence, "name": name})
             record(task, f"run:{name}")
             if not os.path.exists(f"{task['name']}.release"):
-                return {"error": "not released", "step_failed": True}
+                return {"error": "not released", "final" if verb == "deny" else "step_failed": True}
             call(f"{path}:save-step", {"fence": fence, "name": name, "value": "null"})
         elif verb == "trip" and count(task, "start") == int(name):
             return {"error": "tripped"}
@@ -169,7 +183,8 @@ def run_actions(task, path, fence, saved):
             if report := run_call(task, verb, call_child(task, path, fence, saved, name), values):
                 return report
         elif verb in ("sleep", "wait", "need", "catch", "round", "peek", "beside", "ask"):
-            wait = {"name": name, "timeout_ms": task["ms"], "sleep": verb == "sleep"}
+            is_sleep = verb == "sleep" or (verb, name) == ("ask", "nap")
+            wait = {"name": name, "timeout_ms": task["ms"], "sleep": is_sleep}
             if verb in ("round", "peek"):
                 wait |= {"signal": "message", "timeout_ms": task["ms"] if verb == "round" else 0}
             state = call(f"{path}:wait-for", {"fence": fence, **wait})
@@ -184,7 +199,7 @@ def run_actions(task, path, fence, saved):
                 return {"error": "waiting", "output": "started"}
             if state["state"] == "timed_out" and verb in ("need", "catch", "beside", "ask"):
                 return {"error": f"no signal {name}", "final": True}
-            if verb != "sleep":
+            if not is_sleep:
                 values.append(json.loads(state.get("value", '"timeout"')))
     return {"output": json.dumps(values)}
 
@@ -204,11 +219,12 @@ def waits(task, *attempt):
 def run(job):
     path, fence, task = f"jobs/{job['id']}", job["fence"], json.loads(job["payload"])
     with contextlib.suppress(Rejected):
-        saved = {}
+        saved, failed = {}, set()
         if job.get("has_checkpoints"):
-            checkpoints = call(f"{path}/checkpoints?fence={fence}")["checkpoints"]
-            saved = {each["name"]: each["value"] for each in checkpoints}
-        outcome = (waits if "actions" in task else steps)(task, path, fence, saved)
+            listing = call(f"{path}/checkpoints?fence={fence}")
+            saved = {each["name"]: each["value"] for each in listing["checkpoints"]}
+            failed = {each["name"] for each in listing.get("failures", [])}
+        outcome = (waits if "actions" in task else steps)(task, path, fence, saved, failed)
         call(f"{WORKER}:report", {"jobs": [{"id": job["id"], "fence": fence, **outcome}]})
 
 

@@ -2,6 +2,8 @@
 
 A stall of the machine can expire a short lease, and so add an attempt. The cases with a kill
 therefore check the number of repeats only against its lower bound, or against the limit.
+
+A library runs no step beside an open wait, so the cases that need one use the HTTP worker.
 """
 
 import contextlib
@@ -16,7 +18,7 @@ from world import World, expect, until
 # The cluster's default limit on the attempts of a job whose workers die.
 DEATHS_MAX = 3
 LONG_BACKOFF = {"backoff": "1h", "backoff_max": "1h"}
-NOTICE = "--keep-waits"
+HOUR_MS = 3_600_000
 
 
 def trip_next_attempt(job: ClusterJob, *actions: str) -> None:
@@ -24,7 +26,7 @@ def trip_next_attempt(job: ClusterJob, *actions: str) -> None:
 
 
 class Fault:
-    """Kills a worker, or deploys it with no grace period, while its jobs are beside their waits."""
+    """Kills a worker, or deploys it with no grace period, while its jobs hold."""
 
     def __init__(self, queue: ClusterQueue, is_kill: bool) -> None:
         self.queue, self.is_kill = queue, is_kill
@@ -32,7 +34,7 @@ class Fault:
     def submit(self, action: str, **options: object) -> ClusterJob:
         lease = "3s" if self.is_kill else "5m"
         job = self.queue.submit(action, lease=lease, kill_after="100ms", **NO_BACKOFF | options)
-        job.holds_beside("go")
+        job.wait_for_event("hold")
         return job
 
     def strike(self) -> None:
@@ -43,6 +45,18 @@ class Fault:
 
 
 # Each of these cases runs up to its `yield` before the fault. They share that fault.
+
+
+def step_that_delays_a_wait_is_repeated(fault: Fault) -> Iterator[None]:
+    job = fault.submit("beside:go", retries=5)
+    yield
+    job.wait_for_event("hold", 2)
+    assert not job.has_waited()
+    job.release()
+    job.wait_until_waiting("go")
+    expect(job.saved(), ["slow"])
+    job.send("go", "yes")
+    expect(job.result(attempt=None), ["yes"])
 
 
 def step_beside_a_wait_is_repeated(fault: Fault) -> Iterator[None]:
@@ -114,7 +128,11 @@ def fault_after_a_plain_wait_costs_the_wake_up_no_retry(fault: Fault) -> Iterato
     expect(job.result(attempt=None), ["yes"])
 
 
-FAULT_CASES = [
+LIBRARY_FAULT_CASES = [
+    step_that_delays_a_wait_is_repeated,
+    fault_after_a_plain_wait_costs_the_wake_up_no_retry,
+]
+HTTP_FAULT_CASES = [
     step_beside_a_wait_is_repeated,
     repeat_needs_no_retry_or_interruption,
     final_error_of_a_repeat_fails_the_job,
@@ -136,10 +154,10 @@ def share_fault(world: World, is_kill: bool, cases: list[Callable]) -> None:
             next(run)
 
 
-def job_that_always_kills_its_worker_waits(world: World, repeats: tuple[str, ...]) -> None:
+def job_that_always_kills_its_worker_waits(world: World, repeat: str) -> None:
     fault = Fault(ClusterQueue(world), is_kill=True)
     job = fault.submit("beside:go")
-    job.deploy(*repeats)
+    job.deploy(repeat)
     deadline, holds = job.deadline("go"), 0
 
     def kill_until_waiting() -> bool:
@@ -159,7 +177,42 @@ def job_that_always_kills_its_worker_waits(world: World, repeats: tuple[str, ...
     expect((job.result(attempt=None), job.saved()), (["yes"], ["slow"]))
 
 
-def job_woken_after_its_retries_has_them_again(queue: Queue) -> None:
+def fail_beside(queue: ClusterQueue, wait: str, **options: object) -> ClusterJob:
+    job = queue.submit(f"ask:{wait}", **options)
+    job.holds_beside(wait)
+    job.release()
+    return job
+
+
+def step_that_fails_beside_a_wait_is_retried(queue: ClusterQueue) -> None:
+    job = fail_beside(queue, "go", retries=1, **NO_BACKOFF)
+    job.wait_for("the retry ends", lambda it: (it["status"], it["attempt"]) == ("pending", 3))
+    expect(job.steps(), ["slow", "slow"])
+    job.send("go", "yes")
+    expect((job.result(attempt=3), job.steps()), (["yes"], ["slow", "slow"]))
+
+
+def signal_ends_the_backoff_of_a_failed_step(queue: ClusterQueue) -> None:
+    job = fail_beside(queue, "go", retries=1, **LONG_BACKOFF)
+    info = job.wait_for("the backoff", lambda it: it["status"] == "pending")
+    assert info["held_ms"] < info["created_ms"] + 2 * HOUR_MS, info
+    assert job.id in [it["id"] for it in queue.world.query("list", "--status", "waiting")]
+    assert job.deadline("go") > info["created_ms"] + 24 * HOUR_MS
+    job.send("go", "yes")
+    expect((job.result(attempt=2), job.steps()), (["yes"], ["slow", "slow"]))
+
+
+def failed_step_waits_beside_a_sleep_or_without_a_retry(queue: ClusterQueue) -> None:
+    for wait, retries in [("nap", 1), ("go", 0)]:
+        job = fail_beside(queue, wait, retries=retries, **NO_BACKOFF)
+        job.suspended()
+        expect(queue.submit().result(), [])  # A retry would have run before this job.
+        expect(job.steps(), ["slow"])
+        job.send(wait, "yes")
+        job.result(attempt=2)
+
+
+def job_woken_after_its_retries_has_them_again(queue: ClusterQueue) -> None:
     job = queue.submit("trip:1", "ask:go", retries=1, **NO_BACKOFF)
     job.holds_beside("go")
     job.release()
@@ -205,85 +258,86 @@ def expect_kept_timeout(job: ClusterJob) -> None:
     expect((job.result(attempt=3), job.steps()), (["timeout"], ["first", "second", "second"]))
 
 
-def plain_retry_waits_again_and_says_so(queue: ClusterQueue) -> None:
-    job, world = failed_after_timeout(queue), queue.world
-    shown = world.raftq("show", job.id)
-    with queue.paused():
-        retry = world.call("dead", "retry", job.id)
-        expect(job.send("month", "late"), "pending")
-    expect(job.result(attempt=3), ["late"])
-    for text in (shown, retry.stderr):
-        assert "waits again in 'month'" in text and NOTICE in text, text
-    assert retry.returncode == 0 and NOTICE not in retry.stdout, retry
+def retry_keeps_a_handled_timeout(queue: Queue) -> None:
+    for failing in ("bill:second", "deny:second"):
+        job = queue.submit("step:first", "wait:month", failing, ms=0)
+        job.error()
+        job.release()
+        with queue.paused():
+            job.retry()
+            expect(job.send("month", "late"), TOO_LATE)
+        expect((job.result(attempt=2), job.steps()), (["timeout"], ["first", "second", "second"]))
 
 
-def retry_that_keeps_waits_runs_the_failed_step(queue: ClusterQueue) -> None:
+def redo_reopens_a_handled_timeout(queue: ClusterQueue) -> None:
     job = failed_after_timeout(queue)
     with queue.paused():
-        retry = queue.world.call("dead", "retry", job.id, "--keep-waits")
-        assert retry.returncode == 0 and "again" not in retry.stderr, retry
-        expect(job.send("month", "late"), TOO_LATE)
-    expect_kept_timeout(job)
+        queue.world.raftq("dead", "retry", job.id, "--redo", "month")
+        expect(job.send("month", "late"), "pending")
+    expect((job.result(attempt=3), job.steps()), (["late"], ["first", "second", "second"]))
 
 
-def every_interface_keeps_waits(queue: ClusterQueue) -> None:
+def every_interface_keeps_a_handled_timeout(queue: ClusterQueue) -> None:
     world = queue.world
     for retry in [
-        lambda id: world.raftq("workflow", "retry", id, "--keep-waits"),
-        lambda id: world.post("jobs:retry", {"ids": [id], "keep_waits": True}),
-        lambda id: world.post(f"workflows/{id}:retry", {"keep_waits": True}),
-        lambda id: world.raftq("dead", "retry", "--all", "--keep-waits"),
+        lambda id: world.raftq("workflow", "retry", id),
+        lambda id: world.post("jobs:retry", {"ids": [id]}),
+        lambda id: world.post(f"workflows/{id}:retry", {}),
+        lambda id: world.raftq("dead", "retry", "--all"),
     ]:
         job = failed_after_timeout(queue)
-        assert "waits again" in world.fetch(f"/jobs/{job.id}")
-        assert world.call("dead", "retry", job.id, "--keep-waits", "--restart").returncode
-        both = {"ids": [job.id], "keep_waits": True, "restart": True}
-        expect(world.post("jobs:retry", both)["code"], "INVALID_ARGUMENT")
-        expect(job.info()["status"], "failed")
         retry(job.id)
         expect_kept_timeout(job)
 
 
-def notice_appears_once_and_only_for_reopened_waits(queue: ClusterQueue) -> None:
-    world, saved = queue.world, queue.submit("wait:month", "step:a", "fail:", ms=0)
-    saved.error()
-    assert NOTICE not in world.raftq("show", saved.id)
-    assert NOTICE not in world.call("dead", "retry", saved.id).stderr
-    saved.error()
-    restarted, in_workflow, *jobs = [failed_after_timeout(queue) for _ in range(4)]
-    assert NOTICE not in world.call("dead", "retry", restarted.id, "--restart").stderr
-    expect(world.call("workflow", "retry", in_workflow.id).stderr.count(NOTICE), 1)
-    notice = world.call("dead", "retry", "--all").stderr
-    assert notice.count(NOTICE) == 1 and "2 jobs wait again" in notice, notice
-    for job in jobs:
-        expect(job.result(attempt=4), ["timeout"])
+def every_interface_offers_redo(queue: ClusterQueue) -> None:
+    world = queue.world
+    for redo in [
+        lambda id: world.raftq("workflow", "retry", id, "--redo", "month"),
+        lambda id: world.post("jobs:retry", {"ids": [id], "redo": "month"}),
+        lambda id: world.post(f"workflows/{id}:retry", {"redo": ["month"]}),
+        lambda id: world.raftq("dead", "retry", "--all", "--redo", "mo*"),
+    ]:
+        job = failed_after_timeout(queue)
+        for flags in (["--redo", "month", "--restart"], ["--redo", "year"], ["--keep-waits"]):
+            assert world.call("dead", "retry", job.id, *flags).returncode, flags
+        both = {"ids": [job.id], "redo": "month", "restart": True}
+        expect(world.post("jobs:retry", both)["code"], "INVALID_ARGUMENT")
+        expect(job.info()["status"], "failed")
+        with queue.paused():
+            redo(job.id)
+            expect(job.send("month", "late"), "pending")
+        expect(job.result(attempt=3), ["late"])
 
 
-WAKE_UP_CASES = [
-    job_woken_after_its_retries_has_them_again,
-    woken_job_gets_its_retries_only_once,
-]
-BACKOFF_CASES = [
-    partial(job_woken_in_its_last_backoff_has_its_retries, by=by) for by in ("signal", "deadline")
-]
-RETRY_CASES = [plain_retry_waits_again_and_says_so, retry_that_keeps_waits_runs_the_failed_step]
-INTERFACE_CASES = [every_interface_keeps_waits, notice_appears_once_and_only_for_reopened_waits]
+def fault_rows(tier: str, cases: list[Callable]) -> dict[str, Callable[[World], None]]:
+    return {
+        f"{tier}waits/killed": partial(share_fault, is_kill=True, cases=cases),
+        f"{tier}waits/deployed": partial(share_fault, is_kill=False, cases=cases),
+    }
+
+
+RETRY_CASES = [woken_job_gets_its_retries_only_once, retry_keeps_a_handled_timeout]
+HTTP_ROWS = fault_rows("", HTTP_FAULT_CASES) | {
+    "waits/step-failed": row(
+        step_that_fails_beside_a_wait_is_retried,
+        signal_ends_the_backoff_of_a_failed_step,
+        failed_step_waits_beside_a_sleep_or_without_a_retry,
+        job_woken_after_its_retries_has_them_again,
+        partial(job_woken_in_its_last_backoff_has_its_retries, by="signal"),
+        partial(job_woken_in_its_last_backoff_has_its_retries, by="deadline"),
+    ),
+    "waits/interfaces": row(every_interface_keeps_a_handled_timeout, every_interface_offers_redo),
+    "slow/waits/fatal-step": partial(job_that_always_kills_its_worker_waits, repeat="beside:go"),
+    "slow/waits/fatal-start": partial(job_that_always_kills_its_worker_waits, repeat="hold:"),
+}
 
 
 def table(library: str) -> dict[str, Callable[[World], None]]:
     if "testing" in library:
-        return {"waits/retries": row(*WAKE_UP_CASES)}
-    if library == "shell":  # A script's wait ends its attempt at once, so no step runs beside it.
-        return {"waits/retries": row(woken_job_gets_its_retries_only_once, *RETRY_CASES)}
+        return {"waits/retries": row(*RETRY_CASES)}
     tier = "slow/" if library.startswith("python-") else ""
-    # On a busy host, a process for each of the cases takes too long to start.
-    cases = FAULT_CASES[:2] if library == "python-process" else FAULT_CASES
-    rows = {
-        f"{tier}waits/killed": partial(share_fault, is_kill=True, cases=cases),
-        f"{tier}waits/deployed": partial(share_fault, is_kill=False, cases=cases),
-        f"{tier}waits/retries": row(*WAKE_UP_CASES, *BACKOFF_CASES, *RETRY_CASES),
-    }
-    for name, action in [("step", "beside:go"), ("start", "hold:")]:
-        run = partial(job_that_always_kills_its_worker_waits, repeats=(action,))
-        rows[f"slow/waits/fatal-{name}"] = run
-    return rows | ({"waits/keep-waits": row(*INTERFACE_CASES)} if library == "http" else {})
+    rows = {f"{tier}waits/retries": row(*RETRY_CASES, redo_reopens_a_handled_timeout)}
+    if library == "shell":  # `waits.sh` lacks the action `beside`.
+        return rows
+    return rows | (HTTP_ROWS if library == "http" else fault_rows(tier, LIBRARY_FAULT_CASES))

@@ -2,126 +2,95 @@
 
 from collections.abc import Callable
 
-from wait_queues import WARNING, ClusterJob, ClusterQueue
+from wait_queues import ClusterQueue
 from waits import Queue, row
 from world import World, expect
 
-HOUR_MS = 3_600_000
 NO_BACKOFF = {"backoff": "0s", "backoff_max": "0s"}
 
 
-def expect_warnings(queue: Queue, job: ClusterJob, *steps: str) -> None:
-    """Checks the log of the latest attempt. Only the libraries warn."""
-    warned = [line.split('"')[1] for line in job.logs().splitlines() if WARNING in line]
-    expect(warned, [] if queue.world.library.name in ("shell", "http") else list(steps))
-
-
-def wake_up_repeats_a_caught_step_with_a_warning(queue: Queue) -> None:
-    for step, fallback, *rest in [
-        ("card", "invoice", "need:go"),
-        ("book", "compensate", "sleep:go", "fail:"),
-        ("deploy", "alert", "need:go", "fail:"),
-    ]:
-        job = queue.submit(f"try:{step}", f"step:{fallback}", *rest)
+def wake_up_replays_a_caught_failure(queue: Queue) -> None:
+    for wait, result in [("need:go", ["yes"]), ("sleep:go", [])]:
+        job = queue.submit("try:card", "step:invoice", wait)
         job.suspended()
-        expect_warnings(queue, job, step)
         job.send("go", "yes")
-        expect((job.result(attempt=2), job.steps()), ([step], [step, fallback, step]))
+        expect((job.result(attempt=2), job.steps()), (result, ["card", "invoice"]))
 
 
-def eight_tries_with_sleeps_make_36_calls(queue: Queue) -> None:
+def retry_replays_a_caught_failure_and_restart_discards_it(queue: Queue) -> None:
+    job = queue.submit("try:card", "bill:invoice", retries=1, **NO_BACKOFF)
+    job.error()
+    job.release()
+    job.retry()
+    expect((job.result(attempt=3), job.steps()), ([], ["card", *["invoice"] * 3]))
+
+    job = queue.submit("try:card", "bill:invoice")
+    job.error()
+    job.retry(restart=True)
+    expect((job.result(attempt=None), job.steps()), (["card"], ["card", "invoice", "card"]))
+
+
+def retry_runs_the_step_at_which_the_job_stopped(queue: Queue) -> None:
+    job = queue.submit("try:card", "fail:", retries=1, **NO_BACKOFF)
+    expect((job.result(attempt=2), job.steps()), (["card"], ["card", "card"]))
+
+
+def redo_runs_only_the_named_step_again(queue: ClusterQueue) -> None:
+    job = queue.submit("try:cash", "try:card", "bill:invoice")
+    job.error()
+    expect(job.failures(), [("cash", "card"), ("card", "invoice")])
+    queue.world.raftq("dead", "retry", job.id, "--redo", "card")
+    expect((job.result(attempt=2), job.steps()), (["card"], ["cash", "card", "invoice", "card"]))
+
+
+def eight_tries_with_sleeps_make_eight_calls(queue: Queue) -> None:
     steps = [f"down-{n}" for n in range(8)]
     job = queue.submit(*[it for step in steps for it in (f"try:{step}", f"sleep:{step}.")][:-1])
     for attempt, step in enumerate(steps[:-1], 1):
         job.suspended(attempt)
-        expect_warnings(queue, job, *steps[:attempt])
         job.send(f"{step}.", None)
-    expect((job.result(attempt=8), len(job.steps())), ([], 36))
-
-
-def early_signal_warns_too(queue: Queue) -> None:
-    with queue.paused():
-        job = queue.submit("try:card", "step:invoice", "need:a", "need:b")
-        expect([job.send(name, name) for name in "ab"], ["pending"] * 2)
-    expect(job.result(), ["a", "b"])
-    expect_warnings(queue, job, "card")
-
-
-def job_that_never_waits_gets_no_warning(queue: Queue) -> None:
-    job = queue.submit("try:card", "step:invoice")
-    expect(job.result(), [])
-    expect_warnings(queue, job)
+    expect((job.result(attempt=8), job.steps()), ([], steps))
 
 
 def fallback_inside_a_step_is_decided_once(queue: Queue) -> None:
     job = queue.submit("decide:card", "step:invoice", "need:go")
     job.suspended()
-    expect_warnings(queue, job)
     job.send("go", "yes")
     expect((job.result(attempt=2), job.steps()), (["yes"], ["card", "invoice"]))
 
 
-def worker_logs_one_warning_for_a_task(queue: ClusterQueue) -> None:
-    for _ in range(2):
-        queue.submit("try:card", "need:go").suspended()
-    expect(queue.worker.log().count(WARNING), 1)
+def step_that_fails_before_its_wait_is_retried(queue: Queue) -> None:
+    for wait in ("go", "nap"):
+        job = queue.submit(f"ask:{wait}", retries=1, **NO_BACKOFF)
+        job.release()
+        job.wait_for("the retry ends", lambda it: (it["status"], it["attempt"]) == ("pending", 3))
+        expect(job.steps(), ["slow", "slow"])
+        job.send(wait, "yes")
+        job.result(attempt=3)
+        expect(job.steps(), ["slow", "slow"])
 
 
-def fail_beside(queue: Queue, wait: str, **options: object) -> ClusterJob:
-    job = queue.submit(f"ask:{wait}", **options)
-    job.holds_beside(wait)
+def job_does_not_wait_unasked(queue: Queue) -> None:
+    job = queue.submit("ask:go", retries=0)
+    job.wait_for_event("hold")
     job.release()
-    return job
-
-
-def step_that_fails_beside_a_wait_is_retried(queue: Queue) -> None:
-    job = fail_beside(queue, "go", retries=1, **NO_BACKOFF)
-    job.wait_for("the retry ends", lambda it: (it["status"], it["attempt"]) == ("pending", 3))
-    expect(job.steps(), ["slow", "slow"])
+    assert "declined" in job.error(), job.error()
+    assert not job.has_waited()
+    job.retry()
+    job.suspended(2)
     job.send("go", "yes")
     expect((job.result(attempt=3), job.steps()), (["yes"], ["slow", "slow"]))
 
 
-def signal_ends_the_backoff_of_a_failed_step(queue: Queue) -> None:
-    job = fail_beside(queue, "go", retries=1, backoff="1h", backoff_max="1h")
-    info = job.wait_for("the backoff", lambda it: it["status"] == "pending")
-    if isinstance(queue, ClusterQueue):
-        assert info["held_ms"] < info["created_ms"] + 2 * HOUR_MS, info
-        assert job.id in [it["id"] for it in queue.world.query("list", "--status", "waiting")]
-        assert job.deadline("go") > info["created_ms"] + 24 * HOUR_MS
-    job.send("go", "yes")
-    expect((job.result(attempt=2), job.steps()), (["yes"], ["slow", "slow"]))
-
-
-def failed_step_waits_beside_a_sleep_or_without_a_retry(queue: Queue) -> None:
-    for wait, retries in [("nap", 1), ("go", 0)]:
-        job = fail_beside(queue, wait, retries=retries, **NO_BACKOFF)
-        job.suspended()
-        expect(queue.submit().result(), [])  # A retry would have run before this job.
-        expect(job.steps(), ["slow"])
-        job.send(wait, "yes")
-        job.result(attempt=2)
-
-
-def step_that_has_won_a_race_wins_every_replay(queue: Queue) -> None:
-    job = queue.submit("race:limit", "sleep:later")
-    job.holds_beside("limit")
-    job.release()
-    for attempt, sleep in enumerate(["limit", "later"], 1):
-        job.suspended(attempt)
-        job.send(sleep, None)
-    expect((job.result(attempt=3), job.steps()), ([], ["confirm"]))
-
-
-def sleep_that_has_won_a_race_wins_every_replay(queue: Queue) -> None:
+def running_step_wins_a_race_in_every_replay(queue: Queue) -> None:
     with queue.paused():
         job = queue.submit("race:limit", "sleep:later")
         job.send("limit", None)
-    job.holds_beside("later")
+    job.wait_for_event("hold")
     job.release()
     job.suspended()
     job.send("later", None)
-    expect((job.result(attempt=2), job.steps()), ([], ["refund"]))
+    expect((job.result(attempt=2), job.steps()), ([], ["confirm"]))
 
 
 def deploy_may_remove_and_reorder_steps(queue: Queue) -> None:
@@ -136,6 +105,17 @@ def deploy_may_remove_and_reorder_steps(queue: Queue) -> None:
         job.deploy(*deployed)
         job.send("y", "2")
         expect((job.result(attempt=3), job.steps()), (["1", "2"], ["a", "b", "c"]))
+
+
+def swallowed_wait_fails_the_job_and_a_retry_resumes_it(queue: Queue) -> None:
+    job = queue.submit("step:a", "swallow:go", retries=3)
+    assert "rethrow" in job.error().lower(), job.error()
+    expect(job.info()["attempt"], 1)
+    job.deploy("step:a", "need:go")
+    job.retry()
+    job.wait_for("the job waits", lambda it: it["status"] == "pending")
+    job.send("go", "yes")
+    expect((job.result(attempt=None), job.steps()), (["yes"], ["a"]))
 
 
 def retry_helper_around_a_wait_frees_its_slot(queue: Queue) -> None:
@@ -158,23 +138,25 @@ def error_of_a_killed_script_names_the_misuse(queue: ClusterQueue) -> None:
 
 
 def cases(library: str) -> list[Callable]:
-    found: list[Callable] = [wake_up_repeats_a_caught_step_with_a_warning]
-    found += [eight_tries_with_sleeps_make_36_calls, deploy_may_remove_and_reorder_steps]
+    found: list[Callable] = [
+        wake_up_replays_a_caught_failure,
+        retry_replays_a_caught_failure_and_restart_discards_it,
+        retry_runs_the_step_at_which_the_job_stopped,
+        eight_tries_with_sleeps_make_eight_calls,
+        deploy_may_remove_and_reorder_steps,
+    ]
+    if "testing" not in library:
+        found.append(redo_runs_only_the_named_step_again)
     if library not in ("shell", "http"):
         found += [
-            early_signal_warns_too,
-            job_that_never_waits_gets_no_warning,
             fallback_inside_a_step_is_decided_once,
-            step_that_fails_beside_a_wait_is_retried,
-            signal_ends_the_backoff_of_a_failed_step,
-            failed_step_waits_beside_a_sleep_or_without_a_retry,
+            step_that_fails_before_its_wait_is_retried,
+            job_does_not_wait_unasked,
         ]
-    if library in ("python", "python-async", "node", "rust"):
-        found.append(worker_logs_one_warning_for_a_task)
     if library.startswith("node") or library.endswith("async"):
-        found.append(step_that_has_won_a_race_wins_every_replay)
-        found.append(sleep_that_has_won_a_race_wins_every_replay)
+        found.append(running_step_wins_a_race_in_every_replay)
     if library.startswith("node"):
+        found.append(swallowed_wait_fails_the_job_and_a_retry_resumes_it)
         found.append(retry_helper_around_a_wait_frees_its_slot)
     if library == "shell":
         found.append(error_of_a_killed_script_names_the_misuse)

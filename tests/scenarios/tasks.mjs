@@ -153,10 +153,10 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
     values.push(...(await results).flat());
   };
   let earlyResult;
-  const undo = async () => {
+  const undo = async (error) => {
     await hold();
     await step('undo').catch(() => undefined);
-    earlyResult = ['caught'];
+    throw error;
   };
   const verbs = {
     step,
@@ -166,6 +166,14 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
     bill: (label) => job.step(label, () => {
       record(name, `run:${label}`);
       fail();
+    }),
+    deny: (label) => job.step(label, () => {
+      record(name, `run:${label}`);
+      if (!existsSync(`${name}.release`)) throw new Final('not released');
+    }),
+    work: (label) => job.step(label, () => {
+      record(name, `run:${label}`);
+      return hold();
     }),
     trip: (label) => {
       const starts = words(`${name}.events`).filter((event) => event === 'start');
@@ -199,6 +207,7 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
       const first = await Promise.race([slow, job.sleep(label, ms)]);
       await step(first === 'done' ? 'confirm' : 'refund');
     },
+    swallow: (label) => need(label).catch(() => undefined),
     insist: async (label) => {
       while (!existsSync(`${name}.release`)) {
         if (await need(label).then(() => true, () => sleep(50))) return;

@@ -1,9 +1,13 @@
-"""The scenarios that run every code block of `docs/waits.md`, as it is written."""
+"""The scenarios that run every code block of `docs/waits.md`, as it is written.
+
+They also run the blocks of `docs/steps.md` about a failed step.
+"""
 
 import json
 import os
 import re
 import sys
+import textwrap
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,28 +15,18 @@ from wait_queues import ClusterJob
 from world import World, expect
 
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parents[1] / "docs/waits.md"
+WAITS = (HERE.parents[1] / "docs/waits.md").read_text()
+STEPS = (HERE.parents[1] / "docs/steps.md").read_text()
+FAILED_STEPS = STEPS.partition("\n## When a step fails\n")[2].partition("\n## ")[0]
+
+
+def blocks(page: str) -> list[str]:
+    return re.findall(r"^```\S+\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+
 
 # A new block on the page fails here, until it has a name and a scenario.
-(
-    REFUND,
-    ANSWER,
-    REPLACE,
-    UNIT_TEST,
-    LOOP,
-    KEEP_WAITS,
-    CHECK,
-    POLL,
-    FALLBACK,
-    SHELL_FALLBACK,
-    KEYS,
-    CHAT,
-    NODE,
-    RUST,
-) = re.findall(r"^```\S+\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-
-# A wait with this limit times out in the first attempt, and would hold a later one for a day.
-ONCE_SHORT = "$((RAFTQ_ATTEMPT - 1))d"
+REFUND, ANSWER, REPLACE, UNIT_TEST, LOOP, CHECK, POLL, KEYS, CHAT, NODE, RUST = blocks(WAITS)
+FALLBACK, SHELL_FALLBACK, ALERT, REDO, RACE = blocks(FAILED_STEPS)
 
 APPLICATION = f"""
 import contextlib
@@ -52,6 +46,11 @@ def archive(ticket):
     except raftq.Refused: effects.append("rejected")
 def mail_invoice(order): effects.append("invoice")
 def charge(order): effects.append("charge"); raise Declined
+def ship(order): effects.append("ship")
+def page_operator(order): effects.append("page")
+def sync(order):
+    effects.append("sync")
+    if effects.count("sync") < 3: raise ConnectionError
 def is_ready(export): effects.append("poll"); return len(effects) == 1100
 
 {REFUND}
@@ -59,6 +58,10 @@ def is_ready(export): effects.append("poll"); return len(effects) == 1100
 {FALLBACK}
 {CHECK}
 {CHAT}
+@app.task
+def synchronize(order: int) -> None:
+    job = raftq.current()
+{textwrap.indent(ALERT, "    ")}
 """
 
 PYTHON_CHECKS = f"""
@@ -73,11 +76,10 @@ with app.testing() as jobs:
     jobs.run("1d")
     handle.send("transfer", True)
     handle.result()
-    assert effects == ["charge", "invoice"], effects
-    handle = collect.submit(2)
-    handle.send("transfer", False)
-    with contextlib.suppress(raftq.JobFailed):
-        raise SystemExit(f"No was accepted as a payment: {{handle.result()}}")
+    assert effects == ["charge", "invoice", "ship"], effects
+    effects.clear()
+    synchronize.submit(1).result()
+    assert effects == ["sync", "page", "sync", "sync"], effects
 
     effects.clear()
     handle = render.submit(5)
@@ -165,7 +167,7 @@ def reminder_after_a_plain_retry(world: World) -> None:
 
 def scripts(world: World) -> None:
     start(world)
-    for name, end in [("bill", "[ ! -e broken-$1 ]"), ("charge", "false")]:
+    for name, end in [("bill", "[ ! -e broken-$1 ]"), ("charge", "false"), ("mail-invoice", ":")]:
         (world.folder / name).write_text(f'#!/bin/sh\necho "${{1:-x}}" >>{name}.calls\n{end}')
         (world.folder / name).chmod(0o755)
     world.worker(slots=1)
@@ -188,14 +190,20 @@ def scripts(world: World) -> None:
     (world.folder / "broken-1").touch()
     job = submit(LOOP.replace("30d", "0s"))
     job.error()
-    assert "retry_reopens" not in job.info(), "a plain retry would skip a month"
-    without_save = submit(f"raftq wait-for a --within {ONCE_SHORT}; raftq step b -- ./bill 1")
-    without_save.error()
     (world.folder / "broken-1").unlink()
-    execute(world, "sh", "-ec", KEEP_WAITS, ID=without_save.id)
-    expect(calls(without_save, "bill"), ["0", "0", "1", "1", "1"])
-    job = submit(f'{SHELL_FALLBACK}raftq sleep nap 50ms; [ "$paid" = no ]')
-    expect(calls(job, "charge"), ["x"])
+    job.retry()
+    expect(calls(job, "bill"), ["0", "0", "1", *map(str, range(1, 12))])
+
+    job = submit(f"{SHELL_FALLBACK}raftq sleep nap 50ms")
+    expect((calls(job, "charge"), calls(job, "mail-invoice")), (["x"], ["x"]))
+
+    job = submit("raftq step sync -- test -e fixed || { raftq step alert -- true; exit 1; }")
+    job.error()
+    (world.folder / "fixed").touch()
+    job.retry()
+    job.error()
+    execute(world, "sh", "-ec", REDO, ID=job.id)
+    expect(job.finished()["status"], "completed")
 
 
 def node(world: World) -> None:
@@ -203,7 +211,12 @@ def node(world: World) -> None:
     handler, sender = NODE.split("\n\n")
     program = f"""
         const app = new (require(process.env.SCENARIO_NODE_PACKAGE).App)({{ name: 'examples' }});
-        const task = app.task('example', async (_, job) => {{ {handler}\n return [ok, text]; }});
+        const task = app.task('example', async (_, job) => {{
+          const [order, fromA, fromB] = [1, () => new Promise(() => {{}}), async () => 'B'];
+          {RACE}
+          {handler}
+          return [quote, ok, text];
+        }});
         app.work();
         task.submit(null).then(async (handle) => {{
           const [id, eventId] = [handle.id, 'event-1'];
@@ -214,7 +227,7 @@ def node(world: World) -> None:
         }});
     """
     execute(world, "node", "-e", program)
-    expect(json.loads((world.folder / "result").read_text()), [True, "hello"])
+    expect(json.loads((world.folder / "result").read_text()), ["B", True, "hello"])
 
 
 def rust(world: World) -> None:

@@ -9,7 +9,6 @@ import os
 import subprocess
 import threading
 import time
-import warnings
 from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
@@ -20,7 +19,6 @@ from world import DEADLINE_S, Job, World, expect, until
 # Longer than a delay may be.
 LONG_MS = 45 * 86_400_000
 SCRIPT = Path(__file__).with_name("waits.sh")
-WARNING = "failed, and the job went on"
 
 
 class ClusterQueue:
@@ -79,6 +77,14 @@ class ClusterJob(Job):
     def saved(self) -> list[str]:
         return list(self.checkpoints())
 
+    def failures(self) -> list[tuple[str, str]]:
+        """Returns the name of each saved failure, and what has followed it."""
+        listing = until("the failures", lambda: self._world.get(f"jobs/{self.id}/checkpoints"))
+        return [(it["name"], it["next"]) for it in listing.get("failures", [])]
+
+    def has_waited(self) -> bool:
+        return any(it["state"] != "unread" for it in self.signals())
+
     def deadline(self, name: str) -> int:
         """Waits until the job has begun this wait."""
 
@@ -96,7 +102,7 @@ class ClusterJob(Job):
         assert info["status"] == "pending", info["error"]
 
     def holds_beside(self, name: str) -> None:
-        """Waits until a step holds, and this wait has begun."""
+        """Waits until the handler holds, and this wait has begun."""
         self.deadline(name)
         self.wait_for_event("hold")
 
@@ -123,14 +129,6 @@ class ClusterJob(Job):
         return self._world.raftq("logs", self.id)
 
 
-def _show_unless_expected(message: object, *details: Any, **options: Any) -> None:
-    if WARNING not in str(message):
-        _show_warning(message, *details, **options)
-
-
-_show_warning = warnings.showwarning
-
-
 class MemoryQueue:
     """Runs the due jobs in a thread, so that a case can act during an attempt."""
 
@@ -144,7 +142,6 @@ class MemoryQueue:
         self._task = self.app.task(async_waits if is_async else blocking_waits)
         TASKS[world.folder.resolve()] = self._task
         logging.getLogger("tasks").addHandler(logging.NullHandler())
-        warnings.showwarning = _show_unless_expected
         self.jobs = world.enter_context(self.app.testing())
         self._running, closed = threading.RLock(), threading.Event()
         world.callback(closed.set)
@@ -257,9 +254,9 @@ class NodeJob(ClusterJob):
     def send(self, name: str, value: object, **options: object) -> str:
         return self._call("send", self.id, name, value, options)
 
-    def holds_beside(self, name: str) -> None:
-        self.wait_for_event("hold")
-        until(f"the job begins to wait for {name}", lambda: self._call("waitingFor", self.id))
+    def has_waited(self) -> bool:
+        """Knows only of the latest attempt."""
+        return self._call("waitingFor", self.id) is not None
 
     def cancel(self) -> None:
         assert self._call("cancel", self.id)

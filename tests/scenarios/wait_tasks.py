@@ -6,7 +6,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from pathlib import Path
 
@@ -56,6 +56,15 @@ class Actions:
         self.record(f"run:{label}")
         self.run("fail", "")
 
+    def deny(self, label: str) -> None:
+        self.record(f"run:{label}")
+        if not self.has("release"):
+            raise raftq.Final("not released")
+
+    def work(self, label: str) -> None:
+        self.record(f"run:{label}")
+        self.hold()
+
     def decide(self, label: str) -> None:
         with contextlib.suppress(Declined):
             self.charge(label)
@@ -73,17 +82,18 @@ class Actions:
         self.is_slow_running.set()
         self.hold()
         if self.has("fail"):
-            while not self.job.waiting_for:  # The handler would discard an earlier error.
-                time.sleep(0.02)
             raise raftq.Final("slow failed")
 
     @contextlib.contextmanager
-    def beside(self, work: Callable[[], None]) -> Iterator[Future[None]]:
+    def beside(self, work: Callable[[], None]) -> Iterator[None]:
         with ThreadPoolExecutor() as pool:
             slow = pool.submit(copy_context().run, self.job.step, "slow", work)
             slow.add_done_callback(lambda _: self.is_slow_running.set())
             self.is_slow_running.wait()
-            yield slow
+            try:
+                yield
+            finally:
+                slow.result()
 
     def run(self, verb, label):
         job = self.job
@@ -93,8 +103,8 @@ class Actions:
             self.hold()
         elif verb == "fail" and not self.has("release"):
             raise RuntimeError("not released")
-        elif verb == "bill":
-            job.step(label, self.bill, label)
+        elif verb in ("bill", "deny", "work"):
+            job.step(label, getattr(self, verb), label)
         elif verb == "trip" and self.count("start") == int(label):
             raise RuntimeError("tripped")
         elif verb in ("say", "big"):
@@ -118,26 +128,22 @@ class Actions:
         elif verb == "decide":
             job.step(label, self.decide, label)
         elif verb == "ask":
-            with self.beside(self.ask) as slow:
-                try:
-                    self.run("sleep" if label == "nap" else "need", label)
-                finally:
-                    slow.result()
+            with self.beside(self.ask):
+                self.run("sleep" if label == "nap" else "need", label)
         elif verb == "inside":
             job.step("outer", self.run, "need", label)
         elif verb in ("both", "call-both"):  # Two threads might not overlap.
             asyncio.run(self.arun(verb, label))
         elif verb == "beside":
-            with self.beside(self.slow) as slow:
+            with self.beside(self.slow):
                 self.run("need", label)
-                slow.result()
 
     async def arun(self, verb, label):
         job = self.job
         if verb == "step":
             await job.astep(label, asyncio.to_thread, self.record, f"run:{label}")
-        elif verb == "bill":
-            await job.astep(label, asyncio.to_thread, self.bill, label)
+        elif verb in ("bill", "deny", "work"):
+            await job.astep(label, asyncio.to_thread, getattr(self, verb), label)
         elif verb in ("call", "call-catch", "rescue"):
             with self.calls.handling_errors(verb, self.values):
                 self.values += await self.calls.acall(label)
@@ -169,9 +175,8 @@ class Actions:
         elif verb == "both":
             await asyncio.gather(self.arun("need", label), self.arun("need", "other"))
         elif verb == "beside":
-            async with asyncio.TaskGroup() as group:  # An early exception would cancel the step.
-                group.create_task(job.astep("slow", asyncio.to_thread, self.slow))
-                group.create_task(self.arun("need", label))
+            slow = job.astep("slow", asyncio.to_thread, self.slow)
+            await asyncio.gather(slow, self.arun("need", label))
         else:
             await asyncio.to_thread(self.run, verb, label)
 

@@ -14,6 +14,8 @@ lack its actions from `inside` on, and check no type, but the latter has `beside
         hold    records `hold`, and pauses until NAME.release exists
         fail    fails with the ordinary error "not released", unless NAME.release exists
         bill    does `fail` inside the step LABEL, which records `run:LABEL`
+        deny    is like `bill`, but the error is final. A script's step exits with a timeout's 124.
+        work    does `hold` inside the step LABEL, which records `run:LABEL`
         trip    fails with the ordinary error "tripped", if `start` was recorded LABEL times
         say     produces LABEL
         big     produces LABEL times "x"
@@ -21,7 +23,7 @@ lack its actions from `inside` on, and check no type, but the latter has `beside
         wait    waits for the signal LABEL, which must be a string. A timeout produces "timeout".
         need    is like `wait`, but a timeout is not handled, and is a final error
         catch   is like `need`, but catches everything. It then does `hold`, tries `step:undo`,
-                ignores that error too, and the task returns ["caught"].
+                ignores that error too, and the task returns ["caught"]. Node.js rethrows instead.
         round   is like `wait`, but LABEL names only the wait. The signal is "message".
         peek    is like `round`, with a timeout of 0
         try     is like `step`, but the step fails with "declined" at its first call, or always if
@@ -30,11 +32,13 @@ lack its actions from `inside` on, and check no type, but the latter has `beside
         both    does `need` for LABEL and for "other" at the same time, and awaits both
         beside  starts the step "slow", which does `hold`, and then fails with the final error
                 "slow failed" if NAME.fail exists. Once that step runs, it does `need` beside it.
+                A library delays that wait. The HTTP worker and 0.8.0's libraries begin it at once.
         ask     is like `beside`, but the step fails with the ordinary error "declined" at its first
                 call, and so does the task. The LABEL "nap" is a sleep.
         decide  is like `try`, but catches the error inside the step, and always goes on
         race    races the step "slow" with the sleep LABEL, and then does `step:confirm` if the step
                 has won, or else `step:refund`. Only Node.js and async Python have it.
+        swallow is like `need`, but ignores any error. Only Node.js has it.
         insist  repeats `need` after any error, until NAME.release exists. Only Node.js has it.
 """
 
@@ -206,25 +210,25 @@ def misuse_and_a_wrong_type_are_final(queue: Queue) -> None:
         expect(job.info()["attempt"], 1 + ends_in_wait)
 
 
-def running_step_finishes_before_the_wait(queue: Queue) -> None:
+def wait_begins_once_no_step_is_running(queue: Queue) -> None:
     job = queue.submit("beside:a", kill_after="100ms")
-    job.deadline("a")
     job.wait_for_event("hold")
     time.sleep(0.3)  # beyond `kill_after`
-    assert "finally" not in job.events(), job.events()
+    expect((job.events(), job.has_waited()), (["start", "hold"], False))
     job.release()
     job.suspended()
+    assert job.has_waited()
     job.send("a", "yes")
     expect((job.result(attempt=2), job.events().count("hold")), (["yes"], 1))
 
 
 def final_error_of_a_running_step_outranks_the_wait(queue: Queue) -> None:
     job = queue.submit("beside:a", retries=3)
-    job.deadline("a")
+    job.wait_for_event("hold")
     (queue.world.folder / f"{job.id}.fail").touch()
     job.release()
     assert "slow failed" in job.error(), job.error()
-    expect(job.info()["attempt"], 1)
+    expect((job.info()["attempt"], job.has_waited()), (1, False))
 
 
 def run_now_only_repeats_the_wait(queue: ClusterQueue) -> None:
@@ -290,7 +294,7 @@ _EVERYWHERE = {
 _IN_LIBRARIES = {
     "waits/steps": row(
         misuse_and_a_wrong_type_are_final,
-        running_step_finishes_before_the_wait,
+        wait_begins_once_no_step_is_running,
         final_error_of_a_running_step_outranks_the_wait,
     ),
 }

@@ -43,6 +43,14 @@ for action; do
         bill="echo run:$label >>'$name.events'; test -e '$name.release'"
         "$RAFTQ" step "$label" -- sh -c "$bill" || exit 1
         ;;
+    deny)
+        deny="echo run:$label >>'$name.events'; test -e '$name.release' || exit 124"
+        "$RAFTQ" step "$label" -- sh -c "$deny" || exit
+        ;;
+    work)
+        work="printf 'run:$label\nhold\n' >>'$name.events'"
+        "$RAFTQ" step "$label" -- sh -c "$work; until [ -e '$name.release' ]; do sleep 0.05; done"
+        ;;
     trip) [ "$(grep -cx start "$name.events")" != "$label" ] || exit 1 ;;
     say) value=$label ;;
     big) value=$(head -c "$label" /dev/zero | tr '\0' x) ;;
