@@ -29,9 +29,12 @@ from typing import Any
 from child_calls import Child, called_id, describe_calls, expect_runs, submit
 from children import CHILDREN_MAX
 from run import add_library_options, existing, library
+from upgrades import unpack_release
 from wait_queues import LONG_MS, ClusterJob, ClusterQueue
-from wait_upgrade import unpack_release
 from world import World, expect, request, until
+
+# isort: split
+from releases import NEWEST
 
 LIBRARIES = ["python", "python-async", "python-process", "node", "rust", "shell", "http"]
 PATIENCE_S = 600
@@ -201,7 +204,7 @@ def restore(source: World, families: list[Family]) -> None:
 def run_children_on_old_workers(queue: ClusterQueue) -> None:
     world, own = queue.world, queue.world.library
     with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
-        released = unpack_release(folder)
+        released = unpack_release(NEWEST, folder)
         for name in ["shell"] if queue.is_shell else ["python", "node"]:
             one, many = Child(queue, "need:go"), [Child(queue, "need:go") for _ in range(2)]
             parents = [submit(queue, "call:c", {"c": call}) for call in (one, many)]

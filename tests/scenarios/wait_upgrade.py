@@ -1,31 +1,30 @@
 #!/usr/bin/env python3
 """Takes waiting jobs from the newest release through a rolling upgrade and a deploy.
 
-On the way, old and new nodes, workers and senders must work together. It needs what `run.py` needs.
-The old binary is RAFTQ_OLD_<COMMIT>, or is built from Git. Rust has only today's library.
+On the way, old and new nodes, workers and senders must work together. It then runs the trial of
+`failure_upgrade.py`. It needs what `run.py` needs. The old binary is RAFTQ_OLD_<COMMIT>, or is
+built from Git. Rust has only today's library.
 """
 
 import argparse
 import json
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-import repeats
+import failure_upgrade
 from child_calls import Child, submit
-from run import HERE, add_library_options, existing, library
+from run import add_library_options, existing, library
+from upgrades import Upgrade, unpack_release
 from wait_queues import ClusterJob, ClusterQueue
-from world import Library, World, expect, until
+from world import Library, World, expect
 
 # isort: split
 from releases import NEWEST
 
-sys.path.append(str(HERE.parents[1] / "scripts/faults"))
-
-from upgrade import released_binary  # noqa: E402
-
 LIBRARIES = ["python", "python-async", "node", "shell", "rust", "http"]
+# The old library beside each new one in `failure_upgrade.py`.
+OLD_LIBRARIES = {name: name for name in LIBRARIES if name != "http"} | {"rust": "python"}
 
 ORIGINAL = ("step:a", "step:b", "need:x", "step:c", "need:message", "step:d")
 # What the jobs run after the upgrade. Each gives the same values, and adds only the step "d".
@@ -47,22 +46,13 @@ new App({ name: 'sender' }).job(id).send('message', ...rest)
 
 class Trial:
     def __init__(self, world: World, new_binary: str, new: Library) -> None:
-        self.world, self.old_binary, self.new_binary = world, world.binary, new_binary
+        self.world, self.upgrade = world, Upgrade(world, new_binary)
         self.old, self.new = world.library, new
-        world.cluster(3)
-        world.env["RAFTQ_ADDRS"] = ",".join(world.addrs)
-        world.wait_until_ready(world.ready_s)
-        # Scripts call this link, which a deploy replaces, as it would a host's binary.
-        self.link = world.folder / "bin/raftq"
-        self.link.parent.mkdir()
-        self.link.symlink_to(self.old_binary)
-        world.binary = str(self.link)
         self.queue = ClusterQueue(world)
 
     def deploy(self, is_new: bool) -> None:
         self.queue.worker.stop()
-        self.link.unlink()
-        self.link.symlink_to(self.new_binary if is_new else self.old_binary)
+        self.upgrade.install(is_new)
         self.world.library = self.new if is_new else self.old
         self.queue.worker = self.world.worker(grace=60, slots=1)
 
@@ -74,7 +64,8 @@ class Trial:
         elif used.name == "node":
             command = ["node", "-e", NODE_SENDER, argument]
         else:
-            command = [self.new_binary if is_new else self.old_binary, "send", job.id, "message"]
+            binary = self.upgrade.new_binary if is_new else self.upgrade.old_binary
+            command = [binary, "send", job.id, "message"]
             command.append(value if used.name == "shell" else json.dumps(value))
             command += [f"--{name}={each}" for name, each in options.items()]
         done = self.world.execute(command, used.env)
@@ -102,43 +93,27 @@ class Trial:
         parent = submit(self.queue, "call:c", {"c": [Child(self.queue, "say:a")]})
         expect(parent.result(attempt=None), ["a"])
 
-    def upgrade(self, node: int) -> None:
-        self.world.nodes[node].stop()
-        self.world.start_nodes(node)
-
-    def lead(self, node: int) -> None:
-        def leads() -> bool:
-            self.world.call("cluster", "transfer", "--to", node)
-            return self.world.leader() == node
-
-        until(f"node {node} leads", leads)
-
-    def has_highest_level(self) -> bool:
-        state = self.world.query("cluster", "level")[0]
-        return state["level"] == state["level_max"]
-
     def run(self) -> None:
-        world, queue = self.world, self.queue
-        until("the old level", self.has_highest_level)
+        world, queue, upgrade = self.world, self.queue, self.upgrade
         jobs = [self.waiting_job() for _ in DEPLOYS]
         deadlines = [job.deadline("message") for job in jobs]
         for_old_worker, sleeper = self.waiting_job(), queue.submit("sleep:nap", "need:message")
         sleeper.suspended()
         expect(self.send(False, sleeper, "early"), "")
-        timed_out, child = repeats.failed_after_timeout(queue), Child(queue, "need:go")
+        child = Child(queue, "need:go")
         parent = submit(queue, "call:c", {"c": child})
         parent.suspended()
         child.job().suspended()
 
         self.deploy(is_new=True)
         self.try_waits()
-        self.upgrade(1)
+        upgrade.restart(1)
         for leader in (2, 1):
-            self.lead(leader)
+            upgrade.lead(leader)
             self.try_waits()
         for node in (2, 3):
-            self.upgrade(node)
-        until("the new level", self.has_highest_level, pause=0.5)
+            upgrade.restart(node)
+        upgrade.wait_for_highest_level()
         # The leader shows a level before its entry has committed. This write follows that entry.
         expect(self.send(True, sleeper, "keyed", key="k"), "")
         world.kill()
@@ -154,8 +129,6 @@ class Trial:
         sleeper.deploy("sleep:nap", "round:0", "round:1")
         sleeper.send("nap", None)
         expect(sleeper.result(attempt=None), ["early", "keyed"])
-        world.raftq("dead", "retry", timed_out.id, "--keep-waits")
-        repeats.expect_kept_timeout(timed_out)
         child.job().send("go", "late")
         expect(parent.result(attempt=None), ["late"])
 
@@ -167,30 +140,38 @@ class Trial:
         self.try_waits()
 
 
-def unpack_release(folder: str) -> argparse.Namespace:
-    """Returns the options of `library` for the newest release. They lack a Rust worker."""
-    subprocess.run(["tar", "-xzf", NEWEST.folder / "packages.tar.gz", "-C", folder], check=True)
-    return argparse.Namespace(
-        raftq=Path(released_binary(NEWEST.commit)),
-        python_package=Path(folder, "python"),
-        node_package=Path(folder, "node_modules/raftq"),
-    )
+def run_waits(options: argparse.Namespace, folder: str) -> None:
+    released = unpack_release(NEWEST, folder)
+    for name in options.only or LIBRARIES:
+        old = library(name, options if name == "rust" else released)
+        with World(str(released.raftq), old) as world:
+            Trial(world, existing(options.raftq), library(name, options)).run()
+        print(f"{name}: waiting jobs finished after the upgrade")
+
+
+def run_failures(options: argparse.Namespace, folder: str) -> None:
+    released = unpack_release(failure_upgrade.RELEASE, folder)
+    for name in filter(OLD_LIBRARIES.get, options.only or LIBRARIES):
+        with World(str(released.raftq), library(OLD_LIBRARIES[name], released)) as world:
+            new = library(name, options)
+            failure_upgrade.FailureTrial(world, existing(options.raftq), new).run()
+        print(f"{name}: jobs in every state finished after the upgrade from 0.8.0")
+
+
+TRIALS = {"waits": run_waits, "failures": run_failures}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("raftq", type=Path, help="the server's binary")
     parser.add_argument("--only", action="append", choices=LIBRARIES, help="default: all")
+    parser.add_argument("--trial", action="append", choices=TRIALS, help="default: all")
     add_library_options(parser)
     options = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
-    with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
-        released = unpack_release(folder)
-        old_binary = str(released.raftq)
-        for name in options.only or LIBRARIES:
-            with World(old_binary, library(name, options if name == "rust" else released)) as world:
-                Trial(world, existing(options.raftq), library(name, options)).run()
-            print(f"{name}: waiting jobs finished after the upgrade")
+    for trial in options.trial or TRIALS:
+        with tempfile.TemporaryDirectory(prefix="raftq-") as folder:
+            TRIALS[trial](options, folder)
 
 
 if __name__ == "__main__":
