@@ -196,13 +196,24 @@ def add_waits(node: Node) -> None:
     node.run(f"send {job} answer yes --replace")
 
 
-def add_repeats(node: Node) -> None:
-    wait = "$r wait-for --within"
-    job = node.script(f"{wait} 1s late --default none; exit 1")
-    node.expect("failed", job)
-    node.run(f"dead retry {job} --keep-waits")
+def add_failures(node: Node) -> None:
+    card = "$r step größe -- sh -c 'echo declined; exit 3'"
+    job = node.script(f"{card} || $r step invoice -- true; $r wait-for --within 3650d transfer")
+    node.expect_wait("transfer", job)
+
+    # The first redo leaves a forgotten failure, and the second saves it again.
+    job = node.script(
+        "$r wait-for --within 1s late --default none; "
+        "$r step once -- test $RAFTQ_ATTEMPT -gt 2 || :; $r step always -- false || :; "
+        "$r step alert-$RAFTQ_ATTEMPT -- true; exit 1"
+    )
+    for name in ("once", "always"):
+        node.expect("failed", job)
+        node.run(f"dead retry {job} --redo {name}")
     node.expect("failed", job)
 
+
+def add_repeats(node: Node) -> None:
     # Its worker leaves beside the open wait, and no other worker repeats the attempt.
     job = node.keep("--queue repeats --payload x")
     worker = node.post("workers/leaver:register", {"queues": ["repeats"], "slots": 1})
@@ -263,6 +274,7 @@ def write(binary: Path, port: int, folder: Path) -> dict[str, object]:
         add_owners(node)
         add_arrays(node)
         add_waits(node)
+        add_failures(node)
         add_repeats(node)
         add_children(node)
         add_snapshot(node)
