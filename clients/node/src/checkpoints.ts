@@ -185,6 +185,7 @@ export class Checkpoints {
     const earlier = this.#claim('cursor', name, await this.#read());
     const saving = this.#failures.openCursor(name, earlier !== undefined);
     if (saving) await scope.track('cursor', () => saving);
+    const changed = this.#failures.watchCursor();
     const what = label('cursor', name);
     let [last, version] = [earlier?.value, earlier?.version ?? 0];
     let previous: Promise<unknown> = Promise.resolve();
@@ -197,7 +198,7 @@ export class Checkpoints {
         const saving = previous.then(async () => {
           const write = { name, kind: 'cursor', value, version: ++version } as const;
           this.#order.noteTaken(await this.#save(write, value !== last));
-          if (value !== last) this.#failures.cursorChanged();
+          if (value !== last) changed();
           last = value;
           cursor.value = decode(what, value);
         });
@@ -234,6 +235,10 @@ export class Checkpoints {
     try {
       const index = await this.#read();
       const earlier = this.#claim('step', name, index);
+      if (call.obsolete) {
+        for (const it of call.obsolete) index.failures.delete(failureKey(it.call));
+        await failures.forget(call);
+      }
       const failure = index.failures.size > 0 ? index.failures.get(failureKey(call)) : undefined;
       const replaying = failure && failures.replay(call, failure, earlier !== undefined);
       if (replaying) {
@@ -285,7 +290,8 @@ export class Checkpoints {
       if (turn) await turn;
       const isOwn = error instanceof Suspended || (isObject(error) && ownErrors.has(error));
       const isOver = this.#scope.signal.aborted || this.#scope.rejection !== undefined;
-      throw call && body.hasThrown && !isOwn && !isOver ? this.#failures.failed(call, error) : error;
+      if (!call || !body.hasThrown || isOwn || isOver) throw error;
+      throw this.#failures.failed(call, error);
     }
   }
 

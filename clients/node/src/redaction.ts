@@ -16,8 +16,8 @@ const PATTERNS = [
 
 /** Well-known tokens: Stripe's, JSON web tokens, GitHub's, Slack's and AWS's. */
 const TOKEN = new RegExp(
-  String.raw`\b(?:[sr]k_(?:live|test)_|whsec_|[a-z]+_[a-z\d]+_secret_|eyJ|gh[pousr]_|xox[a-z]-|AKIA)` +
-    String.raw`[\w.-]{4,}`,
+  String.raw`\b(?:[sr]k_(?:live|test)_|whsec_|[a-z]+_[a-z\d]+_secret_|eyJ|gh[pousr]_|xox[a-z]-|` +
+    String.raw`AKIA)[\w.-]{4,}`,
   'gi',
 );
 

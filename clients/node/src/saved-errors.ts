@@ -227,8 +227,8 @@ function copyOf(saved: Composite): object {
 /** Returns whether every object of its kind has this property, so that a copy has it too. */
 function isGeneric(saved: Composite, key: string, value: unknown): boolean {
   if (UNRECORDED.includes(key) || (saved.classes && key === 'toString')) return true;
-  const { prototype } = { array: Array, function: Function, object: Object }[saved.kind ?? 'object'];
-  return typeof value === 'function' && value === peek(prototype, key);
+  const kind = saved.kind ? { array: Array, function: Function }[saved.kind] : Object;
+  return typeof value === 'function' && value === peek(kind.prototype as object, key);
 }
 
 /** Returns a proxy that adds the handler's reads to `saved`. `self` receives a function's calls. */
@@ -292,7 +292,10 @@ function recorder(
       if (saved.kind) return keys;
       listed = new Set(Object.keys(real));
       void Promise.resolve().then(() => listed.clear());
-      if (!saved.isListed && !saved.classes) [saved.isListed, session.bytes] = [true, session.bytes + 16];
+      if (!saved.isListed && !saved.classes) {
+        saved.isListed = true;
+        session.bytes += ',"isListed":true'.length;
+      }
       return keys;
     },
     getOwnPropertyDescriptor(_, key) {
@@ -314,7 +317,7 @@ function recorder(
   return register(proxy, saved, session, real);
 }
 
-/** Returns a saved value. An object is a proxy of its copy, which also keeps the handler's writes. */
+/** Returns a saved value. An object is a proxy of a copy, which keeps the handler's writes. */
 function replayer(saved: Part, path: string, session: Session): unknown {
   if (!isComposite(saved)) return Array.isArray(saved) ? saved[0] : new Date(saved.date);
   const copy = copyOf(saved);
@@ -322,7 +325,10 @@ function replayer(saved: Part, path: string, session: Session): unknown {
   const children = new Map<string, unknown>();
   const answer = (key: string | undefined, where: string): unknown => {
     const part = key === undefined ? undefined : partAt(saved, key);
-    if (key === undefined || !part) return void session.miss(where);
+    if (key === undefined || !part) {
+      session.miss(where);
+      return undefined;
+    }
     if (!children.has(key)) children.set(key, replayer(part, where, session));
     return children.get(key);
   };
@@ -347,8 +353,8 @@ function replayer(saved: Part, path: string, session: Session): unknown {
     },
     getOwnPropertyDescriptor(_, key) {
       const own = Reflect.getOwnPropertyDescriptor(copy, key);
-      if (own ?? (typeof key === 'symbol' || key in copy || !has(key))) return own;
-      return { get: () => answer(String(key), `${path}.${String(key)}`), configurable: true };
+      if (typeof key === 'symbol' || key in copy || !has(key)) return own;
+      return { get: () => answer(key, `${path}.${key}`), configurable: true };
     },
   });
   const cause = partAt(saved, 'cause');

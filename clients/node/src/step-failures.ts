@@ -4,6 +4,9 @@
 // opening of a cursor. It is saved before the job *goes on*, which is when such a thing is new, and
 // not replayed. A call of the step after something has followed is a new *round*, which is named
 // after that thing, and can have its own saved failure.
+//
+// A step that is called again after a cursor has changed is inside that cursor's loop. The next
+// attempt would resume at this call, so the rounds of the earlier iterations are forgotten.
 
 import { SUMMARY_BYTES_MAX, causes, isObject, oneLine, summarize, unwrap } from './error-text.js';
 import { Final, RetryAfter, Suspended } from './errors.js';
@@ -12,7 +15,7 @@ import { type ErrorRecord, type Part, recordError, restoreError } from './saved-
 import type { StepOrder } from './step-order.js';
 import type { StepScope } from './step-scope.js';
 
-/** Maximum number of errors that are searched for saved failures. A job has up to 1,000 of those. */
+/** Maximum number of errors that are searched for a job's up to 1,000 saved failures. */
 const CAUSES_MAX = 10_000;
 
 const ADVICE = 'catch the error inside the step, and return the decision';
@@ -76,6 +79,18 @@ export interface Call {
   /** The block's `called` after this call, or -1 if another call was running. */
   number: number;
   earlierFailures: number;
+  /** The step's failures in earlier iterations of a cursor's loop. */
+  obsolete: Failure[] | undefined;
+}
+
+/** The rounds of one step. */
+interface Rounds {
+  current: string;
+  names: Set<string>;
+  /** One for each round whose failure was replayed or followed. */
+  failures: Failure[];
+  /** The index of the first of those that a changed cursor has left behind. */
+  passed?: number;
 }
 
 interface Failure {
@@ -117,6 +132,16 @@ const quoted = (name: string) => JSON.stringify(name);
 
 const isParallel = ({ block, number }: Call) => number !== block.called;
 
+/** Returns to the first round that a cursor has left behind, and returns the failures since. */
+function rewind(rounds: Rounds): Failure[] | undefined {
+  if (rounds.passed === undefined) return undefined;
+  const obsolete = rounds.failures.splice(rounds.passed);
+  rounds.current = obsolete[0]?.call.round ?? rounds.current;
+  rounds.names = new Set([...rounds.failures.map(({ call }) => call.round), rounds.current]);
+  delete rounds.passed;
+  return obsolete;
+}
+
 export function shellWord(text: string): string {
   return /^[\w.:/@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
@@ -125,7 +150,7 @@ const redo = (step: string) => `\`raftq dead retry --redo ${shellWord(step)}\``;
 
 /** Explains why the saved failure of a step has ended the job. */
 export function whyFinal(step: string): string {
-  return `; the job went on after step ${quoted(step)} failed, so the failure is saved and final: ` +
+  return `; the job went on after step ${quoted(step)} failed, so that failure is final: ` +
     `to run the step again, throw \`new RetryAfter(delay, { cause: error })\` or use ${redo(step)}`;
 }
 
@@ -148,12 +173,11 @@ export class StepFailures {
   readonly #handler = new Block();
   /** By the frame of the outer step, so that they end with it. */
   #nested: WeakMap<object, Block> | undefined;
-  /** The rounds of each step that has had several. */
-  readonly #rounds = new Map<string, { current: string; all: Set<string> }>();
+  readonly #rounds = new Map<string, Rounds>();
   /** The number of failures so far. */
   #count = 0;
   /** The failures that this attempt has saved. The handler can still add to their records. */
-  readonly #saved: Failure[] = [];
+  #saved: Failure[] = [];
   /** The failures that each error stands for. A nested step shares one with its outer steps. */
   #byObject: WeakMap<object, Failure[]> | undefined;
   readonly #byPrimitive = new Map<unknown, Failure[]>();
@@ -175,12 +199,15 @@ export class StepFailures {
   called(name: string, kind: 'step' | 'wait'): Call {
     const block = this.#block();
     const { length } = block.open;
-    if (kind === 'step' && length > 0) block.open = block.open.filter((it) => it.call.name !== name);
+    const isStep = kind === 'step';
+    if (isStep && length > 0) block.open = block.open.filter((it) => it.call.name !== name);
     const isRepeat = block.open.length < length;
     this.follow(block, name);
     const number = block.called++ === block.settled ? block.called : -1;
-    const round = this.#rounds.get(name)?.current ?? '';
-    return { name, block, round, isRepeat, number, earlierFailures: this.#count };
+    const rounds = isStep ? this.#rounds.get(name) : undefined;
+    const obsolete = rounds && rewind(rounds);
+    const round = rounds?.current ?? '';
+    return { name, block, round, isRepeat, number, earlierFailures: this.#count, obsolete };
   }
 
   settled({ block }: Call): void {
@@ -192,11 +219,12 @@ export class StepFailures {
     if (block.expected.length > 0) block.expected = block.expected.filter((it) => it.next !== next);
     if (block.open.length === 0) return;
     for (const failure of block.open.splice(0)) {
-      const { call: { name }, draft } = failure;
-      const all = this.#rounds.get(name)?.all ?? new Set();
-      let current = next;
-      for (let count = 2; all.has(current); count++) current = `${next}#${count}`;
-      this.#rounds.set(name, { current, all: all.add(current) });
+      const [rounds, { draft }] = [this.#roundsWith(failure), failure];
+      rounds.current = next;
+      for (let count = 2; rounds.names.has(rounds.current); count++) {
+        rounds.current = `${next}#${count}`;
+      }
+      rounds.names.add(rounds.current);
       if (!draft) continue;
       draft.next = next;
       if (draft.parallel ?? this.#hasHandlerEnded) draft.isUnchecked = true;
@@ -212,7 +240,9 @@ export class StepFailures {
       if (this.#block() !== call.block || this.#misses.has(failure)) return;
       this.#misses.set(failure, expression);
     });
-    const line = oneLine(redactStrictly(summarize(thrown, 4 * SUMMARY_BYTES_MAX)), SUMMARY_BYTES_MAX);
+    // A cut must not leave the start of a secret.
+    const summary = redactStrictly(summarize(thrown, 4 * SUMMARY_BYTES_MAX));
+    const line = oneLine(summary, SUMMARY_BYTES_MAX);
     failure.draft = { record, line, position: this.#owner.order.failed() };
     if (isParallel(call)) failure.draft.parallel = { error: unwrap(thrown) };
     return this.#opened(failure, error);
@@ -235,6 +265,14 @@ export class StepFailures {
         this.#fail(call.name, `failed in an earlier attempt, and ${what}`);
       }))];
     });
+  }
+
+  /** Forgets the `obsolete` failures of a call. */
+  forget({ obsolete = [] }: Call): Promise<void> {
+    for (const { call: { block } } of obsolete) {
+      block.followed = block.followed.filter((it) => !obsolete.includes(it));
+    }
+    return this.#inOrder(() => this.#forget(obsolete));
   }
 
   /** Precedes the start of a new step or wait. Returns a promise if something must be saved. */
@@ -263,10 +301,21 @@ export class StepFailures {
     return this.goOn({ block, name });
   }
 
-  /** A changed cursor says where the next attempt resumes, so a polling loop saves no failure. */
-  cursorChanged(): void {
-    const block = this.#block();
-    block.open = block.open.filter((it) => it.isSaved);
+  /**
+   * Returns the function to call when a cursor that opens now has changed. That says where the next
+   * attempt resumes, so a polling loop saves no failure.
+   */
+  watchCursor(): () => void {
+    const earlierFailures = this.#count;
+    return () => {
+      const block = this.#block();
+      block.open = block.open.filter((it) => it.isSaved);
+      for (const failure of block.open) this.#roundsWith(failure);
+      for (const rounds of this.#rounds.values()) {
+        const first = rounds.failures.findIndex(({ number = 0 }) => number > earlierFailures);
+        if (first >= 0) rounds.passed = Math.min(rounds.passed ?? first, first);
+      }
+    };
   }
 
   /** Notes a wait's outcome, or a save, after which the cluster keeps the last timeout itself. */
@@ -280,7 +329,8 @@ export class StepFailures {
     const [saved] = (block ?? this.#block()).expected;
     if (!saved) return;
     const what = `the job went on with ${quoted(saved.next)}, but this attempt does not`;
-    this.#fail(saved.name, `failed in an earlier attempt (${saved.error.slice(0, 200)}), and ${what}`);
+    const error = oneLine(saved.error, 200);
+    this.#fail(saved.name, `failed in an earlier attempt (${error}), and ${what}`);
   }
 
   /** Any other end of the handler than a return or a saved failure keeps the job's retries. */
@@ -311,10 +361,25 @@ export class StepFailures {
     for (const each of found) {
       for (const cause of causes(each, CAUSES_MAX)) if (found.size < CAUSES_MAX) found.add(cause);
     }
-    const failures = new Set([...found].flatMap((it) => this.#failuresOf(it)));
-    await Promise.all([...failures].filter((it) => it.isSaved).map(({ call: { name, round } }) => (
-      this.#owner.write({ operation: 'forget', name, round })
-    )));
+    await this.#forget([...new Set([...found].flatMap((it) => this.#failuresOf(it)))]);
+  }
+
+  async #forget(failures: Failure[]): Promise<void> {
+    await Promise.all(failures.filter((it) => it.isSaved).map(async (failure) => {
+      const { name, round } = failure.call;
+      await this.#owner.write({ operation: 'forget', name, round });
+      failure.isSaved = false;
+    }));
+    this.#saved = this.#saved.filter((it) => it.isSaved);
+  }
+
+  /** Returns the rounds of a failure's step, to which it is added. */
+  #roundsWith(failure: Failure): Rounds {
+    const { name, round } = failure.call;
+    const rounds = this.#rounds.get(name) ?? { current: round, names: new Set(), failures: [] };
+    if (rounds.failures.at(-1)?.call.round !== round) rounds.failures.push(failure);
+    this.#rounds.set(name, rounds);
+    return rounds;
   }
 
   #block(): Block {
@@ -326,8 +391,8 @@ export class StepFailures {
   }
 
   #failuresOf(error: unknown): Failure[] {
-    const found = isObject(error) ? this.#byObject?.get(unwrap(error)) : this.#byPrimitive.get(error);
-    return found ?? [];
+    if (!isObject(error)) return this.#byPrimitive.get(error) ?? [];
+    return this.#byObject?.get(unwrap(error)) ?? [];
   }
 
   #opened(failure: Failure, error: unknown): unknown {

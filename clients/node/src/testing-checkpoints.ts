@@ -76,7 +76,8 @@ export class MemoryCheckpoints {
   #checkBytes(added: Checkpoint | Failure, replaced: Checkpoint | Failure | undefined): void {
     let bytes = 0;
     for (const it of [...this.checkpoints, ...this.failures, added]) {
-      if (it !== replaced) bytes += Buffer.byteLength((it.value ?? '') + ('error' in it ? it.error : ''));
+      if (it === replaced) continue;
+      bytes += Buffer.byteLength(it.value ?? '') + Buffer.byteLength('error' in it ? it.error : '');
     }
     if (bytes <= VALUE_BYTES_MAX) return;
     const limit = `${VALUE_BYTES_MAX} bytes of saved values: save references to the data`;

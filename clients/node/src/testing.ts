@@ -257,9 +257,9 @@ export class MemoryQueue implements Backend, TestQueue {
     return summarize(this.#connected(id));
   }
 
-  async actOnWorkflow(action: 'cancel' | 'retry', id: string, redo: string[] = []): Promise<number> {
+  async actOnWorkflow(action: 'cancel' | 'retry', id: string, redo?: string[]): Promise<number> {
     const isWanted = (entry: Entry) => action === 'cancel' || !this.#isAbandoned(entry);
-    if (redo.length > 0) this.#redo(this.#connected(id).filter(isWanted), redo);
+    if (redo) this.#redo(this.#connected(id).filter(isWanted), redo);
     const entries = this.#connected(id).filter((it) => isApplicable(action, it) && isWanted(it));
     // An action on an array includes its elements, so the results would not count those.
     await this.act(action, entries.map(({ job }) => job.id));

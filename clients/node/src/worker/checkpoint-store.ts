@@ -20,6 +20,9 @@ const LAST_REQUEST_MS = 2000;
 
 const FAILURE_VERBS = { 'save': 'save-failure', 'forget': 'forget-failure', 'go-on': 'go-on' };
 
+/** Longer than the name of any round. */
+const UNUSED_ROUND = '-'.repeat(200);
+
 let hasWarnedOfLevel = false;
 
 export class ClusterStore implements CheckpointStore {
@@ -67,7 +70,36 @@ export class ClusterStore implements CheckpointStore {
   }
 
   /** Asks every time, because the cluster's level can rise. */
-  async writeFailure({ operation, ...write }: FailureWrite): Promise<boolean> {
+  async writeFailure(write: FailureWrite): Promise<boolean> {
+    const isWritten = await this.#sendFailure(write).catch(async (error: unknown) => {
+      if (!(error instanceof Final)) throw error;
+      // A 0.8.0 leader rejects the request as invalid, like a save above a limit. Only that leader
+      // also rejects a request that changes nothing. The level may have risen in between.
+      const probe = { operation: 'forget', name: write.name, round: UNUSED_ROUND } as const;
+      const isKnown = await this.#sendFailure(probe).catch((refusal: unknown) => {
+        if (refusal instanceof Final) return false;
+        throw refusal;
+      });
+      return isKnown && this.#sendFailure(write);
+    });
+    if (!isWritten && write.operation === 'save' && !hasWarnedOfLevel) {
+      hasWarnedOfLevel = true;
+      this.#warn(
+        `${label(this.#job)} goes on without saving the failure of a step, which a later attempt ` +
+          'runs again, because the cluster is below level 14: finish its upgrade',
+      );
+    }
+    return isWritten;
+  }
+
+  /** Omits `call`, because `Waits` itself detects the second use of a name. */
+  wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
+    const { id, fence } = this.#job;
+    const body = { fence, ...wait, timeout_ms: timeoutMs };
+    return this.#request('POST', `jobs/${id}:wait-for`, { body });
+  }
+
+  async #sendFailure({ operation, ...write }: FailureWrite): Promise<boolean> {
     const { id, fence } = this.#job;
     const isLast = operation === 'go-on' && this.#signal.aborted;
     const signal = isLast ? AbortSignal.timeout(LAST_REQUEST_MS) : this.#signal;
@@ -76,23 +108,9 @@ export class ClusterStore implements CheckpointStore {
       await this.#request('POST', path, { body: { fence, ...write } }, signal);
       return true;
     } catch (error) {
-      const code = error instanceof RaftqError && error.code;
-      if (code !== 'FAILED_PRECONDITION' && code !== 'UNIMPLEMENTED') throw error;
-      if (operation !== 'save' || hasWarnedOfLevel) return false;
-      hasWarnedOfLevel = true;
-      this.#warn(
-        `${label(this.#job)} goes on without saving the failure of a step, which a later attempt ` +
-          'runs again, because the cluster is below level 14: finish its upgrade',
-      );
-      return false;
+      if (error instanceof RaftqError && error.code === 'FAILED_PRECONDITION') return false;
+      throw error;
     }
-  }
-
-  /** Omits `call`, because `Waits` itself detects the second use of a name. */
-  wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
-    const { id, fence } = this.#job;
-    const body = { fence, ...wait, timeout_ms: timeoutMs };
-    return this.#request('POST', `jobs/${id}:wait-for`, { body });
   }
 
   async #request<T>(
