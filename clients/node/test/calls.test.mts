@@ -12,6 +12,7 @@ import { Cluster, quiet, stopAll, until, work } from './support.mjs';
 import {
   type Fixture, type Handler, LONG, errorOf, ignore, inMemory, newFixture, testCases,
 } from './wait-fixture.mjs';
+import { orElse } from './world.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1, { relayed: true });
@@ -240,7 +241,7 @@ test('the test queue times a call out on its own clock', async () => {
   const { task } = doubler({ app, queue: 'tasks' });
   const job = await submit(({ callAll }) => (
     callAll('a', task.map([1], { delay: '2h' }), { timeout: '1h' })
-      .catch((error: unknown) => error instanceof WaitTimeout)
+      .catch(orElse((error) => error instanceof WaitTimeout))
   ));
   await queue.advance('59m');
   assert.equal((await job.info()).waitingFor, 'a');

@@ -3,11 +3,13 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 
-import { App } from 'raftq';
+import { App, Final } from 'raftq';
 
 import { failure } from './behaviour.mjs';
 import { startRelay } from './relay.mjs';
 import { Cluster, quiet, stopAll, until, work } from './support.mjs';
+import { newFixture } from './wait-fixture.mjs';
+import { World } from './world.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1, { relayed: true });
@@ -76,4 +78,53 @@ test("a job's info has an owner only if the node reports one", async (t) => {
   assert.ok(!('owner' in (await job.info())));
   relay.reshape = (body) => JSON.stringify({ ...(JSON.parse(body) as object), owner: 'ada' });
   assert.equal((await job.info()).owner, 'ada');
+});
+
+test('below level 14, a job goes on without saving a failure, and says so once', async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  const warnings: string[] = [];
+  const logger = { ...quiet, warn: (line: string) => warnings.push(line) };
+  const { app, submit } = newFixture(new App({ addrs: relay.address, logger }), 'level');
+  work(t, app);
+  const refusal = (code: string, message: string) => JSON.stringify({ code, message });
+  const responses: ([number, string] | undefined)[] = [
+    [404, UNKNOWN_PATH],
+    [400, refusal('FAILED_PRECONDITION', 'needs level 14')],
+    [400, refusal('INVALID_ARGUMENT', 'unknown frame kind 0x7a')],
+    undefined,
+  ];
+  for (const response of responses) {
+    relay.response = ({ verb }) => (verb.endsWith('-failure') ? response : undefined);
+    const world = new World({ store: 1 });
+    const job = await submit((it) => world.step(it, 'store').catch(async (error: unknown) => {
+      await world.step(it, 'alert');
+      throw error;
+    }), { retries: 1, backoff: 0, lease: '5m' });
+    await (response ? job.result() : failure(job));
+    assert.equal(world.effects, response ? 'store! alert store' : 'store! alert');
+  }
+  assert.equal(warnings.filter((line) => line.includes('below level 14')).length, 1);
+
+  relay.rejection = ({ verb }) => (verb === 'save-failure' ? 'too many failures' : undefined);
+  const world = new World({ card: 1 });
+  const job = await submit(async (it) => {
+    for (const name of ['card', 'invoice', 'ship']) await world.step(it, name).catch(() => null);
+  }, { retries: 1, lease: '5m' });
+  const { error } = await failure(job);
+  assert.deepEqual([error, world.effects], ['Final: too many failures', 'card!']);
+});
+
+test('steps that succeed, and a timeout that they follow, need no further request', async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  const { app, submit } = newFixture(new App({ addrs: relay.address, logger: quiet }), 'requests');
+  work(t, app);
+  const job = await submit(async (it) => {
+    await it.step('a', () => 1);
+    await it.waitFor('b', { timeout: 0 }).catch(() => it.step('c', () => 1));
+    await (await it.cursor('d', 0)).save(1);
+    throw new Final('after a save');
+  }, { lease: '5m' });
+  await failure(job);
+  const verbs = relay.calls.filter(({ url }) => url.includes(`${job.id}:`)).map(({ verb }) => verb);
+  assert.deepEqual(verbs, ['save-step', 'wait-for', 'save-step', 'save-cursor']);
 });

@@ -106,14 +106,14 @@ testCases({
 
   'a RetryAfter reopens the failures that have caused it': async ({ submit }) => {
     const world = new World({ store: 2 });
-    const reopen = (cause: unknown) => new RetryAfter(1, { cause: new Error('wrapped', { cause }) });
+    const reopen = (cause: unknown) => new RetryAfter(1, { cause: new Error('outer', { cause }) });
     await (await submit(alertAndRethrow(world, reopen))).result();
     assert.equal(world.effects, 'store! alert store! store');
     const names = Array.from({ length: 20 }, (_, n) => `r${n}`);
     const all = new World(Object.fromEntries(names.map((name) => [name, 1])));
     const job = await submit(async (it) => {
       const errors: unknown[] = [];
-      for (const name of names) await all.step(it, name).catch((error: unknown) => errors.push(error));
+      for (const name of names) await all.step(it, name).catch(orElse((it) => errors.push(it)));
       if (errors.length > 0) throw new RetryAfter(1, { cause: new AggregateError(errors) });
     });
     await job.result();
@@ -165,6 +165,23 @@ testCases({
       await job.result();
       assert.equal(world.effects, 'export! export! export! export');
     }
+  },
+
+  "a cursor's loop does not replay the failure of an earlier iteration": async ({ submit }) => {
+    const world = new World({ before: 1, card: 2 });
+    const job = await submit(async (it) => {
+      await world.step(it, 'before').catch(ignore);
+      const cursor = await it.cursor('n', 0);
+      while (!(await world.step(it, 'card').catch(orElse(() => false)))) {
+        await world.step(it, `remind-${cursor.value}`);
+        await wake(it, `pause-${cursor.value}`);
+        await cursor.save(cursor.value + 1);
+      }
+      await world.step(it, `thanks-${cursor.value}`);
+      await wake(it);
+    });
+    await job.result();
+    assert.equal(world.effects, 'before! card! remind-0 card! remind-1 card thanks-2');
   },
 
   'opening a cursor saves the failure': async ({ submit }) => {
@@ -220,9 +237,10 @@ testCases({
     for (const other of others) {
       const world = new World({ card: 1 }, () => sentinel);
       const job = await submit((it) => world.step(it, 'card').catch((error: unknown) => (
-        error === sentinel ? world.step(it, 'invoice').then(() => wake(it)) : other(it, world, error)
+        error === sentinel
+          ? world.step(it, 'invoice').then(() => wake(it)) : other(it, world, error)
       )), RETRIES);
-      assert.match(await errorOf(job), /went on with "invoice", but .* inside the step.*--redo card/);
+      assert.match(await errorOf(job), /went on with "invoice".* inside the step.*--redo card/);
       assert.equal(world.effects, 'card! invoice');
     }
   },

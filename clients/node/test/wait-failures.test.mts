@@ -1,18 +1,16 @@
-// Steps that fail before or beside a wait, and handlers that keep catching their suspension.
+// Waits beside steps, and handlers that swallow or keep catching their suspension.
 
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { setFlagsFromString } from 'node:v8';
-import { runInNewContext } from 'node:vm';
 
-import { App, type DurableJob, RetryAfter, Suspended } from 'raftq';
+import { App, Final, Suspended } from 'raftq';
 
 import { Cluster, latch, quiet, stopAll, until, work } from './support.mjs';
 import {
-  type Handler, LONG, ignore, inMemory, newFixture, sealed, testCases,
+  type Handler, LONG, errorOf, ignore, inMemory, newFixture, testCases,
 } from './wait-fixture.mjs';
+import { World } from './world.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
@@ -20,47 +18,65 @@ Object.assign(process.env, cluster.env);
 // A stall of the machine must not restart a job.
 await cluster.cli('cluster', 'limits', '--lease', '5m');
 
-const RETRIES = { retries: 2, backoff: 0 };
-const WARNING = /step "(\w+)" failed, and the job went on/g;
-
-const fail = () => Promise.reject(new Error('declined'));
-const caught = (job: DurableJob, name = 'card') => job.step(name, fail).catch(ignore);
-const besideWait = (job: DurableJob, work: () => Promise<void> = fail) =>
-  Promise.all([job.step('ask', work), job.waitFor('a', LONG)]);
-const warnedIn = (text: string) => [...text.matchAll(WARNING)].map(([, name]) => name);
-
 testCases({
-  'a step that fails beside a wait uses the retries': async (fixture) => {
-    const { app, submit, suspended, errors } = fixture;
-    app.aroundRun((_, next) => next().catch((error: unknown) => errors.push(error)));
-    for (const before of [ignore, sealed]) {
-      const job = await submit((it) => besideWait(it, async () => {
-        if (it.attempt <= 3) await Promise.resolve(before(it)).then(fail);
-      }), RETRIES);
-      await suspended(job, 3);
-      assert.equal((await job.info()).waitingFor, 'a');
+  'a wait begins after every branch has run its steps': async ({ submit, suspended }) => {
+    const world = new World();
+    const job = await submit((it) => Promise.all([
+      it.waitFor('a', LONG),
+      world.step(it, 'draft', sleep(20)).then(() => world.step(it, 'mail', sleep(20))),
+    ]));
+    await suspended(job);
+    assert.equal(world.effects, 'draft mail');
+    await job.send('a', 1);
+    assert.deepEqual([await job.result(), world.effects], [[1, 'mail'], 'draft mail']);
+  },
+
+  'a wait that loses a race to a step takes no value': async ({ app, submit }) => {
+    const job = await submit(async (it) => {
+      const render = () => app.job(it.id).send('stop', true).then(() => 'rendered');
+      return Promise.race([it.waitFor('stop', LONG), it.step('render', render)]);
+    });
+    assert.deepEqual([await job.result(), (await job.info()).attempt], ['rendered', 1]);
+  },
+
+  'a step that fails without retries keeps the wait from beginning': async ({ submit }) => {
+    const world = new World({ ask: 1 });
+    const job = await submit((it) => Promise.all([it.waitFor('a', LONG), world.step(it, 'ask')]));
+    assert.equal(await errorOf(job), 'Declined: ask failed');
+    await job.send('a', 1);
+    await job.retry();
+    assert.deepEqual(await job.result(), [1, 'ask']);
+  },
+
+  'a handler that swallows `Suspended` fails, and a retry resumes the wait': async (fixture) => {
+    const swallowers: Handler[] = [
+      (job) => job.waitFor('a', LONG).catch(() => null),
+      (job) => job.waitFor('a', LONG).catch(() => Promise.reject(new Final('rejected'))),
+      (job) => Promise.allSettled([job.waitFor('a', LONG), job.step('ask', ignore)]),
+      (job) => job.waitFor('a', LONG).catch(() => job.step('reject', ignore)).catch(ignore),
+    ];
+    for (const swallow of swallowers) {
+      const job = await fixture.submit((it) => (
+        it.attempt === 1 ? swallow(it) : it.waitFor('a', LONG)
+      ), { retries: 3 });
+      assert.match(await errorOf(job), /^Final: the job is waiting for "a", .*rethrow `Suspended`/);
+      assert.ok(!(await job.checkpoints()).some(({ name }) => name === 'reject'));
+      await job.retry();
+      await fixture.suspended(job, 2);
       await job.send('a', 1);
-      assert.deepEqual(await job.result(), [null, 1]);
-      assert.deepEqual([(await job.info()).attempt, errors], [4, []]);
+      assert.equal(await job.result(), 1);
     }
   },
 
-  'any other end of the handler leaves the job waiting': async ({ submit, suspended }) => {
-    const handlers: Handler[] = [
-      (job) => Promise.all([job.step('ask', fail), job.sleep('a', '1d')]),
-      (job) => besideWait(job, () => Promise.reject(new RetryAfter(0))),
-      (job) => besideWait(job).catch(ignore),
-      (job) => besideWait(job).catch(fail),
-      (job) => job.step('ask', fail).catch(async (error: unknown) => {
-        await job.waitFor('a', LONG).catch(ignore);
-        throw error;
-      }),
-    ];
-    for (const handler of handlers) {
-      const job = await submit(handler, RETRIES);
-      await suspended(job);
-      assert.deepEqual(warnedIn((await job.info()).logs), ['ask']);
-    }
+  'an error in `finally`, or from a hook, does not end a waiting job': async (fixture) => {
+    fixture.app.aroundRun(async (job, next) => {
+      await next();
+      if (job.waitingFor) throw new Final('the hook has no result');
+    });
+    const job = await fixture.submit((it) => (
+      it.sleep('a', 50).finally(() => assert.ok(it.attempt > 1))
+    ));
+    assert.deepEqual([await job.result(), fixture.errors], [null, []]);
   },
 
   'the third late call frees the slot, and cleanup still runs': async ({ app, submit }) => {
@@ -115,114 +131,17 @@ test("an abandoned loop does not cut a hook's cleanup short", async () => {
   assert.deepEqual(events, ['start', 'end', 'start', 'end']);
 });
 
-test('a retry beside a wait follows the backoff, and keeps the deadline', async () => {
-  const { queue, submit } = inMemory();
-  const [start, starts] = [Number(queue.now), [] as number[]];
-  const job = await submit((it) => {
-    starts.push(Number(queue.now) - start);
-    return it.attempt < 4 && Promise.all([it.step('ask', fail), it.waitFor('a', { timeout: 50 })]);
-  }, { retries: 9, backoff: 10 });
-  await queue.advance(0);
-  const { logs } = await job.info();
-  assert.match(logs, /step "ask" failed\nError: declined/);
-  await job.result();
-  assert.deepEqual([starts, warnedIn(logs)], [[0, 10, 30, 50], []]);
-});
-
-test('a timeout beside a wait is neither retried nor warned of', async (t) => {
-  t.mock.timers.enable({ apis: ['setTimeout'] });
-  const { queue, submit } = inMemory();
-  const job = await submit((it) => besideWait(it, async () => {
-    setImmediate(() => t.mock.timers.tick(600_000));
-    await once(it.signal, 'abort').then(fail);
-  }), { ...RETRIES, timeout: 600_000, killAfter: '1h' });
-  await queue.advance(0);
-  const { attempt, waitingFor, logs } = await job.info();
-  assert.deepEqual([attempt, waitingFor, warnedIn(logs)], [1, 'a', []]);
-});
-
-const wait = (job: DurableJob, name = 'a') => job.sleep(name, 0);
-const succeed = (job: DurableJob, name = 'card') => job.step(name, ignore);
-const other: Handler = (job) => succeed(job, 'other');
-
-const WARNINGS: Record<string, [string[], ...Handler[]]> = {
-  'before waits': [['card'], caught, wait, caught, (job) => wait(job, 'b')],
-  'and another': [['card', 'bank'], caught, (job) => caught(job, 'bank'), wait],
-  'without a wait': [[], caught, other],
-  'after the last wait': [[], wait, caught, other],
-  'that succeeds at its next call': [[], caught, succeed, wait],
-  'that succeeds after another step': [['card'], caught, other, succeed, wait],
-  'inside another': [[], (job) => job.step('outer', () => caught(job)), wait],
-  'beside a wait with an outcome': [['card'], (job) => Promise.all([caught(job), wait(job)])],
-};
-
-function loggingApp() {
-  const lines: string[] = [];
-  const app = new App({ logger: { ...quiet, warn: (line) => lines.push(line) } });
-  app.onError((error) => lines.push(String(error)));
-  return { app, warned: () => warnedIn(lines.join()) };
-}
-
-for (const [name, [names, ...calls]] of Object.entries(WARNINGS)) {
-  test(`a failed step ${name} gets ${names.length} warnings`, async () => {
-    for (const [warnCaughtSteps, expected] of [[undefined, names], [false, []]] as const) {
-      const { app, warned } = loggingApp();
-      app.testing();
-      const job = await app.task('any', { warnCaughtSteps }, async (_: void, it) => {
-        for (const call of calls) await call(it);
-      }).submit();
-      await job.result();
-      assert.deepEqual([warned(), warnedIn((await job.info()).logs)], [expected, expected]);
-    }
-  });
-}
-
-test("a worker warns once for each task, and in every job's log", async (t) => {
-  const { app, warned } = loggingApp();
-  const tasks = ['one', 'two'].map((name) => (
-    app.task(name, { queue: 'warned' }, (_: void, job) => caught(job, name).then(() => wait(job)))
-  ));
-  work(t, app);
-  for (const task of [...tasks, ...tasks]) {
-    const job = await task.submit();
-    await job.result();
-    assert.equal(warnedIn((await job.info()).logs).length, 1);
-  }
-  assert.deepEqual(warned(), ['one', 'two']);
-});
-
-test('the warning does not change the bytes of a result', async (t) => {
+test('the advice about a delayed wait does not change the bytes of a result', async (t) => {
   const { app, submit } = newFixture(new App({ logger: quiet }), 'bytes');
   work(t, app);
   for (const expected of ['null', 'null\n']) {
-    const job = await submit((it) => {
+    const job = await submit(async (it) => {
       if (expected.endsWith('\n')) it.log('own');
-      return caught(it).then(() => wait(it));
+      await Promise.all([it.step('slow', () => sleep(20)), it.sleep('a', 0)]);
     });
     await job.result();
     const { stdout } = JSON.parse(await cluster.get(`jobs/${job.id}`)) as { stdout: string };
     assert.equal(stdout, expected);
+    assert.match((await job.info()).logs, /must not await/);
   }
-});
-
-test('a logger that throws at the warning does not fail the job', async () => {
-  const app = new App({ logger: { ...quiet, warn: (line) => assert.fail(line) } });
-  app.testing();
-  const job = await app.task('any', (_: void, it) => caught(it).then(() => wait(it))).submit();
-  await job.result();
-});
-
-test("an attempt does not keep a caught step's error", async () => {
-  setFlagsFromString('--expose-gc');
-  const collect = runInNewContext('gc') as () => void;
-  const job = await inMemory().submit(async (it) => {
-    const weak = await it.step('a', fail).then(ignore, (error: unknown) => (
-      new WeakRef(error as Error)
-    ));
-    await until('the collection', async () => {
-      await sleep(0).then(collect);
-      return !weak?.deref();
-    });
-  });
-  await job.result();
 });

@@ -2,7 +2,7 @@
 
 import { test } from 'node:test';
 
-import { App, type CallingJob, type DurableJob, type Job, type JobOptions } from 'raftq';
+import { App, type CallingJob, type Job, type JobOptions } from 'raftq';
 
 import { failure } from './behaviour.mjs';
 import { quiet, until, work } from './support.mjs';
@@ -24,7 +24,6 @@ export interface Fixture {
 }
 
 export const ignore = () => undefined;
-export const sealed = (job: DurableJob) => until('the seal', () => job.waitingFor);
 export const errorOf = async (job: Job) => (await failure(job)).error ?? '';
 
 export function newFixture(app: App, queue: string, runDueJobs: () => unknown = ignore): Fixture {

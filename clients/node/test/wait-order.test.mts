@@ -5,9 +5,8 @@ import { type TestContext, after, test } from 'node:test';
 
 import { App, type DurableJob } from 'raftq';
 
-import type * as orders from '../dist/step-order.js';
 import { type Relay, startRelay } from './relay.mjs';
-import { Cluster, extendTimeouts, latch, path, quiet, stopAll, work } from './support.mjs';
+import { Cluster, extendTimeouts, latch, quiet, stopAll, work } from './support.mjs';
 import { type Fixture, LONG, ignore, inMemory, newFixture, testCases } from './wait-fixture.mjs';
 
 after(stopAll);
@@ -19,8 +18,7 @@ await cluster.cli('cluster', 'limits', '--lease', '5m');
 type Race = (job: DurableJob) => Promise<unknown>[];
 
 const nap = (job: DurableJob, ms = 0) => job.sleep('nap', ms).then(() => 'wait');
-const step = (job: DurableJob, before?: Promise<unknown>) =>
-  job.step('step', () => Promise.resolve(before).then(() => 'step'));
+const step = (job: DurableJob) => job.step('step', () => 'step');
 
 /** Returns the winners of the first complete run of a race, and of its replay. */
 async function winners({ submit }: Fixture, race: Race): Promise<unknown[]> {
@@ -37,9 +35,10 @@ async function winners({ submit }: Fixture, race: Race): Promise<unknown[]> {
 const RACES: Record<string, [string, Race]> = {
   'a step beats the sleep after it': ['step', (job) => [step(job), nap(job, 1)]],
   'a step beats the sleep before it': ['step', (job) => [nap(job, 1), step(job)]],
+  'a step beats a wait that is over at once': ['step', (job) => [nap(job), step(job)]],
   'a wait beats the step with its position': ['wait', (job) => {
-    const ended = latch();
-    return [step(job, ended.opened), nap(job).finally(ended.open)];
+    const wait = nap(job);
+    return [wait.then(() => step(job)), wait];
   }],
   'a wait does not wait for a removed step': ['wait', (job) => (
     job.attempt === 1 ? [step(job), nap(job, 1)] : [nap(job)]
@@ -63,29 +62,33 @@ async function behindRelay(t: TestContext, behaviour: Partial<Relay>, race: Race
   return winners(fixture, race);
 }
 
-/** Withholds the response to the verb `first` until the worker has that to `second`. */
-function overtaking(first: string, second: string) {
-  const [stored, released] = [latch(), latch()];
+/** Withholds the response to a wait until `called` has been opened. */
+function slowWait() {
+  const [stored, called] = [latch(), latch()];
   const delay: Relay['delay'] = ({ verb }) => {
-    if (verb === second) void new App().queue('any').counts().then(released.open);
-    if (verb !== first) return undefined;
+    if (verb !== 'wait-for') return undefined;
     stored.open();
-    return released.opened;
+    return called.opened.then(() => new App().queue('any').counts());
   };
-  return { delay, stored: stored.opened };
+  return { delay, stored: stored.opened, called: called.open };
 }
 
-test("a save's response overtakes that of an earlier wait", async (t) => {
-  const { delay, stored } = overtaking('wait-for', 'save-step');
-  const race: Race = (job) => [step(job, stored), nap(job)];
-  assert.deepEqual(await behindRelay(t, { delay }, race), ['wait', 'wait']);
-});
-
-test("a wait's response overtakes that of an earlier save", async (t) => {
-  const { delay, stored } = overtaking('save-step', 'wait-for');
-  const race: Race = (job) => [stored.then(() => nap(job)), step(job)];
-  assert.deepEqual(await behindRelay(t, { delay }, race), ['step', 'step']);
-});
+for (const ms of [0, 1000]) {
+  test(`a step that is called during the request of a ${ms} ms sleep follows it`, async (t) => {
+    const { delay, stored, called } = slowWait();
+    const attempts: number[] = [];
+    const race: Race = (job) => {
+      const wait = nap(job, ms);
+      const late = (job.attempt === 1 ? stored : wait).then(() => {
+        called();
+        return job.step('step', () => attempts.push(job.attempt));
+      });
+      return [late, wait];
+    };
+    assert.deepEqual(await behindRelay(t, { delay }, race), ['wait', 'wait']);
+    assert.deepEqual(attempts, [ms > 0 ? 2 : 1]);
+  });
+}
 
 test('a wait without a position is replayed at once', async (t) => {
   const reshape = (body: string) => body.replaceAll('"position"', '"unknown"');
@@ -101,15 +104,4 @@ test('a step that awaits its turn when a wait opens still continues its branch',
     job.step('draft', ignore).then(() => job.step('mail', () => ++mails)),
   ])));
   assert.equal(mails, 1);
-});
-
-test("a step that is saved during a wait's request returns before the seal", async () => {
-  const { StepOrder } = (await import(path('../../dist/step-order.js'))) as typeof orders;
-  const order = new StepOrder({ signal: new AbortController().signal, runningSteps: 2 } as never);
-  const [response, returned] = [latch(), [] as number[]];
-  const asking = order.holdDuring(response.opened.then(() => order.beforeSeal()));
-  for (const at of [1, 0]) void order.save(() => Promise.resolve(at)).then(() => returned.push(at));
-  setImmediate(response.open);
-  await asking;
-  assert.deepEqual(returned, [0, 1]);
 });

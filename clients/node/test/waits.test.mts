@@ -12,8 +12,7 @@ import { failure, numbers } from './behaviour.mjs';
 import { startRelay } from './relay.mjs';
 import { Cluster, latch, quiet, stopAll, work } from './support.mjs';
 import {
-  type Fixture, type Handler, LONG, REJECTED, errorOf, ignore, inMemory, newFixture, sealed,
-  testCases,
+  type Fixture, type Handler, LONG, REJECTED, errorOf, ignore, inMemory, newFixture, testCases,
 } from './wait-fixture.mjs';
 
 after(stopAll);
@@ -52,10 +51,9 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
   },
 
   'a signal that arrives while the attempt ends is not lost': async ({ app, submit }) => {
-    const job = await submit((it) => it.waitFor('a', LONG).catch(async () => {
-      await app.job(it.id).send('a', 'sent');
-      return 'caught';
-    }));
+    const job = await submit((it) => (
+      it.waitFor('a', LONG).finally(() => app.job(it.id).send('a', 'sent'))
+    ));
     assert.equal(await job.result(), 'sent');
     const { createdAt, finishedAt } = await job.info();
     assert.ok(Number(finishedAt) - Number(createdAt) < 86_400_000);
@@ -139,19 +137,17 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
 
   'the log says that running steps delay a wait': async ({ submit, suspended }) => {
     const job = await submit((it) => (
-      Promise.all([it.sleep('a', '1d'), it.step('slow', () => sealed(it))])
+      Promise.all([it.step('slow', () => sleep(20)), it.sleep('a', '1d')])
     ));
     await suspended(job);
     assert.match((await job.info()).logs, /must not await/);
   },
 
-  'a sealed attempt starts nothing, and any end is the wait': async ({ app, submit, errors }) => {
+  'a sealed attempt starts nothing, and an error is the wait': async ({ app, submit, errors }) => {
     const events: unknown[] = [];
     app.aroundRun((job, next) => next().then(() => events.push(job.waitingFor ?? 'done')));
     const endings: Handler[] = [
-      () => 'caught',
       () => Promise.reject(new Error('wrapped')),
-      () => Promise.reject(new Final('wrapped')),
       async (job) => {
         for (;;) await job.sleep('loop', 1).catch(ignore);
       },
@@ -174,44 +170,35 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
     }
   },
 
-  'a wait that is not awaited still suspends the job': async ({ submit, errors }) => {
+  'a wait does not begin after its handler has ended': async ({ submit, errors }) => {
     const job = await submit((it) => {
       void it.sleep('a', 1);
       return it.attempt;
     }, { killAfter: '1m' });
-    assert.deepEqual([await job.result(), errors], [2, []]);
+    assert.deepEqual([await job.result(), errors], [1, []]);
   },
 
   'running steps finish first, without the limit of killAfter': async ({ submit, errors }) => {
-    for (const fails of [false, true]) {
-      const events: string[] = [];
-      const job = await submit((it) => Promise.all([
-        it.sleep('a', 1).finally(() => events.push('cleanup')),
-        it.step('slow', async () => {
-          await sealed(it);
-          await sleep(100);
-          await it.step('nested', () => events.push('step'));
-        }),
-        fails && it.attempt === 1 && it.step('bad', () => sealed(it).then(() => assert.fail())),
-      ]).then(() => it.attempt), { killAfter: 1 });
-      assert.deepEqual([await job.result(), errors], [2, []]);
-      assert.deepEqual([events[0], events.lastIndexOf('step')], ['step', 0]);
-    }
+    const events: string[] = [];
+    const job = await submit((it) => Promise.all([
+      it.sleep('a', 1).finally(() => events.push('cleanup')),
+      it.step('slow', async () => {
+        await sleep(100);
+        await it.step('nested', () => events.push(it.waitingFor ?? 'step'));
+      }),
+    ]).then(() => it.attempt), { killAfter: 1 });
+    assert.deepEqual([await job.result(), errors], [2, []]);
+    assert.deepEqual(events, ['step', 'cleanup', 'cleanup']);
   },
 
   "a running step's final error outranks the wait": async ({ app, submit }) => {
     const seen: string[] = [];
     app.aroundRun((_, next) => next().catch((error: unknown) => seen.push(String(error))));
-    for (const before of [ignore, sealed]) {
-      const job = await submit((it) => Promise.allSettled([
-        it.waitFor('a', LONG),
-        it.step('slow', async () => {
-          await before(it);
-          throw new Final('declined');
-        }),
-      ]));
-      assert.deepEqual([await errorOf(job), seen.pop()], ['Final: declined', 'Final: declined']);
-    }
+    const job = await submit((it) => Promise.all([
+      it.waitFor('a', LONG),
+      it.step('slow', () => sleep(20).then(() => Promise.reject(new Final('declined')))),
+    ]));
+    assert.deepEqual([await errorOf(job), seen], ['Final: declined', ['Final: declined']]);
   },
 
   'a misuse is final': async ({ submit }) => {
@@ -219,7 +206,7 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
       [/inside a step/, (job) => job.step('a', () => job.sleep('b', 1))],
       [/one at a time/, (job) => Promise.all([job.sleep('a', '1d'), job.waitFor('b', LONG)])],
       [/one at a time/, (job) => Promise.all([
-        job.sleep('a', '1d'), job.step('slow', () => sealed(job)).then(() => job.sleep('b', 1)),
+        job.sleep('a', '1d'), job.step('slow', ignore).then(() => job.sleep('b', 1)),
       ])],
       [/used twice/, (job) => Promise.all([job.sleep('a', '1d'), job.sleep('a', '1d')])],
       [/used twice/, (job) => job.sleep('a', 0).then(() => job.sleep('a', 0))],
@@ -275,9 +262,9 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
     const caught = latch();
     const job = await submit((it) => Promise.all([
       it.step('slow', () => caught.opened.then(() => it.step('nested', ignore))),
-      it.sleep('a', 0).then(() => it.sleep('a', 0)).catch(() => caught.open()),
+      sleep(5).then(() => it.sleep('', 0)).catch(() => caught.open()),
     ]).then(ignore));
-    assert.match(await errorOf(job), /used twice/);
+    assert.match(await errorOf(job), /`name`/);
     assert.equal((await job.checkpoints()).length, 2);
   },
 
@@ -360,7 +347,7 @@ test('a deploy during the cleanup of a sealed attempt repeats it before the wait
   const caught = latch();
   const held = async () => (await app.queue('deploy').counts()).held;
   let cleanups = 0;
-  const job = await submit((it) => it.sleep('a', '1d').catch(async () => {
+  const job = await submit((it) => it.sleep('a', '1d').finally(async () => {
     it.log('cleaning');
     caught.open();
     if (++cleanups === 1) await once(it.signal, 'abort');
