@@ -51,8 +51,16 @@ pub(in crate::queue) struct Delivery {
     pub(in crate::queue) call: u64,
     /// The number of this step's earlier rounds in that attempt.
     pub(in crate::queue) turn: u64,
-    /// What that attempt did next. In a loop with a cursor, it differs from the saved `next`.
+    /// What that attempt did next.
     pub(in crate::queue) followed_by: Option<String>,
+    /// Whether that attempt has changed a cursor since.
+    pub(in crate::queue) precedes_cursor: bool,
+}
+
+impl Delivery {
+    pub(in crate::queue) fn new(fence: Fence, call: u64, turn: u64) -> Self {
+        Self { fence, call, turn, followed_by: None, precedes_cursor: false }
+    }
 }
 
 impl FailureRecord {
@@ -93,9 +101,10 @@ impl FailureRecord {
         }
         fold.bytes(exit_code.as_slice()).bytes(value).u64(u64::from(*attempt)).millis(*saved_ms);
         fold.u8(self.state as u8).u8(self.was_saved.into());
-        if let Some(Delivery { fence, call, turn, followed_by }) = &self.delivery {
+        if let Some(Delivery { fence, call, turn, followed_by, precedes_cursor }) = &self.delivery {
             let followed_by = followed_by.as_deref().unwrap_or_default();
             fold.fence(*fence).u64(*call).u64(*turn).bytes(followed_by.as_bytes());
+            fold.u8((*precedes_cursor).into());
         }
         fold.finish()
     }

@@ -24,6 +24,7 @@ use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::bulk::BulkStep;
 use crate::sim::checks::checkpoints::{CheckpointChecker, StepEvent, fences_of_checkpointed_jobs};
 use crate::sim::checks::children::ChildWatch;
+use crate::sim::checks::failures::FailureWatch;
 use crate::sim::checks::fairness::{FairnessChecker, check_choice_among_owners};
 use crate::sim::checks::groups::{Failures, GroupChecker};
 use crate::sim::checks::inputs::InputChecker;
@@ -137,6 +138,7 @@ pub struct Reference {
     leases: LeaseChecker,
     resources: ResourceChecker,
     checkpoints: CheckpointChecker,
+    failures: FailureWatch,
     signals: SignalWatch,
     children: ChildWatch,
     stale_inputs: StaleInputChecker,
@@ -250,9 +252,11 @@ impl Reference {
                         &mut self.bulk_comparisons,
                     )?;
                     let running = fences_of_checkpointed_jobs(&self.machine, command);
+                    self.failures.track_job_before_entry(&self.machine, command);
                     self.signals.track_job_before_entry(&self.machine, command);
                     self.children.before_entry(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
+                    self.failures.on_applied(&self.machine, command, &applied.outcome)?;
                     self.signals.on_applied(&self.machine, command, &applied.outcome)?;
                     self.children.on_applied(&self.machine, command, &applied.outcome)?;
                     self.checkpoints.on_applied(&self.machine, command, &running, &applied)?;
@@ -423,6 +427,7 @@ impl Reference {
         self.leases.reset_to(machine);
         self.resources.reset_to(machine);
         self.checkpoints.reset_to(machine);
+        self.failures = FailureWatch::default();
         self.signals = SignalWatch::default();
         self.children = ChildWatch::default();
         self.inputs = InputChecker::default();

@@ -7,16 +7,21 @@
 //! 3. The job is held until the signal or the deadline, and no longer. It then has all its retries.
 //! 4. A signal accepts one value per key, until a plain wait closes it. Only the last value that a
 //!    failed job received can be replaced.
+//! 5. A manual retry reopens only a timeout at which the job has stopped. Any other outcome changes
+//!    only in a redo or a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::jobs::checkpoints::Operation;
+use crate::jobs::checkpoints::failures::{FailureOperation, matches_redo};
+use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::command::{Command, Outcome};
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{NewSignal, Signal, SignalState, WaitRequest};
-use crate::jobs::next_step::NextStep;
+use crate::jobs::next_step::{NextStep, Note};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;
@@ -40,6 +45,14 @@ struct JobWaits {
     started: Option<Fence>,
     /// The wait that a manual retry reopens.
     last_timeout: Option<Arc<str>>,
+    /// The last attempt that got that timeout.
+    timeout_reader: Option<Fence>,
+    /// Set after a write of which this model cannot tell whether it keeps that timeout.
+    may_keep_timeout: bool,
+    /// The attempt that was running after the previous entry.
+    running: Option<Fence>,
+    /// The last attempt that has noted that its failure is final.
+    final_attempt: Option<Fence>,
     /// The wait whose value can be replaced.
     last_reader: Option<Arc<str>>,
     has_finished: bool,
@@ -51,6 +64,7 @@ struct Wait {
     is_plain: bool,
     deadline: Millis,
     has_outcome: bool,
+    has_timed_out: bool,
 }
 
 #[derive(Debug)]
@@ -102,6 +116,25 @@ fn is_loss(command: &Command, fence: Fence) -> bool {
     }
 }
 
+/// Returns what the report of an attempt asks for, if the command has that report.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other command reports an attempt")]
+fn next_step_in_report(command: &Command, fence: Fence) -> Option<NextStep> {
+    match command {
+        Command::ReportAttempts(all) => Some(all.iter().find(|it| it.update.fence == fence)?.next),
+        Command::UpdateJobStatus(it) => (it.fence == fence).then_some(NextStep::Usual),
+        Command::BatchUpdateJobStatus(all) => {
+            all.iter().any(|it| it.fence == fence).then_some(NextStep::Usual)
+        }
+        _ => None,
+    }
+}
+
+fn has_outcome(machine: &Machine, job: &Job, wait: &str) -> bool {
+    let is_resolved =
+        |it: &Signal| matches!(it.state, SignalState::Received | SignalState::TimedOut);
+    machine.signals_of(job).iter().any(|it| it.is_wait_named(wait) && is_resolved(it))
+}
+
 fn interruptions(job: &Job) -> u32 {
     job.extra.as_ref().map_or(0, |extra| extra.interrupted)
 }
@@ -135,7 +168,11 @@ impl SignalWatch {
         self.0.retain(|id, _| machine.job(*id).is_some());
         for (id, waits) in &mut self.0 {
             let (Some(job), now) = (machine.job(*id), machine.now()) else { continue };
-            waits.apply_retry_or_run_now(job, command);
+            if machine.level() >= Level::SAVED_FAILURES {
+                waits.follow_writes_and_redos(job, command, outcome);
+                waits.keep_timeout_unless_cause(job, command);
+            }
+            waits.apply_retry_or_run_now(machine, job, command);
             match (command, outcome) {
                 (Command::WaitForSignal(request), Outcome::WaitState(Ok(found)))
                     if request.job == *id =>
@@ -147,6 +184,7 @@ impl SignalWatch {
                 }
                 _ => {}
             }
+            waits.check_outcomes_are_kept(machine, job)?;
             waits.check_start(job, machine)?;
             waits.record_attempt_end(job, command, machine.level());
             waits.check_suspension(job, machine)?;
@@ -156,13 +194,72 @@ impl SignalWatch {
 }
 
 impl JobWaits {
-    fn apply_retry_or_run_now(&mut self, job: &Job, command: &Command) {
+    fn follow_writes_and_redos(&mut self, job: &Job, command: &Command, outcome: &Outcome) {
+        match (command, outcome) {
+            (Command::WriteCheckpoints(writes), Outcome::Checkpoints(outcomes)) => {
+                for (write, outcome) in writes.iter().zip(outcomes).filter(|it| it.0.job == job.id)
+                {
+                    let is_new_step = write.operation == Operation::ClaimStep
+                        && matches!(outcome, CheckpointOutcome::Applied(it) if it.checkpoints.is_empty() && it.failures.is_empty());
+                    self.last_timeout
+                        .take_if(|_| is_new_step && self.timeout_reader == Some(write.fence));
+                    self.may_keep_timeout = true;
+                }
+            }
+            (
+                Command::WriteFailure(write),
+                Outcome::FailureWritten(CheckpointOutcome::Applied(_)),
+            ) if write.job == job.id => {
+                self.last_timeout.take_if(|_| write.operation == FailureOperation::GoOn);
+                self.may_keep_timeout = true;
+            }
+            (Command::NoteAttempt(it), _) if it.note == Note::Next(NextStep::Final) => {
+                self.final_attempt =
+                    self.running.filter(|own| *own == it.fence).or(self.final_attempt);
+            }
+            (Command::RedoJobs(ids, pattern), Outcome::JobsChanged(results))
+                if ids.iter().zip(results).any(|(id, it)| *id == job.id && it.is_ok()) =>
+            {
+                self.waits.retain(|name, it| !(it.has_timed_out && matches_redo(pattern, name)));
+                self.last_timeout.take_if(|name| matches_redo(pattern, name));
+            }
+            _ => {}
+        }
+    }
+
+    /// Keeps the last timeout if an attempt or the job ends, except with a final failure.
+    fn keep_timeout_unless_cause(&mut self, job: &Job, command: &Command) {
+        let running = job.fence().filter(|_| job.status == Status::Running);
+        let ended = std::mem::replace(&mut self.running, running).filter(|it| Some(*it) != running);
+        let is_cause =
+            ended.and_then(|fence| next_step_in_report(command, fence)).is_some_and(|it| {
+                it == NextStep::Final || it == NextStep::Usual && ended == self.final_attempt
+            });
+        if !is_cause && (ended.is_some() || job.status.is_final() && !self.has_finished) {
+            self.last_timeout = None;
+        }
+    }
+
+    fn check_outcomes_are_kept(&self, machine: &Machine, job: &Job) -> Result<(), Violation> {
+        let mut resolved = self.waits.iter().filter(|(_, it)| it.has_outcome);
+        match resolved.find(|(name, _)| !has_outcome(machine, job, name)) {
+            Some((name, _)) => Err(format!(
+                "job {} has lost the outcome of its wait {name}; expected it to keep every outcome \
+                 on which it has acted",
+                job.id
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn apply_retry_or_run_now(&mut self, machine: &Machine, job: &Job, command: &Command) {
         if self.has_finished && !job.status.is_final() {
             if matches!(command, Command::RestartJob(..)) {
                 *self = Self::default();
             }
             if !matches!(command, Command::RetryJobKeepingWaits(..))
                 && let Some(reopened) = self.last_timeout.take()
+                && !(self.may_keep_timeout && has_outcome(machine, job, &reopened))
             {
                 self.waits.remove(&reopened);
             }
@@ -185,7 +282,7 @@ impl JobWaits {
         let is_sealed = self.sealed.as_ref().is_some_and(|it| it.fence == fence);
         let (signal, is_plain) = (request.signal_name().into(), request.signal.is_none());
         let deadline = Millis(now.0 + request.timeout_ms);
-        let new = Wait { signal, is_plain, deadline, has_outcome: false };
+        let new = Wait { signal, is_plain, deadline, has_outcome: false, has_timed_out: false };
         let wait = self.waits.entry(Arc::clone(&name)).or_insert(new);
         let reader = wait.has_outcome.then_some(&name);
         let value = self
@@ -203,6 +300,9 @@ impl JobWaits {
                 job.id
             ));
         }
+        if !is_sealed && (!wait.has_outcome || self.last_timeout.as_ref() == Some(&name)) {
+            self.timeout_reader = Some(fence);
+        }
         if is_sealed || wait.has_outcome {
             return Ok(());
         }
@@ -212,8 +312,9 @@ impl JobWaits {
         if let Some(value) = value {
             value.reader = Some(Arc::clone(&name));
         }
-        self.last_timeout =
-            (found.state == SignalState::TimedOut && !request.sleep).then(|| Arc::clone(&name));
+        wait.has_timed_out = found.has_failed();
+        self.last_timeout = wait.has_timed_out.then(|| Arc::clone(&name));
+        self.may_keep_timeout = false;
         if !wait.has_outcome {
             self.sealed = Some(SealedAttempt::new(job, fence, name));
         } else if self.sealed.as_ref().is_some_and(|it| it.name == name) {

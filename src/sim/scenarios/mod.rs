@@ -7,6 +7,7 @@ mod bulk_operations;
 mod children;
 mod crashing_job;
 mod endless_job;
+mod failures;
 mod limits;
 mod merged_array;
 mod old_data;
@@ -57,11 +58,12 @@ const WORKLOADS: [(&str, Workload); 7] = [
     ("old data", old_data::run),
 ];
 
-const RANDOM_WORKLOADS: [(&str, Workload); 4] = [
+const RANDOM_WORKLOADS: [(&str, Workload); 5] = [
     ("owners", owners::run),
     ("limits", limits::run),
     ("signals", signals::run),
     ("children", children::run),
+    ("failures", failures::run),
 ];
 
 /// Runs every scenario. Returns the hash of their events, and what the checks have counted.

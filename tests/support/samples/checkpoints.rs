@@ -55,6 +55,11 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
     });
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: None };
     let restart = Request::RetryJobs { ids: vec![id], mode: RetryMode::RESTART };
+    let rest = json!({
+        "fence": fence, "operation": "save", "name": "card", "next": "invoice", "error": "declined",
+    });
+    let failure = Request::WriteFailure(private(Write { job: id, value: "{}".into(), rest }));
+    let redo = Request::RedoJobs { ids: vec![id], name: "row-*".into() };
     let options = private(json!({"priority": 9, "need": {"gpu": 2}}));
     let update = Request::UpdateJobs { ids: vec![id], options, for_retry: false };
     let workflow = Reply::Workflow(private(Workflow { id, unfinished: [id], rest }));
@@ -62,6 +67,8 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         ("WRITE_CHECKPOINT", 78, Any::Request(write)),
         ("READ_CHECKPOINTS", 79, Any::Request(read)),
         ("CHECKPOINTS", 79, Any::Reply(Reply::Checkpoints(private(listing)))),
+        ("WRITE_FAILURE", 115, Any::Request(failure)),
+        ("REDO_JOBS", 116, Any::Request(redo)),
         ("RESTART_JOBS", 80, Any::Request(restart)),
         ("UPDATE_JOBS", 90, Any::Request(update)),
         ("GET_WORKFLOW", 81, Any::Request(Request::GetWorkflow { id })),

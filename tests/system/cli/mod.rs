@@ -20,7 +20,7 @@ mod program;
 mod queue;
 mod reference;
 mod results;
-mod retried_waits;
+mod saved_failures;
 mod script;
 mod show;
 mod signals;

@@ -265,6 +265,8 @@ fn checkpoints_and_workflows_have_the_access_rules_of_their_jobs() {
             (&other, "GET", format!("workflows/{later}"), "", 403),
             (&worker, "GET", format!("jobs/{job}/checkpoints?fence={number}"), "", 409),
             (&worker, "POST", format!("jobs/{job}:save-step"), &save, 409),
+            (&worker, "POST", format!("jobs/{job}:forget-failure"), &save, 409),
+            (&worker, "POST", format!("jobs/{job}:go-on"), &save, 409),
         ] {
             let headers =
                 [&format!("Authorization: Bearer {token}"), "Content-Type: application/json"];

@@ -87,9 +87,9 @@ fn sample_calls(ids: &[String], worker: &str) -> Vec<(&'static str, String, Valu
         ("GET", format!("workflows/{held}"), NONE),
         ("POST", format!("workflows/{held}:retry"), json!({})),
         ("POST", format!("workflows/{held}:cancel"), json!({})),
-        ("POST", format!("workflows/{held}:retry"), json!({"keep_waits": true})),
+        ("POST", format!("workflows/{held}:retry"), json!({"redo": []})),
         ("POST", format!("workflows/{held}:cancel"), json!({})),
-        ("POST", "jobs:retry".into(), json!({"ids": [job], "keep_waits": true})),
+        ("POST", "jobs:retry".into(), json!({"ids": [job], "redo": []})),
         ("POST", "jobs:retry".into(), json!({"ids": [failed], "restart": true, "priority": 7})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),
         ("GET", "queues".into(), NONE),
@@ -242,7 +242,15 @@ fn every_route_matches_the_openapi_document() {
     check("POST", &format!("jobs/{id}:send"), &json!({"name": "go", "value": {"a": [1.5]}}));
     let wait = json!({"fence": fence, "name": "go", "timeout_ms": 1000});
     check("POST", &format!("jobs/{id}:wait-for"), &wait);
+    for round in ["", "nap"] {
+        let failure = json!({"fence": fence, "name": "card", "round": round, "next": "a", "error": "no", "value": "{}"});
+        check("POST", &format!("jobs/{id}:save-failure"), &failure);
+    }
+    check("POST", &format!("jobs/{id}:forget-failure"), &json!({"fence": fence, "name": "card"}));
+    check("POST", &format!("jobs/{id}:go-on"), &json!({"fence": fence, "name": "a"}));
     let saved = check("GET", &format!("jobs/{id}/checkpoints?fence={fence}"), &NONE);
+    let [failure] = saved["failures"].as_array().unwrap().as_slice() else { panic!("{saved}") };
+    assert_eq!((&failure["round"], &failure["value"]), (&json!("nap"), &json!("{}")));
     let [step, cursor] = saved["checkpoints"].as_array().unwrap().as_slice() else { panic!() };
     assert_eq!((&step["value_base64"], &cursor["value"]), (&json!("/w=="), &json!("2")));
     assert_eq!(cursor["version"], 8);

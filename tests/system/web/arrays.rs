@@ -74,12 +74,15 @@ const ROUTES: [(&str, &str, &str, &str); 18] = [
 ];
 
 /// The operations whose id names a new job, a running attempt or a node, or filters a stream.
-const NO_ANSWER: [&str; 9] = [
+const NO_ANSWER: [&str; 12] = [
     "putJob",
     "putBatch",
     "listCheckpoints",
     "saveStep",
     "saveCursor",
+    "saveFailure",
+    "forgetFailure",
+    "goOn",
     "waitForSignal",
     "reportProgress",
     "listEvents",

@@ -10,7 +10,7 @@ pub(crate) use self::driver::stop;
 
 use self::waits::{
     parent_leads_to_its_children_and_a_retry_keeps_their_failure,
-    wait_is_answered_with_and_without_scripts,
+    saved_failure_is_redone_from_the_page_of_its_job, wait_is_answered_with_and_without_scripts,
 };
 use crate::needs::{BROWSER, Test, tests};
 use crate::support::harness::{Cluster, until};
@@ -35,6 +35,7 @@ pub(crate) fn tests() -> Vec<Test> {
             long_payload_is_copied_whole_and_a_unique_key_conflict_is_shown,
             wait_is_answered_with_and_without_scripts,
             parent_leads_to_its_children_and_a_retry_keeps_their_failure,
+            saved_failure_is_redone_from_the_page_of_its_job,
             pages_warn_without_a_quorum_and_on_a_frozen_node,
             browser_stall_shows_no_node_warning_and_a_double_click_acts_once,
         }

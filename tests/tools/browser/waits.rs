@@ -85,11 +85,30 @@ pub(super) fn parent_leads_to_its_children_and_a_retry_keeps_their_failure() {
     browser.until(&format!("location.pathname === '{page}'"));
 
     std::fs::write(cluster.dir().join("fixed"), "").unwrap();
-    browser.press("Retry and keep waits");
+    browser.until(&shows("#saved-failures", "child failed"));
+    browser.press("Retry");
     browser.until(&shows(".title .badge", "Completed"));
     browser.click("document.querySelector('#workflow a')");
     browser.until(&shows("#abandoned", "2 jobs"));
     browser.until(&shows(".title .badge", "Completed"));
     fits();
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+pub(super) fn saved_failure_is_redone_from_the_page_of_its_job() {
+    let browser = Browser::start();
+    let cluster = Cluster::start("web redo", 1, &[]);
+    let script = "raftq step '<b>card' -- test -e fixed || { raftq step alert -- true; exit 1; }";
+    let path = format!("PATH={}", path_with_raftq());
+    let options = ["--env", &path, "--chdir", cluster.dir().to_str().unwrap()];
+    let id = gate::submit(&cluster, &options, script);
+    assert_eq!(cluster.raftq(&["wait", &id]).status.code(), Some(8));
+    browser.emulate_phone(PHONE_WIDTH);
+    browser.open(&format!("http://{}/jobs/{id}", cluster.addr(1)));
+    browser.until(&shows("#saved-failures", "<b>card"));
+    assert_eq!(browser.run("return document.documentElement.scrollWidth"), PHONE_WIDTH);
+    std::fs::write(cluster.dir().join("fixed"), "").unwrap();
+    browser.press("Redo and retry");
+    browser.until(&shows(".title .badge", "Completed"));
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }

@@ -13,7 +13,6 @@ use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::jobs::job::Status;
 use crate::queue::checkpoints::{Checkpoints, Record};
-use crate::queue::failures::FailureRecord;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -80,9 +79,8 @@ impl Machine {
                     if is_progress {
                         job.record_progress();
                     }
-                    // The cursor now says where the next attempt resumes.
                     if is_progress && write.operation == Operation::SaveCursor {
-                        job.forget_failures(FailureRecord::is_noted);
+                        job.pass_failures_with_cursor(write.fence);
                     }
                 });
             }

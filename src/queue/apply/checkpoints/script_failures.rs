@@ -3,8 +3,10 @@
 //! Each `raftq step` is a new process, so the cluster does for a script what a library does in
 //! memory. It *notes* a failure, and saves it when the same attempt goes on. It also knows each
 //! step's *round*: a step that is called again after something has followed its failure runs again,
-//! and that round is named after what followed. Counting the rounds instead would not work for a
-//! loop that resumes from a cursor.
+//! and that round is named after what followed.
+//!
+//! A step that is called again after a cursor has changed is inside that cursor's loop. A later
+//! attempt resumes at this call, so the step's earlier rounds are forgotten.
 
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::failures::{FailureWrite, SavedFailure};
@@ -30,7 +32,7 @@ impl Machine {
         if is_saved || is_sealed || job.failure_of_call(write.fence, write.call).is_some() {
             return Ok(());
         }
-        let delivery = Delivery { fence: write.fence, call: write.call, turn, followed_by: None };
+        let delivery = Delivery::new(write.fence, write.call, turn);
         let record = self.build_failure_record(job, write, &round)?;
         let record = FailureRecord { state, delivery: Some(delivery), ..record };
         self.change_job(write.job, |job| {
@@ -55,22 +57,28 @@ impl Machine {
         if let Some(resent) = job.failure_of_call(fence, claim.call) {
             return Ok(resent.is_saved().then(|| resent.failure.clone()));
         }
+        let is_own = |it: &FailureRecord| it.failure.name == name;
+        let precedes_cursor =
+            |it: &FailureRecord| it.delivery_to(fence).is_some_and(|it| it.precedes_cursor);
+        if job.failure_records().any(|it| is_own(it) && precedes_cursor(it)) {
+            self.change_job(id, |job| job.forget_failures(is_own));
+        }
+        let Some(job) = self.jobs.get(&id) else { return Ok(None) };
         let (round, turn) = job.current_round(name, fence);
         let replayed = job.find_failure(name, &round).filter(|it| it.is_saved()).cloned();
         let replayed = replayed.filter(|_| !is_planted(Bug::FailedStepRunsAgain));
         let is_new = replayed.is_none() && job.checkpoint(name).is_none();
-        let is_repeat = |it: &FailureRecord| {
-            it.failure.name == name && it.failure.round == round && it.is_noted()
-        };
+        let is_repeat =
+            |it: &FailureRecord| is_own(it) && it.failure.round == round && it.is_noted();
         if job.failure_records().any(is_repeat) {
             self.change_job(id, |job| job.forget_failures(is_repeat));
         }
-        self.follow_failures((id, fence), name, |it| it.failure.name != name);
+        self.follow_failures((id, fence), name, |it| !is_own(it));
         if is_new {
             self.save_noted_failures((id, fence))?;
         }
         let Some(record) = replayed else { return Ok(None) };
-        let delivery = Some(Delivery { fence, call: claim.call, turn, followed_by: None });
+        let delivery = Some(Delivery::new(fence, claim.call, turn));
         let failure = record.failure.clone();
         self.change_job(id, |job| {
             job.change_failures(|it| it.put(FailureRecord { delivery, ..record }));
@@ -148,6 +156,22 @@ impl FailureRecord {
 }
 
 impl Job {
+    /// Drops the failures that are only noted, because the changed cursor now says where the next
+    /// attempt resumes.
+    pub(super) fn pass_failures_with_cursor(&mut self, fence: Fence) {
+        self.forget_failures(FailureRecord::is_noted);
+        let is_new =
+            |it: &FailureRecord| it.delivery_to(fence).is_some_and(|it| !it.precedes_cursor);
+        let passed = |it: &FailureRecord| {
+            let mut record = it.clone();
+            record.delivery.as_mut()?.precedes_cursor = true;
+            Some(record)
+        };
+        if self.failure_records().any(is_new) {
+            self.change_failures(|it| it.change_each(is_new, passed));
+        }
+    }
+
     /// Returns whether the cluster must learn that this attempt of a script opens a cursor.
     pub(crate) fn has_open_failure(&self, fence: Fence) -> bool {
         self.has_got_last_timeout(fence)

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use crate::jobs::access::{By, KeyChange};
+use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite};
 use crate::jobs::command::{AddCron, Command, CronFire, Limits, Registration, Release, Stamped};
 use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
@@ -126,6 +127,13 @@ fn samples() -> Vec<Stamped> {
         Command::ChangeKeys(KeyChange::Revoke(token("k7qm2xpa").id)),
         Command::ChangeKeys(KeyChange::Required(true)),
         Command::RetryJobKeepingWaits(vec![id(1)], true),
+        Command::WriteFailure(Box::new(FailureWrite {
+            next: "invoice".into(),
+            exit_code: Some(3),
+            value: "declined".into(),
+            ..FailureWrite::new((id(1), Fence(7)), FailureOperation::Save, "card")
+        })),
+        Command::RedoJobs(vec![id(1)], "row-*".into()),
         Command::WaitForChild(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), id(2)),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),
         on_behalf_of(

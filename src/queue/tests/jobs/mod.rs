@@ -9,6 +9,7 @@ mod children;
 mod commands;
 mod corrections;
 mod cycles;
+mod failures;
 mod next_step;
 mod options;
 mod ordering;
