@@ -934,10 +934,13 @@ impl Request {
     }
 
     /// Returns the level that a node must support for this request. An older node would ignore
-    /// parts of the request.
+    /// parts of the request, or reject it as invalid.
     #[must_use]
     pub fn level(&self) -> Level {
-        Level::FLOOR
+        match matches!(self.plain(), Self::WriteFailure(_) | Self::RedoJobs { .. }) {
+            true => Level::SAVED_FAILURES,
+            false => Level::FLOOR,
+        }
     }
 
     #[must_use]
