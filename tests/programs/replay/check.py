@@ -120,7 +120,7 @@ def act(job: Job, action: Action) -> str:
     """Returns a remark if the job's error lacks a text."""
     if isinstance(action, Answer) and job.is_waiting_for(action.signal):
         job.queue.send(job.id, action.signal)
-    elif isinstance(action, Cancel) and job.is_waiting_for(action.call):
+    elif isinstance(action, Cancel) and job.is_waiting_for(action.name):
         job.queue.cancel(job.id)
         job.record(CANCELLED)
     elif isinstance(action, Retry) and job.ended().status != "completed":
@@ -230,11 +230,11 @@ def check_table(queue: Queue, report: Report, options: argparse.Namespace) -> No
         results = list(pool.map(lambda name: run_row(queue, TABLE[name]), names))
     for name, (actual, error) in zip(names, results):
         row = TABLE[name]
-        source = row.wrong or row
-        expected = source.endings.get(language, source.ending)
-        if not matches(expected, actual):
+        wrong = row.wrong and row.wrong.ending_in(language)
+        expected = wrong or row.endings.get(language, row.ending)
+        if not any(matches(it, actual) for it in expected.split(" or ")):
             report.differs(f"--row {name}", expected, actual, error)
-        elif row.wrong:
+        elif wrong:
             report.wrong[name] = expected
     skipped = len(wanted) - len(names)
     report.facts.append(f"{len(names)} programs of the table, {skipped} skipped")

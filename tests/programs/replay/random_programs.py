@@ -103,10 +103,20 @@ class Builder:
         name = self.name("n")
         return loop([cursor(name), cursor_loop(name, self.ops(depth, 1), self.ops(depth, 1))])
 
+    def polling(self, _depth: int) -> Op:
+        """Calls one step in each round of a cursor, until it succeeds."""
+        name, poll = self.name("n"), self.step(1, 2, 3, 4)
+
+        def round_() -> Ops:
+            return [try_(poll, otherwise=[*self.ops(0, 0), BREAK]), *self.ops(0, 1)]
+
+        return loop([cursor(name), cursor_loop(name, round_(), round_(), round_())])
+
     def op(self, depth: int) -> Op:
         if not depth or self.rng.random() < 0.3:
             return self.rng.choice([self.step, self.step, self.wait])()
-        shapes = [self.fallback, self.fallback, self.timeout, self.cleanup, self.tries, self.cursor]
+        loops = [self.tries, self.cursor, self.polling]
+        shapes = [self.fallback, self.fallback, self.timeout, self.cleanup, *loops]
         return self.rng.choice(shapes)(depth - 1)
 
     def ops(self, depth: int, least: int) -> Ops:

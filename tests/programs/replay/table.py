@@ -1,6 +1,7 @@
 """Realistic jobs that meet a failure, what their operator does, and how each must end.
 
 An ending is the journal of `language.py`, and the job's status. Events in braces have no order.
+Where timing decides between wrong endings, `or` separates them.
 """
 
 from __future__ import annotations
@@ -65,9 +66,9 @@ class Retry(NamedTuple):
 
 
 class Cancel(NamedTuple):
-    """Cancels the job when it waits for this call."""
+    """Cancels the job when it waits for this call or signal, unless it ends first."""
 
-    call: str
+    name: str
 
 
 class Says(NamedTuple):
@@ -84,9 +85,12 @@ class Wrong(NamedTuple):
     """Why a program does not end as it should, and how it ends instead."""
 
     reason: str
-    ending: str
-    # The languages in which it has another wrong ending.
+    # None if it is wrong only in the languages of `endings`.
+    ending: str | None
     endings: dict[str, str] = {}
+
+    def ending_in(self, language: str) -> str | None:
+        return self.endings.get(language, self.ending)
 
 
 @dataclass(frozen=True)
@@ -405,6 +409,38 @@ row(
     ),
     "card! remind-0 card! remind-1 card thanks-2 survey: completed",
 )
+
+
+def dunning_that_saves_first(name: str) -> Program:
+    def round_(n: int) -> Ops:
+        charge = try_(step(name.format(n), do("card")), otherwise=[BREAK])
+        return [charge, step(f"remind-{n}"), save("n", n + 1), sleep(f"pause-{n}")]
+
+    ops = [cursor("n"), cursor_loop("n", *map(round_, range(4)))]
+    return Program(ops, {"card": Fails(2, "declined")})
+
+
+CHARGED_AT_LAST = "card! remind-0 card! remind-1 card: completed"
+
+# The remedy, which follows, is a name for each round.
+row(
+    "dunning_saves_cursor_then_sleeps",
+    dunning_that_saves_first("card"),
+    CHARGED_AT_LAST,
+    wrong=Wrong(
+        "the next round cannot be told from a replay of the saved failure",
+        "card! remind-0 remind-1 remind-2 remind-3: completed",
+    ),
+)
+row("dunning_names_each_round", dunning_that_saves_first("card-{}"), CHARGED_AT_LAST)
+row(
+    "decision_before_a_cursor_loop",
+    Program(
+        [cursor("n"), BACKUP, cursor_loop("n", *([step(it), sleep(f"after-{it}")] for it in "ab"))],
+        {"primary": ONCE},
+    ),
+    "primary! backup a b: completed",
+)
 row(
     "cursor_counts_attempts",
     Program(
@@ -611,8 +647,21 @@ def raced(*meanwhile: Op) -> Program:
     return Program([race, pause(50), check, step("publish")])
 
 
-row("stop_signal_during_raced_step", raced(send("stop")), "render: completed")
-row("raced_step_without_signal", raced(), "render publish: completed")
+LOSER_WAITS = "Node.js cannot cancel a wait that has lost a race"
+
+row(
+    "stop_signal_during_raced_step",
+    raced(send("stop")),
+    "render: completed",
+    wrong=Wrong(LOSER_WAITS, None, {"node": "render publish: completed or render: failed"}),
+)
+row(
+    "raced_step_without_signal",
+    raced(),
+    "render publish: completed",
+    Cancel("stop"),
+    wrong=Wrong(LOSER_WAITS, None, {"node": "render x: cancelled or render: failed"}),
+)
 
 # Decisions that no step records
 
