@@ -205,7 +205,7 @@ commands! {
         /// Saves, notes or forgets a step's failure, or records that its job has gone on.
         WriteFailure(write: Box<FailureWrite>) = 59,
         /// Forgets the saved failures, timeouts and failed calls that match a pattern.
-        RedoJobs(ids: Vec<JobId>, name: String) = 60,
+        RedoJobs(ids: Vec<JobId>, name: String, dry_run: bool) = 60,
     }
 }
 
@@ -295,7 +295,7 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
-            | Self::RedoJobs(ids, _)
+            | Self::RedoJobs(ids, ..)
             | Self::RunNow(ids) => ids,
             Self::SendSignal(signal) => std::slice::from_ref(&signal.job),
             Self::CloseBatch(callback) => std::slice::from_ref(callback),
@@ -314,7 +314,7 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
-            | Self::RedoJobs(ids, _)
+            | Self::RedoJobs(ids, ..)
             | Self::RunNow(ids) => Some(ids),
             _ => None,
         }
@@ -357,7 +357,7 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
-            | Self::RedoJobs(ids, _)
+            | Self::RedoJobs(ids, ..)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
             Self::WriteCheckpoints(writes) => describe_list(writes, |write| write.job),
             Self::ExtendAttempt(it) => format!("{} by {}", it.job, format_ms(it.total_ms)),

@@ -388,8 +388,8 @@ impl Machine {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
             }
             Command::WriteFailure(write) => Outcome::FailureWritten(self.write_failure(write)),
-            Command::RedoJobs(ids, name) => {
-                Outcome::JobsChanged(ids.iter().map(|id| self.redo(*id, name)).collect())
+            Command::RedoJobs(ids, name, dry_run) => {
+                Outcome::JobsChanged(ids.iter().map(|id| self.redo(*id, name, *dry_run)).collect())
             }
             Command::WaitForSignal(request) => {
                 Outcome::WaitState(self.start_or_resolve_wait(request, None, events).map(Box::new))

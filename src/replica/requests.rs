@@ -137,8 +137,8 @@ impl<W> Replica<W> {
                 self.propose_for_request(Command::CancelJob(ids), waiter, arrived);
             }
             Request::RetryJobs { ids, mode } => self.retry_jobs(ids, mode, waiter, arrived),
-            Request::RedoJobs { ids, name } => {
-                self.propose_for_request(Command::RedoJobs(ids, name), waiter, arrived);
+            Request::RedoJobs { ids, name, dry_run } => {
+                self.propose_for_request(Command::RedoJobs(ids, name, dry_run), waiter, arrived);
             }
             Request::UpdateJobs { ids, options, for_retry } => {
                 self.propose_for_request(

@@ -555,6 +555,9 @@ requests! {
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
             name: String,
+            /// Return the results, but change nothing.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            dry_run: bool,
         } = REDO_JOBS,
         /// Finds the waits that [`Request::RetryJobs`] would start again: `Reply::RetryChecked`.
         /// Linearizable on any node.
@@ -799,7 +802,7 @@ impl Request {
                 check_count(name, "ids", ids.len(), BATCH_JOBS_MAX)?;
                 reject_if_invalid(name, options.validation_error())?;
             }
-            Self::RedoJobs { ids, name: pattern } => {
+            Self::RedoJobs { ids, name: pattern, .. } => {
                 check_count(name, "ids", ids.len(), BATCH_JOBS_MAX)?;
                 reject_if_invalid(name, invalid_redo_error(pattern))?;
             }

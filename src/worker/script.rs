@@ -1,11 +1,12 @@
 //! Finds and kills the script that has called this process from inside a job.
 
+use std::ffi::CStr;
 use std::{fs, iter};
 
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 
 use crate::worker::proc::{self, ENV_FENCE, ENV_JOB_ID, stat};
-use crate::worker::steps::RUNNING_NAME;
+use crate::worker::steps::{RUNNING_NAME, STOPPING_NAME};
 
 /// Maximum number of ancestors that are examined.
 const ANCESTORS_MAX: usize = 256;
@@ -38,13 +39,25 @@ impl Script {
     }
 
     pub(crate) fn is_inside_step(&self) -> bool {
-        self.0.iter().copied().any(is_step)
+        self.0.iter().any(|pid| has_name(*pid, RUNNING_NAME))
     }
 
-    /// Returns whether the script runs a step beside this process, and not around it.
+    /// Returns whether this process runs in the background, or beside a step. A shell without job
+    /// control makes its background commands ignore SIGINT (POSIX, Shell Command Language §2.11).
+    pub(crate) fn is_parallel(&self) -> bool {
+        let ignores_sigint = |pid| proc::ignores_signal(pid, Signal::INT.as_raw());
+        ignores_sigint(getpid()) && self.0.last().is_some_and(|pid| !ignores_sigint(*pid))
+            || self.has_other_running_step()
+    }
+
+    /// Returns whether the script runs a step that can finish without this process.
     pub(crate) fn has_other_running_step(&self) -> bool {
+        let can_finish = |step| {
+            let inside = proc::process_trees([step]);
+            !inside.iter().any(|(pid, _)| *pid == getpid() || has_name(*pid, STOPPING_NAME))
+        };
         let processes = proc::process_trees(self.0.last().copied());
-        processes.iter().any(|(pid, _)| *pid != getpid() && !self.0.contains(pid) && is_step(*pid))
+        processes.iter().any(|(pid, _)| has_name(*pid, RUNNING_NAME) && can_finish(*pid))
     }
 
     /// Passes SIGTERM on to the processes that it ends at once. A process with a trap gets the
@@ -77,6 +90,6 @@ impl Script {
     }
 }
 
-fn is_step(pid: Pid) -> bool {
-    proc::name_of(pid).as_bytes() == RUNNING_NAME.to_bytes()
+fn has_name(pid: Pid, name: &CStr) -> bool {
+    proc::name_of(pid).as_bytes() == name.to_bytes()
 }

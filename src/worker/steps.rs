@@ -10,6 +10,9 @@ use crate::worker::proc;
 /// must not contain `raftq`, or `pkill -HUP raftq` would end the step.
 pub(super) const RUNNING_NAME: &CStr = c"running-step";
 
+/// The process name of a subcommand that waits to end its script.
+pub(super) const STOPPING_NAME: &CStr = c"stopping-script";
+
 /// Maximum number of processes in a scan.
 const PROCESSES_MAX: usize = 4096;
 
@@ -19,9 +22,9 @@ pub(crate) fn mark_process_as_step() {
     let _is_named = rustix::thread::set_name(RUNNING_NAME).is_ok();
 }
 
-/// Says that this process will not run its step after all.
-pub(crate) fn unmark_process_as_step() {
-    let _is_named = rustix::thread::set_name(c"raftq").is_ok();
+/// Says that this process never returns, so that the steps around it cannot finish.
+pub(crate) fn mark_process_as_stopping() {
+    let _is_named = rustix::thread::set_name(STOPPING_NAME).is_ok();
 }
 
 /// Returns whether `raftq step` is at work in any of these process trees.

@@ -34,7 +34,7 @@ impl OwnAttempt<'_> {
             );
             return Ok(());
         }
-        let operation = match Script::from_ancestor_processes().has_other_running_step() {
+        let operation = match Script::from_ancestor_processes().is_parallel() {
             true => FailureOperation::NoteParallel,
             false => FailureOperation::Note,
         };
@@ -58,7 +58,7 @@ impl OwnAttempt<'_> {
 
     /// Ends the attempt once its running steps have finished, because one of them has failed.
     pub(super) fn stop_for_retry(&self, why: &str) -> Failure {
-        steps::unmark_process_as_step();
+        steps::mark_process_as_stopping();
         let script = Script::from_ancestor_processes();
         while script.has_other_running_step() {
             std::thread::sleep(STEP_POLL_INTERVAL);

@@ -551,8 +551,16 @@ fn retry_or_purge_all(
         exclude_others_jobs_unless_admin(&mut dead, session)?
     };
     owner_filter::report_skipped_jobs(of_others);
+    if !args.redo.is_empty() {
+        // A parent needs the child of a reopened call again, so this comes first.
+        let unwanted = find_unwanted_children(&dead, session)?;
+        let ids = dead.iter().map(|it| it.job.id).filter(|id| !unwanted.contains(id));
+        deed.forget_failures(&ids.collect::<Vec<_>>(), session)?;
+    }
     if !is_purge {
-        exclude_unwanted_children(&mut dead, session)?;
+        let unwanted = find_unwanted_children(&dead, session)?;
+        dead.retain(|it| !unwanted.contains(&it.job.id));
+        report_skipped_children(&Vec::from_iter(unwanted));
     }
     let skipped = if is_purge {
         BTreeMap::new()
@@ -561,7 +569,6 @@ fn retry_or_purge_all(
     };
     // The failed elements of an array are listed too, and their retry extends to the array.
     dead.retain(|it| is_purge || it.job.options().array_size().is_none());
-    deed.forget_failures(&dead.iter().map(|it| it.job.id).collect::<Vec<_>>(), session)?;
     let total = (dead.len() + skipped.len()) as u64;
     let mut progress = Progress::default();
     for (id, why) in &skipped {
@@ -631,16 +638,16 @@ fn retry_or_purge_all(
     Ok(exit)
 }
 
-/// Removes and names the children whose parents would not read their results.
-fn exclude_unwanted_children(dead: &mut Vec<FailedJob>, session: &Session) -> Result<(), Failure> {
+/// Returns the children whose parents would not read their results.
+fn find_unwanted_children(
+    dead: &[FailedJob],
+    session: &Session,
+) -> Result<BTreeSet<JobId>, Failure> {
     let is_linked =
         |it: &&FailedJob| it.job.options().parent().or(it.job.options().batch).is_some();
     let linked: Vec<JobId> = dead.iter().filter(is_linked).map(|it| it.job.id).collect();
     let check = crate::tasks::block_on(session.async_client().check_retry(&linked));
-    let unwanted = session.told(check, Effect::Reads)?.unwanted_failed_jobs();
-    dead.retain(|it| !unwanted.contains(&it.job.id));
-    report_skipped_children(&Vec::from_iter(unwanted));
-    Ok(())
+    Ok(session.told(check, Effect::Reads)?.unwanted_failed_jobs())
 }
 
 /// Removes other people's jobs unless the caller is an admin, and returns their number.

@@ -48,8 +48,12 @@ impl Client {
         if let Some(fault) = names.iter().find_map(|name| invalid_redo_error(name.as_ref())) {
             return Err(Error::Invalid(fault));
         }
-        for name in names {
-            let results = self.send_redo(ids, name.as_ref()).await?;
+        // A later name must not be rejected after an earlier one has changed a job.
+        let checks = names.iter().skip(1).map(|name| (name, true));
+        for (name, dry_run) in
+            checks.chain(names.iter().map(|name| (name, false))).collect::<Vec<_>>()
+        {
+            let results = self.send_redo(ids, name.as_ref(), dry_run).await?;
             // The first job is often an array, whose elements say more.
             if !results.iter().any(Result::is_ok)
                 && let Some(Err(refusal)) = results.into_iter().next_back()
@@ -60,10 +64,11 @@ impl Client {
         Ok(())
     }
 
-    async fn send_redo(&self, ids: &[JobId], name: &str) -> Result<Results, Error> {
+    async fn send_redo(&self, ids: &[JobId], name: &str, dry_run: bool) -> Result<Results, Error> {
         let (mut results, mut part_len) = (Results::with_capacity(ids.len()), BATCH_JOBS_MAX);
         while let Some(part) = ids.get(results.len()..).and_then(|it| it.chunks(part_len).next()) {
-            match self.request(Request::RedoJobs { ids: part.to_vec(), name: name.into() }).await {
+            let request = Request::RedoJobs { ids: part.to_vec(), name: name.into(), dry_run };
+            match self.request(request).await {
                 Ok(Reply::Retried(each)) if each.len() == part.len() => results.extend(each),
                 Ok(_) => return Err(unexpected_reply()),
                 // One forbidden job rejects its whole request, but a retry skips only that job.

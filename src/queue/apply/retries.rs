@@ -44,6 +44,7 @@ impl Machine {
         }
         let Some(job) = self.jobs.get(&id) else { return };
         let end = if job.is_parent() { job.with_failed_call(end) } else { end };
+        let end = job.with_saved_failure(end);
         let next = next_step_after_failure(job, &end, next);
         let delay_ms = next.retry_after_ms();
         let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);

@@ -3,8 +3,7 @@
 use serde::Serialize;
 
 use crate::jobs::checkpoints::limits::{
-    FAILURES_MAX, checkpoint_quota_error, failure_quota_error, invalid_name_error,
-    oversized_value_error,
+    checkpoint_quota_error, failure_quota_error, invalid_name_error, oversized_value_error,
 };
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::failures::FailureRecord;
@@ -51,7 +50,6 @@ impl Machine {
         };
         let is_valid = self.level >= Level::SAVED_FAILURES
             && invalid_name_error(&failure.name).is_none()
-            && record.delivery.as_ref().is_none_or(|it| it.turn < FAILURES_MAX as u64)
             && self.jobs.get(&id).is_some_and(|job| has_room(job));
         if !is_valid {
             return Err(inconsistency_error(&format!("job {id} has an invalid failure")));

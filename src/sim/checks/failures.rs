@@ -104,7 +104,7 @@ impl JobFailures {
                     self.acted_on.insert(name, value);
                 }
             }
-            (Command::RedoJobs(ids, pattern), Outcome::JobsChanged(results))
+            (Command::RedoJobs(ids, pattern, false), Outcome::JobsChanged(results))
                 if ids.iter().zip(results).any(|(it, result)| *it == id && result.is_ok()) =>
             {
                 self.acted_on.retain(|name, _| !matches_redo(pattern, name));

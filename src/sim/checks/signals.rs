@@ -217,7 +217,7 @@ impl JobWaits {
                 self.final_attempt =
                     self.running.filter(|own| *own == it.fence).or(self.final_attempt);
             }
-            (Command::RedoJobs(ids, pattern), Outcome::JobsChanged(results))
+            (Command::RedoJobs(ids, pattern, false), Outcome::JobsChanged(results))
                 if ids.iter().zip(results).any(|(id, it)| *id == job.id && it.is_ok()) =>
             {
                 self.waits.retain(|name, it| !(it.has_timed_out && matches_redo(pattern, name)));

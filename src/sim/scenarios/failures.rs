@@ -60,7 +60,11 @@ fn random_request(
         Status::Failed | Status::Cancelled => {
             return Some(match rng.u32(0..12) {
                 0 => Request::RetryJobs { ids, mode: RetryMode::RESTART },
-                1 => Request::RedoJobs { ids, name: rng.choice([name, "*r*", "*"])?.into() },
+                1 => Request::RedoJobs {
+                    ids,
+                    name: rng.choice([name, "*r*", "*"])?.into(),
+                    dry_run: rng.bool(),
+                },
                 _ => Request::retrying(ids),
             });
         }

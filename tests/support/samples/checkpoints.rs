@@ -59,7 +59,7 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         "fence": fence, "operation": "save", "name": "card", "next": "invoice", "error": "declined",
     });
     let failure = Request::WriteFailure(private(Write { job: id, value: "{}".into(), rest }));
-    let redo = Request::RedoJobs { ids: vec![id], name: "row-*".into() };
+    let redo = Request::RedoJobs { ids: vec![id], name: "row-*".into(), dry_run: false };
     let options = private(json!({"priority": 9, "need": {"gpu": 2}}));
     let update = Request::UpdateJobs { ids: vec![id], options, for_retry: false };
     let workflow = Reply::Workflow(private(Workflow { id, unfinished: [id], rest }));

@@ -85,14 +85,16 @@ fn every_kind_of_retry_can_redo_a_step() {
     for args in
         [format!("dead retry {one}"), format!("workflow retry {one}"), "dead retry --all".into()]
     {
-        let (code, _, said) = shell(&cluster, &format!("raftq {args} --redo row"));
+        let (code, _, said) = shell(&cluster, &format!("raftq {args} --redo row-1 --redo row"));
         assert!(code == 1 && said.contains("no saved failure"), "{args}: {said}");
     }
     let typo = post("jobs:retry", json!({"ids": [one], "redo": "row"}));
     assert!(typo.status >= 400 && typo.text().contains("no saved failure"), "{}", typo.text());
     assert_eq!(post("jobs:retry", json!({"ids": [one], "redo": "*", "restart": true})).status, 400);
     assert_eq!(post(&format!("workflows/{one}:cancel"), json!({"redo": "*"})).status, 400);
-    assert_eq!(cluster.json(&["get", one])["attempt"], 2);
+    let job = cluster.json(&["get", one]);
+    assert!(job["attempt"] == 2 && job["failures"][0]["name"] == "row-1", "{job}");
+    assert!(job["error"].as_str().unwrap().contains("dead retry --redo"), "{job}");
 
     assert_eq!(post("jobs:retry", json!({"ids": [by_http], "redo": "row-*"})).status, 200);
     let route = format!("workflows/{workflow_by_http}:retry");
@@ -157,6 +159,27 @@ fn script_uses_its_retries_before_it_goes_on_after_a_parallel_failure() {
     let job = cluster.json(&["wait", &id]);
     assert!(job["past"][0]["error"].as_str().unwrap().contains("beside another step"), "{job}");
     assert_eq!(read(&cluster, "effects"), "flaky\nslow\nflaky\nlast 2\n");
+}
+
+#[test]
+fn background_step_that_fails_last_keeps_its_retries() {
+    let cluster = Cluster::start("background failure", 1, &[]);
+    let script = "raftq step flaky -- test $RAFTQ_ATTEMPT = 2 & wait $!; code=$?
+        raftq step clean -- true; exit $code";
+    cluster.ok(&["wait", &submit(&cluster, &["--retries", "1", "--backoff", "0s"], script)]);
+}
+
+#[test]
+fn nested_steps_do_not_wait_for_each_other_after_a_parallel_failure() {
+    let cluster = Cluster::start("nested after failure", 1, &[]);
+    let script = "for name in a b; do
+            raftq step $name -- sh -c \"touch $name
+                until [ -e failed ]; do sleep 0.02; done; raftq step inner-$name -- true\" &
+        done
+        until [ -e a ] && [ -e b ]; do sleep 0.02; done
+        raftq step flaky -- test $RAFTQ_ATTEMPT = 2; touch failed; wait";
+    let id = submit(&cluster, &["--retries", "1", "--backoff", "0s"], script);
+    assert_eq!(cluster.json(&["wait", &id])["attempt"], 2);
 }
 
 #[test]
@@ -252,13 +275,14 @@ fn repair_skips_and_names_a_child_whose_failure_is_kept() {
 #[test]
 fn redo_of_a_handled_call_runs_its_child_again() {
     let cluster = Cluster::start("redone call", 1, &[]);
-    let parent = submit(&cluster, &[], PURCHASE);
-    await_failure(&cluster, &parent);
+    let parents = &failed_jobs::<2>(&cluster, PURCHASE);
     fs::write(cluster.dir().join("card"), "").unwrap();
-    assert!(
-        !notices(&cluster, &format!("workflow retry {parent} --redo card")).contains("skipped")
-    );
-    assert_eq!(cluster.json(&["wait", &parent])["stdout"], "");
+    for args in [format!("workflow retry {}", parents[0]), "dead retry --all".into()] {
+        assert!(!notices(&cluster, &format!("{args} --redo card")).contains("skipped"), "{args}");
+    }
+    for parent in parents {
+        assert_eq!(cluster.json(&["wait", parent])["stdout"], "");
+    }
 }
 
 #[test]

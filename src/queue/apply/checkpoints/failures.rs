@@ -111,7 +111,12 @@ impl Machine {
     }
 
     /// Forgets a finished job's saved failures, timeouts and failed calls whose names match.
-    pub(in crate::queue) fn redo(&mut self, id: JobId, pattern: &str) -> Result<(), ChangeError> {
+    pub(in crate::queue) fn redo(
+        &mut self,
+        id: JobId,
+        pattern: &str,
+        dry_run: bool,
+    ) -> Result<(), ChangeError> {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id));
         let job = job.ok_or(ChangeError::NotFound)?;
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
@@ -120,7 +125,7 @@ impl Machine {
                 job.status.as_str()
             )));
         }
-        // What an earlier redo has left matches too, so that a rejected retry can be repeated.
+        // A forgotten failure matches too, so that a command whose retry was rejected can be repeated.
         let is_step = |it: &FailureRecord| matches_redo(pattern, &it.failure.name);
         let is_wait = |it: &SignalRecord| {
             matches_redo(pattern, &it.name)
@@ -134,10 +139,12 @@ impl Machine {
                  lists them"
             )));
         }
-        self.change_job(id, |job| {
-            job.forget_failures(is_step);
-            job.change_signals(|signals| signals.reopen_each(&waits));
-        });
+        if !dry_run {
+            self.change_job(id, |job| {
+                job.forget_failures(is_step);
+                job.change_signals(|signals| signals.reopen_each(&waits));
+            });
+        }
         Ok(())
     }
 

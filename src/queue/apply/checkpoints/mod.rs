@@ -52,13 +52,14 @@ impl Machine {
         match (write.operation, former) {
             (Operation::ClaimStep, _) => {
                 listing.saves_failures = self.level >= Level::SAVED_FAILURES;
+                // A caller that knows no failures must still find the result of a later round.
+                listing.checkpoints.extend(former.map(|former| former.saved.clone()));
                 let user = (write.fence, write.call);
                 let claimed = former.map(|former| Record { user, ..former.clone() });
                 match (self.claim_step_round(write), claimed) {
                     (Err(why), _) => return CheckpointOutcome::RetryFirst(why),
                     (Ok(Some(failure)), _) => listing.failures.push(failure),
                     (Ok(None), Some(record)) => {
-                        listing.checkpoints.push(record.saved.clone());
                         self.change_job(write.job, |job| job.put_checkpoint(record));
                     }
                     (Ok(None), None) => {}

@@ -11,8 +11,9 @@
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::failures::{FailureWrite, SavedFailure};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
+use crate::jobs::job::ERROR_BYTES_MAX;
 use crate::queue::failures::{Delivery, FailureRecord, FailureState};
-use crate::queue::job::Job;
+use crate::queue::job::{End, Job, truncate};
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, JobId, Level};
@@ -156,6 +157,27 @@ impl FailureRecord {
 }
 
 impl Job {
+    /// Says in a script's error which step a retry skips, unless the script stopped at a failure.
+    pub(in crate::queue) fn with_saved_failure(&self, end: End) -> End {
+        let is_seen =
+            |it: &&FailureRecord| self.fence().and_then(|own| it.delivery_to(own)).is_some();
+        let last = self.failure_records().filter(is_seen).last();
+        let has_cause =
+            self.last_timeout().is_some() || self.failure_records().any(FailureRecord::is_noted);
+        let (Some(last), Some(error), Some(_), false) =
+            (last, &end.error, end.exit_code, has_cause)
+        else {
+            return end;
+        };
+        let note = format!(
+            "; the job went on after step {:?} failed, so only `raftq dead retry --redo` runs that \
+             step again",
+            last.failure.name
+        );
+        let error = [truncate(error, ERROR_BYTES_MAX.saturating_sub(note.len())), &note].concat();
+        End { error: Some(error.into()), ..end }
+    }
+
     /// Drops the failures that are only noted, because the changed cursor now says where the next
     /// attempt resumes.
     pub(super) fn pass_failures_with_cursor(&mut self, fence: Fence) {
@@ -201,6 +223,6 @@ impl Job {
             return (last.failure.round.clone(), delivery.turn);
         };
         let count = delivered().filter(|(_, it)| it.followed_by == delivery.followed_by).count();
-        (format!("{follower}#{count}"), delivery.turn + 1)
+        (format!("{follower}#{count}"), delivery.turn.saturating_add(1))
     }
 }

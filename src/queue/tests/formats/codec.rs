@@ -133,7 +133,7 @@ fn samples() -> Vec<Stamped> {
             value: "declined".into(),
             ..FailureWrite::new((id(1), Fence(7)), FailureOperation::Save, "card")
         })),
-        Command::RedoJobs(vec![id(1)], "row-*".into()),
+        Command::RedoJobs(vec![id(1)], "row-*".into(), true),
         Command::WaitForChild(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), id(2)),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),
         on_behalf_of(

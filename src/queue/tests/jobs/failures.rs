@@ -122,7 +122,7 @@ fn fail_and_retry(rig: &mut Rig) {
 }
 
 fn redo(rig: &mut Rig, pattern: &str) -> bool {
-    let outcome = rig.apply(Command::RedoJobs(vec![id(1)], pattern.into()));
+    let outcome = rig.apply(Command::RedoJobs(vec![id(1)], pattern.into(), false));
     outcome == Outcome::JobsChanged(vec![Ok(())])
 }
 
@@ -207,6 +207,42 @@ fn failure_of_a_nested_step_ends_with_its_outer_step() {
     write(rig, FailureWrite { call: outer.call, ..new_write(rig, Note, "outer") });
     script(rig, "fallback");
     assert_eq!(saved(rig), ["outer>fallback"]);
+}
+
+#[test]
+fn claim_also_returns_the_result_of_a_later_round() {
+    let rig = &mut running(0);
+    script(rig, "card! remind card");
+    fail_and_retry(rig);
+    let CheckpointOutcome::Applied(found) = write_checkpoint(rig, new_claim(rig, "card")) else {
+        panic!()
+    };
+    assert_eq!((found.failures.len(), found.checkpoints.len()), (1, 1));
+}
+
+#[test]
+fn snapshot_restores_a_round_that_is_replayed_without_end() {
+    let rig = &mut running(0).unchecked();
+    for _ in 0..2 {
+        script(rig, "a!");
+        write_checkpoint(rig, new_claim(rig, "b"));
+    }
+    apply(rig, Forget, "a");
+    for name in ["a", "b"].repeat(FAILURES_MAX + 2) {
+        write_checkpoint(rig, new_claim(rig, name));
+    }
+    rig.restore();
+    assert!(rig.job(1).has_checkpoints());
+}
+
+#[test]
+fn error_names_a_saved_failure_unless_the_script_stopped_at_another() {
+    for (steps, is_named) in [("card! alert", true), ("card! invoice!", false), ("ship", false)] {
+        let rig = &mut running(0);
+        script(rig, steps);
+        exit(rig, 1, NextStep::Usual);
+        assert_eq!(rig.error(1).contains("after step \"card\" failed"), is_named, "{steps}");
+    }
 }
 
 #[test]

@@ -1009,8 +1009,8 @@ fn level_7_request() -> impl Strategy<Value = Request> {
             mode: RetryMode { ignores_after: ignore_after, keeps: KeptProgress::StepsAndWaits }
         }),
         vec(job_id(), 0..9).prop_map(|ids| Request::CheckRetry { ids }),
-        (vec(job_id(), 0..9), "[a-z*]{1,9}")
-            .prop_map(|(ids, name)| Request::RedoJobs { ids, name }),
+        (vec(job_id(), 0..9), "[a-z*]{1,9}", any::<bool>())
+            .prop_map(|(ids, name, dry_run)| Request::RedoJobs { ids, name, dry_run }),
         (job_id(), "[a-z]{1,9}", vec(any::<u8>(), 0..9), any::<bool>()).prop_map(
             |(id, name, value, json)| Request::SendSignal { id, name, value: value.into(), json }
         ),
