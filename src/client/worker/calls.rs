@@ -88,7 +88,7 @@ impl Context {
         timeout: Duration,
     ) -> Result<Result<Vec<T>, CallError>, Failure> {
         let call = self.submit_and_wait(client, name, children, is_array, timeout).await;
-        call.inspect_err(|error| self.fail_attempt_at_wait(error))
+        call.map_err(|error| self.seal_with_error(error))
     }
 
     async fn submit_and_wait<T: DeserializeOwned>(
@@ -101,7 +101,7 @@ impl Context {
     ) -> Result<Result<Vec<T>, CallError>, Failure> {
         let (wait, count) =
             (self.build_wait_request(name, timeout), is_array.then_some(children.len()));
-        let exclusive = self.begin_wait(&wait).await?;
+        let mut exclusive = self.begin_wait(&wait).await?;
         let new = SavedCall::new(new_id(), count);
         let saved = self.step(name, || ready(Ok::<_, Failure>(new.clone()))).await?;
         let job_id = saved.child_id(name, count).map_err(Failure::final_)?;
@@ -111,7 +111,7 @@ impl Context {
         let jobs = build_children(job_id, self.id(), children, is_array)
             .map_err(|why| Failure::final_(format!("invalid call {name:?}: {why}")))?;
         let InputSource::Cluster(worker) = self.input_source().clone() else {
-            let Some(sent) = self.resolve_test_wait(&wait)? else {
+            let Some(sent) = self.resolve_test_wait(exclusive, &wait).await? else {
                 return Ok(Err(CallError::TimedOut { job_id }));
             };
             let results =
@@ -121,6 +121,7 @@ impl Context {
         let outcome = match self.take_resolved_wait(&worker, &wait, Some(job_id)).await {
             Some(outcome) => outcome,
             None => {
+                self.prepare_new_wait(&mut exclusive, name).await?;
                 if saved == new || !self.has_wait_record(&worker, name).await? {
                     self.submit_children(submitter, name, jobs).await?;
                 }

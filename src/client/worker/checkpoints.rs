@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use async_std::task::yield_now;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -11,17 +12,20 @@ use serde::de::DeserializeOwned;
 
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::clock;
+use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::json::{decode, encode};
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
+use crate::client::worker::failure_tracker::CallKind;
 use crate::client::worker::ledger::CheckpointCache;
+use crate::client::worker::open_calls::StepCall;
 use crate::client::worker::scope::StepCaller;
 use crate::jobs::checkpoints::limits::{
     checkpoint_quota_error, duplicate_name_error, invalid_name_error,
 };
 use crate::jobs::checkpoints::{
-    Checkpoint, CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error,
+    Checkpoint, CheckpointKind, CheckpointWrite, JobCheckpoints, Operation, kind_mismatch_error,
 };
 use crate::phrases::STEP_FAILED;
 use crate::tasks;
@@ -53,7 +57,13 @@ impl Drop for NameGuard<'_> {
 
 impl Context {
     /// Runs `work` and saves its result, unless an earlier attempt has done so. Either way, returns
-    /// the value as it is decoded from JSON. An error is not saved.
+    /// the value as it is decoded from JSON.
+    ///
+    /// **Once the job goes on after an error, that error is saved,** and later attempts get an
+    /// equal [`Failure`] without running `work`. A job goes on when it starts a new step, wait or
+    /// call, or opens a cursor. If the step overlapped another, the job first uses its retries. A
+    /// saved failure that ends the handler is final: see [`Failure::caused_by`]. To try again in
+    /// the same attempt, call the step again. A step's error keeps its first 8 KiB.
     ///
     /// A step runs **at least once**: if the worker dies before the save, the step runs again. A
     /// blocking handler can call this through any `block_on`. When a stopping worker's grace period
@@ -61,7 +71,8 @@ impl Context {
     /// A step that returns after its attempt was abandoned is not saved.
     ///
     /// Dropping this future drops `work`, so run parallel steps with `join!`, not `try_join!`. The
-    /// result of finished work is still saved, and a second call with the name returns it.
+    /// result of finished work is still saved, and a second call with the name returns it. A step
+    /// that is dropped has not failed, so a later attempt runs it again.
     ///
     /// ```
     /// use raftq::{Context, Failure};
@@ -86,34 +97,30 @@ impl Context {
         E: Into<Failure>,
         F: Future<Output = Result<T, E>>,
     {
-        let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Step, name).await?;
-        if !self.step_tracker().is_inside_step() {
-            self.record_step_call(name);
+        check_name(name)?;
+        let call = StepCall::begin(self, name).await;
+        if let InputSource::Fixed(_) = self.input_source() {
+            // Joined steps must overlap, as they do while they wait for a cluster.
+            yield_now().await;
         }
-        if let Some(saved) = saved {
-            claim.keep_name_claimed();
-            return decode_value(name, &saved.value);
-        }
-        let Some(_running) = self.step_tracker().try_start_step() else {
-            // An earlier error could start a fallback, or drop the steps that are still running.
-            if !self.step_tracker().has_handler_returned() {
-                self.cancelled().await;
-            }
-            return Err(attempt_ended_error());
-        };
         let work = async move {
-            let value = encode_value(name, &work().await.map_err(Into::into)?)?;
+            let value = work().await.map_err(Into::into)?;
+            let value = encode_value(name, &value)?;
             // A value that no later attempt could read must not be saved.
             decode_value::<T>(name, &value).map(|_| value.clone())
         };
-        let value = self.run_and_save_step(name, work).await.inspect_err(|error| {
-            // An outer step may still handle the error.
-            if !self.step_tracker().is_inside_step() {
-                self.step_tracker().suspension_state().record_step_error(error);
-            }
-        })?;
-        claim.keep_name_claimed();
-        decode_value(name, &value)
+        let failure = match self.replay_or_run_step(&call, name, work).await {
+            Ok(Ok(value)) => return decode_value(name, &value),
+            Ok(Err(failure)) => failure,
+            Err(error) => return Err(error.into_library_error()),
+        };
+        if failure.next_step().retry_after_ms().is_none() {
+            // The web UI looks for this line.
+            self.log(STEP_FAILED.format_with([&format!("{name:?}")]));
+        }
+        // A step that was joined with this one must begin before it could follow the failure.
+        yield_now().await;
+        Err(self.checkpoint_cache().lock_state().failures.record_failure(call.id, failure))
     }
 
     /// Opens a cursor, which has the last saved value, or else `initial`.
@@ -135,8 +142,7 @@ impl Context {
     where
         T: Serialize + DeserializeOwned,
     {
-        let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Cursor, name).await?;
-        claim.keep_name_claimed();
+        let saved = self.open_cursor(name).await.map_err(Failure::into_library_error)?;
         let (value, version) = match saved {
             Some(saved) => (decode_value(name, &saved.value)?, saved.version),
             None => (initial, 0),
@@ -144,31 +150,58 @@ impl Context {
         Ok(Cursor { context: self.clone(), name: name.into(), value, version })
     }
 
-    /// Runs the work of a step, and saves its value.
-    async fn run_and_save_step(
+    async fn open_cursor(&self, name: &str) -> Result<Option<Checkpoint>, Failure> {
+        check_name(name)?;
+        let parent = self.step_tracker().current_step();
+        self.checkpoint_cache().lock_state().failures.follow(parent, CallKind::Cursor, name);
+        let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Cursor, name).await?;
+        if parent.is_some() || !self.step_tracker().has_handler_returned() {
+            self.go_on(parent, name).await?;
+        }
+        claim.keep_name_claimed();
+        Ok(saved)
+    }
+
+    /// Returns a step's value or failure. The outer error says that the step has neither.
+    async fn replay_or_run_step(
         &self,
+        call: &StepCall<'_>,
         name: &str,
         work: impl Future<Output = Result<Bytes, Failure>>,
-    ) -> Result<Bytes, Failure> {
-        let started = clock::now();
-        let value = self.step_tracker().run_attributing_steps_to(StepCaller::Step, work).await;
-        let has_failed = value.as_ref().is_err_and(|it| {
-            it.next_step().retry_after_ms().is_none()
-                && self.step_tracker().suspension_state().error_to_stop_handler().as_ref()
-                    != Some(it)
-        });
-        if has_failed && !self.is_abandoned() {
-            // The web UI looks for this line.
-            self.log(STEP_FAILED.format_with([&format!("{name:?}")]));
-            if !self.step_tracker().is_inside_step() {
-                self.record_step_failure(name);
-            }
+    ) -> Result<Result<Bytes, Failure>, Failure> {
+        let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Step, name).await?;
+        let ledger = self.checkpoint_cache();
+        if let Some(failure) = ledger.lock_state().failures.replay(call.id, saved.is_some()) {
+            return Ok(Err(failure));
         }
-        let value = value?;
+        if let Some(saved) = saved {
+            claim.keep_name_claimed();
+            return Ok(Ok(saved.value));
+        }
+        let Some(_running) = self.step_tracker().try_start_step() else {
+            // An earlier error could start a fallback, or drop the steps that are still running.
+            if !self.step_tracker().has_handler_returned() {
+                self.cancelled().await;
+            }
+            return Err(attempt_ended_error());
+        };
+        self.go_on(call.parent, name).await?;
+        let (started, caller) = (clock::now(), StepCaller::Step(call.id));
+        let result = self.step_tracker().run_attributing_steps_to(caller, work).await;
+        if ledger.lock_state().failures.is_stopped(call.id) {
+            let seal = self.step_tracker().suspension_state();
+            return Err(seal.error_to_stop_handler().unwrap_or_else(attempt_ended_error));
+        }
+        let value = match result {
+            Ok(value) => value,
+            Err(error) if error.origin().is_library || self.is_abandoned() => return Err(error),
+            Err(failure) => return Ok(Err(failure)),
+        };
         let duration_ms = Some(clock::now().0.saturating_sub(started.0));
         let write = self.build_checkpoint_write(Operation::SaveStep, name, value.clone());
         self.save_checkpoint(CheckpointWrite { duration_ms, ..write }).await?;
-        Ok(value)
+        claim.keep_name_claimed();
+        Ok(Ok(value))
     }
 
     /// Marks a name as used, and returns what an earlier attempt has saved under it.
@@ -177,9 +210,6 @@ impl Context {
         kind: CheckpointKind,
         name: &'a str,
     ) -> Result<(NameGuard<'a>, Option<Checkpoint>), Failure> {
-        if let Some(fault) = invalid_name_error(name) {
-            return Err(Failure::final_(fault));
-        }
         self.step_tracker().mark_has_steps();
         let ledger = self.checkpoint_cache();
         // An earlier call may have been dropped during its save.
@@ -190,9 +220,10 @@ impl Context {
         // On a slow link, a response with all checkpoints would time out again and again.
         if self.had_checkpoints_at_start() {
             let (id, fence, name) = (self.id(), Some(self.fence()), Some(name.into()));
-            ledger.insert_missing(
-                self.request_checkpoints(Request::ReadCheckpoints { id, fence, name }).await?,
-            );
+            let read = Request::ReadCheckpoints { id, fence, name };
+            if let Some(listing) = self.request_checkpoints(read).await? {
+                ledger.insert_missing(listing.checkpoints, listing.failures);
+            }
         }
         self.check_not_abandoned()?;
         self.check_not_suspended()?;
@@ -250,7 +281,13 @@ impl Context {
         let is_progress = saved.get(&name).is_none_or(|former| former.value != value);
         let new = Checkpoint { name, kind, value, attempt, fence, saved_ms, duration_ms, version };
         saved.insert(new.name.clone(), new);
-        state.has_progress |= is_progress;
+        if is_progress {
+            (state.has_progress, state.failed_wait) = (true, None);
+            state.test_signals.keep_last_timeout();
+            if kind == CheckpointKind::Cursor {
+                state.failures.drop_unsaved();
+            }
+        }
         Ok(())
     }
 
@@ -260,15 +297,16 @@ impl Context {
         let state = self.checkpoint_cache().lock_state();
         let others = state.saved.iter().filter(|(name, _)| **name != *write.name);
         let bytes: usize = others.clone().map(|(_, saved)| saved.value.len()).sum();
-        checkpoint_quota_error(&write.name, others.count() + 1, bytes + write.value.len())
+        let bytes = bytes + state.test_failures.value_bytes() + write.value.len();
+        checkpoint_quota_error(&write.name, others.count() + 1, bytes)
     }
 
     pub(super) fn check_not_abandoned(&self) -> Result<(), Failure> {
         if self.is_abandoned() { Err(attempt_ended_error()) } else { Ok(()) }
     }
 
-    /// Once a wait is open, only the steps that are already running may continue.
-    fn check_not_suspended(&self) -> Result<(), Failure> {
+    /// Once the attempt is sealed, only the steps that are already running may continue.
+    pub(super) fn check_not_suspended(&self) -> Result<(), Failure> {
         let scope = self.step_tracker();
         scope
             .suspension_state()
@@ -277,35 +315,41 @@ impl Context {
             .map_or(Ok(()), Err)
     }
 
-    async fn request_checkpoints(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
+    /// Returns `None` in a unit test.
+    async fn request_checkpoints(
+        &self,
+        request: Request,
+    ) -> Result<Option<JobCheckpoints>, Failure> {
         self.check_not_abandoned()?;
-        let InputSource::Cluster(client) = self.input_source() else { return Ok(Vec::new()) };
+        let InputSource::Cluster(client) = self.input_source() else { return Ok(None) };
         let Reply::Checkpoints(listing) = self.request_with_retries(client, request).await? else {
             return Err(unexpected_reply().into());
         };
-        Ok(listing.checkpoints)
+        Ok(Some(*listing))
     }
 
-    /// Repeats a request until the cluster decides it, or the attempt has ended.
+    /// Like [`Context::request_until_decided`], for a caller that expects no rejection.
     pub(super) async fn request_with_retries(
         &self,
         client: &Client,
         request: Request,
     ) -> Result<Reply, Failure> {
+        self.request_until_decided(client, request).await?.map_err(to_failure)
+    }
+
+    /// Repeats a request until the cluster decides it. Fails if the attempt has ended.
+    pub(super) async fn request_until_decided(
+        &self,
+        client: &Client,
+        request: Request,
+    ) -> Result<Result<Reply, Error>, Failure> {
         let mut has_warned = false;
         loop {
             self.check_not_abandoned()?;
             let error = match client.request(request.clone()).await {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
+                Err(error) if error.is_retryable() || !error.is_definite() => error,
+                decided => return Ok(decided),
             };
-            match error.refusal().map(|refusal| refusal.code) {
-                _ if error.is_retryable() || !error.is_definite() => {}
-                Some(Code::AlreadyExists | Code::InvalidArgument) => {
-                    return Err(Failure::final_(error));
-                }
-                Some(_) | None => return Err(Failure::new(error)),
-            }
             if !std::mem::replace(&mut has_warned, true) {
                 log::warn!("job {} is waiting for the cluster: {error}", self.id());
             }
@@ -335,13 +379,14 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     /// # Errors
     /// As for [`Context::step`].
     pub async fn save(&mut self, value: T) -> Result<(), Failure> {
-        self.context.check_not_suspended()?;
+        self.context.check_not_suspended().map_err(Failure::into_library_error)?;
         let bytes = encode_value(&self.name, &value)?;
         let value = decode_value(&self.name, &bytes)?;
         // Counted first, because a save whose future is dropped may still be applied.
         self.version = self.version.saturating_add(1);
         let write = self.context.build_checkpoint_write(Operation::SaveCursor, &self.name, bytes);
-        self.context.save_checkpoint(CheckpointWrite { version: self.version, ..write }).await?;
+        let write = CheckpointWrite { version: self.version, ..write };
+        self.context.save_checkpoint(write).await.map_err(Failure::into_library_error)?;
         self.value = value;
         Ok(())
     }
@@ -351,13 +396,29 @@ pub(super) fn attempt_ended_error() -> Failure {
     Failure::new("the attempt has ended or was abandoned, so it runs and saves no step")
 }
 
+/// A rejection is final if every retry would get it too.
+pub(super) fn to_failure(rejection: Error) -> Failure {
+    match rejection.refusal().map(|refusal| refusal.code) {
+        Some(Code::AlreadyExists | Code::InvalidArgument) => Failure::final_(rejection),
+        Some(_) | None => Failure::new(rejection),
+    }
+}
+
+fn usage_error(message: String) -> Failure {
+    Failure::final_(message).into_library_error()
+}
+
+fn check_name(name: &str) -> Result<(), Failure> {
+    invalid_name_error(name).map(usage_error).map_or(Ok(()), Err)
+}
+
 fn encode_value<T: Serialize>(name: &str, value: &T) -> Result<Bytes, Failure> {
-    encode(value).map_err(|why| Failure::final_(format!("cannot save {name:?}: {why}")))
+    encode(value).map_err(|why| usage_error(format!("cannot save {name:?}: {why}")))
 }
 
 fn decode_value<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, Failure> {
     decode(value).map_err(|why| {
-        Failure::final_(format!(
+        usage_error(format!(
             "the value of {name:?} does not match its type: {why}. If the type has changed, run \
              `raftq dead retry --restart`"
         ))

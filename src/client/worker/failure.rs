@@ -1,12 +1,21 @@
 //! The error by which a handler says what happens after its attempt.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::client::clock;
 use crate::client::worker::redaction::redact;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
+#[cfg(feature = "json")]
+use crate::wire::refusal::truncate;
+
+/// Maximum length of a step's error. Even as escaped JSON, it fits into a saved value.
+#[cfg(feature = "json")]
+const STEP_ERROR_BYTES_MAX: usize = 8 << 10;
 
 /// Maximum number of causes in a failure's message.
 const CAUSES_MAX: usize = 16;
@@ -18,7 +27,8 @@ type BoxError = Box<dyn Error + Send + Sync>;
 ///
 /// Any error or string converts to a `Failure` that leaves the decision to the job's `retries`, so
 /// `?` works in a handler that returns a `Failure`. The message includes the error's causes. To
-/// allow that conversion, `Failure` itself does not implement `Error` or `Display`.
+/// allow that conversion, `Failure` itself does not implement `Error` or `Display`. Two failures
+/// are equal if they have the same message and ask for the same thing.
 ///
 /// ```
 /// use std::time::Duration;
@@ -35,18 +45,48 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// }
 /// # assert_eq!(check("402").unwrap_err().message(), "card declined");
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Failure {
     message: String,
     next: NextStep,
+    origin: Origin,
 }
+
+/// Identifies a step's failure within its job.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct StepRound {
+    pub(super) name: String,
+    pub(super) round: String,
+}
+
+/// Where a failure comes from.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Origin {
+    /// The steps that have returned the failure, innermost first.
+    pub(super) steps: Vec<StepRound>,
+    /// The steps of the failures that were passed to [`Failure::caused_by`].
+    pub(super) causes: BTreeSet<StepRound>,
+    /// The library could not run or save a step, so no step's work has failed.
+    #[cfg(feature = "json")]
+    #[serde(skip)]
+    pub(super) is_library: bool,
+}
+
+impl PartialEq for Failure {
+    fn eq(&self, other: &Self) -> bool {
+        self.message == other.message && self.next == other.next
+    }
+}
+
+impl Eq for Failure {}
 
 impl Failure {
     /// Creates an ordinary failure. The job is retried if it has retries left.
     #[must_use]
     pub fn new(error: impl Into<BoxError>) -> Self {
-        Self { message: redact(&format_error_chain(&*error.into())), next: NextStep::Usual }
+        let message = redact(&format_error_chain(&*error.into()));
+        Self { message, next: NextStep::Usual, origin: Origin::default() }
     }
 
     /// Fails the job now, even if it has retries left.
@@ -80,6 +120,28 @@ impl Failure {
         Self { next: self.next.with_delay_counted_as_retry(true).unwrap_or(self.next), ..self }
     }
 
+    /// Makes a delayed retry run the step that returned `cause` again, although the job has gone on
+    /// and so has saved that failure. Call this once for each such step. It has no effect without
+    /// a delay, or if the handler does not return this failure.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use raftq::Failure;
+    /// # #[cfg(feature = "json")]
+    /// async fn sync(job: raftq::Context) -> Result<(), Failure> {
+    ///     let Err(failure) = job.step("store", store).await else { return Ok(()) };
+    ///     job.step("alert", alert).await?;
+    ///     Err(Failure::retry_after(Duration::from_secs(60), "cannot store").caused_by(&failure))
+    /// }
+    /// # async fn store() -> Result<(), Failure> { Ok(()) }
+    /// # async fn alert() -> Result<(), Failure> { Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn caused_by(mut self, cause: &Self) -> Self {
+        self.origin.causes.extend(cause.origin.steps.iter().chain(&cause.origin.causes).cloned());
+        self
+    }
+
     pub(super) fn with_next_step(self, next: NextStep) -> Self {
         Self { next, ..self }
     }
@@ -105,6 +167,32 @@ impl Failure {
 
     pub(crate) fn next_step(&self) -> NextStep {
         self.next
+    }
+}
+
+#[cfg(feature = "json")]
+impl Failure {
+    /// Restores a failure, whose message is already redacted.
+    pub(super) fn from_parts(message: String, next: NextStep, origin: Origin) -> Self {
+        Self { message, next, origin }
+    }
+
+    pub(super) fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    /// Marks the failure as a step's. The first attempt gets no more of it than can be saved.
+    pub(super) fn returned_by(mut self, step: &StepRound) -> Self {
+        self.message.truncate(truncate(&self.message, STEP_ERROR_BYTES_MAX).len());
+        if !self.origin.steps.contains(step) {
+            self.origin.steps.push(step.clone());
+        }
+        self
+    }
+
+    pub(super) fn into_library_error(mut self) -> Self {
+        self.origin.is_library = true;
+        self
     }
 }
 
@@ -136,8 +224,11 @@ fn format_error_chain(error: &(dyn Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::job::Job;
-    use crate::client::worker::test_attempt::TestAttempt;
+    use crate::client::inputs::InputSource;
+    use crate::client::worker::context::{Context, Lease};
+    use crate::jobs::job::Body;
+    use crate::jobs::job::attempt::{Attempt, JobDetails};
+    use crate::types::{Fence, JobId, QueueName};
 
     #[derive(Debug, thiserror::Error)]
     enum Nested {
@@ -152,10 +243,22 @@ mod tests {
         let failure = Failure::hold_group(Duration::from_millis(7), "busy").counts().counts();
         assert_eq!(failure.next_step(), NextStep::CountedHoldGroup(7));
         for (number, expected) in [(2, NextStep::HoldGroup(7)), (3, NextStep::Final)] {
-            let attempt = TestAttempt::new(Job::payload("mail", "").retries(2)).unwrap();
-            let attempt = attempt.attempt(number);
+            let assignment = Attempt {
+                id: JobId([1; 16]),
+                queue: QueueName::default(),
+                attempt: number,
+                fence: Fence(7),
+                timeout_ms: None,
+                body: Body::Payload(bytes::Bytes::new()),
+                setup: None,
+                clean: false,
+                details: JobDetails { retries: 2, retries_left: 2, ..JobDetails::NONE },
+            };
+            let (inputs, wake) =
+                (InputSource::Fixed([].into()), futures::channel::mpsc::channel(1).0);
+            let (job, _handle) = Context::new(&assignment, inputs, Lease::default(), wake);
             assert_eq!(
-                failure.clone().enforce_retry_limit_on_retry_after(&attempt.context()).next_step(),
+                failure.clone().enforce_retry_limit_on_retry_after(&job).next_step(),
                 expected
             );
         }

@@ -150,8 +150,7 @@ pub(crate) fn run_attempt(
                     let future = handler(context.clone(), payload);
                     PanicBoundary { future, context: &context }.run_catching_panic().await
                 };
-                let (mut verdict, next) =
-                    context.step_tracker().run_handler_and_steps(handling).await;
+                let (mut verdict, next) = run_until_report(&context, handling).await;
                 context.copy_log_to_verdict(&mut verdict);
                 (verdict, next)
             }
@@ -163,12 +162,29 @@ pub(crate) fn run_attempt(
     fail_immediately(Failure::new(why))
 }
 
+/// Runs a handler and its unfinished steps, and then the writes that precede the report.
+pub(super) async fn run_until_report(
+    context: &Context,
+    handler: impl Future<Output = AttemptResult>,
+) -> AttemptResult {
+    let result = context.step_tracker().run_handler_and_steps(handler).await;
+    #[cfg(feature = "json")]
+    if !result.0.completed {
+        // Boxed, so that the futures of all other attempts stay small.
+        Box::pin(context.write_before_report(result.1)).await;
+    }
+    result
+}
+
 /// Fails an attempt without running a handler.
 pub(super) fn fail_immediately(failure: Failure) -> BoxFuture<'static, AttemptResult> {
     futures::future::ready(to_attempt_result(Err(failure))).boxed()
 }
 
 fn failure_from_error(error: impl HandlerError, context: &Context) -> Failure {
+    #[cfg(feature = "json")]
+    return context.failure_to_report(error.into_failure());
+    #[cfg(not(feature = "json"))]
     error.into_failure().enforce_retry_limit_on_retry_after(context)
 }
 

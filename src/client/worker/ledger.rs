@@ -2,17 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 
 use futures::channel::oneshot;
 use futures::future::Shared;
 
+use crate::client::worker::failure::StepRound;
+use crate::client::worker::failure_tracker::FailureTracker;
+use crate::client::worker::test_attempt::failures::TestFailures;
 use crate::client::worker::test_signals::TestSignals;
+use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::job::signals::Signal;
 
 /// What an attempt knows about its job's checkpoints.
 #[derive(Debug, Default)]
-pub(super) struct CheckpointCache(Mutex<State>);
+pub(super) struct CheckpointCache {
+    state: Mutex<State>,
+    failure_saves: futures::lock::Mutex<()>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -27,27 +35,52 @@ pub(super) struct State {
     pub(super) awaited: BTreeSet<String>,
     /// The waits that earlier attempts have resolved, by name.
     pub(super) resolved_waits: BTreeMap<String, Signal>,
+    pub(super) gate: WaitGate,
+    pub(super) failures: FailureTracker,
+    pub(super) failed_wait: Option<FailedWait>,
+    /// The saved failures that the attempt's report asks to run again.
+    pub(super) reopened: Vec<StepRound>,
     pub(super) test_signals: TestSignals,
-    pub(super) caught: CaughtSteps,
+    pub(super) test_failures: TestFailures,
 }
 
-/// The failed steps of one attempt, apart from nested ones.
+/// Keeps an attempt's steps and its new wait apart.
 #[derive(Debug, Default)]
-pub(super) struct CaughtSteps {
-    /// The steps that have failed since the handler's last call.
-    pub(super) failed: BTreeSet<String>,
-    /// The steps after whose failure the handler has called something else.
-    pub(super) passed: BTreeSet<String>,
-    pub(super) warned: BTreeSet<String>,
-    pub(super) is_silenced: bool,
+pub(super) struct WaitGate {
+    /// Unfinished calls of steps, including replays.
+    pub(super) steps: usize,
+    /// Wakes the wait when no step is left. An attempt makes one wait at a time.
+    pub(super) waker: Option<Waker>,
+    /// Completes when the wait that has begun returns.
+    pub(super) wait: Option<Shared<oneshot::Receiver<()>>>,
+}
+
+/// The attempt's latest timeout or failed call, if the job has saved and awaited nothing since. A
+/// manual retry reopens it after a final failure, unless the cluster learns that the job went on.
+#[derive(Debug)]
+pub(super) struct FailedWait {
+    pub(super) name: String,
+    /// The step or cursor with which the job went on.
+    pub(super) next: Option<String>,
+}
+
+impl FailedWait {
+    pub(super) fn new(name: &str) -> Self {
+        Self { name: name.into(), next: None }
+    }
 }
 
 impl CheckpointCache {
     pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether this attempt has saved a step, changed a cursor or finished a wait.
+    /// Keeps parallel steps from saving the same failure once each.
+    pub(super) async fn lock_failure_saves(&self) -> futures::lock::MutexGuard<'_, ()> {
+        self.failure_saves.lock().await
+    }
+
+    /// Returns whether this attempt has saved a step or failure, changed a cursor or finished a wait.
     pub(super) fn has_progress(&self) -> bool {
         self.lock_state().has_progress
     }
@@ -64,11 +97,16 @@ impl CheckpointCache {
         self.lock_state().saved.clone()
     }
 
-    /// Adds checkpoints of earlier attempts, unless they are known.
-    pub(super) fn insert_missing(&self, saved: impl IntoIterator<Item = Checkpoint>) {
+    /// Adds checkpoints and failures of earlier attempts, unless they are known.
+    pub(super) fn insert_missing(
+        &self,
+        saved: impl IntoIterator<Item = Checkpoint>,
+        failures: impl IntoIterator<Item = SavedFailure>,
+    ) {
         let mut state = self.lock_state();
         for checkpoint in saved {
             state.saved.entry(checkpoint.name.clone()).or_insert(checkpoint);
         }
+        failures.into_iter().for_each(|it| state.failures.insert_saved(it.into()));
     }
 }

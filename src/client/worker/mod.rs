@@ -5,12 +5,12 @@ pub(crate) mod call_error;
 #[cfg(feature = "json")]
 mod calls;
 #[cfg(feature = "json")]
-mod caught_steps;
-#[cfg(feature = "json")]
 pub(crate) mod checkpoints;
 pub mod context;
 mod executor;
 pub(crate) mod failure;
+#[cfg(feature = "json")]
+mod failure_tracker;
 pub mod handler;
 mod job_log;
 #[cfg(feature = "json")]
@@ -19,10 +19,14 @@ mod json;
 mod ledger;
 mod live_logs;
 mod monitoring;
+#[cfg(feature = "json")]
+mod open_calls;
 pub(crate) mod output_server;
 pub(super) mod panic_trace;
 mod redaction;
 mod returns;
+#[cfg(feature = "json")]
+mod saved_failures;
 #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "steps need JSON"))]
 mod scope;
 #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "waits need JSON"))]

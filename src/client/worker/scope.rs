@@ -22,7 +22,17 @@ thread_local! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StepCaller {
     Handler,
-    Step,
+    Step(CallId),
+}
+
+/// Identifies a call of a step or wait within its attempt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CallId(u64);
+
+impl CallId {
+    pub(super) fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
 }
 
 /// The steps of one attempt, in its handler and in the tasks that the handler spawns.
@@ -90,8 +100,7 @@ impl StepTracker {
         &self.seal
     }
 
-    /// Runs a handler, and then waits up to `kill_after` for its running steps. A sealed attempt
-    /// waits for them without that limit.
+    /// Runs a handler, and then waits up to `kill_after` for its running steps.
     pub(super) async fn run_handler_and_steps(
         &self,
         handler: impl Future<Output = (Verdict, NextStep)>,
@@ -103,16 +112,13 @@ impl StepTracker {
             return pending().await;
         }
         self.lock_state().outcome = Some(result);
-        let mut settled = poll_fn(|cx| {
+        let settled = poll_fn(|cx| {
             let mut state = self.lock_state();
             (state.is_closed, state.has_returned) = (true, true);
             state.waker = (state.running > 0).then(|| cx.waker().clone());
             if state.running > 0 { Poll::Pending } else { Poll::Ready(()) }
         });
-        clock::timeout_at(clock::now().after(self.kill_after), &mut settled).await;
-        if self.seal.open_wait_name().is_some() {
-            settled.await;
-        }
+        clock::timeout_at(clock::now().after(self.kill_after), settled).await;
         match self.take_outcome() {
             Some(outcome) => outcome,
             None => pending().await,
@@ -158,8 +164,16 @@ impl StepTracker {
         }
     }
 
+    /// Returns the step whose work this thread is running.
+    pub(super) fn current_step(&self) -> Option<CallId> {
+        match CALLER.get().filter(|(_, scope)| *scope == self.instance_id())?.0 {
+            StepCaller::Step(id) => Some(id),
+            StepCaller::Handler => None,
+        }
+    }
+
     pub(super) fn is_inside_step(&self) -> bool {
-        CALLER.get() == Some((StepCaller::Step, self.instance_id()))
+        self.current_step().is_some()
     }
 
     pub(super) fn has_handler_returned(&self) -> bool {
@@ -175,7 +189,7 @@ impl StepTracker {
     pub(super) fn try_start_step(self: &Arc<Self>) -> Option<RunningGuard> {
         let mut state = self.lock_state();
         let may_be_nested = match CALLER.get().filter(|(_, scope)| *scope == self.instance_id()) {
-            Some((caller, _)) => caller == StepCaller::Step,
+            Some((caller, _)) => caller != StepCaller::Handler,
             // A step may be waiting for this task. Only early steps count, or else overlapping
             // parallel steps would admit each other forever.
             None => state.running_early > 0,

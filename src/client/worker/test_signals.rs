@@ -1,16 +1,20 @@
 //! The signals of a job in a unit test, where each attempt begins after the last one's deadline.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::jobs::checkpoints::failures::matches_redo;
 use crate::jobs::job::signals::{Received, WaitRequest};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct TestSignals {
     values: Vec<SentValue>,
     started: BTreeSet<String>,
-    timed_out: BTreeSet<String>,
+    /// The waits that have reached their deadline, and whether each is a sleep.
+    timed_out: BTreeMap<String, bool>,
+    /// The timeout that a manual retry reopens.
+    last_timeout: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -32,11 +36,19 @@ impl TestSignals {
         }
     }
 
+    pub(super) fn is_resolved(&self, name: &str) -> bool {
+        self.timed_out.contains_key(name)
+            || self.values.iter().any(|it| it.reader.as_deref() == Some(name))
+    }
+
     /// Returns the outcome of a wait, or `None` if the wait is open.
     pub(super) fn resolve(&mut self, wait: &WaitRequest) -> Option<Option<Received>> {
         let name = wait.name.to_string();
-        if wait.signal.is_some() && self.timed_out.contains(&name) {
+        if self.timed_out.contains_key(&name) {
             return Some(None);
+        }
+        if !self.is_resolved(&name) {
+            self.keep_last_timeout();
         }
         let mut values = self.values.iter_mut().filter(|it| it.signal == wait.signal_name());
         if let Some(sent) = values.find(|it| it.reader.as_ref().is_none_or(|it| *it == name)) {
@@ -46,7 +58,28 @@ impl TestSignals {
         if self.started.insert(name.clone()) && wait.timeout_ms > 0 {
             return None;
         }
-        self.timed_out.insert(name);
+        self.last_timeout = (!wait.sleep).then(|| name.clone());
+        self.timed_out.insert(name, wait.sleep);
         Some(None)
+    }
+
+    pub(super) fn keep_last_timeout(&mut self) {
+        self.last_timeout = None;
+    }
+
+    pub(super) fn reopen_last_timeout(&mut self) {
+        if let Some(name) = self.last_timeout.take() {
+            self.timed_out.remove(&name);
+            self.started.remove(&name);
+        }
+    }
+
+    /// Reopens the matching timeouts, and returns whether there were any.
+    pub(super) fn redo(&mut self, pattern: &str) -> bool {
+        let is_match =
+            |name: &String, is_sleep: &mut bool| !*is_sleep && matches_redo(pattern, name);
+        let reopened: BTreeMap<_, _> = self.timed_out.extract_if(.., is_match).collect();
+        self.started.retain(|name| !reopened.contains_key(name));
+        !reopened.is_empty()
     }
 }

@@ -11,19 +11,14 @@ use crate::client::json::decode;
 use crate::client::worker::checkpoints::attempt_ended_error;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
+use crate::client::worker::failure_tracker::CallKind;
+use crate::client::worker::ledger::FailedWait;
+use crate::client::worker::open_calls::WaitCall;
+use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Received, Signal, SignalState, WaitRequest};
 use crate::tasks;
 use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
-
-/// Excludes other waits of the attempt until this value is dropped.
-pub(super) struct WaitCall(Context);
-
-impl Drop for WaitCall {
-    fn drop(&mut self) {
-        self.0.step_tracker().suspension_state().finish_wait_call();
-    }
-}
 
 impl Context {
     /// Suspends the job for `duration`, counted from the first call with this name. A signal with
@@ -45,10 +40,12 @@ impl Context {
     /// no slot and uses no retry. **When it wakes, its handler starts again from the top,** so put
     /// every effect in a [step](Context::step).
     ///
-    /// A suspended attempt starts no further step, and its result is discarded. Steps that are
-    /// already running finish, and only their final errors fail the job. If the handler returns
-    /// a step's ordinary failure, the job is retried while it waits. Run steps beside a wait with
-    /// `join!`, because `try_join!` drops them. A blocking handler can use any `block_on`.
+    /// A new wait begins when no step is running, so it cannot limit a step's time. A suspended
+    /// attempt starts no further step, and its result is discarded. A blocking handler can use any
+    /// `block_on`.
+    ///
+    /// A manual retry waits again if the handler has returned a final failure right after `None`.
+    /// If the job has gone on instead, as [`Context::step`] describes, the timeout is kept.
     ///
     /// ```
     /// use std::time::Duration;
@@ -134,26 +131,28 @@ impl Context {
 
     /// Returns the signal's value, or `None` after the deadline.
     async fn wait_or_suspend(&self, wait: WaitRequest) -> Result<Option<Received>, Failure> {
-        self.replay_or_request_wait(wait)
-            .await
-            .inspect_err(|error| self.fail_attempt_at_wait(error))
+        self.replay_or_request_wait(wait).await.map_err(|error| self.seal_with_error(error))
     }
 
-    /// Keeps a handler from continuing after a wait that could not be made.
-    pub(super) fn fail_attempt_at_wait(&self, error: &Failure) {
+    /// Keeps a handler from continuing after a wait or save that could not be made.
+    pub(super) fn seal_with_error(&self, error: Failure) -> Failure {
         if !self.is_abandoned() && !self.step_tracker().has_handler_returned() {
-            self.step_tracker().suspension_state().record_wait_error(error);
+            self.step_tracker().suspension_state().record_error(&error);
         }
+        error.into_library_error()
     }
 
     async fn replay_or_request_wait(&self, wait: WaitRequest) -> Result<Option<Received>, Failure> {
-        let call = self.begin_wait(&wait).await?;
+        let mut call = self.begin_wait(&wait).await?;
         let InputSource::Cluster(client) = self.input_source().clone() else {
-            return self.resolve_test_wait(&wait);
+            return self.resolve_test_wait(call, &wait).await;
         };
         let outcome = match self.take_resolved_wait(&client, &wait, None).await {
             Some(outcome) => outcome,
-            None => self.request_outcome(call, client, Request::waiting(wait, None)).await?,
+            None => {
+                self.prepare_new_wait(&mut call, &wait.name).await?;
+                self.request_outcome(call, client, Request::waiting(wait, None)).await?
+            }
         };
         Ok(Received::from_outcome(outcome))
     }
@@ -163,29 +162,53 @@ impl Context {
         if let Some(why) = self.invalid_wait_error(wait) {
             return Err(Failure::final_(why));
         }
-        self.step_tracker().suspension_state().start_wait_call(&wait.name)?;
-        let call = WaitCall(self.clone());
+        let call = WaitCall::begin(self, &wait.name)?;
         // Two joined waits must be rejected even if the first one has its outcome at once.
         async_std::task::yield_now().await;
-        if self.is_abandoned() || self.step_tracker().has_handler_returned() {
-            return Err(attempt_ended_error());
-        }
+        self.check_may_wait()?;
         if !self.checkpoint_cache().lock_state().awaited.insert(wait.name.to_string()) {
             return Err(Failure::final_(format!(
                 "the name {:?} is used twice in this attempt: give each wait its own name",
                 wait.name
             )));
         }
-        self.warn_of_caught_steps();
         Ok(call)
     }
 
-    pub(super) fn resolve_test_wait(
+    /// Lets the running steps finish, and saves the failures that the wait follows.
+    pub(super) async fn prepare_new_wait(
         &self,
+        call: &mut WaitCall,
+        name: &str,
+    ) -> Result<(), Failure> {
+        call.exclude_steps().await;
+        self.check_may_wait()?;
+        self.checkpoint_cache().lock_state().failures.follow(None, CallKind::Wait, name);
+        self.go_on(None, name).await
+    }
+
+    fn check_may_wait(&self) -> Result<(), Failure> {
+        if self.is_abandoned() || self.step_tracker().has_handler_returned() {
+            return Err(attempt_ended_error());
+        }
+        self.check_not_suspended()
+    }
+
+    pub(super) async fn resolve_test_wait(
+        &self,
+        mut call: WaitCall,
         wait: &WaitRequest,
     ) -> Result<Option<Received>, Failure> {
+        let is_new = !self.checkpoint_cache().lock_state().test_signals.is_resolved(&wait.name);
+        if is_new {
+            self.prepare_new_wait(&mut call, &wait.name).await?;
+        }
         let outcome = self.checkpoint_cache().lock_state().test_signals.resolve(wait);
-        outcome.ok_or_else(|| self.suspend_for(wait.signal_name()))
+        let outcome = outcome.ok_or_else(|| self.suspend_for(wait.signal_name()))?;
+        let mut state = self.checkpoint_cache().lock_state();
+        state.has_progress |= is_new;
+        state.failed_wait = (outcome.is_none() && !wait.sleep).then(|| FailedWait::new(&wait.name));
+        Ok(outcome)
     }
 
     /// Returns the outcome that an earlier attempt got for this wait, if it is known.
@@ -198,9 +221,17 @@ impl Context {
         self.load_wait_outcomes(client).await;
         let resolved = self.checkpoint_cache().lock_state().resolved_waits.remove(&*wait.name);
         // The cluster rejects a wait that has changed.
-        resolved.filter(|it| {
+        let is_same = |it: &Signal| {
             (it.sleep, it.signal_name(), it.child) == (wait.sleep, wait.signal_name(), child)
-        })
+        };
+        resolved.filter(is_same).inspect(|outcome| self.record_wait_outcome(outcome))
+    }
+
+    fn record_wait_outcome(&self, outcome: &Signal) {
+        let has_failed = outcome.state == SignalState::TimedOut && !outcome.sleep
+            || outcome.child_status.is_some_and(|it| it != ChildStatus::Completed);
+        self.checkpoint_cache().lock_state().failed_wait =
+            has_failed.then(|| FailedWait::new(&outcome.name));
     }
 
     /// Asks the cluster for a wait's outcome, and suspends the attempt if there is none yet.
@@ -213,7 +244,7 @@ impl Context {
         // The attempt must learn that it is sealed, even if this future is dropped.
         let unfinished = self.step_tracker().track_running_save();
         let request = async move {
-            let result = call.0.request_wait(&client, request).await;
+            let result = call.context.request_wait(&client, request).await;
             drop((call, unfinished));
             result
         };
@@ -221,9 +252,7 @@ impl Context {
     }
 
     fn suspend_for(&self, signal: &str) -> Failure {
-        let suspension = self.step_tracker().suspension_state().suspend(signal);
-        self.warn_of_caught_steps();
-        suspension
+        self.step_tracker().suspension_state().suspend(signal)
     }
 
     fn invalid_wait_error(&self, wait: &WaitRequest) -> Option<String> {
@@ -264,6 +293,7 @@ impl Context {
         match signal.state {
             SignalState::Received | SignalState::TimedOut => {
                 self.checkpoint_cache().lock_state().has_progress = true;
+                self.record_wait_outcome(&signal);
                 Ok(*signal)
             }
             SignalState::Open => Err(self.suspend_for(signal.signal_name())),
@@ -275,7 +305,6 @@ impl Context {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use futures::channel::oneshot;
     use futures::future::{join, ready};
 
     use super::*;
@@ -349,49 +378,6 @@ mod tests {
             assert_eq!((verdict.completed, next), (false, NextStep::Usual));
             assert!(attempt.context().checkpoint_cache().saved_checkpoints().is_empty());
         }
-    }
-
-    #[test]
-    fn step_running_at_suspension_finishes_and_can_fail_the_job() {
-        for (result, expected) in [
-            (Ok(()), NextStep::Usual),
-            (Err(Failure::retry_after(DAY, "no")), NextStep::Usual),
-            (Err(Failure::final_("no")), NextStep::Final),
-        ] {
-            let (attempt, (seal, sealed)) = (first_attempt(), oneshot::channel());
-            let (_, next) = report(&attempt, async |job| {
-                let slow = job.step("slow", || async {
-                    sealed.await.unwrap();
-                    step(&job, "nested").await.and(result.clone())
-                });
-                let wait =
-                    async { job.sleep("nap", DAY).await.inspect_err(|_| seal.send(()).unwrap()) };
-                join(slow, wait).await.1
-            });
-            assert_eq!((next, attempt.saved::<()>("slow")), (expected, result.ok()));
-        }
-    }
-
-    #[test]
-    fn only_a_returned_step_failure_asks_for_a_retry_beside_the_wait() {
-        for (error, returned, expected) in [
-            (Failure::new("no"), None, NextStep::StepFailed),
-            (Failure::new("no"), Some(Failure::new("another")), NextStep::Usual),
-            (Failure::retry_after(DAY, "no"), None, NextStep::Usual),
-            (Failure::final_("no"), None, NextStep::Final),
-        ] {
-            let (_, next) = report(&first_attempt(), async |job| {
-                let ask = job.step("ask", || ready(Err::<(), _>(error)));
-                let (_, asked) = join(job.wait_for::<bool>("approval", DAY), ask).await;
-                returned.map_or(asked, Err)
-            });
-            assert_eq!(next, expected);
-        }
-        let (_, next) = report(&first_attempt(), async |job| {
-            let earlier = job.step("deploy", || ready(Err::<(), _>(Failure::new("no")))).await;
-            earlier.and(job.wait_for::<()>("fix", DAY).await.map(drop))
-        });
-        assert_eq!(next, NextStep::Usual);
     }
 
     #[test]

@@ -1,5 +1,12 @@
 //! Runs a handler in a unit test, without a cluster.
 
+#[cfg(feature = "json")]
+pub(super) mod failures;
+#[cfg(feature = "json")]
+mod retries;
+#[cfg(all(test, feature = "json"))]
+mod tests;
+
 use bytes::Bytes;
 use futures::channel::mpsc;
 
@@ -39,6 +46,11 @@ pub struct TestAttempt {
     context: Context,
     /// `None` once the attempt is abandoned.
     handle: Option<ContextHandle>,
+    /// The number of earlier attempts that have used no retry, or whose retries were restored.
+    forgiven: u32,
+    /// The failure that [`TestAttempt::run`] has returned.
+    #[cfg(feature = "json")]
+    reported: Option<crate::client::worker::failure::Failure>,
 }
 
 impl TestAttempt {
@@ -48,15 +60,20 @@ impl TestAttempt {
     /// # Errors
     /// [`Error::Invalid`] if the job is invalid.
     pub fn new(job: Job) -> Result<Self, Error> {
-        Ok(Self::start(job.into_new()?, 1, Vec::new()))
+        Ok(Self::start(job.into_new()?, 1, 0, Vec::new()))
     }
 
-    /// Sets the attempt number, which starts at 1. The fence has the same value. Saved steps and
-    /// cursors are kept, so calling the handler again tests how it resumes. Signals are kept too,
-    /// and a sleep or wait that has suspended the job reaches its deadline.
+    /// Sets the attempt number, which starts at 1. The fence has the same value. Saved steps,
+    /// failures and cursors are kept, so calling the handler again tests how it resumes. Signals
+    /// and timeouts are kept too, and a sleep or wait that has suspended the job reaches its
+    /// deadline. Progress and a wake-up restore the job's retries, as in a cluster.
     #[must_use]
     pub fn attempt(self, number: u32) -> Self {
-        Self::start(self.job, number, self.inputs).resume_from(&self.context)
+        #[cfg(feature = "json")]
+        let forgiven = self.end_attempt();
+        #[cfg(not(feature = "json"))]
+        let forgiven = self.forgiven;
+        Self::start(self.job, number, forgiven, self.inputs).resume_from(&self.context)
     }
 
     /// Sets the results of the job's inputs, all of which have completed.
@@ -72,7 +89,8 @@ impl TestAttempt {
             is_array: false,
         };
         let inputs = results.into_iter().map(input).collect();
-        Self::start(self.job, self.context.attempt(), inputs).resume_from(&self.context)
+        let number = self.context.attempt();
+        Self::start(self.job, number, self.forgiven, inputs).resume_from(&self.context)
     }
 
     /// Returns the value of a saved step or cursor.
@@ -125,19 +143,21 @@ impl TestAttempt {
         self.context.step_tracker().suspension_state().open_wait_name()
     }
 
-    /// Takes over the checkpoints and signals of an earlier attempt.
+    /// Takes over the checkpoints, failures and signals of an earlier attempt.
     #[cfg_attr(not(feature = "json"), expect(unused_variables, reason = "steps need JSON"))]
     fn resume_from(self, earlier: &Context) -> Self {
         #[cfg(feature = "json")]
-        self.context
-            .checkpoint_cache()
-            .insert_missing(earlier.checkpoint_cache().saved_checkpoints().into_values());
-        #[cfg(feature = "json")]
-        self.context
-            .checkpoint_cache()
-            .lock_state()
-            .test_signals
-            .clone_from(&earlier.checkpoint_cache().lock_state().test_signals);
+        {
+            let (ledger, earlier) = (self.context.checkpoint_cache(), earlier.checkpoint_cache());
+            let earlier = earlier.lock_state();
+            ledger.insert_missing(
+                earlier.saved.values().cloned(),
+                earlier.test_failures.iter().cloned(),
+            );
+            let mut state = ledger.lock_state();
+            state.test_signals.clone_from(&earlier.test_signals);
+            state.test_failures.clone_from(&earlier.test_failures);
+        }
         self
     }
 
@@ -161,11 +181,12 @@ impl TestAttempt {
         }
     }
 
-    fn start(job: NewJob, attempt: u32, inputs: Vec<Input>) -> Self {
+    fn start(job: NewJob, attempt: u32, forgiven: u32, inputs: Vec<Input>) -> Self {
         let options = job.options.as_deref().cloned().unwrap_or_default();
         let needs = options.setup.iter().flat_map(|setup| setup.need.iter());
         let resources = needs.map(|(name, it)| (name.to_owned(), Resource::Amount(it))).collect();
-        let details = JobDetails { resources, ..JobDetails::from_options(&options, attempt) };
+        let details = JobDetails::from_options(&options, attempt.saturating_sub(forgiven));
+        let details = JobDetails { resources, counts_delays: true, ..details };
         let assignment = Attempt {
             id: job.id,
             queue: job.queue.clone(),
@@ -181,6 +202,14 @@ impl TestAttempt {
         lease.set_expiry(Moment::NEVER);
         let source = InputSource::Fixed(inputs.as_slice().into());
         let (context, handle) = Context::new(&assignment, source, lease, mpsc::channel(1).0);
-        Self { job, inputs, context, handle: Some(handle) }
+        Self {
+            job,
+            inputs,
+            context,
+            handle: Some(handle),
+            forgiven,
+            #[cfg(feature = "json")]
+            reported: None,
+        }
     }
 }

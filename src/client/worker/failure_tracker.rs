@@ -1,0 +1,242 @@
+//! Tracks what follows an attempt's failed steps, and so which failures it must save.
+//!
+//! A failure is *open* until something follows it: another step, a wait, a call or the opening of a
+//! cursor. It is saved before the next new work starts. A later call of its step is a new *round*,
+//! which is named after what followed, so that a replay finds each round's outcome again.
+
+use std::collections::BTreeMap;
+
+use crate::client::worker::failure::{Failure, StepRound};
+use crate::client::worker::scope::CallId;
+use crate::jobs::checkpoints::failures::ROUND_BYTES_MAX;
+use crate::wire::refusal::truncate;
+
+/// What the handler has called.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CallKind {
+    Step,
+    /// A wait, a sleep or a call of a child.
+    Wait,
+    Cursor,
+}
+
+/// A failure that something has followed.
+#[derive(Clone, Debug)]
+pub(super) struct FollowedFailure {
+    pub(super) step: StepRound,
+    pub(super) failure: Failure,
+    pub(super) next: String,
+    /// The step overlapped another call, so the handler may not have seen its error.
+    pub(super) is_parallel: bool,
+}
+
+/// The failures of one attempt, and the saved ones that it has read.
+#[derive(Debug, Default)]
+pub(super) struct FailureTracker {
+    saved: BTreeMap<StepRound, FollowedFailure>,
+    handler: Body,
+    /// The unfinished steps and waits.
+    calls: BTreeMap<CallId, Call>,
+    last_call: CallId,
+    /// The steps that are past their first round, by that round.
+    rounds: BTreeMap<StepRound, Rounds>,
+    /// The attempt may have resumed in the middle of a loop.
+    has_cursor: bool,
+}
+
+/// The code of the handler or of a step. Only its own calls follow its failed steps.
+#[derive(Debug, Default)]
+struct Body {
+    unfinished_calls: usize,
+    last_call: CallId,
+    open: Vec<OpenFailure>,
+    unsaved: Vec<FollowedFailure>,
+}
+
+#[derive(Debug)]
+struct Call {
+    parent: Option<CallId>,
+    first_round: StepRound,
+    step: StepRound,
+    began_beside_another: bool,
+    /// The `expected_next` of the failure that this call repeats at once.
+    expected_next: Option<String>,
+    /// A nested step was held back, so the step's result is incomplete.
+    is_stopped: bool,
+    body: Body,
+}
+
+#[derive(Debug)]
+struct OpenFailure {
+    first_round: StepRound,
+    step: StepRound,
+    /// `None` if the failure was replayed.
+    unsaved: Option<Failure>,
+    is_parallel: bool,
+    /// What first followed a replayed parallel failure. Branches interleave differently in a
+    /// replay, so no other step starts a new round.
+    expected_next: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct Rounds {
+    current: String,
+    /// How often each name has followed a failure of the step.
+    counts: BTreeMap<String, u64>,
+}
+
+impl FailureTracker {
+    /// Registers a call of the handler, or of the step `parent`. [`Self::end_call`] must follow.
+    pub(super) fn begin_call(
+        &mut self,
+        parent: Option<CallId>,
+        kind: CallKind,
+        name: &str,
+    ) -> CallId {
+        self.follow(parent, kind, name);
+        self.last_call = self.last_call.next();
+        let id = self.last_call;
+        // Each round of an outer step has its own rounds of the nested steps.
+        let outer = parent.and_then(|it| self.calls.get(&it)).map(|it| it.step.round.clone());
+        let first_round = StepRound { name: name.into(), round: outer.unwrap_or_default() };
+        let round = self.rounds.get(&first_round).map_or(&first_round.round, |it| &it.current);
+        let step = StepRound { name: name.into(), round: round.clone() };
+        let parent = parent.filter(|it| self.calls.contains_key(it));
+        let caller = self.body_mut(parent);
+        let repeated = caller.open.extract_if(.., |it| it.step == step).next();
+        let call = Call {
+            parent,
+            first_round,
+            step,
+            began_beside_another: caller.unfinished_calls > 0,
+            expected_next: repeated.and_then(|it| it.expected_next),
+            is_stopped: false,
+            body: Body::default(),
+        };
+        caller.unfinished_calls += 1;
+        caller.last_call = id;
+        self.calls.insert(id, call);
+        id
+    }
+
+    /// Ends a call, and drops the unsaved failures of its nested steps.
+    pub(super) fn end_call(&mut self, id: CallId) {
+        let caller = match self.calls.remove(&id).map(|call| call.parent) {
+            Some(Some(parent)) => self.calls.get_mut(&parent).map(|it| &mut it.body),
+            Some(None) => Some(&mut self.handler),
+            None => None,
+        };
+        if let Some(caller) = caller {
+            caller.unfinished_calls -= 1;
+        }
+    }
+
+    /// Records that `name` follows the open failures of its caller.
+    pub(super) fn follow(&mut self, parent: Option<CallId>, kind: CallKind, name: &str) {
+        self.has_cursor |= kind == CallKind::Cursor;
+        let is_followed = |it: &mut OpenFailure| {
+            kind != CallKind::Step
+                || it.step.name != name && it.expected_next.as_ref().is_none_or(|it| it == name)
+        };
+        let followed: Vec<_> = self.body_mut(parent).open.extract_if(.., is_followed).collect();
+        for OpenFailure { first_round, step, unsaved, is_parallel, expected_next } in followed {
+            let next = expected_next.unwrap_or_else(|| name.into());
+            self.start_round(&first_round, &next);
+            let failure =
+                unsaved.map(|failure| FollowedFailure { step, failure, next, is_parallel });
+            self.body_mut(parent).unsaved.extend(failure);
+        }
+    }
+
+    /// Returns the saved failure of a call's round. `has_result` says that the step has succeeded
+    /// in some round.
+    pub(super) fn replay(&mut self, id: CallId, has_result: bool) -> Option<Failure> {
+        let call = self.calls.get(&id)?;
+        if let Some(next) = call.expected_next.clone() {
+            // Another branch may have come between two tries of a retry loop.
+            let first_round = call.first_round.clone();
+            let later = self.round_after(&first_round, &next);
+            if has_result || self.saved.contains_key(&later) {
+                self.start_round(&first_round, &next);
+                self.calls.get_mut(&id)?.step = later;
+            }
+        }
+        self.saved.get(&self.calls.get(&id)?.step).map(|it| it.failure.clone())
+    }
+
+    /// Records that a step returns a new or replayed failure, and marks the failure as the step's.
+    pub(super) fn record_failure(&mut self, id: CallId, failure: Failure) -> Failure {
+        let Some(call) = self.calls.get(&id) else { return failure };
+        let (parent, first_round, step) =
+            (call.parent, call.first_round.clone(), call.step.clone());
+        let is_parallel = call.began_beside_another || self.body_mut(parent).last_call != id;
+        let (failure, saved) = (failure.returned_by(&step), self.saved.get(&step));
+        let unsaved = saved.is_none().then(|| failure.clone());
+        let expected_next =
+            saved.filter(|it| it.is_parallel && !self.has_cursor).map(|it| it.next.clone());
+        let open = OpenFailure { first_round, step, unsaved, is_parallel, expected_next };
+        self.body_mut(parent).open.push(open);
+        failure
+    }
+
+    /// Returns the failures that must be saved before this caller starts new work.
+    pub(super) fn unsaved(&mut self, parent: Option<CallId>) -> &[FollowedFailure] {
+        &self.body_mut(parent).unsaved
+    }
+
+    pub(super) fn remove_unsaved(&mut self, parent: Option<CallId>, step: &StepRound) {
+        self.body_mut(parent).unsaved.retain(|it| it.step != *step);
+    }
+
+    /// Drops all unsaved failures, because a cursor now says where the next attempt resumes.
+    pub(super) fn drop_unsaved(&mut self) {
+        for body in self.calls.values_mut().map(|it| &mut it.body).chain([&mut self.handler]) {
+            body.open.retain(|it| it.unsaved.is_none());
+            body.unsaved.clear();
+        }
+    }
+
+    pub(super) fn insert_saved(&mut self, failure: FollowedFailure) {
+        self.saved.entry(failure.step.clone()).or_insert(failure);
+    }
+
+    pub(super) fn is_saved(&self, step: &StepRound) -> bool {
+        self.saved.contains_key(step)
+    }
+
+    /// Marks a step and the steps around it as incomplete.
+    pub(super) fn stop(&mut self, mut step: Option<CallId>) {
+        while let Some(call) = step.and_then(|id| self.calls.get_mut(&id)) {
+            (call.is_stopped, step) = (true, call.parent);
+        }
+    }
+
+    pub(super) fn is_stopped(&self, id: CallId) -> bool {
+        self.calls.get(&id).is_some_and(|it| it.is_stopped)
+    }
+
+    fn body_mut(&mut self, step: Option<CallId>) -> &mut Body {
+        step.and_then(|id| self.calls.get_mut(&id)).map_or(&mut self.handler, |it| &mut it.body)
+    }
+
+    /// Returns the round that a step would be in if `next` followed its failure.
+    fn round_after(&self, first_round: &StepRound, next: &str) -> StepRound {
+        let count = self.rounds.get(first_round).and_then(|it| it.counts.get(next));
+        let mut round = count.map_or_else(|| next.into(), |it| format!("{next}#{}", it + 1));
+        if !first_round.round.is_empty() {
+            round = format!("{}/{round}", first_round.round);
+        }
+        if round.len() > ROUND_BYTES_MAX {
+            let digest = format!("{:08x}", crc32fast::hash(round.as_bytes()));
+            round = format!("{}{digest}", truncate(&round, ROUND_BYTES_MAX - digest.len()));
+        }
+        StepRound { name: first_round.name.clone(), round }
+    }
+
+    fn start_round(&mut self, first_round: &StepRound, next: &str) {
+        let current = self.round_after(first_round, next).round;
+        let rounds = self.rounds.entry(first_round.clone()).or_default();
+        rounds.current = current;
+        *rounds.counts.entry(next.into()).or_default() += 1;
+    }
+}
