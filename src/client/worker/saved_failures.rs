@@ -19,6 +19,7 @@ use crate::jobs::job::ERROR_BYTES_MAX;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::RETRIES_MAX;
 use crate::jobs::terminal::replace_control_chars;
+use crate::types::JobId;
 use crate::wire::message::{Code, Request};
 use crate::wire::refusal::truncate;
 
@@ -70,10 +71,12 @@ impl Context {
         self.check_not_suspended()?;
         let unsaved = ledger.lock_state().failures.unsaved(parent).to_vec();
         // Among parallel steps, new work does not show that the handler has seen the error.
-        if let Some(early) =
-            unsaved.iter().find(|it| it.is_parallel && self.is_retried(&it.failure))
-        {
-            return Err(self.failure_to_report(early.failure.clone()));
+        let is_early = |it: &&FollowedFailure| it.is_parallel && self.is_retried(&it.failure);
+        if let Some(early) = unsaved.iter().find(is_early) {
+            // This changes nothing, and shows whether the cluster can save failures at all.
+            if self.write_failure(self.build_forget(early.step.clone())).await? {
+                return Err(self.failure_to_report(early.failure.clone()));
+            }
         }
         for followed in unsaved {
             let is_saved = self.write_failure(self.build_failure_save(&followed)?).await?;
@@ -115,7 +118,7 @@ impl Context {
         {
             wait.next.get_or_insert_with(|| wait.name.clone());
         }
-        if let Some(explained) = explain_final_failure(&failure, &kept) {
+        if let Some(explained) = explain_final_failure(self.id(), &failure, &kept) {
             return explained;
         }
         state.reopened = reopened.into_iter().cloned().collect();
@@ -131,10 +134,7 @@ impl Context {
             (std::mem::take(&mut state.reopened), wait.and_then(|it| it.next))
         };
         let go_on = went_on_to.map(|name| self.build_failure_write(FailureOperation::GoOn, &name));
-        let forgets = reopened.into_iter().map(|StepRound { name, round }| FailureWrite {
-            round,
-            ..self.build_failure_write(FailureOperation::Forget, &name)
-        });
+        let forgets = reopened.into_iter().map(|step| self.build_forget(step));
         for write in go_on.into_iter().chain(forgets) {
             let _delays_shutdown = self.step_tracker().track_running_save();
             if let Err(error) = self.write_failure(write).await {
@@ -145,6 +145,10 @@ impl Context {
 
     fn build_failure_write(&self, operation: FailureOperation, name: &str) -> FailureWrite {
         FailureWrite::new((self.id(), self.fence()), operation, name)
+    }
+
+    fn build_forget(&self, StepRound { name, round }: StepRound) -> FailureWrite {
+        FailureWrite { round, ..self.build_failure_write(FailureOperation::Forget, &name) }
     }
 
     fn build_failure_save(&self, followed: &FollowedFailure) -> Result<FailureWrite, Failure> {
@@ -203,13 +207,13 @@ impl Context {
 }
 
 /// Returns `None` if none of the steps that returned `failure` has saved it.
-fn explain_final_failure(failure: &Failure, saved: &[&StepRound]) -> Option<Failure> {
+fn explain_final_failure(id: JobId, failure: &Failure, saved: &[&StepRound]) -> Option<Failure> {
     let name = &saved.first()?.name;
     let redo = saved.iter().take(NAMED_STEPS_MAX).map(|it| format!(" --redo {}", quote(&it.name)));
     let explanation = format!(
         "; this is final, because the job went on after step {name:?} failed. To run the step \
          again, return `Failure::retry_after(delay, \"why\").caused_by(&failure)`, or run `raftq \
-         dead retry{} ID`",
+         dead retry{} {id}`",
         redo.collect::<String>()
     );
     let message = truncate(failure.message(), ERROR_BYTES_MAX.saturating_sub(explanation.len()));

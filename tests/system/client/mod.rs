@@ -4,6 +4,7 @@ mod calls;
 mod examples;
 mod fan_in;
 mod merging;
+mod saved_failures;
 mod steps;
 mod submit_order;
 mod worker;

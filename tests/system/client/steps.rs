@@ -483,7 +483,7 @@ async fn approved(job: Context, name: String, events: Events) -> Result<(), Fail
     let (own_job, own_events, step) = (job.clone(), events.clone(), name.clone());
     async_std::task::spawn(async move { own_events.step(&own_job, step, "!go").await });
     events.until(&name).await;
-    let _cleanup = Cleanup(events.clone(), format!("!cleaned {name}"));
+    events.add(&format!("!calls the wait {name}"));
     let answer = job.wait_for::<u32>("approval", HOUR).await?;
     job.sleep("nap", Duration::from_millis(1)).await?;
     let late = job.wait_for::<u32>("late", Duration::from_millis(1)).await?;
@@ -492,14 +492,14 @@ async fn approved(job: Context, name: String, events: Events) -> Result<(), Fail
 }
 
 #[tokio::test]
-async fn waiting_job_finishes_its_running_step_and_resumes_with_the_signal() {
+async fn job_finishes_its_running_step_before_it_waits_and_resumes_with_the_signal() {
     let ((_cluster, client), events) = (start("rust-waits"), Events::default());
     let _running = Running::start(worker(&client, &events, approved));
     let mut ids = Vec::new();
     for queue in ["blocking", "q"] {
         let job = Job::json(queue, &queue).unwrap().lease(HOUR).retries(0);
         ids.push(submit(&client, job.kill_after(Duration::from_millis(1))).await);
-        events.until(&format!("!cleaned {queue}")).await;
+        events.until(&format!("!calls the wait {queue}")).await;
     }
     events.add("!go");
     for id in ids {

@@ -256,7 +256,8 @@ fn saved_failure_is_final_until_it_is_redone() {
         assert_eq!((attempt.context().attempt(), &first), (2, &second));
         let message = first.unwrap_err().message().to_owned();
         assert!(message.len() <= ERROR_BYTES_MAX && message.contains("caused_by(&failure)"));
-        assert!(message.ends_with(r"`raftq dead retry --redo 'it'\''s' ID`"), "{message}");
+        let command = format!(r"`raftq dead retry --redo 'it'\''s' {}`", attempt.context().id());
+        assert!(message.ends_with(&command), "{message}");
         assert_eq!(finish(attempt.redo(&["it*"]).unwrap(), handler).1, Ok(()));
         assert_eq!(world.take_effects(), "store! alert store");
     }
