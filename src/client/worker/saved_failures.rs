@@ -4,6 +4,7 @@ use std::sync::Once;
 
 use serde::{Deserialize, Serialize};
 
+use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::json::{decode, encode};
 use crate::client::worker::checkpoints::to_failure;
@@ -185,14 +186,28 @@ impl Context {
             state.has_progress |= state.test_failures.write(write, bytes)?;
             return Ok(true);
         };
+        let send = |write: &FailureWrite| {
+            self.request_until_decided(client, Request::WriteFailure(Box::new(write.clone())))
+        };
+        let code = |error: &Error| error.refusal().map(|refusal| refusal.code);
         let is_save = write.operation == FailureOperation::Save;
-        let request = Request::WriteFailure(Box::new(write));
-        let Err(error) = self.request_until_decided(client, request).await? else {
+        let mut rejection = send(&write).await?.err();
+        let mut knows_request = false;
+        if is_save && rejection.as_ref().and_then(code) == Some(Code::InvalidArgument) {
+            // That code means a limit, or that a 0.8.0 node does not know the request. Only such a
+            // node rejects a forget too. The level may have risen meanwhile, so save once more.
+            let step = StepRound { name: write.name.clone(), round: write.round.clone() };
+            rejection = send(&self.build_forget(step)).await?.err();
+            if rejection.is_none() {
+                (rejection, knows_request) = (send(&write).await?.err(), true);
+            }
+        }
+        let Some(error) = rejection else {
             self.checkpoint_cache().lock_state().has_progress |= is_save;
             return Ok(true);
         };
-        let code = error.refusal().map(|refusal| refusal.code);
-        if !matches!(code, Some(Code::FailedPrecondition | Code::Unimplemented)) {
+        let is_unknown = code(&error) == Some(Code::InvalidArgument) && !knows_request;
+        if !is_unknown && code(&error) != Some(Code::FailedPrecondition) {
             return Err(to_failure(error));
         }
         WARNING.call_once(|| {

@@ -44,7 +44,8 @@ struct Setup {
     client: Client,
     effects: Effects,
     relay: Received,
-    /// While this is set, the relay rejects writes of failures with this code.
+    /// While this is set, the relay rejects writes of failures with this code. A 0.8.0 node uses
+    /// `INVALID_ARGUMENT`.
     rejection: Arc<Mutex<Option<Code>>>,
     cluster: Cluster,
 }
@@ -129,7 +130,7 @@ async fn wake_up_gets_the_saved_failure() {
 async fn job_goes_on_without_saving_until_the_level_rises() {
     let setup = Setup::start("rust-low-level", card_or_invoice);
     for (rejection, expected) in [
-        (Some(Code::Unimplemented), "card! invoice card ship"),
+        (Some(Code::InvalidArgument), "card! invoice card ship"),
         (Some(Code::FailedPrecondition), "card! invoice card ship"),
         (None, "card! invoice ship"),
     ] {
@@ -182,7 +183,7 @@ async fn parallel_failure_first_uses_the_retries() {
         }
     });
     for (rejection, expected) in
-        [(None, "hotel! hotel! hotel! cancel"), (Some(Code::Unimplemented), "hotel! cancel")]
+        [(None, "hotel! hotel! hotel! cancel"), (Some(Code::InvalidArgument), "hotel! cancel")]
     {
         *setup.rejection.lock().unwrap() = rejection;
         assert_eq!(setup.run(2).await.status, Status::Completed);
@@ -252,4 +253,23 @@ async fn steps_that_succeed_cost_one_write_each() {
     });
     assert_eq!(setup.run(0).await.status, Status::Completed);
     assert_eq!(setup.request_counts(), [0, 4, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failure_beyond_the_limit_fails_the_job() {
+    let setup = Setup::start("rust-failure-limit", async |job, effects| {
+        for part in 0..16 {
+            let work = async || Ok::<_, Failure>("x".repeat((64 << 10) - 2));
+            job.step(&format!("part-{part}"), work).await?;
+        }
+        effects.step(&job, "card", 1).await.unwrap_err();
+        let _ignored = effects.step(&job, "invoice", 0).await;
+        Ok(())
+    });
+    let job = setup.run(3).await;
+    assert_eq!(
+        (job.status, job.attempt, setup.take_effects()),
+        (Status::Failed, 1, "card!".into())
+    );
+    assert!(job.error.as_ref().unwrap().contains("bytes of saved values"), "{job:?}");
 }

@@ -6,7 +6,7 @@ use crate::client::worker::failure::{Failure, StepRound};
 use crate::jobs::checkpoints::failures::{
     FailureOperation, FailureWrite, SavedFailure, matches_redo,
 };
-use crate::jobs::checkpoints::limits::{CHECKPOINTS_MAX, checkpoint_quota_error};
+use crate::jobs::checkpoints::limits::failure_quota_error;
 use crate::types::Millis;
 
 #[derive(Clone, Debug, Default)]
@@ -48,16 +48,11 @@ impl TestFailures {
         if operation != FailureOperation::Save {
             return Ok(false);
         }
-        if self.ever_saved.len() >= CHECKPOINTS_MAX && !self.ever_saved.contains(&step) {
-            return Err(Failure::final_(format!(
-                "cannot save the failure of {name:?}, because a job may have at most \
-                 {CHECKPOINTS_MAX} saved failures: catch the error inside the step"
-            )));
-        }
         let (attempt, saved_ms) = (0, Millis(0));
         let new = SavedFailure { name, round, next, error, exit_code, value, attempt, saved_ms };
         let bytes = checkpoint_bytes + self.value_bytes() + new.value_bytes();
-        if let Some(fault) = checkpoint_quota_error(&step.name, 0, bytes) {
+        let count = self.ever_saved.len() + usize::from(!self.ever_saved.contains(&step));
+        if let Some(fault) = failure_quota_error(&step.name, count, bytes) {
             return Err(Failure::final_(fault));
         }
         self.saved.insert(step.clone(), new);

@@ -12,7 +12,7 @@ use crate::client::job::Job;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::test_attempt::TestAttempt;
-use crate::jobs::checkpoints::limits::CHECKPOINTS_MAX;
+use crate::jobs::checkpoints::limits::FAILURES_MAX;
 use crate::jobs::job::ERROR_BYTES_MAX;
 use crate::jobs::next_step::NextStep;
 use crate::tasks::block_on;
@@ -376,9 +376,12 @@ fn wait_begins_after_the_steps_beside_it() {
     let result = block_on(attempt.run(async |job| {
         let steps = async {
             job.step("slow", async || Ok::<_, Failure>(pause().await)).await?;
-            join_all(["a", "b"].map(|name| world.step(&job, name))).await.into_iter().collect()
+            join_all(["a", "b"].map(|name| world.step(&job, name)))
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()
         };
-        try_join::<_, _, (), _, _>(steps, job.sleep("nap", DAY)).await
+        try_join(steps, job.sleep("nap", DAY)).await
     }));
     assert!(result.is_err() && !attempt.has_failed());
     assert_eq!((world.take_effects(), attempt.waiting_for()), ("a b".into(), Some("nap".into())));
@@ -472,8 +475,7 @@ fn manual_retry_reopens_only_a_timeout_that_ended_the_job() {
 
 #[test]
 fn failure_beyond_the_limit_fails_the_job_even_if_that_is_ignored() {
-    for (count, expected) in [(CHECKPOINTS_MAX, None), (CHECKPOINTS_MAX + 1, Some(NextStep::Final))]
-    {
+    for (count, expected) in [(FAILURES_MAX, None), (FAILURES_MAX + 1, Some(NextStep::Final))] {
         let (_, result) = finish(job_with_retries(1), async |job| {
             for row in 0..count {
                 job.step(&row.to_string(), || ready(Err::<(), _>("no"))).await.unwrap_err();
