@@ -169,6 +169,7 @@ impl Context {
         name: &str,
         work: impl Future<Output = Result<Bytes, Failure>>,
     ) -> Result<Result<Bytes, Failure>, Failure> {
+        self.forget_stale_failures().await?;
         let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Step, name).await?;
         let ledger = self.checkpoint_cache();
         if let Some(failure) = ledger.lock_state().failures.replay(call.id, saved.is_some()) {
@@ -274,9 +275,9 @@ impl Context {
 
     async fn write_and_cache_checkpoint(&self, write: CheckpointWrite) -> Result<(), Failure> {
         self.request_checkpoints(Request::WriteCheckpoint(Box::new(write.clone()))).await?;
-        let CheckpointWrite { operation, name, value, version, duration_ms, fence, .. } = write;
+        let CheckpointWrite { operation, value, version, duration_ms, fence, .. } = write;
         let (kind, attempt, saved_ms) = (operation.kind(), self.attempt(), Millis(0));
-        let (name, mut state) = (name.to_string(), self.checkpoint_cache().lock_state());
+        let (name, mut state) = (write.name.to_string(), self.checkpoint_cache().lock_state());
         let saved = &mut state.saved;
         let is_progress = saved.get(&name).is_none_or(|former| former.value != value);
         let new = Checkpoint { name, kind, value, attempt, fence, saved_ms, duration_ms, version };
@@ -285,7 +286,7 @@ impl Context {
             (state.has_progress, state.failed_wait) = (true, None);
             state.test_signals.keep_last_timeout();
             if kind == CheckpointKind::Cursor {
-                state.failures.drop_unsaved();
+                state.failures.record_cursor_change(&write.name);
             }
         }
         Ok(())

@@ -3,6 +3,9 @@
 //! A failure is *open* until something follows it: another step, a wait, a call or the opening of a
 //! cursor. It is saved before the next new work starts. A later call of its step is a new *round*,
 //! which is named after what followed, so that a replay finds each round's outcome again.
+//!
+//! A step that is called again after a cursor's save is inside that cursor's loop, where the next
+//! attempt resumes. Its rounds since the opening of the cursor are then *stale*, and are forgotten.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +31,8 @@ pub(super) struct FollowedFailure {
     pub(super) next: String,
     /// The step overlapped another call, so the handler may not have seen its error.
     pub(super) is_parallel: bool,
+    /// The steps that have failed inside this one.
+    pub(super) nested: Vec<StepRound>,
 }
 
 /// The failures of one attempt, and the saved ones that it has read.
@@ -38,10 +43,12 @@ pub(super) struct FailureTracker {
     /// The unfinished steps and waits.
     calls: BTreeMap<CallId, Call>,
     last_call: CallId,
-    /// The steps that are past their first round, by that round.
+    /// The steps that have failed, by their first round.
     rounds: BTreeMap<StepRound, Rounds>,
-    /// The attempt may have resumed in the middle of a loop.
-    has_cursor: bool,
+    /// When each cursor was opened. With one, the attempt may have resumed in the middle of a loop.
+    cursors: BTreeMap<String, CallId>,
+    /// The saved failures that must be forgotten before the next step.
+    stale: Vec<StepRound>,
 }
 
 /// The code of the handler or of a step. Only its own calls follow its failed steps.
@@ -63,6 +70,7 @@ struct Call {
     expected_next: Option<String>,
     /// A nested step was held back, so the step's result is incomplete.
     is_stopped: bool,
+    failed_nested: Vec<StepRound>,
     body: Body,
 }
 
@@ -73,16 +81,27 @@ struct OpenFailure {
     /// `None` if the failure was replayed.
     unsaved: Option<Failure>,
     is_parallel: bool,
+    nested: Vec<StepRound>,
     /// What first followed a replayed parallel failure. Branches interleave differently in a
     /// replay, so no other step starts a new round.
     expected_next: Option<String>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Rounds {
     current: String,
-    /// How often each name has followed a failure of the step.
-    counts: BTreeMap<String, u64>,
+    failed: Vec<FailedRound>,
+    /// The index in `failed` from which the rounds are stale if the step is called again.
+    stale_from: Option<usize>,
+}
+
+#[derive(Debug)]
+struct FailedRound {
+    step: StepRound,
+    /// The attempt's latest call at the time of the failure.
+    last_call: CallId,
+    next: Option<String>,
+    nested: Vec<StepRound>,
 }
 
 impl FailureTracker {
@@ -99,6 +118,9 @@ impl FailureTracker {
         // Each round of an outer step has its own rounds of the nested steps.
         let outer = parent.and_then(|it| self.calls.get(&it)).map(|it| it.step.round.clone());
         let first_round = StepRound { name: name.into(), round: outer.unwrap_or_default() };
+        if kind == CallKind::Step {
+            self.rewind(parent, &first_round);
+        }
         let round = self.rounds.get(&first_round).map_or(&first_round.round, |it| &it.current);
         let step = StepRound { name: name.into(), round: round.clone() };
         let parent = parent.filter(|it| self.calls.contains_key(it));
@@ -111,6 +133,7 @@ impl FailureTracker {
             began_beside_another: caller.unfinished_calls > 0,
             expected_next: repeated.and_then(|it| it.expected_next),
             is_stopped: false,
+            failed_nested: Vec::new(),
             body: Body::default(),
         };
         caller.unfinished_calls += 1;
@@ -133,17 +156,22 @@ impl FailureTracker {
 
     /// Records that `name` follows the open failures of its caller.
     pub(super) fn follow(&mut self, parent: Option<CallId>, kind: CallKind, name: &str) {
-        self.has_cursor |= kind == CallKind::Cursor;
+        if kind == CallKind::Cursor {
+            self.last_call = self.last_call.next();
+            self.cursors.entry(name.into()).or_insert(self.last_call);
+        }
         let is_followed = |it: &mut OpenFailure| {
             kind != CallKind::Step
                 || it.step.name != name && it.expected_next.as_ref().is_none_or(|it| it == name)
         };
         let followed: Vec<_> = self.body_mut(parent).open.extract_if(.., is_followed).collect();
-        for OpenFailure { first_round, step, unsaved, is_parallel, expected_next } in followed {
+        for OpenFailure { first_round, step, unsaved, is_parallel, nested, expected_next } in
+            followed
+        {
             let next = expected_next.unwrap_or_else(|| name.into());
             self.start_round(&first_round, &next);
             let failure =
-                unsaved.map(|failure| FollowedFailure { step, failure, next, is_parallel });
+                unsaved.map(|failure| FollowedFailure { step, failure, next, is_parallel, nested });
             self.body_mut(parent).unsaved.extend(failure);
         }
     }
@@ -167,14 +195,32 @@ impl FailureTracker {
     /// Records that a step returns a new or replayed failure, and marks the failure as the step's.
     pub(super) fn record_failure(&mut self, id: CallId, failure: Failure) -> Failure {
         let Some(call) = self.calls.get(&id) else { return failure };
+        let failed_nested = call.failed_nested.clone();
         let (parent, first_round, step) =
             (call.parent, call.first_round.clone(), call.step.clone());
         let is_parallel = call.began_beside_another || self.body_mut(parent).last_call != id;
         let (failure, saved) = (failure.returned_by(&step), self.saved.get(&step));
         let unsaved = saved.is_none().then(|| failure.clone());
         let expected_next =
-            saved.filter(|it| it.is_parallel && !self.has_cursor).map(|it| it.next.clone());
-        let open = OpenFailure { first_round, step, unsaved, is_parallel, expected_next };
+            saved.filter(|it| it.is_parallel && self.cursors.is_empty()).map(|it| it.next.clone());
+        let nested = saved.map_or(failed_nested, |it| it.nested.clone());
+        let mut outer = parent;
+        while let Some(call) = outer.and_then(|id| self.calls.get_mut(&id)) {
+            call.failed_nested.retain(|it| *it != step && !nested.contains(it));
+            call.failed_nested.extend(nested.iter().chain([&step]).cloned());
+            outer = call.parent;
+        }
+        let first = || Rounds { current: step.round.clone(), failed: Vec::new(), stale_from: None };
+        let failed = &mut self.rounds.entry(first_round.clone()).or_insert_with(first).failed;
+        failed.pop_if(|repeated| repeated.step == step);
+        let last_call = self.last_call;
+        failed.push(FailedRound {
+            step: step.clone(),
+            last_call,
+            next: None,
+            nested: nested.clone(),
+        });
+        let open = OpenFailure { first_round, step, unsaved, is_parallel, nested, expected_next };
         self.body_mut(parent).open.push(open);
         failure
     }
@@ -189,11 +235,34 @@ impl FailureTracker {
     }
 
     /// Drops all unsaved failures, because a cursor now says where the next attempt resumes.
-    pub(super) fn drop_unsaved(&mut self) {
+    pub(super) fn record_cursor_change(&mut self, name: &str) {
         for body in self.calls.values_mut().map(|it| &mut it.body).chain([&mut self.handler]) {
-            body.open.retain(|it| it.unsaved.is_none());
+            for dropped in body.open.extract_if(.., |it| it.unsaved.is_some()) {
+                // A loop over many items must not keep an entry for each that has failed.
+                let is_only = |it: &Rounds| it.failed.len() == 1;
+                if dropped.nested.is_empty()
+                    && self.rounds.get(&dropped.first_round).is_some_and(is_only)
+                {
+                    self.rounds.remove(&dropped.first_round);
+                }
+            }
             body.unsaved.clear();
         }
+        let Some(opened) = self.cursors.get(name) else { return };
+        for rounds in self.rounds.values_mut() {
+            let first = rounds.failed.iter().position(|it| it.last_call >= *opened);
+            rounds.stale_from = rounds.stale_from.into_iter().chain(first).min();
+        }
+    }
+
+    /// Returns a failure that the cluster must forget. [`Self::remove_saved`] then follows.
+    pub(super) fn next_stale(&self) -> Option<StepRound> {
+        self.stale.last().cloned()
+    }
+
+    pub(super) fn remove_saved(&mut self, step: &StepRound) {
+        self.stale.retain(|it| it != step);
+        self.saved.remove(step);
     }
 
     pub(super) fn insert_saved(&mut self, failure: FollowedFailure) {
@@ -219,10 +288,29 @@ impl FailureTracker {
         step.and_then(|id| self.calls.get_mut(&id)).map_or(&mut self.handler, |it| &mut it.body)
     }
 
+    /// Returns a step that is called again to its first stale round, if it has one.
+    fn rewind(&mut self, parent: Option<CallId>, first_round: &StepRound) {
+        let Some(rounds) = self.rounds.get_mut(first_round) else { return };
+        let Some(index) = rounds.stale_from.take() else { return };
+        let stale = rounds.failed.split_off(index);
+        if let Some(first) = stale.first() {
+            rounds.current.clone_from(&first.step.round);
+        }
+        for FailedRound { step, nested, .. } in stale {
+            let caller = self.body_mut(parent);
+            caller.open.retain(|it| it.step != step);
+            caller.unsaved.retain(|it| it.step != step);
+            if self.is_saved(&step) {
+                self.stale.extend(nested.into_iter().chain([step]));
+            }
+        }
+    }
+
     /// Returns the round that a step would be in if `next` followed its failure.
     fn round_after(&self, first_round: &StepRound, next: &str) -> StepRound {
-        let count = self.rounds.get(first_round).and_then(|it| it.counts.get(next));
-        let mut round = count.map_or_else(|| next.into(), |it| format!("{next}#{}", it + 1));
+        let failed = self.rounds.get(first_round).into_iter().flat_map(|it| &it.failed);
+        let count = failed.filter(|it| it.next.as_deref() == Some(next)).count();
+        let mut round = if count == 0 { next.into() } else { format!("{next}#{}", count + 1) };
         if !first_round.round.is_empty() {
             round = format!("{}/{round}", first_round.round);
         }
@@ -235,8 +323,10 @@ impl FailureTracker {
 
     fn start_round(&mut self, first_round: &StepRound, next: &str) {
         let current = self.round_after(first_round, next).round;
-        let rounds = self.rounds.entry(first_round.clone()).or_default();
+        let Some(rounds) = self.rounds.get_mut(first_round) else { return };
         rounds.current = current;
-        *rounds.counts.entry(next.into()).or_default() += 1;
+        if let Some(last) = rounds.failed.last_mut() {
+            last.next = Some(next.into());
+        }
     }
 }

@@ -34,18 +34,19 @@ struct Value {
     next_step: NextStep,
     is_parallel: bool,
     origin: Origin,
+    nested: Vec<StepRound>,
 }
 
 impl From<SavedFailure> for FollowedFailure {
     fn from(SavedFailure { name, round, next, error, value, .. }: SavedFailure) -> Self {
-        let (failure, is_parallel) = match decode(&value) {
-            Ok(Value { message, next_step, is_parallel, origin }) => {
-                (Failure::from_parts(message, next_step, origin), is_parallel)
+        let (failure, is_parallel, nested) = match decode(&value) {
+            Ok(Value { message, next_step, is_parallel, origin, nested }) => {
+                (Failure::from_parts(message, next_step, origin), is_parallel, nested)
             }
             // A worker in another language has saved it.
-            Err(_) => (Failure::new(error), false),
+            Err(_) => (Failure::new(error), false, Vec::new()),
         };
-        Self { step: StepRound { name, round }, failure, next, is_parallel }
+        Self { step: StepRound { name, round }, failure, next, is_parallel, nested }
     }
 }
 
@@ -86,6 +87,22 @@ impl Context {
             if is_saved {
                 state.failed_wait = None;
                 state.failures.insert_saved(followed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets the failures of a loop's earlier iterations, which a later attempt would take for
+    /// those of the current one.
+    pub(super) async fn forget_stale_failures(&self) -> Result<(), Failure> {
+        let ledger = self.checkpoint_cache();
+        let next_stale = || ledger.lock_state().failures.next_stale();
+        if next_stale().is_some() {
+            let _one_at_a_time = ledger.lock_failure_saves().await;
+            while let Some(step) = next_stale() {
+                let forgotten = self.write_failure(self.build_forget(step.clone())).await;
+                forgotten.map_err(|error| self.seal_with_error(error))?;
+                ledger.lock_state().failures.remove_saved(&step);
             }
         }
         Ok(())
@@ -153,15 +170,15 @@ impl Context {
     }
 
     fn build_failure_save(&self, followed: &FollowedFailure) -> Result<FailureWrite, Failure> {
-        let FollowedFailure { step, failure, next, is_parallel } = followed;
-        let encode_with = |origin| {
+        let FollowedFailure { step, failure, next, is_parallel, nested } = followed;
+        let encode_with = |origin, nested| {
             let (message, next_step) = (failure.message().into(), failure.next_step());
-            encode(&Value { message, next_step, is_parallel: *is_parallel, origin })
+            encode(&Value { message, next_step, is_parallel: *is_parallel, origin, nested })
                 .map_err(|why| Failure::final_(format!("cannot save {:?}: {why}", step.name)))
         };
-        let mut value = encode_with(failure.origin().clone())?;
+        let mut value = encode_with(failure.origin().clone(), nested.clone())?;
         if value.len() > VALUE_BYTES_MAX {
-            value = encode_with(Origin::default())?;
+            value = encode_with(Origin::default(), Vec::new())?;
         }
         let line = replace_control_chars(failure.message().lines().next().unwrap_or_default());
         Ok(FailureWrite {

@@ -185,6 +185,28 @@ fn polling_loop_with_a_cursor_polls_once_per_round() {
 }
 
 #[test]
+fn loop_with_a_cursor_forgets_the_failures_of_its_earlier_iterations() {
+    let world = World::failing([("before", 1), ("card", 2), ("wallet", 2)]);
+    let handler = async |job: Context| {
+        world.step(&job, "before").await.unwrap_err();
+        let mut round = job.cursor("round", 0).await?;
+        let pay = async || match world.step(&job, "card").await {
+            Ok(()) => Ok(()),
+            Err(_) => world.step(&job, "wallet").await,
+        };
+        while job.step("pay", pay).await.is_err() {
+            job.sleep(&format!("pause-{}", round.value()), DAY).await?;
+            round.save(round.value() + 1).await?;
+        }
+        world.step(&job, &format!("thanks-{}", round.value())).await?;
+        world.step(&job, "before").await?;
+        job.sleep("later", DAY).await
+    };
+    let expected = "before! card! wallet! card! wallet! card thanks-2 before";
+    assert_eq!(effects(&world, 0, handler), expected);
+}
+
+#[test]
 fn opening_a_cursor_saves_the_failure() {
     let world = World::failing([("card", 1), ("ship", 1)]);
     let handler = async |job: Context| {
