@@ -230,6 +230,11 @@ impl FailureTracker {
         &self.body_mut(parent).unsaved
     }
 
+    /// Returns a new failure of the handler's steps that nothing has followed.
+    pub(super) fn open_failure(&self) -> Option<Failure> {
+        self.handler.open.iter().find_map(|it| it.unsaved.clone())
+    }
+
     pub(super) fn remove_unsaved(&mut self, parent: Option<CallId>, step: &StepRound) {
         self.body_mut(parent).unsaved.retain(|it| it.step != *step);
     }

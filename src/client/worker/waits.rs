@@ -40,7 +40,8 @@ impl Context {
     /// no slot and uses no retry. **When it wakes, its handler starts again from the top,** so put
     /// every effect in a [step](Context::step).
     ///
-    /// A new wait begins when no step is running, so it cannot limit a step's time. A suspended
+    /// A new wait begins when no step is running, so it cannot limit a step's time. If such a step
+    /// fails and no other follows it, the attempt ends with that failure instead. A suspended
     /// attempt starts no further step, and its result is discarded. A blocking handler can use any
     /// `block_on`.
     ///
@@ -183,6 +184,11 @@ impl Context {
     ) -> Result<(), Failure> {
         call.exclude_steps().await;
         self.check_may_wait()?;
+        // The wait was called before this failure, so it is not the handler's response to it.
+        let beside = self.checkpoint_cache().lock_state().failures.open_failure();
+        if let Some(failure) = beside {
+            return Err(self.failure_to_report(failure));
+        }
         self.checkpoint_cache().lock_state().failures.follow(None, CallKind::Wait, name);
         self.go_on(None, name).await
     }

@@ -432,7 +432,7 @@ fn step_that_fails_beside_a_wait_is_retried_before_the_wait_begins() {
 
     let world = World::failing([("ask", 1)]);
     let (attempt, result) = finish(job_with_retries(0), async |job| {
-        try_join(job.wait_for::<bool>("ok", DAY), world.step(&job, "ask")).await.map(drop)
+        join(world.step(&job, "ask"), job.wait_for::<bool>("ok", DAY)).await.1.map(drop)
     });
     assert_eq!((result, attempt.waiting_for()), (Err(Failure::new("ask is down")), None));
 }
