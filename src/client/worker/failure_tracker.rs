@@ -196,13 +196,16 @@ impl FailureTracker {
     pub(super) fn record_failure(&mut self, id: CallId, failure: Failure) -> Failure {
         let Some(call) = self.calls.get(&id) else { return failure };
         let failed_nested = call.failed_nested.clone();
+        let repeats_parallel = call.expected_next.is_some();
         let (parent, first_round, step) =
             (call.parent, call.first_round.clone(), call.step.clone());
         let is_parallel = call.began_beside_another || self.body_mut(parent).last_call != id;
         let (failure, saved) = (failure.returned_by(&step), self.saved.get(&step));
         let unsaved = saved.is_none().then(|| failure.clone());
-        let expected_next =
-            saved.filter(|it| it.is_parallel && self.cursors.is_empty()).map(|it| it.next.clone());
+        let expected_next = saved
+            .filter(|it| is_parallel || repeats_parallel || it.is_parallel)
+            .filter(|_| self.cursors.is_empty())
+            .map(|it| it.next.clone());
         let nested = saved.map_or(failed_nested, |it| it.nested.clone());
         let mut outer = parent;
         while let Some(call) = outer.and_then(|id| self.calls.get_mut(&id)) {
