@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::{join, join3};
 use raftq::admin::Level;
 use raftq::wire::message::{Refusal, Reply, Request};
@@ -215,8 +216,7 @@ async fn manual_retry_keeps_a_timeout_after_which_a_step_has_started() {
 async fn no_step_runs_beside_a_wait() {
     let setup = Setup::start("rust-wait-order", async |job, effects| {
         let slow = async {
-            job.step("slow", async || Ok::<_, Failure>(tokio::time::sleep(MOMENT * 50).await))
-                .await?;
+            job.step("slow", || tokio::time::sleep(MOMENT * 50).map(Ok::<_, Failure>)).await?;
             effects.step(&job, "ask", 0).await
         };
         let wait = async {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_std::task::yield_now;
+use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{join, join_all, pending, ready, select, try_join};
 
@@ -67,7 +68,7 @@ fn finish(
     handler: impl AsyncFn(Context) -> Result<(), Failure>,
 ) -> (TestAttempt, Result<(), Failure>) {
     for _ in 0..ATTEMPTS_MAX {
-        let result = block_on(attempt.run(|job| handler(job)));
+        let result = block_on(attempt.run(async |job| handler(job).await));
         if result.is_ok() || attempt.has_failed() {
             return (attempt, result);
         }
@@ -397,7 +398,7 @@ fn wait_begins_after_the_steps_beside_it() {
     let (world, mut attempt) = (World::default(), job_with_retries(0));
     let result = block_on(attempt.run(async |job| {
         let steps = async {
-            job.step("slow", async || Ok::<_, Failure>(pause().await)).await?;
+            job.step("slow", || pause().map(Ok::<_, Failure>)).await?;
             join_all(["a", "b"].map(|name| world.step(&job, name)))
                 .await
                 .into_iter()
@@ -414,7 +415,7 @@ fn wait_that_loses_a_race_takes_no_signal() {
     let mut attempt = job_with_retries(0).signal("stop", &true);
     let result = block_on(attempt.run(async |job| {
         let stop = Box::pin(job.wait_for_next::<bool>("stop-0", "stop", DAY));
-        let render = Box::pin(job.step("render", async || Ok::<_, Failure>(pause().await)));
+        let render = Box::pin(job.step("render", || pause().map(Ok::<_, Failure>)));
         drop(select(stop, render).await);
         job.wait_for_next("stop-1", "stop", Duration::ZERO).await
     }));
