@@ -1,5 +1,7 @@
 """The tasks of test_library_errors.py. Each catches an error, and decides again after a wait."""
 
+# mypy: disable-error-code="import-untyped"
+
 import os
 from collections.abc import Callable
 from typing import Any

@@ -105,13 +105,14 @@ class Sequential(Case):
 
     def test_each_round_of_alternating_steps_has_its_own_failure(self):
         def body():
-            for _ in range(3):
+            for number in range(3):
                 if self.tries("a") or self.tries("b"):
+                    self.step(f"try-{number}")
                     break
             current().sleep("nap", 1)
 
-        self.start(body, a=3, b=3)
-        self.expect("a! b! a! b! a! b!")
+        self.start(body, a=2, b=3)
+        self.expect("a! b! a! b! a try-2")
 
     def test_loop_with_a_cursor_forgets_the_failures_of_its_earlier_iterations(self):
         def body():
@@ -354,6 +355,34 @@ class Parallel(Case):
 
         self.start(body, retries=1, a=1)
         self.expect("a! a b")
+
+    def asks_in_a_thread(self, is_checked):
+        job, is_running = current(), threading.Event()
+
+        def ask():
+            is_running.set()
+            self.do("ask")
+
+        with ThreadPoolExecutor(1) as pool:
+            asked = pool.submit(job.step, "ask", ask)
+            asked.add_done_callback(lambda _: is_running.set())
+            is_running.wait()
+            try:
+                job.sleep("answer", 60)
+            finally:
+                if is_checked:
+                    asked.result()
+
+    def test_job_does_not_wait_if_it_raises_the_error_of_its_thread(self):
+        self.start(lambda: self.asks_in_a_thread(is_checked=True), ask=1)
+        self.assertEqual((self.job.info().error, self.jobs.elapsed), ("ConnectionError: ask", 0))
+        self.retry()
+        self.expect("ask! | ask")
+
+    def test_job_waits_if_it_ignores_the_error_of_its_thread(self):
+        self.start(lambda: self.asks_in_a_thread(is_checked=False), ask=1)
+        self.expect("ask!")
+        self.assertEqual((self.saved(), self.jobs.elapsed), ([("ask", "answer")], 60))
 
     def test_threads_start_no_step_before_the_failure_is_saved(self):
         write, is_saving = MemoryStore.write_failure, threading.Event()

@@ -52,11 +52,6 @@ async def race(*calls):
     return [task in done for task in tasks]
 
 
-async def fail_after(seconds):
-    await asyncio.sleep(seconds)
-    raise OSError
-
-
 class Replay(unittest.TestCase):
     def test_wait_that_nothing_precedes_does_not_yield(self):
         async def body(job):
@@ -81,17 +76,21 @@ class Replay(unittest.TestCase):
         async def body(job):
             order = []
 
-            async def note(name, function, seconds):
+            async def work(name):
+                while len(order) < "abc".index(name):
+                    await asyncio.sleep(0.001)
+                if name == "b":
+                    raise OSError
+
+            async def note(name):
                 with contextlib.suppress(OSError):
-                    await job.astep(name, function, seconds)
+                    await job.astep(name, work, name)
                 order.append(name)
 
-            calls = ("c", asyncio.sleep, 0.4), ("b", fail_after, 0.2), ("a", asyncio.sleep, 0)
-            await asyncio.gather(*(note(*it) for it in calls))
-            return order
+            await asyncio.gather(*map(note, "cba"))
+            return "".join(order)
 
-        first, replay = twice(body)
-        self.assertEqual(replay, first)
+        self.assertEqual(twice(body), ["abc"] * 2)
 
     def test_new_failure_follows_the_replayed_results(self):
         async def body(job):

@@ -116,7 +116,8 @@ def waits_for_a_thread(path: Path) -> None:
         note(job.waiting_for or "inner")
 
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(contextvars.copy_context().run, job.step, "work", work)
+        variables = contextvars.copy_context()
+        pool.submit(lambda: variables.run(lambda: job.step("work", work)))
         if job.attempt == 1:
             is_running.wait()
         job.sleep("nap", "1d")

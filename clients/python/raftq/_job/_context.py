@@ -311,6 +311,11 @@ class Context:
             self._wait_error = error
         self._keep_error(error)
 
+    def _sealing_error(self, raised: BaseException | None) -> Exception | None:
+        """Returns the error that replaces the task's own outcome."""
+        is_raised = self._failures and self._failures.has_unseen_error(raised)
+        return None if is_raised else self._wait_error
+
     def _keep_error(self, error: BaseException) -> None:
         """Lets an error decide the attempt's outcome, although the task may not raise it."""
         with self._ledger.lock:

@@ -10,13 +10,14 @@ resumes at this call, so the step's rounds since the opening of the cursor are f
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import shlex
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from .._cluster._failures import FAILURES_MAX, ROUND_BYTES_MAX, FailureWrite
 from .._core import Final, Map, RaftqError, RetryAfter
@@ -74,6 +75,7 @@ class Failures:
         self.count = 0
         self._loops: dict[str, range] = {}  # the failures between each cursor's opening and save
         self._obsolete: list[Key] = []  # the saved failures of such loops' earlier iterations
+        self._unseen: list[Exception] = []  # see `precede_blocking_wait`
         self._marks: dict[int, _Mark] = {}  # by the id of the exception
 
     def enter_step(self, name: str, parent: Run | None) -> str:
@@ -155,7 +157,8 @@ class Failures:
             dropped = [it for it in self._open(parent) if not it.is_saved]
             self._remove(dropped)
             for failure in dropped:
-                self._rounds[step := _step_of(failure)].remove(failure)
+                step = _step_of(failure)
+                self._rounds[step].remove(failure)
                 if not self._rounds[step]:  # A loop can fail under any number of names.
                     del self._rounds[step]
 
@@ -189,6 +192,28 @@ class Failures:
                     self._remove([failure])
                     if failure.is_saved:
                         self._mark(failure, nested)
+
+    def precede_blocking_wait(self, name: str) -> None:
+        """The caller of a blocking wait cannot see the error of another thread's step, such as one
+        that asks for the answer. So the task is first unwound, which lets it raise that error."""
+        with self._lock:
+            failures = [it for it in self._open(None) if it.is_parallel and not it.is_saved]
+        if failures and not any(self._is_retried(it.error) for it in failures):
+            if self._write(FailureWrite("forget", *failures[0].key), None):
+                self.follow(name, None)
+                self._unseen = [it.error for it in failures]
+                reason = f"step {failures[0].key[0]!r} has failed before the wait {name!r}"
+                self._fail(RetryAfter(0, reason), None)
+
+    def has_unseen_error(self, raised: BaseException | None) -> bool:
+        errors = _chain(raised) if raised is not None and self._unseen else ()
+        return any(error is it for error in errors for it in self._unseen)
+
+    def save_unseen(self) -> None:
+        """The task has ignored these errors, so its next attempt replays them and waits."""
+        if self._unseen:
+            with contextlib.suppress(Suspended):  # The save's error now decides the attempt.
+                self.save(None, may_retry=False)
 
     def check_end(self) -> None:
         """A task that ends at a copy without its class has taken another branch."""

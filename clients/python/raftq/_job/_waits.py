@@ -117,16 +117,18 @@ class WaitCall:
     def _request(self) -> Map:
         """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
         run = self._scope.start_wait(self._wait.name)
-        return self._ledger.save_later(run, self._begin).result()
+        return self._ledger.save_later(run, lambda: self._begin(is_blocking=True)).result()
 
     async def _arequest(self) -> Map:
         run = await self._scope.astart_wait(self._wait.name)
         return await completion(self._ledger.save_later(run, self._begin))
 
-    def _begin(self) -> Map:
+    def _begin(self, is_blocking: bool = False) -> Map:
         name = self._wait.name
         with self._ledger.making_wait():
             if failures := self._context._failures:
+                if is_blocking:
+                    failures.precede_blocking_wait(name)
                 failures.follow(name, None)
                 failures.save(None, may_retry=name not in self._ledger.signals)
             signal = self._ask()

@@ -10,6 +10,7 @@ import json
 import logging
 import os
 import random
+import sys
 import threading
 import traceback
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -249,8 +250,10 @@ def _call(
     finally:
         if os.getpid() == pid:
             context._end_steps()
-            if context._wait_error:
-                raise context._wait_error
+            if context._wait_error and (sealing := context._sealing_error(sys.exc_info()[1])):
+                if context._failures:
+                    context._failures.save_unseen()
+                raise sealing
 
 
 def _suspend(task: BaseTask[..., Any], context: Context, raised: BaseException | None) -> Outcome:

@@ -131,7 +131,7 @@ class _Run:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
         if self._job._waiting_for and error_despite_wait(self._task, self._job) is None:
             return False
-        error = decisive_error(self._task, self._job, self._job._wait_error or error)
+        error = decisive_error(self._task, self._job, self._job._sealing_error(error) or error)
         outcome = task_failure(self._task, self._job, error)
         if self._job._is_cancelled() or not _is_last(self._job, outcome):
             return False
