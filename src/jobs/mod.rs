@@ -1,7 +1,7 @@
 //! The types that clients, workers, nodes and the log share. The state machine is in `queue`.
 
 pub mod access;
-pub(crate) mod bulk;
+pub mod bulk;
 pub mod change;
 pub(crate) mod checkpoints;
 pub(crate) mod clock_change;
