@@ -149,9 +149,9 @@ function describe(value: unknown, path: string): Part | undefined {
   return value instanceof Error ? describeError(value, path, 0) : { parts: {} };
 }
 
-/** Copies the `FIELDS` that are numbers or single words. */
-function copyFields(value: object, path: string, saved: Composite): void {
-  for (const key of FIELDS) {
+/** Copies the fields that are numbers or single words. */
+function copyFields(value: object, keys: string[], path: string, saved: Composite): void {
+  for (const key of keys) {
     const field = peek(value, key);
     const isShort = typeof field === 'string' ? /^[\w.:-]{0,64}$/.test(field) : !isObject(field);
     const part = field !== undefined && isShort && describe(field, `${path}.${key}`);
@@ -168,7 +168,7 @@ function describeError(error: object, path: string, causes: number): Composite {
     const text = peek(error, key);
     if (typeof text === 'string') saved.parts[key] = [savedText(text)];
   }
-  copyFields(error, path, saved);
+  copyFields(error, FIELDS, path, saved);
   const custom = classes.filter((kind) => !isBuiltIn(kind) && kind.name !== 'Error');
   const owners = [error, ...custom.map((kind) => kind.prototype as object)];
   const keys = new Set(owners.flatMap((owner) => Object.getOwnPropertyNames(owner)));
@@ -182,7 +182,8 @@ function describeError(error: object, path: string, causes: number): Composite {
     } else if (key === 'cause' && value instanceof Error && causes > 0) {
       saved.parts.cause = describeError(unwrap(value), `${path}.cause`, causes - 1);
     } else if (key === 'response' && isObject(value)) {
-      copyFields(value, `${path}.response`, (saved.parts.response = { parts: {} }));
+      saved.parts.response = { parts: {} };
+      copyFields(value, ['status', 'statusCode'], `${path}.response`, saved.parts.response);
     } else {
       unsaved.push(key);
     }
