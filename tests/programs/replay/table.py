@@ -505,6 +505,7 @@ row(
         [parallel("pool", *([slow_step(it, 10)] for it in "ab"), limit=1), step("end")], A_ONCE, 2
     ),
     "a! {a b} end: completed",
+    wrong=Wrong("Rust takes steps that never overlap for a loop", None, {"rust": "a! b: failed"}),
 )
 row(
     "thread_pool_retried",
@@ -799,7 +800,7 @@ def nested(depth: int) -> Op:
 
 row(
     "deep_nesting",
-    Program([nested(6)], {"disk": DOWN}),
+    Program([nested(8)], {"disk": DOWN}),
     "disk!: failed",
     Says("planned outage"),
     wrong=Wrong("the error omits the innermost cause", "disk!: failed without 'planned outage'"),
