@@ -293,6 +293,7 @@ def main() -> int:
     add = parser.add_argument
     add("raftq", type=Path, help="the server's binary")
     add("--only", action="append", choices=["python", "rust", *LACKS], help="default: all")
+    add("--skip", action="append", choices=LACKS, default=[], help="omit this runtime")
     add("--row", action="append", choices=TABLE, metavar="NAME", help="run only these programs")
     add("--no-table", action="store_true", help="run only generated programs")
     add("--programs", type=int, default=20, help="generated ones, per runtime (default 20)")
@@ -310,6 +311,7 @@ def main() -> int:
     isolate()
     end_on_signals()
     names = [it for it in LACKS if {it, it.split("-")[0]} & set(options.only or LACKS)]
+    names = [it for it in names if it not in options.skip]
     with ThreadPoolExecutor(options.jobs) as pool:
         reports = list(pool.map(lambda name: check(name, options), names))
     print_wrong(reports)

@@ -12,12 +12,13 @@ from typing import Any, NamedTuple, Union
 
 from cluster import DEADLINE_S, Failure, until
 from language import Program
+from run import SILENCE_S
 from table import Retry
 from waits import Site
 
 import scripts
 
-POLL_S, TEST_POLLS_MAX = 0.05, 200
+POLL_S, TEST_POLLS_MAX = 0.1, 200
 
 
 class State(NamedTuple):
@@ -60,7 +61,7 @@ class Node(Site):
         return state._replace(is_idle=not counts["pending"] + counts["running"])
 
     def until(self, what: str, probe: Callable[[], State | None]) -> State:
-        return until(what, probe, pause=POLL_S)
+        return until(what, probe, SILENCE_S, POLL_S)
 
     def why(self, id: str) -> str:
         return self.cli("why", id)
