@@ -4,7 +4,6 @@ use std::sync::Once;
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::json::{decode, encode};
 use crate::client::worker::checkpoints::to_failure;
@@ -127,7 +126,9 @@ impl Context {
         let Origin { steps, causes, .. } = failure.origin();
         let is_delay = failure.next_step().retry_after_ms().is_some();
         let is_saved = |step: &&StepRound| state.failures.is_saved(step);
-        let reopened: Vec<_> = causes.iter().filter(|_| is_delay).filter(is_saved).collect();
+        // A step that has asked for a delay itself is meant to run again too.
+        let reopened: Vec<_> =
+            causes.iter().chain(steps).filter(|_| is_delay).filter(is_saved).collect();
         let kept: Vec<_> =
             steps.iter().filter(is_saved).filter(|it| !reopened.contains(it)).collect();
         // These can be reported as final, but the wait's error has not ended the job.
@@ -203,28 +204,13 @@ impl Context {
             state.has_progress |= state.test_failures.write(write, bytes)?;
             return Ok(true);
         };
-        let send = |write: &FailureWrite| {
-            self.request_until_decided(client, Request::WriteFailure(Box::new(write.clone())))
-        };
-        let code = |error: &Error| error.refusal().map(|refusal| refusal.code);
         let is_save = write.operation == FailureOperation::Save;
-        let mut rejection = send(&write).await?.err();
-        let mut knows_request = false;
-        if is_save && rejection.as_ref().and_then(code) == Some(Code::InvalidArgument) {
-            // That code means a limit, or that a 0.8.0 node does not know the request. Only such a
-            // node rejects a forget too. The level may have risen meanwhile, so save once more.
-            let step = StepRound { name: write.name.clone(), round: write.round.clone() };
-            rejection = send(&self.build_forget(step)).await?.err();
-            if rejection.is_none() {
-                (rejection, knows_request) = (send(&write).await?.err(), true);
-            }
-        }
-        let Some(error) = rejection else {
+        let request = Request::WriteFailure(Box::new(write));
+        let Err(error) = self.request_until_decided(client, request).await? else {
             self.checkpoint_cache().lock_state().has_progress |= is_save;
             return Ok(true);
         };
-        let is_unknown = code(&error) == Some(Code::InvalidArgument) && !knows_request;
-        if !is_unknown && code(&error) != Some(Code::FailedPrecondition) {
+        if error.refusal().is_none_or(|refusal| refusal.code != Code::FailedPrecondition) {
             return Err(to_failure(error));
         }
         WARNING.call_once(|| {

@@ -55,10 +55,10 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
     });
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: None };
     let restart = Request::RetryJobs { ids: vec![id], mode: RetryMode::RESTART };
-    let rest = json!({
+    let keys = json!({
         "fence": fence, "operation": "save", "name": "card", "next": "invoice", "error": "declined",
     });
-    let failure = Request::WriteFailure(private(Write { job: id, value: "{}".into(), rest }));
+    let failure = Request::WriteFailure(private(Write { job: id, value: "{}".into(), rest: keys }));
     let redo = Request::RedoJobs { ids: vec![id], name: "row-*".into(), dry_run: false };
     let options = private(json!({"priority": 9, "need": {"gpu": 2}}));
     let update = Request::UpdateJobs { ids: vec![id], options, for_retry: false };

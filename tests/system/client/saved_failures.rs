@@ -45,8 +45,7 @@ struct Setup {
     client: Client,
     effects: Effects,
     relay: Received,
-    /// While this is set, the relay rejects writes of failures with this code. A 0.8.0 node uses
-    /// `INVALID_ARGUMENT`.
+    /// While this is set, the relay rejects writes of failures with this code.
     rejection: Arc<Mutex<Option<Code>>>,
     cluster: Cluster,
 }
@@ -130,11 +129,9 @@ async fn wake_up_gets_the_saved_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_goes_on_without_saving_until_the_level_rises() {
     let setup = Setup::start("rust-low-level", card_or_invoice);
-    for (rejection, expected) in [
-        (Some(Code::InvalidArgument), "card! invoice card ship"),
-        (Some(Code::FailedPrecondition), "card! invoice card ship"),
-        (None, "card! invoice ship"),
-    ] {
+    for (rejection, expected) in
+        [(Some(Code::FailedPrecondition), "card! invoice card ship"), (None, "card! invoice ship")]
+    {
         *setup.rejection.lock().unwrap() = rejection;
         assert_eq!(setup.run(0).await.status, Status::Completed);
         assert_eq!(setup.take_effects(), expected);
@@ -184,7 +181,7 @@ async fn parallel_failure_first_uses_the_retries() {
         }
     });
     for (rejection, expected) in
-        [(None, "hotel! hotel! hotel! cancel"), (Some(Code::InvalidArgument), "hotel! cancel")]
+        [(None, "hotel! hotel! hotel! cancel"), (Some(Code::FailedPrecondition), "hotel! cancel")]
     {
         *setup.rejection.lock().unwrap() = rejection;
         assert_eq!(setup.run(2).await.status, Status::Completed);

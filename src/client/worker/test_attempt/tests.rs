@@ -266,8 +266,20 @@ fn dropped_step_and_usage_error_are_not_saved() {
 }
 
 #[test]
+fn delay_that_a_step_asks_for_reopens_its_saved_failure() {
+    let world = World::failing([("store", 1)]);
+    let handler = async |job: Context| {
+        let store = || ready(world.call("store").or(Err(Failure::retry_after(DAY, "busy"))));
+        let stored = job.step("store", store).await;
+        world.step(&job, "alert").await.and(stored)
+    };
+    assert_eq!(finish(job_with_retries(0), handler).1, Ok(()));
+    assert_eq!(world.take_effects(), "store! alert store");
+}
+
+#[test]
 fn saved_failure_is_final_until_it_is_redone() {
-    for error in [Failure::new("x".repeat(2000)), Failure::retry_after(DAY, "busy")] {
+    for error in [Failure::new("x".repeat(2000)), Failure::final_("declined")] {
         let world = World::failing([("store", 1)]);
         let handler = async |job: Context| {
             let store = || ready(world.call("store").or(Err(error.clone())));
