@@ -269,6 +269,7 @@ pub(crate) fn custom(words: &str) -> Scope {
 
 /// Returns the scope that must detect a seeded bug.
 #[cfg(debug_assertions)]
+#[expect(clippy::too_many_lines, reason = "one line per bug")]
 pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
     use raftq::seeded_bugs::Bug;
     // These bugs must be detected by their consequences, not by the premature message.

@@ -107,11 +107,10 @@ impl FailureWrite {
             (text.len() > max)
                 .then(|| format!("`{key}` has {} bytes, and the limit is {max}", text.len()))
         };
-        let next_error = || match self.operation {
-            FailureOperation::Save => invalid_name_error(&self.next)
+        let next_error = || match self.operation == FailureOperation::Save {
+            true => invalid_name_error(&self.next)
                 .map(|why| format!("`next` must name what followed the failure: {why}")),
-            _ if self.next.is_empty() => None,
-            _ => Some("only a save has `next`: omit it".into()),
+            false => (!self.next.is_empty()).then(|| "only a save has `next`: omit it".into()),
         };
         invalid_name_error(&self.name)
             .or_else(next_error)

@@ -83,16 +83,18 @@ impl JobFailures {
         match (command, outcome) {
             (Command::WriteCheckpoints(writes), Outcome::Checkpoints(outcomes)) => {
                 for (write, outcome) in writes.iter().zip(outcomes).filter(|(it, _)| it.job == id) {
-                    match outcome {
-                        CheckpointOutcome::Applied(found) => self.check_claim(write, found)?,
-                        _ => self.last = LastWrite::Other,
+                    if let CheckpointOutcome::Applied(found) = outcome {
+                        self.check_claim(write, found)?;
+                    } else {
+                        self.last = LastWrite::Other;
                     }
                 }
             }
             (Command::WriteFailure(write), Outcome::FailureWritten(outcome)) if write.job == id => {
-                match outcome {
-                    CheckpointOutcome::Applied(_) => self.record_write(write),
-                    _ => self.last = LastWrite::Other,
+                if let CheckpointOutcome::Applied(_) = outcome {
+                    self.record_write(write);
+                } else {
+                    self.last = LastWrite::Other;
                 }
             }
             (Command::WaitForSignal(wait), Outcome::WaitState(found)) if wait.job == id => {

@@ -89,6 +89,22 @@ fn feature_level_does_not_rise_until_its_hold_is_released() {
     assert_eq!(level(&world), Level::NEWEST);
 }
 
+#[test]
+fn request_of_a_higher_level_is_rejected_until_the_level_rises() {
+    let mut world = leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
+    let redo = Request::RedoJobs { ids: Vec::new(), name: "*".into(), dry_run: false };
+    let last = world.replica.raft().last_index();
+    world.turn(vec![world.ask(8, redo.clone())]);
+    let responses = world.responses(8);
+    let [Reply::Refused(refusal)] = &responses[..] else { panic!("{responses:?}") };
+    assert!(refusal.message.contains("needs level 14"), "{refusal}");
+    assert_eq!(world.replica.raft().last_index(), last);
+    world.turns(1100);
+    let last = world.replica.raft().last_index();
+    world.turn(vec![world.ask(9, redo)]);
+    assert_eq!(world.replica.raft().last_index(), last.next());
+}
+
 /// As a last resort the node stops, and discards the turn's other output.
 #[test]
 fn unknown_entry_stops_the_node_with_a_reason() {

@@ -59,7 +59,7 @@ async fn pause() {
 }
 
 fn job_with_retries(retries: u32) -> TestAttempt {
-    TestAttempt::new(Job::payload("q", "").retries(retries)).unwrap()
+    TestAttempt::new(Job::payload("q", "").retries(retries)).expect("the job is valid")
 }
 
 /// Runs attempts until the job completes or fails. Every wait times out.

@@ -449,7 +449,7 @@ fn requests() -> impl Strategy<Value = Request> {
             .prop_map(|(after, limit)| { Request::ListQueues(QueueFilter { after, limit }) }),
         (queue(), queue_change())
             .prop_map(|(queue, change)| Request::ChangeQueue { queue, change }),
-        vec(job_id(), 0..9).prop_map(|ids| Request::retrying(ids)),
+        vec(job_id(), 0..9).prop_map(Request::retrying),
         vec(job_id(), 0..9).prop_map(|ids| Request::PurgeJobs { ids }),
         watches().prop_map(Request::Watch),
         (worker(), intake()).prop_map(|(worker, intake)| Request::ChangeWorker { worker, intake }),
