@@ -90,7 +90,6 @@ test('below level 14, a job goes on without saving a failure, and says so once',
   const responses: ([number, string] | undefined)[] = [
     [404, UNKNOWN_PATH],
     [400, refusal('FAILED_PRECONDITION', 'needs level 14')],
-    [400, refusal('INVALID_ARGUMENT', 'unknown frame kind 0x7a')],
     undefined,
   ];
   for (const response of responses) {

@@ -20,9 +20,6 @@ const LAST_REQUEST_MS = 2000;
 
 const FAILURE_VERBS = { 'save': 'save-failure', 'forget': 'forget-failure', 'go-on': 'go-on' };
 
-/** Longer than the name of any round. */
-const UNUSED_ROUND = '-'.repeat(200);
-
 let hasWarnedOfLevel = false;
 
 export class ClusterStore implements CheckpointStore {
@@ -71,17 +68,7 @@ export class ClusterStore implements CheckpointStore {
 
   /** Asks every time, because the cluster's level can rise. */
   async writeFailure(write: FailureWrite): Promise<boolean> {
-    const isWritten = await this.#sendFailure(write).catch(async (error: unknown) => {
-      if (!(error instanceof Final)) throw error;
-      // A 0.8.0 leader rejects the request as invalid, like a save above a limit. Only that leader
-      // also rejects a request that changes nothing. The level may have risen in between.
-      const probe = { operation: 'forget', name: write.name, round: UNUSED_ROUND } as const;
-      const isKnown = await this.#sendFailure(probe).catch((refusal: unknown) => {
-        if (refusal instanceof Final) return false;
-        throw refusal;
-      });
-      return isKnown && this.#sendFailure(write);
-    });
+    const isWritten = await this.#sendFailure(write);
     if (!isWritten && write.operation === 'save' && !hasWarnedOfLevel) {
       hasWarnedOfLevel = true;
       this.#warn(
