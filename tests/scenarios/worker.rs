@@ -302,25 +302,17 @@ impl Waits {
 
     async fn need_beside_step(&self, job: &Context, label: &str) -> Result<String, Failure> {
         let (not_started, started) = futures::channel::oneshot::channel::<()>();
-        let (not_suspended, suspended) = futures::channel::oneshot::channel::<()>();
         let slow = job.step("slow", || async move {
             drop(not_started);
             self.hold().await?;
-            if !self.has_file("fail") {
-                return Ok(());
-            }
-            // The handler would discard an earlier error.
-            let (Ok(()) | Err(_)) = suspended.await;
-            Err(Failure::final_("slow failed"))
+            if self.has_file("fail") { Err(Failure::final_("slow failed")) } else { Ok(()) }
         });
         let need = async {
             let (Ok(()) | Err(_)) = started.await;
-            let value = self.need(job, label).await;
-            drop(not_suspended);
-            value
+            self.need(job, label).await
         };
         let (slow, value) = tokio::join!(slow, need);
-        value.and_then(|value| slow.map(|()| value))
+        slow.and(value)
     }
 
     fn check_released(&self) -> Result<(), Failure> {
@@ -338,6 +330,15 @@ impl Waits {
         self.check_released()
     }
 
+    async fn deny(&self, label: &str) -> Result<(), Failure> {
+        self.bill(label).await.map_err(|_| Failure::final_("not released"))
+    }
+
+    async fn work(&self, label: &str) -> io::Result<()> {
+        record(&self.name, &format!("run:{label}"))?;
+        self.hold().await
+    }
+
     async fn call(&self, job: &Context, label: &str) -> Result<Vec<String>, Failure> {
         Ok(calls::call(job, &self.name, label, Duration::from_millis(self.ms)).await??)
     }
@@ -353,6 +354,8 @@ impl Waits {
                 "fail" => self.check_released()?,
                 "trip" => self.trip(label.parse()?)?,
                 "bill" => job.step(label, || self.bill(label)).await?,
+                "deny" => job.step(label, || self.deny(label)).await?,
+                "work" => job.step(label, || self.work(label)).await?,
                 "say" => values.push(label.into()),
                 "big" => values.push("x".repeat(label.parse()?)),
                 "sleep" => job.sleep(label, limit).await?,
