@@ -77,6 +77,7 @@ impl RetryMode {
         }
     }
 
+    #[cfg(feature = "server")]
     pub(crate) fn action(self) -> Action {
         match (self.keeps, self.ignores_after) {
             (KeptProgress::Steps, false) => Action::Retry,

@@ -183,7 +183,8 @@ impl Failure {
 
     /// Marks the failure as a step's. The first attempt gets no more of it than can be saved.
     pub(super) fn returned_by(mut self, step: &StepRound) -> Self {
-        self.message.truncate(truncate(&self.message, STEP_ERROR_BYTES_MAX).len());
+        let message = super::redaction::redact_cards_and_keys(&self.message);
+        self.message = truncate(&message, STEP_ERROR_BYTES_MAX).into();
         if !self.origin.steps.contains(step) {
             self.origin.steps.push(step.clone());
         }

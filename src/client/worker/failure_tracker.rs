@@ -29,6 +29,8 @@ pub(super) struct FollowedFailure {
     pub(super) step: StepRound,
     pub(super) failure: Failure,
     pub(super) next: String,
+    /// The number of calls in this round, of which all but the first were immediate repeats.
+    pub(super) tries: u64,
     /// The step overlapped another call, so the handler may not have seen its error.
     pub(super) is_parallel: bool,
     /// The steps that have failed inside this one.
@@ -65,6 +67,7 @@ struct Call {
     parent: Option<CallId>,
     first_round: StepRound,
     step: StepRound,
+    tries: u64,
     began_beside_another: bool,
     /// The `expected_next` of the failure that this call repeats at once.
     expected_next: Option<String>,
@@ -78,6 +81,7 @@ struct Call {
 struct OpenFailure {
     first_round: StepRound,
     step: StepRound,
+    tries: u64,
     /// `None` if the failure was replayed.
     unsaved: Option<Failure>,
     is_parallel: bool,
@@ -130,6 +134,7 @@ impl FailureTracker {
             parent,
             first_round,
             step,
+            tries: repeated.as_ref().map_or(1, |it| it.tries + 1),
             began_beside_another: caller.unfinished_calls > 0,
             expected_next: repeated.and_then(|it| it.expected_next),
             is_stopped: false,
@@ -165,13 +170,19 @@ impl FailureTracker {
                 || it.step.name != name && it.expected_next.as_ref().is_none_or(|it| it == name)
         };
         let followed: Vec<_> = self.body_mut(parent).open.extract_if(.., is_followed).collect();
-        for OpenFailure { first_round, step, unsaved, is_parallel, nested, expected_next } in
+        for OpenFailure { first_round, step, tries, unsaved, is_parallel, nested, expected_next } in
             followed
         {
             let next = expected_next.unwrap_or_else(|| name.into());
             self.start_round(&first_round, &next);
-            let failure =
-                unsaved.map(|failure| FollowedFailure { step, failure, next, is_parallel, nested });
+            let failure = unsaved.map(|failure| FollowedFailure {
+                step,
+                failure,
+                next,
+                tries,
+                is_parallel,
+                nested,
+            });
             self.body_mut(parent).unsaved.extend(failure);
         }
     }
@@ -180,14 +191,20 @@ impl FailureTracker {
     /// in some round.
     pub(super) fn replay(&mut self, id: CallId, has_result: bool) -> Option<Failure> {
         let call = self.calls.get(&id)?;
-        if let Some(next) = call.expected_next.clone() {
-            // Another branch may have come between two tries of a retry loop.
-            let first_round = call.first_round.clone();
+        // Another branch may have come between two tries of a retry loop.
+        let first_round = call.first_round.clone();
+        let has_later = |next: &String| {
+            has_result || self.saved.contains_key(&self.round_after(&first_round, next))
+        };
+        let passed = self.saved.get(&call.step).filter(|it| call.tries > it.tries);
+        let next = passed
+            .map(|it| it.next.clone())
+            .or_else(|| call.expected_next.clone().filter(has_later));
+        if let Some(next) = next {
             let later = self.round_after(&first_round, &next);
-            if has_result || self.saved.contains_key(&later) {
-                self.start_round(&first_round, &next);
-                self.calls.get_mut(&id)?.step = later;
-            }
+            self.start_round(&first_round, &next);
+            let call = self.calls.get_mut(&id)?;
+            (call.step, call.tries) = (later, 1);
         }
         self.saved.get(&self.calls.get(&id)?.step).map(|it| it.failure.clone())
     }
@@ -196,7 +213,7 @@ impl FailureTracker {
     pub(super) fn record_failure(&mut self, id: CallId, failure: Failure) -> Failure {
         let Some(call) = self.calls.get(&id) else { return failure };
         let failed_nested = call.failed_nested.clone();
-        let repeats_parallel = call.expected_next.is_some();
+        let (repeats_parallel, tries) = (call.expected_next.is_some(), call.tries);
         let (parent, first_round, step) =
             (call.parent, call.first_round.clone(), call.step.clone());
         let is_parallel = call.began_beside_another || self.body_mut(parent).last_call != id;
@@ -223,7 +240,8 @@ impl FailureTracker {
             next: None,
             nested: nested.clone(),
         });
-        let open = OpenFailure { first_round, step, unsaved, is_parallel, nested, expected_next };
+        let open =
+            OpenFailure { first_round, step, tries, unsaved, is_parallel, nested, expected_next };
         self.body_mut(parent).open.push(open);
         failure
     }
@@ -242,7 +260,7 @@ impl FailureTracker {
         self.body_mut(parent).unsaved.retain(|it| it.step != *step);
     }
 
-    /// Drops all unsaved failures, because a cursor now says where the next attempt resumes.
+    /// Drops the open failures, because a cursor now says where the next attempt resumes.
     pub(super) fn record_cursor_change(&mut self, name: &str) {
         for body in self.calls.values_mut().map(|it| &mut it.body).chain([&mut self.handler]) {
             for dropped in body.open.extract_if(.., |it| it.unsaved.is_some()) {
@@ -254,7 +272,6 @@ impl FailureTracker {
                     self.rounds.remove(&dropped.first_round);
                 }
             }
-            body.unsaved.clear();
         }
         let Some(opened) = self.cursors.get(name) else { return };
         for rounds in self.rounds.values_mut() {

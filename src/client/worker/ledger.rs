@@ -1,7 +1,7 @@
 //! The checkpoints that an attempt has read and saved, and the outcomes of its waits.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use futures::channel::oneshot;
@@ -9,6 +9,8 @@ use futures::future::Shared;
 
 use crate::client::worker::failure::StepRound;
 use crate::client::worker::failure_tracker::FailureTracker;
+use crate::client::worker::open_calls::Pulse;
+use crate::client::worker::scope::CallId;
 use crate::client::worker::test_attempt::failures::TestFailures;
 use crate::client::worker::test_signals::TestSignals;
 use crate::jobs::checkpoints::failures::SavedFailure;
@@ -48,7 +50,7 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub(super) struct WaitGate {
     /// Unfinished calls of steps, including replays.
-    pub(super) steps: usize,
+    pub(super) steps: BTreeMap<CallId, Arc<Pulse>>,
     /// Wakes the wait when no step is left. An attempt makes one wait at a time.
     pub(super) waker: Option<Waker>,
     /// Completes when the wait that has begun returns.

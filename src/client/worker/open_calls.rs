@@ -3,17 +3,46 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use async_std::task::yield_now;
 use futures::FutureExt;
 use futures::channel::oneshot;
-use futures::future::select;
+use futures::future::{Either, select};
+use futures::task::AtomicWaker;
 
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::failure_tracker::CallKind;
 use crate::client::worker::scope::CallId;
+use crate::tasks;
+
+/// A delayed wait wakes the steps this often, to learn whether anything still polls them.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The wait fails once no step has responded to this many probes in a row.
+const MISSED_PROBES_MAX: u32 = 10;
+
+/// Shows whether a step's future is polled.
+#[derive(Debug, Default)]
+pub(super) struct Pulse {
+    waker: AtomicWaker,
+    is_in_poll: AtomicBool,
+    was_polled: AtomicBool,
+}
+
+impl Pulse {
+    /// Wakes the step, and returns whether it has been polled since the last probe.
+    fn probe(&self) -> bool {
+        let is_alive =
+            self.is_in_poll.load(Ordering::SeqCst) | self.was_polled.swap(false, Ordering::SeqCst);
+        self.waker.wake();
+        is_alive
+    }
+}
 
 /// Counts a step as called until this value is dropped.
 pub(super) struct StepCall<'a> {
@@ -21,6 +50,7 @@ pub(super) struct StepCall<'a> {
     pub(super) id: CallId,
     /// The step that has made this call.
     pub(super) parent: Option<CallId>,
+    pulse: Arc<Pulse>,
 }
 
 impl<'a> StepCall<'a> {
@@ -30,14 +60,28 @@ impl<'a> StepCall<'a> {
             let wait = {
                 let mut state = context.checkpoint_cache().lock_state();
                 let Some(wait) = state.gate.wait.clone() else {
-                    state.gate.steps += 1;
                     let id = state.failures.begin_call(parent, CallKind::Step, name);
-                    return Self { context, id, parent };
+                    let pulse = Arc::clone(state.gate.steps.entry(id).or_default());
+                    return Self { context, id, parent, pulse };
                 };
                 wait
             };
             let (Ok(()) | Err(oneshot::Canceled)) = wait.await;
         }
+    }
+
+    /// Runs the step, and lets a wait see that it is polled.
+    pub(super) async fn drive<T>(&self, step: impl Future<Output = T>) -> T {
+        let (mut step, pulse) = (pin!(step), &self.pulse);
+        poll_fn(|cx| {
+            pulse.waker.register(cx.waker());
+            pulse.is_in_poll.store(true, Ordering::SeqCst);
+            let result = step.as_mut().poll(cx);
+            pulse.was_polled.store(true, Ordering::SeqCst);
+            pulse.is_in_poll.store(false, Ordering::SeqCst);
+            result
+        })
+        .await
     }
 }
 
@@ -45,8 +89,8 @@ impl Drop for StepCall<'_> {
     fn drop(&mut self) {
         let mut state = self.context.checkpoint_cache().lock_state();
         state.failures.end_call(self.id);
-        state.gate.steps -= 1;
-        let waker = if state.gate.steps == 0 { state.gate.waker.take() } else { None };
+        state.gate.steps.remove(&self.id);
+        let waker = if state.gate.steps.is_empty() { state.gate.waker.take() } else { None };
         drop(state);
         waker.into_iter().for_each(Waker::wake);
     }
@@ -68,14 +112,15 @@ impl WaitCall {
         Ok(Self { context: context.clone(), id, excludes_steps: None })
     }
 
-    /// Returns once no step is running and none can start, or the attempt has ended.
-    pub(super) async fn exclude_steps(&mut self) {
+    /// Returns once no step is running and none can start, or the attempt has ended. Fails if the
+    /// steps cannot finish, because nothing polls them.
+    pub(super) async fn exclude_steps(&mut self, name: &str) -> Result<(), Failure> {
         let ledger = self.context.checkpoint_cache();
         let exclusion = async {
             loop {
                 {
                     let gate = &mut ledger.lock_state().gate;
-                    if gate.steps == 0 {
+                    if gate.steps.is_empty() {
                         let (sender, receiver) = oneshot::channel();
                         (gate.wait, self.excludes_steps) = (Some(receiver.shared()), Some(sender));
                         return;
@@ -83,15 +128,31 @@ impl WaitCall {
                 }
                 poll_fn(|cx| {
                     let gate = &mut ledger.lock_state().gate;
-                    gate.waker = (gate.steps > 0).then(|| cx.waker().clone());
-                    if gate.steps > 0 { Poll::Pending } else { Poll::Ready(()) }
+                    gate.waker = (!gate.steps.is_empty()).then(|| cx.waker().clone());
+                    if gate.steps.is_empty() { Poll::Ready(()) } else { Poll::Pending }
                 })
                 .await;
                 // The code after the last step may call another, or drop this wait.
                 yield_now().await;
             }
         };
-        select(pin!(exclusion), pin!(self.context.cancelled())).await;
+        let stall = async {
+            let mut missed = 0;
+            while missed < MISSED_PROBES_MAX {
+                tasks::sleep(PROBE_INTERVAL).await;
+                let steps: Vec<_> = ledger.lock_state().gate.steps.values().cloned().collect();
+                let polled = steps.iter().filter(|it| it.probe()).count();
+                missed = if polled > 0 { 0 } else { missed + 1 };
+            }
+        };
+        let (exclusion, cancelled) = (pin!(exclusion), pin!(self.context.cancelled()));
+        match select(select(exclusion, cancelled), pin!(stall)).await {
+            Either::Left(_) => Ok(()),
+            Either::Right(_) => Err(Failure::new(format!(
+                "the wait {name:?} cannot begin, because a step is unfinished and nothing polls it: \
+                 finish or drop the step's future or stream before the wait"
+            ))),
+        }
     }
 }
 

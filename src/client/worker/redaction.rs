@@ -75,6 +75,52 @@ pub(super) fn redact(text: &str) -> String {
     redacted
 }
 
+/// Hides card numbers and API keys. A saved failure stays with a job that completes, whereas an
+/// error is kept only because someone has to read it.
+#[cfg(feature = "json")]
+pub(super) fn redact_cards_and_keys(text: &str) -> String {
+    let (mut redacted, mut rest) = (String::new(), text);
+    while let Some(character) = rest.chars().next() {
+        let starts_word = !redacted.ends_with(|it: char| it.is_ascii_alphanumeric());
+        let secret =
+            starts_word.then(|| api_key_bytes(rest).or_else(|| card_bytes(rest))).flatten();
+        let (word, after) = rest.split_at(secret.unwrap_or(character.len_utf8()));
+        redacted.push_str(if secret.is_some() { HIDDEN } else { word });
+        rest = after;
+    }
+    redacted
+}
+
+#[cfg(feature = "json")]
+fn api_key_bytes(text: &str) -> Option<usize> {
+    const PREFIXES: [&str; 10] = [
+        "sk_live_", "sk_test_", "rk_live_", "rk_test_", "whsec_", "ghp_", "gho_", "ghs_", "xoxb-",
+        "AKIA",
+    ];
+    PREFIXES.iter().find(|prefix| text.starts_with(**prefix))?;
+    Some(text.bytes().take_while(|it| it.is_ascii_alphanumeric() || b"_-".contains(it)).count())
+}
+
+/// Matches 13 to 19 digits, which may be grouped, with a valid check digit (ISO/IEC 7812).
+#[cfg(feature = "json")]
+fn card_bytes(text: &str) -> Option<usize> {
+    let group = text.bytes().take_while(|it| it.is_ascii_digit() || b" -".contains(it));
+    let digits = group.enumerate().take(40).filter(|(_, it)| it.is_ascii_digit());
+    let digits: Vec<_> = text.starts_with(['2', '3', '4', '5', '6']).then(|| digits.collect())?;
+    (13..=19).rev().filter_map(|count| digits.get(..count)).find_map(|number| {
+        let values = number
+            .iter()
+            .rev()
+            .map(|(_, digit)| u32::from(digit - b'0'))
+            .zip([1, 2].iter().cycle());
+        let sum: u32 =
+            values.map(|(value, factor)| value * factor % 10 + value * factor / 10).sum();
+        let end = number.last()?.0 + 1;
+        let is_whole = !text.get(end..)?.starts_with(|it: char| it.is_ascii_alphanumeric());
+        (is_whole && sum.is_multiple_of(10)).then_some(end)
+    })
+}
+
 /// Matches `https://SECRET@host`. Like the other rules, returns the secret that `rest` starts with.
 fn match_url_user_info<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     before.strip_suffix("://")?;

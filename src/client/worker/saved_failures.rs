@@ -11,14 +11,13 @@ use crate::client::worker::context::Context;
 use crate::client::worker::failure::{Failure, Origin, StepRound};
 use crate::client::worker::failure_tracker::FollowedFailure;
 use crate::client::worker::scope::CallId;
-use crate::jobs::checkpoints::failures::{
-    FAILURE_ERROR_BYTES_MAX, FailureOperation, FailureWrite, SavedFailure,
-};
+use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite, SavedFailure};
 use crate::jobs::checkpoints::limits::VALUE_BYTES_MAX;
 use crate::jobs::job::ERROR_BYTES_MAX;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::RETRIES_MAX;
 use crate::jobs::terminal::replace_control_chars;
+use crate::tasks;
 use crate::types::JobId;
 use crate::wire::message::{Code, Request};
 use crate::wire::refusal::truncate;
@@ -26,11 +25,15 @@ use crate::wire::refusal::truncate;
 /// Maximum number of nested steps that the error of a saved failure names.
 const NAMED_STEPS_MAX: usize = 3;
 
+/// Maximum length of the line that `raftq show` prints. It counts toward the job's saved bytes.
+const SUMMARY_BYTES_MAX: usize = 200;
+
 /// The value of a saved failure.
 #[derive(Serialize, Deserialize)]
 struct Value {
     message: String,
     next_step: NextStep,
+    tries: u64,
     is_parallel: bool,
     origin: Origin,
     nested: Vec<StepRound>,
@@ -38,14 +41,14 @@ struct Value {
 
 impl From<SavedFailure> for FollowedFailure {
     fn from(SavedFailure { name, round, next, error, value, .. }: SavedFailure) -> Self {
-        let (failure, is_parallel, nested) = match decode(&value) {
-            Ok(Value { message, next_step, is_parallel, origin, nested }) => {
-                (Failure::from_parts(message, next_step, origin), is_parallel, nested)
+        let (failure, tries, is_parallel, nested) = match decode(&value) {
+            Ok(Value { message, next_step, tries, is_parallel, origin, nested }) => {
+                (Failure::from_parts(message, next_step, origin), tries, is_parallel, nested)
             }
             // A worker in another language has saved it.
-            Err(_) => (Failure::new(error), false, Vec::new()),
+            Err(_) => (Failure::new(error), u64::MAX, false, Vec::new()),
         };
-        Self { step: StepRound { name, round }, failure, next, is_parallel, nested }
+        Self { step: StepRound { name, round }, failure, next, tries, is_parallel, nested }
     }
 }
 
@@ -55,8 +58,8 @@ impl Context {
     pub(super) async fn go_on(&self, parent: Option<CallId>, to: &str) -> Result<(), Failure> {
         let ledger = self.checkpoint_cache();
         if !ledger.lock_state().failures.unsaved(parent).is_empty() {
-            let _one_at_a_time = ledger.lock_failure_saves().await;
-            self.save_failures(parent).await.map_err(|error| {
+            let save = |context: Self| async move { context.save_failures(parent).await };
+            self.write_in_turn(save).await.map_err(|error| {
                 ledger.lock_state().failures.stop(parent);
                 self.seal_with_error(error)
             })?;
@@ -94,17 +97,36 @@ impl Context {
     /// Forgets the failures of a loop's earlier iterations, which a later attempt would take for
     /// those of the current one.
     pub(super) async fn forget_stale_failures(&self) -> Result<(), Failure> {
-        let ledger = self.checkpoint_cache();
-        let next_stale = || ledger.lock_state().failures.next_stale();
-        if next_stale().is_some() {
-            let _one_at_a_time = ledger.lock_failure_saves().await;
-            while let Some(step) = next_stale() {
-                let forgotten = self.write_failure(self.build_forget(step.clone())).await;
-                forgotten.map_err(|error| self.seal_with_error(error))?;
-                ledger.lock_state().failures.remove_saved(&step);
-            }
+        let next_stale =
+            |context: &Self| context.checkpoint_cache().lock_state().failures.next_stale();
+        if next_stale(self).is_none() {
+            return Ok(());
         }
-        Ok(())
+        let forget = |context: Self| async move {
+            while let Some(step) = next_stale(&context) {
+                context.write_failure(context.build_forget(step.clone())).await?;
+                context.checkpoint_cache().lock_state().failures.remove_saved(&step);
+            }
+            Ok(())
+        };
+        self.write_in_turn(forget).await.map_err(|error| self.seal_with_error(error))
+    }
+
+    /// Runs writes after those of other callers. They get their own task, because a caller that is
+    /// no longer polled, as in a buffered stream, would otherwise block the others forever.
+    async fn write_in_turn<F>(&self, write: impl FnOnce(Self) -> F) -> Result<(), Failure>
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let (context, write) = (self.clone(), write(self.clone()));
+        let unfinished = self.step_tracker().track_running_save();
+        let in_turn = async move {
+            let (_one_at_a_time, _unfinished) =
+                (context.checkpoint_cache().lock_failure_saves().await, unfinished);
+            write.await
+        };
+        let InputSource::Cluster(_) = self.input_source() else { return in_turn.await };
+        tasks::spawn(in_turn).await
     }
 
     /// Returns whether the job runs again if this failure ends the attempt.
@@ -171,11 +193,18 @@ impl Context {
     }
 
     fn build_failure_save(&self, followed: &FollowedFailure) -> Result<FailureWrite, Failure> {
-        let FollowedFailure { step, failure, next, is_parallel, nested } = followed;
+        let FollowedFailure { step, failure, next, tries, is_parallel, nested } = followed;
         let encode_with = |origin, nested| {
             let (message, next_step) = (failure.message().into(), failure.next_step());
-            encode(&Value { message, next_step, is_parallel: *is_parallel, origin, nested })
-                .map_err(|why| Failure::final_(format!("cannot save {:?}: {why}", step.name)))
+            encode(&Value {
+                message,
+                next_step,
+                tries: *tries,
+                is_parallel: *is_parallel,
+                origin,
+                nested,
+            })
+            .map_err(|why| Failure::final_(format!("cannot save {:?}: {why}", step.name)))
         };
         let mut value = encode_with(failure.origin().clone(), nested.clone())?;
         if value.len() > VALUE_BYTES_MAX {
@@ -185,7 +214,7 @@ impl Context {
         Ok(FailureWrite {
             round: step.round.clone(),
             next: next.clone(),
-            error: truncate(&line, FAILURE_ERROR_BYTES_MAX).into(),
+            error: truncate(&line, SUMMARY_BYTES_MAX).into(),
             value,
             ..self.build_failure_write(FailureOperation::Save, &step.name)
         })

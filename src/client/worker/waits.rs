@@ -14,7 +14,6 @@ use crate::client::worker::failure::Failure;
 use crate::client::worker::failure_tracker::CallKind;
 use crate::client::worker::ledger::FailedWait;
 use crate::client::worker::open_calls::WaitCall;
-use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Received, Signal, SignalState, WaitRequest};
 use crate::tasks;
 use crate::types::JobId;
@@ -182,7 +181,7 @@ impl Context {
         call: &mut WaitCall,
         name: &str,
     ) -> Result<(), Failure> {
-        call.exclude_steps().await;
+        call.exclude_steps(name).await.map_err(|error| self.seal_with_error(error))?;
         self.check_may_wait()?;
         // The wait was called before this failure, so it is not the handler's response to it.
         let beside = self.checkpoint_cache().lock_state().failures.open_failure();
@@ -234,10 +233,8 @@ impl Context {
     }
 
     fn record_wait_outcome(&self, outcome: &Signal) {
-        let has_failed = outcome.state == SignalState::TimedOut && !outcome.sleep
-            || outcome.child_status.is_some_and(|it| it != ChildStatus::Completed);
         self.checkpoint_cache().lock_state().failed_wait =
-            has_failed.then(|| FailedWait::new(&outcome.name));
+            outcome.has_failed().then(|| FailedWait::new(&outcome.name));
     }
 
     /// Asks the cluster for a wait's outcome, and suspends the attempt if there is none yet.

@@ -53,16 +53,20 @@ pub(crate) fn checkpoint_quota_error(
     Some(format!("cannot save {name:?}, because a job may have at most {limit}: {advice}"))
 }
 
-/// Like [`checkpoint_quota_error`], for a job that would have this many failures.
+/// Returns an error message if a save would leave a job with this many failures and bytes.
 #[cfg(any(feature = "json", feature = "server"))]
 pub(crate) fn failure_quota_error(name: &str, count: usize, value_bytes: usize) -> Option<String> {
-    if count > FAILURES_MAX {
-        return Some(format!(
-            "cannot save the failure of {name:?}, because a job may have at most {FAILURES_MAX} \
-             saved failures: handle expected errors inside the step"
-        ));
-    }
-    checkpoint_quota_error(name, 0, value_bytes)
+    let limit = if count > FAILURES_MAX {
+        format!("{FAILURES_MAX} saved failures")
+    } else if value_bytes > JOB_BYTES_MAX {
+        format!("{JOB_BYTES_MAX} bytes of saved values")
+    } else {
+        return None;
+    };
+    Some(format!(
+        "cannot save the failure of {name:?}, because a job may have at most {limit}: handle \
+         expected errors inside the step"
+    ))
 }
 
 /// Returns the error for a name that one attempt uses twice.

@@ -278,6 +278,48 @@ fn delay_that_a_step_asks_for_reopens_its_saved_failure() {
 }
 
 #[test]
+fn retry_loop_replays_its_success_although_another_branch_came_between_its_tries() {
+    let world = World::failing([("card", 1)]);
+    let handler = async |job: Context| {
+        let is_first = job.attempt() == 1;
+        let pay = async {
+            for _ in 0..3 {
+                if world.step(&job, "card").await.is_ok() {
+                    return Ok(());
+                }
+                if is_first {
+                    world.step(&job, "mail").await?;
+                }
+            }
+            world.step(&job, "invoice").await
+        };
+        pay.await?;
+        job.sleep("later", DAY).await
+    };
+    assert_eq!(finish(job_with_retries(0), handler).1, Ok(()));
+    assert_eq!(world.take_effects(), "card! mail card");
+}
+
+#[test]
+fn wait_fails_instead_of_hanging_behind_a_step_that_nothing_polls() {
+    let handler = async |job: Context| {
+        let step = Box::pin(job.step("slow", pending::<Result<(), Failure>>));
+        let _loser = select(step, Box::pin(pause())).await;
+        job.sleep("later", DAY).await
+    };
+    let failure = finish(job_with_retries(0), handler).1.unwrap_err();
+    assert!(failure.message().contains("nothing polls it"), "{failure:?}");
+}
+
+#[test]
+fn failure_of_a_step_has_no_card_number_or_api_key() {
+    let text = "card 4242 4242-4242 4242, key sk_live_a1-B2, order 4242424242424241 é";
+    let handler = async |job: Context| job.step("card", || ready(Err::<(), _>(text))).await;
+    let failure = finish(job_with_retries(0), handler).1.unwrap_err();
+    assert_eq!(failure.message(), "card (hidden), key (hidden), order 4242424242424241 é");
+}
+
+#[test]
 fn saved_failure_is_final_until_it_is_redone() {
     for error in [Failure::new("x".repeat(2000)), Failure::final_("declined")] {
         let world = World::failing([("store", 1)]);
