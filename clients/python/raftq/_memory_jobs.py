@@ -100,12 +100,13 @@ class MemoryJob:
         kept = (it for key, it in self.saved_failures.items() if it and key != without)
         return sum(len(it["value"]) + len(it["error"].encode()) for it in kept)
 
-    def redo(self, pattern: str) -> bool:
+    def redo(self, pattern: str, dry_run: bool = False) -> bool:
         """Forgets the matching failures, timeouts and failed calls. Returns whether any matched."""
         matches = re.compile(".*".join(map(re.escape, pattern.split("*")))).fullmatch
         keys = [key for key, it in self.saved_failures.items() if it and matches(key[0])]
-        self.saved_failures.update(dict.fromkeys(keys))
-        return self.signals.redo(matches) or bool(keys)
+        if not dry_run:
+            self.saved_failures.update(dict.fromkeys(keys))
+        return self.signals.redo(matches, dry_run) or bool(keys)
 
     def use_retry(self) -> int:
         """Counts a failure, and returns its backoff in milliseconds."""

@@ -104,9 +104,11 @@ class MemorySignals:
             self._reopen(self._reopenable)
         self._reopenable = None
 
-    def redo(self, matches: Callable[[str], object]) -> bool:
+    def redo(self, matches: Callable[[str], object], dry_run: bool) -> bool:
         """Reopens the matching timeouts and failed calls. Returns whether there were any."""
         names = [name for name, wait in self._waits.items() if matches(name) and _has_failed(wait)]
+        if dry_run:
+            return bool(names)
         for name in names:
             self._reopen(name)
         if self._reopenable in names:

@@ -451,9 +451,12 @@ class MemoryQueue:
             named += [it.array for it in named if it.is_retryable and it.array]
             retryable = [it for it in dict.fromkeys(named) if it.is_retryable]
             for name in redo if retryable else ():
-                if not sum(job.redo(name) for job in retryable):
+                if not any(job.redo(name, dry_run=True) for job in retryable):
                     message = f"no saved failure, timeout or failed call matches {name!r}"
                     raise Refused(message, FAILED_PRECONDITION, "FAILED_PRECONDITION")
+            for job in retryable:
+                for name in redo:
+                    job.redo(name)
             results = {it.state["id"]: self._revive(it, restart) for it in dict.fromkeys(named)}
             jobs = [self._jobs[each] for each, result in results.items() if result == {}]
             revived = set(jobs)

@@ -3,9 +3,11 @@ that every language can express."""
 
 import asyncio
 import contextlib
+import gc
 import sys
 import threading
 import unittest
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -102,6 +104,61 @@ class Sequential(Case):
         self.assertEqual((self.job.status, self.saved()), ("failed", [("store", "alert")]))
         self.assertEqual(self.job.retry_workflow(redo=["store"]), 1)
         self.job.result()
+
+    def test_mistyped_name_among_several_changes_nothing(self):
+        self.start(self.alerts, store=1)
+        for names in ["store", "typo"], ["typo", "store"]:
+            self.assertRaisesRegex(raftq.Refused, "typo", self.job.retry, redo=names)
+            self.assertEqual(self.saved(), [("store", "alert")])
+        self.retry(redo=["s*", "store"])
+        self.expect("store! alert | store")
+
+    def test_error_caused_by_a_saved_failure_retries_and_names_the_remedies(self):
+        def body():
+            try:
+                self.alerts()
+            except ConnectionError as error:
+                raise RuntimeError("sync") from error
+
+        self.start(body, retries=2, store=1)
+        self.assertEqual(self.job.info().attempt, 3)
+        self.assertRegex(self.job.info().error, "^RuntimeError: sync; the job went .*--redo store")
+
+    def test_saved_failure_releases_its_frames(self):
+        held = weakref.WeakSet()
+
+        def fail():
+            held.add(local := threading.Event())
+            raise ValueError(id(local))
+
+        def body():
+            for number in range(50):
+                with contextlib.suppress(ValueError):
+                    current().step(str(number), fail)
+            self.step("last")
+            gc.collect()
+            self.calls.append(str(len(held)))
+            raise ValueError("at the address of a released error")
+
+        self.start(body)
+        self.expect("last 0", "failed")
+        self.assertNotIn("--redo", self.job.info().error)
+
+    def test_thousand_long_failures_fit(self):
+        def fail():
+            raise ValueError("502 Bad Gateway: " + "<p>upstream is down</p> " * 85)
+
+        def body():
+            for number in range(1000):
+                with contextlib.suppress(ValueError):
+                    current().step(str(number), fail)
+                if number == 500:
+                    current().sleep("nap", 1)
+            self.step("last")
+
+        self.start(body)
+        self.expect("last")
+        self.assertEqual(len(self.saved()), 1000)
 
     def test_each_round_of_alternating_steps_has_its_own_failure(self):
         def body():
@@ -226,6 +283,67 @@ class Sequential(Case):
         self.assertRaisesRegex(TypeError, "removed", raftq.App, defaults={"warn_caught_steps": 0})
 
 
+class InexactCopies(Case):
+    TEXT = "violates auth_user_username_6821ab7c_uniq"
+
+    def insert(self):
+        current().step("insert", mock.Mock(side_effect=ValueError(self.TEXT)))
+
+    def test_copy_may_not_change_the_branch(self):
+        def times_out():
+            try:
+                raise TimeoutError
+            except TimeoutError:
+                int("x")
+
+        def body(call, is_known, otherwise):
+            current().cursor("sent", 0).save(1)
+            for _ in range(2):
+                try:
+                    call()
+                except ValueError as error:
+                    if is_known(error):
+                        self.step("merge")
+                        return current().sleep("nap", 1)
+                    if otherwise:
+                        return otherwise()
+
+        for part, *case in [
+            ("exact text", self.insert, lambda it: self.TEXT in str(it)),
+            ("__context__", lambda: current().step("a", times_out), lambda it: it.__context__),
+        ]:
+            for otherwise in lambda: self.step("refund"), int, None:
+                self.start(lambda args=(*case, otherwise): body(*args))
+                self.expect("merge", "failed")
+                self.assertRegex(self.job.info().error, f"another branch.*{part}.*inside the step")
+
+    def test_loop_may_resume_from_its_cursor(self):
+        def body():
+            done = current().cursor("done", 0)
+            with contextlib.suppress(ValueError):
+                self.insert()
+            for number in range(done.value, 2):
+                self.step(f"row-{number}")
+                done.save(number + 1)
+                current().sleep(f"pause-{number}", 1)
+
+        self.start(body)
+        self.expect("row-0 row-1")
+
+    def test_another_branch_may_follow_first(self):
+        def body():
+            job = current()
+            with contextlib.suppress(ValueError):
+                self.insert()
+            if job.attempt == 1:
+                with ThreadPoolExecutor(1) as pool:
+                    pool.submit(job.step, "mail", self.do, "mail")
+            job.sleep("nap", 1)
+
+        self.start(body)
+        self.expect("mail")
+
+
 class Timeouts(Case):
     def after_timeout(self, action):
         """Returns whether a retry has reopened the timeout, and the requests for failures."""
@@ -281,6 +399,42 @@ class Parallel(Case):
             await wrap(self.astep("a"))
         except ConnectionError:
             await wrap(self.astep("backup"))
+
+    def test_retry_loop_beside_another_branch_replays_its_tries(self):
+        async def body(*mail_after):
+            """Each attempt's `mail` follows that try, or else the whole loop."""
+            is_due, is_sent = asyncio.Event(), asyncio.Event()
+
+            async def pay():
+                for number in 1, 2, 3:
+                    with contextlib.suppress(ConnectionError):
+                        return await self.astep("card")
+                    if number == mail_after[current().attempt - 1]:
+                        is_due.set()
+                        await is_sent.wait()
+                await self.astep("invoice")
+
+            async def mail():
+                await is_due.wait()
+                await self.astep("mail")
+                is_sent.set()
+
+            paying = asyncio.ensure_future(pay())
+            paying.add_done_callback(lambda _: is_due.set())
+            await asyncio.gather(paying, mail())
+            await current().asleep("later", 1)
+            await self.astep("ship")
+
+        for mail_after, failures, calls in [
+            ((1, None), 1, "card! mail card ship"),
+            ((2, None), 2, "card! card! mail card ship"),
+            ((1, None), 3, "card! mail card! card! invoice ship"),
+            ((2, 1), 3, "card! card! mail card! invoice ship"),
+            ((1, 2), 3, "card! mail card! card! invoice ship"),
+        ]:
+            with self.subTest(mail_after=mail_after, failures=failures):
+                self.start(lambda it=mail_after: asyncio.run(body(*it)), card=failures)
+                self.expect(calls)
 
     def test_step_that_starts_with_a_failed_one_does_not_save_it(self):
         async def body():

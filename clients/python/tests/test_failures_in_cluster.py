@@ -44,9 +44,10 @@ class AtLevel14(ClusterCase):
             (saved,) = job.failures()
             self.assertEqual((saved.name, saved.next, saved.attempt), ("store", "alert", 1))
             self.assertRaises(raftq.Refused, job.retry, redo="alert")
+            self.assertRaises(raftq.Refused, job.retry, redo=["store", "typo"])
             job.retry()
             self.fails(job, "ConnectionError: store; this is final")
-            self.assertEqual(job.retry_workflow(redo=["s*"]), 1)
+            self.assertEqual(job.retry_workflow(redo=["s*", "store"]), 1)
             job.result(DEADLINE_S)
             self.assertEqual((words(path), job.failures()), (["store", "alert", "store"], []))
 

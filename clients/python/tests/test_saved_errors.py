@@ -180,6 +180,11 @@ class Reads(Case):
             self.replay(lambda: Declined(None), str)
         self.assertIn("'next': 'nap'", self.stored)
 
+    def test_long_text_is_stored_once(self):
+        text = "word " * 400 + "end"
+        read = self.replay(lambda: Declined(text, message=text), lambda it: (it.args, it.message))
+        self.assertEqual((read, self.stored.count("word end")), (((text,), text), 1))
+
     def test_large_error_is_bounded(self):
         fields = {f"field{number}": ["word " * 12] * 32 for number in range(100)}
         self.assertEqual(self.replay(lambda: Declined(**fields), str), "declined")
@@ -246,6 +251,15 @@ class Reports(Case):
 
 
 class Secrets(Case):
+    def test_output_and_input_are_not_stored(self):
+        for error, part in [
+            (subprocess.CalledProcessError(1, "login", "hunter2", "hunter2"), "output"),
+            (json.JSONDecodeError("bad", "hunter2", 0), "doc"),
+        ]:
+            with self.assertRaisesRegex(raftq.JobFailed, f"{part}, which was not saved"):
+                self.replay(lambda it=error: it, lambda it, part=part: getattr(it, part))
+            self.assertNotIn("hunter2", self.stored)
+
     def test_no_secret_is_stored(self):
         spaced = " ".join(CARD[at : at + 4] for at in range(0, 16, 4))
         nested = {"code": TOKEN, "status": int(CARD), "name": "hunter2", "auth_code": "hunter2"}
@@ -265,6 +279,7 @@ class Secrets(Case):
             lambda: Declined(request=types.SimpleNamespace(code="hunter2")),
             lambda: Declined(sent=[("X-Token", "hunter2")], line="Basic hunter2"),
             lambda: Declined(params=["hunter2"]),
+            lambda: Declined(body="hunter2", user_input=["hunter2"]),
             lambda: Declined(inner=Declined(token="hunter2")),
             caused,
         ]:

@@ -486,7 +486,7 @@ class Client:
         they lose their checkpoints. The id of an array stands for its failed elements.
 
         `redo` names steps whose saved failures are forgotten, and timeouts or failed calls that are reopened. `*` matches
-        any text. If a name matches in none of the jobs, this raises Refused and retries nothing.
+        any text. If a name matches in none of the jobs, this raises Refused and changes nothing.
         """
         kind, more = RESTART_JOBS if restart else RETRY_JOBS, {"ignore_after": True} if ignore_after else None
         order = list(dict.fromkeys(ids))
@@ -507,18 +507,23 @@ class Client:
 
     def _redo(self, order: List[bytes], names: List[str]) -> None:
         ids = list(dict.fromkeys(each for job_id, job in self.wait(order, 0).items() for each in self._to_retry(job_id, job)))
-        for name in names:
-            results: List[Result] = []
-            try:
-                for start in range(0, len(ids), _REDO_JOBS_MAX):
-                    results += self._each(_REDO_JOBS, {"ids": ids[start:start + _REDO_JOBS_MAX], "name": name}).values()
-            except Refused as error:
-                if error.code == INVALID_ARGUMENT:  # also the response of a node that lacks the request
-                    error.args = (f"cannot redo {name!r}, which needs a valid name and level 14: {error.args[0]}",)
-                raise
+        # The first name's own request checks it. A checked name may match only what an earlier name has forgotten.
+        for name, more in [*((name, {"dry_run": True}) for name in names[1:]), (names[0], {})]:
+            results = self._redo_name(ids, {"name": name, **more})
             refusals = [result for result in results if isinstance(result, RaftqError)]
             if refusals and len(refusals) == len(results):
                 raise refusals[0]
+        for name in names[1:]:
+            self._redo_name(ids, {"name": name})
+
+    def _redo_name(self, ids: List[bytes], body: Map) -> List[Result]:
+        try:
+            return [result for start in range(0, len(ids), _REDO_JOBS_MAX)
+                    for result in self._each(_REDO_JOBS, {"ids": ids[start:start + _REDO_JOBS_MAX], **body}).values()]
+        except Refused as error:
+            if error.code == INVALID_ARGUMENT:  # also the response of a node that lacks the request
+                error.args = (f"cannot redo {body['name']!r}, which needs a valid name and level 14: {error.args[0]}",)
+            raise
 
     def _to_retry(self, job_id: bytes, job: Result) -> List[bytes]:
         """The job itself or, for an array, its failed elements. A cancelled array adds its cancelled elements."""

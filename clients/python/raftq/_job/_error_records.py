@@ -16,9 +16,10 @@ from typing import Any
 from .._core import Map, _excerpt, error_text
 from .._errors import GROUP
 
-# A job's steps and failures share 1 MiB.
-RECORD_BYTES_MAX = 32 << 10
+# A job's steps and failures share 1 MiB, which must hold 1,000 small records and their summaries.
+RECORD_BYTES_MAX, SMALL_RECORD_BYTES = 32 << 10, 640
 TEXT_CHARS_MAX, SUMMARY_CHARS_MAX, WORD_CHARS_MAX = 4096, 200, 64
+SMALL_TEXT_CHARS = 100
 ITEMS_MAX, DEPTH_MAX, ERRORS_MAX = 32, 3, 128
 
 LOST: Map = {"lost": None}
@@ -30,6 +31,11 @@ _SECRET_NAME = re.compile(
     r"|card|iban|ssn|cv[cv]|(?<![a-z])(pin|pan|otp|pw|jwt|sig|dsn)(?![a-z])"
 )
 _REQUEST_NAME = re.compile(r"(?i)_*(request|config|headers|params|connection|env|environ)")
+# Output, input and bodies can hold any secret. Only the codes inside them are saved.
+_DATA_NAME = re.compile(
+    r"(?i)(output|stdout|stderr|stdin|input|body|content|payload|data|text|doc|document|source|line"
+    r"|object|value|raw|buffer|response|cmd|command|query|sql|statement)s?$"
+)
 _WORDS = re.compile(r"(?i)(?!basic |bearer )[\w .,:/'()+-]*")
 _CARD = re.compile(r"(?<![0-9])[2-6](?:[ -]?[0-9]){12,18}(?![0-9])")
 _LONG_WORD = re.compile(r"[A-Za-z0-9_+=-]{20,}")
@@ -37,20 +43,31 @@ _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _API_KEY = re.compile(r"\b(?:[sr]k_(?:live|test)_|whsec_|gh[opsu]_|xox[a-z]-|AKIA)[\w-]+")
 
 
-def record_of(error: BaseException) -> Map | None:
-    """Returns None if even a record without attributes is too large, or the exception is broken."""
-    for depth in (0, DEPTH_MAX):
+def record_of(error: BaseException, room: int = RECORD_BYTES_MAX) -> Map | None:
+    """Shortens the texts, and then omits attributes and causes, if the record exceeds `room` bytes.
+    Returns None if even that is too large, or the exception is broken."""
+    room = min(max(room, SMALL_RECORD_BYTES), RECORD_BYTES_MAX)
+    forms = (TEXT_CHARS_MAX, False), (SMALL_TEXT_CHARS, False), (WORD_CHARS_MAX, True)
+    for chars, is_bare in forms:
         with contextlib.suppress(Exception):
-            record = _Recorder().error(error, depth)
-            if len(json.dumps(record)) <= RECORD_BYTES_MAX:
+            recorder = _Recorder(chars, is_bare)
+            record = recorder.error(error, DEPTH_MAX if is_bare else 0)
+            if recorder.lacks:
+                record["lacks"] = recorder.lacks
+            if len(json_of(record)) <= (RECORD_BYTES_MAX if is_bare else room):
                 return record
     return None
 
 
-def summary_of(error: BaseException) -> str:
+def summary_of(error: BaseException, room: int) -> str:
     """Returns the line that `raftq show` prints."""
     text = " ".join(_scrubbed(error_text(error)).split())
-    return "".join(filter(str.isprintable, text[:SUMMARY_CHARS_MAX]))
+    line = "".join(filter(str.isprintable, text[:SUMMARY_CHARS_MAX]))
+    return line.encode()[: max(room, SMALL_TEXT_CHARS)].decode(errors="ignore")
+
+
+def json_of(value: Map) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode()
 
 
 def name_of(cls: type) -> str:
@@ -69,7 +86,9 @@ def _scrubbed(text: str) -> str:
 
 
 class _Recorder:
-    def __init__(self) -> None:
+    def __init__(self, chars_max: int, is_bare: bool) -> None:
+        self._chars_max, self._is_bare = chars_max, is_bare
+        self.lacks = ""  # a part whose change no read of the copy reveals
         self._path: list[BaseException] = []
         self._text = ""  # of the innermost exception
         self._count = 0
@@ -79,31 +98,44 @@ class _Recorder:
         if self._count > ERRORS_MAX:
             raise ValueError("too many exceptions")
         classes = [name_of(it) for it in type(error).__mro__ if issubclass(it, BaseException)]
-        outer, self._text = self._text, _scrubbed(str(error))[:TEXT_CHARS_MAX]
+        outer, self._text = self._text, self._kept(str(error))
         record: Map = {"classes": classes, "text": self._text}
         self._path.append(error)
         fields = _fields(error)
         if isinstance(error, GROUP):
             members, _ = fields.pop("exceptions"), fields.pop("args")
-            record["message"] = _scrubbed(fields.pop("message"))[:TEXT_CHARS_MAX]
+            record["message"] = self._kept(fields.pop("message"))
             record["members"] = [self.error(it, depth) for it in members]
         record["fields"] = {name: self._attribute(name, it, depth) for name, it in fields.items()}
         if record["fields"].get("args") == LOST:
             record["fields"]["args"] = self._arguments(error.args, fields, record["fields"])
         if notes := [it for it in vars(error).get("__notes__", ()) if isinstance(it, str)]:
-            record["notes"] = [_scrubbed(it)[:TEXT_CHARS_MAX] for it in notes[:ITEMS_MAX]]
+            record["notes"] = [self._kept(it) for it in notes[:ITEMS_MAX]]
         cause = error.__cause__
-        if isinstance(cause, Exception) and not any(cause is it for it in self._path):
+        if cause is not None and self._is_bare:
+            self.lacks = self.lacks or "__cause__"
+        elif isinstance(cause, Exception) and not any(cause is it for it in self._path):
             record["cause"] = self.error(cause, depth + 1)
+        if error.__context__ is not None:
+            self.lacks = self.lacks or "__context__"
         self._path.pop()
         self._text = outer
         return record
+
+    def _kept(self, text: str) -> str:
+        if (kept := _scrubbed(text)[: self._chars_max]) != text:
+            self.lacks = "exact text"
+        return kept
 
     def _attribute(self, name: str, value: Any, depth: int) -> Any:
         if value is None or type(value) is bool:
             return value
         if type(value) in (str, int, float) and self._is_shown(value):
+            if type(value) is str and len(value) > WORD_CHARS_MAX:  # The text is stored once.
+                return {"span": [start := self._text.index(value), start + len(value)]}
             return value
+        if type(value) in (str, int, float, list, tuple) and _DATA_NAME.search(name):
+            return LOST
         if depth >= DEPTH_MAX or _SECRET_NAME.search(name) or _REQUEST_NAME.fullmatch(name):
             return LOST
         if value is self._path[-1]:

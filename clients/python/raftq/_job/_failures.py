@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import itertools
 import json
 import shlex
 import threading
@@ -22,7 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 from .._cluster._failures import FAILURES_MAX, ROUND_BYTES_MAX, FailureWrite
 from .._core import Final, Map, RaftqError, RetryAfter
 from .._errors import Suspended, leaves
-from ._error_records import record_of, summary_of
+from ._error_records import json_of, record_of, summary_of
 from ._restored_errors import Restorer
 
 if TYPE_CHECKING:
@@ -32,6 +33,11 @@ if TYPE_CHECKING:
 # The most steps that an error names for `--redo`.
 NAMED_MAX = 3
 
+# A job's steps and failures share 1 MiB. Once its failures have this size, their records are small.
+FULL_RECORDS_BYTES_MAX = 128 << 10
+
+_SERIAL, _serials = "_raftq_serial", itertools.count()
+
 Key = tuple[str, str]
 """The name and the round of a step."""
 
@@ -40,24 +46,30 @@ Key = tuple[str, str]
 class _Failure:
     key: Key
     parent: Run | None
-    error: Exception
     is_saved: bool = False
     is_parallel: bool = False
+    is_raced: bool = False
+    """Whether timing decides what follows, because the step or its follower is in a branch."""
     after: str | None = None
     """The last step that had returned. A replay keeps that order."""
     next: str | None = None
     next_round: str = ""
     number: int = 0
     """How many failures the attempt had got before."""
-    doubt: tuple[str, str] | None = None
-    """For a copy that lacks its class: the name of that class, and what followed the original."""
+    cursor_saves: int = 0
+    """The sum of the versions of the open cursors."""
+    tries: int = 1
+    """How many immediate tries the round has had in this attempt."""
+    saved_tries: int = 0
+    saved_next: str = ""
+    doubt: str = ""
+    """For an inexact copy that `saved_next` must follow: what it lacks, and the remedy."""
 
 
 class _Mark(NamedTuple):
     """Says that an exception is a saved failure. It is not an attribute, because a program can
     raise one exception object in several attempts."""
 
-    error: BaseException
     keys: list[Key]
     """Also those of the nested steps that the exception has come from."""
     parent: Run | None
@@ -70,13 +82,16 @@ class Failures:
         self._context = context
         self._stored = {(it["name"], it["round"]): (at, it) for at, it in enumerate(stored)}
         self._lock, self._saving = threading.RLock(), threading.Lock()
-        self._unsettled: list[_Failure] = []  # open, or followed and not yet saved
+        # Open, or followed and not yet saved. Only these keep their errors, and so their frames.
+        self._unsettled: dict[_Failure, Exception] = {}
+        self._tries: dict[Key, int] = {}  # the earlier tries of each step that is being repeated
+        self._bytes = sum(len(it.get("value") or b"") + len(it["error"]) for it in stored)
         self._rounds: dict[Key, list[_Failure]] = {}  # by a step's name and its outer step's round
         self.count = 0
         self._loops: dict[str, range] = {}  # the failures between each cursor's opening and save
         self._obsolete: list[Key] = []  # the saved failures of such loops' earlier iterations
         self._unseen: list[Exception] = []  # see `precede_blocking_wait`
-        self._marks: dict[int, _Mark] = {}  # by the id of the exception
+        self._marks: dict[tuple[int, int], _Mark] = {}  # by `_identity`
 
     def enter_step(self, name: str, parent: Run | None) -> str:
         """Returns the round of a step's call. An immediate repeat replaces the step's failure."""
@@ -97,23 +112,39 @@ class Failures:
             for failure in rounds[first:]:
                 self._stored.pop(failure.key, None)
                 self._obsolete += [failure.key] * failure.is_saved
-        elif rounds[-1].next:
-            return
         else:
-            first = -1
+            # Another branch can come between the tries of a retry loop, but a replay has its own
+            # timing. So the saved number of tries ends the round.
+            last = rounds[-1]
+            has_tries_left = last.tries < last.saved_tries
+            if last.next and not (last.is_raced and has_tries_left):
+                return
+            if last.saved_tries and not has_tries_left:
+                self._check_branch(last, last.key[0])
+                return self._end_round(last, last.saved_next)
+            first, self._tries[last.key] = -1, last.tries
         self._remove(rounds[first:])
         del rounds[first:]
 
-    def follow(self, name: str, parent: Run | None) -> None:
-        """Ends the rounds of the open failures."""
+    def follow(self, name: str, parent: Run | None, in_branch: bool | None = None) -> None:
+        """Ends the rounds of the open failures. A helper thread passes its caller's `is_branch`."""
         with self._lock:
             for failure in self._open(parent):
-                if failure.doubt and failure.doubt[1] != name:
-                    self._fail(_lacks_class(failure.key[0], failure.doubt[0]), parent)
-                count = 1 + sum(it.next == name for it in self._rounds[_step_of(failure)])
-                failure.next, failure.next_round = name, name if count == 1 else f"{name}#{count}"
-                if failure.is_saved:
-                    self._remove([failure])
+                if in_branch is None:
+                    in_branch = is_branch(self._context, parent)
+                failure.is_raced |= in_branch
+                self._check_branch(failure, name)
+                self._end_round(failure, failure.is_raced and failure.saved_next or name)
+
+    def _check_branch(self, failure: _Failure, name: str) -> None:
+        if failure.doubt and not failure.is_raced and name != failure.saved_next:
+            self._fail(_other_branch(failure), failure.parent)
+
+    def _end_round(self, failure: _Failure, name: str) -> None:
+        count = 1 + sum(it.next == name for it in self._rounds[_step_of(failure)])
+        failure.next, failure.next_round = name, name if count == 1 else f"{name}#{count}"
+        if failure.is_saved:
+            self._remove([failure])
 
     def turn_of(self, key: Key, checkpoints: dict[str, Map]) -> float | None:
         """Returns a saved failure's place in the order of replay, or None if there is none. It
@@ -131,22 +162,28 @@ class Failures:
         restorer = Restorer(key[0], lambda error: self._fail(error, parent), self._is_live)
         stored = self._stored[key][1]
         value = _value_of(stored)
-        failure = _Failure(key, parent, restorer.restore(value.get("error")), is_saved=True)
-        if restorer.missing_class:
-            failure.doubt = restorer.missing_class, stored["next"]
+        error = restorer.restore(value.get("error"))
+        failure = _Failure(key, parent, is_saved=True, is_raced=bool(value.get("raced")))
+        failure.saved_tries, failure.saved_next = value.get("tries", 0), stored["next"]
+        # A loop whose cursor has moved since resumes with another step.
+        if value.get("cursors") == self._context._ledger.cursor_saves:
+            failure.doubt = restorer.doubt
         with self._lock:
-            self._add(failure)
-            self._mark(failure, [(name, round) for name, round in value.get("nested", ())])
-        return failure.error
+            self._add(failure, error)
+            self._mark(failure, error, [(name, round) for name, round in value.get("nested", ())])
+        return error
 
-    def note_failure(self, run: Run, error: Exception, after: str | None) -> None:
+    def note_failure(
+        self, run: Run, error: Exception, after: str | None, cursor_saves: int
+    ) -> None:
         """Must be called by the step's caller, when the error reaches it."""
-        failure = _Failure((run.name, run.round), run.parent, error, after=after)
-        failure.is_parallel = self._is_branch(run.parent)
+        failure = _Failure((run.name, run.round), run.parent, after=after)
+        failure.cursor_saves = cursor_saves
+        failure.is_parallel = failure.is_raced = is_branch(self._context, run.parent)
         with self._lock:
             self._remove([it for it in self._unsettled if it.parent is run])
-            self._add(failure)
-            for key in {id(error), *map(id, leaves(error))}:
+            self._add(failure, error)
+            for key in {_identity(error), *map(_identity, leaves(error))}:
                 if (mark := self._marks.pop(key, None)) and mark.parent is run:
                     self._marks[key] = mark._replace(parent=run.parent)
 
@@ -174,34 +211,42 @@ class Failures:
                 self._write(FailureWrite("forget", *self._obsolete[0]), parent)
                 del self._obsolete[0]
             failures = self._unsaved(parent)
-            for failure in failures:
-                if may_retry and failure.is_parallel and self._is_retried(failure.error):
+            for failure, error in failures.items():
+                if may_retry and failure.is_parallel and self._is_retried(error):
                     # This changes nothing, and tells whether the cluster can save failures.
                     if self._write(FailureWrite("forget", *failure.key), parent):
-                        self._fail(failure.error, parent)
-            for failure in failures:
-                nested = self._keys(failure.error)
-                value = {"error": record_of(failure.error), "after": failure.after}
-                data = json.dumps({**value, "nested": nested[:NAMED_MAX]}).encode()
-                summary = summary_of(failure.error)
+                        self._fail(error, parent)
+            for failure, error in failures.items():
+                nested, room = self._keys(error), FULL_RECORDS_BYTES_MAX - self._bytes
+                value = {
+                    "error": record_of(error, room),
+                    "after": failure.after,
+                    "nested": nested[:NAMED_MAX],
+                    "tries": failure.tries,
+                    "raced": failure.is_raced,
+                    "cursors": failure.cursor_saves,
+                }
+                data, summary = json_of(value), summary_of(error, room)
                 write = FailureWrite("save", *failure.key, failure.next, summary, data)
                 failure.is_saved = self._write(write, parent)
                 if failure.is_saved:
+                    self._bytes += len(data) + len(summary)
                     self._context._note_progress()
                 with self._lock:
                     self._remove([failure])
                     if failure.is_saved:
-                        self._mark(failure, nested)
+                        self._mark(failure, error, nested)
 
-    def precede_blocking_wait(self, name: str) -> None:
+    def precede_blocking_wait(self, name: str, in_branch: bool) -> None:
         """The caller of a blocking wait cannot see the error of another thread's step, such as one
         that asks for the answer. So the task is first unwound, which lets it raise that error."""
         with self._lock:
             failures = [it for it in self._open(None) if it.is_parallel and not it.is_saved]
-        if failures and not any(self._is_retried(it.error) for it in failures):
+            errors = [self._unsettled[it] for it in failures]
+        if failures and not any(map(self._is_retried, errors)):
             if self._write(FailureWrite("forget", *failures[0].key), None):
-                self.follow(name, None)
-                self._unseen = [it.error for it in failures]
+                self.follow(name, None, in_branch)
+                self._unseen = errors
                 reason = f"step {failures[0].key[0]!r} has failed before the wait {name!r}"
                 self._fail(RetryAfter(0, reason), None)
 
@@ -216,19 +261,26 @@ class Failures:
                 self.save(None, may_retry=False)
 
     def check_end(self) -> None:
-        """A task that ends at a copy without its class has taken another branch."""
-        for failure in self._unsettled[:]:
-            if failure.doubt and not self._context._is_sealed():
-                self._context._seal(_lacks_class(failure.key[0], failure.doubt[0]))
+        """A task that ends at an inexact copy has taken another branch."""
+        for failure in list(self._unsettled):
+            if failure.doubt and not failure.is_raced and not self._context._is_sealed():
+                self._context._seal(_other_branch(failure))
 
     def advice(self, error: BaseException) -> str:
         """Says why a saved failure is final. It is empty for any other exception."""
-        names = list(dict.fromkeys(name for name, _ in self._keys(error)))[:NAMED_MAX]
+        return self._advice("this is final, because ", self._keys(error))
+
+    def cause_advice(self, error: BaseException) -> str:
+        """Says why retries cannot help an exception whose cause is a saved failure."""
+        return self._advice("", self.causes_of(error))
+
+    def _advice(self, opening: str, keys: list[Key]) -> str:
+        names = list(dict.fromkeys(name for name, _ in keys))[:NAMED_MAX]
         if not names:
             return ""
         options = shlex.join(word for name in names for word in ("--redo", name))
         return (
-            f"; this is final, because the job went on after step {names[0]!r} failed, so a retry "
+            f"; {opening}the job went on after step {names[0]!r} failed, so a retry "
             "gets the same error. To run the step again, `raise RetryAfter(...) from error`, or "
             f"use `raftq dead retry {options} {self._context.id}`"
         )
@@ -238,30 +290,33 @@ class Failures:
         return list(dict.fromkeys(key for each in _chain(error) for key in self._keys(each)))
 
     def _keys(self, error: BaseException) -> list[Key]:
-        mark = self._marks.get(id(error))
+        mark = self._marks.get(_identity(error))
         return mark.keys if mark else []
 
-    def _mark(self, failure: _Failure, nested: list[Key]) -> None:
+    def _mark(self, failure: _Failure, error: Exception, nested: list[Key]) -> None:
         """`except*` builds a new group around the same members."""
-        for each in (failure.error, *leaves(failure.error)):
+        for each in (error, *leaves(error)):
+            vars(each).setdefault(_SERIAL, next(_serials))
             keys = list(dict.fromkeys([*nested, *self._keys(each), failure.key]))
-            self._marks[id(each)] = _Mark(each, keys, failure.parent)
+            self._marks[_identity(each)] = _Mark(keys, failure.parent)
 
-    def _add(self, failure: _Failure) -> None:
+    def _add(self, failure: _Failure, error: Exception) -> None:
         failure.number, self.count = self.count, self.count + 1
-        self._unsettled.append(failure)
+        failure.tries += self._tries.pop(failure.key, 0)
+        self._unsettled[failure] = error
         self._rounds.setdefault(_step_of(failure), []).append(failure)
 
-    def _unsaved(self, parent: Run | None) -> list[_Failure]:
+    def _unsaved(self, parent: Run | None) -> dict[_Failure, Exception]:
         with self._lock:
-            return [it for it in self._unsettled if it.next and it.parent is parent]
+            errors = self._unsettled.items()
+            return {it: error for it, error in errors if it.next and it.parent is parent}
 
     def _open(self, parent: Run | None) -> list[_Failure]:
         return [it for it in self._unsettled if not it.next and it.parent is parent]
 
     def _remove(self, failures: list[_Failure]) -> None:
-        if failures:
-            self._unsettled = [it for it in self._unsettled if it not in failures]
+        for failure in failures:
+            self._unsettled.pop(failure, None)
 
     def _write(self, write: FailureWrite, parent: Run | None) -> bool:
         try:
@@ -278,18 +333,6 @@ class Failures:
     def _is_live(self) -> bool:
         return not self._context._has_returned
 
-    def _is_branch(self, parent: Run | None) -> bool:
-        """Whether the caller runs beside the task's own code, or that of its outer step."""
-        task = parent.task if parent else self._context._main_task
-        thread = parent.thread if parent else self._context._thread
-        if not asyncio._get_running_loop():
-            return threading.get_ident() != thread
-        if task is not None:
-            return not _runs_for(task)
-        if threading.get_ident() != thread:
-            return True
-        return not all(map(_runs_for, asyncio.all_tasks()))  # The code has called `asyncio.run`.
-
     def _is_retried(self, error: Exception) -> bool:
         context, members = self._context, leaves(error)
         errors = [it for it in members if not isinstance(it, RetryAfter)]
@@ -299,6 +342,25 @@ class Failures:
         return context.retries_left > 0 and not any(
             isinstance(it, Final) or is_final(it, error) or self._keys(it) for it in errors
         )
+
+
+def is_branch(context: Context, parent: Run | None) -> bool:
+    """Whether the caller runs beside the task's own code, or that of its outer step."""
+    task = parent.task if parent else context._main_task
+    thread = parent.thread if parent else context._thread
+    if not asyncio._get_running_loop():
+        return threading.get_ident() != thread
+    if task is not None:
+        return not _runs_for(task)
+    if threading.get_ident() != thread:
+        return True
+    return not all(map(_runs_for, asyncio.all_tasks()))  # The code has called `asyncio.run`.
+
+
+def _identity(error: BaseException) -> tuple[int, int]:
+    """An id alone is reused once its exception is freed, and built-in ones have no weak
+    references."""
+    return id(error), vars(error).get(_SERIAL, -1)
 
 
 def _step_of(failure: _Failure) -> Key:
@@ -336,8 +398,8 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
                 errors.append(other)
 
 
-def _lacks_class(step: str, name: str) -> Final:
+def _other_branch(failure: _Failure) -> Final:
     return Final(
-        f"step {step!r} failed in an earlier attempt, and the task now takes another branch, "
-        f"because this worker has not imported {name}: import it at the top of the task's module"
+        f"step {failure.key[0]!r} failed in an earlier attempt, and the task now takes another "
+        f"branch, because {failure.doubt}"
     )

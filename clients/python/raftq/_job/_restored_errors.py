@@ -23,6 +23,8 @@ NAMESAKES_MAX = 64
 
 _COPY = "_raftq_copy"
 
+_READ_INSIDE = "read it inside the step, and return or raise the decision"
+
 
 class Restorer:
     """Restores the error of one step."""
@@ -32,12 +34,15 @@ class Restorer:
     ) -> None:
         self._step, self._fail, self._is_live = step, fail, is_live
         self._errors = _subclasses(BaseException)
-        self.missing_class: str | None = None
-        """A class for which a base class stands in."""
+        self.doubt = ""
+        """Why the copy may choose another branch than the original, and the remedy."""
 
     def restore(self, record: Any) -> Exception:
         try:
-            return self._error(record, is_needed=True)
+            error = self._error(record, is_needed=True)
+            if "lacks" in record and not self.doubt:
+                self.doubt = f"its error's {record['lacks']} was not saved: {_READ_INSIDE}"
+            return error
         except Exception:
             classes = record.get("classes") if isinstance(record, dict) else None
             self._needs(f"its error of class {classes[0]}" if classes else "its error")
@@ -59,7 +64,7 @@ class Restorer:
         self._fail(
             Final(
                 f"step {self._step!r} failed in an earlier attempt, and the task now needs {what}, "
-                "which was not saved: read it inside the step, and return or raise the decision"
+                f"which was not saved: {_READ_INSIDE}"
             )
         )
 
@@ -73,7 +78,10 @@ class Restorer:
                     raise
                 continue
             if name != record["classes"][0]:
-                self.missing_class = self.missing_class or record["classes"][0]
+                self.doubt = self.doubt or (
+                    f"this worker has not imported {record['classes'][0]}: import it at the top of "
+                    "the task's module"
+                )
             if "notes" in record:
                 vars(error)["__notes__"] = list(record["notes"])
             if "cause" in record:
@@ -87,10 +95,10 @@ class Restorer:
         arguments = (record["message"], members) if members else ()
         if is_own and len(classes) == 1 and LOST not in record["fields"].values():
             with contextlib.suppress(Exception):
-                error = self._filled(classes[0], arguments, record["fields"])
+                error = self._filled(classes[0], arguments, record)
                 if str(error) == record["text"] and hasattr(error, "args"):
                     return error
-        return self._filled(self._subclass(classes, is_own, record), arguments, record["fields"])
+        return self._filled(self._subclass(classes, is_own, record), arguments, record)
 
     def _subclass(self, classes: list[Any], is_own: bool, record: Map) -> Any:
         cls, text = classes[-1], record["text"]
@@ -114,24 +122,27 @@ class Restorer:
             raise AttributeError(field)
         self.read_unsaved(f"{path}.{field}")
 
-    def _filled(self, cls: Any, arguments: tuple[Any, ...], fields: Map) -> Exception:
+    def _filled(self, cls: Any, arguments: tuple[Any, ...], record: Map) -> Exception:
         """Calls no constructor of the application, whose parameters are unknown."""
         native = next(it for it in cls.__mro__ if type(vars(it).get("__new__")) is type(len))
         error: Exception = native.__new__(cls, *arguments)
-        for name, saved in fields.items():
+        for name, saved in record["fields"].items():
             # An OSError shows a `filename` that was set to None.
             is_default = saved is None and name in dir(native)
             if saved != LOST and not is_default:
-                object.__setattr__(error, name, self.value(saved, f"{cls.__name__}.{name}", error))
+                value = self.value(saved, f"{cls.__name__}.{name}", error, record["text"])
+                object.__setattr__(error, name, value)
         return error
 
-    def value(self, saved: Any, path: str, owner: object = None) -> Any:
+    def value(self, saved: Any, path: str, owner: object = None, text: str = "") -> Any:
         if type(saved) is not dict:
             return saved
         ((kind, inside),) = saved.items()
         if kind in ("list", "tuple"):
-            items = [self.value(it, path, owner) for it in inside]
+            items = [self.value(it, path, owner, text) for it in inside]
             return items if kind == "list" else tuple(items)
+        if kind == "span":
+            return text[slice(*inside)]
         if kind == "self":
             return owner
         if kind == "error":

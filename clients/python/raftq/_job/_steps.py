@@ -46,6 +46,7 @@ class Ledger:
     _running_call: str | None = None
     _last_step: str | None = None  # that has returned
     stored_failures: Sequence[Map] = ()
+    cursor_saves = 0  # the sum of the versions of the open cursors
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -152,6 +153,7 @@ class Ledger:
         if self._context._is_past_timeout:
             self._context._went_on_to = name
         if saved:
+            self.cursor_saves += saved.get("version", 0)
             return Cursor(self, codec, codec.decode(saved["value"]), saved)
         return Cursor(self, codec, initial, {})
 
@@ -179,7 +181,7 @@ class Ledger:
                 if not context._has_returned or run.parent:
                     context._failures = context._failures or Failures(context, [])
             if failures := context._failures:
-                failures.note_failure(run, error, self._last_step)
+                failures.note_failure(run, error, self._last_step, self.cursor_saves)
 
     def note_cursor_save(self, name: str, earlier_failures: int) -> None:
         if failures := self._context._failures:
@@ -494,6 +496,7 @@ class Cursor(Generic[T]):
             # An unchanged value keeps its version, or later attempts would take it for progress.
             if is_progress := data != self._data:
                 self._version += 1
+                self._ledger.cursor_saves += 1
                 self._data = None  # A save that fails may still be applied.
             self._ledger.write(Write("cursor", self._codec.name, data, is_progress, self._version))
             self._value, self._data = value, data

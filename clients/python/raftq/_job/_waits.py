@@ -15,6 +15,7 @@ from .._core import Final, Map
 from .._errors import WaitTimeout
 from .._options import Duration, delay_ms
 from .._values._codec import Codec, dumps
+from ._failures import is_branch
 from ._step_values import CODECS_MAX, hint_of_initial
 from ._steps import Ledger
 from ._wakeups import completion
@@ -116,20 +117,22 @@ class WaitCall:
 
     def _request(self) -> Map:
         """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
+        in_branch = is_branch(self._context, None)
         run = self._scope.start_wait(self._wait.name)
-        return self._ledger.save_later(run, lambda: self._begin(is_blocking=True)).result()
+        return self._ledger.save_later(run, lambda: self._begin(in_branch, True)).result()
 
     async def _arequest(self) -> Map:
+        in_branch = is_branch(self._context, None)
         run = await self._scope.astart_wait(self._wait.name)
-        return await completion(self._ledger.save_later(run, self._begin))
+        return await completion(self._ledger.save_later(run, lambda: self._begin(in_branch)))
 
-    def _begin(self, is_blocking: bool = False) -> Map:
+    def _begin(self, in_branch: bool, is_blocking: bool = False) -> Map:
         name = self._wait.name
         with self._ledger.making_wait():
             if failures := self._context._failures:
                 if is_blocking:
-                    failures.precede_blocking_wait(name)
-                failures.follow(name, None)
+                    failures.precede_blocking_wait(name, in_branch)
+                failures.follow(name, None, in_branch)
                 failures.save(None, may_retry=name not in self._ledger.signals)
             signal = self._ask()
             if signal["state"] not in OUTCOMES and (other := self._scope.other_wait(name)):

@@ -209,8 +209,9 @@ def run_attempt(
 
 def task_failure(task: BaseTask[..., Any], context: Context, raised: BaseException) -> Outcome:
     """Like `failure`, with the task's options and the job's saved failures."""
-    advice = context._failures.advice if context._failures else _no_advice
-    return failure(raised, task._is_final, context.retries_left > 0, advice)
+    failures = context._failures
+    advice = (failures.advice, failures.cause_advice) if failures else ()
+    return failure(raised, task._is_final, context.retries_left > 0, *advice)
 
 
 def _no_advice(error: BaseException) -> str:
@@ -357,10 +358,11 @@ def failure(
     is_final: Callable[..., bool] = lambda *errors: False,
     has_retry: bool = True,
     advice: Callable[[BaseException], str] = _no_advice,
+    cause_advice: Callable[[BaseException], str] = _no_advice,
 ) -> Outcome:
     """Returns the outcome of an attempt that raised an exception. In a group, a final error
     outranks an ordinary one, which outranks the longest delay. `advice` explains a saved failure,
-    which is final."""
+    which is final, and `cause_advice` an error that one has caused."""
     members = leaves(raised)
     errors = [each for each in members if not isinstance(each, RetryAfter)]
     if not errors:
@@ -385,7 +387,7 @@ def failure(
     text = _excerpt(str(error)) if type(error) is Final and str(error) else error_text(error)
     if len(members) > 1:
         text = f"{error_text(raised)}; the first{' final one' if finals else ''}: {text}"
-    if remedy := next(filter(None, map(advice, finals)), ""):
+    if remedy := next(filter(None, map(advice, finals)), "") or cause_advice(error):
         room = max(0, ERROR_BYTES_MAX - len(remedy.encode()))
         text = text.encode(errors="replace")[:room].decode(errors="ignore") + remedy
     trace = failed_step_line(error) + _traceback(raised)
