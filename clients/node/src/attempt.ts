@@ -633,13 +633,13 @@ function failure(
   }
   // An abort's stack trace shows only this package.
   if (!(error instanceof Aborted)) host.log(`${failedStepLine(error)}${stackTrace(error)}\n`);
-  const step = life.failures?.savedStep(error);
-  if (step !== undefined) {
-    const why = whyFinal(step);
-    const bytesMax = SUMMARY_BYTES_MAX - Buffer.byteLength(why);
-    return { error: summarize(error, bytesMax) + why, final: true };
-  }
-  return { error: summarize(error), ...(isFinalError(error, task) && { final: true }) };
+  const saved = life.failures?.savedStep(error);
+  // An error that only wraps a saved failure keeps the job's retries.
+  const step = saved ?? life.failures?.causingStep(error);
+  const why = step === undefined ? '' : whyFinal(step);
+  const text = summarize(error, SUMMARY_BYTES_MAX - Buffer.byteLength(why)) + why;
+  const isFinal = saved !== undefined || isFinalError(error, task);
+  return { error: text, ...(isFinal && { final: true }) };
 }
 
 /** Without these writes, a later attempt replays a failure or fails with a remedy. */

@@ -217,6 +217,7 @@ export class Checkpoints {
   #read(): Promise<Index> {
     return (this.#earlier ??= this.#store.read().then((history) => {
       this.#owner.loaded(history);
+      this.#failures.loaded(history.failures);
       for (const position of history.checkpoints.keys()) this.#order.noteTaken(position);
       // An unread value can have the name of a wait. It has a deadline if it has reached that wait.
       const waits = history.signals.filter((it) => it.state !== 'unread' || 'until_ms' in it);
@@ -240,9 +241,8 @@ export class Checkpoints {
         await failures.forget(call);
       }
       const failure = index.failures.size > 0 ? index.failures.get(failureKey(call)) : undefined;
-      const replaying = failure && failures.replay(call, failure, earlier !== undefined);
-      if (replaying) {
-        const [error] = await replaying;
+      if (failure) {
+        const [error] = await failures.replay(call, failure);
         this.#used.delete(name);
         noteStepOf(error, name);
         throw error;
@@ -269,6 +269,7 @@ export class Checkpoints {
     const body = { hasThrown: false };
     const work = async () => {
       try {
+        if (call) this.#failures.entered(call);
         const value = await run();
         this.#failures.checkBranch();
         return encode(label('step', name), value);

@@ -54,6 +54,8 @@ export interface ErrorRecord {
   readonly root: Part;
   /** Rises whenever `root` changes. */
   readonly revision: () => number;
+  /** Whether the handler may have seen something that `root` lacks, without a miss. */
+  readonly isPartial: () => boolean;
 }
 
 /** Receives the expression that a record cannot answer, such as `error.response.data`. */
@@ -64,6 +66,8 @@ interface Session {
   miss: Miss;
   /** The size of the parts that were added. */
   bytes: number;
+  /** The message was cut or redacted, or a serializer has read the error. */
+  isPartial?: boolean;
 }
 
 type Class = abstract new (...values: never[]) => unknown;
@@ -267,7 +271,9 @@ function recorder(
   const proxy = new Proxy(target, {
     get(_, key) {
       const value: unknown = Reflect.get(real, key);
-      if (listed.delete(key)) return value;
+      const isListed = listed.delete(key);
+      if (isListed || (key === 'toJSON' && value)) session.isPartial = true;
+      if (isListed) return value;
       if (typeof key === 'string' && !isGeneric(saved, key, value)) {
         return answer(key, `${path}.${key}`, value);
       }
@@ -380,22 +386,40 @@ function register(value: object, saved: Composite, session: Session, real?: obje
 
 // ---- Records
 
+function recordOf(root: Part, session: Omit<Session, 'miss'>): ErrorRecord {
+  return { root, revision: () => session.bytes, isPartial: () => session.isPartial === true };
+}
+
 /** Starts the record of a step's error. Returns it, and the error that the handler must get. */
 export function recordError(thrown: unknown, miss: Miss): [ErrorRecord, unknown] {
   if (!isObject(thrown)) {
     const root = describe(thrown, 'error') ?? [savedText(String(thrown))];
-    return [{ root, revision: () => 0 }, thrown];
+    const isPartial = (root as unknown[])[0] !== thrown;
+    return [recordOf(root, { bytes: 0, isPartial }), thrown];
   }
   // A step has rethrown the error of another step, or a part of it.
   const known = behindProxy.has(thrown) ? subjects.get(thrown) : undefined;
-  if (known) return [{ root: known.saved, revision: () => known.session.bytes }, thrown];
+  if (known) return [recordOf(known.saved, known.session), thrown];
   const root = Array.isArray(thrown)
     ? (describe(thrown, 'error') as Composite) : describeError(thrown, 'error', CAUSES_MAX);
-  const session = { miss, bytes: 0 };
+  const message = peek(thrown, 'message');
+  const isPartial = typeof message === 'string' && savedText(message) !== message;
+  const session = { miss, bytes: 0, isPartial };
   const isComplete = root.unsaved?.length === 0 && !Object.values(root.parts).some(isComposite);
   const error = isComplete
     ? register(thrown, root, session, thrown) : recorder(thrown, root, 'error', session);
-  return [{ root, revision: () => session.bytes }, error];
+  return [recordOf(root, session), error];
+}
+
+/** Returns a record whose message, and those of its causes, have at most `length` characters. */
+export function shortened(part: Part, length: number): Part {
+  if (Array.isArray(part)) return typeof part[0] === 'string' ? [part[0].slice(0, length)] : part;
+  if (!isComposite(part)) return part;
+  const parts = { ...part.parts };
+  for (const key of ['message', 'cause']) {
+    if (parts[key]) parts[key] = shortened(parts[key], length);
+  }
+  return { ...part, parts };
 }
 
 /** Returns the error that a later attempt gets. */

@@ -8,15 +8,26 @@
 // A step that is called again after a cursor has changed is inside that cursor's loop. The next
 // attempt would resume at this call, so the rounds of the earlier iterations are forgotten.
 
+import { createHash } from 'node:crypto';
+
 import { SUMMARY_BYTES_MAX, causes, isObject, oneLine, summarize, unwrap } from './error-text.js';
 import { Final, RetryAfter, Suspended } from './errors.js';
 import { redactStrictly } from './redaction.js';
-import { type ErrorRecord, type Part, recordError, restoreError } from './saved-errors.js';
+import {
+  type ErrorRecord, type Part, recordError, restoreError, shortened,
+} from './saved-errors.js';
 import type { StepOrder } from './step-order.js';
 import type { StepScope } from './step-scope.js';
 
 /** Maximum number of errors that are searched for a job's up to 1,000 saved failures. */
 const CAUSES_MAX = 10_000;
+
+/** The cluster's limit. */
+const ROUND_BYTES_MAX = 256;
+
+/** A job's failures share 1 MiB with its steps. Beyond this size, further ones have short texts. */
+const FULL_TEXT_BYTES_MAX = 128 << 10;
+const SHORT_TEXT_MAX = 100;
 
 const ADVICE = 'catch the error inside the step, and return the decision';
 
@@ -43,6 +54,10 @@ interface Value {
   position: number;
   /** Set if `next` does not show which branch the handler has taken. */
   isUnchecked?: true | undefined;
+  /** How often the step was called in this round. */
+  tries?: number;
+  /** The last step before the next wait, if the handler may have seen more than the record has. */
+  lastStep?: string | undefined;
 }
 
 /** What the failures need from their attempt. */
@@ -67,6 +82,10 @@ class Block {
   /** The numbers of steps and waits that were called, and that have settled. */
   called = 0;
   settled = 0;
+  /** The round of the outer step. */
+  outerRound = '';
+  /** The last failure, while it is new and only sequential steps have followed it. */
+  latest: { draft: Draft; lastStep?: string } | undefined;
 }
 
 /** A call of a step or wait. */
@@ -74,8 +93,8 @@ export interface Call {
   name: string;
   block: Block;
   round: string;
-  /** The step's previous call has failed, and nothing has followed. */
-  isRepeat: boolean;
+  /** Counts the step's calls in this round, from 1. */
+  tries: number;
   /** The block's `called` after this call, or -1 if another call was running. */
   number: number;
   earlierFailures: number;
@@ -97,6 +116,8 @@ interface Failure {
   call: Call;
   /** A failure of an earlier attempt has no draft. */
   draft?: Draft;
+  /** What followed in that attempt, if this call was the last of the round. */
+  earlierNext?: string | undefined;
   isSaved: boolean;
   /** Counts the attempt's failures, from 1. */
   number?: number;
@@ -108,6 +129,8 @@ interface Draft {
   position: number;
   next?: string;
   isUnchecked?: true;
+  lastStep?: string;
+  isShort?: boolean;
   /** Only a failure among parallel calls keeps its error, which can hold much memory. */
   parallel?: { error: unknown };
   savedRevision?: number;
@@ -132,6 +155,35 @@ const quoted = (name: string) => JSON.stringify(name);
 
 const isParallel = ({ block, number }: Call) => number !== block.called;
 
+const roundsKey = (block: Block, name: string) => `${name}\n${block.outerRound}`;
+
+/** A nested step has its own rounds in each round of its outer step. */
+function roundIn({ outerRound }: Block, own: string): string {
+  const round = outerRound ? `${outerRound}/${own}` : own;
+  const fits = Buffer.byteLength(round) <= ROUND_BYTES_MAX;
+  return fits ? round : createHash('sha256').update(round).digest('hex');
+}
+
+const bytesOf = ({ error, value = '' }: SavedFailure) => Buffer.byteLength(error + value);
+
+/**
+ * A serializer's reads are not recorded, and may have chosen a branch beyond `next`. So a replay
+ * must then also reach the last step before the wait.
+ */
+function extendBranch(block: Block, step: string | undefined): void {
+  if (!block.latest) return;
+  if (step !== undefined) {
+    block.latest.lastStep = step;
+    return;
+  }
+  const { draft, lastStep = draft.next } = block.latest;
+  block.latest = undefined;
+  if (lastStep === undefined || lastStep === draft.next) return;
+  if (!draft.isShort && !draft.record.isPartial()) return;
+  draft.lastStep = lastStep;
+  delete draft.savedRevision;
+}
+
 /** Returns to the first round that a cursor has left behind, and returns the failures since. */
 function rewind(rounds: Rounds): Failure[] | undefined {
   if (rounds.passed === undefined) return undefined;
@@ -148,7 +200,7 @@ export function shellWord(text: string): string {
 
 const redo = (step: string) => `\`raftq dead retry --redo ${shellWord(step)}\``;
 
-/** Explains why the saved failure of a step has ended the job. */
+/** Explains why a retry does not run a step whose failure is saved. */
 export function whyFinal(step: string): string {
   return `; the job went on after step ${quoted(step)} failed, so that failure is final: ` +
     `to run the step again, throw \`new RetryAfter(delay, { cause: error })\` or use ${redo(step)}`;
@@ -173,9 +225,12 @@ export class StepFailures {
   readonly #handler = new Block();
   /** By the frame of the outer step, so that they end with it. */
   #nested: WeakMap<object, Block> | undefined;
+  /** By `roundsKey`. */
   readonly #rounds = new Map<string, Rounds>();
   /** The number of failures so far. */
   #count = 0;
+  /** The size of the job's failures at their first saves. */
+  #bytes = 0;
   /** The failures that this attempt has saved. The handler can still add to their records. */
   #saved: Failure[] = [];
   /** The failures that each error stands for. A nested step shares one with its outer steps. */
@@ -195,19 +250,33 @@ export class StepFailures {
     this.#owner = owner;
   }
 
+  /** Notes the failures of earlier attempts. */
+  loaded(failures: SavedFailure[]): void {
+    for (const failure of failures) this.#bytes += bytesOf(failure);
+  }
+
   /** Notes the call of a step or wait, which must later be passed to `settled`. */
   called(name: string, kind: 'step' | 'wait'): Call {
     const block = this.#block();
-    const { length } = block.open;
     const isStep = kind === 'step';
-    if (isStep && length > 0) block.open = block.open.filter((it) => it.call.name !== name);
-    const isRepeat = block.open.length < length;
+    const previous = isStep ? block.open.find((it) => it.call.name === name) : undefined;
+    if (previous) block.open = block.open.filter((it) => it !== previous);
+    // Another branch ended the round at this point, and is slower in this attempt.
+    if (previous?.earlierNext) this.#endRound(previous, previous.earlierNext);
     this.follow(block, name);
     const number = block.called++ === block.settled ? block.called : -1;
-    const rounds = isStep ? this.#rounds.get(name) : undefined;
+    if (number < 0 || this.#hasHandlerEnded) block.latest = undefined;
+    extendBranch(block, isStep ? name : undefined);
+    const rounds = isStep ? this.#rounds.get(roundsKey(block, name)) : undefined;
     const obsolete = rounds && rewind(rounds);
-    const round = rounds?.current ?? '';
-    return { name, block, round, isRepeat, number, earlierFailures: this.#count, obsolete };
+    const round = rounds?.current ?? roundIn(block, '');
+    const tries = previous?.call.round === round && !obsolete ? previous.call.tries + 1 : 1;
+    return { name, block, round, tries, number, earlierFailures: this.#count, obsolete };
+  }
+
+  /** Must be called inside a step, before its function. */
+  entered({ round }: Call): void {
+    if (round) this.#block().outerRound = round;
   }
 
   settled({ block }: Call): void {
@@ -219,12 +288,8 @@ export class StepFailures {
     if (block.expected.length > 0) block.expected = block.expected.filter((it) => it.next !== next);
     if (block.open.length === 0) return;
     for (const failure of block.open.splice(0)) {
-      const [rounds, { draft }] = [this.#roundsWith(failure), failure];
-      rounds.current = next;
-      for (let count = 2; rounds.names.has(rounds.current); count++) {
-        rounds.current = `${next}#${count}`;
-      }
-      rounds.names.add(rounds.current);
+      this.#endRound(failure, next);
+      const { draft } = failure;
       if (!draft) continue;
       draft.next = next;
       if (draft.parallel ?? this.#hasHandlerEnded) draft.isUnchecked = true;
@@ -248,18 +313,17 @@ export class StepFailures {
     return this.#opened(failure, error);
   }
 
-  /**
-   * Resolves to the error of a saved failure, in its turn. Returns nothing if the step must return
-   * its result instead: beside other calls, timing decides what looks like an immediate repeat.
-   */
-  replay(call: Call, saved: SavedFailure, hasResult: boolean): Promise<[unknown]> | undefined {
-    const { error, position, isUnchecked } = valueOf(saved);
-    if (isUnchecked && call.isRepeat && hasResult) return undefined;
+  /** Resolves to the error of a saved failure, in its turn. */
+  replay(call: Call, saved: SavedFailure): Promise<[unknown]> {
+    const { error, position, isUnchecked, tries = Infinity, lastStep } = valueOf(saved);
+    const earlierNext = call.tries < tries ? undefined : saved.next;
     return this.#owner.order.replayedFailure(position).then(() => {
       if (!isUnchecked && !isParallel(call) && !this.#hasResumedCursor) {
         call.block.expected.push(saved);
+        if (lastStep !== undefined) call.block.expected.push({ ...saved, next: lastStep });
       }
-      return [this.#opened({ call, isSaved: true }, restoreError(error, (expression) => {
+      const failure = { call, earlierNext, isSaved: true };
+      return [this.#opened(failure, restoreError(error, (expression) => {
         if (this.#hasHandlerEnded) return;
         const what = `\`${redactStrictly(expression)}\` was not saved`;
         this.#fail(call.name, `failed in an earlier attempt, and ${what}`);
@@ -297,6 +361,7 @@ export class StepFailures {
   openCursor(name: string, isResumed: boolean): Promise<void> | undefined {
     const block = this.#block();
     this.follow(block, name);
+    block.latest = undefined;
     this.#hasResumedCursor ||= isResumed;
     return this.goOn({ block, name });
   }
@@ -330,7 +395,8 @@ export class StepFailures {
     if (!saved) return;
     const what = `the job went on with ${quoted(saved.next)}, but this attempt does not`;
     const error = oneLine(saved.error, 200);
-    this.#fail(saved.name, `failed in an earlier attempt (${error}), and ${what}`);
+    const advice = `read data that can change in a step, or ${ADVICE}`;
+    this.#fail(saved.name, `failed in an earlier attempt (${error}), and ${what}`, advice);
   }
 
   /** Any other end of the handler than a return or a saved failure keeps the job's retries. */
@@ -349,19 +415,27 @@ export class StepFailures {
     return all.flatMap((it) => this.#failuresOf(it)).find((it) => it.isSaved)?.call.name;
   }
 
+  /** Returns a step whose saved failure is the error, or is among its causes. */
+  causingStep(error: unknown): string | undefined {
+    return this.#failuresBehind(error).find((it) => it.isSaved)?.call.name;
+  }
+
   /** Tells the queue what it must know before the report of an attempt that did not complete. */
   async beforeReport(error: unknown, isFinal: boolean): Promise<void> {
     const name = this.#timeout?.wentOnWith;
     if (isFinal && name !== undefined) await this.#owner.write({ operation: 'go-on', name });
     if (this.#scope.signal.aborted) return;
     await this.#rewrite();
-    if (!(error instanceof RetryAfter)) return;
+    if (error instanceof RetryAfter) await this.#forget(this.#failuresBehind(error));
+  }
+
+  #failuresBehind(error: unknown): Failure[] {
     const found = new Set<unknown>([error]);
     // The loop also visits the errors that it adds.
     for (const each of found) {
       for (const cause of causes(each, CAUSES_MAX)) if (found.size < CAUSES_MAX) found.add(cause);
     }
-    await this.#forget([...new Set([...found].flatMap((it) => this.#failuresOf(it)))]);
+    return [...new Set([...found].flatMap((it) => this.#failuresOf(it)))];
   }
 
   async #forget(failures: Failure[]): Promise<void> {
@@ -373,12 +447,22 @@ export class StepFailures {
     this.#saved = this.#saved.filter((it) => it.isSaved);
   }
 
+  #endRound(failure: Failure, next: string): void {
+    const [rounds, { block }] = [this.#roundsWith(failure), failure.call];
+    rounds.current = roundIn(block, next);
+    for (let count = 2; rounds.names.has(rounds.current); count++) {
+      rounds.current = roundIn(block, `${next}#${count}`);
+    }
+    rounds.names.add(rounds.current);
+  }
+
   /** Returns the rounds of a failure's step, to which it is added. */
   #roundsWith(failure: Failure): Rounds {
-    const { name, round } = failure.call;
-    const rounds = this.#rounds.get(name) ?? { current: round, names: new Set(), failures: [] };
+    const { block, name, round } = failure.call;
+    const key = roundsKey(block, name);
+    const rounds = this.#rounds.get(key) ?? { current: round, names: new Set(), failures: [] };
     if (rounds.failures.at(-1)?.call.round !== round) rounds.failures.push(failure);
-    this.#rounds.set(name, rounds);
+    this.#rounds.set(key, rounds);
     return rounds;
   }
 
@@ -398,6 +482,7 @@ export class StepFailures {
   #opened(failure: Failure, error: unknown): unknown {
     const { block, earlierFailures } = failure.call;
     block.open.push(failure);
+    block.latest = failure.draft && !failure.draft.parallel ? { draft: failure.draft } : undefined;
     failure.number = ++this.#count;
     // Separate steps can throw the same constant.
     const isNested = ({ call, number = 0 }: Failure) =>
@@ -412,9 +497,12 @@ export class StepFailures {
     // An error that nobody has caught must end the handler first, or it would become final.
     await this.#owner.order.nextTurn();
     this.#scope.checkMayStart();
-    for (const { call, draft } of block.followed) {
-      if (!draft?.parallel || !this.#owner.isRetried(draft.parallel.error)) continue;
-      throw this.#scope.reject(new RetryFirst(call.name, draft.parallel.error));
+    for (const { call, draft: { parallel } = {} } of block.followed) {
+      if (!parallel || !this.#owner.isRetried(parallel.error)) continue;
+      const canSave = await this.#canSave(call);
+      this.#scope.checkMayStart();
+      if (canSave) throw this.#scope.reject(new RetryFirst(call.name, parallel.error));
+      break;
     }
     const failures = block.followed.splice(0);
     await this.#inOrder(async () => {
@@ -426,6 +514,15 @@ export class StepFailures {
       if (failures.some(({ draft }) => draft?.next === next)) this.#owner.progressed();
     });
     await this.#rewrite();
+  }
+
+  /** Asks whether the cluster saves failures. Forgetting an unsaved one changes nothing. */
+  async #canSave({ name, round }: Call): Promise<boolean> {
+    let canSave = false;
+    await this.#inOrder(async () => {
+      canSave = await this.#owner.write({ operation: 'forget', name, round });
+    });
+    return canSave;
   }
 
   /** Saves what the handler has read since the last save of each failure. */
@@ -448,16 +545,21 @@ export class StepFailures {
   }
 
   async #save(failure: Failure): Promise<boolean> {
-    const { call: { name, round }, draft } = failure;
-    const { record, line, next = '', position, isUnchecked } = draft as Draft;
-    const value = JSON.stringify({ error: record.root, position, isUnchecked } satisfies Value);
-    Object.assign(draft as Draft, { savedRevision: record.revision(), parallel: undefined });
+    const [{ name, round, tries }, draft] = [failure.call, failure.draft as Draft];
+    const { record, next = '', position, isUnchecked, lastStep } = draft;
+    draft.isShort ??= this.#bytes > FULL_TEXT_BYTES_MAX;
+    const [error, line] = draft.isShort
+      ? [shortened(record.root, SHORT_TEXT_MAX), oneLine(draft.line, SHORT_TEXT_MAX)]
+      : [record.root, draft.line];
+    const value = JSON.stringify({ error, position, isUnchecked, tries, lastStep } satisfies Value);
+    Object.assign(draft, { savedRevision: record.revision(), parallel: undefined });
     const write = { operation: 'save', name, round, next, error: line, value } as const;
+    if (!failure.isSaved) this.#bytes += bytesOf(write);
     return (failure.isSaved = (await this.#owner.write(write)) || failure.isSaved);
   }
 
-  #fail(step: string, what: string): never {
-    const remedy = `${ADVICE}; ${redo(step)} then runs the step again`;
+  #fail(step: string, what: string, advice = ADVICE): never {
+    const remedy = `${advice}; ${redo(step)} then runs the step again`;
     throw this.#scope.reject(new Final(`step ${quoted(step)} ${what}: ${remedy}`));
   }
 }

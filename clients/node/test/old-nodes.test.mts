@@ -102,6 +102,14 @@ test('below level 14, a job goes on without saving a failure, and says so once',
     await (response ? job.result() : failure(job));
     assert.equal(world.effects, response ? 'store! alert store' : 'store! alert');
   }
+  relay.response = ({ verb }) => (verb.endsWith('-failure') ? responses[1] : undefined);
+  const parallel = new World({ a: 1 });
+  await (await submit(async (it) => {
+    await Promise.allSettled([parallel.step(it, 'a'), parallel.step(it, 'b')]);
+    await parallel.step(it, 'c');
+  }, { retries: 1, backoff: 0, lease: '5m' })).result();
+  assert.equal(parallel.effects, 'a! b c');
+  delete relay.response;
   assert.equal(warnings.filter((line) => line.includes('below level 14')).length, 1);
 
   relay.rejection = ({ verb }) => (verb === 'save-failure' ? 'too many failures' : undefined);

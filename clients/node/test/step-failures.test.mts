@@ -88,6 +88,14 @@ testCases({
     assert.deepEqual(errors.map((error) => error instanceof Declined), [true, true]);
   },
 
+  'an error that wraps a saved failure is retried, and names `--redo`': async ({ submit }) => {
+    const world = new World({ store: 1 });
+    const wrap = (cause: unknown) => new Error('sync', { cause });
+    const { attempt, error } = await failure(await submit(alertAndRethrow(world, wrap), RETRIES));
+    assert.deepEqual([attempt, world.effects], [3, 'store! alert']);
+    assert.match(error ?? '', /^Error: sync; caused by .*RetryAfter.*--redo store`$/);
+  },
+
   'a restart and a retry of the workflow forget it too': async ({ submit }) => {
     for (const repair of [
       (job: Job) => job.retry({ restart: true }),
@@ -147,6 +155,46 @@ testCases({
     });
     await job.result();
     assert.equal(world.effects, 'a! b! a! b! a! b! a');
+  },
+
+  'a retry loop is replayed before the branch that ended its round': async ({ submit }) => {
+    for (const [card, effects] of [[1, 'card! mail card'], [3, 'card! mail card! card! invoice']]) {
+      const world = new World({ card: Number(card) });
+      const job = await submit(async (it) => {
+        const [paused, paid] = [latch(), latch()];
+        const mail = (it.attempt === 1 ? paused : paid).opened.then(() => world.step(it, 'mail'));
+        const pay = async () => {
+          for (let tries = 0; tries < 3; tries++) {
+            if (await world.step(it, 'card').catch(orElse(() => false))) return;
+            paused.open();
+            if (it.attempt === 1) await mail;
+          }
+          await world.step(it, 'invoice');
+        };
+        await Promise.all([pay().then(paid.open), mail]);
+        await wake(it);
+      });
+      await job.result();
+      assert.equal(world.effects, effects);
+    }
+  },
+
+  'a nested step runs again in each round of its outer step': async ({ submit }) => {
+    // With the longest names, a nested round is too long for the cluster.
+    for (const length of [0, 128]) {
+      const [backup, pause] = ['backup'.padEnd(length, '-'), 'pause'.padEnd(length - 1, '-')];
+      const world = new World({ card: 3, [backup]: 9 });
+      const job = await submit(async (it) => {
+        const card = () => world.step(it, 'card');
+        const pay = () => card().catch(() => world.step(it, backup).catch(card));
+        for (let round = 0; round < 3; round++) {
+          if (await it.step('pay', pay).catch(orElse(() => false))) return;
+          await wake(it, `${pause}${round}`);
+        }
+      });
+      await job.result();
+      assert.equal(world.effects, `card! ${backup}! card! card! ${backup}! card`);
+    }
   },
 
   'a loop that resumes from a cursor tries its step in each round': async ({ submit }) => {
@@ -243,6 +291,40 @@ testCases({
       assert.match(await errorOf(job), /went on with "invoice".* inside the step.*--redo card/);
       assert.equal(world.effects, 'card! invoice');
     }
+  },
+
+  'a branch on an unrecorded read fails after a common step, unlike a log': async ({ submit }) => {
+    const rich = () => Object.assign(new Error('no'), { why: 'funds', data: { why: 'funds' } });
+    const long = () => new Error(`${'x '.repeat(600)}funds`);
+    const reads: [() => Error, (error: ReturnType<typeof rich>) => unknown][] = [
+      [rich, (error) => JSON.stringify(error.data)],
+      [rich, (error) => Object.assign({}, error).why],
+      [long, (error) => error.message],
+    ];
+    for (const [thrown, read] of reads) {
+      for (const isLog of [false, true]) {
+        const world = new World({ card: 1 }, thrown);
+        const job = await submit(async (it) => {
+          const text = String(await world.step(it, 'card').catch(read));
+          await world.step(it, 'audit');
+          await world.step(it, isLog || text.includes('funds') ? 'invoice' : 'refund');
+          await wake(it);
+          await world.step(it, 'ship');
+        });
+        if (isLog) await job.result();
+        else assert.match(await errorOf(job), /went on with "invoice".* inside the step/);
+        assert.equal(world.effects, `card! audit invoice${isLog ? ' ship' : ''}`);
+      }
+    }
+  },
+
+  'a replay over a changed list is told to read it in a step': async ({ submit }) => {
+    const world = new World({ a: 1 });
+    const job = await submit(async (it) => {
+      for (const row of it.attempt === 1 ? 'ab' : 'ac') await world.step(it, row).catch(ignore);
+      throw new Error('passing');
+    }, RETRIES);
+    assert.match(await errorOf(job), /went on with "b".*read data that can change in a step/);
   },
 
   'a passing error in a replay keeps the retries': async ({ submit }) => {
@@ -390,6 +472,20 @@ test('the test queue saves 1,000 failures', async () => {
     }
   });
   assert.match(await errorOf(job), /"1001", because a job may have at most 1000 saved failures/);
+});
+
+test('900 failures with long messages fit, also across attempts', async () => {
+  const lengths: number[] = [];
+  const job = await inMemory().submit(async (it) => {
+    const fail = () => Promise.reject(new Error('x '.repeat(1024)));
+    for (let row = 0; row < 900; row++) {
+      const step = it.step(`row-${row}`, fail);
+      lengths[row] = await step.catch((error: unknown) => (error as Error).message.length);
+      if (row % 100 === 99) await wake(it, `wake-${row}`);
+    }
+  });
+  await job.result();
+  assert.deepEqual([lengths[0], lengths[899]], [1024, 100]);
 });
 
 test("an attempt does not keep a caught step's error", async () => {
