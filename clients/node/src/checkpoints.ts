@@ -242,7 +242,7 @@ export class Checkpoints {
       }
       const failure = index.failures.size > 0 ? index.failures.get(failureKey(call)) : undefined;
       if (failure) {
-        const [error] = await failures.replay(call, failure);
+        const [error] = await failures.replay(call, failure, earlier !== undefined);
         this.#used.delete(name);
         noteStepOf(error, name);
         throw error;

@@ -231,6 +231,8 @@ export class StepFailures {
   #count = 0;
   /** The size of the job's failures at their first saves. */
   #bytes = 0;
+  /** The rounds of each step that earlier attempts have saved, and this one has not reached. */
+  readonly #unreplayed = new Map<string, Set<string>>();
   /** The failures that this attempt has saved. The handler can still add to their records. */
   #saved: Failure[] = [];
   /** The failures that each error stands for. A nested step shares one with its outer steps. */
@@ -252,7 +254,11 @@ export class StepFailures {
 
   /** Notes the failures of earlier attempts. */
   loaded(failures: SavedFailure[]): void {
-    for (const failure of failures) this.#bytes += bytesOf(failure);
+    for (const failure of failures) {
+      this.#bytes += bytesOf(failure);
+      const rounds = this.#unreplayed.get(failure.name) ?? new Set();
+      this.#unreplayed.set(failure.name, rounds.add(failure.round));
+    }
   }
 
   /** Notes the call of a step or wait, which must later be passed to `settled`. */
@@ -314,9 +320,13 @@ export class StepFailures {
   }
 
   /** Resolves to the error of a saved failure, in its turn. */
-  replay(call: Call, saved: SavedFailure): Promise<[unknown]> {
+  replay(call: Call, saved: SavedFailure, hasResult: boolean): Promise<[unknown]> {
     const { error, position, isUnchecked, tries = Infinity, lastStep } = valueOf(saved);
-    const earlierNext = call.tries < tries ? undefined : saved.next;
+    const laterRounds = this.#unreplayed.get(call.name);
+    laterRounds?.delete(saved.round);
+    // A loop with a deadline also repeats more often in a replay, but must not run the step.
+    const hasLaterOutcome = hasResult || Boolean(laterRounds?.size);
+    const earlierNext = hasLaterOutcome && call.tries >= tries ? saved.next : undefined;
     return this.#owner.order.replayedFailure(position).then(() => {
       if (!isUnchecked && !isParallel(call) && !this.#hasResumedCursor) {
         call.block.expected.push(saved);

@@ -179,6 +179,20 @@ testCases({
     }
   },
 
+  'a loop that repeats more often in a replay keeps its failure': async ({ submit }) => {
+    const world = new World({ card: 1 });
+    const job = await submit(async (it) => {
+      let isPaid = false;
+      for (let tries = 0; tries < it.attempt && !isPaid; tries++) {
+        isPaid = Boolean(await world.step(it, 'card').catch(orElse(() => false)));
+      }
+      if (!isPaid) await world.step(it, 'invoice');
+      await wake(it);
+    });
+    await job.result();
+    assert.equal(world.effects, 'card! invoice');
+  },
+
   'a nested step runs again in each round of its outer step': async ({ submit }) => {
     // With the longest names, a nested round is too long for the cluster.
     for (const length of [0, 128]) {

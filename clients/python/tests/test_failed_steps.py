@@ -458,6 +458,21 @@ class Parallel(Case):
         self.retry()
         self.expect("a! | a b")
 
+    def test_loop_that_repeats_more_often_in_a_replay_keeps_its_failure(self):
+        async def pay():
+            for _ in range(current().attempt):
+                with contextlib.suppress(ConnectionError):
+                    return await self.astep("card")
+            await self.astep("invoice")
+
+        async def body():
+            await (asyncio.ensure_future(pay()) if in_branch else pay())
+            await current().asleep("later", 1)
+
+        for in_branch in False, True:  # noqa: B007
+            self.start(body, card=1)
+            self.expect("card! invoice")
+
     def test_branch_uses_the_retries_before_it_goes_on(self):
         async def body():
             await asyncio.gather(self.falls_back())

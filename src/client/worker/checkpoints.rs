@@ -109,7 +109,8 @@ impl Context {
             // A value that no later attempt could read must not be saved.
             decode_value::<T>(name, &value).map(|_| value.clone())
         };
-        let failure = match call.drive(self.replay_or_run_step(&call, name, work)).await {
+        // Nested steps would overflow the stack of an unoptimized program without this box.
+        let failure = match call.drive(Box::pin(self.replay_or_run_step(&call, name, work))).await {
             Ok(Ok(value)) => return decode_value(name, &value),
             Ok(Err(failure)) => failure,
             Err(error) => return Err(error.into_library_error()),

@@ -197,10 +197,9 @@ impl FailureTracker {
             has_result || self.saved.contains_key(&self.round_after(&first_round, next))
         };
         let passed = self.saved.get(&call.step).filter(|it| call.tries > it.tries);
-        let next = passed
-            .map(|it| it.next.clone())
-            .or_else(|| call.expected_next.clone().filter(has_later));
-        if let Some(next) = next {
+        let next = passed.map(|it| it.next.clone()).or_else(|| call.expected_next.clone());
+        // A loop with a deadline also repeats more often in a replay, but must not run the step.
+        if let Some(next) = next.filter(has_later) {
             let later = self.round_after(&first_round, &next);
             self.start_round(&first_round, &next);
             let call = self.calls.get_mut(&id)?;

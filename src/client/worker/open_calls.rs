@@ -2,7 +2,7 @@
 //! starts until the wait has its outcome.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
@@ -71,8 +71,8 @@ impl<'a> StepCall<'a> {
     }
 
     /// Runs the step, and lets a wait see that it is polled.
-    pub(super) async fn drive<T>(&self, step: impl Future<Output = T>) -> T {
-        let (mut step, pulse) = (pin!(step), &self.pulse);
+    pub(super) async fn drive<T>(&self, mut step: Pin<Box<impl Future<Output = T>>>) -> T {
+        let pulse = &self.pulse;
         poll_fn(|cx| {
             pulse.waker.register(cx.waker());
             pulse.is_in_poll.store(true, Ordering::SeqCst);

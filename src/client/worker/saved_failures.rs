@@ -118,7 +118,7 @@ impl Context {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let (context, write) = (self.clone(), write(self.clone()));
+        let (context, write) = (self.clone(), Box::pin(write(self.clone())));
         let unfinished = self.step_tracker().track_running_save();
         let in_turn = async move {
             let (_one_at_a_time, _unfinished) =

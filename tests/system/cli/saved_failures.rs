@@ -73,7 +73,7 @@ fn every_kind_of_retry_can_redo_a_step() {
     let ids @ [one, workflow, by_http, workflow_by_http, _] = &failed_jobs(&cluster, ALERTING);
     cluster.ok(&["dead", "retry", one]);
     await_failure(&cluster, one);
-    let (_, _, log) = shell(&cluster, &format!("raftq logs {one}"));
+    let (_, log, _) = shell(&cluster, &format!("raftq logs {one} 2>&1"));
     assert!(log.contains(&format!("raftq dead retry {one} --redo=row-1")), "{log}");
 
     let post = |path: &str, body| call(cluster.addr(1), "POST", path, &body);
@@ -156,8 +156,9 @@ fn script_uses_its_retries_before_it_goes_on_after_a_parallel_failure() {
         (sleep 0.3; touch asked) &
         raftq step last -- sh -c 'echo last $RAFTQ_ATTEMPT >>effects'; wait";
     let id = submit(&cluster, &["--retries", "1", "--backoff", "0s"], script);
-    let job = cluster.json(&["wait", &id]);
-    assert!(job["past"][0]["error"].as_str().unwrap().contains("beside another step"), "{job}");
+    cluster.ok(&["wait", &id]);
+    let shown = cluster.ok(&["show", &id]);
+    assert!(shown.contains("beside another step"), "{shown}");
     assert_eq!(read(&cluster, "effects"), "flaky\nslow\nflaky\nlast 2\n");
 }
 

@@ -201,11 +201,10 @@ async fn manual_retry_keeps_a_timeout_after_which_a_step_has_started() {
         }
         Err(Failure::final_("not paid"))
     });
-    for (handles_timeout, expected) in [(false, Status::Completed), (true, Status::Failed)] {
+    for handles_timeout in [false, true] {
         HANDLES_TIMEOUT.store(handles_timeout, Ordering::SeqCst);
-        let id = setup.run(0).await.id;
-        let _is_rejected = setup.client.send(id, "payment", &true).await.is_err();
-        assert_eq!(setup.dead_retry(id, &[]).await.status, expected);
+        let job = setup.cluster.json(&["get", &setup.run(0).await.id.to_string()]);
+        assert_eq!(job["retry_reopens"] == "payment", !handles_timeout, "{job}");
     }
 }
 

@@ -119,12 +119,19 @@ class Failures:
             has_tries_left = last.tries < last.saved_tries
             if last.next and not (last.is_raced and has_tries_left):
                 return
-            if last.saved_tries and not has_tries_left:
-                self._check_branch(last, last.key[0])
+            if last.is_raced and not has_tries_left and self._has_later_outcome(rounds):
                 return self._end_round(last, last.saved_next)
             first, self._tries[last.key] = -1, last.tries
         self._remove(rounds[first:])
         del rounds[first:]
+
+    def _has_later_outcome(self, rounds: list[_Failure]) -> bool:
+        """A loop with a deadline also repeats more often in a replay, but must not run the step."""
+        name, passed = rounds[-1].key[0], {it.key for it in rounds}
+        return bool(rounds[-1].saved_tries) and (
+            name in self._context._ledger.read()
+            or any(key[0] == name and key not in passed for key in self._stored)
+        )
 
     def follow(self, name: str, parent: Run | None, in_branch: bool | None = None) -> None:
         """Ends the rounds of the open failures. A helper thread passes its caller's `is_branch`."""

@@ -301,6 +301,21 @@ fn retry_loop_replays_its_success_although_another_branch_came_between_its_tries
 }
 
 #[test]
+fn loop_that_repeats_more_often_in_a_replay_keeps_its_failure() {
+    let world = World::failing([("card", 1)]);
+    let handler = async |job: Context| {
+        for _ in 0..job.attempt() {
+            if world.step(&job, "card").await.is_ok() {
+                return Ok(());
+            }
+        }
+        world.step(&job, "invoice").await?;
+        job.sleep("later", DAY).await
+    };
+    assert_eq!(effects(&world, 0, handler), "card! invoice");
+}
+
+#[test]
 fn wait_fails_instead_of_hanging_behind_a_step_that_nothing_polls() {
     let handler = async |job: Context| {
         let step = Box::pin(job.step("slow", pending::<Result<(), Failure>>));
