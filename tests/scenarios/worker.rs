@@ -331,7 +331,7 @@ impl Waits {
     }
 
     async fn deny(&self, label: &str) -> Result<(), Failure> {
-        self.bill(label).await.map_err(|_| Failure::final_("not released"))
+        self.bill(label).await.map_err(|_refusal| Failure::final_("not released"))
     }
 
     async fn work(&self, label: &str) -> io::Result<()> {

@@ -203,6 +203,7 @@ const redo = (step: string) => `\`raftq dead retry --redo ${shellWord(step)}\``;
 /** Explains why a retry does not run a step whose failure is saved. */
 export function whyFinal(step: string): string {
   return `; the job went on after step ${quoted(step)} failed, so that failure is final: ` +
+    'if it has undone earlier steps, retry it with `--restart`; ' +
     `to run the step again, throw \`new RetryAfter(delay, { cause: error })\` or use ${redo(step)}`;
 }
 

@@ -6,6 +6,7 @@ import errno
 import io
 import json
 import logging
+import operator
 import pickle
 import subprocess
 import sys
@@ -16,6 +17,7 @@ import urllib.error
 from unittest import mock
 
 import raftq
+from raftq._job import _restored_errors
 from raftq._job._error_records import RECORD_BYTES_MAX
 from support import require
 
@@ -168,6 +170,22 @@ class Reads(Case):
                 run(None, otherwise)
         self.assertNotIn("this", sys.modules)
 
+    def test_validation_error_of_pydantic_keeps_its_class_but_not_its_details(self):
+        require("pydantic")
+        import pydantic
+
+        def make():
+            pydantic.TypeAdapter(int).validate_python("x")
+
+        def read(error):
+            return isinstance(error, pydantic.ValidationError), error.title, str(error)[:26]
+
+        self.assertEqual(self.replay(make, read), (True, "int", "1 validation error for int"))
+        for method in "errors", "error_count", "json":
+            with self.assertRaisesRegex(raftq.JobFailed, f"ValidationError.{method}, .*inside"):
+                self.replay(make, operator.methodcaller(method))
+
+    @mock.patch.dict(_restored_errors._PLACEHOLDERS, clear=True)
     def test_class_that_cannot_be_built_fails_with_the_remedy(self):
         require("pydantic")
         import pydantic

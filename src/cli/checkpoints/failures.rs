@@ -76,7 +76,8 @@ pub(super) fn replay(saved: &SavedFailure, job: JobId, out: &mut Out) -> Result<
     let SavedFailure { name, next, attempt, .. } = saved;
     narrate(&format!(
         "raftq: step {name:?} failed in attempt {attempt}, and the job went on to {next:?}, so that \
-         failure is final. To run the step again: raftq dead retry {job} --redo={}",
+         failure is final. If the job has undone earlier steps, retry it with --restart. To run the \
+         step again: raftq dead retry {job} --redo={}",
         quote(name)
     ));
     let code = saved.exit_code.filter(|code| *code != 0).unwrap_or(Exit::Failure.code());

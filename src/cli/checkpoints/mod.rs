@@ -53,7 +53,8 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         step fails. Put a pipeline inside COMMAND, because a saved step reads no input.\n\n\
         If the script goes on to another step, a wait, a call or a cursor after COMMAND has failed, \
         that failure is saved, and later attempts get the same exit code and stdout. To try again, \
-        call the step again, or use `raftq dead retry --redo NAME`.\n\n\
+        call the step again, or use `raftq dead retry --redo NAME`. A step that is stopped by a \
+        signal has not failed, so put a time limit inside: raftq step NAME -- timeout 30 COMMAND.\n\n\
         The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
         unavailable, this waits. After SIGTERM, a step waits for COMMAND, and is saved only if \
         COMMAND ignores that signal (trap '' TERM) and succeeds within the job's --kill-after.\n\n\
@@ -62,7 +63,7 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         raftq step verify --stream -- ./verify \"$dump\"")]
 #[non_exhaustive]
 pub(crate) struct StepArgs {
-    /// 1 to 128 bytes. An attempt may use each name only once.
+    /// 1 to 128 bytes. An attempt may use a name again only after the step has failed.
     #[arg(value_name = "NAME", value_parser = parse_name)]
     name: String,
 
@@ -147,6 +148,9 @@ pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Res
         let (operation, duration_ms) = (Operation::SaveStep, duration.as_millis().try_into().ok());
         send(&CheckpointWrite { operation, value: output.clone(), duration_ms, ..claim })?;
     } else {
+        if output_bytes > VALUE_BYTES_MAX {
+            narrate("raftq: the step's stdout is too large to save, so it went to stderr");
+        }
         // The web UI looks for this line.
         narrate(&STEP_FAILED.format_with([&format!("{:?}", args.name)]));
         // A step that its worker has stopped must run again, whatever the script's traps do.

@@ -189,7 +189,9 @@ pub struct PickArgs {
     /// Run this step, wait or call again, although the job has gone on after its failure.
     ///
     /// `*` matches any text, and the flag can be repeated. `raftq show` lists the names. If a name
-    /// matches in none of the jobs, none is retried. The steps that followed stay saved.
+    /// matches in none of the jobs, none is retried. Saved steps and cursors are kept, so use
+    /// --restart if the job has undone earlier steps, or if a cursor has passed the step. A call
+    /// gets its child's present outcome; `workflow retry --redo` also runs a failed child again.
     #[arg(long, value_name = "NAME", value_parser = parse_redo, conflicts_with = "restart")]
     pub redo: Vec<String>,
 

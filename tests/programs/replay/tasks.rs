@@ -1,7 +1,7 @@
 //! Interprets the programs of `language.py`. With the arguments `SLOTS` and `GRACE_MS`, it is a
 //! worker. Without them, it serves `queues.TestQueue` with a `TestAttempt`.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -34,7 +34,7 @@ type Flow = Result<bool, Failure>;
 #[derive(Clone, Serialize, Deserialize)]
 struct Program {
     journal: String,
-    fails: HashMap<String, Fails>,
+    fails: BTreeMap<String, Fails>,
     ops: Vec<Op>,
 }
 
@@ -93,7 +93,7 @@ struct Attempt {
     client: Client,
     program: Program,
     is_declined_final: bool,
-    cursors: Mutex<HashMap<String, Cursor<u32>>>,
+    cursors: Mutex<BTreeMap<String, Cursor<u32>>>,
     errors: Mutex<Vec<Failure>>,
 }
 

@@ -187,6 +187,22 @@ fn check_response(spec: &Value, operation: &Value, answer: &http::Answer) -> Val
     value
 }
 
+fn check_failure_routes(
+    check: &mut impl FnMut(&str, &str, &Value) -> Value,
+    id: &str,
+    fence: &Value,
+) {
+    for round in ["", "nap"] {
+        let failure = json!({"fence": fence, "name": "card", "round": round, "next": "a", "error": "no", "value": "{}"});
+        check("POST", &format!("jobs/{id}:save-failure"), &failure);
+    }
+    check("POST", &format!("jobs/{id}:forget-failure"), &json!({"fence": fence, "name": "card"}));
+    check("POST", &format!("jobs/{id}:go-on"), &json!({"fence": fence, "name": "a"}));
+    let saved = check("GET", &format!("jobs/{id}/checkpoints?fence={fence}"), &NONE);
+    let [failure] = saved["failures"].as_array().unwrap().as_slice() else { panic!("{saved}") };
+    assert_eq!((&failure["round"], &failure["value"]), (&json!("nap"), &json!("{}")));
+}
+
 #[test]
 fn every_route_matches_the_openapi_document() {
     let cluster = Cluster::start("web tour", 3, &[]);
@@ -224,8 +240,7 @@ fn every_route_matches_the_openapi_document() {
     let attempt = json!({"id": reserved["jobs"][0]["id"], "fence": reserved["jobs"][0]["fence"]});
     assert_eq!(reserved["jobs"][0]["payload_base64"], "/w==");
     let held = json!({"incarnation": start, "jobs": [attempt]});
-    let beaten = check("POST", "workers/tourist:heartbeat", &held);
-    assert_eq!(beaten["withdrawn"], json!([]));
+    assert_eq!(check("POST", "workers/tourist:heartbeat", &held)["withdrawn"], json!([]));
     let progress = json!({"fence": attempt["fence"], "percent": 50, "note": "half"});
     let id = attempt["id"].as_str().unwrap();
     check("POST", &format!("jobs/{id}:progress"), &progress);
@@ -242,15 +257,8 @@ fn every_route_matches_the_openapi_document() {
     check("POST", &format!("jobs/{id}:send"), &json!({"name": "go", "value": {"a": [1.5]}}));
     let wait = json!({"fence": fence, "name": "go", "timeout_ms": 1000});
     check("POST", &format!("jobs/{id}:wait-for"), &wait);
-    for round in ["", "nap"] {
-        let failure = json!({"fence": fence, "name": "card", "round": round, "next": "a", "error": "no", "value": "{}"});
-        check("POST", &format!("jobs/{id}:save-failure"), &failure);
-    }
-    check("POST", &format!("jobs/{id}:forget-failure"), &json!({"fence": fence, "name": "card"}));
-    check("POST", &format!("jobs/{id}:go-on"), &json!({"fence": fence, "name": "a"}));
+    check_failure_routes(&mut check, id, fence);
     let saved = check("GET", &format!("jobs/{id}/checkpoints?fence={fence}"), &NONE);
-    let [failure] = saved["failures"].as_array().unwrap().as_slice() else { panic!("{saved}") };
-    assert_eq!((&failure["round"], &failure["value"]), (&json!("nap"), &json!("{}")));
     let [step, cursor] = saved["checkpoints"].as_array().unwrap().as_slice() else { panic!() };
     assert_eq!((&step["value_base64"], &cursor["value"]), (&json!("/w=="), &json!("2")));
     assert_eq!(cursor["version"], 8);

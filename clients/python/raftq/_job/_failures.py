@@ -288,7 +288,8 @@ class Failures:
         options = shlex.join(word for name in names for word in ("--redo", name))
         return (
             f"; {opening}the job went on after step {names[0]!r} failed, so a retry "
-            "gets the same error. To run the step again, `raise RetryAfter(...) from error`, or "
+            "gets the same error. If it has undone earlier steps, retry it with `--restart`. "
+            "To run the step again, `raise RetryAfter(...) from error`, or "
             f"use `raftq dead retry {options} {self._context.id}`"
         )
 

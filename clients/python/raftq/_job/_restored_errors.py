@@ -23,6 +23,11 @@ NAMESAKES_MAX = 64
 
 _COPY = "_raftq_copy"
 
+# What the `__new__` of a native class requires. Its methods would report these as the details.
+_PLACEHOLDERS: dict[str, tuple[Any, ...]] = {
+    "pydantic_core._pydantic_core.ValidationError": ("", []),
+}
+
 _READ_INSIDE = "read it inside the step, and return or raise the decision"
 
 
@@ -93,6 +98,13 @@ class Restorer:
         """Uses the class itself if that loses nothing, and otherwise a subclass of that name."""
         members = [self._error(it, is_needed=True) for it in record.get("members", ())]
         arguments = (record["message"], members) if members else ()
+        native = _native_base(classes[-1])
+        if name_of(native) in _PLACEHOLDERS:
+            copy = self._subclass(classes, is_own, record)
+            for name in vars(native).keys() - record["fields"].keys():
+                if not name.startswith("_"):
+                    setattr(copy, name, _Unsaved(self, f"{copy.__name__}.{name}"))
+            return self._filled(copy, _PLACEHOLDERS[name_of(native)], record)
         if is_own and len(classes) == 1 and LOST not in record["fields"].values():
             with contextlib.suppress(Exception):
                 error = self._filled(classes[0], arguments, record)
@@ -124,7 +136,7 @@ class Restorer:
 
     def _filled(self, cls: Any, arguments: tuple[Any, ...], record: Map) -> Exception:
         """Calls no constructor of the application, whose parameters are unknown."""
-        native = next(it for it in cls.__mro__ if type(vars(it).get("__new__")) is type(len))
+        native = _native_base(cls)
         error: Exception = native.__new__(cls, *arguments)
         for name, saved in record["fields"].items():
             # An OSError shows a `filename` that was set to None.
@@ -218,6 +230,10 @@ class _Parts:
 
     def __str__(self) -> str:
         return str(self.__whole(repr(self)))
+
+
+def _native_base(cls: type) -> Any:
+    return next(it for it in cls.__mro__ if type(vars(it).get("__new__")) is type(len))
 
 
 def _subclasses(root: type) -> dict[str, list[Any]]:

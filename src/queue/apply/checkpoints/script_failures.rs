@@ -171,7 +171,7 @@ impl Job {
         };
         let note = format!(
             "; the job went on after step {:?} failed, so only `raftq dead retry --redo` runs that \
-             step again",
+             step again. If the job has undone earlier steps, use `--restart` instead",
             last.failure.name
         );
         let error = [truncate(error, ERROR_BYTES_MAX.saturating_sub(note.len())), &note].concat();

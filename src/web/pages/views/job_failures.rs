@@ -25,7 +25,10 @@ pub(super) fn render_section(seen: &PageState<'_>, frame: &PageContext, job: &Jo
     html! {
         @if job.saved_failures().next().is_some() || !waits.is_empty() { section #saved-failures {
             h2 { "Saved failures" }
-            p .dim { "The job has gone on after these, so a retry does not run them again." }
+            p .dim {
+                "The job has gone on after these, so a retry does not run them again. A redo keeps "
+                "all saved steps and cursors. If the job has undone earlier steps, restart it."
+            }
             div .table .tall tabindex="0" { table .cards {
                 thead { tr {
                     th { "Name and error" } th { "Followed by" } th .end { "Attempt" }
