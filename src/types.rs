@@ -86,7 +86,7 @@ impl Level {
     /// loses them first.
     pub const SAFE_DEFAULTS: Self = Self(14);
 
-    /// The same level as `SAFE_DEFAULTS`. A job keeps the failures and timeouts on which it has acted.
+    /// The same as `SAFE_DEFAULTS`. A job keeps the failures and timeouts on which it has acted.
     pub const SAVED_FAILURES: Self = Self::SAFE_DEFAULTS;
 
     /// The highest level that this version supports.

@@ -85,7 +85,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Returns whether a script that ignored this subcommand's error would complete with a wrong result.
+/// Returns whether a script that ignored this subcommand's error would get a wrong result.
 fn must_stop_script_at_error(cli: &CommandLine) -> bool {
     if let MainCommand::Inputs(args) = &cli.verb {
         return args.is_for_own_job() && !args.partial && !cli.global.json;

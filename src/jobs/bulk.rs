@@ -4,8 +4,6 @@
 
 use serde::{Deserialize, Serialize};
 
-#[cfg(feature = "server")]
-use crate::jobs::command::Command;
 use crate::jobs::job::Status;
 use crate::msgpack::unpack::list;
 use crate::types::JobId;
@@ -33,8 +31,8 @@ pub enum Action {
 /// How a manual retry differs from the plain one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetryMode {
-    /// The jobs do not wait for prerequisites, batches or start times. This also unblocks a job that
-    /// is still waiting after an earlier retry.
+    /// The jobs do not wait for prerequisites, batches or start times. This also unblocks a job
+    /// that is still waiting after an earlier retry.
     pub ignores_after: bool,
     pub keeps: KeptProgress,
 }
@@ -62,18 +60,6 @@ impl RetryMode {
             false => Ok(Self::default()),
             true if redo.is_empty() => Ok(Self::RESTART),
             true => Err("a restart runs every step again: omit `redo` or `restart`".into()),
-        }
-    }
-
-    #[cfg(feature = "server")]
-    pub(crate) fn command(self, ids: Vec<JobId>) -> Command {
-        match (self.keeps, self.ignores_after) {
-            (KeptProgress::Steps, false) => Command::RetryJob(ids),
-            (KeptProgress::Steps, true) => Command::RetryJobIgnoringAfter(ids),
-            (KeptProgress::Nothing, ignores_after) => Command::RestartJob(ids, ignores_after),
-            (KeptProgress::StepsAndWaits, ignores_after) => {
-                Command::RetryJobKeepingWaits(ids, ignores_after)
-            }
         }
     }
 

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
+#[cfg(feature = "server")]
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::failures::FailureWrite;
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
@@ -61,6 +63,18 @@ macro_rules! commands {
         }
 
         impl Command {
+    #[cfg(feature = "server")]
+    pub(crate) fn retrying(ids: Vec<JobId>, mode: RetryMode) -> Self {
+        match (mode.keeps, mode.ignores_after) {
+            (KeptProgress::Steps, false) => Self::RetryJob(ids),
+            (KeptProgress::Steps, true) => Self::RetryJobIgnoringAfter(ids),
+            (KeptProgress::Nothing, ignores_after) => Self::RestartJob(ids, ignores_after),
+            (KeptProgress::StepsAndWaits, ignores_after) => {
+                Self::RetryJobKeepingWaits(ids, ignores_after)
+            }
+        }
+    }
+
             pub(crate) fn code_and_name(&self) -> (u8, &'static str) {
                 match self {
                     $(Self::$custom { .. } => ($custom_code, stringify!($custom)),)*

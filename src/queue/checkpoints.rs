@@ -14,8 +14,8 @@ use crate::types::Fence;
 /// The accounting overhead of one checkpoint, excluding its name and value.
 const RECORD_BYTES: u64 = 256;
 
-/// A job's checkpoints by name, and its failures. The totals are kept up to date, so that changing a
-/// job costs the same however many checkpoints it has.
+/// A job's checkpoints by name, and its failures. The totals are kept up to date, so that changing
+/// a job costs the same however many checkpoints it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoints {
     records: Ordered<Arc<str>, Arc<Record>>,

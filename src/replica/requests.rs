@@ -343,7 +343,7 @@ impl<W> Replica<W> {
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
             return self.reject(waiter, too_many_batches_rejection(joined));
         }
-        self.propose_for_request(mode.command(ids), waiter, arrived);
+        self.propose_for_request(Command::retrying(ids, mode), waiter, arrived);
     }
 
     /// Proposes a command that belongs to one request, unless the cluster's level is too low.

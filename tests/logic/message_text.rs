@@ -25,6 +25,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("_values/_signature.py", "missing"),
     ("django/_history.py", "_HEADER"),
     ("django/_history.py", "_LINKS"),
+    // Compares a copy of the application's error with the original, whatever its wording.
+    ("_job/_restored_errors.py", r#"record["text"]"#),
     // Looks for a value that the message quotes, whatever its wording.
     ("cli/submit/array.rs", "Code::AlreadyExists"),
     ("cli/submit/mod.rs", "id.to_string()"),

@@ -1,15 +1,16 @@
 //! The checkpoints that an attempt has read and saved, and the outcomes of its waits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use futures::channel::oneshot;
 use futures::future::Shared;
+use futures::task::AtomicWaker;
 
 use crate::client::worker::failure::StepRound;
 use crate::client::worker::failure_tracker::FailureTracker;
-use crate::client::worker::open_calls::Pulse;
 use crate::client::worker::scope::CallId;
 use crate::client::worker::test_attempt::failures::TestFailures;
 use crate::client::worker::test_signals::TestSignals;
@@ -44,6 +45,24 @@ pub(super) struct State {
     pub(super) reopened: Vec<StepRound>,
     pub(super) test_signals: TestSignals,
     pub(super) test_failures: TestFailures,
+}
+
+/// Shows whether a step's future is polled.
+#[derive(Debug, Default)]
+pub(super) struct Pulse {
+    pub(super) waker: AtomicWaker,
+    pub(super) is_in_poll: AtomicBool,
+    pub(super) was_polled: AtomicBool,
+}
+
+impl Pulse {
+    /// Wakes the step, and returns whether it has been polled since the last probe.
+    pub(super) fn probe(&self) -> bool {
+        let is_alive =
+            self.is_in_poll.load(Ordering::SeqCst) | self.was_polled.swap(false, Ordering::SeqCst);
+        self.waker.wake();
+        is_alive
+    }
 }
 
 /// Keeps an attempt's steps and its new wait apart.
@@ -82,7 +101,7 @@ impl CheckpointCache {
         self.failure_saves.lock().await
     }
 
-    /// Returns whether this attempt has saved a step or failure, changed a cursor or finished a wait.
+    /// Returns whether this attempt has saved a step or failure, changed a cursor or ended a wait.
     pub(super) fn has_progress(&self) -> bool {
         self.lock_state().has_progress
     }

@@ -4,7 +4,7 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use async_std::task::yield_now;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
-use futures::task::AtomicWaker;
 
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::failure_tracker::CallKind;
+use crate::client::worker::ledger::Pulse;
 use crate::client::worker::scope::CallId;
 use crate::tasks;
 
@@ -25,24 +25,6 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The wait fails once no step has responded to this many probes in a row.
 const MISSED_PROBES_MAX: u32 = 10;
-
-/// Shows whether a step's future is polled.
-#[derive(Debug, Default)]
-pub(super) struct Pulse {
-    waker: AtomicWaker,
-    is_in_poll: AtomicBool,
-    was_polled: AtomicBool,
-}
-
-impl Pulse {
-    /// Wakes the step, and returns whether it has been polled since the last probe.
-    fn probe(&self) -> bool {
-        let is_alive =
-            self.is_in_poll.load(Ordering::SeqCst) | self.was_polled.swap(false, Ordering::SeqCst);
-        self.waker.wake();
-        is_alive
-    }
-}
 
 /// Counts a step as called until this value is dropped.
 pub(super) struct StepCall<'a> {

@@ -6,7 +6,6 @@ mod bulk;
 pub(super) mod checkpoints;
 mod children;
 pub(super) mod expiries;
-mod failures;
 mod fairness;
 mod groups;
 pub(super) mod healing;

@@ -1,7 +1,7 @@
 //! Makes the steps of running jobs fail and their waits time out, and retries and redoes the jobs.
 //!
-//! `checks/failures.rs` and `checks/signals.rs` check that an outcome on which a job has acted never
-//! changes.
+//! `checks/checkpoints/failures.rs` and `checks/signals.rs` check that an outcome on which a job
+//! has acted never changes.
 
 use bytes::Bytes;
 

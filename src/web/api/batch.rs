@@ -279,8 +279,8 @@ correcting_body! {
         ignore_after: bool,
         /// Discard the saved steps, cursors and signals.
         restart: bool,
-        /// Run these steps, waits or calls again, although the job has gone on after their failures.
-        /// `*` matches any text. If a name matches in none of the jobs, none is retried.
+        /// Run these steps, waits or calls again, although the job has gone on after their
+        /// failures. `*` matches any text. If a name matches in none of the jobs, none is retried.
         #[serde(deserialize_with = "deserialize_one_or_many")]
         #[schemars(with = "Option<OneOrMany<String>>")]
         redo: Option<Vec<String>>,

@@ -10,7 +10,7 @@ use futures::channel::oneshot;
 use futures::future::{join, join_all, pending, ready, select, try_join};
 
 use crate::client::job::Job;
-use crate::client::worker::context::Context;
+use crate::client::worker::context::{Abandoned, Context};
 use crate::client::worker::failure::Failure;
 use crate::client::worker::test_attempt::TestAttempt;
 use crate::jobs::checkpoints::limits::FAILURES_MAX;
@@ -518,7 +518,7 @@ fn abandoned_attempt_stops_waiting_for_its_steps() {
     let abandon = async {
         has_started.await.unwrap();
         pause().await;
-        attempt.abandon(crate::Abandoned::Cancelled);
+        attempt.abandon(Abandoned::Cancelled);
     };
     let wait = async { join(job.sleep("nap", DAY), abandon).await.0.unwrap_err() };
     block_on(select(Box::pin(endless), Box::pin(wait)));

@@ -125,7 +125,7 @@ impl Machine {
                 job.status.as_str()
             )));
         }
-        // A forgotten failure matches too, so that a command whose retry was rejected can be repeated.
+        // A forgotten failure matches too, so that a redo whose retry was rejected can be repeated.
         let is_step = |it: &FailureRecord| matches_redo(pattern, &it.failure.name);
         let is_wait = |it: &SignalRecord| {
             matches_redo(pattern, &it.name)

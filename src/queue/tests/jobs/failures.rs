@@ -62,7 +62,8 @@ fn new_claim(rig: &Rig, name: &str) -> CheckpointWrite {
 }
 
 /// Runs words as a script's steps: `a` succeeds, `a!` fails, and `a&` fails beside another step.
-/// `+` changes a cursor. Returns the steps whose commands ran, and in brackets those that replayed a failure.
+/// `+` changes a cursor. Returns the steps whose commands ran, and in brackets those that
+/// replayed a failure.
 fn script(rig: &mut Rig, steps: &str) -> String {
     let mut ran = Vec::new();
     for step in steps.split(' ') {

@@ -4,6 +4,8 @@
 //! 2. Only the running attempt writes, and a cursor never returns to an earlier save.
 //! 3. No attempt executes a step that was saved before its assignment.
 
+pub(super) mod failures;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

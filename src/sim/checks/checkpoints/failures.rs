@@ -19,7 +19,7 @@ use crate::types::{Fence, JobId};
 
 /// Follows each job whose first failure it has seen.
 #[derive(Debug, Default)]
-pub(super) struct FailureWatch(BTreeMap<JobId, JobFailures>);
+pub(in crate::sim::checks) struct FailureWatch(BTreeMap<JobId, JobFailures>);
 
 #[derive(Debug, Default)]
 struct JobFailures {
@@ -42,7 +42,11 @@ enum LastWrite {
 }
 
 impl FailureWatch {
-    pub(super) fn track_job_before_entry(&mut self, machine: &Machine, command: &Command) {
+    pub(in crate::sim::checks) fn track_job_before_entry(
+        &mut self,
+        machine: &Machine,
+        command: &Command,
+    ) {
         if let Command::WriteFailure(write) = command
             && machine.job(write.job).is_some_and(|job| job.saved_failures().next().is_none())
         {
@@ -55,7 +59,7 @@ impl FailureWatch {
         }
     }
 
-    pub(super) fn on_applied(
+    pub(in crate::sim::checks) fn on_applied(
         &mut self,
         machine: &Machine,
         command: &Command,
