@@ -211,6 +211,8 @@ def blocking_waits(name: str, actions: list[str], ms: int) -> list[str]:
 
 
 async def async_waits(name: str, actions: list[str], ms: int) -> list[str]:
+    # Jobs that hold would otherwise use up the default pool, which has six threads on two cores.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(16))
     task = Actions(name, ms)
     try:
         for verb, label in task.parse(actions):

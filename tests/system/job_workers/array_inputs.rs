@@ -97,10 +97,16 @@ fn job_token_cannot_read_array_elements_in_an_unrelated_queue() {
     // With its node's address, the command has this user's rights.
     let script = format!(
         "raftq inputs {array}; {ONLY_JOB_TOKEN}; set +e; \
-         for read in inputs 'inputs {array}' 'logs {hidden}'; do raftq $read; echo $?; done"
+         for read in 'inputs --partial' 'inputs {array}' 'logs {hidden}'; do \
+         raftq $read; echo $?; done"
     );
     let merge = submit(&cluster, &["--after", array], &script);
     assert_eq!(result(&cluster, &merge), "secret\nsecret\n7\n7\n7\n");
+    let script = format!("{ONLY_JOB_TOKEN}; raftq inputs | cat");
+    let merge = submit(&cluster, &["--after", array], &script);
+    assert!(!cluster.raftq(&["wait", &merge]).status.success());
+    let job = cluster.ok(&["get", &merge]);
+    assert!(job.contains("PERMISSION_DENIED") && !job.contains("secret"), "{job}");
 }
 
 #[test]
