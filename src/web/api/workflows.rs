@@ -6,6 +6,7 @@ use serde::Deserialize;
 use crate::format::fields::deserialize_one_or_many;
 use crate::format::schema::OneOrMany;
 use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape};
+use crate::jobs::checkpoints::failures::invalid_redo_error;
 use crate::types::JobId;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
@@ -36,6 +37,9 @@ pub(super) async fn retry(
     let id: JobId = call.name()?;
     call.query.end()?;
     let redo = body.redo.unwrap_or_default();
+    if let Some(fault) = redo.iter().find_map(|name| invalid_redo_error(name)) {
+        return Err(Refusal::invalid(fault));
+    }
     let (counts, abandoned) = call.client().retry_workflow_with_observer(id, &redo, |_| {}).await?;
     let stale = call.client().jobs_with_stale_inputs(&[id]).await;
     Ok(Json::new(
