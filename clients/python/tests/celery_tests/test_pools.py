@@ -1,12 +1,22 @@
 """What a task's job looks like, in each of Celery's pools."""
 
+import multiprocessing
 import os
+import queue
 import signal
+import sys
+import threading
 import unittest
+from unittest import mock
 
 from celery import chord
 from celery.exceptions import TimeLimitExceeded
 from celery_support import DEADLINE_S, Shop, unique, until, value
+from raftq.celery._cluster import Cluster, Settings
+from raftq.celery._intake import Intake
+
+# How long a fork gets to happen at a moment when it should have to wait.
+FORK_S = 1.0
 
 
 def wait_until_active(inspect):
@@ -132,6 +142,31 @@ class BrokenBackend(unittest.TestCase):
                 self.assertEqual(shop.ended(result, "failed")["attempt"], 1)
                 self.assertTrue(inspect.ping())
                 self.assertEqual(shop.runs(result.gate), 1)
+
+
+class Forks(unittest.TestCase):
+    def test_fork_while_the_heartbeat_process_starts(self):
+        """The child stands for a pool process, which keeps the descriptors that it inherits."""
+        child = multiprocessing.get_context("fork").Process(target=signal.pause)
+        forker, pipe = threading.Thread(target=child.start), os.pipe
+
+        def pipe_then_fork():
+            ends = pipe()
+            # `Popen` reads this pipe until every copy of its write end is closed.
+            if sys._getframe(1).f_code.co_name == "_execute_child" and not forker.ident:
+                forker.start()
+                forker.join(FORK_S)
+            return ends
+
+        with Shop() as shop, mock.patch.object(os, "pipe", pipe_then_fork):
+            cluster, deliveries = Cluster(Settings.parse([shop.url], {})), queue.Queue()
+            intake = Intake(cluster, "forks@test", ["celery"], 1, deliveries.put, mock.Mock())
+            shop.callback(intake.close, 0)
+            until(lambda: child.pid, "the fork")
+            shop.callback(child.join)
+            shop.callback(child.kill)
+            shop.send("total", [1])
+            until(deliveries.qsize, "the intake receives a job")
 
 
 class Prefork(StoppingPool, unittest.TestCase):
