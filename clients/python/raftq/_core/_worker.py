@@ -49,6 +49,13 @@ BEAT = ("'heartbeats of raftq worker %s'; import os, sys; sys.path.append(sys.ar
         f"exec(os.pread(1, {WORDS - SOURCE}, {SOURCE}).rstrip(bytes(1))); "
         "beat_for(int(sys.argv[1]), int(sys.argv[3]))")
 
+# `Popen` returns once every copy of a pipe is closed. A process that another thread forked meanwhile would keep a copy,
+# and the worker could not register until that process exits. The lock is reentrant because gevent's `Popen` forks.
+_spawn_lock = threading.RLock()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_spawn_lock.acquire, after_in_parent=_spawn_lock.release,
+                        after_in_child=_spawn_lock.release)
+
 
 class Heartbeats:
     """Where a worker's heartbeats come from: a process of its own, or a thread where there can be none."""
@@ -68,7 +75,8 @@ class Heartbeats:
         if not self._needs_process:
             return self._begin_thread()
         try:
-            self._begin_process()
+            with _spawn_lock:
+                self._begin_process()
         except Exception as error:  # whatever there is not: a worker ran without such a process, too
             self._begin_thread(str(error))
 

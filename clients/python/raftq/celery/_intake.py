@@ -12,7 +12,6 @@ from .. import _core
 from .._core import HEARTBEAT, Job, RaftqError, Report, clock, heartbeat_body, report_body
 from .._core._frames import _unstarted_body
 from .._core._phrases import _WORKER_STOPPED
-from .._core._worker import Heartbeats
 from ._cluster import Cluster, in_background
 from ._messages import valid_name
 from ._weak import is_collected
@@ -24,16 +23,6 @@ FOREVER_S = 10**9
 LEAVE_S = 15.0
 # Tells the cluster that a job has started only if `StartRecorder` says so.
 PREFETCH_TAG = "raftq.prefetch"
-
-# Keeps forks out of the start of a heartbeat process. It is reentrant because gevent's `Popen`
-# calls `os.fork`.
-_spawn_lock = threading.RLock()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(
-        before=_spawn_lock.acquire,
-        after_in_parent=_spawn_lock.release,
-        after_in_child=_spawn_lock.release,
-    )
 
 
 class Delivery:
@@ -126,15 +115,6 @@ class Delivery:
             self.on_cancel()
 
 
-class _ForkSafeHeartbeats(Heartbeats):
-    """`Popen` returns once every copy of a pipe is closed. A pool process that Celery forked
-    meanwhile would keep a copy, and the intake could not register until that process exits."""
-
-    def _begin_process(self) -> None:
-        with _spawn_lock:
-            super()._begin_process()
-
-
 class Intake(_core.Worker):
     """Receives the jobs of fixed queues. `on_delivery` is called under a lock, so it must be quick.
 
@@ -155,7 +135,6 @@ class Intake(_core.Worker):
         name = valid_name(f"{prefix}-{os.urandom(4).hex()}")
         tags = [PREFETCH_TAG] if hostname else []
         super().__init__(cluster.settings.addrs, slots, tags, name, grace=FOREVER_S)
-        self._beats = _ForkSafeHeartbeats(self._notify)
         self._beats._needs_process = hostname is not None  # Only a Celery worker runs tasks.
         self.queues = frozenset(queues)
         self._handlers = dict.fromkeys(queues, lambda _job: None)
