@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { inspect } from 'node:util';
 
-import { type CallOptions, Calls } from './calls.js';
+import { type CallOptions, Calls, type Settled } from './calls.js';
 import { wrong } from './check.js';
 import {
   type CheckpointStore, Checkpoints, type Cursor, type Saved, failedStepLine, isFromStep,
@@ -158,24 +158,25 @@ export interface CallingJob extends DurableJob {
    * Submits a child job once, and returns its result. Until the child has finished, the job waits
    * as in `sleep()`, and **the handler then starts again from the top.**
    *
-   * A call is a step and a wait, both named `name`. The child's app submits the child and reads its
-   * result, so it needs a submitter's token. A retry keeps the child, even if its argument has
-   * changed, and a restart submits a new one. Cancelling this job does not cancel the child.
+   * A call is a step and a wait, both named `name`. **The child ends with its call:** the timeout,
+   * or the end of this job, cancels it with its descendants. A retry of this job retries the child
+   * at which it stopped, and a restart submits a new one. Every attempt must pass the same task and
+   * argument, so compute a timestamp or a random id in a step.
    *
    * Only the first two errors can be handled. After any other, no further step starts, and the
    * attempt fails even if the handler catches the error.
    *
    * @throws {ChildFailed} if the child has failed or was cancelled.
-   * @throws {WaitTimeout} if the child has not finished in time.
-   * @throws {Final} where `sleep()` does, beside another call, if the child is a chain or has `id`
-   * or `unique`, or if its result was purged or truncated.
-   * @throws {RaftqError} if the cluster rejects the child for now. A retry submits it again.
+   * @throws {WaitTimeout} if the child has not finished in time, once it has stopped.
+   * @throws {Final} where `sleep()` does, beside another call, if the child is a chain, has `id` or
+   * `unique`, or differs from the first attempt's, or if its result was purged or truncated.
+   * @throws {RaftqError} if the token may not submit the child. A retry submits it again.
    */
   readonly call: <R>(name: string, child: Flow<R>, options: CallOptions) => Promise<R>;
   /**
    * Like `call()`, for up to 1,000 children that run in parallel, with 2 MiB of arguments in total.
    * Returns their results in order, or throws `ChildFailed`, once all have finished. Every attempt
-   * must pass the same number of children.
+   * must pass the same children, in any order.
    */
   readonly callAll: {
     <R extends readonly unknown[]>(
@@ -184,6 +185,18 @@ export interface CallingJob extends DurableJob {
     <const F extends readonly Flow<unknown>[]>(
       name: string, children: F, options: CallOptions,
     ): Promise<{ -readonly [K in keyof F]: F[K] extends Flow<infer R> ? R : never }>;
+  };
+  /**
+   * Like `callAll()`, but returns every child's outcome, as `Promise.allSettled()` does. The
+   * `reason` of a failed or cancelled child is a `ChildFailed`. A timeout is still thrown.
+   */
+  readonly callAllSettled: {
+    <R extends readonly unknown[]>(
+      name: string, children: Parallel<R>, options: CallOptions,
+    ): Promise<{ -readonly [K in keyof R]: Settled<R[K]> }>;
+    <const F extends readonly Flow<unknown>[]>(
+      name: string, children: F, options: CallOptions,
+    ): Promise<{ -readonly [K in keyof F]: Settled<F[K] extends Flow<infer R> ? R : never> }>;
   };
 }
 
@@ -212,6 +225,8 @@ export interface Assignment extends RetryBudget {
   lease_ms?: number | null;
   at_most_once?: boolean;
   has_interruption_limit?: boolean;
+  /** The job is the child of a call, so its report may be `undisturbed`. */
+  is_child?: boolean;
   keep_output?: number;
   slot_ms?: number;
   slots?: number | null;
@@ -220,7 +235,8 @@ export interface Assignment extends RetryBudget {
 
 /** The fields of a report that describe how an attempt ended. */
 export type Outcome =
-  | { output: string }
+  /** `undisturbed`: a child's handler has not learned of a cancellation, so its result counts. */
+  | { output: string; undisturbed?: true }
   | { error: string; final?: true; retry_after_ms?: number; hold_group?: true; counts?: true };
 
 /** An item of `GET jobs/ID/inputs`. */
@@ -384,8 +400,20 @@ interface Lifetime {
   failures?: StepFailures;
   /** The attempt has aborted a step that outlasted the handler. The handler's outcome stands. */
   hasAbandonedStep?: boolean;
+  /** The handler of a child has returned, and its `job.signal` has not shown it an abort. */
+  hasReturnedUnaware?: boolean;
   /** Stops waiting for the handler or, outside the handler, for the hooks. */
   abandon?: Abandon | undefined;
+}
+
+function isUndisturbed({ hasReturnedUnaware }: Lifetime, { aborter }: Host): boolean {
+  return hasReturnedUnaware === true && !aborter.hasInterrupted;
+}
+
+/** Throws if an abort discards the handler's result, because the hooks must not see a success. */
+function throwIfDiscarded(life: Lifetime, host: Host): void {
+  const { why } = (host.aborter.reason ?? {}) as Partial<Aborted>;
+  if (why !== 'cancelled' || !isUndisturbed(life, host)) host.aborter.throwIfAborted();
 }
 
 /** In a sealed attempt, throws what replaces the result or error of the handler or a hook. */
@@ -442,8 +470,7 @@ async function withSteps<T>(
     }
     throwIfSealed(life, task, host, thrown);
     if (!reason && isInHooks && ending === 'returned' && !life.scope?.isInTime(ending)) {
-      // The hooks must not see a success that is discarded.
-      host.aborter.throwIfAborted();
+      throwIfDiscarded(life, host);
     }
   }
 }
@@ -522,11 +549,11 @@ function newDurableState(
   }));
   let calls: Calls | undefined;
   const openCalls = () => (calls ??= new Calls({
-    jobId: job.id,
+    attempt: job.attempt,
     isAtMostOnce: job.at_most_once === true,
-    signal: scope.signal,
+    store,
     waits: openWaits(),
-    step: (call, value) => checkpoints.stepOfCall(call, value),
+    claim: (name) => checkpoints.claimCall(name),
   }));
   return { checkpoints, waits: openWaits, calls: openCalls };
 }
@@ -552,9 +579,11 @@ function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): 
     cursor: (name, initial) => durable().checkpoints.cursor(name, initial) as never,
     sleep: (name, time) => durable().waits().sleep(name, time),
     waitFor: (name, options) => durable().waits().waitFor(name, options) as never,
-    call: (name, child, options) => durable().calls().call(name, child, options) as never,
+    call: (name, child, options) => durable().calls().call('call', name, child, options) as never,
     callAll: (name: string, children: unknown, options: unknown) =>
-      durable().calls().callAll(name, children, options) as never,
+      durable().calls().call('callAll', name, children, options) as never,
+    callAllSettled: (name: string, children: unknown, options: unknown) =>
+      durable().calls().call('callAllSettled', name, children, options) as never,
     signal: host.aborter,
     throwIfAborted: () => {
       host.poll();
@@ -569,7 +598,7 @@ function newContext(job: Assignment, task: Served, host: Host, life: Lifetime): 
       host.progress(Math.floor(Math.min(Math.max(percent || 0, 0), 100)), note.slice(0, read));
     },
   };
-  const context: CallingJob = withLazySignal(members);
+  const context: CallingJob = withLazySignal(members, job.is_child === true);
   return context;
 }
 
@@ -669,8 +698,9 @@ async function callHandler(
     throw unwrap(error);
   }
   checkEnding(life);
-  // The result of an aborted attempt is discarded, so the hooks must not see a success.
-  context.throwIfAborted();
+  life.hasReturnedUnaware = job.is_child === true && !host.aborter.isVisible;
+  host.poll();
+  throwIfDiscarded(life, host);
   if (task.discardResult) return 'null';
   const limits = { bytesMax: outputBytesMax(job), isResult: true };
   try {
@@ -694,7 +724,8 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     const inHooks = () => withSteps(served, life, host, handleInHooks, true);
     const hooked = () => around(app.runHooks, context, inHooks);
     const run = () => withSteps(served, life, host, app.runHooks.length > 0 ? hooked : handle);
-    return { output: await current.run({ context, host }, run) };
+    const output = await current.run({ context, host }, run);
+    return isUndisturbed(life, host) ? { output, undisturbed: true } : { output };
   } catch (thrown) {
     const suspension = life.scope?.suspension;
     // The cluster turns the plain failure of a sealed attempt into the wait.

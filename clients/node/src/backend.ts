@@ -61,6 +61,7 @@ export interface SignalReceipt {
 
 export interface NewJob extends CheckedSubmit {
   id: string;
+  unique?: string;
   queue: string;
   payload: string;
   meta: Record<string, string>;
@@ -70,19 +71,14 @@ export interface NewJob extends CheckedSubmit {
   batch?: string | undefined;
 }
 
+/** A job of a call. The queue chooses its id. */
+export type ChildJob = Omit<NewJob, 'id'>;
+
 /** Identifies the job's group and unique key, within which submits keep their order. */
-export function orderKeys({ queue, group, unique }: NewJob): string[] {
+export function orderKeys({ queue, group, unique }: ChildJob): string[] {
   const keys = group === undefined ? [] : [`${queue} group ${group}`];
   if (unique !== undefined) keys.push(`${queue} unique ${unique}`);
   return keys;
-}
-
-/** Connects the jobs of a call to the job that makes it. */
-export interface ChildLink {
-  /** The id of the only child, or of the array whose elements the jobs are. */
-  id: string;
-  parent: string;
-  isArray: boolean;
 }
 
 export interface Accepted {
@@ -159,10 +155,10 @@ export type JobAction = 'cancel' | 'retry' | 'restart' | 'run-now';
 export interface Backend {
   /** Accepts all jobs or none. Calls with one job keep their order within its `orderKeys`. */
   submit(jobs: NewJob[]): Promise<Accepted[]>;
-  /** Submits all jobs or none. It does nothing if the child exists, whatever its content. */
-  submitChildren(jobs: NewJob[], link: ChildLink, signal: AbortSignal): Promise<void>;
-  /** Yields those of up to 1,024 jobs that exist and have finished, in any order. */
-  finished(ids: string[], signal: AbortSignal): AsyncIterable<StoredJob>;
+  /** Returns the token with which the app submits. With `isStale`, first reads its file again. */
+  token?(isStale: boolean): string | undefined;
+  /** Warns, without a delay, if no worker is large enough for a job that a call has submitted. */
+  checkNeeds?(job: ChildJob, id: string): void;
   openBatch(callback: NewJob): Promise<Accepted>;
   closeBatch(id: string): Promise<void>;
   /** With `isMinimal`, as in `wait`, a completed job may lack its logs. */

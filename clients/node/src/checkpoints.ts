@@ -1,5 +1,6 @@
 // Steps and cursors, with which a handler resumes where an earlier attempt stopped (docs/steps.md).
 
+import type { CallStore } from './calls.js';
 import { handlerFunction, text } from './check.js';
 import { isObject, unwrap } from './error-text.js';
 import { Final, Suspended, messageOf } from './errors.js';
@@ -49,8 +50,8 @@ export interface History {
   failures: (SavedFailure & Pick<Checkpoint, 'attempt'>)[];
 }
 
-/** Where an attempt's checkpoints, failures and waits are kept. */
-export interface CheckpointStore {
+/** Where an attempt's checkpoints, failures, waits and calls are kept. */
+export interface CheckpointStore extends CallStore {
   read(): Promise<History>;
   save(write: CheckpointWrite): Promise<Position>;
   /** Returns false if the cluster is too old to save failures. */
@@ -170,19 +171,24 @@ export class Checkpoints {
     return decode(label('step', name), value);
   }
 
-  /** Saves or replays the step of a call, which the scope already tracks. Returns its JSON. */
-  async stepOfCall(call: Call, value: () => unknown): Promise<string> {
-    const earlier = this.#claim('step', call.name, await this.#read());
-    if (earlier) return this.#replay(earlier);
-    await this.#failures.goOn(call);
-    return this.#run(call.name, value);
+  /** Takes the name of a call, whose step the queue saves. The scope already tracks the call. */
+  async claimCall(name: string): Promise<void> {
+    const earlier = this.#claim('step', name, await this.#read());
+    if (earlier) await this.#order.replayed(earlier.position, earlier.following);
   }
 
   async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
     if (scope.isSealedForCaller()) return scope.suspend('cursor');
     orFinal(() => checkName(name, 'job.cursor: `name`'));
-    const earlier = this.#claim('cursor', name, await this.#read());
+    let index: Index;
+    try {
+      index = await this.#read();
+    } finally {
+      // If an abort has ended the read, this records that the handler knows of it.
+      scope.checkRunning();
+    }
+    const earlier = this.#claim('cursor', name, index);
     const saving = this.#failures.openCursor(name, earlier !== undefined);
     if (saving) await scope.track('cursor', () => saving);
     const changed = this.#failures.watchCursor();
@@ -263,13 +269,13 @@ export class Checkpoints {
     return value;
   }
 
-  /** Runs and saves a new step. Without a `call`, its failure is never saved. */
-  async #run(name: string, run: () => unknown, call?: Call): Promise<string> {
+  /** Runs and saves a new step. */
+  async #run(name: string, run: () => unknown, call: Call): Promise<string> {
     const started = performance.now();
     const body = { hasThrown: false };
     const work = async () => {
       try {
-        if (call) this.#failures.entered(call);
+        this.#failures.entered(call);
         const value = await run();
         this.#failures.checkBranch();
         return encode(label('step', name), value);
@@ -291,7 +297,7 @@ export class Checkpoints {
       if (turn) await turn;
       const isOwn = error instanceof Suspended || (isObject(error) && ownErrors.has(error));
       const isOver = this.#scope.signal.aborted || this.#scope.rejection !== undefined;
-      if (!call || !body.hasThrown || isOwn || isOver) throw error;
+      if (!body.hasThrown || isOwn || isOver) throw error;
       throw this.#failures.failed(call, error);
     }
   }

@@ -66,13 +66,13 @@ export class WaitTimeout extends Final {
   override name = 'WaitTimeout';
 }
 
-/** The child of `job.call()` or `callAll()` did not complete. If uncaught, it fails the job. */
+/** The child of a call did not complete. If uncaught, it fails the job. */
 export class ChildFailed extends Final {
   override name = 'ChildFailed';
   /** The child. For `callAll()`, the array of all children. */
   readonly jobId: string;
   readonly status: 'failed' | 'cancelled';
-  /** Up to 256 bytes of the child's error. An array's also names its first failed element. */
+  /** The child's error, which ends with the innermost cause. It may be shortened. */
   readonly error: string;
 
   constructor(jobId: string, status: 'failed' | 'cancelled', error: string) {

@@ -7,7 +7,7 @@ export type { CallingJob, DurableJob, JobContext } from './attempt.js';
 export type {
   CheckpointInfo, JobInfo, JobStatus, QueueCounts, ScheduleInfo, SignalReceipt,
 } from './backend.js';
-export type { CallOptions } from './calls.js';
+export type { CallOptions, Settled } from './calls.js';
 export type { Cursor, Saved } from './checkpoints.js';
 export type { Duration } from './duration.js';
 export {

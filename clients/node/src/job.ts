@@ -128,9 +128,9 @@ export class Job<R = unknown> {
   }
 
   /**
-   * Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. The
-   * handle from a flow's `submit()` also cancels the flow's other unfinished jobs, whatever it
-   * returns, but not those that another live flow needs.
+   * Cancels the job and the children of its calls, and aborts their `job.signal`. Returns false if
+   * it had completed or failed. The handle from a flow's `submit()` also cancels the flow's other
+   * unfinished jobs, whatever it returns, but not those that another live flow needs.
    */
   async cancel(): Promise<boolean> {
     await this.#checkTask();
@@ -141,8 +141,9 @@ export class Job<R = unknown> {
   }
 
   /**
-   * Runs a failed or cancelled job again. `restart` discards its checkpoints and signals. The
-   * handle from a flow's `submit()` retries all such jobs of the flow.
+   * Runs a failed or cancelled job again, with the unfinished children of the call at which it
+   * stopped. `restart` discards its checkpoints and signals. The handle from a flow's `submit()`
+   * retries all such jobs of the flow. A child whose call has ended is rejected: retry its parent.
    */
   async retry(options?: RedoOptions & { restart?: boolean | undefined }): Promise<void> {
     const given = checked('job.retry', options, RETRY);
@@ -167,7 +168,10 @@ export class Job<R = unknown> {
     return this.#backend.workflow(this.id);
   }
 
-  /** Retries the failed and cancelled jobs of the `workflow()`, and returns their number. */
+  /**
+   * Retries the failed and cancelled jobs of the `workflow()`, and returns their number. The child
+   * of an ended call does not count, and runs only if its parent's retry reopens the call.
+   */
   async retryWorkflow(options?: RedoOptions): Promise<number> {
     const { redo } = checked('job.retryWorkflow', options, RETRY_WORKFLOW);
     return this.#actOnWorkflow('retry', nonEmpty(redo));

@@ -168,7 +168,8 @@ export type SubmitOptions = JobOptions & Optional<{
   /** Starts the job at this time. */
   at: Date;
   group: Label;
-  unique: Label;
+  /** `null` drops the key that the task declares, as a child job needs. */
+  unique: Label | null;
   /**
    * Cancels the waiting job that holds the unique key, and takes over the key.
    *
@@ -418,7 +419,7 @@ export const SUBMIT = {
   delay: remainingMs,
   at: date,
   group: groupName,
-  unique: uniqueKey,
+  unique: nullable(uniqueKey),
   replace: boolean,
   ...JOB,
 } satisfies Checks<SubmitOptions>;

@@ -27,6 +27,9 @@ export const UNKNOWN_PATH = new Phrase('Start', 'unknown path');
 export const UNKNOWN_PARAMETER = new Phrase('Anywhere', 'unknown parameter `*`');
 export const UNKNOWN_FIELD = new Phrase('Anywhere', 'unknown field `');
 
+/** The node knows a request, but the cluster's level is too low for it. */
+export const NEEDS_LEVEL = new Phrase('Anywhere', 'needs level');
+
 // A node's advice names these options of the command line.
 export const UNIQUE_UNTIL_FLAG = new Phrase('Anywhere', '--unique-until started');
 export const UNIQUE_FOR_FLAG = new Phrase('Anywhere', '`unique-for`');

@@ -211,6 +211,7 @@ export class StepScope {
     try {
       return await action();
     } catch (error) {
+      this.#host.aborter.noteFailedCall();
       const isLate = this.#ending === 'threw' && !this.isInStep();
       // An abort may have caused the error.
       if (isLate && !this.signal.aborted) this.lateErrors.push(unwrap(error));

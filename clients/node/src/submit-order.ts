@@ -5,7 +5,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { type NewJob, orderKeys } from './backend.js';
+import { type ChildJob, orderKeys } from './backend.js';
 import { RaftqError } from './errors.js';
 
 /** A moment that later submits can wait for. */
@@ -95,7 +95,7 @@ export class SubmitOrder {
   }
 
   /** Calls `withHooks` now, with a function that calls `send` once it is this submit's turn. */
-  run<T>(jobs: NewJob[], withHooks: (send: Send<T>) => Promise<T>, send: Send<T>): Promise<T> {
+  run<T>(jobs: ChildJob[], withHooks: (send: Send<T>) => Promise<T>, send: Send<T>): Promise<T> {
     const keys = jobs.flatMap(orderKeys);
     if (keys.length === 0) return withHooks(send);
     const latest = this.#latestOfCaller();

@@ -1,13 +1,12 @@
 // Turns tasks and their arguments into jobs, and submits them in as few requests as possible.
 
 import {
-  type Accepted, type Backend, type ChildLink, type Cron, DATA_BYTES_MAX, type NewJob,
+  type Accepted, type Backend, type ChildJob, type Cron, DATA_BYTES_MAX, type NewJob,
 } from './backend.js';
 import { wrong } from './check.js';
 import { RaftqError } from './errors.js';
 import { SubmittedGraph } from './flow-cancel.js';
 import { type Submission, around } from './hooks.js';
-import { elementId } from './ids.js';
 import { Job } from './job.js';
 import { toJson } from './json.js';
 import {
@@ -51,8 +50,14 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
     : encode(call, task, input.value, input.name);
   const meta: Record<string, string> = { task: task.name, ...task.defaults.meta, ...own.meta };
   // `Object.assign` is several times faster than a spread that further properties follow.
-  const job: Step['job'] =
-    Object.assign({}, task.defaults, own, { queue: task.queue, payload, meta });
+  const job = Object.assign({}, task.defaults, own, { queue: task.queue, payload, meta }) as
+    Step['job'];
+  if (own.unique === null) {
+    delete job.unique;
+    // The task's other options for its key go with it. The caller's own are rejected below.
+    if (own.uniqueFor === undefined) delete job.uniqueFor;
+    if (own.uniqueUntil === undefined) delete job.uniqueUntil;
+  }
   if (task.version > 1) job.meta[META_VERSION] = internalValue(task.version);
   if (task.app !== undefined) job.meta[META_APP] ??= internalValue(task.app);
   for (const [key, check] of [['group', groupName], ['unique', uniqueKey]] as const) {
@@ -156,17 +161,18 @@ export class Submitter {
     });
   }
 
-  submitChildren(steps: Step[], link: ChildLink, signal: AbortSignal): Promise<void> {
+  /** Passes the jobs of a call to `send`, inside the submit hooks. */
+  submitChildren<T>(
+    steps: Step[], isArray: boolean, send: (jobs: ChildJob[]) => Promise<T>,
+  ): Promise<T> {
     // The cluster would add a missing index, but the other entries must leave room for it.
-    const jobs = steps.map(({ job }, index): NewJob => (link.isArray
-      ? { ...job, id: elementId(link.id, index), meta: { index: String(index), ...job.meta } }
-      : { ...job, id: link.id }));
-    const backend = this.backend();
-    const send = () => backend.submitChildren(jobs, link, signal);
-    return this.#order.run(jobs, (inTurn) => this.#withHooks(jobs, inTurn), send);
+    const jobs = steps.map(({ job }, index): ChildJob => (
+      { ...job, meta: isArray ? { index: String(index), ...job.meta } : job.meta }
+    ));
+    return this.#order.run(jobs, (inTurn) => this.#withHooks(jobs, inTurn), () => send(jobs));
   }
 
-  #withHooks<T>(jobs: NewJob[], action: () => Promise<T>): Promise<T> {
+  #withHooks<T>(jobs: ChildJob[], action: () => Promise<T>): Promise<T> {
     const tasks = new Set(jobs.map((job) => job.meta.task ?? ''));
     tasks.delete(RELAY_TASK);
     const submission: Submission = { tasks: [...tasks], meta: {} };

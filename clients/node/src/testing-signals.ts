@@ -11,8 +11,12 @@ const WAITS_MAX = 1000;
 const UNREAD_VALUES_MAX = 1000;
 const JOB_SIGNAL_BYTES_MAX = 1 << 20;
 
-/** A manual retry resets the deadline of a call to infinity, until the next request. */
-type Wait = Signal & { deadlineMs: number };
+type Wait = Signal & {
+  /** A manual retry resets the deadline of a call to infinity, until the next request. */
+  deadlineMs: number;
+  /** The deadline of a call has passed before its child had finished. */
+  hasTimedOut?: boolean | undefined;
+};
 
 /** Returns how a child has ended, or nothing if it has not. */
 type ChildOutcome = (id: string) => Pick<Signal, 'child_status' | 'child_error'> | undefined;
@@ -50,10 +54,19 @@ export class MemorySignals {
     return isOver ? 0 : open.deadlineMs;
   }
 
-  /** Returns whether the job has read the outcome of a call, and no retry would read it again. */
-  hasGivenUpOn(child: string, isFinished: boolean): boolean {
-    const call = this.waits().find((it) => it.child === child && it.state !== 'open');
-    return call !== undefined && !(isFinished && call.name === this.#lastTimeout);
+  /** The last timeout or failed call, if the job has not gone on after it. */
+  get lastTimeout(): string | undefined {
+    return this.#lastTimeout;
+  }
+
+  find(name: string): Readonly<Wait> | undefined {
+    return this.#waits.get(name);
+  }
+
+  /** Ends a call at its deadline. */
+  expire(name: string): void {
+    const wait = this.#waits.get(name);
+    if (wait) wait.hasTimedOut = true;
   }
 
   waits(): Signal[] {
@@ -69,10 +82,12 @@ export class MemorySignals {
     this.#lastTimeout = undefined;
   }
 
-  /** Prepares a manual retry, which would otherwise fail on the same timeout. */
-  reopenLastTimeout(): void {
-    const last = this.#waits.get(this.#lastTimeout ?? '');
-    if (last) this.reopen(last);
+  /** Prepares a manual retry, which would otherwise fail on the same timeout or call. */
+  reopenForRetry(): void {
+    for (const wait of this.waits()) {
+      const isUnreadCall = wait.child !== undefined && wait.state === 'open';
+      if (isUnreadCall || wait.name === this.#lastTimeout) this.reopen(wait);
+    }
     this.#open = this.#lastTimeout = undefined;
   }
 
@@ -82,19 +97,26 @@ export class MemorySignals {
     else this.#waits.set(name, { name, child, state: 'open', sleep: false, deadlineMs: Infinity });
   }
 
-  /** Starts or continues a wait that has no outcome yet. */
-  wait(request: WaitRequest, nowMs: number, position: number): Signal {
-    const { name, signal, timeoutMs, sleep, child } = request;
+  /** Throws if the job cannot start or continue this wait. */
+  check(request: WaitRequest): void {
+    const started = this.#waits.get(request.name);
+    if (started) checkSameWait(started, request);
+    if (started || this.#waits.size < WAITS_MAX) return;
+    throw new Final(
+      `cannot wait for ${JSON.stringify(request.name)}, because a job may have at most ` +
+        `${WAITS_MAX} waits and sleeps: continue in a new job`,
+    );
+  }
+
+  /** Starts or continues a wait that has no outcome yet. A call also names its `child`. */
+  wait(request: WaitRequest, nowMs: number, position: number, child?: string): Signal {
+    this.check(request);
+    const { name, signal, timeoutMs, sleep } = request;
     const started = this.#waits.get(name);
     const sent = child ? undefined : this.#unread(signalOf(request));
-    const ended = child ? this.#childOutcome(child) : undefined;
-    if (started) checkSameWait(started, request);
-    if (!started && this.#waits.size >= WAITS_MAX) {
-      throw new Final(
-        `cannot wait for ${JSON.stringify(name)}, because a job may have at most ${WAITS_MAX} ` +
-          'waits and sleeps: continue in a new job',
-      );
-    }
+    let ended = child ? this.#childOutcome(child) : undefined;
+    // A child that has completed in spite of its cancellation gives the call its result.
+    if (started?.hasTimedOut && ended?.child_status !== 'completed') ended = undefined;
     const isStarted = started && started.deadlineMs !== Infinity;
     const deadlineMs = isStarted ? started.deadlineMs : nowMs + timeoutMs;
     const { value, key } = sent ?? {};

@@ -8,14 +8,16 @@ import {
   label, runAttempt, timeoutMessage,
 } from './attempt.js';
 import {
-  type Accepted, type Backend, type ChildLink, type Cron, DATA_BYTES_MAX, type FailureWatch,
+  type Accepted, type Backend, type ChildJob, type Cron, DATA_BYTES_MAX, type FailureWatch,
   type JobAction, type JobFilter, type JobInfo, type NewJob, type QueueCounts, type SignalReceipt,
   type StoredCron, type StoredJob, isFinished,
 } from './backend.js';
+import type { CallPart, CallRequest, CallResponse, ChildResult } from './calls.js';
 import type { Checkpoint, CheckpointWrite } from './checkpoints.js';
 import { afterMicrotasks, nextTurn } from './clock.js';
 import { type Duration, durationMs } from './duration.js';
 import { Aborted, Final, RaftqError } from './errors.js';
+import { elementId, newJobId } from './ids.js';
 import { JobLog } from './job-log.js';
 import { LazyAbort } from './lazy-abort.js';
 import { visibleMeta } from './meta.js';
@@ -26,7 +28,7 @@ import type { Grant } from './resources.js';
 import type { FailureWrite } from './step-failures.js';
 import type { StepScope } from './step-scope.js';
 import { MemoryCheckpoints, matcher } from './testing-checkpoints.js';
-import { arrayEnding, childOutcome } from './testing-children.js';
+import { DEPTH_MAX, MemoryCall, arrayEnding, childOutcome } from './testing-children.js';
 import { MemorySignals } from './testing-signals.js';
 import {
   type Signal, type WaitRequest, isTimeoutOrFailedCall, signalOf, waitLabel,
@@ -56,8 +58,10 @@ interface Entry extends Vertex {
   dueMs: number;
   inputs: Entry[];
   children: Entry[];
-  /** The job that has called this one, and its waits at that time. A restart replaces those. */
-  caller?: { parent: Entry; signals: MemorySignals };
+  /** By name. A restart discards them. */
+  calls: Map<string, MemoryCall<Entry>>;
+  /** Set for a child, and for an array of children and its elements. */
+  caller?: Caller;
   /** The job runs nothing, and stands for its `inputs`. */
   isArray?: true;
   isBatch: boolean;
@@ -68,6 +72,56 @@ interface Entry extends Vertex {
   saved: MemoryCheckpoints;
   signals: MemorySignals;
   abort?: LazyAbort | undefined;
+}
+
+interface Caller {
+  parent: Entry;
+  call: MemoryCall<Entry>;
+  /** The number of the child's ancestors. */
+  depth: number;
+}
+
+/** Returns the wait of a call, unless a restart has discarded it. */
+function waitOf({ parent, call }: Caller) {
+  return parent.calls.get(call.name) === call ? parent.signals.find(call.name) : undefined;
+}
+
+/** Returns whether the job is a child that may no longer run. */
+function hasCallEnded({ caller }: Entry): boolean {
+  if (!caller) return false;
+  const wait = waitOf(caller);
+  if (wait?.state !== 'open' || wait.hasTimedOut) return true;
+  return isFinished(caller.parent.info.status);
+}
+
+function retryRefusal(id: string, caller: Caller): string {
+  const { parent: { info, signals }, call: { name } } = caller;
+  const wait = waitOf(caller);
+  const isHandled = wait?.state !== 'open' && signals.lastTimeout !== name;
+  let advice = `use retryWorkflow(${isHandled ? `{ redo: ${JSON.stringify(name)} }` : ''})`;
+  if (!isFinished(info.status)) advice = `its parent ${info.id} goes on without it`;
+  if (!wait || info.status === 'completed') advice = 'submit the work as a new job';
+  return `job ${id} cannot be retried, because its call has ended: ${advice}`;
+}
+
+/** Follows the failed elements and calls that have made a job end. */
+function innermostCause(entry: Entry): Entry {
+  for (let cause = entry; ;) {
+    const { info, isArray, inputs, calls, signals } = cause;
+    const name = signals.lastTimeout ?? '';
+    const child = signals.find(name)?.state === 'received' ? calls.get(name)?.child : undefined;
+    const called = child && info.error?.includes(child.job.id) ? child : undefined;
+    const next = isArray ? inputs.find((it) => it.info.status === info.status) : called;
+    if (!next) return cause;
+    cause = next;
+  }
+}
+
+function partOf({ name, count, digests, jobs }: MemoryCall<Entry>, from: number): CallPart {
+  const results = jobs.slice(from).map(({ info: { id, status, error }, result }) => (
+    { id, status: status as ChildResult['status'], stdout: result, error }
+  ));
+  return { name, count, digests, results };
 }
 
 function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
@@ -110,6 +164,8 @@ export class MemoryQueue implements Backend, TestQueue {
   readonly #app: Registry;
   readonly #resources: Map<string, Grant[string]>;
   readonly #entries = new Map<string, Entry>();
+  /** The children that were cancelled while they ran, until their handlers have ended. */
+  readonly #withdrawn = new Set<Entry>();
   readonly #paused = new Set<string>();
   readonly #crons = new Map<string, Cron>();
   readonly #watches: FailureWatch[] = [];
@@ -146,33 +202,13 @@ export class MemoryQueue implements Backend, TestQueue {
     const endMs = this.#nowMs + durationMs(time, 'advance: `time`');
     await this.#runUntil(endMs);
     this.#nowMs = Math.max(this.#nowMs, endMs);
+    this.#expireCalls();
   }
 
   async submit(jobs: NewJob[]): Promise<Accepted[]> {
     await Promise.resolve();
     for (const job of jobs) this.#check(job);
     return jobs.map((job) => this.#add(job, false));
-  }
-
-  async submitChildren(jobs: NewJob[], link: ChildLink, signal: AbortSignal): Promise<void> {
-    await Promise.resolve();
-    signal.throwIfAborted();
-    const [{ id, isArray }, parent, [first]] = [link, this.#find(link.parent), jobs];
-    if (this.#entries.has(id) || !first) return;
-    for (const job of jobs) this.#check(job);
-    if (isArray) {
-      const meta = { task: first.meta.task ?? '' };
-      this.#add({ id, queue: first.queue, payload: 'null', meta }, false);
-      Object.assign(this.#find(id), { isArray, isBatch: true, result: 'null' });
-    }
-    for (const job of jobs) this.#add(isArray ? { ...job, batch: id } : job, false);
-    this.#find(id).caller = { parent, signals: parent.signals };
-    parent.children.push(this.#find(id));
-  }
-
-  async *finished(ids: string[]): AsyncGenerator<StoredJob> {
-    await Promise.resolve();
-    yield* ids.map((id) => stored(this.#find(id))).filter(({ info }) => isFinished(info.status));
   }
 
   openBatch(callback: NewJob): Promise<Accepted> {
@@ -224,6 +260,8 @@ export class MemoryQueue implements Backend, TestQueue {
       if (action === 'cancel' && !this.#entries.has(id)) return `there is no job ${id}`;
       const entry = this.#find(id);
       if (!isApplicable(action, entry)) return `job ${id} is ${entry.info.status}`;
+      const isRetry = action === 'retry' || action === 'restart';
+      if (isRetry && entry.caller && hasCallEnded(entry)) return retryRefusal(id, entry.caller);
       this.#apply(action, entry);
       return null;
     });
@@ -258,8 +296,9 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   async actOnWorkflow(action: 'cancel' | 'retry', id: string, redo?: string[]): Promise<number> {
-    const isWanted = (entry: Entry) => action === 'cancel' || !this.#isAbandoned(entry);
-    if (redo) this.#redo(this.#connected(id).filter(isWanted), redo);
+    if (redo) this.#redo(this.#connected(id), redo);
+    // The retry of a parent reaches the children of the calls that it reopens.
+    const isWanted = (entry: Entry) => action === 'cancel' || !hasCallEnded(entry);
     const entries = this.#connected(id).filter((it) => isApplicable(action, it) && isWanted(it));
     // An action on an array includes its elements, so the results would not count those.
     await this.act(action, entries.map(({ job }) => job.id));
@@ -339,33 +378,50 @@ export class MemoryQueue implements Backend, TestQueue {
     }
   }
 
-  #apply(action: JobAction, entry: Entry): void {
-    if (entry.isArray && action !== 'run-now') {
-      for (const it of entry.inputs) if (isApplicable(action, it)) this.#apply(action, it);
-    } else if (action === 'cancel') {
-      this.#finish(entry, 'cancelled', null);
-      entry.signals.keepLastTimeout();
-      entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));
-    } else if (action === 'run-now') {
-      entry.dueMs = this.#nowMs;
-    } else {
-      for (const { info } of new Set([entry, this.#arrayOf(entry) ?? entry])) {
-        Object.assign(info, { status: 'pending', error: null, finishedAt: null });
-      }
-      entry.failures = 0;
-      if (entry.signals.open) entry.dueMs = this.#nowMs;
-      entry.signals.reopenLastTimeout();
-      if (action === 'restart') {
-        entry.saved = new MemoryCheckpoints();
-        entry.signals = this.#newSignals();
-      }
+  /** Also applies a cancellation or a retry to the descendants that it concerns. */
+  #apply(action: JobAction, first: Entry): void {
+    if (action === 'run-now') return void (first.dueMs = this.#nowMs);
+    // The loop also visits the jobs that it adds, because a deep tree would overflow the stack.
+    const entries = [first];
+    for (const entry of entries) {
+      if (!isApplicable(action, entry)) continue;
+      if (entry.isArray) entries.push(...entry.inputs);
+      else if (action === 'cancel') entries.push(...this.#cancel(entry));
+      else entries.push(...this.#retry(entry, action === 'restart'));
     }
+  }
+
+  /** Returns the job's children. */
+  #cancel(entry: Entry): Entry[] {
+    this.#end(entry, 'cancelled', null);
+    entry.signals.keepLastTimeout();
+    if (entry.abort && entry.caller) this.#withdrawn.add(entry);
+    entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));
+    return entry.children;
+  }
+
+  /** Returns the children of the calls that the retry has reopened. */
+  #retry(entry: Entry, isRestart: boolean): Entry[] {
+    for (const { info } of new Set([entry, this.#arrayOf(entry) ?? entry])) {
+      Object.assign(info, { status: 'pending', error: null, finishedAt: null });
+    }
+    entry.failures = 0;
+    if (entry.signals.open) entry.dueMs = this.#nowMs;
+    entry.signals.reopenForRetry();
+    if (isRestart) {
+      entry.saved = new MemoryCheckpoints();
+      entry.signals = this.#newSignals();
+      entry.calls = new Map();
+    }
+    return entry.children.filter((child) => !hasCallEnded(child));
   }
 
   #newSignals(): MemorySignals {
     return new MemorySignals((id) => {
-      const { info, isArray, inputs } = this.#find(id);
-      return childOutcome(info, isArray ? inputs.map((it) => it.info) : []);
+      const child = this.#entries.get(id);
+      // An empty list has an id, but no job.
+      if (!child) return { child_status: 'completed' };
+      return childOutcome(child.info, child.isArray === true, innermostCause(child).info);
     });
   }
 
@@ -374,13 +430,29 @@ export class MemoryQueue implements Backend, TestQueue {
     return callback?.isArray && callback;
   }
 
-  /** Returns whether an ancestor has given up on the job, so that a repair must not run it. */
-  #isAbandoned(entry: Entry): boolean {
-    const { job, caller } = this.#arrayOf(entry) ?? entry;
-    if (!caller) return false;
-    const { info: { status }, signals } = caller.parent;
-    if (status === 'completed' || signals !== caller.signals) return true;
-    return signals.hasGivenUpOn(job.id, isFinished(status)) || this.#isAbandoned(caller.parent);
+  /** Cancels the unfinished children of the calls whose deadlines have passed. */
+  #expireCalls(): boolean {
+    let hasExpired = false;
+    for (const entry of this.#entries.values()) {
+      const { caller, info } = entry;
+      if (caller?.call.child !== entry || isFinished(info.status)) continue;
+      if ((waitOf(caller)?.deadlineMs ?? Infinity) > this.#nowMs) continue;
+      caller.parent.signals.expire(caller.call.name);
+      this.#apply('cancel', entry);
+      hasExpired = true;
+    }
+    return hasExpired;
+  }
+
+  /** Returns a test for the jobs that must wait until a cancelled child has stopped. */
+  #heldByStops(): (entry: Entry) => boolean {
+    const stopping = new Set(this.#withdrawn);
+    if (stopping.size === 0) return () => false;
+    // The loop also visits the jobs that it adds.
+    for (const { caller } of stopping) if (caller) stopping.add(caller.parent);
+    const keyOf = ({ job }: Entry) => job.unique && `${job.queue} ${job.unique}`;
+    const keys = new Set([...stopping].map(keyOf).filter(Boolean));
+    return (it) => keys.has(keyOf(it)) || [it, ...it.inputs].some((each) => stopping.has(each));
   }
 
   /** Throws if the cluster would reject the job, or could never start it. */
@@ -394,7 +466,7 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   /** Returns a job's resources. Throws if the job could never start. */
-  #grant({ need = {} }: NewJob): Grant {
+  #grant({ need = {} }: ChildJob): Grant {
     return Object.fromEntries(Object.entries(need).map(([name, amount]) => {
       const offer = this.#resources.get(name) ?? amount;
       const most = typeof offer === 'number' ? offer : offer.length;
@@ -439,6 +511,7 @@ export class MemoryQueue implements Backend, TestQueue {
       dueMs: job.at ?? this.#nowMs + (job.delay ?? 0),
       inputs: (job.after ?? []).map((each) => this.#find(each)),
       children: [],
+      calls: new Map(),
       isBatch: isOpenBatch,
       isOpenBatch,
       finishOrder: 0,
@@ -457,10 +530,11 @@ export class MemoryQueue implements Backend, TestQueue {
   #next(): Entry | undefined {
     const startMs = (entry: Entry) => Math.max(entry.dueMs, this.#nowMs);
     const priority = (entry: Entry) => entry.job.priority ?? 5;
+    const isHeld = this.#heldByStops();
     let best: Entry | undefined;
     for (const entry of this.#entries.values()) {
       if (entry.info.status !== 'pending' || this.#paused.has(entry.job.queue)) continue;
-      if (isBlocked(entry)) continue;
+      if (isBlocked(entry) || isHeld(entry)) continue;
       if (!best || (startMs(entry) - startMs(best) || priority(best) - priority(entry)) < 0) {
         best = entry;
       }
@@ -472,7 +546,10 @@ export class MemoryQueue implements Backend, TestQueue {
     for (let attempts = 0; attempts < ATTEMPTS_MAX; attempts++) {
       const entry = this.#next();
       if (!entry || entry.dueMs > endMs || isDone()) return;
-      this.#nowMs = Math.max(this.#nowMs, entry.dueMs);
+      if (entry.dueMs > this.#nowMs) {
+        this.#nowMs = entry.dueMs;
+        if (this.#expireCalls()) continue;
+      }
       const failed = entry.inputs.find(({ info }) => info.status !== 'completed')?.info;
       if (failed) {
         this.#finish(entry, 'failed', `${PREREQUISITE.text}${failed.id} is ${failed.status}`);
@@ -503,7 +580,7 @@ export class MemoryQueue implements Backend, TestQueue {
       retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
       slots: job.slots ?? 1, resources: this.#grant(job),
       has_checkpoints: Object.values(history).some((it) => it.length > 0),
-      kill_after_ms: killAfterMs,
+      kill_after_ms: killAfterMs, is_child: entry.caller !== undefined,
     };
     const abort = (entry.abort = new LazyAbort());
     const { signal } = abort;
@@ -535,6 +612,14 @@ export class MemoryQueue implements Backend, TestQueue {
         return {
           read: () => Promise.resolve(history),
           wait: (request) => Promise.resolve().then(() => this.#waitForSignal(entry, request)),
+          call: (request) => Promise.resolve().then(() => {
+            scope.checkRunning();
+            return this.#call(entry, request);
+          }),
+          readCalls: (name, from) => {
+            const call = entry.calls.get(name);
+            return Promise.resolve(call ? [partOf(call, from)] : []);
+          },
           save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
           writeFailure: (write) => Promise.resolve().then(() => this.#writeFailure(entry, write)),
         };
@@ -546,7 +631,8 @@ export class MemoryQueue implements Backend, TestQueue {
     info.logs = log.text(DATA_BYTES_MAX);
     if (entry.abort !== abort) return;
     entry.abort = undefined;
-    if (info.status !== 'running') return;
+    const isKept = this.#withdrawn.delete(entry) && 'undisturbed' in outcome && !timeout;
+    if (info.status !== 'running' && !isKept) return;
     if (isInTime(outcome, steps)) timeout = undefined;
     if (timeout && !entry.signals.open) {
       this.#app.monitor.notify(timeout, failedAttempt(assignment));
@@ -575,12 +661,56 @@ export class MemoryQueue implements Backend, TestQueue {
     return true;
   }
 
-  #waitForSignal(entry: Entry, request: WaitRequest): Signal {
+  #call(entry: Entry, request: CallRequest): CallResponse {
+    const { name, timeoutMs } = request;
+    const waitRequest = { name, timeoutMs, sleep: false, isCall: true } as const;
+    entry.signals.check(waitRequest);
+    const known = entry.calls.get(name);
+    known?.match(request);
+    const call = known ?? this.#startCall(entry, request);
+    const earlier = entry.signals.find(name);
+    const wait =
+      earlier?.state === 'received' ? earlier : this.#waitForSignal(entry, waitRequest, call.id);
+    // With a timeout of 0, the children have not been cancelled yet.
+    if (wait.state === 'timed_out' && call.child) this.#apply('cancel', call.child);
+    return { wait, calls: wait.state === 'received' ? [partOf(call, 0)] : [] };
+  }
+
+  #startCall(parent: Entry, request: CallRequest): MemoryCall<Entry> {
+    const { name, isArray, jobs = [] } = request;
+    const depth = (parent.caller?.depth ?? 0) + 1;
+    const refusal = (why: string) => new Final(`cannot call ${JSON.stringify(name)}: ${why}`);
+    if (parent.saved.checkpoints.some((it) => it.name === name)) {
+      throw refusal('the name was saved as a step: give the call another name');
+    }
+    if (depth > DEPTH_MAX) throw refusal(`calls nest at most ${DEPTH_MAX} levels deep: use a loop`);
+    for (const job of jobs) this.#grant(job);
+    const [id, [first]] = [newJobId(), jobs];
+    // The step comes first, because it can exceed a limit.
+    const value = JSON.stringify({ child: id, count: isArray ? jobs.length : undefined });
+    this.#save(parent, { name, kind: 'step', value });
+    const add = (job: NewJob) => this.#find(this.#add(job, false).id);
+    const meta = { task: first?.meta.task ?? '' };
+    const array =
+      isArray && first ? add({ id, queue: first.queue, payload: 'null', meta }) : undefined;
+    if (array) Object.assign(array, { isArray, isBatch: true, result: 'null' });
+    const children = jobs.map((job, index) => (
+      add(array ? { ...job, id: elementId(id, index), batch: id } : { ...job, id })
+    ));
+    const call = new MemoryCall(request, id, array ?? children[0], children);
+    parent.calls.set(name, call);
+    if (!call.child) return call;
+    for (const each of [call.child, ...children]) each.caller = { parent, call, depth };
+    parent.children.push(call.child);
+    return call;
+  }
+
+  #waitForSignal(entry: Entry, request: WaitRequest, child?: string): Signal {
     if (entry.job.atMostOnce) {
       const reason = 'because a woken job runs again: omit `atMostOnce`';
       throw new Final(`cannot wait for ${JSON.stringify(request.name)}, ${reason}`);
     }
-    const signal = entry.signals.wait(request, this.#nowMs, entry.saved.checkpoints.length);
+    const signal = entry.signals.wait(request, this.#nowMs, entry.saved.checkpoints.length, child);
     if (signal.state !== 'open') entry.failures = entry.retryAfters = 0;
     return signal;
   }
@@ -618,13 +748,19 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   #finish(entry: Entry, status: JobInfo['status'], error: string | null): void {
+    this.#end(entry, status, error);
+    for (const child of entry.children) this.#apply('cancel', child);
+  }
+
+  /** Finishes a job, but leaves its children to the caller. */
+  #end(entry: Entry, status: JobInfo['status'], error: string | null): void {
     Object.assign(entry.info, { status, error, finishedAt: this.now });
     if (status === 'completed') delete entry.info.cause;
     else entry.info.cause = status === 'cancelled' ? status : causeOf(error ?? '');
     entry.finishOrder = ++this.#finishes;
     const array = this.#arrayOf(entry);
     const ending = array && arrayEnding(array.inputs.map((it) => it.info));
-    if (ending) this.#finish(array, ending.status, ending.error);
+    if (ending) this.#end(array, ending.status, ending.error);
     const parent = entry.caller?.parent;
     if (parent?.signals.open?.child === entry.job.id) parent.dueMs = this.#nowMs;
   }

@@ -33,8 +33,8 @@ export interface WaitRequest {
   signal?: string | undefined;
   timeoutMs: number;
   sleep: boolean;
-  /** Set if the wait is for a child job, and not for a signal. */
-  child?: string | undefined;
+  /** Set if the wait is for child jobs, and not for a signal. */
+  isCall?: true;
 }
 
 /** A wait, its signal, or both. A signal is `unread` until a wait has returned it. */
@@ -52,10 +52,19 @@ export interface Signal {
   /** How the child has ended, once an attempt has received that. */
   child_status?: 'completed' | 'failed' | 'cancelled' | 'purged';
   child_error?: string;
+  /** The call has no children yet, because the cluster is full. */
+  awaits_room?: boolean;
 }
 
-/** Returns a wait's outcome. Calls `prepare` first, unless the job has ever started that wait. */
-export type Wait = (request: WaitRequest, prepare?: () => Promise<void>) => Promise<Signal>;
+/** The requests of a call, which replace those of a plain wait. */
+export interface Exchange {
+  /** Starts or continues a call that has no outcome yet. No step starts meanwhile. */
+  ask(earlier: Signal | undefined): Promise<Signal>;
+  replay(earlier: Signal): Promise<Signal>;
+}
+
+/** Returns a wait's outcome. */
+export type Wait = (request: WaitRequest, exchange?: Exchange) => Promise<Signal>;
 
 /** What the waits need from their attempt. */
 interface Owner {
@@ -72,7 +81,12 @@ interface Owner {
   sealed(request: WaitRequest): void;
 }
 
-type Identity = Pick<Signal, 'name' | 'signal' | 'sleep' | 'child'>;
+type Identity = Pick<Signal & WaitRequest, 'name' | 'signal' | 'sleep' | 'isCall'> &
+  Pick<Signal, 'child' | 'awaits_room'>;
+
+function isCall(wait: Identity): boolean {
+  return wait.isCall === true || wait.child !== undefined || wait.awaits_room === true;
+}
 
 /** Returns the name that `send()` needs. */
 export function signalOf({ name, signal = name }: Identity): string {
@@ -80,13 +94,14 @@ export function signalOf({ name, signal = name }: Identity): string {
 }
 
 export function waitLabel(wait: Identity): string {
+  if (wait.awaits_room) return `waiting for room for the call ${JSON.stringify(wait.name)}`;
   if (wait.child !== undefined) return `waiting for child ${wait.child}`;
   return `${wait.sleep ? 'sleeping in' : 'waiting for'} ${JSON.stringify(signalOf(wait))}`;
 }
 
 /** Throws unless a call continues the wait that has its name. */
 export function checkSameWait(first: Identity, call: Identity): void {
-  const isSame = first.sleep === call.sleep && first.child === call.child;
+  const isSame = first.sleep === call.sleep && isCall(first) === isCall(call);
   if (!isSame || signalOf(first) !== signalOf(call)) throw nameReused(call.name);
 }
 
@@ -174,7 +189,7 @@ export class Waits {
    */
   async outcome<R extends WaitRequest>(
     validate: () => R,
-    around?: (request: R, wait: Wait, call: Call) => Promise<Signal>,
+    around?: (request: R, wait: Wait) => Promise<Signal>,
   ): Promise<Signal> {
     const scope = this.#scope;
     // Before the unwinding, this wait runs beside the open one, however early that has opened.
@@ -191,7 +206,7 @@ export class Waits {
         }
         const own = (call = failures.called(request.name, 'wait'));
         const wait: Wait = (...given) => this.#replayOrAsk(own, ...given);
-        const signal = await (around ? around(request, wait, call) : wait(request));
+        const signal = await (around ? around(request, wait) : wait(request));
         failures.follow(call.block, call.name);
         return signal;
       } catch (error) {
@@ -202,7 +217,7 @@ export class Waits {
     });
   }
 
-  async #replayOrAsk(call: Call, ...[request, prepare]: Parameters<Wait>): Promise<Signal> {
+  async #replayOrAsk(call: Call, ...[request, exchange]: Parameters<Wait>): Promise<Signal> {
     const [{ name }, { order, failures }] = [request, this.#owner];
     const earlier = await this.#owner.earlier(name);
     this.#scope.checkRunning();
@@ -210,10 +225,12 @@ export class Waits {
     this.#used.add(name);
     let signal: Signal;
     if (earlier?.state === 'received' || earlier?.state === 'timed_out') {
-      checkSameWait((signal = earlier), request);
+      checkSameWait(earlier, request);
+      signal = exchange ? await exchange.replay(earlier) : earlier;
     } else {
       if (this.#scope.runningSteps > 0) this.#owner.delayed();
-      const ask = () => this.#ask(call, request, earlier ? undefined : prepare);
+      const send = () => (exchange ? exchange.ask(earlier) : this.#owner.ask(request));
+      const ask = () => this.#ask(call, request, send);
       signal = await this.#scope.beginWait(() => order.nextTurn(), ask);
     }
     if (signal.position !== undefined) await order.waited(signal.position);
@@ -222,8 +239,9 @@ export class Waits {
   }
 
   /** Returns the outcome of a new wait, or else seals the attempt and throws its suspension. */
-  async #ask(call: Call, request: WaitRequest, prepare?: () => Promise<void>): Promise<Signal> {
+  async #ask(call: Call, request: WaitRequest, send: () => Promise<Signal>): Promise<Signal> {
     const scope = this.#scope;
+    let signal: Signal;
     try {
       if (scope.rejection) throw scope.rejection;
       if (scope.suspension) {
@@ -233,8 +251,7 @@ export class Waits {
         );
       }
       await this.#owner.failures.goOnToWait(call);
-      if (prepare) await prepare();
-      const signal = await this.#owner.ask(request);
+      signal = await send();
       if (signal.state !== 'open') {
         this.#owner.progressed();
         return signal;
@@ -243,7 +260,7 @@ export class Waits {
       // The steps that were called meanwhile must find the attempt sealed.
       throw error instanceof Suspended ? error : scope.reject(error as Error);
     }
-    const suspension = new Suspended(`the job is ${waitLabel(request)}`);
+    const suspension = new Suspended(`the job is ${waitLabel(request.isCall ? signal : request)}`);
     scope.seal(suspension);
     this.#owner.sealed(request);
     throw suspension;

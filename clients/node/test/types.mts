@@ -148,12 +148,17 @@ export async function children(app: App, job: CallingJob): Promise<unknown[]> {
   const mapped: number[] = await job.callAll('b', length.map(['a']), day);
   const listed: number[] = await job.callAll('c', ['a'].map((it) => length.with(it)), day);
   const mixed: [number, string] = await job.callAll('d', [length.with('a'), date.with()], day);
+  const all: PromiseSettledResult<number>[] = await job.callAllSettled('g', length.map(['a']), day);
+  const [first, second] = await job.callAllSettled('h', [length.with('a'), date.with()], day);
+  const size: number | string = first.status === 'fulfilled' ? first.value : first.reason.jobId;
+  // @ts-expect-error: the second result is a string
+  const wrong: PromiseSettledResult<number> = second;
 
   // @ts-expect-error: the timeout is required
   await job.call('e', length.with('a'), {});
   // @ts-expect-error: the result is a number
   const text: string = await job.call('f', length.with('a'), day);
-  return [one, mapped, listed, mixed, text];
+  return [one, mapped, listed, mixed, all, size, wrong, text];
 }
 
 /** ESLint fails unless each is deprecated. */

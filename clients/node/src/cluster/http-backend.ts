@@ -1,7 +1,7 @@
 // Submits and reads jobs through the HTTP API (docs/http.md).
 
 import {
-  type Accepted, type Backend, type ChildLink, type Cron, type FailureWatch, type JobAction,
+  type Accepted, type Backend, type ChildJob, type Cron, type FailureWatch, type JobAction,
   type JobFilter, type NewJob, type QueueCounts, type SignalReceipt, type StoredCron,
   type StoredJob, orderKeys,
 } from '../backend.js';
@@ -9,7 +9,6 @@ import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
 import type { Workflow } from '../workflow.js';
-import { readFinished, submitChildren } from './children.js';
 import { watchFailures } from './failures.js';
 import {
   type CheckpointsBody, type JobBody, checkpointsOf, cronBody, jobLine, rulesBody, stored,
@@ -81,13 +80,12 @@ export class HttpBackend implements Backend {
     return this.#transport.request<Results>('POST', 'jobs:batch', { body }).then((it) => it.jobs);
   }
 
-  async submitChildren(jobs: NewJob[], link: ChildLink, signal: AbortSignal): Promise<void> {
-    await submitChildren(this.#transport, jobs, link, signal);
-    for (const job of jobs) this.#needs.check(job, job.id);
+  token(isStale: boolean): string | undefined {
+    return this.#transport.token(isStale);
   }
 
-  finished(ids: string[], signal: AbortSignal): AsyncIterable<StoredJob> {
-    return readFinished(this.#transport, ids, signal);
+  checkNeeds(job: ChildJob, id: string): void {
+    this.#needs.check(job, id);
   }
 
   async openBatch(callback: NewJob): Promise<Accepted> {

@@ -1,6 +1,6 @@
 // Warns about submitted jobs for which no live worker is large enough.
 
-import type { NewJob } from '../backend.js';
+import type { ChildJob } from '../backend.js';
 import { isEmpty } from '../resources.js';
 import type { Transport } from './transport.js';
 
@@ -14,7 +14,7 @@ const TIMEOUT_MS = 2000;
 /** The reasons for which a job waits until another worker starts. */
 const MISFITS = ['no_worker_large_enough', 'no_worker_with_tags', 'no_worker'];
 
-export function isSized({ slots = 1, need }: Omit<NewJob, 'id'>): boolean {
+export function isSized({ slots = 1, need }: ChildJob): boolean {
   return slots > 1 || (need !== undefined && !isEmpty(need));
 }
 
@@ -28,7 +28,7 @@ export class NeedsChecker {
   }
 
   /** Returns at once, and ignores failures. `id` is that of the accepted job. */
-  check(job: NewJob, id: string): void {
+  check(job: ChildJob, id: string): void {
     if (!isSized(job)) return;
     const now = performance.now();
     for (const [key, at] of this.#checked) {

@@ -4,7 +4,7 @@
 
 import { pauseRequest, realNow } from '../clock.js';
 import { RaftqError, messageOf } from '../errors.js';
-import { UNKNOWN_FIELD, UNKNOWN_PARAMETER, UNKNOWN_PATH } from '../phrases.js';
+import { NEEDS_LEVEL, UNKNOWN_FIELD, UNKNOWN_PARAMETER, UNKNOWN_PATH } from '../phrases.js';
 import type { Address } from './addresses.js';
 import {
   NodeAgent, TlsFailure, connectToNode, connectToUrl, isInstrumented, isPrivate, newRequest, reset,
@@ -53,6 +53,8 @@ export interface Connection {
 export interface RequestOptions {
   /** A function returns the body of each try, or throws to give up. A `Buffer` is sent as it is. */
   body?: unknown;
+  /** Becomes the key `token` of the body, but only on a connection that may carry a token. */
+  bodyToken?: string | undefined;
   /** How long the node may hold a long poll. */
   waitMs?: number;
   /** Replaces the connection's time for all tries together. */
@@ -95,6 +97,7 @@ type Agents = Record<'node' | 'url', NodeAgent>;
 
 interface Message extends Call {
   encodeBody: () => Buffer | undefined;
+  bodyToken: string | undefined;
   isRead: boolean;
   isLongPoll: boolean;
   /** A write that this class retries if the cluster is full, so that it learns the reason. */
@@ -117,6 +120,15 @@ export class ObsoleteIncarnation extends RaftqError {
     super('FAILED_PRECONDITION', message);
     this.current = current;
   }
+}
+
+/** A node does not know what this package has sent. */
+class UnknownRequest extends RaftqError {}
+
+/** Returns whether a request needs newer nodes, or a higher level of the cluster. */
+export function needsUpgrade(error: unknown): boolean {
+  if (!(error instanceof RaftqError) || error.code !== 'FAILED_PRECONDITION') return false;
+  return NEEDS_LEVEL.isIn(error.message) || error instanceof UnknownRequest;
 }
 
 /** Returns whether repeating the request later may succeed. */
@@ -142,6 +154,11 @@ function bodyEncoder(body: unknown): Message['encodeBody'] {
   if (typeof body === 'function') return () => encode((body as () => unknown)());
   const bytes = body === undefined || Buffer.isBuffer(body) ? body : encode(body);
   return () => bytes;
+}
+
+/** Adds a key to a JSON object that is not empty. */
+function withToken(body: Buffer, token: string): Buffer {
+  return Buffer.concat([Buffer.from(`{"token":${JSON.stringify(token)},`), body.subarray(1)]);
 }
 
 function preferenceOf({ isMinimal, wantsPosition }: RequestOptions): string | undefined {
@@ -180,7 +197,7 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
     if (isUnknownRequest(body.code, body.message)) {
       // With the node's own code, a caller would conclude that its job is missing or invalid.
       const advice = 'the node may be older than raftq 0.8.0, which this package needs: upgrade it';
-      return new RaftqError('FAILED_PRECONDITION', `${advice} (${body.message})`);
+      return new UnknownRequest('FAILED_PRECONDITION', `${advice} (${body.message})`);
     }
     const hint = status === 401 && isTokenWithheld
       ? ' (the token is not sent to another host without TLS: set RAFTQ_CA)' : '';
@@ -275,6 +292,12 @@ export class Transport {
     return this.#silentSince !== undefined;
   }
 
+  /** With `isStale`, first reads the token's file again. */
+  token(isStale = false): string | undefined {
+    if (isStale) this.#credentials.reloadToken();
+    return this.#credentials.token;
+  }
+
   /** Sends further requests to the next node. */
   rotate(): void {
     this.#routes[this.#current]?.advance();
@@ -322,10 +345,11 @@ export class Transport {
     const waitMs = (options.waitMs ?? 0) + slowMs;
     const deadline = performance.now() + timeoutMs + waitMs;
     const { body, isRead = method === 'GET', onUnknown } = options;
-    const { isLarge = false, isSingleTry = false } = options;
+    const { isLarge = false, isSingleTry = false, bodyToken } = options;
     const preference = preferenceOf(options);
     const uploadMs = slowMs >= LONG_UPLOAD_MS ? slowMs : 0;
-    const isFrequent = options.isFrequent === true && uploadMs === 0 && !isInstrumented();
+    const isFrequent =
+      options.isFrequent === true && uploadMs === 0 && !bodyToken && !isInstrumented();
     const isProbe = isUrgent === true && waitMs === 0;
     const encodeBody = bodyEncoder(body);
     const transferEnd = isLarge ? Infinity : deadline;
@@ -334,7 +358,7 @@ export class Transport {
     const awaitsRoom = !isRead && !isLongPoll && !path.startsWith('workers/');
     const message = {
       method, path, encodeBody, signal, isRead, uploadMs, isProbe, transferEnd, isFrequent,
-      preference, isSingleTry, onUnknown, isLongPoll, awaitsRoom, nodeRetryMs: undefined,
+      preference, isSingleTry, onUnknown, isLongPoll, awaitsRoom, nodeRetryMs: undefined, bodyToken,
     };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
@@ -401,9 +425,7 @@ export class Transport {
         this.#credentials.reloadToken();
         if (this.#credentials.token !== token) continue;
       }
-      if (!isTemporary(outcome.code)) {
-        throw new RaftqError(outcome.code, outcome.message, { unknown });
-      }
+      if (!isTemporary(outcome.code)) throw Object.assign(outcome, { unknown });
       const { host, text } = address;
       const lookup = `no response from a name server to the lookup of ${host}`;
       failures.set(text, isUnresolved(host) ? lookup : outcome.message);
@@ -558,7 +580,9 @@ export class Transport {
         if (token && isPrivate(socket)) request.setHeader('authorization', `Bearer ${token}`);
         else state.isTokenWithheld = token !== undefined;
         state.isSent = true;
-        request.end(body);
+        if (!body || !message.bodyToken || !isPrivate(socket)) return void request.end(body);
+        const whole = withToken(body, message.bodyToken);
+        request.setHeader('content-length', whole.length).end(whole);
       });
       request.on('response', (response) => {
         clearTimeout(probe);

@@ -45,6 +45,8 @@ interface Attempt {
   /** A step is running, or has run since `overdueAt`. A blocked runner could not be asked. */
   isInStep?: boolean;
   aborted?: { why: Cause; message: string };
+  /** An uncaught error spoils the result, even if a cancellation came first. */
+  hasUncaught?: true;
 }
 
 /** A handler that has not returned, and since when it has delayed a later attempt. */
@@ -233,6 +235,8 @@ export class Attempts {
 
   uncaught(key: string, message: string): void {
     const returned = this.#returned.get(key);
+    const attempt = returned ?? this.#running.get(key);
+    if (attempt) attempt.hasUncaught = true;
     if (!returned) this.abort(key, 'uncaught', message);
     else if ('output' in returned.outcome) returned.aborted ??= { why: 'uncaught', message };
   }
@@ -351,11 +355,13 @@ export class Attempts {
 
   /**
    * After an abort, the handler's outcome is ignored, because its work may be incomplete. The
-   * report of a withdrawn attempt is rejected, but it confirms the stop and delivers the log.
+   * report of a withdrawn attempt is rejected, but it confirms the stop and delivers the log. Only
+   * a child whose handler has not learned of its cancellation keeps its result.
    */
   #report(attempt: Attempt, own: Outcome): void {
     const { job, log, aborted } = attempt;
-    const outcome = aborted ? { error: aborted.message } : own;
+    const isKept = aborted?.why === 'cancelled' && 'undisturbed' in own && !attempt.hasUncaught;
+    const outcome = aborted && !isKept ? { error: aborted.message } : own;
     const resultBytes = 'output' in outcome ? Buffer.byteLength(outcome.output) : 0;
     const stderr = log.text(outputBytesMax(job) - resultBytes - 1);
     if (aborted?.why === 'shutdown' && this.#isAbandoned) return this.#reporter.forget(job);
@@ -365,7 +371,8 @@ export class Attempts {
     }
     // `raftq logs` shows the log directly after the result.
     const hasLog = stderr && !attempt.isOnlyAdvice;
-    const ended = hasLog && 'output' in outcome ? { output: `${outcome.output}\n` } : outcome;
+    const ended =
+      hasLog && 'output' in outcome ? { ...outcome, output: `${outcome.output}\n` } : outcome;
     this.#reporter.report(job, ended, stderr, isLeased(attempt));
     if ('error' in outcome && isFailure(job, outcome) && aborted?.why !== 'cancelled') {
       const message = `${label(job)} failed in attempt ${job.attempt}: ${outcome.error}`;
