@@ -207,10 +207,14 @@ pub enum Bug {
     ParentNeverWakes,
     /// Retention purges a child whose parent has not waited yet, so a repeated call runs it again.
     ChildSubmittedTwice,
+    /// A child keeps running, and starts, after its call has ended.
+    ChildOutlivesCall,
+    /// A cascade that waits for a child is not told when the child has stopped.
+    CascadeNeverEnds,
 }
 
 impl Bug {
-    pub const ALL: [Self; 95] = [
+    pub const ALL: [Self; 97] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -306,6 +310,8 @@ impl Bug {
         Self::HandledTimeoutReopens,
         Self::ParentNeverWakes,
         Self::ChildSubmittedTwice,
+        Self::ChildOutlivesCall,
+        Self::CascadeNeverEnds,
     ];
 
     #[must_use]
@@ -406,6 +412,8 @@ impl Bug {
             Self::HandledTimeoutReopens => "handled-timeout-reopens",
             Self::ParentNeverWakes => "parent-never-wakes",
             Self::ChildSubmittedTwice => "child-submitted-twice",
+            Self::ChildOutlivesCall => "child-outlives-call",
+            Self::CascadeNeverEnds => "cascade-never-ends",
         }
     }
 }

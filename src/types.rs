@@ -89,6 +89,9 @@ impl Level {
     /// The same as `SAFE_DEFAULTS`. A job keeps the failures and timeouts on which it has acted.
     pub const SAVED_FAILURES: Self = Self::SAFE_DEFAULTS;
 
+    /// The same as `SAFE_DEFAULTS`. A call is one command, and a child ends with its call.
+    pub const CALLS: Self = Self::SAFE_DEFAULTS;
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::SAFE_DEFAULTS;
 

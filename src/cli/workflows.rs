@@ -182,8 +182,8 @@ fn print_workflow(workflow: &Workflow, session: &Session, out: &mut Out) -> Resu
     }
     table.write(out, true)?;
     out.flush()?;
-    if !workflow.abandoned.is_empty() {
-        let count = format_job_count(workflow.abandoned.len() as u64);
+    if !workflow.ended_children.is_empty() {
+        let count = format_job_count(workflow.ended_children.len() as u64);
         narrate(&format!("A retry skips {count} that a parent has given up on."));
     }
     if workflow.omitted_stages > 0 {

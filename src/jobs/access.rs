@@ -260,6 +260,12 @@ impl fmt::Debug for Secret {
 pub struct QueuePattern(Arc<str>);
 
 impl QueuePattern {
+    /// Returns a pattern that matches only this queue.
+    #[cfg(feature = "server")]
+    pub(crate) fn matching_only(queue: &QueueName) -> Self {
+        Self(queue.as_str().into())
+    }
+
     /// Returns a pattern that matches no queue.
     #[cfg(feature = "server")]
     pub(crate) fn matching_nothing() -> Self {

@@ -132,6 +132,8 @@ pub enum Rejection {
     Denied(JobId),
     /// This job belongs to another owner.
     OtherOwner(JobId),
+    /// See [`RetryOutcome::CallEnded`](crate::jobs::command::RetryOutcome::CallEnded).
+    CallEnded(Option<JobId>),
 }
 
 /// The result of [`Stage`] and [`RunStaged`].

@@ -21,6 +21,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::duration::format_ms;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
+use crate::jobs::job::calls::CallCommand;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::signals::{NewSignal, Signal, SignalError, SignalReceipt, WaitRequest};
 use crate::jobs::job::{NewJob, Serves, Status};
@@ -114,6 +115,7 @@ pub(crate) const CHANGE_WORKER: u8 = 23;
 pub(crate) const SUBMIT_ATOMIC: u8 = 28;
 pub(crate) const BY: u8 = 30;
 pub(crate) const SUBMIT_ELEMENTS: u8 = 56;
+pub(crate) const CALL: u8 = 61;
 
 // Codes are part of the log format and are never reused. A new command takes the next higher code.
 commands! {
@@ -124,6 +126,9 @@ commands! {
         SubmitAtomic(Vec<NewJob>) = SUBMIT_ATOMIC,
         /// Like [`Command::SubmitAtomic`]. Every job but an array's own also gets these variables.
         SubmitElements(Vec<NewJob>, SharedEnvSource) = SUBMIT_ELEMENTS,
+        /// Submits a running attempt's child, or an array and its elements, and waits for it. Once
+        /// the call is made, only returns its state.
+        Call(Vec<NewJob>, Box<CallCommand>) = CALL,
         ChangeWorker(WorkerId, Intake) = CHANGE_WORKER,
         /// Runs a command on behalf of a caller. Never nested.
         By(By, Box<Self>) = BY,
@@ -280,6 +285,7 @@ impl Command {
             | Self::WriteFailure(_)
             | Self::WaitForSignal(_)
             | Self::WaitForChild(..)
+            | Self::Call(..)
             | Self::By(..) => false,
         }
     }
@@ -292,6 +298,7 @@ impl Command {
             // A new cluster's limits precede the entry that sets its level.
             Self::SetLimits(_) => Level::FIRST,
             Self::WriteFailure(_) | Self::RedoJobs(..) => Level::SAVED_FAILURES,
+            Self::Call(..) => Level::CALLS,
             Self::By(_, command) => command.level(),
             _ => Level::FLOOR,
         }
@@ -391,6 +398,7 @@ impl Command {
             Self::WaitForSignal(it) | Self::WaitForChild(it, _) => {
                 format!("{}: {}", it.job, it.name)
             }
+            Self::Call(_, it) => format!("{}: {}", it.wait.job, it.wait.name),
             Self::WriteFailure(it) => format!("{}: {}", it.job, it.name),
             Self::SendSignal(it) => format!("{}: {}", it.job, it.name),
             Self::SetOwners(enabled) => if *enabled { "on" } else { "off" }.into(),
@@ -631,6 +639,8 @@ pub enum Outcome {
         rest: Box<Self>,
     },
     WaitState(Result<Box<Signal>, SignalError>),
+    /// The calling job, and the state of its call.
+    Called(JobId, Result<Box<Signal>, SignalError>),
     SignalSent(Result<SignalReceipt, SignalError>),
 }
 
@@ -731,6 +741,9 @@ pub enum RetryOutcome {
     /// The retry would create a cycle. The retried job would wait for the given job, but the given
     /// job is already waiting for the retried job's batch.
     Cycle(JobId),
+    /// The job is a child whose call has ended. The field is its id, if the caller may learn about
+    /// its ancestors.
+    CallEnded(Option<JobId>),
     NotFound,
 }
 
@@ -746,7 +759,7 @@ pub enum ChangeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PurgeOutcome {
     Purged,
-    /// The job has not finished.
+    /// The job has not finished, or is kept for another job.
     Open(Status),
     NotFound,
 }

@@ -185,21 +185,31 @@ pub struct AttemptReport {
     /// The attempt's last progress.
     #[serde(default)]
     pub(crate) progress: Option<Box<Said>>,
+    /// The handler of a child has completed without learning of a cancel.
+    #[serde(default)]
+    pub(crate) is_undisturbed: bool,
 }
 
 impl Serialize for AttemptReport {
     /// The log stores a report as an array, which can omit only its last fields.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let has_usage = self.progress.is_some() || !self.usage.is_empty();
-        let count = 2 + usize::from(has_usage) + usize::from(self.progress.is_some());
+        let has_progress = self.is_undisturbed || self.progress.is_some();
+        let has_usage = has_progress || !self.usage.is_empty();
+        let count = 2 + [has_usage, has_progress, self.is_undisturbed]
+            .map(usize::from)
+            .iter()
+            .sum::<usize>();
         let mut fields = serializer.serialize_struct("AttemptReport", count)?;
         fields.serialize_field("update", &self.update)?;
         fields.serialize_field("next", &self.next)?;
         if has_usage {
             fields.serialize_field("usage", &self.usage)?;
         }
-        if self.progress.is_some() {
+        if has_progress {
             fields.serialize_field("progress", &self.progress)?;
+        }
+        if self.is_undisturbed {
+            fields.serialize_field("is_undisturbed", &true)?;
         }
         fields.end()
     }
@@ -208,12 +218,15 @@ impl Serialize for AttemptReport {
 impl AttemptReport {
     #[must_use]
     pub fn new(update: StatusUpdate, next: NextStep) -> Self {
-        Self { update, next, usage: Usage::default(), progress: None }
+        Self { update, next, usage: Usage::default(), progress: None, is_undisturbed: false }
     }
 
     /// Returns whether the report says no more than its [`StatusUpdate`].
     pub(crate) fn is_status_only(&self) -> bool {
-        self.next == NextStep::Usual && self.usage.is_empty() && self.progress.is_none()
+        self.next == NextStep::Usual
+            && self.usage.is_empty()
+            && self.progress.is_none()
+            && !self.is_undisturbed
     }
 
     pub(crate) fn progress_note_bytes(&self) -> usize {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::jobs::access::QueuePattern;
 use crate::jobs::command_setup::variables::{HIDDEN_TEXT, HIDDEN_VALUE};
 use crate::jobs::command_setup::{Setup, deserialize_strict_setup};
 use crate::jobs::cron_origin::CronOrigin;
@@ -369,7 +370,12 @@ impl Options {
     /// Returns the lowest level at which a cluster accepts these options.
     #[must_use]
     pub fn level(&self) -> Level {
-        Level::FLOOR
+        if self.submitter_queues().is_empty() { Level::FLOOR } else { Level::CALLS }
+    }
+
+    /// See [`Setup::submitter_queues`].
+    pub(crate) fn submitter_queues(&self) -> &[QueuePattern] {
+        self.setup.as_ref().map_or(&[], |setup| &setup.submitter_queues)
     }
 
     /// Returns the job's slots and needs.
@@ -482,6 +488,7 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         owner: _,
         owner_is_admin: _,
         parent: _,
+        submitter_queues: _,
         shared_env: _,
     } = setup;
     let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));

@@ -126,6 +126,7 @@ impl Readers {
                 | Request::GetJobRecord { .. }
                 | Request::Reserve { .. }
                 | Request::ReadInputs(_)
+                | Request::ReadCalls { .. }
                 | Request::ReadCheckpoints { fence: Some(_), .. }
         );
         if has_payloads { &self.payloads } else { &self.lists }

@@ -14,7 +14,7 @@ use serde::ser::{Serialize, SerializeSeq, SerializeTuple, Serializer};
 
 use crate::jobs::access::By;
 use crate::jobs::command::{
-    BY, CHANGE_WORKER, Command, SUBMIT_ATOMIC, SUBMIT_ELEMENTS, SUBMIT_JOB, Stamped,
+    BY, CALL, CHANGE_WORKER, Command, SUBMIT_ATOMIC, SUBMIT_ELEMENTS, SUBMIT_JOB, Stamped,
 };
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Body, NewJob};
@@ -51,7 +51,8 @@ fn estimate_body_bytes(command: &Command) -> usize {
     match command {
         Command::SubmitJob(jobs)
         | Command::SubmitAtomic(jobs)
-        | Command::SubmitElements(jobs, _) => jobs.iter().map(|job| job.body.len() + 64).sum(),
+        | Command::SubmitElements(jobs, _)
+        | Command::Call(jobs, _) => jobs.iter().map(|job| job.body.len() + 64).sum(),
         Command::BatchUpdateJobStatus(updates) => {
             updates.iter().map(|update| update.verdict.output.len() + 48).sum()
         }
@@ -114,6 +115,7 @@ fn write_command<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(
             form.serialize_element(&NewJobs(jobs))
         }
         Command::SubmitElements(jobs, env) => form.serialize_element(&(NewJobs(jobs), env)),
+        Command::Call(jobs, call) => form.serialize_element(&(NewJobs(jobs), call)),
         Command::ChangeWorker(worker, intake) => form.serialize_element(&(worker, intake.code())),
         Command::By(by, command) => form.serialize_element(&OnBehalf(by, command)),
         _ => command.serialize_argument(form),
@@ -186,7 +188,10 @@ impl StampedSeed<'_> {
         let command = match code {
             SUBMIT_JOB => seq.next_element_seed(jobs())?.map(Command::SubmitJob),
             SUBMIT_ATOMIC => seq.next_element_seed(jobs())?.map(Command::SubmitAtomic),
-            SUBMIT_ELEMENTS => seq.next_element_seed(ElementsSeed(self.bytes))?,
+            SUBMIT_ELEMENTS => {
+                seq.next_element_seed(JobsSeed(self.bytes, Command::SubmitElements))?
+            }
+            CALL => seq.next_element_seed(JobsSeed(self.bytes, Command::Call))?,
             CHANGE_WORKER => {
                 let (worker, intake) = next_element(seq)?;
                 let intake = Intake::from_code(intake).ok_or_else(unknown_intake_error)?;
@@ -198,10 +203,10 @@ impl StampedSeed<'_> {
     }
 }
 
-/// Deserializes `Command::SubmitElements` from a part of this entry.
-struct ElementsSeed<'a>(&'a Bytes);
+/// Deserializes a command that has jobs and one more argument, from a part of this entry.
+struct JobsSeed<'a, T>(&'a Bytes, fn(Vec<NewJob>, T) -> Command);
 
-impl<'de> DeserializeSeed<'de> for ElementsSeed<'_> {
+impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for JobsSeed<'_, T> {
     type Value = Command;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Command, D::Error> {
@@ -209,19 +214,16 @@ impl<'de> DeserializeSeed<'de> for ElementsSeed<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for ElementsSeed<'_> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for JobsSeed<'_, T> {
     type Value = Command;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("elements: [jobs, shared variables]")
+        f.write_str("[jobs, argument]")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Command, A::Error> {
         let jobs = seq.next_element_seed(ListOf(NewJobSeed::new(self.0)))?;
-        Ok(Command::SubmitElements(
-            jobs.ok_or_else(missing_element_error)?,
-            next_element(&mut seq)?,
-        ))
+        Ok(self.1(jobs.ok_or_else(missing_element_error)?, next_element(&mut seq)?))
     }
 }
 

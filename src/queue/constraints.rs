@@ -59,6 +59,18 @@ pub struct Constraints {
     /// restart. Images store this beside the constraints.
     #[serde(skip)]
     pub(crate) children_from: Option<NonZeroU64>,
+    /// Images store this beside the constraints.
+    #[serde(skip)]
+    pub(crate) family: FamilyFlags,
+}
+
+/// What a finished parent or child remembers, from [`Level::CALLS`] on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FamilyFlags {
+    /// The job has failed or was cancelled, and its retry would need its children.
+    pub(crate) keeps_children: bool,
+    /// The job is an element of a child that was purged.
+    pub(crate) has_lost_call: bool,
 }
 
 /// What decides an unfinished job's ready line, apart from its options.
@@ -135,6 +147,7 @@ impl Constraints {
             line: LineFlags { is_suspect, is_shared, awaits_array_place },
             had_unclear_death,
             children_from,
+            family: FamilyFlags { keeps_children, has_lost_call },
         } = *self;
         let time = |at: Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         fold.u8(b'c').u64(time(blocked_until_ms)).u64(time(deadline_ms)).u64(extension_ms);
@@ -170,6 +183,9 @@ impl Constraints {
         }
         if let Some(sequence) = children_from {
             fold.u8(b'C').u64(sequence.get());
+        }
+        if keeps_children || has_lost_call {
+            fold.u8(b'F').u8(keeps_children.into()).u8(has_lost_call.into());
         }
     }
 }
@@ -228,6 +244,7 @@ impl Job {
                 (it.deadline_ms, it.extension_ms) = (None, 0);
                 (it.next_step, it.awaits_job) = (NextStep::Usual, None);
             }
+            it.family.keeps_children &= matches!(status, Status::Failed | Status::Cancelled);
             if status.is_final() {
                 (it.has_released_key, it.timed_retries) = (false, 0);
                 (it.line, it.had_unclear_death) = (LineFlags::default(), false);

@@ -326,6 +326,9 @@ pub(in crate::queue) fn hash_non_identity_options(options: &Options, fold: &mut 
     if let Some(limit) = options.array_limit() {
         fold.u8(b'%').u64(limit.into());
     }
+    for pattern in options.submitter_queues() {
+        fold.u8(b'q').bytes(pattern.as_str().as_bytes());
+    }
     if let Some(owner) = options.owner() {
         fold.u8(b'o')
             .bytes(owner.as_str().as_bytes())

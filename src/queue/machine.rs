@@ -16,10 +16,12 @@ use crate::jobs::lease::Lease;
 use crate::jobs::next_step::NextStep;
 use crate::queue::apply::cron_outcomes::EndedCronJob;
 use crate::queue::apply::draining_workers::DrainingWorkers;
+use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::job_changes::PriorState;
 use crate::queue::apply::results::DependentState;
 use crate::queue::apply::stopping_attempts::StoppingAttempts;
 use crate::queue::calendar::Calendar;
+use crate::queue::calls::{CallAdmission, Cascades};
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
 use crate::queue::ended_work::FinishEvent;
 use crate::queue::index::bulk_operations::Operations;
@@ -85,6 +87,8 @@ pub struct Machine {
     pub(in crate::queue) relations: Relations,
     pub(in crate::queue) submissions: Submissions,
     pub(in crate::queue) stopping: StoppingAttempts,
+    pub(in crate::queue) cascades: Cascades,
+    pub(in crate::queue) admission: CallAdmission,
     pub(in crate::queue) draining: DrainingWorkers,
     pub(in crate::queue) leases: Leases,
     pub(in crate::queue) allocations: Allocations,
@@ -200,6 +204,8 @@ impl Machine {
             relations: Relations::default(),
             submissions: Submissions::default(),
             stopping: StoppingAttempts::default(),
+            cascades: Cascades::default(),
+            admission: CallAdmission::default(),
             draining: DrainingWorkers::default(),
             leases: Leases::default(),
             allocations: Allocations::default(),
@@ -249,6 +255,7 @@ impl Machine {
         self.dependencies.drop_search_cache();
         let is_mid_operation = self.advance_bulk_operation(&mut events);
         if !is_mid_operation {
+            self.advance_cascades(&mut events);
             self.notify_due_dependents_and_callbacks(&mut events);
         }
         self.record_cron_outcomes(&mut events);
@@ -296,7 +303,7 @@ impl Machine {
                 Outcome::Submitted(self.submit_each(jobs, events))
             }
             Command::SubmitAtomic(jobs) => {
-                Outcome::SubmittedAtomic(self.submit_atomic(jobs, events))
+                Outcome::SubmittedAtomic(self.submit_atomic(&EntryJobs::new(jobs), events))
             }
             Command::SubmitElements(jobs, env) => self.submit_elements(jobs, env, events),
             Command::AssignJob(pairs) => Outcome::Assigned(self.assign_jobs(pairs, events)),
@@ -397,6 +404,9 @@ impl Machine {
             Command::WaitForChild(request, child) => Outcome::WaitState(
                 self.start_or_resolve_wait(request, Some(*child), events).map(Box::new),
             ),
+            Command::Call(jobs, call) => {
+                Outcome::Called(call.wait.job, self.call(call, jobs, events).map(Box::new))
+            }
             Command::SendSignal(signal) => Outcome::SignalSent(self.send_signal(signal)),
             Command::SetOwners(enabled) => Outcome::KeysChanged(self.set_owner_tracking(*enabled)),
             Command::ChangeGroupException(queue, group, change) => {
@@ -459,6 +469,9 @@ impl Machine {
         // The level of a running cluster rises one step at a time, so this is a new cluster.
         if self.level == Level::FIRST && level >= Level::RESILIENCE {
             self.leases.set_default(Lease::Auto);
+        }
+        if self.level < Level::CALLS && level >= Level::CALLS {
+            self.admission.last_old_sequence = self.next_sequence - 1;
         }
         self.level = level;
         self.apply_noop(index);
@@ -616,6 +629,7 @@ impl Machine {
             + self.dependencies.bytes()
             + self.forgotten.len() * crate::queue::index::purged_ids::FORGOTTEN_BYTES
             + self.stopping.accounted_bytes()
+            + self.cascades.accounted_bytes()
             + self.leases.accounted_bytes()
             + self.allocations.accounted_bytes()
             + self.accounts.accounted_bytes()
@@ -691,6 +705,8 @@ impl Machine {
         let sum = sum.wrapping_add(self.dependencies.sum());
         let sum =
             sum.wrapping_add(self.stopping.digest_sum()).wrapping_add(self.draining.digest_sum());
+        let sum =
+            sum.wrapping_add(self.cascades.digest_sum()).wrapping_add(self.admission.digest_sum());
         let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.digest_sum());
         let sum =
             sum.wrapping_add(self.leases.digest_sum()).wrapping_add(self.calendar.digest_sum());
@@ -845,8 +861,13 @@ impl Machine {
         let ending = end.at(order, self.applied_wall_time());
         self.next_finish_order += 1;
         let (mut batch, mut is_of_cron, mut parent) = (None, false, None);
+        let mut ends_calls = false;
         self.change_job(id, |job| {
             job.status = status;
+            ends_calls = job.is_parent() && level >= Level::CALLS;
+            if ends_calls {
+                job.modify_constraints(|it| it.family.keeps_children = true);
+            }
             job.settle_failures(level, ending.reported);
             job.ending = Some(Arc::new(ending));
             job.drop_kept_output();
@@ -855,6 +876,9 @@ impl Machine {
                     (job.batch(), options.cron.is_some(), options.parent());
             }
         });
+        if ends_calls {
+            self.cancel_children(id);
+        }
         if is_of_cron {
             self.ended_cron_jobs.push(EndedCronJob::new(id));
         }

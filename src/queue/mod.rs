@@ -49,6 +49,7 @@
 //! | `dependencies`, `relations` | the dependents of each job, and the members of each batch |
 //! | `uniques` | the holder of each unique key |
 //! | `stopping`, `leases`, `allocations` | stopping attempts, long leases, and granted resources |
+//! | `cascades` | the parents that are still stopping or retrying their children |
 //! | `accounts` | the Unix accounts of workers, and those of owners that they cannot confirm |
 //!
 //! **Change a job only inside `Machine::change_job`.** It removes the job from the indexes, makes
@@ -58,6 +59,7 @@
 
 pub mod apply;
 pub(crate) mod calendar;
+pub(crate) mod calls;
 mod checkpoints;
 pub mod codec;
 mod codec_fast_path;

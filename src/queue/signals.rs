@@ -36,6 +36,10 @@ pub(crate) const JOB_SIGNAL_BYTES_MAX: usize = 1 << 20;
 
 pub(in crate::queue) const CHILD_ERROR_BYTES_MAX: usize = 256;
 
+/// Explains the timeout of a call that never had children.
+pub(in crate::queue) const NO_ROOM: &str = "the cluster had no room for the call's children: raise \
+    `raftq cluster limits --resident-max`, or see `raftq cluster status` for a shortage";
+
 /// The accounting overhead of a call, including its child's entry in the index.
 const CALL_BYTES: usize = 128;
 
@@ -134,6 +138,51 @@ pub(in crate::queue) struct Call {
     pub(in crate::queue) outcome: Option<ChildOutcome>,
     /// Set after a manual retry, until an attempt starts the wait again with a new deadline.
     pub(in crate::queue) is_reopened: bool,
+    /// From [`Level::CALLS`] on. Must stay last, because the default is not serialized.
+    #[serde(default, skip_serializing_if = "CallState::is_empty")]
+    pub(in crate::queue) state: CallState,
+    /// `None` while the call awaits room, or if the job has submitted its child itself. Images
+    /// store this separately.
+    #[serde(skip)]
+    pub(in crate::queue) children: Option<Arc<Children>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::queue) struct CallState {
+    /// The child was unfinished at the deadline. Only its completion can still be received.
+    pub(in crate::queue) has_timed_out: bool,
+    /// How often the call has found no room for its children, or 0 once it has them.
+    pub(in crate::queue) room_polls: u32,
+    /// The innermost job whose failure is the outcome.
+    pub(in crate::queue) cause: Option<JobId>,
+}
+
+impl CallState {
+    pub(in crate::queue) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The children of a call, in the order of its last request.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::queue) struct Children {
+    /// The length of the list, or `None` for one child.
+    pub(in crate::queue) count: Option<u32>,
+    /// One for each child, or one for all.
+    pub(in crate::queue) digests: Bytes,
+    /// Each child's position in the array. Empty until the order has changed.
+    #[serde(deserialize_with = "list")]
+    pub(in crate::queue) positions: Vec<u16>,
+}
+
+impl Children {
+    pub(in crate::queue) fn position_of(&self, index: usize) -> u16 {
+        self.positions.get(index).copied().unwrap_or(u16::try_from(index).unwrap_or(u16::MAX))
+    }
+
+    fn accounted_bytes(&self) -> usize {
+        CALL_BYTES + self.digests.len() + size_of_val(self.positions.as_slice())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,6 +238,19 @@ impl SignalRecord {
         self.call.as_ref()?.outcome.as_ref()
     }
 
+    pub(in crate::queue) fn call_state(&self) -> CallState {
+        self.call.as_ref().map(|call| call.state).unwrap_or_default()
+    }
+
+    pub(in crate::queue) fn awaits_room(&self) -> bool {
+        self.call_state().room_polls > 0
+    }
+
+    /// Returns whether this is a call, and an attempt has received its timeout.
+    pub(in crate::queue) fn has_delivered_timeout(&self) -> bool {
+        self.is_resolved() && self.call.as_ref().is_some_and(|call| call.outcome.is_none())
+    }
+
     /// Returns the deadline, unless the wait has yet to start.
     pub(in crate::queue) fn deadline_ms(&self) -> Option<Millis> {
         self.wait.filter(|_| !self.is_reopened_call()).map(|wait| wait.deadline_ms)
@@ -210,7 +272,9 @@ impl SignalRecord {
         let names = [Some(&*self.name), self.signal.as_deref(), self.key()];
         let name_bytes: usize = names.into_iter().flatten().map(str::len).sum();
         let error_bytes = self.child_outcome().map_or(0, |it| it.error.len());
-        let call_bytes = self.call.as_ref().map_or(0, |_| CALL_BYTES + error_bytes);
+        let call_bytes = self.call.as_ref().map_or(0, |call| {
+            CALL_BYTES + error_bytes + call.children.as_ref().map_or(0, |it| it.accounted_bytes())
+        });
         RECORD_BYTES + (name_bytes + self.value_bytes() + call_bytes) as u64
     }
 
@@ -236,8 +300,16 @@ impl SignalRecord {
         if let Some(signal) = &self.signal {
             fold.u8(b'r').bytes(signal.as_bytes());
         }
-        if let Some(Call { child, outcome, is_reopened }) = self.call.as_deref() {
+        if let Some(Call { child, outcome, is_reopened, state, children }) = self.call.as_deref() {
             fold.u8(b'c').id(&child.0).u8((*is_reopened).into());
+            if !state.is_empty() {
+                fold.u8(b't').u8(state.has_timed_out.into()).u64(state.room_polls.into());
+                fold.id(&state.cause.unwrap_or_default().0);
+            }
+            if let Some(Children { count, digests, positions }) = children.as_deref() {
+                fold.u8(b'd').u64(count.map_or(u64::MAX, u64::from)).bytes(digests);
+                fold.bytes(&Vec::from_iter(positions.iter().flat_map(|it| it.to_le_bytes())));
+            }
             if let Some(ChildOutcome { status, error }) = outcome {
                 fold.bytes(status.as_str().as_bytes()).bytes(error.as_bytes());
             }
@@ -285,10 +357,12 @@ impl Signals {
     /// attempt not to submit the child again.
     pub(in crate::queue) fn reopen(&mut self, index: usize) {
         let former = Arc::unwrap_or_clone(self.remove(index));
-        if let Some(child) = former.child() {
+        if let Some(call) = &former.call {
             let wait =
                 former.wait.map(|it| StartedWait { is_resolved: false, position: None, ..it });
-            let call = Some(Box::new(Call { child, outcome: None, is_reopened: true }));
+            let state = CallState { room_polls: call.state.room_polls, ..CallState::default() };
+            let call = Call { outcome: None, is_reopened: true, state, ..Call::clone(call) };
+            let call = Some(Box::new(call));
             self.insert(index, SignalRecord { wait, call, ..former });
         }
     }
@@ -340,6 +414,11 @@ impl Signals {
 }
 
 impl Job {
+    /// Returns the record of the call that waits for this child.
+    pub(in crate::queue) fn call_of(&self, child: JobId) -> Option<&SignalRecord> {
+        self.signal_records().iter().map(Arc::as_ref).rfind(|it| it.child() == Some(child))
+    }
+
     pub(in crate::queue) fn signals(&self) -> Option<&Signals> {
         self.extra.as_ref()?.signals.as_deref()
     }
@@ -529,7 +608,11 @@ impl Machine {
             position: wait.and_then(|wait| wait.position),
             child: record.child(),
             child_status: outcome.map(|it| it.status),
-            child_error: outcome.filter(|it| !it.error.is_empty()).map(|it| it.error.to_string()),
+            child_error: match record.awaits_room() && record.is_resolved() {
+                true => Some(NO_ROOM.into()),
+                false => outcome.filter(|it| !it.error.is_empty()).map(|it| it.error.to_string()),
+            },
+            awaits_room: record.awaits_room(),
         }
     }
 }

@@ -77,6 +77,7 @@
 
 pub(crate) mod access;
 mod backlog;
+mod calls;
 pub mod capacity;
 mod catch_up;
 mod compaction;

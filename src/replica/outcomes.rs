@@ -11,7 +11,8 @@ use crate::jobs::command::{
 };
 use crate::jobs::cron::CRONS_MAX;
 use crate::jobs::job::Status;
-use crate::jobs::job::signals::SignalError;
+use crate::jobs::job::calls::CallsPage;
+use crate::jobs::job::signals::{Signal, SignalError};
 use crate::jobs::lease::ForgetOutcome;
 use crate::phrases::{
     HAS_OPEN_ELEMENTS, KEY_TAKEN, UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG, WRONG_STATUS,
@@ -48,9 +49,11 @@ pub(super) fn reply_for_outcome(outcome: &Outcome, machine: &Machine) -> Option<
             Reply::Released { count: u32::try_from(*count).unwrap_or(u32::MAX) }
         }
         Outcome::QueueChanged(result) => queue_change_reply(result),
-        Outcome::Retried(results) => Reply::Retried(results.iter().map(result_of_retry).collect()),
+        Outcome::Retried(results) => {
+            Reply::Retried(results.iter().map(|it| result_of_retry(it, machine)).collect())
+        }
         Outcome::PartlyRestarted(results) => {
-            Reply::Retried(results.iter().map(result_of_restart).collect())
+            Reply::Retried(results.iter().map(|it| result_of_restart(it, machine)).collect())
         }
         Outcome::JobsChanged(results) => {
             Reply::Retried(results.iter().map(result_of_job_change).collect())
@@ -75,9 +78,13 @@ pub(super) fn reply_for_outcome(outcome: &Outcome, machine: &Machine) -> Option<
         Outcome::FailureWritten(result) => checkpoint_reply(result),
         Outcome::WaitState(Ok(signal)) => Reply::WaitState(signal.clone()),
         Outcome::SignalSent(Ok(receipt)) => Reply::SignalSent(*receipt),
-        Outcome::WaitState(Err(error)) | Outcome::SignalSent(Err(error)) => {
-            Reply::Refused(signal_rejection(error))
+        Outcome::Called(job, Ok(wait)) => {
+            let calls = machine.first_call_results(*job, &wait.name).into_iter().collect();
+            Reply::Calls(Box::new(CallsPage { wait: Some(Signal::clone(wait)), calls }))
         }
+        Outcome::WaitState(Err(error))
+        | Outcome::Called(_, Err(error))
+        | Outcome::SignalSent(Err(error)) => Reply::Refused(signal_rejection(error)),
         Outcome::Submitted(_)
         | Outcome::BatchClosed(_)
         | Outcome::SubmittedAtomic(_)
@@ -216,6 +223,7 @@ fn signal_rejection(error: &SignalError) -> Refusal {
         SignalError::Conflict(text) => Refusal::already_exists(text.clone()),
         SignalError::Invalid(text) => Refusal::invalid(text.clone()),
         SignalError::Rejected(text) => Refusal::failed_precondition(text.clone()),
+        SignalError::NoChildren => Refusal::not_found("the call has no children yet: send `jobs`"),
         SignalError::Exhausted => queue_full_error(),
     }
 }
@@ -351,17 +359,17 @@ pub(super) fn queue_change_reply(outcome: &QueueOutcome) -> Reply {
     }
 }
 
-fn result_of_restart(outcome: &RetryOutcome) -> Result<(), Refusal> {
+fn result_of_restart(outcome: &RetryOutcome, machine: &Machine) -> Result<(), Refusal> {
     if matches!(outcome, RetryOutcome::Refused(Status::Failed | Status::Cancelled)) {
         return Err(Refusal::failed_precondition(
             "its parent was restarted, and calls a new child: to run this one too, retry it without \
              a restart",
         ));
     }
-    result_of_retry(outcome)
+    result_of_retry(outcome, machine)
 }
 
-pub(super) fn result_of_retry(outcome: &RetryOutcome) -> Result<(), Refusal> {
+pub(super) fn result_of_retry(outcome: &RetryOutcome, machine: &Machine) -> Result<(), Refusal> {
     match outcome {
         RetryOutcome::Retried => Ok(()),
         RetryOutcome::Refused(status @ (Status::Failed | Status::Cancelled)) => {
@@ -383,6 +391,13 @@ pub(super) fn result_of_retry(outcome: &RetryOutcome) -> Result<(), Refusal> {
             "this would create a cycle: the job would wait for job {other}, which is waiting for \
              this job's batch; cancel job {other}, or wait until it has finished"
         ))),
+        RetryOutcome::CallEnded(id) => {
+            let job = id.and_then(|id| machine.job(id));
+            let advice = job.and_then(|job| machine.ended_call_advice(job));
+            let advice = advice.unwrap_or_else(|| "retry its parent instead".into());
+            let text = format!("this job is a child, and its call has ended: {advice}");
+            Err(Refusal { call_ended: true, ..Refusal::failed_precondition(text) })
+        }
         RetryOutcome::NotFound => Err(Refusal::not_found("no such job (any more)")),
     }
 }
@@ -398,6 +413,10 @@ fn result_of_job_change(outcome: &Result<(), ChangeError>) -> Result<(), Refusal
 pub(super) fn result_of_purge(outcome: &PurgeOutcome) -> Result<(), Refusal> {
     match outcome {
         PurgeOutcome::Purged => Ok(()),
+        PurgeOutcome::Open(status) if status.is_final() => Err(Refusal::failed_precondition(
+            "this job is a child, and is kept until its parent has finished: wait for the parent, \
+             or cancel it",
+        )),
         PurgeOutcome::Open(status) => Err(Refusal::failed_precondition(format!(
             "{WRONG_STATUS}{}: only finished jobs can be purged",
             status.as_str()
@@ -437,21 +456,22 @@ fn result_of_bulk_operation(
 /// Returns the error that a job would get from the action's own request.
 fn result_of_bulk_job(action: Action, why: Rejection, machine: &Machine) -> Result<(), Refusal> {
     match why {
-        Rejection::NotFound => result_of_retry(&RetryOutcome::NotFound),
+        Rejection::NotFound => result_of_retry(&RetryOutcome::NotFound, machine),
         Rejection::Denied(id) => Err(command_denied_error(id)),
         Rejection::OtherOwner(id) => Err(other_owner_error(id, machine)),
-        Rejection::Taken(other) => result_of_retry(&RetryOutcome::Taken(other)),
-        Rejection::Cycle(other) => result_of_retry(&RetryOutcome::Cycle(other)),
+        Rejection::Taken(other) => result_of_retry(&RetryOutcome::Taken(other), machine),
+        Rejection::Cycle(other) => result_of_retry(&RetryOutcome::Cycle(other), machine),
+        Rejection::CallEnded(id) => result_of_retry(&RetryOutcome::CallEnded(id), machine),
         Rejection::Status(status) => match action {
             Action::Cancel => result_of_cancel(&CancelOutcome::Ended(status)).map(drop),
             Action::Restart | Action::RestartIgnoringAfter => {
-                result_of_restart(&RetryOutcome::Refused(status))
+                result_of_restart(&RetryOutcome::Refused(status), machine)
             }
             Action::Retry
             | Action::RetryIgnoringAfter
             | Action::RetryKeepingWaits
             | Action::RetryKeepingWaitsIgnoringAfter => {
-                result_of_retry(&RetryOutcome::Refused(status))
+                result_of_retry(&RetryOutcome::Refused(status), machine)
             }
             Action::Purge => result_of_purge(&PurgeOutcome::Open(status)),
             Action::RunNow => Err(Refusal::failed_precondition(format!(

@@ -23,7 +23,8 @@ fn large_payloads(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> 
     let jobs = match if let Command::By(_, inner) = command { inner } else { command } {
         Command::SubmitJob(jobs)
         | Command::SubmitAtomic(jobs)
-        | Command::SubmitElements(jobs, _) => jobs.as_slice(),
+        | Command::SubmitElements(jobs, _)
+        | Command::Call(jobs, _) => jobs.as_slice(),
         _ => &[],
     };
     jobs.iter().filter_map(|job| match &job.body {

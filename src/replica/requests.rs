@@ -12,7 +12,7 @@ use crate::replica::core::Replica;
 use crate::replica::reads::serving::long_poll_deadline;
 use crate::replica::reads::{Parked, Read};
 use crate::replica::waiters::{PROPOSAL_TICKS_MAX, Report, Waits};
-use crate::types::{JobId, NodeId, Ticks};
+use crate::types::{JobId, Level, NodeId, Ticks};
 use crate::wire::message::{Code, RESERVE_JOBS_MAX, Refusal, Reply, Request};
 
 impl<W> Replica<W> {
@@ -69,6 +69,7 @@ impl<W> Replica<W> {
             Request::WaitForSignal(wait) => {
                 self.propose_for_request(Command::WaitForSignal(wait), waiter, arrived);
             }
+            Request::Call(call) => self.call(*call, waiter, arrived),
             Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child } => {
                 let wait =
                     WaitRequest { stop, ..WaitRequest::new((job, fence), &name, timeout_ms, call) };
@@ -157,8 +158,13 @@ impl<W> Replica<W> {
                 self.propose_for_request(Command::PurgeJob(ids), waiter, arrived);
             }
             Request::StageJobs { operation, action, offset, ids } => {
-                let part = Stage { operation, action, offset, ids };
-                self.propose_for_request(Command::StageJobs(part), waiter, arrived);
+                match self.ended_call_rejection(&ids).filter(|_| action.retry_mode().is_some()) {
+                    Some(refusal) => self.reject(waiter, refusal),
+                    None => {
+                        let part = Stage { operation, action, offset, ids };
+                        self.propose_for_request(Command::StageJobs(part), waiter, arrived);
+                    }
+                }
             }
             Request::RunStaged { operation, count, from } => {
                 let run = RunStaged { operation, count, from };
@@ -199,7 +205,7 @@ impl<W> Replica<W> {
             | Request::GetOwners
             | Request::ListOwnedJobs { .. }
             | Request::ListWaitingJobs { .. }
-            | Request::CheckRetry { .. }
+            | Request::ReadCalls { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }
@@ -283,6 +289,9 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
+        if self.raft.configuration().level < Level::CALLS {
+            reports.iter_mut().for_each(|report| report.is_undisturbed = false);
+        }
         if reports.iter().all(|report| report.next == NextStep::Usual) {
             return self.buffer_reports(reports, waiter, arrived);
         }
@@ -343,7 +352,18 @@ impl<W> Replica<W> {
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
             return self.reject(waiter, too_many_batches_rejection(joined));
         }
-        self.propose_for_request(Command::retrying(ids, mode), waiter, arrived);
+        match self.ended_call_rejection(&ids) {
+            Some(refusal) => self.reject(waiter, refusal),
+            None => self.propose_for_request(Command::retrying(ids, mode), waiter, arrived),
+        }
+    }
+
+    /// Below [`Level::CALLS`], the state machine would retry a child whose result nobody reads.
+    fn ended_call_rejection(&self, ids: &[JobId]) -> Option<Refusal> {
+        let refusal = self.level_too_low_rejection(Level::CALLS)?;
+        let mut jobs = ids.iter().filter_map(|id| self.machine.job(*id));
+        (self.raft.role() == Role::Leader && jobs.any(|job| self.machine.has_call_ended(job)))
+            .then_some(refusal)
     }
 
     /// Proposes a command that belongs to one request, unless the cluster's level is too low.

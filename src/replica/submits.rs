@@ -58,7 +58,7 @@ impl<W> Replica<W> {
     fn admit_and_buffer_job(&mut self, mut job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
         match self
-            .set_or_check_owner(&mut job, &waiter)
+            .record_submitter(&mut job, None, &waiter)
             .and_then(|()| self.admit_job(&job, is_short))
         {
             Ok(()) => self.buffer_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
@@ -74,7 +74,7 @@ impl<W> Replica<W> {
         let mut rejected = RejectedGroups::<Refusal>::new();
         let is_short = self.capacity_rejection().is_some();
         accepted.retain_mut(|job| {
-            let denial = self.set_or_check_owner(job, &waiter).err();
+            let denial = self.record_submitter(job, None, &waiter).err();
             let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
             let refusal = denial.or(earlier).or_else(|| self.admit_job(job, is_short).err());
             if let Some(refusal) = refusal.as_ref().filter(|it| it.is_retryable()) {
@@ -97,8 +97,11 @@ impl<W> Replica<W> {
         if ids.is_empty() {
             return self.respond(waiter, Reply::SubmittedBatch(Vec::new()));
         }
+        let array = jobs.first().and_then(|it| Some((it.id, it.options.as_ref()?.parent()?)));
         let recorded = jobs.iter_mut().zip(0..).try_for_each(|(job, at)| {
-            self.set_or_check_owner(job, &waiter)
+            let batch = job.options.as_ref().and_then(|it| it.batch);
+            let parent = array.filter(|(id, _)| batch == Some(*id)).map(|(_, parent)| parent);
+            self.record_submitter(job, parent, &waiter)
                 .map_err(|refusal| Refusal { item: Some(at), ..refusal })
         });
         match recorded.and_then(|()| self.admit_atomic_submit(&jobs, &ids)) {

@@ -15,6 +15,7 @@ use crate::jobs::checkpoints::failures::FailureWrite;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::NewCron;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
+use crate::jobs::job::calls::CallRequest;
 use crate::jobs::job::owners::{AccountFault, CommandAccount};
 use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{
@@ -131,6 +132,7 @@ impl Request {
             }
             Self::WriteCheckpoint(write) => named::encode_into(write, out),
             Self::WriteFailure(write) => named::encode_into(write, out),
+            Self::Call(call) => named::encode_into(call, out),
             Self::WaitForSignal(wait) => named::encode_into(wait, out),
             Self::NoteAttempt(note) => named::encode_into(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::encode_into(&ReleaseBody::from(release), out),
@@ -213,6 +215,7 @@ impl Request {
             kind::CHANGE_LIMITS => read_change_limits(name, body),
             kind::LIST_QUEUES => read_list_queues(name, body),
             kind::WRITE_CHECKPOINT => read_checkpoint_write(name, body),
+            kind::CALL => read_call(name, body),
             kind::WRITE_FAILURE => read_failure_write(name, body),
             kind::WAIT_FOR_SIGNAL | kind::WAIT_FOR_NEXT_SIGNAL => read_wait_for_signal(name, frame),
             kind::GET_OWNERS => named::decode(name, body).map(|Nothing {}| Self::GetOwners),
@@ -354,6 +357,13 @@ fn read_failure_write(name: &'static str, body: &[u8]) -> Result<Request, WireEr
     let write: FailureWrite = named::decode(name, body)?;
     reject_if_invalid(name, write.validation_error())?;
     Ok(Request::WriteFailure(Box::new(write)))
+}
+
+fn read_call(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
+    let call: CallRequest = named::decode(name, body)?;
+    reject_if_invalid(name, call.validation_error())?;
+    Ok(Request::Call(Box::new(call)))
 }
 
 fn read_wait_for_signal(name: &'static str, frame: &Frame) -> Result<Request, WireError> {
@@ -588,6 +598,8 @@ struct UpdateBody {
     step_failed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<Box<Said>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    undisturbed: bool,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
@@ -617,6 +629,7 @@ impl From<&StatusUpdate> for UpdateBody {
             output_bytes: None,
             step_failed: false,
             progress: None,
+            undisturbed: false,
         }
     }
 }
@@ -636,6 +649,7 @@ impl From<&AttemptReport> for UpdateBody {
             output_bytes,
             step_failed: report.next == NextStep::StepFailed,
             progress: report.progress.clone(),
+            undisturbed: report.is_undisturbed,
             ..Self::from(&report.update)
         };
         Self { is_final, retry_after_ms, hold_group, counts, interrupted, unstarted, ..plain }
@@ -664,8 +678,8 @@ impl UpdateBody {
         if let Some(it) = &mut progress {
             it.note = truncate(&it.note, NOTE_BYTES_MAX).into();
         }
-        let report =
-            AttemptReport { update: StatusUpdate { job, fence, verdict }, next, usage, progress };
+        let (update, is_undisturbed) = (StatusUpdate { job, fence, verdict }, self.undisturbed);
+        let report = AttemptReport { update, next, usage, progress, is_undisturbed };
         reject_if_invalid(name, report.fault()).map(|()| report)
     }
 }

@@ -216,8 +216,6 @@ kinds! {
     NOTE_WAIT_ERROR = 0x75 in crate,
     /// Retries jobs, whose last waits keep their timeouts.
     RETRY_KEEPING_WAITS = 0x76 in crate,
-    /// Finds the waits that a retry would start again.
-    CHECK_RETRY = 0x77 in crate,
     /// Sends a value to one wait, and to no later one.
     ANSWER_WAIT = 0x78 in crate,
     /// Asks for the outcome of a job's child.
@@ -226,6 +224,10 @@ kinds! {
     WRITE_FAILURE = 0x7a in crate,
     /// Lets the next retry of jobs run steps and waits again.
     REDO_JOBS = 0x7b in crate,
+    /// Runs children, or asks for their outcome.
+    CALL = 0x7c in crate,
+    /// Reads a page of the results of a job's calls.
+    READ_CALLS = 0x7d in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -333,8 +335,8 @@ kinds! {
     OWNERS = 0xee in crate,
     /// The response to `LIST_WAITING_JOBS`.
     WAITING_JOBS = 0xf4 in crate,
-    /// The response to `CHECK_RETRY`.
-    RETRY_CHECKED = 0xf7 in crate,
+    /// The response to `CALL` and `READ_CALLS`.
+    CALLS = 0xf8 in crate,
 }
 
 /// Set in the kind of every response.

@@ -15,7 +15,7 @@ use crate::jobs::duration::format_ms;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::attempt::Attempt;
-use crate::jobs::job::children::RetryCheck;
+use crate::jobs::job::calls::CallsPage;
 use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
@@ -174,7 +174,7 @@ pub enum Reply {
     Owners(OwnerSettings),
     /// A page of jobs, each with the wait that holds it.
     WaitingJobs(Box<WaitingPage>),
-    RetryChecked(Box<RetryCheck>),
+    Calls(Box<CallsPage>),
     Workflow(Box<Workflow>),
     /// The live workers that have declared resources.
     Resources(Vec<WorkerResources>),

@@ -58,6 +58,8 @@ pub struct Refusal {
     pub incarnation: Option<Incarnation>,
     /// The index of the first rejected job. Set if an atomic submit was rejected.
     pub item: Option<u32>,
+    /// Set if a retry was rejected because the job is a child whose call has ended.
+    pub call_ended: bool,
 }
 
 /// The leader, as far as a node knows.
@@ -157,6 +159,7 @@ impl Refusal {
             leader: None,
             incarnation: None,
             item: None,
+            call_ended: false,
         }
     }
 
@@ -281,6 +284,8 @@ struct Written<'a> {
     incarnation: Option<Incarnation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     item: Option<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    call_ended: bool,
 }
 
 impl Serialize for Refusal {
@@ -294,6 +299,7 @@ impl Serialize for Refusal {
             leader: self.leader.as_ref(),
             incarnation: self.incarnation,
             item: self.item,
+            call_ended: self.call_ended,
         };
         written.serialize(serializer)
     }
@@ -312,12 +318,23 @@ struct Read {
     leader: Option<LeaderHint>,
     incarnation: Option<Incarnation>,
     item: Option<u32>,
+    #[serde(default)]
+    call_ended: bool,
 }
 
 impl<'de> Deserialize<'de> for Refusal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Read { code, name, message, unknown, retry_after_ms, leader, incarnation, item } =
-            Read::deserialize(deserializer)?;
+        let Read {
+            code,
+            name,
+            message,
+            unknown,
+            retry_after_ms,
+            leader,
+            incarnation,
+            item,
+            call_ended,
+        } = Read::deserialize(deserializer)?;
         if code == 0 {
             return Err(D::Error::custom("an error response cannot have code 0 (OK)"));
         }
@@ -327,6 +344,6 @@ impl<'de> Deserialize<'de> for Refusal {
             // field.
             None => (Code::Internal, format!("{name} ({code}): {message}")),
         };
-        Ok(Self { code, message, unknown, retry_after_ms, leader, incarnation, item })
+        Ok(Self { code, message, unknown, retry_after_ms, leader, incarnation, item, call_ended })
     }
 }

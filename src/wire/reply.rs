@@ -13,6 +13,7 @@ use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
+use crate::jobs::job::calls::CallResults;
 use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::waiting::WaitingJob;
@@ -103,7 +104,7 @@ impl Reply {
             Self::SignalSent(_) => kind::SIGNAL_SENT,
             Self::Owners(_) => kind::OWNERS,
             Self::WaitingJobs(_) => kind::WAITING_JOBS,
-            Self::RetryChecked(_) => kind::RETRY_CHECKED,
+            Self::Calls(_) => kind::CALLS,
             Self::Workflow(_) => kind::WORKFLOW,
             Self::Resources(_) => kind::RESOURCES,
             Self::NeedsChecked(_) => kind::NEEDS_CHECKED,
@@ -224,7 +225,7 @@ impl Reply {
             Self::WaitState(signal) => signal_bytes_max(signal),
             Self::Workflow(it) => {
                 let ids = it.retryable.len() + it.unfinished.len() + it.queues.len();
-                let ids = ids + it.stale_inputs.len() + it.abandoned.len();
+                let ids = ids + it.stale_inputs.len() + it.ended_children.len();
                 (1 + it.stages.len()) * ITEM_OVERHEAD_BYTES + ids * RESULT_BYTES
             }
             Self::Usage(usage) => usage_bytes_max(usage),
@@ -243,9 +244,9 @@ impl Reply {
                     + output.bytes.len()
                     + output.layout.as_ref().map_or(0, |it| it.memory())
             }
-            Self::RetryChecked(it) => {
-                (1 + it.waits.len()) * ITEM_OVERHEAD_BYTES
-                    + (it.abandoned.len() + it.kept.len() + it.cancelled.len()) * RESULT_BYTES
+            Self::Calls(page) => {
+                page.wait.as_ref().map_or(ITEM_OVERHEAD_BYTES, signal_bytes_max)
+                    + page.calls.iter().map(CallResults::encoded_bytes_max).sum::<usize>()
             }
             Self::UnusedOutputFiles(attempts) => (1 + attempts.len()) * RESULT_BYTES,
             Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),
@@ -397,7 +398,7 @@ impl Reply {
             kind::SIGNAL_SENT => named::decode(name, body).map(Self::SignalSent),
             kind::OWNERS => named::decode(name, body).map(Self::Owners),
             kind::WAITING_JOBS => named::decode(name, body).map(Self::WaitingJobs),
-            kind::RETRY_CHECKED => named::decode(name, body).map(Self::RetryChecked),
+            kind::CALLS => named::decode(name, body).map(Self::Calls),
             kind::WORKFLOW => named::decode(name, body).map(Self::Workflow),
             kind::USAGE => named::decode(name, body).map(Self::Usage),
             kind::RESOURCES => {
@@ -526,7 +527,7 @@ impl Reply {
             Self::SignalSent(receipt) => named::encode(receipt),
             Self::Owners(settings) => named::encode(settings),
             Self::WaitingJobs(page) => named::encode(page),
-            Self::RetryChecked(check) => named::encode(check),
+            Self::Calls(page) => named::encode(page),
             Self::Workflow(workflow) => named::encode(workflow),
             Self::Usage(usage) => named::encode(usage),
             Self::Resources(workers) => named::encode(&ResourcesBody { workers: workers.clone() }),
@@ -553,7 +554,6 @@ impl Reply {
                 | Self::JobRecord(_)
                 | Self::Jobs { .. }
                 | Self::WaitingJobs(_)
-                | Self::RetryChecked(_)
                 | Self::Waited(_)
                 | Self::Workers(_)
                 | Self::Leases { .. }

@@ -14,6 +14,7 @@ use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
+use crate::jobs::job::calls::CallRequest;
 use crate::jobs::job::correction::Correction;
 #[cfg(feature = "server")]
 use crate::jobs::job::signals::SendOptions;
@@ -192,6 +193,8 @@ requests! {
         WriteFailure(Box<FailureWrite>),
         /// Asks for the outcome of a running attempt's wait: `Reply::WaitState`. Leader only.
         WaitForSignal(Box<WaitRequest>),
+        /// Runs children, or asks for their outcome: `Reply::Calls`. Leader only.
+        Call(Box<CallRequest>),
         /// Reads the switch for owners: `Reply::Owners`. Linearizable on any node.
         GetOwners,
         /// Requeues a worker's jobs: `Reply::Released`. Leader only.
@@ -559,13 +562,15 @@ requests! {
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             dry_run: bool,
         } = REDO_JOBS,
-        /// Finds the waits that [`Request::RetryJobs`] would start again: `Reply::RetryChecked`.
-        /// Linearizable on any node.
-        CheckRetry {
-            /// At most [`WAIT_JOBS_MAX`].
-            #[serde(deserialize_with = "list")]
-            ids: Vec<JobId>,
-        } = CHECK_RETRY,
+        /// Reads the results of a running attempt's calls, starting at the call `name` and its
+        /// result `from`: `Reply::Calls`. Linearizable on any node.
+        ReadCalls {
+            job: JobId,
+            fence: Fence,
+            name: String,
+            #[serde(default)]
+            from: u32,
+        } = READ_CALLS,
         /// Like [`Request::SendSignal`], but only this wait may receive the value.
         AnswerWait {
             id: JobId,
@@ -668,6 +673,7 @@ impl Request {
             Self::ReportAttempts(reports) => reports.iter().map(|it| bytes(&it.update)).sum(),
             Self::WriteCheckpoint(write) => write.value.len(),
             Self::WriteFailure(write) => write.value.len(),
+            Self::Call(call) => call.jobs.iter().map(|job| job.body.len()).sum(),
             _ => 0,
         }
     }
@@ -726,7 +732,7 @@ impl Request {
             Self::ListWaitingJobs { .. } => const { &define_call((k::LIST_WAITING_JOBS, k::WAITING_JOBS), Follower, Reads, Read, 0, "list waiting jobs") },
             Self::ListOwnedJobs { .. } => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs") },
             Self::WaitJobs { .. } => const { &define_call((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
-            Self::CheckRetry { .. } => const { &define_call((k::CHECK_RETRY, k::RETRY_CHECKED), Follower, Reads, Read, 0, "check the retry of") },
+            Self::ReadCalls { .. } => const { &define_call((k::READ_CALLS, k::CALLS), Follower, Reads, Work, 0, "read the results of the calls of") },
             Self::WhyJob { .. } => const { &define_call((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &define_call((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
             Self::ListLeases { .. } => const { &define_call((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases") },
@@ -760,6 +766,7 @@ impl Request {
             Self::NoteWaitError { .. } => const { &define_call((k::NOTE_WAIT_ERROR, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "explain a failed wait of") },
             Self::WaitForSignal(wait) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
             Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
+            Self::Call(_) => const { &define_call((k::CALL, k::CALLS), Leader, Reports, Work, IS_WRITE, "call the children of") },
             Self::WaitForChild { .. } => const { &define_call((k::WAIT_FOR_CHILD, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "wait for a child of") },
             Self::ReportProgress(_) => const { &define_call((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
             Self::ExtendAttempt(_) => const { &define_call((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of") },
@@ -794,7 +801,6 @@ impl Request {
             Self::CancelJobs { ids }
             | Self::PurgeJobs { ids }
             | Self::RunNow { ids }
-            | Self::CheckRetry { ids }
             | Self::StageJobs { ids, .. } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
             }
@@ -836,6 +842,7 @@ impl Request {
             Self::ReadCheckpoints { name: wanted, .. } => {
                 reject_if_invalid(name, wanted.as_deref().and_then(invalid_name_error))?;
             }
+            Self::ReadCalls { name: call, .. } => reject_if_invalid(name, signal_name_error(call))?,
             Self::SendSignal { name: signal, value, .. } => {
                 reject_if_invalid(name, invalid_signal_error(signal, None, value.len()))?;
             }
@@ -904,6 +911,7 @@ impl Request {
             | Self::ReportAttempts(_)
             | Self::NoteAttempt(_)
             | Self::WaitForSignal(_)
+            | Self::Call(_)
             | Self::GetOwners
             | Self::WriteCheckpoint(_)
             | Self::WriteFailure(_)
@@ -940,9 +948,11 @@ impl Request {
     /// parts of the request, or reject it as invalid.
     #[must_use]
     pub fn level(&self) -> Level {
-        match matches!(self.plain(), Self::WriteFailure(_) | Self::RedoJobs { .. }) {
-            true => Level::SAVED_FAILURES,
-            false => Level::FLOOR,
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the others exist at the floor")]
+        match self.plain() {
+            Self::WriteFailure(_) | Self::RedoJobs { .. } => Level::SAVED_FAILURES,
+            Self::Call(_) | Self::ReadCalls { .. } => Level::CALLS,
+            _ => Level::FLOOR,
         }
     }
 
@@ -978,20 +988,26 @@ impl Request {
         }
     }
 
-    /// Returns the attempt, if this is a write that a command may make with its job token.
+    /// Returns the request to forward, if a command may send this one for its own attempt with its
+    /// job token. Otherwise the error is the request itself.
     #[cfg(feature = "server")]
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows no other write")]
-    pub(crate) fn job_token_write_target(&self) -> Option<(JobId, Fence)> {
-        match self {
+    pub(crate) fn for_job_token(mut self, own: (JobId, Fence)) -> Result<Self, Self> {
+        let attempt = match &mut self {
             Self::ReportProgress(ProgressReport { job, fence, .. })
             | Self::NoteWaitError { job, fence, .. }
             | Self::WaitForChild { job, fence, .. }
-            | Self::NoteAttempt(AttemptNote { job, fence, .. }) => Some((*job, *fence)),
-            Self::WriteCheckpoint(write) => Some((write.job, write.fence)),
-            Self::WriteFailure(write) => Some((write.job, write.fence)),
-            Self::WaitForSignal(wait) => Some((wait.job, wait.fence)),
-            _ => None,
-        }
+            | Self::NoteAttempt(AttemptNote { job, fence, .. }) => (*job, *fence),
+            Self::WriteCheckpoint(write) => (write.job, write.fence),
+            Self::WriteFailure(write) => (write.job, write.fence),
+            Self::WaitForSignal(wait) => (wait.job, wait.fence),
+            Self::Call(call) => {
+                call.is_job_token = true;
+                (call.job, call.fence)
+            }
+            _ => return Err(self),
+        };
+        if attempt == own { Ok(self) } else { Err(self) }
     }
 
     /// Returns the jobs that this request submits.
@@ -1071,6 +1087,7 @@ impl Request {
             | Self::AnswerWait { id, .. }
             | Self::NoteWaitError { job: id, .. }
             | Self::WaitForChild { job: id, .. }
+            | Self::ReadCalls { job: id, .. }
             | Self::ReadOutput(ReadOutput { id, .. })
             | Self::ReadOutputAtLeader(ReadOutput { id, .. })
             | Self::ReadAsAttempt { job: id, .. }
@@ -1082,7 +1099,6 @@ impl Request {
             | Self::RunNow { ids }
             | Self::StageJobs { ids, .. }
             | Self::RedoJobs { ids, .. }
-            | Self::CheckRetry { ids }
             | Self::UpdateJobs { ids, .. }
             | Self::PurgeJobs { ids } => ids.clone(),
             Self::UpdateJobStatus(update) => vec![update.job],
@@ -1091,6 +1107,7 @@ impl Request {
             Self::WriteCheckpoint(write) => vec![write.job],
             Self::WriteFailure(write) => vec![write.job],
             Self::WaitForSignal(wait) => vec![wait.job],
+            Self::Call(call) => vec![call.job],
             Self::ReportAttempts(reports) => reports.iter().map(|it| it.update.job).collect(),
             Self::ReportProgress(report) => vec![report.job],
             Self::BatchUpdateJobStatus(updates) => {

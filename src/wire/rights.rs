@@ -153,7 +153,7 @@ pub(crate) fn authorize_job_listing(
     }
 }
 
-fn authorize_job_submission(pass: &Pass, job: &NewJob) -> Result<(), Refusal> {
+pub(crate) fn authorize_job_submission(pass: &Pass, job: &NewJob) -> Result<(), Refusal> {
     if matches!(job.body, Body::Command(_)) && !pass.commands {
         return Err(permission_denied(commands_denied_message(pass)));
     }
@@ -283,7 +283,7 @@ pub(crate) fn for_each_options(reply: &mut Reply, visit: &impl Fn(&mut Option<Ar
         | Reply::WaitState(_)
         | Reply::SignalSent(_)
         | Reply::Owners(_)
-        | Reply::RetryChecked(_)
+        | Reply::Calls(_)
         | Reply::Workflow(_)
         | Reply::Resources(_)
         | Reply::NeedsChecked(_)

@@ -200,10 +200,14 @@ impl Server {
         if !self.tokens.lock_grants().contains_key(&own.1) {
             return Err(invalid_token_error());
         }
+        let request = match request.for_job_token(own) {
+            Ok(write) => return Ok(self.forward_to_cluster(write).await?.to_frame(0)),
+            Err(other) => other,
+        };
         #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
         let reply = match &request {
             Request::Ping => Reply::Pong,
-            _ if request.job_token_write_target() == Some(own) => {
+            &Request::ReadCalls { job, fence, .. } if (job, fence) == own => {
                 self.forward_to_cluster(request).await?
             }
             Request::ReadCheckpoints { id, name, .. } if *id == own.0 => {
@@ -226,7 +230,7 @@ impl Server {
             | Request::ReadAt { .. } => return self.forward_read(own, &request).await,
             _ => {
                 let text = "a job token allows a command only to report progress, save \
-                            checkpoints, read its own job, and read the results of that job's \
+                            checkpoints, call children, read its own job, and read the results of that job's \
                             inputs: use a regular token for other requests";
                 return Err(Refusal::new(Code::PermissionDenied, text));
             }

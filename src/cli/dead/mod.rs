@@ -238,18 +238,7 @@ impl Operation<'_> {
         session: &Session,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
-            Self::Retry(mode, correction, _) => {
-                let abandoned =
-                    child_notices::find_abandoned_children(&elements.expand_ids(ids), session);
-                let results = session.retry_jobs(ids, elements, mode, correction)?;
-                let rejected = ids.iter().zip(&results).filter(|(_, result)| result.is_err());
-                let rejected: Vec<JobId> = rejected.map(|(id, _)| *id).collect();
-                let rejected = BTreeSet::from_iter(elements.expand_ids(&rejected));
-                if let Some(id) = abandoned.into_iter().find(|id| !rejected.contains(id)) {
-                    child_notices::report_retried_child(id);
-                }
-                Ok(results)
-            }
+            Self::Retry(mode, correction, _) => session.retry_jobs(ids, elements, mode, correction),
             Self::Purge => session.purge(ids),
         }
     }
@@ -554,15 +543,7 @@ fn retry_or_purge_all(
     };
     owner_filter::report_skipped_jobs(of_others);
     if !args.redo.is_empty() {
-        // A parent needs the child of a reopened call again, so this comes first.
-        let unwanted = find_unwanted_children(&dead, session)?;
-        let ids = dead.iter().map(|it| it.job.id).filter(|id| !unwanted.contains(id));
-        deed.forget_failures(&ids.collect::<Vec<_>>(), session)?;
-    }
-    if !is_purge {
-        let unwanted = find_unwanted_children(&dead, session)?;
-        dead.retain(|it| !unwanted.contains(&it.job.id));
-        report_skipped_children(&Vec::from_iter(unwanted));
+        deed.forget_failures(&Vec::from_iter(dead.iter().map(|it| it.job.id)), session)?;
     }
     let skipped = if is_purge {
         BTreeMap::new()
@@ -638,18 +619,6 @@ fn retry_or_purge_all(
     }
     out.flush()?;
     Ok(exit)
-}
-
-/// Returns the children whose parents would not read their results.
-fn find_unwanted_children(
-    dead: &[FailedJob],
-    session: &Session,
-) -> Result<BTreeSet<JobId>, Failure> {
-    let is_linked =
-        |it: &&FailedJob| it.job.options().parent().or(it.job.options().batch).is_some();
-    let linked: Vec<JobId> = dead.iter().filter(is_linked).map(|it| it.job.id).collect();
-    let check = crate::tasks::block_on(session.async_client().check_retry(&linked));
-    Ok(session.told(check, Effect::Reads)?.unwanted_failed_jobs())
 }
 
 /// Removes other people's jobs unless the caller is an admin, and returns their number.

@@ -1,7 +1,6 @@
 //! Client methods that read, retry and cancel a workflow.
 
 use std::collections::BTreeMap;
-#[cfg(feature = "server")]
 use std::collections::BTreeSet;
 
 use crate::client::bulk_changes::ChangeCounts;
@@ -10,12 +9,8 @@ use crate::client::error::Error;
 use crate::collections::CollectExt;
 use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
-#[cfg(feature = "server")]
-use crate::jobs::job::children::RetryCheck;
 use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
-#[cfg(feature = "server")]
-use crate::wire::message::WAIT_JOBS_MAX;
 use crate::wire::message::{Refusal, Reply, Request};
 
 /// Running jobs can add jobs, so a workflow is read again until nothing is left to cancel. This is
@@ -23,7 +18,6 @@ use crate::wire::message::{Refusal, Reply, Request};
 const PASSES_MAX: usize = 16;
 
 /// Maximum number of workflows that are searched for stale results after a retry.
-#[cfg(feature = "server")]
 const SEARCHED_MAX: usize = 32;
 
 impl Client {
@@ -68,7 +62,7 @@ impl Client {
             // A parent needs the child of a reopened call again.
             workflow = self.fetch_untruncated_workflow(id).await?;
         }
-        let Workflow { retryable: ids, abandoned, .. } = workflow;
+        let Workflow { retryable: ids, ended_children, .. } = workflow;
         let results = self.retry_expanding_arrays(Action::Retry, &ids).await?;
         ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
@@ -88,20 +82,7 @@ impl Client {
             let message = format!("job {} failed again: {}", first.id, first.error);
             return Err(rejection_error(Refusal::failed_precondition(message)));
         }
-        Ok((ChangeCounts::unless_all_skipped(count as u64, &skipped)?, abandoned))
-    }
-
-    /// Finds out what a retry of these jobs would mean for their parents.
-    #[cfg(feature = "server")]
-    pub(crate) async fn check_retry(&self, ids: &[JobId]) -> Result<RetryCheck, Error> {
-        let mut all = RetryCheck::default();
-        for part in ids.chunks(WAIT_JOBS_MAX) {
-            let reply = self.request(Request::CheckRetry { ids: part.to_vec() }).await?;
-            let Reply::RetryChecked(check) = reply else { return Err(unexpected_reply()) };
-            all.abandoned.extend(check.abandoned);
-            all.cancelled.extend(check.cancelled);
-        }
-        Ok(all)
+        Ok((ChangeCounts::unless_all_skipped(count as u64, &skipped)?, ended_children))
     }
 
     /// Cancels all pending and running jobs of a job's [workflow](Client::workflow) as one
@@ -140,7 +121,6 @@ impl Client {
 
     /// Returns the completed jobs with stale inputs in the workflows of these retried jobs.
     /// The retry has succeeded, so a workflow that cannot be read is skipped.
-    #[cfg(feature = "server")]
     pub(crate) async fn jobs_with_stale_inputs(&self, retried: &[JobId]) -> Vec<JobId> {
         let (mut stale, mut seen, mut searched) = (BTreeSet::new(), BTreeSet::new(), 0);
         for &id in retried {

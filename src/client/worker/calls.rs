@@ -204,7 +204,7 @@ fn build_children(
         }
         jobs.push(child.into_new().map_err(|error| error.to_string())?);
     }
-    if is_array { child_array(id, parent, jobs) } else { Ok(jobs) }
+    if is_array { child_array(id, parent, None, jobs) } else { Ok(jobs) }
 }
 
 /// Reads and decodes the results of completed jobs.

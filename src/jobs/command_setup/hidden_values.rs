@@ -34,13 +34,22 @@ pub(crate) fn hide_values(options: &mut Option<Arc<Options>>) {
 fn hide_values_and_set_digest(options: &mut Option<Arc<Options>>, array_digest: Option<u64>) {
     let Some(options) = options else { return };
     let Some(setup) = options.setup.as_deref() else { return };
-    if setup.env_count() == 0 && setup.array_digest == array_digest {
+    if setup.env_count() == 0
+        && setup.array_digest == array_digest
+        && setup.submitter_queues.is_empty()
+    {
         return;
     }
     let shared = setup.shared_variables().into_iter().flat_map(|it| it.as_map().keys());
     let names = setup.env.keys().chain(shared);
     let env = names.map(|name| (name.clone(), HIDDEN_VALUE.into())).collect();
-    let hidden = Setup { env, shared_env: None, array_digest, ..setup.clone() };
+    let hidden = Setup {
+        env,
+        shared_env: None,
+        array_digest,
+        submitter_queues: Vec::new(),
+        ..setup.clone()
+    };
     Arc::make_mut(options).setup = hidden.shared();
 }
 

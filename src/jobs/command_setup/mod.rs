@@ -11,10 +11,12 @@ use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::jobs::access::{QueuePattern, TOKEN_QUEUES_MAX};
 use crate::jobs::lease::Lease;
 use crate::jobs::output_path;
 use crate::jobs::resources::Needs;
 use crate::msgpack::MAP_ENTRIES_MAX;
+use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId};
 
 use shared_env::{SharedEnv, ValidVariables};
@@ -49,6 +51,9 @@ const PATH_BYTES: usize = 96;
 
 /// The overhead of an owner in bytes, including the job's entry in its group's index.
 const OWNER_BYTES: usize = 64;
+
+/// The overhead of a queue pattern in bytes.
+const PATTERN_BYTES: usize = 32;
 
 /// Declares [`Setup`] from one row per option: its name, type and default, and these columns.
 ///
@@ -216,6 +221,11 @@ setup! {
     #[cfg_attr(feature = "server", schemars(skip))]
     parent: Option<JobId> = None,
         payloads: true, cluster: true;
+    /// The only queues in which the job may call children for its submitter, or none for all. The
+    /// leader sets this to the queues of a bound token.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    submitter_queues: Vec<QueuePattern> = Vec::new(),
+        read_by: "list", payloads: true, cluster: true;
 }
 
 impl Setup {
@@ -301,6 +311,9 @@ impl Setup {
         if let Some(slots) = self.slots.filter(|slots| !(1..=SLOTS_MAX).contains(slots)) {
             return Some(format!("a job cannot take {slots} slots: expected 1 to {SLOTS_MAX}"));
         }
+        if self.submitter_queues.len() > TOKEN_QUEUES_MAX {
+            return Some(format!("submitter_queues: at most {TOKEN_QUEUES_MAX} are allowed"));
+        }
         if let Some(fault) = self.need.validation_error() {
             return Some(format!("need: {fault}"));
         }
@@ -322,7 +335,9 @@ impl Setup {
         let codes = 2 * (self.ok_codes.len() + self.final_codes.len());
         let paths: usize = self.output_paths().map(|(_, path)| PATH_BYTES + path.len()).sum();
         let owner = self.owner.as_ref().map_or(0, |name| OWNER_BYTES + name.as_str().len());
+        let queues = self.submitter_queues.iter().map(|it| PATTERN_BYTES + it.as_str().len());
         SETUP_BYTES
+            + queues.sum::<usize>()
             + chdir
             + env
             + codes
@@ -341,7 +356,10 @@ impl Setup {
     /// Returns whether an option is set that is not part of a job's identity.
     #[cfg(feature = "server")]
     pub(crate) fn has_options_ignored_by_dedup(&self) -> bool {
-        self.lease_min_ms.is_some() || self.array_limit.is_some() || self.owner.is_some()
+        self.lease_min_ms.is_some()
+            || self.array_limit.is_some()
+            || self.owner.is_some()
+            || !self.submitter_queues.is_empty()
     }
 
     #[cfg(feature = "server")]
@@ -351,6 +369,7 @@ impl Setup {
             array_limit: None,
             owner: None,
             owner_is_admin: false,
+            submitter_queues: Vec::new(),
             ..self.clone()
         }
     }

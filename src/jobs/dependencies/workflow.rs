@@ -47,9 +47,9 @@ pub struct Workflow {
     /// up on is left out, with its descendants, and does not count as the first failure.
     #[serde(deserialize_with = "list")]
     pub retryable: Vec<JobId>,
-    /// The jobs that `retryable` leaves out.
+    /// The failed and cancelled children that only a retry of their parents can run again.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
-    pub(crate) abandoned: Vec<JobId>,
+    pub(crate) ended_children: Vec<JobId>,
     /// The pending and running jobs, in the order of submission.
     #[serde(deserialize_with = "list")]
     pub unfinished: Vec<JobId>,

@@ -132,6 +132,8 @@ details! {
     counts_delays: bool = false, "std::ops::Not::not";
     /// The job is a task, and the cluster accepts `progress` and `step_failed` in its report.
     extended_reports: bool = false, "std::ops::Not::not";
+    /// The job is a child, and the cluster accepts `undisturbed` in its report.
+    is_child: bool = false, "std::ops::Not::not";
     /// The account in which a worker with `--run-as-owner` runs the command.
     run_as_owner: Option<GroupName> = None, "Option::is_none";
 }
@@ -159,6 +161,7 @@ impl JobDetails {
             has_checkpoints: false,
             counts_delays: false,
             extended_reports: false,
+            is_child: false,
             run_as_owner: options.owner_unix_account().cloned(),
         }
     }

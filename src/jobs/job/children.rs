@@ -1,14 +1,10 @@
 //! Child jobs: the option that links a job to its parent, and what a parent learns from its wait.
 
-#[cfg(feature = "server")]
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::options::Options;
 #[cfg(any(feature = "json", feature = "server"))]
 use crate::jobs::{command_setup::Setup, job::Body, job::NewJob};
-use crate::msgpack::unpack::list;
 use crate::types::JobId;
 
 /// Maximum number of elements of an array that has a parent. They fit in one atomic submit.
@@ -60,6 +56,18 @@ pub(crate) struct SavedCall {
 
 #[cfg(any(feature = "json", feature = "server"))]
 impl SavedCall {
+    /// Returns the value of the step of a call with this child, or this array and its size.
+    pub(crate) fn to_step(child: JobId, count: Option<u32>) -> bytes::Bytes {
+        let saved = Self::new(child, count.map(|count| count as usize));
+        serde_json::to_vec(&saved).expect("a text and a number are JSON").into()
+    }
+
+    /// The inverse of [`SavedCall::to_step`]. Returns `None` for the value of any other step.
+    pub(crate) fn from_step(value: &[u8]) -> Option<(JobId, Option<usize>)> {
+        let Self { child, count } = serde_json::from_slice(value).ok()?;
+        Some((child.parse().ok()?, count))
+    }
+
     pub(crate) fn new(child: JobId, count: Option<usize>) -> Self {
         Self { child: child.to_string(), count }
     }
@@ -100,30 +108,8 @@ pub(crate) fn purged_child_error(name: &str, id: JobId) -> String {
     )
 }
 
-/// What a retry of some jobs would mean for their waits and their parents.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RetryCheck {
-    /// The jobs that would wait again, each with the name of that wait.
-    #[serde(deserialize_with = "list")]
-    pub(crate) waits: Vec<(JobId, String)>,
-    /// The jobs that a parent or an earlier ancestor has given up on.
-    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
-    pub(crate) abandoned: Vec<JobId>,
-    /// The jobs that an ancestor needs only if its retry starts its last wait again.
-    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
-    pub(crate) kept: Vec<JobId>,
-    /// The jobs that have a cancelled ancestor.
-    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
-    pub(crate) cancelled: Vec<JobId>,
-}
-
-#[cfg(feature = "server")]
-impl RetryCheck {
-    /// Returns the jobs that a repair of failed jobs must not run, because no parent would read
-    /// their results. Such a repair leaves cancelled parents alone.
-    pub(crate) fn unwanted_failed_jobs(&self) -> BTreeSet<JobId> {
-        self.abandoned.iter().chain(&self.cancelled).copied().collect()
-    }
+pub(crate) fn too_many_children_error(count: usize) -> String {
+    format!("a call has at most {CHILDREN_MAX} children, not {count}: split it into several calls")
 }
 
 impl Options {
@@ -135,9 +121,7 @@ impl Options {
     pub(crate) fn invalid_child_error(&self) -> Option<String> {
         self.parent()?;
         if let Some(size) = self.array_size().filter(|size| *size > CHILDREN_MAX) {
-            return Some(format!(
-                "a call has at most {CHILDREN_MAX} children, not {size}: split it into several calls"
-            ));
+            return Some(too_many_children_error(size as usize));
         }
         let is_callback = self.hold && self.array_size().is_none();
         (is_callback || self.batch.is_some() || self.is_unfit_for_child()).then(|| {
@@ -159,6 +143,7 @@ impl Options {
 pub(crate) fn child_array(
     id: JobId,
     parent: JobId,
+    array_limit: Option<u32>,
     mut elements: Vec<NewJob>,
 ) -> Result<Vec<NewJob>, String> {
     let first = elements.first().ok_or("an array needs at least one job")?;
@@ -170,7 +155,8 @@ pub(crate) fn child_array(
         Body::Payload(_) => Body::Payload(bytes::Bytes::new()),
     };
     let owner = own.setup.as_ref().and_then(|setup| setup.owner.clone());
-    let setup = Setup { array_size, parent: Some(parent), owner, ..Setup::default() }.shared();
+    let parent = Some(parent);
+    let setup = Setup { array_size, array_limit, parent, owner, ..Setup::default() }.shared();
     let meta = own.meta.get("task").map(|task| ("task", task)).into_iter().collect();
     let options = Options { hold: true, meta, setup, ..Options::default() };
     if let Some(fault) = options.invalid_child_error() {

@@ -2,6 +2,7 @@
 
 pub mod attempt;
 #[cfg(feature = "server")]
+pub(crate) mod calls;
 pub(crate) mod cause;
 pub(crate) mod children;
 pub(crate) mod correction;

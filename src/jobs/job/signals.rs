@@ -125,9 +125,12 @@ pub struct Signal {
     /// The outcome of a call whose state is [`SignalState::Received`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) child_status: Option<ChildStatus>,
-    /// The start of the error of a child that did not complete.
+    /// Why the child did not complete, which ends with the innermost cause, or why it never ran.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) child_error: Option<String>,
+    /// The call has no children yet, because the cluster had no room for them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_room: bool,
 }
 
 #[cfg(any(feature = "json", feature = "server"))]
@@ -234,6 +237,8 @@ pub enum SignalError {
     Invalid(String),
     /// The job's state does not allow the wait or the signal.
     Rejected(String),
+    /// The request has left out the children of a call that has none yet.
+    NoChildren,
     /// The cluster has reached its resident limit.
     Exhausted,
 }

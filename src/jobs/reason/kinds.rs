@@ -168,6 +168,8 @@ reasons! {
         Sleeping = "sleeping", blocks: true { name: String, until_ms: Millis }
         /// The job waits for its child `job`, which is omitted if the caller may not read it.
         Child = "child", blocks: true { name: String, until_ms: Millis, job: Option<JobId> }
+        /// The children of `job` are being cancelled, have yet to stop, or are being retried.
+        ChildrenStopping = "children_stopping", blocks: true { job: JobId }
         /// The job, or its array, is a child of `job`.
         Parent = "parent", blocks: false { job: JobId }
         /// Other elements have all the places that the limit of the array `job` allows.

@@ -72,7 +72,7 @@ pub(super) fn response_bytes_estimate(request: &Request) -> usize {
         | Request::ListWaitingJobs { filter, .. } => {
             usize::try_from(filter.limit).unwrap_or(usize::MAX)
         }
-        Request::WaitJobs { ids, .. } | Request::CheckRetry { ids } => ids.len(),
+        Request::WaitJobs { ids, .. } => ids.len(),
         Request::ListWorkers
         | Request::GetOwners
         | Request::ListLeases { job: None, .. }

@@ -68,12 +68,18 @@ pub(super) async fn respond(
     attempt: AttemptId,
     request: Request,
 ) -> Result<Reply, Refusal> {
+    let request = match request.for_job_token((attempt.job, attempt.fence)) {
+        Ok(write) => {
+            let pass = Arc::new(Pass::full(""));
+            return Ok(forward::forward_to_leader(ctx, &pass, write).await);
+        }
+        Err(other) => other,
+    };
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
     let ids = match &request {
         Request::Ping => return Ok(Reply::Pong),
-        request if request.job_token_write_target() == Some((attempt.job, attempt.fence)) => {
-            let pass = Arc::new(Pass::full(""));
-            return Ok(forward::forward_to_leader(ctx, &pass, request.clone()).await);
+        &Request::ReadCalls { job, fence, .. } if (job, fence) == (attempt.job, attempt.fence) => {
+            return replica_queries::reply(ctx, request, Duration::ZERO).await;
         }
         Request::ReadInputs(read) if read.id == attempt.job => {
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };

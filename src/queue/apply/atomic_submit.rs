@@ -18,14 +18,14 @@ impl Machine {
     /// request is rejected, because the new job would not be created.
     pub(in crate::queue) fn submit_atomic(
         &mut self,
-        jobs: &[NewJob],
+        together: &EntryJobs<'_>,
         events: &mut Vec<Event>,
     ) -> AtomicOutcome {
+        let jobs = together.jobs();
         let places = positions_by_id(jobs)?;
         // Submit normally, and roll back on failure. A separate check of capacity and keys could
         // diverge from the normal submit. The clone copies only a few pointers.
         let (before, events_before) = (self.clone(), events.len());
-        let together = EntryJobs::new(jobs);
         let mut created = Vec::with_capacity(jobs.len());
         for (position, job) in jobs.iter().enumerate() {
             // A job must not replace another job of the same request, because every job must be
@@ -41,7 +41,7 @@ impl Machine {
                 .or_else(|| user.filter(is_sibling).filter(|_| !self.is_known(job.id)))
             {
                 Some(holder) => SubmitOutcome::Taken(holder),
-                None => self.submit(job, &together, events),
+                None => self.submit(job, together, events),
             };
             let outcome = match alone {
                 taken @ (SubmitOutcome::Created | SubmitOutcome::Known) => {

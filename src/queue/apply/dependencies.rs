@@ -53,8 +53,10 @@ impl Machine {
             match status {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
                 Status::Pending | Status::Running => resolved.waits |= 1 << bit,
-                Status::Completed => {}
-                Status::Failed | Status::Cancelled if self.has_stopping_attempt(*id) => {
+                Status::Completed => {
+                    resolved.waits |= u64::from(self.cascades.get(*id).is_some()) << bit
+                }
+                Status::Failed | Status::Cancelled if self.is_stopping(*id) => {
                     resolved.waits |= 1 << bit
                 }
                 Status::Failed | Status::Cancelled => {
@@ -139,7 +141,7 @@ impl Machine {
         order: u64,
         batch: Option<(JobId, u64)>,
     ) {
-        if self.dependencies.has_waiters(job) && !self.has_stopping_attempt(job) {
+        if self.dependencies.has_waiters(job) && !self.is_stopping(job) {
             let below = self.next_sequence;
             self.dependencies.enqueue_notification(order, Due::Ended { job, status, below });
         }
@@ -335,8 +337,7 @@ impl Machine {
     /// retried.
     pub(in crate::queue) fn must_callback_keep_waiting(&self, callback: &Job) -> bool {
         let has_failures = callback.members().is_some_and(|members| members.ended_badly() > 0);
-        has_failures && callback.constraints().awaits_retries
-            || self.stopping_batch_member(callback).is_some()
+        has_failures && callback.constraints().awaits_retries || self.has_stopping_member(callback)
     }
 
     /// Releases a retried callback whose members have finished, whatever their results. This is the

@@ -15,6 +15,8 @@ pub(in crate::queue) struct EntryJobs<'a> {
     reachable: OnceCell<Vec<Vec<u64>>>,
     /// The shared name of the first job's queue, which most other jobs have too.
     first_queue: OnceCell<QueueName>,
+    /// The resident limit does not apply, because room for these jobs has been found.
+    pub(super) is_admitted: bool,
 }
 
 impl<'a> EntryJobs<'a> {
@@ -24,7 +26,16 @@ impl<'a> EntryJobs<'a> {
             positions: OnceCell::new(),
             reachable: OnceCell::new(),
             first_queue: OnceCell::new(),
+            is_admitted: false,
         }
+    }
+
+    pub(super) fn admitted(jobs: &'a [NewJob]) -> Self {
+        Self { is_admitted: true, ..Self::new(jobs) }
+    }
+
+    pub(super) fn jobs(&self) -> &'a [NewJob] {
+        self.jobs
     }
 
     /// Returns the name that all jobs of a queue share, and looks up the first queue only once.

@@ -27,7 +27,9 @@ impl PriorState {
             (Status::Completed | Status::Failed | Status::Cancelled, Status::Pending) => {
                 What::Revived
             }
-            (Status::Pending | Status::Running, Status::Completed) => What::Completed,
+            (Status::Pending | Status::Running | Status::Cancelled, Status::Completed) => {
+                What::Completed
+            }
             (Status::Pending | Status::Running, Status::Failed) => What::Failed,
             (Status::Pending | Status::Running, Status::Cancelled) => What::Cancelled,
             (_, Status::Pending | Status::Running)

@@ -112,10 +112,10 @@ impl Machine {
         {
             return SubmitOutcome::Untied(Untied::HolderIsCommand(old));
         }
-        if self.would_exceed_resident_limit(new) {
+        if self.would_exceed_resident_limit(new) && !entry.is_admitted {
             return SubmitOutcome::Exhausted;
         }
-        if self.is_draining(&new.queue) {
+        if self.is_draining(&new.queue) && !self.is_accepted_child(new) {
             return SubmitOutcome::Draining;
         }
         if let Some(fault) = self.too_many_job_sizes_error(new) {
@@ -166,8 +166,8 @@ impl Machine {
         if let Some(parent) = parent {
             self.mark_as_parent(parent, sequence);
         }
-        let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released_keys();
-        if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
+        let may_be_blocked = self.is_any_job_stopping() || self.uniques.has_released_keys();
+        if options.is_some() && may_be_blocked || self.has_unconfirmed_stop(new.id) {
             self.refresh_job_blocked_state(new.id);
         }
         if let Some(resolved) = resolved {
@@ -229,6 +229,13 @@ impl Machine {
             let releases_key = job.options().unique_until == UniqueUntil::Started;
             let is_woken =
                 job.has_waits_or_signals() && self.level >= Level::REPEATS && self.is_woken(job);
+            if self.level >= Level::CALLS
+                && self.has_call_ended(job)
+                && !is_planted(Bug::ChildOutlivesCall)
+            {
+                self.cancel_before_start(pair.job, events);
+                continue;
+            }
             if self.has_stale_checkpoints(job) {
                 self.finish_job(pair.job, stale_checkpoints_failure(pair.job), events);
                 continue;

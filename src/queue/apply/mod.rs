@@ -4,7 +4,7 @@ mod arrays;
 mod atomic_submit;
 mod bulk;
 mod change_feed;
-mod checkpoints;
+pub(crate) mod checkpoints;
 mod corrections;
 pub(super) mod cron_outcomes;
 mod crons;

@@ -11,7 +11,8 @@
 //! From [`Level::ELEMENTS`] on, the readers of an array are also readers of its elements. An
 //! element without a reader may become a spare (`arrays/spares.rs`), which yields to inputs.
 //!
-//! A parent is the reader of its children.
+//! A parent is the reader of its children. From [`Level::CALLS`] on, the budget does not apply
+//! while it is unfinished.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -159,6 +160,10 @@ impl Machine {
     pub(super) fn try_retain_for_dependent(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status.is_final());
         let Some(job) = job.filter(|_| self.level >= Level::RESULTS) else { return false };
+        if let parent @ Some(_) = self.parent_that_keeps(job) {
+            self.set_retaining_dependent(id, parent);
+            return true;
+        }
         let unfinished = self.find_dependent_in_state(job, InputUse::Unfinished);
         let failed = || {
             self.find_dependent_in_state(job, InputUse::Failed)

@@ -99,7 +99,7 @@ impl Machine {
     }
 
     /// Purges a job that is beyond a limit, unless it is retained as an input or as a spare.
-    fn retain_or_purge(&mut self, id: JobId, is_dead: bool) {
+    pub(super) fn retain_or_purge(&mut self, id: JobId, is_dead: bool) {
         if !self.try_retain_for_dependent(id) && !self.try_retain_array_element(id) {
             self.purge_finished(id);
             self.dead_dropped += u64::from(is_dead);
@@ -376,6 +376,7 @@ impl Machine {
             self.relations.remove(&job);
             if let Some(parent) = job.options().parent() {
                 self.wake_parent(parent, id);
+                self.mark_elements_of_purged_child(&job);
             }
         }
         if let state @ Some(_) = DependentState::from_job(&job) {

@@ -43,7 +43,11 @@ impl Machine {
             return self.finish_job(id, end, events);
         }
         let Some(job) = self.jobs.get(&id) else { return };
-        let end = if job.is_parent() { job.with_failed_call(end) } else { end };
+        let end = if job.is_parent() || self.level >= Level::CALLS {
+            job.with_failed_call(end)
+        } else {
+            end
+        };
         let end = job.with_saved_failure(end);
         let next = next_step_after_failure(job, &end, next);
         let delay_ms = next.retry_after_ms();
@@ -320,7 +324,14 @@ impl Machine {
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
-        if keeps == KeptProgress::Nothing && self.was_replaced_by_restart(&job) {
+        if self.level >= Level::CALLS && self.has_call_ended(&job) {
+            let is_hidden = self.ancestors_of(&job).any(|it| self.is_hidden_from_caller(it.id));
+            return RetryOutcome::CallEnded((!is_hidden).then_some(id));
+        }
+        if self.level < Level::CALLS
+            && keeps == KeptProgress::Nothing
+            && self.was_replaced_by_restart(&job)
+        {
             return RetryOutcome::Refused(job.status);
         }
         if keeps != KeptProgress::Nothing
@@ -361,6 +372,7 @@ impl Machine {
         if keeps == KeptProgress::Nothing {
             self.disown_children(id);
         }
+        self.retry_children(id);
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;
         }
@@ -382,7 +394,7 @@ impl Machine {
         let retried_at = (keeps_order && waits != 0).then_some(self.next_finish_order);
         let start_ms = self.earliest_start_log_time(ended).filter(|_| keeps_start);
         let (held_ms, expires_ms) = self.hold_and_expiry_times_ms(start_ms, ended.options());
-        let output = self.output_after_retry(ended);
+        let (output, reopens_calls) = (self.output_after_retry(ended), self.level >= Level::CALLS);
         self.change_job(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
             let end = (ending.reported, ending.exit_code, ending.error.as_deref());
@@ -402,6 +414,9 @@ impl Machine {
             });
             job.modify_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
             job.prepare_waits_for_retry(mode.keeps);
+            if reopens_calls {
+                job.reopen_unread_calls();
+            }
         });
         self.mark_member_unfinished(ended.batch(), ended.status);
         if let Some(job) = self.jobs.get(&ended.id).map(Arc::clone) {
@@ -429,7 +444,9 @@ impl Machine {
     pub(in crate::queue) fn purge(&mut self, id: JobId) -> PurgeOutcome {
         match self.jobs.get(&id) {
             None => PurgeOutcome::NotFound,
-            Some(job) if !job.status.is_final() => PurgeOutcome::Open(job.status),
+            Some(job) if !job.status.is_final() || self.parent_that_keeps(job).is_some() => {
+                PurgeOutcome::Open(job.status)
+            }
             Some(_) => {
                 // An explicit purge also releases the unique key.
                 self.unlock_unique_key(id);

@@ -48,14 +48,14 @@ impl Machine {
         if self.level < Level::ORDERING {
             return job.is_some_and(|job| !job.status.is_final() && job.sequence < sequence);
         }
-        job.is_some_and(|job| job.status != Status::Completed) || self.stopping.get(id).is_some()
+        job.is_some_and(|job| job.status != Status::Completed) || self.has_unconfirmed_stop(id)
     }
 
     /// Returns the prerequisites of a job that are pending, running or stopping.
     pub(in crate::queue) fn unfinished_prerequisite_mask(&self, job: &Job) -> u64 {
         let is_unfinished = |id: JobId| {
             self.stored_prerequisite(job, id).is_some_and(|other| !other.status.is_final())
-                || self.has_stopping_attempt(id)
+                || self.is_stopping(id)
         };
         let after = job.options().after.as_slice().iter().enumerate();
         after.filter(|(_, id)| is_unfinished(**id)).fold(0, |bits, (bit, _)| bits | 1 << bit)
@@ -135,7 +135,7 @@ impl Machine {
 
     /// Returns whether a job that is about to be assigned needs [`Machine::hold_if_not_startable`].
     pub(in crate::queue) fn needs_premature_start_check(&self, job: &Job) -> bool {
-        self.level >= Level::ORDERING && (job.options().is_tied() || !self.stopping.is_empty())
+        self.level >= Level::ORDERING && (job.options().is_tied() || self.is_any_job_stopping())
     }
 
     /// Removes a job from its ready line if starting now would be premature. Returns whether it was
@@ -151,7 +151,7 @@ impl Machine {
             let waits = if runs_after_failure { self.unfinished_prerequisite_mask(job) } else { 0 };
             let has_unfinished_member = constraints.counts_members
                 && (job.members().is_some_and(|members| members.open > 0)
-                    || self.stopping_batch_member(job).is_some());
+                    || self.has_stopping_member(job));
             if waits != 0 {
                 self.change_job(id, |job| job.with_extra(|extra| extra.waits = waits));
             }
@@ -168,7 +168,7 @@ impl Machine {
         if self.level < Level::ORDERING || job.status == Status::Completed {
             return;
         }
-        if self.stopping.get(job.id).is_none() {
+        if !self.has_unconfirmed_stop(job.id) {
             self.schedule_dependents_notification(job.id, job.status, None);
         }
         let Some(id) = job.options().batch else { return };

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::queue::apply::timeouts::stop_grace_ms;
+use crate::queue::calls::Cascades;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::unique_keys::Place;
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -29,6 +30,9 @@ const ENDED_PER_WORKER_MAX: usize = 1024;
 
 /// How often a blocked job checks whether the blocking attempt has expired.
 const RECHECK_MS: u64 = 1000;
+
+/// The same for a job that a cascade blocks, which has no deadline.
+const CASCADE_RECHECK_MS: u64 = 5000;
 
 const FIRST_ID: JobId = JobId([0; 16]);
 
@@ -183,9 +187,27 @@ impl Machine {
         &self.stopping
     }
 
-    /// Returns whether a job has a stopping attempt, or is an array with a stopping element.
-    pub(in crate::queue) fn has_stopping_attempt(&self, id: JobId) -> bool {
-        self.stopping.get(id).is_some() || self.is_stopping_array(id)
+    pub(crate) fn cascades(&self) -> &Cascades {
+        &self.cascades
+    }
+
+    pub(in crate::queue) fn is_any_job_stopping(&self) -> bool {
+        !self.stopping.is_empty() || !self.cascades.is_empty()
+    }
+
+    /// Returns whether a job has a stopping attempt, or children that may still be stopping.
+    pub(in crate::queue) fn has_unconfirmed_stop(&self, id: JobId) -> bool {
+        self.stopping.get(id).is_some() || self.cascades.get(id).is_some()
+    }
+
+    /// Returns whether a job is stopping, or is an array with a stopping element.
+    pub(in crate::queue) fn is_stopping(&self, id: JobId) -> bool {
+        self.has_unconfirmed_stop(id) || self.is_stopping_array(id)
+    }
+
+    pub(in crate::queue) fn has_stopping_member(&self, callback: &Job) -> bool {
+        self.stopping_batch_member(callback).is_some()
+            || self.cascades.first_in_batch(callback.id).is_some()
     }
 
     /// Returns a stopping member of a batch, or a stopping element of a cancelled array in it.
@@ -300,6 +322,19 @@ impl Machine {
         self.allocations.remove(id);
         self.registry.invalidate_cached_capacity(&attempt.worker);
         self.update_stopping_counts(&attempt, |count| count - 1);
+        self.release_after_stop(id, attempt.unique_key(), attempt.batch);
+    }
+
+    /// Releases what has waited for a job's attempt or its children to stop.
+    pub(in crate::queue) fn release_after_stop(
+        &mut self,
+        id: JobId,
+        key: Option<Place>,
+        batch: Option<JobId>,
+    ) {
+        if self.has_unconfirmed_stop(id) {
+            return;
+        }
         let (status, parent) = match self.jobs.get(&id) {
             Some(job) => (job.status, job.options().parent()),
             None => (self.status_of(id).unwrap_or(Status::Cancelled), None),
@@ -311,11 +346,10 @@ impl Machine {
                 self.schedule_dependents_notification(id, status, parent);
             }
         }
-        if let Some(holder) = attempt.unique_key().and_then(|it| self.uniques.holder(&it, self.now))
-        {
+        if let Some(holder) = key.and_then(|it| self.uniques.holder(&it, self.now)) {
             self.refresh_job_blocked_state(holder);
         }
-        if let Some(callback) = attempt.batch {
+        if let Some(callback) = batch {
             self.schedule_callback_if_batch_done(callback);
             self.notify_dependents_if_array_stopped(callback);
         }
@@ -344,6 +378,8 @@ impl Machine {
         };
         let soonest = Millis(self.now.0.saturating_add(RECHECK_MS));
         let until = self.stopping.blocker_of(job).map(|attempt| attempt.deadline_ms.max(soonest));
+        let later = Millis(self.now.0.saturating_add(CASCADE_RECHECK_MS));
+        let until = until.or_else(|| self.cascades.blocker_of(job).map(|_| later));
         let block = (until, self.started_job_with_same_key(job).is_some());
         let constraints = job.constraints();
         if block != (constraints.blocked_until_ms, constraints.awaits_key) {

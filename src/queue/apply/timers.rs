@@ -19,6 +19,7 @@ impl Machine {
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<Millis> {
         if self.dependencies.is_due()
+            || self.cascades.next_active().is_some()
             || !self.indexes.arrays().has_nothing_to_hold_or_release()
             || self.has_inputs_to_release()
             || self.oldest_job_over_retention_limits().is_some()
@@ -85,6 +86,7 @@ impl Machine {
                 self.change_job(id, |job| {
                     job.with_extra(|it| (it.held_ms, it.expires_ms) = (None, expires_ms));
                 });
+                self.time_out_overdue_calls(id);
             }
             (Status::Pending, Some(extra)) if is_due(extra.blocked_until_ms()) => {
                 self.refresh_job_blocked_state(id)

@@ -211,6 +211,11 @@ impl Machine {
     pub(crate) fn job_view_in_wall_time(&self, job: &Job, with_body: bool) -> JobView {
         let mut view = job.view(with_body);
         view.held_ms = view.held_ms.and_then(|_| self.calendar.hold_end_wall_time(job));
+        if job.is_parent()
+            && let progress @ Some(_) = self.progress_of_children(job)
+        {
+            view.progress = progress;
+        }
         view
     }
 

@@ -264,6 +264,7 @@ impl Record {
                     Rejection::NotFound => fold.u8(0),
                     Rejection::Status(status) => fold.u8(1).u8(status_code(*status)),
                     Rejection::Taken(other) => fold.u8(2).id(&other.0),
+                    Rejection::CallEnded(id) => fold.u8(6).id(&id.unwrap_or_default().0),
                     Rejection::Cycle(other) => fold.u8(3).id(&other.0),
                     Rejection::Denied(id) => fold.u8(4).id(&id.0),
                     Rejection::OtherOwner(id) => fold.u8(5).id(&id.0),

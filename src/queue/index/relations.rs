@@ -19,12 +19,19 @@ pub(in crate::queue) enum InputUse {
 
 impl InputUse {
     /// A failed job that is past its own retention limit keeps no inputs. Otherwise failed jobs
-    /// could retain each other forever.
+    /// could retain each other forever. A parent without other inputs retains only newer jobs, so
+    /// it is exempt, and a retry finds the whole tree.
     pub(in crate::queue) fn from_job(job: &Job) -> Self {
         match job.status {
             _ if !job.has_inputs() && !job.is_parent() => Self::Done,
             Status::Pending | Status::Running => Self::Unfinished,
             Status::Failed if job.retaining_dependent_id().is_none() => Self::Failed,
+            Status::Failed | Status::Cancelled
+                if job.constraints().family.keeps_children
+                    && (job.retaining_dependent_id().is_none() || !job.has_inputs()) =>
+            {
+                Self::Failed
+            }
             Status::Failed | Status::Completed | Status::Cancelled => Self::Done,
         }
     }
@@ -127,9 +134,17 @@ impl Relations {
 
     /// Iterates over a job's children, in the order of submission.
     pub(in crate::queue) fn children_of(&self, job: &Job) -> impl Iterator<Item = JobId> {
-        let start = (job.id, job.sequence);
-        let own = self.children.above(&start).take_while(move |((id, _), _)| *id == start.0);
-        own.map(|(_, child)| *child)
+        self.children_after(job.id, job.sequence)
+    }
+
+    /// Iterates over the jobs that name this parent, and whose sequence numbers exceed `after`.
+    pub(in crate::queue) fn children_after(
+        &self,
+        parent: JobId,
+        after: u64,
+    ) -> impl Iterator<Item = JobId> {
+        let rest = self.children.above(&(parent, after));
+        rest.take_while(move |((id, _), _)| *id == parent).map(|(_, child)| *child)
     }
 
     /// Returns the number of stored jobs that name this callback.

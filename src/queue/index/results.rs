@@ -168,6 +168,11 @@ impl RetainedResults {
         !self.retained_size.is_within_limits(limits)
     }
 
+    pub(in crate::queue) fn memory_bytes_over_budget(&self, limits: &Limits) -> u64 {
+        let inputs = self.retained_size.minus(self.spare_size);
+        inputs.memory_bytes.saturating_sub(limits.finished_memory_bytes_max())
+    }
+
     /// Iterates over (reader, retained job). A spare is its own reader.
     pub(in crate::queue) fn dependent_input_pairs(&self) -> impl Iterator<Item = (JobId, JobId)> {
         let inputs = self.retained.iter().map(|((reader, _), id)| (*reader, *id));

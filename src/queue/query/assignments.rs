@@ -109,6 +109,8 @@ impl Machine {
             attempt.details.extended_reports = job.kind == Kind::Payload
                 && job.task_name().is_some()
                 && self.level >= Level::SIGNAL_QUEUES;
+            attempt.details.is_child =
+                job.extra.is_some() && self.level >= Level::CALLS && self.caller_of(job).is_some();
             assignments.push(attempt);
         }
         (assignments, true)

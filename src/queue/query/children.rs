@@ -1,11 +1,10 @@
 //! Follows the links between parents and children: for repairs, for `why`, and for limited tokens.
 
-use std::collections::BTreeMap;
-
-use crate::jobs::access::Pass;
+use crate::jobs::access::{Pass, QueuePattern};
 use crate::jobs::checkpoints::JobCheckpoints;
+use crate::jobs::intake::Progress;
 use crate::jobs::job::Status;
-use crate::jobs::job::children::RetryCheck;
+use crate::jobs::job::calls::DEPTH_MAX;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::Signal;
 use crate::jobs::reason::{DetailedExplanation, JobReason};
@@ -14,77 +13,7 @@ use crate::queue::machine::Machine;
 use crate::queue::query::why_groups::format_utc;
 use crate::types::{JobId, Millis};
 
-/// Whether a job's ancestors can still use its result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Demand {
-    /// The job has no parent, or each ancestor is waiting or can be retried to wait.
-    Wanted,
-    /// An ancestor has read a failure or a timeout, and only its plain retry waits again.
-    UnlessWaitsAreKept,
-    /// An ancestor has continued without the result. Running the job could repeat a fallback's
-    /// work.
-    Abandoned,
-}
-
-/// Finds the [`Demand`] of many jobs, and visits each ancestor once.
-#[derive(Debug)]
-pub(crate) struct Demands<'a> {
-    machine: &'a Machine,
-    /// By sequence number, the demand and whether an ancestor is cancelled.
-    known: BTreeMap<u64, (Demand, bool)>,
-}
-
-impl<'a> Demands<'a> {
-    pub(crate) fn new(machine: &'a Machine) -> Self {
-        Self { machine, known: BTreeMap::new() }
-    }
-
-    pub(crate) fn of(&mut self, job: &'a Job) -> Demand {
-        self.demand_and_cancellation(job).0
-    }
-
-    fn demand_and_cancellation(&mut self, mut job: &'a Job) -> (Demand, bool) {
-        let mut descent = Vec::new();
-        // A parent is older than its child, so this ends.
-        let (mut demand, mut is_cancelled) = loop {
-            let child = self.machine.array_of(job).unwrap_or(job);
-            if child.options().parent().is_none() {
-                break (Demand::Wanted, false);
-            }
-            if let Some(known) = self.known.get(&child.sequence) {
-                break *known;
-            }
-            // A purged parent can never read the result.
-            let Some(parent) = self.machine.parent_of(child) else {
-                break (Demand::Abandoned, false);
-            };
-            descent.push((parent, child));
-            job = parent;
-        };
-        for (parent, child) in descent.into_iter().rev() {
-            demand = demand.max(parent.demand_for(child));
-            is_cancelled |= parent.status == Status::Cancelled;
-            self.known.insert(child.sequence, (demand, is_cancelled));
-        }
-        (demand, is_cancelled)
-    }
-}
-
 impl Job {
-    fn demand_for(&self, child: &Self) -> Demand {
-        if self.status == Status::Completed || self.has_disowned(child) {
-            return Demand::Abandoned;
-        }
-        let call = self.signal_records().iter().rfind(|it| it.child() == Some(child.id));
-        match call.filter(|it| it.is_resolved()) {
-            None => Demand::Wanted,
-            Some(it) if self.wait_reopened_by_retry() == Some(&it.name) => {
-                Demand::UnlessWaitsAreKept
-            }
-            Some(_) => Demand::Abandoned,
-        }
-    }
-
     /// Returns whether the job has ended right after it read a failure or timeout of this child.
     pub(in crate::queue) fn has_ended_after_call_of(&self, child: &Self) -> bool {
         let call = self.wait_reopened_by_retry().and_then(|name| self.find_wait(name));
@@ -104,34 +33,88 @@ impl Machine {
         self.parent_of(self.array_of(job).unwrap_or(job))
     }
 
-    pub(crate) fn is_abandoned(&self, job: &Job) -> bool {
-        Demands::new(self).of(job) == Demand::Abandoned
+    /// Iterates over a job's parent, that job's parent, and so on.
+    pub(crate) fn ancestors_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+        std::iter::successors(self.caller_of(job), |job| self.caller_of(job)).take(DEPTH_MAX)
     }
 
-    pub(crate) fn check_retry<'a>(&'a self, jobs: impl Iterator<Item = &'a Job>) -> RetryCheck {
-        let (mut check, mut demands) = (RetryCheck::default(), Demands::new(self));
-        for job in jobs {
-            check.waits.extend(job.wait_reopened_by_retry().map(|name| (job.id, name.into())));
-            let (demand, is_cancelled) = demands.demand_and_cancellation(job);
-            check.cancelled.extend(is_cancelled.then_some(job.id));
-            match demand {
-                Demand::Wanted => {}
-                Demand::UnlessWaitsAreKept => check.kept.push(job.id),
-                Demand::Abandoned => check.abandoned.push(job.id),
+    /// Returns the queues in which a job may call children for its submitter, or none for all.
+    pub(crate) fn queues_of_submitter(&self, job: &Job) -> Vec<QueuePattern> {
+        match job.sequence <= self.admission.last_old_sequence {
+            true => vec![QueuePattern::matching_only(&job.queue)],
+            false => job.options().submitter_queues().to_vec(),
+        }
+    }
+
+    /// Says how a child can run again, if its call has ended.
+    pub(crate) fn ended_call_advice(&self, job: &Job) -> Option<String> {
+        let (mut top, mut redo) = (job, Vec::new());
+        for _ in (0..DEPTH_MAX).take_while(|_| self.has_call_ended(job)) {
+            let child = self.array_of(top).unwrap_or(top);
+            let Some(parent) = self.parent_of(child) else {
+                return Some("its parent was purged, so submit a new job instead".into());
+            };
+            let (id, call) = (parent.id, parent.call_of(child.id).filter(|it| it.is_resolved()));
+            match parent.status {
+                _ if parent.has_disowned(child) => {
+                    return Some(format!("job {id} was restarted, and calls a new child"));
+                }
+                Status::Completed => return Some(format!("job {id} has completed without it")),
+                Status::Pending | Status::Running => {
+                    return Some(format!("job {id} is going on without it"));
+                }
+                Status::Failed | Status::Cancelled => {}
+            }
+            let name = call.map(|it| &*it.name);
+            redo.extend(
+                name.filter(|_| name != parent.wait_reopened_by_retry()).map(|it| (id, it)),
+            );
+            top = parent;
+            if !self.has_call_ended(top) {
+                return Some(format!("to run it again, use `{}`", retry_command(top, &redo)));
             }
         }
-        check
+        None
+    }
+
+    /// Returns the progress of the children that a job is waiting for.
+    pub(in crate::queue) fn progress_of_children(&self, job: &Job) -> Option<Progress> {
+        let child = self.find_child(job, job.awaited_child()?)?;
+        let Some(members) = child.members() else {
+            // The note is not copied, because a reader of the parent may not read the child.
+            let own = child.extra.as_ref()?.progress.as_deref()?;
+            return Some(Progress { note: String::new(), ..*own });
+        };
+        let (all, finished) = (members.submitted(), members.submitted() - members.open);
+        let percent = u8::try_from((100 * finished).checked_div(all)?).ok()?;
+        let note = format!("{finished} of {all} children have finished");
+        Some(Progress { percent, note, at_ms: self.applied_wall_time() })
+    }
+
+    /// Names the job whose children keep `job` from starting or from having stopped.
+    pub(super) fn cascade_reason(&self, job: &Job) -> Option<JobReason> {
+        let of_member = || self.cascades.first_in_batch(job.id);
+        let job = self.cascades.blocker_of(job).or_else(of_member)?.job;
+        let text = format!("The children of job {job} are still being stopped or retried.");
+        Some(JobReason::ChildrenStopping { text, job })
     }
 
     /// Describes a wait for a child. `before` is said first.
     pub(super) fn child_reason(&self, job: &Job, wait: &Signal, before: &str) -> Option<JobReason> {
         let (id, until_ms) = (wait.child?, wait.until_ms?);
+        if wait.awaits_room {
+            let text = format!(
+                "{before}{} The cluster has no room for the child yet: see `raftq cluster status`.",
+                describe_call(&wait.name, until_ms)
+            );
+            return Some(JobReason::Child { text, name: wait.name.clone(), until_ms, job: None });
+        }
         let state = match self.find_child(job, id) {
             None => "purged",
             Some(it) if it.status == Status::Pending && it.is_array() => {
                 "an array with unfinished elements"
             }
-            Some(it) if it.status.is_final() && self.has_stopping_attempt(id) => "stopping",
+            Some(it) if it.status.is_final() && self.is_stopping(id) => "stopping",
             Some(it) => it.status.as_str(),
         };
         let text = format!(
@@ -200,6 +183,25 @@ impl Machine {
             }
             !matches!(reason, JobReason::Parent { job, .. } if !self.may_read_link(pass, *job))
         });
+    }
+}
+
+/// Returns the command that retries `job` and reopens these handled calls, each with its job.
+fn retry_command(job: &Job, redo: &[(JobId, &str)]) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.:/".contains(it);
+    let flags = redo.iter().map(|(_, name)| match name.chars().all(is_plain) {
+        true if !name.starts_with('-') => format!(" --redo {name}"),
+        _ => format!(" --redo='{}'", name.replace('\'', r"'\''")),
+    });
+    let (id, flags) = (job.id, flags.collect::<String>());
+    match job.status {
+        _ if redo.iter().any(|(other, _)| *other != id) => {
+            format!("raftq workflow retry {id}{flags}")
+        }
+        Status::Cancelled => format!("raftq dead retry --cancelled {id}{flags}"),
+        Status::Pending | Status::Running | Status::Completed | Status::Failed => {
+            format!("raftq dead retry {id}{flags}")
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Read-only queries of the state machine.
 
 mod assignments;
-pub(crate) mod children;
+pub(crate) mod call_results;
+mod children;
 mod inputs;
 pub mod list;
 mod record;

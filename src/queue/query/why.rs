@@ -26,10 +26,15 @@ impl Machine {
             // An array runs no attempt, so no worker and no rule of its queue delays it.
             Status::Pending if job.is_array() => {
                 let stopping = self.stopping_batch_member(job).map(|it| stopping_reason(self, it));
-                [self.deadlock_reason(job), waiting_for_batch_reason(job), stopping]
-                    .into_iter()
-                    .flatten()
-                    .collect()
+                [
+                    self.deadlock_reason(job),
+                    waiting_for_batch_reason(job),
+                    stopping,
+                    self.cascade_reason(job),
+                ]
+                .into_iter()
+                .flatten()
+                .collect()
             }
             Status::Pending => self.pending_reasons(job).into_iter().chain(interrupted).collect(),
             Status::Running => [running_reason(job), self.lease_reason(job), interrupted]
@@ -39,7 +44,10 @@ impl Machine {
             Status::Completed | Status::Failed | Status::Cancelled => {
                 let stopping = self.stopping.get(id).map(|it| stopping_reason(self, it));
                 let contact = self.long_lease_of(id).and_then(|lease| self.detached_reason(&lease));
-                [finished_reason(job), stopping, contact].into_iter().flatten().collect()
+                [finished_reason(job), stopping, contact, self.cascade_reason(job)]
+                    .into_iter()
+                    .flatten()
+                    .collect()
             }
         };
         self.add_array_element_reasons(job, &mut reasons);
@@ -111,6 +119,7 @@ impl Machine {
                 .blocker_of(job)
                 .or_else(|| self.stopping_batch_member(job))
                 .map(|it| stopping_reason(self, it)),
+            self.cascade_reason(job),
             self.started_job_with_same_key(job).map(key_in_use_reason),
             rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),
             lack,

@@ -11,8 +11,7 @@ use crate::jobs::job::Status;
 use crate::jobs::job::cause::Cause;
 use crate::queue::job::{Job, Kind, truncate};
 use crate::queue::machine::Machine;
-use crate::queue::query::children::{Demand, Demands};
-use crate::types::JobId;
+use crate::types::{JobId, Level};
 
 /// Maximum length of a stage's name.
 const NAME_BYTES_MAX: usize = 128;
@@ -33,8 +32,8 @@ pub(crate) struct WorkflowGraph<'a> {
     pub(crate) is_too_large: bool,
     /// See [`Workflow::stale_inputs`].
     pub(crate) stale: Vec<&'a Job>,
-    /// See [`Workflow::abandoned`].
-    pub(crate) abandoned: BTreeSet<JobId>,
+    /// See [`Workflow::ended_children`].
+    pub(crate) ended_children: BTreeSet<JobId>,
 }
 
 /// See [`WorkflowStage`].
@@ -61,11 +60,11 @@ impl Machine {
         let is_stale =
             |job: &&Job| job.status == Status::Completed && self.has_stale_result_or_steps(job);
         let stale = jobs.iter().copied().filter(is_stale).collect();
-        let mut demands = Demands::new(self);
-        let failed = jobs.iter().copied().filter(|job| is_retryable(job));
-        let abandoned =
-            failed.filter(|job| demands.of(job) == Demand::Abandoned).map(|job| job.id).collect();
-        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale, abandoned })
+        // Below this level, a retry of the parent would not extend to its children.
+        let has_ended = |job: &&&Job| self.level >= Level::CALLS && self.has_call_ended(job);
+        let failed = jobs.iter().filter(|job| is_retryable(job));
+        let ended_children = failed.filter(has_ended).map(|job| job.id).collect();
+        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale, ended_children })
     }
 
     /// Returns up to `limit` workflows, and the `before` of the next page. A workflow's position is
@@ -305,7 +304,7 @@ pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
 impl<'a> WorkflowGraph<'a> {
     /// Returns whether a retry of the workflow includes this job.
     pub(crate) fn is_repairable(&self, job: &Job) -> bool {
-        is_retryable(job) && !self.abandoned.contains(&job.id)
+        is_retryable(job) && !self.ended_children.contains(&job.id)
     }
 
     /// See [`Workflow::first_failure`].
@@ -360,7 +359,7 @@ impl<'a> WorkflowGraph<'a> {
             omitted_stages: self.stages.len().saturating_sub(STAGES_MAX) as u64,
             first_failure: self.first_failure().map(failure),
             retryable: ids(&|job| self.is_repairable(job)),
-            abandoned: ids(&|job| self.abandoned.contains(&job.id)),
+            ended_children: ids(&|job| self.ended_children.contains(&job.id)),
             unfinished: ids(&|job| !job.status.is_final()),
             too_large: self.is_too_large,
             stale_inputs: self.stale.iter().map(|job| job.id).collect(),

@@ -55,6 +55,7 @@ fn is_scheduling_neutral_setup(setup: &Setup) -> bool {
         lease_min_ms: _,
         at_most_once: _,
         parent: _,
+        submitter_queues: _,
         slots: None | Some(1),
         array_size: None,
         array_digest: None,

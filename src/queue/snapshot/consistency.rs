@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use crate::jobs::job::Status;
 use crate::queue::apply::draining_workers::DrainingWorkers;
 use crate::queue::apply::stopping_attempts::StoppingAttempts;
+use crate::queue::calls::{Cascades, Phase};
 use crate::queue::digest::Digest;
 use crate::queue::index::crons::{self, Cron, Crons};
 use crate::queue::index::dependencies::{Dependencies, Due};
@@ -48,6 +49,17 @@ impl Machine {
             rebuilt.stopping, self.stopping,
             "the index of stopping attempts is inconsistent"
         );
+        assert_eq!(rebuilt.cascades, self.cascades, "the index of cascades is inconsistent");
+        for cascade in self.cascades.iter() {
+            if let Phase::Await(child) = cascade.phase {
+                let is_unfinished = self.jobs.get(&child).is_some_and(|it| !it.status.is_final());
+                assert!(
+                    is_unfinished || self.is_stopping(child),
+                    "job {} never stops",
+                    cascade.job
+                );
+            }
+        }
         assert_eq!(rebuilt.relations, self.relations, "the relations do not match the jobs");
         assert_eq!(rebuilt.submissions, self.submissions, "the order of submission is wrong");
         assert_eq!(rebuilt.leases, self.leases, "the index of leases is inconsistent");
@@ -148,6 +160,7 @@ impl Machine {
             relations: Relations::default(),
             submissions: Submissions::default(),
             stopping: StoppingAttempts::default(),
+            cascades: Cascades::default(),
             draining: DrainingWorkers::default(),
             leases: Leases::default(),
             allocations: Allocations::default(),
@@ -163,6 +176,7 @@ impl Machine {
         for attempt in self.stopping.iter() {
             rebuilt.add_stopping_attempt(attempt.clone());
         }
+        self.cascades.iter().for_each(|cascade| rebuilt.add_cascade(cascade.clone()));
         for worker in self.draining.iter() {
             rebuilt.draining.set_draining(worker, true);
         }

@@ -32,7 +32,7 @@ use crate::jobs::resources::AttemptUsage;
 use crate::msgpack::unpack::list;
 use crate::msgpack::{PackError, Reader};
 use crate::queue::calendar::Calendar;
-use crate::queue::constraints::Constraints;
+use crate::queue::constraints::{Constraints, FamilyFlags};
 use crate::queue::digest::{Content, Digest};
 use crate::queue::index::crons::Cron;
 use crate::queue::index::dependencies::Due;
@@ -139,6 +139,12 @@ pub(in crate::queue) const EXCEPTIONS: u8 = 26;
 pub(in crate::queue) const SHARED_ENV: u8 = 27;
 /// Failures of steps as (job, record), from [`Level::SAVED_FAILURES`] on.
 pub(in crate::queue) const FAILURES: u8 = 28;
+/// The unfinished cascades. This and the following kinds exist from [`Level::CALLS`] on.
+pub(in crate::queue) const CASCADES: u8 = 29;
+/// What admits calls, unless it is the default.
+pub(in crate::queue) const CALL_ADMISSION: u8 = 30;
+/// The digests of the children of calls, as (job, name, children).
+pub(in crate::queue) const CHILDREN: u8 = 31;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -292,9 +298,12 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     /// The field is omitted if it is unset and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) shared_env: Option<Option<u64>>,
-    /// From [`Level::CHILDREN`] on. Must stay last, because `None` is not serialized.
+    /// From [`Level::CHILDREN`] on. The field is omitted if it is unset and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::queue) children_from: Option<NonZeroU64>,
+    pub(in crate::queue) children_from: Option<Option<NonZeroU64>>,
+    /// From [`Level::CALLS`] on. Must stay last, because `None` is not serialized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) family: Option<FamilyFlags>,
 }
 
 fn deserialize_some_options<'de, D: Deserializer<'de>>(
@@ -512,6 +521,7 @@ impl Machine {
             .chain(self.encode_checkpoint_parts())
             .chain(self.encode_signal_parts())
             .chain(self.encode_failure_parts())
+            .chain(self.encode_call_parts())
             .chain(self.encode_group_parts())
             .chain(encode_in_chunks(BULK, self.bulk.snapshot_records()))
             .chain(
@@ -569,7 +579,7 @@ fn encode_in_chunks<T: Serialize>(
     encode_in_chunks_of(code, GROUP_ATTEMPTS, items)
 }
 
-fn encode_in_chunks_of<T: Serialize>(
+pub(super) fn encode_in_chunks_of<T: Serialize>(
     code: u8,
     count: usize,
     mut items: impl Iterator<Item = T>,
@@ -742,15 +752,21 @@ fn job_extra_to_record(extra: &Extra) -> ExtraRecord<'_> {
         error: &past.error,
     });
     let shared_env = extra.options.as_ref().and_then(|options| Some(options.shared_env()?.id));
+    let family = extra.constraints.as_ref().map(|it| it.family);
+    let family = family.filter(|it| *it != FamilyFlags::default());
     let children_from = extra.constraints.as_ref().and_then(|it| it.children_from);
+    let children_from = Some(children_from).filter(|it| it.is_some() || family.is_some());
     let shared_env = Some(shared_env).filter(|it| it.is_some() || children_from.is_some());
     let submitted = extra.submitted.as_ref().map(|options| Arc::new(options.without_shared_env()));
     let submitted = Some(submitted).filter(|it| it.is_some() || shared_env.is_some());
     let has_stale_inputs = Some(extra.has_stale_inputs).filter(|it| *it || submitted.is_some());
     let usage =
         Some(extra.usage.to_vec()).filter(|it| !it.is_empty() || has_stale_inputs.is_some());
-    let constraints =
-        extra.constraints.as_deref().map(|it| Constraints { children_from: None, ..*it });
+    let constraints = extra.constraints.as_deref().map(|it| Constraints {
+        children_from: None,
+        family: FamilyFlags::default(),
+        ..*it
+    });
     let constraints = constraints.filter(|it| *it != Constraints::default());
     let constraints = Some(constraints).filter(|it| it.is_some() || usage.is_some());
     ExtraRecord {
@@ -770,6 +786,7 @@ fn job_extra_to_record(extra: &Extra) -> ExtraRecord<'_> {
         submitted,
         shared_env,
         children_from,
+        family,
     }
 }
 

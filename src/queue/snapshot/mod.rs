@@ -1,5 +1,6 @@
 //! Writes the state machine as snapshot records, and restores it from those records.
 
+mod calls;
 mod checkpoints;
 pub mod consistency;
 mod groups;

@@ -32,11 +32,11 @@ use crate::queue::payload_store::{Kept, Placed};
 use crate::queue::queues::Rules;
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
-    BULK, CALENDAR, CHECKPOINTS, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord,
-    EXCEPTIONS, FAILURES, FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS,
-    JobRecord, KEYS, LEASES, OUTPUTS, OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED,
-    REVOKED, SHARED_ENV, SIGNALS, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES,
-    UniqueIn, WORKERS, WorkerRecord, level_for_image_version,
+    BULK, CALENDAR, CALL_ADMISSION, CASCADES, CHECKPOINTS, CHILDREN, COUNTER_MAX, CRONS,
+    CronRecord, DRAINING, DUE, DueRecord, EXCEPTIONS, FAILURES, FORGOTTEN, ForgottenRecord, GROUPS,
+    HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS, OWNERS, QUEUES,
+    RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, SHARED_ENV, SIGNALS, STARTS, STOPPING, SWEEPS,
+    TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_for_image_version,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, check_job_consistent, decode_ending, inconsistency_error, is_issued_fence,
@@ -106,7 +106,7 @@ impl Restore {
         let place = |code: u8| match code {
             TRAILER => (u8::MAX, 0),
             LEASES | SHARED_ENV => (WORKERS, code),
-            OUTPUTS | RETAINED | CHECKPOINTS | SIGNALS | FAILURES => (DRAINING, code),
+            OUTPUTS | RETAINED | CHECKPOINTS | SIGNALS | FAILURES..=CHILDREN => (DRAINING, code),
             _ => (code, 0),
         };
         if place(code) < place(self.last_code) || (code == HEADER) != self.machine.is_none() {
@@ -114,7 +114,7 @@ impl Restore {
                 "expected header, queues, crons, workers, leases, shared variables, jobs, purged \
                  ids, unique keys, notifications, tokens, revocations, stopping attempts, \
                  draining workers, kept outputs, retained jobs, checkpoints, signals, failures, \
-                 groups, sweeps, starts, turns, bulk operations, calendar, resources, owners, \
+                 calls, groups, sweeps, starts, turns, bulk operations, calendar, resources, owners, \
                  trailer",
             ));
         }
@@ -197,6 +197,7 @@ impl Restore {
                     (require_machine(&mut self.machine)?, decode_record_argument(record)?);
                 records.into_iter().try_for_each(|(id, it)| machine.restore_failure(id, it))
             }
+            CASCADES | CALL_ADMISSION | CHILDREN => self.restore_call_record(code, record),
             SHARED_ENV => self.restore_shared_env(decode_record_argument(record)?),
             OWNERS => self.restore_owners_setting(decode_record_argument(record)?),
             EXCEPTIONS => require_machine(&mut self.machine)?
@@ -547,6 +548,21 @@ impl Restore {
         let revocations = Revocations { ids: ids.iter().copied().collect(), is_complete };
         machine.keys = Arc::new(Keys::new(keys.are_required(), tokens, revocations));
         Ok(())
+    }
+
+    fn restore_call_record(&mut self, code: u8, record: &[u8]) -> Result<(), ImageError> {
+        let machine = require_machine(&mut self.machine)?;
+        match code {
+            CALL_ADMISSION => machine.restore_admission(decode_record_argument(record)?),
+            CASCADES => {
+                let List(group) = decode_record_argument(record)?;
+                group.into_iter().try_for_each(|it| machine.restore_cascade(it))
+            }
+            _ => {
+                let List(group) = decode_record_argument(record)?;
+                group.into_iter().try_for_each(|it| machine.restore_children(it))
+            }
+        }
     }
 
     fn restore_stopping_attempt(&mut self, attempt: StoppingAttempt) -> Result<(), ImageError> {

@@ -138,12 +138,12 @@ impl SharedNames for BTreeSet<WorkerId> {
             waits: it.waits,
             members: it.members.map(Box::new),
             interrupted: it.interrupted.unwrap_or_default(),
-            constraints: match (it.constraints.flatten(), it.children_from) {
-                (None, None) => None,
-                (rest, children_from) => {
-                    Some(Box::new(Constraints { children_from, ..rest.unwrap_or_default() }))
-                }
-            },
+            constraints: Some(Box::new(Constraints {
+                children_from: it.children_from.flatten(),
+                family: it.family.unwrap_or_default(),
+                ..it.constraints.flatten().unwrap_or_default()
+            }))
+            .filter(|it| **it != Constraints::default()),
             output: None,
             retained_for: None,
             usage: it.usage.as_deref().unwrap_or_default().into(),
@@ -154,6 +154,7 @@ impl SharedNames for BTreeSet<WorkerId> {
         };
         if it.has_stale_inputs.is_some() && machine.level < Level::PLACEMENT
             || it.children_from.is_some() && machine.level < Level::CHILDREN
+            || it.family.is_some() && machine.level < Level::CALLS
         {
             return Err(inconsistency_error("a job's record needs a higher feature level"));
         }

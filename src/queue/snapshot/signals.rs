@@ -73,6 +73,7 @@ impl Machine {
 
 fn is_valid_call(record: &SignalRecord, level: Level) -> bool {
     level >= Level::CHILDREN
+        && (level >= Level::CALLS || record.call_state().is_empty())
         && record.wait.is_some()
         && record.sent.is_none()
         && record.child_outcome().is_none_or(|it| it.error.len() <= CHILD_ERROR_BYTES_MAX)

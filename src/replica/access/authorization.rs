@@ -115,6 +115,13 @@ impl<W> Replica<W> {
         self.callers.submitter_of = submitter_of;
     }
 
+    /// Returns the token of the current request's caller, if it has one.
+    pub(super) fn caller_token(&self, waiter: &W) -> Option<&Token> {
+        let by = self.callers.by.as_ref();
+        let id = by.map_or_else(|| self.callers.credential_of(waiter), |by| by.token);
+        self.machine.keys().get(&id?)
+    }
+
     /// Identifies the caller of the current request. A caller without a token is an admin.
     pub(super) fn caller_name_and_admin_flag<'a>(&'a self, waiter: &'a W) -> (&'a str, bool) {
         let by = self.callers.by.as_ref();
@@ -306,7 +313,7 @@ impl<W> Replica<W> {
     }
 
     /// Checks, as leader, that a credential is valid at the end of the log.
-    fn check_credential_at_log_end(&self, id: TokenId) -> Result<(), Refusal> {
+    pub(super) fn check_credential_at_log_end(&self, id: TokenId) -> Result<(), Refusal> {
         if id.node().is_some() {
             return Ok(());
         }
@@ -433,6 +440,16 @@ impl<W> Replica<W> {
             Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child } => {
                 let fence = self.zero_fence_if_not_owned(owner, job, fence)?;
                 Ok(Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child })
+            }
+            Request::Call(mut call) => {
+                call.fence = self.zero_fence_if_not_owned(owner, call.job, call.fence)?;
+                // A removed node has no rights of its own.
+                call.is_job_token |= matches!(owner, Owner::RemovedNode(_));
+                Ok(Request::Call(call))
+            }
+            Request::ReadCalls { job, fence, name, from } => {
+                let fence = self.zero_fence_if_not_owned(owner, job, fence)?;
+                Ok(Request::ReadCalls { job, fence, name, from })
             }
             Request::NoteWaitError { job, fence, error } => {
                 let fence = self.zero_fence_if_not_owned(owner, job, fence)?;

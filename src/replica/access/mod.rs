@@ -2,4 +2,5 @@
 
 pub(crate) mod authentication;
 pub(super) mod authorization;
+mod children;
 mod owners;

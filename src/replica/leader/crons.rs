@@ -41,6 +41,10 @@ impl<W> Replica<W> {
             return self.reject(waiter, Refusal::invalid(fault));
         }
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        let level = cron.options.as_ref().map(|options| options.level());
+        if let Some(refusal) = level.and_then(|level| self.level_too_low_rejection(level)) {
+            return self.reject(waiter, refusal);
+        }
         let Some(zone) = self.zones.zone(&cron.tz) else {
             let text = format!("unknown time zone `{}`: use a name like Europe/Berlin", cron.tz);
             return self.reject(waiter, Refusal::invalid(text));

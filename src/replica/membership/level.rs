@@ -158,6 +158,8 @@ impl<W> Replica<W> {
             return;
         }
         let next = level.next();
+        // The buffered requests were checked for the current level.
+        self.propose_buffered();
         if self.propose_configuration(|it| it.level = next) {
             self.reset_level_upgrade_timer();
             log::info!("all nodes support level {next}: raising the cluster to that level");

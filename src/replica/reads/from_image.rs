@@ -3,6 +3,7 @@
 use crate::jobs::access::{Pass, Role};
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::Status;
+use crate::jobs::job::calls::CallsPage;
 use crate::jobs::job::owners::{CommandWorker, OwnerSettings};
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::waiting::{WaitingJob, WaitingPage};
@@ -15,6 +16,7 @@ use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
+use crate::queue::query::call_results::CallReadError;
 use crate::queue::query::list::{Filter as JobFilter, ListOutcome};
 use crate::queue::queues::Queue;
 use crate::queue::tokens::Token;
@@ -167,7 +169,9 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
                 Some(_) | None => Reply::Reserved(assignments),
             }
         }
-        Request::CheckRetry { ids } => check_retry(machine, ids, pass),
+        Request::ReadCalls { job, fence, name, from } => {
+            calls_reply(machine, (*job, *fence), name, *from).unwrap_or_else(Reply::Refused)
+        }
         Request::WaitJobs { ids, .. } => wait_reply(machine, ids, pass),
         Request::WhyJob { id } => match machine.explain_job(*id) {
             Some(explanation) => Reply::Explained(Box::new(explanation)),
@@ -178,12 +182,6 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
         }
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
-}
-
-fn check_retry(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
-    let jobs = ids.iter().filter_map(|id| machine.job(*id));
-    let jobs = jobs.filter(|job| pass.is_none_or(|it| it.is_for(&job.queue)));
-    Reply::RetryChecked(Box::new(machine.check_retry(jobs.map(|job| &**job))))
 }
 
 /// Returns a job's record, which includes its body.
@@ -277,6 +275,24 @@ fn checkpoints_reply(
         (Some(_), _) => {}
     }
     Ok(Reply::Checkpoints(listing))
+}
+
+fn calls_reply(
+    machine: &Machine,
+    (id, fence): (JobId, Fence),
+    name: &str,
+    from: u32,
+) -> Result<Reply, Refusal> {
+    let job = find_job_if_fence_is_current(machine, id, Some(fence))?;
+    match machine.read_call_page(job, name, from) {
+        Ok(calls) => Ok(Reply::Calls(Box::new(CallsPage { wait: None, calls }))),
+        Err(CallReadError::Damaged(child)) => {
+            Err(damaged_job_data_error(child, StoredPart::Output))
+        }
+        Err(CallReadError::NotFound) => Err(Refusal::not_found(format!(
+            "the call {name:?} has no results: make the call, and wait until it is `received`"
+        ))),
+    }
 }
 
 fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {

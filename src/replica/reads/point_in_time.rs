@@ -152,7 +152,7 @@ impl Image {
                     .sum::<usize>()
                     .min(from_image::WAITED_BYTES_MAX)
             }
-            Request::ReadInputs(_) => INPUTS_BYTES_MAX,
+            Request::ReadInputs(_) | Request::ReadCalls { .. } => INPUTS_BYTES_MAX,
             Request::Reserve { .. } => from_image::RESERVE_BYTES_MAX,
             _ => 0,
         }

@@ -192,7 +192,7 @@ impl<W> Replica<W> {
             | Request::GetOwners
             | Request::ListOwnedJobs { .. }
             | Request::ListWaitingJobs { .. }
-            | Request::CheckRetry { .. }
+            | Request::ReadCalls { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

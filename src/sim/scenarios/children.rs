@@ -122,5 +122,5 @@ fn new_children(scenario: &mut Scenario, parent: JobId) -> Vec<NewJob> {
         id: element_id(array, at),
         ..new_job(scenario, Options { batch: Some(array), ..Options::default() })
     };
-    child_array(array, parent, (0..2).map(element).collect()).expect("the array is valid")
+    child_array(array, parent, None, (0..2).map(element).collect()).expect("the array is valid")
 }

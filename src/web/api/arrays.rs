@@ -58,7 +58,7 @@ impl ChildArray {
         call: &Call,
         elements: Vec<NewJob>,
     ) -> Result<Vec<Submitted>, Refusal> {
-        let jobs = child_array(self.id, self.parent, elements).map_err(Refusal::invalid)?;
+        let jobs = child_array(self.id, self.parent, None, elements).map_err(Refusal::invalid)?;
         let results = call.client().submit_atomic(jobs).await?;
         Ok(results.into_iter().skip(1).collect())
     }

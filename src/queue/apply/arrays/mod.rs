@@ -124,7 +124,7 @@ impl Machine {
 
     /// Returns whether a job is an array with a cancelled element that may still be running.
     pub(super) fn is_stopping_array(&self, id: JobId) -> bool {
-        self.stopping.first_in_batch(id).is_some()
+        (self.stopping.first_in_batch(id).is_some() || self.cascades.first_in_batch(id).is_some())
             && self.jobs.get(&id).is_some_and(|it| it.is_array())
     }
 

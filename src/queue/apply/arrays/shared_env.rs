@@ -11,6 +11,7 @@ use crate::jobs::command_setup::shared_env::{SharedEnv, SharedEnvSource, ValidVa
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
+use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Level};
 
@@ -88,7 +89,7 @@ impl Machine {
         };
         let mut jobs = jobs.to_vec();
         element_options_mut(&mut jobs).for_each(|options| options.set_shared_env(&shared));
-        Outcome::SubmittedAtomic(self.submit_atomic(&jobs, events))
+        Outcome::SubmittedAtomic(self.submit_atomic(&EntryJobs::new(&jobs), events))
     }
 }
 

@@ -205,6 +205,7 @@ impl Machine {
                 RetryOutcome::Refused(status) => Some(Rejection::Status(status)),
                 RetryOutcome::Taken(other) => Some(Rejection::Taken(other)),
                 RetryOutcome::Cycle(other) => Some(Rejection::Cycle(other)),
+                RetryOutcome::CallEnded(id) => Some(Rejection::CallEnded(id)),
                 RetryOutcome::NotFound => Some(Rejection::NotFound),
             };
             let outcomes = self.retry_jobs(ids, mode, events);

@@ -1,11 +1,7 @@
 //! Links children to their parents, and wakes a parent, from [`crate::types::Level::CHILDREN`] on.
 //!
-//! A job *calls* a child in three requests: it saves a new id in a step, submits that id with
-//! `parent`, and waits for it. Each can be repeated, so the child is submitted once:
-//!
-//! - Until the wait has a record, retention keeps the child for its parent (`results.rs`), and a
-//!   repeated submit finds it.
-//! - From then on, the caller submits nothing. Only a restart removes that record, and the step.
+//! A job *calls* a child with one request (`calls.rs`). It can also submit the child itself, with
+//! `parent` and an id that it has saved in a step, and then wait for it.
 //!
 //! The wait reads the child's state instead of receiving an event, so it cannot miss an end. Its
 //! outcome is stored only when an attempt reads it, and the child can be retried until then.
@@ -19,8 +15,9 @@ use crate::jobs::options::Options;
 use crate::phrases::mentions_job;
 use crate::queue::job::{End, Job, truncate};
 use crate::queue::machine::Machine;
-use crate::queue::signals::{CHILD_ERROR_BYTES_MAX, ChildOutcome};
-use crate::types::JobId;
+use crate::queue::signals::{CHILD_ERROR_BYTES_MAX, Call, ChildOutcome, NO_ROOM};
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{JobId, Level};
 
 /// A restart looks this far up for a restarted ancestor, which bounds the work of its entry.
 const ANCESTORS_MAX: usize = 32;
@@ -53,6 +50,7 @@ impl Job {
             return end;
         };
         let fate = match &call.outcome {
+            None if call.state.room_polls > 0 => format!("never ran: {NO_ROOM}"),
             None => "did not finish in time".into(),
             Some(ChildOutcome { status, error }) => format!("{}: {error}", status.as_verb()),
         };
@@ -144,7 +142,8 @@ impl Machine {
     }
 
     /// Returns whether an ancestor was restarted, and so calls a new job in place of this one. A
-    /// restart of a whole workflow would otherwise run both.
+    /// restart of a whole workflow would otherwise run both. This is the rule below
+    /// [`Level::CALLS`].
     pub(in crate::queue) fn was_replaced_by_restart(&self, job: &Job) -> bool {
         let link = |job| {
             let child = self.array_of(job).unwrap_or(job);
@@ -163,36 +162,67 @@ impl Machine {
     /// Returns whether a child has finished and stopped, or is gone.
     pub(in crate::queue) fn has_child_ended(&self, parent: &Job, id: JobId) -> bool {
         self.find_child(parent, id)
-            .is_none_or(|child| child.status.is_final() && !self.has_stopping_attempt(id))
+            .is_none_or(|child| child.status.is_final() && !self.is_stopping(id))
     }
 
-    pub(in crate::queue) fn outcome_of_child(
-        &self,
-        parent: &Job,
-        id: JobId,
-    ) -> Option<ChildOutcome> {
-        if !self.has_child_ended(parent, id) {
-            return None;
+    /// Returns the parent of a finished job, if the job must not be purged.
+    pub(in crate::queue) fn parent_that_keeps(&self, job: &Job) -> Option<JobId> {
+        let child = self.array_of(job).unwrap_or(job);
+        let parent = self.parent_of(child).filter(|_| self.level >= Level::CALLS)?;
+        let keeps = !parent.status.is_final() && !parent.has_disowned(child);
+        (keeps && !is_planted(Bug::ChildSubmittedTwice)).then_some(parent.id)
+    }
+
+    /// Returns whether a new job is a child or an element of one, which a drain admits.
+    pub(in crate::queue) fn is_accepted_child(&self, new: &NewJob) -> bool {
+        let options = new.options.as_deref().filter(|_| self.level >= Level::CALLS);
+        let array = options.and_then(|it| self.jobs.get(&it.batch?));
+        array.map(|it| it.options()).or(options).is_some_and(|it| it.parent().is_some())
+    }
+
+    /// Stores the outcome in an unread call, if it has one. Returns whether the call is over. From
+    /// [`Level::CALLS`] on, it times out only once its child has stopped.
+    pub(super) fn resolve_call(&self, parent: &Job, call: &mut Call, is_overdue: bool) -> bool {
+        call.is_reopened = false;
+        if call.state.room_polls > 0 {
+            return is_overdue;
         }
-        let Some(child) = self.find_child(parent, id) else {
-            return Some(ChildOutcome { status: ChildStatus::Purged, error: Box::default() });
+        if !self.has_child_ended(parent, call.child) {
+            return is_overdue && self.level < Level::CALLS;
+        }
+        let is_empty = call.children.as_ref().is_some_and(|it| it.count == Some(0));
+        let child = self.find_child(parent, call.child);
+        let status = match child.map(|it| it.status) {
+            None if is_empty => ChildStatus::Completed,
+            Some(Status::Completed) => ChildStatus::Completed,
+            _ if call.state.has_timed_out => return true,
+            Some(Status::Failed) => ChildStatus::Failed,
+            Some(Status::Cancelled) => ChildStatus::Cancelled,
+            None | Some(Status::Pending | Status::Running) => ChildStatus::Purged,
         };
-        let status = match child.status {
-            Status::Completed => {
-                return Some(ChildOutcome {
-                    status: ChildStatus::Completed,
-                    error: Box::default(),
-                });
+        let failed = child.filter(|_| status != ChildStatus::Completed);
+        let (error, cause) = failed.map(|child| self.error_and_cause_of(child)).unzip();
+        let error = truncate(error.as_deref().unwrap_or_default(), CHILD_ERROR_BYTES_MAX).into();
+        call.outcome = Some(ChildOutcome { status, error });
+        call.state.cause = cause.filter(|_| self.level >= Level::CALLS);
+        true
+    }
+
+    /// Returns a child's error as its parent sees it, and the innermost job that has failed.
+    fn error_and_cause_of(&self, child: &Job) -> (String, JobId) {
+        let element = self.first_element_in_same_status(child);
+        let failed = element.unwrap_or(child);
+        let call = failed.last_timeout().and_then(|name| failed.find_wait(name));
+        let inner = call.and_then(|(_, it)| self.jobs.get(&it.call_state().cause?));
+        let cause = inner.map_or(failed, |it| &**it);
+        let error = match (element, inner) {
+            (None, None) => child.error_text().into(),
+            (None, Some(_)) => format!("job {}: {}", cause.id, cause.error_text()),
+            (Some(_), _) => {
+                format!("{}; job {}: {}", child.error_text(), cause.id, cause.error_text())
             }
-            Status::Failed => ChildStatus::Failed,
-            Status::Cancelled => ChildStatus::Cancelled,
-            Status::Pending | Status::Running => return None,
         };
-        let error = match self.first_element_in_same_status(child) {
-            Some(it) => format!("{}; job {}: {}", child.error_text(), it.id, it.error_text()),
-            None => child.error_text().into(),
-        };
-        Some(ChildOutcome { status, error: truncate(&error, CHILD_ERROR_BYTES_MAX).into() })
+        (error, cause.id)
     }
 
     /// Returns the element that explains why an array did not complete. An array with a parent has
@@ -206,6 +236,7 @@ impl Machine {
 
     /// Wakes a job if it is waiting for this child, and the child has ended.
     pub(in crate::queue) fn wake_parent(&mut self, id: JobId, child: JobId) {
+        self.resume_cascade(id, child);
         let parent = self.jobs.get(&id).filter(|it| it.held_ms().is_some());
         if parent
             .is_some_and(|it| it.awaited_child() == Some(child) && self.has_child_ended(it, child))

@@ -1,5 +1,8 @@
 //! Saves, claims and discards checkpoints, from [`Level::RESILIENCE`] on.
 
+pub(crate) mod call_room;
+mod calls;
+mod cascades;
 mod children;
 mod failures;
 mod repeats;
@@ -124,10 +127,13 @@ impl Machine {
         Ok(record)
     }
 
-    /// Returns whether this many more bytes would exceed the resident limit and its headroom.
+    /// Returns whether this many more bytes would exceed the resident limit and its headroom. The
+    /// children that exceed the budget of inputs do not count: only their parents' end frees them.
     pub(super) fn exceeds_memory_headroom(&self, growth: u64) -> bool {
         let limit = self.limits.resident_bytes_max;
-        self.resident_bytes().saturating_add(growth)
+        let excess = self.indexes.retained_results().memory_bytes_over_budget(&self.limits);
+        let excess = if self.level >= Level::CALLS { excess } else { 0 };
+        self.resident_bytes().saturating_sub(excess).saturating_add(growth)
             > limit.saturating_add(limit / HEADROOM_DIVISOR)
     }
 

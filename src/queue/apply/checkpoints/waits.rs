@@ -19,6 +19,9 @@ use crate::queue::signals::{Call, LatestWaits, SignalRecord, StartedWait, WAITS_
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level, Millis};
 
+/// The delays after which a call looks for room again, of which the last recurs.
+const ROOM_POLLS_MS: [u64; 5] = [250, 500, 1000, 2000, 5000];
+
 impl Machine {
     /// Returns the outcome of a wait for a signal, or for `child`. If there is none yet, seals the
     /// attempt.
@@ -28,7 +31,23 @@ impl Machine {
         child: Option<JobId>,
         events: &mut Vec<Event>,
     ) -> Result<Signal, SignalError> {
-        let WaitRequest { job: id, fence, ref name, timeout_ms, sleep, stop, call, .. } = *request;
+        if let Some(open) = self.resent_open_wait(request)? {
+            return Ok(open);
+        }
+        let job = self.jobs.get(&request.job).ok_or(SignalError::StaleFence)?;
+        validate_wait_request(job, request, child)?;
+        let former = job.find_wait(&request.name).and_then(|(_, it)| it.call.as_deref().cloned());
+        self.go_on_with_wait(request)?;
+        self.record_wait(request, former.or(child.map(Call::new)), events)
+    }
+
+    /// Returns the open wait if this request has already sealed its attempt. Otherwise checks that
+    /// the attempt is running.
+    pub(super) fn resent_open_wait(
+        &self,
+        request: &WaitRequest,
+    ) -> Result<Option<Signal>, SignalError> {
+        let WaitRequest { job: id, fence, ref name, call, .. } = *request;
         let job = self.jobs.get(&id).ok_or(SignalError::StaleFence)?;
         let is_resent = |it: &&SignalRecord| {
             it.name == *name && it.wait.is_some_and(|wait| wait.last_call == (fence, call))
@@ -36,24 +55,38 @@ impl Machine {
         if let Some(record) = job.wait_that_ended_attempt(fence).filter(is_resent) {
             // A sealed attempt must end, even if the signal has arrived since.
             let open = self.signal_view(record);
-            return Ok(Signal { state: SignalState::Open, value: None, ..open });
+            return Ok(Some(Signal { state: SignalState::Open, value: None, ..open }));
         }
-        if self.rejection_unless_running(id, fence).is_some() {
-            return Err(SignalError::StaleFence);
-        }
-        validate_wait_request(job, request, child)?;
+        self.rejection_unless_running(id, fence).map_or(Ok(None), |_| Err(SignalError::StaleFence))
+    }
+
+    /// Records that a wait follows the failures of a script's steps.
+    pub(super) fn go_on_with_wait(&mut self, request: &WaitRequest) -> Result<(), SignalError> {
+        let WaitRequest { job: id, fence, ref name, .. } = *request;
+        let job = self.jobs.get(&id).ok_or(SignalError::StaleFence)?;
         if job.has_open_failure(fence) && self.level >= Level::SAVED_FAILURES {
             match job.find_wait(name).is_some_and(|(_, it)| it.is_resolved()) {
                 true => self.follow_failures((id, fence), name, |_| true),
                 false => self.go_on_in_script((id, fence), name).map_err(SignalError::Rejected)?,
             }
         }
+        Ok(())
+    }
+
+    /// Stores a valid wait with its outcome, or seals the attempt if there is none yet.
+    pub(super) fn record_wait(
+        &mut self,
+        request: &WaitRequest,
+        mut child: Option<Call>,
+        events: &mut Vec<Event>,
+    ) -> Result<Signal, SignalError> {
+        let WaitRequest { job: id, fence, ref name, timeout_ms, sleep, stop, call, .. } = *request;
         let job = self.jobs.get(&id).ok_or(SignalError::StaleFence)?;
         let own = job.find_wait(name);
         if let Some((index, former)) = own.filter(|(_, it)| it.is_resolved()) {
             let wait = former.wait.map(|it| StartedWait { last_call: (fence, call), ..it });
-            let (view, record) =
-                (self.signal_view(former), SignalRecord { wait, ..former.clone() });
+            let record = SignalRecord { wait, call: child.map(Box::new), ..former.clone() };
+            let view = self.signal_view(former);
             self.change_job(id, |job| job.change_signals(|it| it.put(Some(index), record)));
             return Ok(view);
         }
@@ -61,24 +94,29 @@ impl Machine {
         let source = values.find(|(_, it)| it.is_unread());
         drop(values);
         let sent = source.and_then(|(_, it)| it.sent.clone());
-        let outcome = child.and_then(|child| self.outcome_of_child(job, child));
         let deadline_ms = own.and_then(|(_, it)| it.deadline_ms());
         let deadline_ms = deadline_ms.unwrap_or(Millis(self.now.0.saturating_add(timeout_ms)));
-        let is_resolved = sent.is_some() || outcome.is_some() || deadline_ms <= self.now;
+        let is_resolved = match &mut child {
+            Some(child) => self.resolve_call(job, child, deadline_ms <= self.now),
+            None => sent.is_some() || deadline_ms <= self.now,
+        };
         let saves = job.checkpoint_records().map_or(0, |it| it.count_and_value_bytes().0 as u64);
         let position = (is_resolved && self.level >= Level::SIGNAL_QUEUES).then_some(saves);
         let is_replaceable = sent.is_some() && !sleep && self.level >= Level::SIGNAL_QUEUES;
         let last_call = (fence, call);
         let wait =
             Some(StartedWait { deadline_ms, is_sleep: sleep, is_resolved, last_call, position });
-        let (signal, call) = (
-            request.signal.clone(),
-            child.map(|child| Call { child, outcome, is_reopened: false }),
-        );
+        // A call that has changed the state can no longer be rejected.
+        let is_admitted =
+            child.as_ref().is_some_and(|it| it.children.is_some() || !it.state.is_empty());
+        let (signal, call) = (request.signal.clone(), child);
         let record =
             SignalRecord { name: Arc::clone(name), wait, sent, signal, call: call.map(Box::new) };
         let (own, source) = (own.map(|it| it.0), source.map(|it| it.0));
-        if own.or(source).is_none() && self.exceeds_memory_headroom(record.accounted_bytes()) {
+        if own.or(source).is_none()
+            && !is_admitted
+            && self.exceeds_memory_headroom(record.accounted_bytes())
+        {
             return Err(SignalError::Exhausted);
         }
         let attempt = job.worker().map(|worker| (fence, job.attempt, worker.clone()));
@@ -134,6 +172,9 @@ impl Machine {
                 (extra.forgiven, extra.held_ms) = (extra.forgiven.saturating_add(1), held_ms);
             });
         });
+        if held_ms.is_none() {
+            self.time_out_overdue_calls(id);
+        }
         true
     }
 
@@ -145,9 +186,14 @@ impl Machine {
         record: &SignalRecord,
         retry_ms: Option<Millis>,
     ) -> Option<Millis> {
-        let has_ended = record.child().is_some_and(|child| self.has_child_ended(job, child));
+        let child = record.child().filter(|_| !record.awaits_room());
+        let has_ended = child.is_some_and(|child| self.has_child_ended(job, child));
         let deadline_ms = record.deadline_ms().filter(|_| record.sent.is_none() && !has_ended)?;
-        Some(retry_ms.map_or(deadline_ms, |at| at.min(deadline_ms)))
+        let poll_ms = record.call_state().room_polls.checked_sub(1).and_then(|earlier| {
+            let delay_ms = ROOM_POLLS_MS.get(earlier as usize).or(ROOM_POLLS_MS.last())?;
+            Some(Millis(self.now.0.saturating_add(*delay_ms)))
+        });
+        [Some(deadline_ms), retry_ms, poll_ms].into_iter().flatten().min()
     }
 
     /// Returns whether the wait of a pending job is over.
@@ -217,6 +263,16 @@ impl Job {
         }
     }
 
+    /// Reopens the calls whose outcomes the job has not read. Their children ended with the job.
+    pub(in crate::queue) fn reopen_unread_calls(&mut self) {
+        let records = self.signal_records().iter().enumerate();
+        let unread = records.filter(|(_, it)| it.call.is_some() && !it.is_resolved());
+        let indexes: Vec<usize> = unread.map(|(index, _)| index).collect();
+        if !indexes.is_empty() {
+            self.change_signals(|signals| signals.reopen_each(&indexes));
+        }
+    }
+
     /// Prepares the waits for a manual retry, which would otherwise fail on the same timeout. The
     /// last value stays replaceable, because people retry before they suspect it.
     pub(in crate::queue) fn prepare_waits_for_retry(&mut self, keeps: KeptProgress) {
@@ -239,7 +295,7 @@ impl Job {
 }
 
 /// Rejects a wait that every retry would get wrong in the same way.
-fn validate_wait_request(
+pub(super) fn validate_wait_request(
     job: &Job,
     request: &WaitRequest,
     child: Option<JobId>,

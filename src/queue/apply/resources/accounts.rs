@@ -119,9 +119,12 @@ impl Machine {
     /// Applies a report that says what happens next.
     pub(in crate::queue) fn apply_attempt_report(
         &mut self,
-        AttemptReport { update, next, .. }: &AttemptReport,
+        AttemptReport { update, next, is_undisturbed, .. }: &AttemptReport,
         events: &mut Vec<Event>,
     ) -> UpdateOutcome {
+        if *is_undisturbed {
+            self.complete_undisturbed_child(update, events);
+        }
         let Some(fault) = next.account_fault() else {
             return self.apply_report(update, *next, events);
         };

@@ -395,8 +395,6 @@ async fn resolve_target_ids(
     if ids.is_empty() { Err(Refusal::invalid("no matching jobs")) } else { Ok(ids) }
 }
 
-const GIVEN_UP: &str = "its parent has given up on it; to run it anyway, retry it on its own page";
-
 /// `back` is the page on which the action began.
 pub(super) async fn perform_operation(
     call: &Call,
@@ -410,12 +408,6 @@ pub(super) async fn perform_operation(
     let own_id = back.split(['?', '#']).next().and_then(|page| page.rsplit('/').next());
     let is_own_page = own_id.and_then(|id| id.parse().ok()).is_some_and(|id: JobId| ids == [id]);
     let client = call.client();
-    // Only a job's own page warns that its parent has given up on it.
-    if let (Operation::Retry, [id], false) = (operation, ids.as_slice(), is_own_page)
-        && !client.check_retry(&ids).await?.unwanted_failed_jobs().is_empty()
-    {
-        return Err(Refusal::failed_precondition(format!("job {id}: {GIVEN_UP}")));
-    }
     let results: Vec<Result<(), Refusal>> = match operation {
         Operation::RunNow => client.run_now(&ids).await?,
         Operation::Retry => retry_skipping_group_blockers(call, &ids).await?,
@@ -477,9 +469,7 @@ pub(super) async fn retry_skipping_group_blockers(
         jobs.map(|job| DependencyInfo::from_job(job.view(false))).collect::<Vec<_>>()
     };
     let jobs = replica_queries::queue(&call.ctx, Consistency::Linearizable, outlines).await?;
-    let mut skipped = client.retries_that_would_block_groups(&jobs).await?;
-    let unwanted = client.check_retry(ids).await?.unwanted_failed_jobs();
-    skipped.extend(unwanted.into_iter().map(|id| (id, GIVEN_UP.into())));
+    let skipped = client.retries_that_would_block_groups(&jobs).await?;
     let rest: Vec<JobId> = ids.iter().copied().filter(|id| !skipped.contains_key(id)).collect();
     let refusal = |(id, why)| Err(Refusal::failed_precondition(format!("job {id}: {why}")));
     let arrays = jobs.iter().filter(|job| job.options().array_size().is_some());

@@ -79,7 +79,8 @@ impl WorkflowAction {
             let graph = look.machine.workflow(id).ok_or_else(|| no_such_job(&look.machine, id))?;
             let own = |stage: &Stage<'_>| {
                 self.target_count(stage, |job| {
-                    !frame.is_viewer_denied_by_ownership(job) && !graph.abandoned.contains(&job.id)
+                    !frame.is_viewer_denied_by_ownership(job)
+                        && !graph.ended_children.contains(&job.id)
                 })
             };
             let all = || graph.stages.iter();

@@ -87,7 +87,6 @@ fn action_buttons(
     let (id, state) = (job.id.to_string(), State::from_job(job));
     let may_retry = Operation::Retry.applies_to(state) || members.failed > 0;
     let label = match seen.machine.jobs_failed_because_of(&[job]).len() as u64 {
-        _ if seen.machine.is_abandoned(job) => "Retry anyway".into(),
         0 => "Retry what failed".into(),
         others => {
             format!("Retry what failed, and {}", format_count(others, "dependent", "dependents"))

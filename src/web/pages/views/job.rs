@@ -199,7 +199,7 @@ fn workflow_card(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_stalle
             span { "This job is part of a workflow." }
             div .actions {
                 a .button href=(workflow_url(frame, job.id)) { "View workflow" }
-                @let is_repairable = Operation::Retry.applies_to_job(job) && !seen.machine.is_abandoned(job);
+                @let is_repairable = Operation::Retry.applies_to_job(job) && !seen.machine.has_call_ended(job);
                 @if frame.may_change(job) && (is_stalled || is_repairable) {
                     @let id = job.id.to_string();
                     (primary_confirm_button(

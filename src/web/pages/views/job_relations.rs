@@ -2,7 +2,6 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::job::Status;
 use crate::queue::job::Job;
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::search::find_matching_jobs_near_id;
@@ -62,18 +61,11 @@ pub(super) fn render_parent_and_children(
 ) -> Markup {
     let children: Vec<&Job> = seen.machine.children_of(job).collect();
     let newest = children.rchunks(CHILDREN_MAX).next().unwrap_or_default();
-    let is_abandoned = || !seen.machine.check_retry([job].into_iter()).abandoned.is_empty();
     html! {
         @if let Some(parent) = seen.machine.caller_of(job) {
             section #parent {
                 h2 { "Parent" }
                 (job_table::render_table(frame, &[parent]))
-                @if job.status != Status::Completed && is_abandoned() {
-                    p #abandoned .notice {
-                        "The parent has given up on this job, and does not read its result. "
-                        "Running it can repeat work that the parent has done in another way."
-                    }
-                }
             }
         }
         @if !newest.is_empty() {

@@ -109,9 +109,9 @@ fn page_content(
                 p .notice { "This job never ran, and none of its stored inputs is failed now." }
             }
         }
-        @if !graph.abandoned.is_empty() {
+        @if !graph.ended_children.is_empty() {
             p #abandoned .notice {
-                "A parent has given up on " (format_job_count(graph.abandoned.len() as u64))
+                "A parent has given up on " (format_job_count(graph.ended_children.len() as u64))
                 " that did not complete. A retry of the workflow skips such jobs."
             }
         }
@@ -147,7 +147,7 @@ fn workflow_name(graph: &WorkflowGraph<'_>) -> String {
 }
 
 fn status_badge(graph: &WorkflowGraph<'_>) -> Markup {
-    let is_abandoned = |job: &Job| graph.abandoned.contains(&job.id);
+    let is_abandoned = |job: &Job| graph.ended_children.contains(&job.id);
     // If the oldest job is abandoned, its parent was purged, and may not have handled the failure.
     let has_parent = graph.jobs.first().is_some_and(|job| !is_abandoned(job));
     let mut jobs = graph.jobs.clone();
@@ -166,7 +166,7 @@ fn status_badge(graph: &WorkflowGraph<'_>) -> Markup {
 fn action_buttons(frame: &PageContext, id: JobId, graph: &WorkflowGraph<'_>) -> Markup {
     let id = id.to_string();
     let is_offered = |operation: Operation| {
-        let mut jobs = graph.jobs.iter().filter(|job| !graph.abandoned.contains(&job.id));
+        let mut jobs = graph.jobs.iter().filter(|job| !graph.ended_children.contains(&job.id));
         jobs.any(|job| frame.may_change(job) && operation.applies_to_job(job))
     };
     html! {
