@@ -501,12 +501,19 @@ pub struct FailedShape<'a> {
     #[schemars(with = "Option<String>")]
     status: Option<&'static str>,
     error: &'a str,
+    /// The job is a child that was not retried, because its call has ended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    call_ended: bool,
 }
 
 impl<'a> FailedShape<'a> {
     #[must_use]
     pub fn new(id: JobId, error: &'a str) -> Self {
-        Self { id: id.to_string(), status: None, error }
+        Self { id: id.to_string(), status: None, error, call_ended: false }
+    }
+
+    pub(crate) fn with_call_ended(self, call_ended: bool) -> Self {
+        Self { call_ended, ..self }
     }
 }
 

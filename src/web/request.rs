@@ -15,6 +15,7 @@ use crate::client::client::{CallOptions, Client, REQUEST_TIMEOUT};
 use crate::format::input_limits;
 use crate::format::values;
 use crate::jobs::access::Pass;
+use crate::net::auth::job_token::AttemptId;
 use crate::net::replica_queries;
 use crate::net::shared::{Budget, Ctx, Hold};
 use crate::tasks::spawn_blocking;
@@ -34,6 +35,8 @@ pub struct Call {
     pub ctx: Arc<Ctx>,
     pub site: Arc<Inner>,
     pub pass: Arc<Pass>,
+    /// The attempt whose job token the caller presented. `pass` then has more rights than that.
+    pub(crate) job_token: Option<AttemptId>,
     /// Sends requests to the leader on behalf of the caller.
     pub client: Client,
     pub method: Method,

@@ -75,6 +75,9 @@ pub(super) struct RefusalShape {
     /// The worker's current incarnation, if the request named an obsolete one.
     #[serde(skip_serializing_if = "Option::is_none")]
     incarnation: Option<Number>,
+    /// A child was not retried, because its call has ended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    call_ended: bool,
 }
 
 impl RefusalShape {
@@ -90,6 +93,7 @@ impl RefusalShape {
             retry_after_ms: retry_after_ms.map(Number),
             item: *item,
             incarnation: refusal.incarnation.map(|current| Number(current.0)),
+            call_ended: refusal.call_ended,
         }
     }
 }

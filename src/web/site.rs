@@ -179,7 +179,8 @@ async fn serve_request(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bo
         Some(Admitted(Err(refusal))) => return reject_caller(refusal, is_api),
         None => return response::refused(&Refusal::internal("the request was not authenticated")),
     };
-    let pass = match AttemptId::from_pass(&pass) {
+    let job_token = AttemptId::from_pass(&pass);
+    let pass = match job_token {
         None => pass,
         Some(attempt) => {
             match authorize_job_token_route(&ctx, attempt, &head.method, head.uri.path()).await {
@@ -202,6 +203,7 @@ async fn serve_request(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bo
         ctx,
         client: site.client.for_relay(&pass, Arc::new(limits)),
         pass,
+        job_token,
         site,
         path: head.uri.path().to_owned(),
         named: Vec::new(),
@@ -249,8 +251,9 @@ fn job_id_if_job_token_allows_route(own: JobId, method: &Method, path: &str) -> 
             ":forget-failure",
             ":go-on",
             ":wait-for",
+            ":call",
         ],
-        Method::GET | Method::HEAD if id == own => &["", "/inputs", "/checkpoints"],
+        Method::GET | Method::HEAD if id == own => &["", "/inputs", "/checkpoints", "/calls"],
         Method::GET | Method::HEAD => &["/result", "/output", "/inputs"],
         _ => &[],
     };

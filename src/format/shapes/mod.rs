@@ -1,5 +1,6 @@
-//! How checkpoints, corrections, signals and workflows appear in JSON and in words.
+//! How calls, checkpoints, corrections, signals and workflows appear in JSON and in words.
 
+pub(crate) mod calls;
 pub(crate) mod checkpoints;
 pub(crate) mod correction;
 pub(crate) mod signals;

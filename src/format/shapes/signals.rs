@@ -56,9 +56,12 @@ pub(crate) struct SignalShape {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["completed", "failed", "cancelled", "purged"]))]
     child_status: Option<&'static str>,
-    /// The first 256 bytes of the error of a child that did not complete.
+    /// Why a child did not complete. It ends with the innermost cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     child_error: Option<String>,
+    /// The cluster had no room for the children. The next attempt sends them again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    awaits_room: bool,
 }
 
 impl SignalShape {
@@ -79,6 +82,7 @@ impl SignalShape {
             child: signal.child.map(|id| id.to_string()),
             child_status: signal.child_status.map(ChildStatus::as_str),
             child_error: signal.child_error.clone(),
+            awaits_room: signal.awaits_room,
         }
     }
 
@@ -111,6 +115,7 @@ impl From<SignalReceipt> for SignalReceiptShape {
 pub(crate) fn describe_wait(wait: &Signal) -> String {
     let (name, until) = (&wait.name, wait.until_ms.map(moment).unwrap_or_default());
     match wait.child {
+        _ if wait.awaits_room => format!("is waiting for room for child {name:?} until {until}"),
         Some(child) => format!("waits for child {name:?}, job {child}, until {until}"),
         None if wait.sleep => format!("sleeps in {name:?} until {until}"),
         None => format!("waits for signal {name:?} until {until}"),

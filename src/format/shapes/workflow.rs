@@ -94,10 +94,10 @@ pub(crate) struct WorkflowChangedShape {
     /// The jobs that were not changed, because they have other owners.
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<Number>,
-    /// The children that were not retried, because their parents have given up on them.
+    /// The children that were not retried, because their calls have ended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<JobId>")]
-    abandoned: Vec<String>,
+    ended_children: Vec<String>,
     #[serde(flatten)]
     stale: StaleShape,
 }
@@ -108,13 +108,13 @@ impl WorkflowChangedShape {
             id: id.to_string(),
             changed: Number(changed),
             skipped: None,
-            abandoned: Vec::new(),
+            ended_children: Vec::new(),
             stale: StaleShape::new(stale),
         }
     }
 
-    pub(crate) fn with_abandoned(self, ids: &[JobId]) -> Self {
-        Self { abandoned: ids.iter().map(JobId::to_string).collect(), ..self }
+    pub(crate) fn with_ended_children(self, ids: &[JobId]) -> Self {
+        Self { ended_children: ids.iter().map(JobId::to_string).collect(), ..self }
     }
 
     pub(crate) fn with_skipped(self, skipped: u64) -> Self {

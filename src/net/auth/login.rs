@@ -161,8 +161,8 @@ pub(crate) async fn check_job_token_can_read(
 
 /// Returns the error for a request that a job token does not allow.
 pub(crate) fn job_token_scope_error() -> Refusal {
-    let text = "a job token allows a command only to report progress, save checkpoints, read its \
-                own job, and read the results of that job's inputs: use a regular token for other \
-                requests";
+    let text = "a job token allows a command only to report progress, save checkpoints, call \
+                children, read its own job, and read the results of that job's inputs: use a \
+                regular token for other requests";
     Refusal::new(Code::PermissionDenied, text)
 }

@@ -122,7 +122,7 @@ pub(super) struct SubmitResults {
 }
 
 /// The approximate memory of a job in a list, with its options and its result.
-const JOB_BYTES: usize = 1 << 10;
+pub(super) const JOB_BYTES: usize = 1 << 10;
 
 /// Maximum number of different needs that are checked for a warning.
 const CHECKS_MAX: usize = 16;
@@ -210,7 +210,9 @@ fn build_per_job_results<'a, T>(
 ) -> Results<'a> {
     let each = ids.iter().zip(results).map(|(id, result)| match result {
         Ok(done) => Changed::Done(ChangedShape::new(*id, word(done))),
-        Err(refusal) => Changed::Not(FailedShape::new(*id, &refusal.message)),
+        Err(refusal) => Changed::Not(
+            FailedShape::new(*id, &refusal.message).with_call_ended(refusal.call_ended),
+        ),
     });
     Results { jobs: each.collect(), stale: StaleShape::default(), warning: None }
 }

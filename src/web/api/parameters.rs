@@ -111,6 +111,10 @@ pub(super) const FENCE: Parameter = typed_parameter::<Fence>(
     "fence",
     "The running attempt's fence. With it, a worker's token is enough.",
 );
+pub(super) const CALL_NAME: Parameter =
+    typed_parameter::<String>("name", "The call with which the page starts.");
+pub(super) const FIRST_RESULT: Parameter =
+    typed_parameter::<u32>("from", "The index of that call's first result. The default is 0.");
 pub(super) const CURSOR: Parameter =
     typed_parameter::<Number>("cursor", "The previous page's `next`.");
 pub(super) const INPUTS_LIMIT: Parameter =

@@ -70,6 +70,10 @@ pub(super) const ROUTES: &[Route] = routes! {
         "saveCheckpoints", "Save steps and cursors of many running attempts. Safe to retry.";
     POST "jobs/{id}:wait-for" => signals::wait_for_signal, Work,
         "waitForSignal", "Get the outcome of a wait. If it is `open`, report any error.";
+    POST "jobs/{id}:call" => checkpoints::calls::call_children, Work,
+        "callChildren", "Run children, and get their outcome. If it is `open`, report any error.";
+    GET "jobs/{id}/calls" [FENCE, CALL_NAME, FIRST_RESULT] => checkpoints::calls::list, Work,
+        "listCalls", "List the results of a running attempt's calls. Needs `fence` and `name`.";
     POST "jobs/{id}:send" => signals::send, Submit,
         "sendSignal", "Send a signal to a job, before or during its wait. Safe to retry.";
     POST "jobs/{id}:progress" => jobs::report_progress, Work,

@@ -40,12 +40,12 @@ pub(super) async fn retry(
     if let Some(fault) = redo.iter().find_map(|name| invalid_redo_error(name)) {
         return Err(Refusal::invalid(fault));
     }
-    let (counts, abandoned) = call.client().retry_workflow_with_observer(id, &redo, |_| {}).await?;
+    let (counts, ended) = call.client().retry_workflow_with_observer(id, &redo, |_| {}).await?;
     let stale = call.client().jobs_with_stale_inputs(&[id]).await;
     Ok(Json::new(
         &WorkflowChangedShape::new(id, counts.changed, &stale)
             .with_skipped(counts.skipped)
-            .with_abandoned(&abandoned),
+            .with_ended_children(&ended),
     ))
 }
 

@@ -1,5 +1,6 @@
 //! API routes that read and save a job's steps and cursors.
 
+pub(super) mod calls;
 pub(super) mod failures;
 pub(super) mod merged;
 

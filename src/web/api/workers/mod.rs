@@ -282,6 +282,9 @@ struct AssignedShape {
     /// The job has saved steps, cursors or waits, which the worker should read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_checkpoints: bool,
+    /// The job is a child, and the cluster accepts `undisturbed` in its report.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_child: bool,
     /// The job limits its interruptions, so a stopping worker should not release it early.
     /// Nodes up to release 0.3.0 omit this key, which then counts as true.
     has_interruption_limit: bool,
@@ -319,6 +322,7 @@ impl From<&Attempt> for AssignedShape {
             lease_ms: details.lease_ms.map(Number),
             resources: details.resources.clone(),
             has_checkpoints: details.has_checkpoints,
+            is_child: details.is_child,
             has_interruption_limit: details.has_interruption_limit,
             setup: setup.map(SetupShape),
             body: BodyShape::from(body),
@@ -523,6 +527,10 @@ struct EndBody {
     /// its backoff, and keeps waiting meanwhile.
     #[serde(default)]
     step_failed: bool,
+    /// The attempt of a child succeeded, and its handler never learned of a cancel. The job then
+    /// completes, even if the attempt has been withdrawn.
+    #[serde(default)]
+    undisturbed: bool,
     /// Recorded just before the result.
     #[serde(default)]
     progress: Option<LastProgressBody>,
@@ -577,6 +585,7 @@ impl EndBody {
         });
         Ok(AttemptReport {
             progress,
+            is_undisturbed: self.undisturbed,
             ..AttemptReport::new(StatusUpdate { job, fence, verdict }, next)
         })
     }
