@@ -317,7 +317,7 @@ fn run_subcommand(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Run(args) => return foreground::run(args, &session()?, out),
         MainCommand::Step(args) => return checkpoints::run_step(args, &session()?, out),
         MainCommand::WaitFor(args) => return waits::run_wait_for(args, &session()?, out),
-        MainCommand::Call(args) => return call::run(args, &session()?, &open_session(cli)?, out),
+        MainCommand::Call(args) => return call::run(args, &session()?, open_session(cli), out),
         MainCommand::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),

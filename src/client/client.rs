@@ -264,6 +264,12 @@ impl Client {
         }
     }
 
+    /// Returns this client's token, unless `connection` has the same.
+    #[cfg(any(feature = "json", feature = "server"))]
+    pub(crate) fn token_to_present_through(&self, connection: &Self) -> Option<Secret> {
+        self.pool.token().filter(|token| connection.pool.token().as_ref() != Some(token))
+    }
+
     /// Submits a job. On success, the job is on disk on a majority of the nodes.
     ///
     /// `created: false` means that the job already existed, possibly because this call retried.

@@ -17,7 +17,7 @@ use crate::worker::guard::process_mark::AncestryMarker;
 
 pub(crate) const ENV_JOB_ID: &str = "RAFTQ_JOB_ID";
 
-pub(super) const ENV_ATTEMPT: &str = "RAFTQ_ATTEMPT";
+pub(crate) const ENV_ATTEMPT: &str = "RAFTQ_ATTEMPT";
 
 /// The attempt's fence. The variable also identifies a guard's descendant that has left its process
 /// group.

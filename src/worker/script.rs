@@ -5,7 +5,7 @@ use std::{fs, iter};
 
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 
-use crate::worker::proc::{self, ENV_FENCE, ENV_JOB_ID, stat};
+use crate::worker::proc::{self, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, stat};
 use crate::worker::steps::{RUNNING_NAME, STOPPING_NAME};
 
 /// Maximum number of ancestors that are examined.
@@ -36,6 +36,12 @@ impl Script {
     /// Returns false if this process is itself the job's command.
     pub(crate) fn exists(&self) -> bool {
         !self.0.is_empty()
+    }
+
+    /// Returns whether a worker has started this process as the job's command. A user who sets the
+    /// job's variables by hand has no script either.
+    pub(crate) fn is_this_job_command(&self) -> bool {
+        !self.exists() && std::env::var_os(ENV_GUARD).is_some()
     }
 
     pub(crate) fn is_inside_step(&self) -> bool {

@@ -120,7 +120,12 @@ fn wait_or_suspend(
     attempt.check_outside_step(name)?;
     let plain = WaitRequest::new((job, fence), name, timeout_ms, fastrand::u64(1..));
     let wait = WaitRequest { sleep, stop: true, signal: signal.map(Into::into), ..plain };
-    request_outcome(&attempt, name, &Request::waiting(wait, None))
+    let request = Request::waiting(wait, None);
+    outlive_script_at_sigterm()?;
+    let result = session.retry_until_outcome_known(|| session.call(request.clone()));
+    let reply = attempt.reply_to_wait(name, result)?;
+    let Reply::WaitState(signal) = reply else { return Err(unexpected_reply_error(&reply)) };
+    Ok(block_if_open(*signal))
 }
 
 impl OwnAttempt<'_> {
@@ -137,40 +142,39 @@ impl OwnAttempt<'_> {
             false => Ok(()),
         }
     }
+
+    /// Returns the response to a request of the wait `name`, or acts on its rejection.
+    pub(super) fn reply_to_wait(
+        &self,
+        name: &str,
+        result: Result<Reply, Error>,
+    ) -> Result<Reply, Failure> {
+        let rejection = result.as_ref().err().filter(|it| it.is_definite() && !it.is_retryable());
+        if let Some(refusal) = rejection.and_then(Error::refusal) {
+            if refusal.code == Code::StaleFence {
+                narrate("raftq: this attempt has ended, and waits for its worker to stop it");
+                block_forever();
+            }
+            if refusal.code == Code::FailedPrecondition {
+                return Err(self.stop_for_retry(&refusal.message));
+            }
+            return Err(self.fail_at(name, &refusal.message));
+        }
+        self.session.told(result, Effect::Writes)
+    }
 }
 
-/// Sends the request of a wait, and returns its outcome. If the wait is open, this never returns.
-pub(super) fn request_outcome(
-    attempt: &OwnAttempt<'_>,
-    name: &str,
-    request: &Request,
-) -> Result<Signal, Failure> {
-    let session = attempt.session;
-    outlive_script_at_sigterm()?;
-    let send = || session.call(request.clone());
-    let result = session.retry_until_outcome_known(send);
-    let rejection = result.as_ref().err().filter(|it| it.is_definite() && !it.is_retryable());
-    if let Some(refusal) = rejection.and_then(Error::refusal) {
-        if refusal.code == Code::StaleFence {
-            narrate("raftq: this attempt has ended, and waits for its worker to stop it");
-            block_forever();
-        }
-        if refusal.code == Code::FailedPrecondition {
-            return Err(attempt.stop_for_retry(&refusal.message));
-        }
-        return Err(attempt.fail_at(name, &refusal.message));
-    }
-    let reply = session.told(result, Effect::Writes)?;
-    let Reply::WaitState(signal) = reply else { return Err(unexpected_reply_error(&reply)) };
-    if signal.state == SignalState::Open {
+/// Returns the outcome of a wait. If the wait is open, this never returns.
+pub(super) fn block_if_open(wait: Signal) -> Signal {
+    if wait.state == SignalState::Open {
         block_forever();
     }
-    Ok(*signal)
+    wait
 }
 
 /// Ends the script before this process when SIGTERM arrives. The signal can reach them in either
 /// order, and a script that outlived its wait would take the exit code for an answer.
-fn outlive_script_at_sigterm() -> Result<(), Failure> {
+pub(super) fn outlive_script_at_sigterm() -> Result<(), Failure> {
     if ignores_signal(getpid(), SIGTERM) {
         return Ok(());
     }

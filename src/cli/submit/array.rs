@@ -29,6 +29,7 @@ use crate::format::{new_job, times};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::command_setup::variables::{HIDDEN_VALUE, VARIABLE_BYTES};
 use crate::jobs::dependencies::array::{INDEX, element_id};
+use crate::jobs::job::children::{CHILDREN_MAX, too_many_children_error};
 use crate::jobs::job::{Body, JobView, NewJob};
 use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
@@ -287,27 +288,27 @@ pub(in crate::cli) fn run(
     })
 }
 
-/// Returns the array `args.id` as a child of `parent`, followed by its elements.
-pub(in crate::cli) fn build_child_array(
+/// Returns the elements of a call's array, and how many of them may run at once. The leader
+/// chooses their ids, and builds the array.
+pub(in crate::cli) fn build_children(
     array: &ArrayArgs,
     args: &SubmitArgs,
     placement: &TemplatedFlags,
-    parent: JobId,
-) -> Result<Vec<NewJob>, Failure> {
+) -> Result<(Vec<NewJob>, Option<u32>), Failure> {
     times::hold_now();
-    let plan = ArrayBuilder::new(array, args, placement)?;
-    let mut own = plan.build_parent_job(&args.options, 0)?;
-    let options = Arc::make_mut(own.options.get_or_insert_default());
-    let setup = Arc::make_mut(options.setup.get_or_insert_default());
-    (setup.parent, setup.array_digest) = (Some(parent), None);
+    let mut plan = ArrayBuilder::new(array, args, placement)?;
+    if plan.values.len() > CHILDREN_MAX as usize {
+        return Err(input_error("invalid array", &too_many_children_error(plan.values.len())));
+    }
+    plan.defaults.in_batch = None;
     let (mut jobs, mut files) = (Vec::new(), OutputFiles::default());
-    for job in std::iter::once(Ok(own)).chain(plan.elements_from(0)) {
+    for job in plan.elements_from(0) {
         let job = job?;
         let checked = job.fault().map_or_else(|| files.claim_unique_paths(&job), Err);
         checked.map_err(|why| input_error("invalid array", &why))?;
         jobs.push(job);
     }
-    Ok(jobs)
+    Ok((jobs, plan.limit))
 }
 
 /// Returns the memory of the variables that two elements have in common.

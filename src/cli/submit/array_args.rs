@@ -30,14 +30,14 @@ pub(in crate::cli) struct ArrayArgs {
     /// 1-100%5 is short for 1-100 with --array-limit 5.
     #[arg(long, value_name = "RANGE", conflicts_with = "each_line")]
     #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
-    array: Option<String>,
+    pub(in crate::cli) array: Option<String>,
 
     /// Like --array, with one job per line of a file or stdin (-), skipping blank lines.
     ///
     /// {line} is the line, which is never split into words, and {index} is its number.
     #[arg(long, value_name = "FILE|-")]
     #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
-    pub(super) each_line: Option<PathBuf>,
+    pub(in crate::cli) each_line: Option<PathBuf>,
 
     /// Run at most N elements of the array at once. `raftq update` changes the limit.
     #[arg(long, value_name = "N", allow_negative_numbers = true, requires = "elements")]
@@ -66,7 +66,7 @@ impl ArrayArgs {
     }
 
     /// Returns each element's index and line.
-    pub(in crate::cli) fn element_values(&self) -> Result<Vec<[String; 2]>, Failure> {
+    pub(super) fn element_values(&self) -> Result<Vec<[String; 2]>, Failure> {
         let Some(path) = &self.each_line else {
             let indexes = range::parse_indexes(self.range_and_limit().0);
             let indexes = indexes.map_err(|why| input_error("--array", &why))?;

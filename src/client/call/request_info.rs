@@ -53,6 +53,17 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
             reports.len() == results.len()
         }
         (Request::WaitForSignal(wait), Reply::WaitState(signal)) => *wait.name == *signal.name,
+        (Request::Call(call), Reply::Calls(page)) => {
+            page.wait.as_ref().is_some_and(|wait| *call.name == *wait.name)
+                && page.calls.iter().all(|it| *call.name == *it.name && it.from == 0)
+        }
+        // A page without progress would make its reader loop.
+        (Request::ReadCalls { name, from, .. }, Reply::Calls(page)) => {
+            page.calls.first().is_some_and(|it| {
+                let has_progress = !it.results.is_empty() || *from >= it.count.unwrap_or(1);
+                (&it.name, it.from) == (name, *from) && has_progress
+            })
+        }
         (Request::ListGroups { queues, .. }, Reply::Groups(all)) => queues.len() == all.len(),
         (_, Reply::Waited(results)) => request.jobs().len() == results.len(),
         (_, Reply::Cancelled(results)) => request.jobs().len() == results.len(),

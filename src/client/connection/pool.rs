@@ -243,6 +243,11 @@ impl Pool {
         why + &silence.unwrap_or_default()
     }
 
+    #[cfg(any(feature = "json", feature = "server"))]
+    pub(crate) fn token(&self) -> Option<Secret> {
+        self.settings.token.reload_and_get()
+    }
+
     pub(crate) fn is_resolving_names(&self) -> bool {
         self.settings.names.are_looked_up()
     }

@@ -108,6 +108,11 @@ pub(crate) fn purged_child_error(name: &str, id: JobId) -> String {
     )
 }
 
+#[cfg(any(feature = "json", feature = "server"))]
+pub(crate) fn truncated_result_error(id: JobId) -> String {
+    format!("the result of job {id} is truncated: raise its keep-output, or return less")
+}
+
 pub(crate) fn too_many_children_error(count: usize) -> String {
     format!("a call has at most {CHILDREN_MAX} children, not {count}: split it into several calls")
 }

@@ -1,8 +1,8 @@
 //! Jobs as they are submitted, assigned, reported and shown.
 
 pub mod attempt;
-#[cfg(feature = "server")]
 pub(crate) mod calls;
+#[cfg(feature = "server")]
 pub(crate) mod cause;
 pub(crate) mod children;
 pub(crate) mod correction;
