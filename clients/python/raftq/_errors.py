@@ -66,7 +66,7 @@ class WaitTimeout(_core.Final):
 class ChildFailed(_core.Final):
     """A child job failed or was cancelled. Unless the task catches this, its job fails at once.
 
-    `error` has up to 256 bytes of the child's error. After `call_all`, `job_id` is the array of all
+    `error` ends with the innermost cause. If `call_all` raises this, `job_id` is the array of all
     children, and `error` also names the first that failed.
     """
 

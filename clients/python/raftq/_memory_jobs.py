@@ -1,18 +1,15 @@
-"""The jobs of the test queue, with their checkpoints and workflows."""
+"""The jobs of the test queue, with their calls and workflows."""
 
 from __future__ import annotations
 
+import math
 import re
-import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from ._cluster._checkpoints import CHECKPOINT_BYTES_MAX, Write, check_totals
-from ._cluster._failures import FAILURES_MAX, KIND, FailureWrite
-from ._cluster._signals import Wait, has_outcome
-from ._core import FINAL, Final, Map
+from ._cluster._signals import has_outcome
+from ._core import FINAL, Map
 from ._core._phrases import _is_consequence
-from ._errors import AttemptEnded
 from ._memory_signals import MemorySignals
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS
 
@@ -41,10 +38,11 @@ class MemoryJob:
     finish_order: int = 0
     signals: MemorySignals = field(default_factory=MemorySignals)
     suspended_in: str | None = None  # the wait that ended the last attempt
-    parent: MemoryJob | None = None
+    call: MemoryCall | None = None  # of a child, an array or an element
     array: MemoryJob | None = None  # of an element
-    children: dict[bytes, MemoryJob] = field(default_factory=dict)
-    disowned: int = 0  # A restart has given up on the children with a lower number.
+    depth: int = 0  # the number of its ancestors
+    calls: dict[str, MemoryCall] = field(default_factory=dict)  # since the last restart
+    children: list[MemoryJob] = field(default_factory=list)  # without the elements of arrays
 
     @property
     def status(self) -> str:
@@ -69,29 +67,30 @@ class MemoryJob:
         error = f"{text} of {len(self.elements)} elements" if counts else None
         self.state.update(status=next(iter(counts), "completed"), error=error, finished_ms=now_ms)
 
-    def child_ending(self, child_id: bytes | None) -> Map | None:
-        """Returns what a call learns from a child that has finished."""
-        child = self.children.get(child_id or b"")
-        if child is None or child.status not in FINAL:
-            return None
-        error = child.state["error"] or ""
-        if error and (first := next((e for e in child.elements if e.status == child.status), None)):
-            error += f"; job {first.state['id'].hex()}: {first.state['error']}"
-        error = error.encode(errors="replace")[:CHILD_ERROR_BYTES_MAX].decode(errors="ignore")
-        return {"child_status": child.status, "child_error": error}
+    @property
+    def parent(self) -> MemoryJob | None:
+        return self.call.parent if self.call and not self.array else None
 
-    def is_abandoned(self, by_restart: bool = False) -> bool:
-        """Whether an ancestor has given up on this job, or would do so by its restart."""
-        child = self.array or self
-        while parent := child.parent:
-            name = parent.signals.resolved_call(child.state["id"])
-            waits_again = name and parent.is_retryable and parent.signals.is_reopenable(name)
-            if parent.status == "completed" or child.number < parent.disowned:
-                return True
-            if name and (by_restart or not waits_again):
-                return True
-            child = parent.array or parent
-        return False
+    def has_ended_call(self, now_ms: int) -> bool:
+        """Whether this is a child that may no longer start or be retried."""
+        return self.call is not None and not self.call.is_open(now_ms)
+
+    def innermost_cause(self) -> MemoryJob:
+        """Returns the descendant whose failure has ended this job, or else this job."""
+        job = next((it for it in self.elements if it.status == self.status), self)
+        call = job.calls.get(job.signals.stopped_at or "")
+        return call.cause if call and call.cause else job
+
+    def shown_progress(self) -> Map | None:
+        """A waiting parent shows the progress of its children."""
+        call = self.calls.get((self.state.get("wait") or {}).get("name", ""))
+        if call and call.count:
+            finished = sum(it.status in FINAL for it in call.results)
+            note = f"{finished} of {call.count} children have finished"
+            return {"percent": 100 * finished // call.count, "note": note}
+        if call and call.child and (progress := call.child.state.get("progress")):
+            return {"percent": progress["percent"], "note": None}
+        return self.state.get("progress")
 
     def listed_failures(self) -> list[Map]:
         return list(filter(None, self.saved_failures.values()))
@@ -115,76 +114,64 @@ class MemoryJob:
         return int(min(delay_ms, self.request.get("backoff_max_ms", BACKOFF_MAX_MS)))
 
 
-class MemoryStore:
-    """The checkpoints of one attempt in a test."""
+@dataclass(eq=False)
+class MemoryCall:
+    parent: MemoryJob
+    name: str
+    id: bytes
+    count: int | None
+    digests: list[bytes]
+    child: MemoryJob | None = None  # or the array; None for an empty list
+    results: list[MemoryJob] = field(default_factory=list)  # in the order of the digests
+    has_timed_out: bool = False
+    cause: MemoryJob | None = None  # of the failure that the parent has read
 
-    def __init__(self, job: MemoryJob, lock: threading.RLock, now_ms: Callable[[], int]) -> None:
-        self._job, self._lock, self._now_ms = job, lock, now_ms
-        self._attempt, self.is_new = job.state["attempt"], not self.read()
+    @property
+    def jobs(self) -> list[MemoryJob]:
+        return [*self.child.elements, self.child] if self.child else []
 
-    def is_withdrawn(self) -> bool:
-        return self._job.status == "cancelled" or self._job.state["attempt"] != self._attempt
+    @property
+    def unfinished(self) -> list[MemoryJob]:
+        return [] if not self.child or self.child.status in FINAL else _unfinished(self.jobs)
 
-    def read(self) -> list[Map]:
-        with self._lock:
-            job = self._job
-            return [*job.checkpoints.values(), *job.signals.listed(), *job.listed_failures()]
+    def is_open(self, now_ms: int) -> bool:
+        is_current = self.parent.calls.get(self.name) is self and self.parent.status not in FINAL
+        wait = self.parent.signals.record(self.name)
+        if not is_current or not wait or has_outcome(wait):
+            return False
+        return bool(now_ms < wait.get("until_ms", math.inf))
 
-    def write(self, write: Write) -> None:
-        job = self._job
-        with self._lock:
-            if self.is_withdrawn():
-                raise AttemptEnded
-            check_totals(job.checkpoints, write, job.failure_bytes())
-            saved = {**write._asdict(), "attempt": self._attempt, "saved_ms": self._now_ms()}
-            if write.is_progress:
-                job.checkpoints[write.name] = saved
-                job.failures = job.postponements = 0
-                job.signals.keep_outcome()
+    def refusal(self) -> str:
+        """Says why a child of this ended call cannot be retried, and what would run it again."""
+        parent, name = self.parent, self.name
+        refused = f"its call has ended: it is a child of job {parent.state['id'].hex()}"
+        if parent.calls.get(name) is not self or not parent.is_retryable:
+            return refused
+        wait = parent.signals.record(name) or {}
+        is_handled = has_outcome(wait) and parent.signals.stopped_at != name
+        redo = f"redo={name!r}" if is_handled else ""
+        return f"{refused}; use retry_workflow({redo})"
 
-    def write_failure(self, write: FailureWrite) -> bool:
-        job, key = self._job, (write.name, write.round)
-        with self._lock:
-            if self.is_withdrawn():
-                raise AttemptEnded
-            if write.operation == "save":
-                self._check_room(write)
-                if key not in job.saved_failures:
-                    job.failures = job.postponements = 0
-                saved = {"kind": KIND, "attempt": self._attempt, "saved_ms": self._now_ms()}
-                job.saved_failures[key] = {**write._asdict(), **saved}
-            if write.operation != "forget":
-                job.signals.keep_outcome()
-            elif key in job.saved_failures:
-                job.saved_failures[key] = None
-        return True
-
-    def _check_room(self, write: FailureWrite) -> None:
-        job, key = self._job, (write.name, write.round)
-        size = len(write.value or b"") + len((write.error or "").encode()) + job.failure_bytes(key)
-        if key not in job.saved_failures and len(job.saved_failures) >= FAILURES_MAX:
-            limit = f"{FAILURES_MAX} saved failures: catch the error inside the step"
-        elif size + sum(len(it["value"]) for it in job.checkpoints.values()) > CHECKPOINT_BYTES_MAX:
-            limit = f"{CHECKPOINT_BYTES_MAX} bytes of saved values: save references to the data"
-        else:
-            return
-        raise Final(f"cannot save the failure of {write.name!r}: a job may have at most {limit}")
-
-    def wait(self, wait: Wait) -> Map:
-        job = self._job
-        with self._lock:
-            if self.is_withdrawn():
-                raise AttemptEnded
-            if job.request.get("at_most_once"):
-                raise Final(f"cannot wait for {wait.name!r}, because the job has at_most_once")
-            ending = job.child_ending(wait.child)
-            signal = job.signals.wait(wait, self._now_ms(), len(job.checkpoints), ending)
-            if has_outcome(signal):
-                job.failures = job.postponements = 0
-            return signal
+    def ending(self) -> Map | None:
+        """Returns what the parent learns from a child that has finished in time."""
+        child = self.child
+        if child is None:
+            return {"child_status": "completed"}
+        if child.status not in FINAL or self.has_timed_out and child.status != "completed":
+            return None
+        error = child.state["error"] or ""
+        if error and (cause := child.innermost_cause()) is not child:
+            head = f"{error}; " if child.elements else ""
+            error = f"{head}job {cause.state['id'].hex()}: {cause.state['error']}"
+        error = error.encode(errors="replace")[:CHILD_ERROR_BYTES_MAX].decode(errors="ignore")
+        return {"child_status": child.status, "child_error": error}
 
 
-def workflow_of(origin: MemoryJob) -> Map:
+def _unfinished(jobs: Sequence[MemoryJob]) -> list[MemoryJob]:
+    return [job for job in jobs if job.status not in FINAL]
+
+
+def workflow_of(origin: MemoryJob, now_ms: int) -> Map:
     """Returns a job's workflow, as `Client.workflow` does."""
     depths = _depths(_connected(origin))
     jobs = sorted(depths, key=lambda job: job.number)
@@ -202,20 +189,21 @@ def workflow_of(origin: MemoryJob) -> Map:
         }
         for (depth, name), members in grouped.items()
     ]
-    first = _first_failure(jobs)
+    first, stopped = _first_failure(jobs), [job for job in jobs if job.is_retryable]
     return {
         "counts": _counts(jobs),
         "stages": stages[:STAGES_MAX],
         "omitted_stages": len(stages[STAGES_MAX:]),
         "first_failure": first and {**first.state, "name": first.request["meta"]["task"]},
-        "retryable": [it.state["id"] for it in jobs if it.is_retryable and not it.is_abandoned()],
-        "unfinished": [job.state["id"] for job in jobs if job.status not in FINAL],
+        "retryable": [job.state["id"] for job in stopped if not job.has_ended_call(now_ms)],
+        "ended_children": [job.state["id"] for job in stopped if job.has_ended_call(now_ms)],
+        "unfinished": [job.state["id"] for job in _unfinished(jobs)],
         "too_large": False,
     }
 
 
 def _sources(job: MemoryJob) -> list[MemoryJob]:
-    return [*job.inputs, *job.children.values()]
+    return [*job.inputs, *job.children]
 
 
 def _readers(job: MemoryJob) -> list[MemoryJob]:

@@ -33,21 +33,27 @@ class MemorySignals:
         has_value = not wait["child"] and self._unread.get(signal_name_of(wait))
         return None if has_value or now_ms >= wait["until_ms"] else dict(wait)
 
-    def resolved_call(self, child: bytes) -> str | None:
-        """Returns the name of this child's call, if an attempt has read its outcome."""
-        calls = (it for it in self._waits.values() if it["child"] == child and has_outcome(it))
-        return next((call["name"] for call in calls), None)
+    def record(self, name: str) -> Map | None:
+        return self._waits.get(name)
 
-    def is_reopenable(self, name: str) -> bool:
-        return name == self._reopenable
+    @property
+    def stopped_at(self) -> str | None:
+        """The wait or call whose timeout or failure has ended the job."""
+        return self._reopenable
 
-    def wait(self, request: Wait, now_ms: int, position: int, ending: Map | None = None) -> Map:
-        """`ending` has the status and the error of a child that has finished."""
+    def wait(
+        self,
+        request: Wait,
+        now_ms: int,
+        position: int,
+        child: bytes | None = None,
+        ending: Map | None = None,
+    ) -> Map:
+        """For a call, `ending` has the status and the error of a child that has finished."""
         name, signal = request.name, request.signal_name
-        if name not in self._waits and len(self._waits) >= WAITS_MAX:
-            raise Final(f"cannot wait for {name!r}: a job may wait at most {WAITS_MAX} times")
-        wait = self._waits.setdefault(name, {**request._asdict(), "state": "open"})
-        if wait["child"] != request.child:
+        self.check_room(name)
+        wait = self._waits.setdefault(name, {**request._asdict(), "child": child, "state": "open"})
+        if wait["child"] != child:
             raise Final(f"{name!r} names both a call and a wait: use another name")
         if wait["sleep"] != request.sleep:
             raise Final(f"{name!r} names both a sleep and a wait: use another name")
@@ -60,13 +66,17 @@ class MemorySignals:
             if ending:
                 wait.update(ending, state="received", position=position)
                 self._reopenable = None if ending["child_status"] == "completed" else name
-            elif not request.child and self._unread.get(signal):
+            elif not child and self._unread.get(signal):
                 key = wait["key"] = self._unread[signal].pop(0)
                 wait.update(state="received", position=position, value=self._values[signal, key])
             elif now_ms >= wait["until_ms"]:
                 wait.update(state="timed_out", position=position)
                 self._reopenable = None if request.sleep else name
         return dict(wait)
+
+    def check_room(self, name: str) -> None:
+        if name not in self._waits and len(self._waits) >= WAITS_MAX:
+            raise Final(f"cannot wait for {name!r}: a job may wait at most {WAITS_MAX} times")
 
     def send(self, name: str, key: str | None, value: bytes, status: str, now_ms: int) -> bool:
         """Returns whether the job already had this value."""
@@ -103,6 +113,9 @@ class MemorySignals:
         elif self._reopenable:
             self._reopen(self._reopenable)
         self._reopenable = None
+        for wait in self._waits.values():
+            if wait["child"] and not has_outcome(wait):  # A call gets a new deadline.
+                wait.pop("until_ms", None)
 
     def redo(self, matches: Callable[[str], object], dry_run: bool) -> bool:
         """Reopens the matching timeouts and failed calls. Returns whether there were any."""
@@ -119,7 +132,7 @@ class MemorySignals:
         wait = self._waits.pop(name)
         if wait["child"]:  # Its record keeps the next attempt from submitting.
             request = {field: wait[field] for field in Wait._fields}
-            self._waits[name] = {**request, "state": "open"}
+            self._waits[name] = {**request, "child": wait["child"], "state": "open"}
 
 
 def _has_failed(wait: Map) -> bool:

@@ -18,23 +18,23 @@ from ._cluster._backend import check_same_task
 from ._cluster._signals import signal_name_of
 from ._core import (
     ALREADY_EXISTS,
-    BATCH_BYTES_MAX,
     FAILED_PRECONDITION,
     FINAL,
     KILL_AFTER_MS,
     NOT_FOUND,
     RETRY_AFTERS_MAX,
-    SUBMIT_BATCH,
+    Final,
     Map,
     Refused,
     Result,
-    encode_frame,
+    new_job_id,
 )
 from ._core._phrases import _PREREQUISITE
 from ._errors import JobFailed
 from ._job._context import Context
 from ._job._event_loop import EventLoop
-from ._memory_jobs import MemoryJob, MemoryStore, workflow_of
+from ._memory_jobs import MemoryCall, MemoryJob, workflow_of
+from ._memory_store import MemoryStore
 from ._meta import RELAY_TASK, visible
 from ._options import PRIORITY, Duration, milliseconds
 from ._running._attempt import (
@@ -62,6 +62,8 @@ ATTEMPTS_PER_RUN_MAX = 100_000
 
 # The cluster remembers this many earlier attempts of a job.
 PAST_MAX = 8
+
+CALL_ENDED = "cancelled because its parent's call has ended"
 
 
 @dataclass(frozen=True)
@@ -175,7 +177,9 @@ class MemoryQueue:
                 is_first = job.state["attempt"] == 1
                 if job.status != "pending":
                     continue
-                if is_first and self._now_ms - job.due_ms > job.request.get("ttl_ms", math.inf):
+                if job.call and not job.call.is_open(self._now_ms):
+                    self._time_out(job.call)
+                elif is_first and self._now_ms - job.due_ms > job.request.get("ttl_ms", math.inf):
                     self._finish(job, "failed", "the job did not start within its ttl")
                 elif self._held_until_ms.get(job.group, 0) > self._now_ms:
                     self._schedule(job, self._held_until_ms[job.group])
@@ -192,7 +196,7 @@ class MemoryQueue:
             name, job.suspended_in = job.suspended_in, None
             if name is not None and not self._open_wait(job, name):
                 job.failures = job.postponements = 0
-        store = MemoryStore(job, self._lock, lambda: self._now_ms)
+        store = MemoryStore(job, self)
         context = Context(
             id=job.state["id"].hex(),
             task=request["meta"]["task"],
@@ -211,7 +215,8 @@ class MemoryQueue:
             _at_most_once=at_most_once,
             _store=store,
             _kill_after=request.get("kill_after_ms", KILL_AFTER_MS) / 1000,
-            _is_cancelled=store.is_withdrawn,
+            _is_over=store.is_withdrawn,
+            _is_undisturbed=job.call is not None,
             _report_progress=lambda p, note: job.state.update(
                 progress={"percent": p, "note": note}
             ),
@@ -219,6 +224,7 @@ class MemoryQueue:
         outcome, job.exception = self._call(job, context, loop, log)
         outcome = limit_delay(context, outcome, at_most_once)
         log.write(outcome.traceback)
+        context._is_undisturbed &= not store.has_rejected
         conclude(self._app, context, outcome, job.exception, in_test=True)
         with self._lock:
             if not store.is_withdrawn():
@@ -227,6 +233,11 @@ class MemoryQueue:
                     self._suspend(job, context._waiting_for)
                 else:
                     self._record(job, outcome)
+            elif context._is_undisturbed and outcome.error is None and job.status == "cancelled":
+                job.state.update(stdout=outcome.result, stderr=log.contents())
+                job.state.update(status="completed", error=None)
+                if job.array and job.array.status in FINAL:
+                    job.array.end_array(self._now_ms)
         if isinstance(job.exception, KeyboardInterrupt):
             raise job.exception
 
@@ -284,7 +295,7 @@ class MemoryQueue:
     def _open_wait(self, job: MemoryJob, name: str) -> Map | None:
         """Returns a wait, unless its signal, its child or its deadline has ended it."""
         wait = job.signals.unanswered(name, self._now_ms)
-        return None if wait and job.child_ending(wait["child"]) else wait
+        return None if wait and wait["child"] and job.calls[name].ending() else wait
 
     def _suspend(self, job: MemoryJob, name: str) -> None:
         job.suspended_in = name
@@ -314,6 +325,8 @@ class MemoryQueue:
         while finished:
             job = finished.pop()
             job.finish_order = next(self._finishes)
+            for call in job.calls.values():
+                finished += self._mark_cancelled(call.unfinished, CALL_ENDED)
             if job.parent and (job.parent.state.get("wait") or {}).get("child") == job.state["id"]:
                 self._wake(job.parent)
             for dependent in job.dependents:
@@ -329,6 +342,43 @@ class MemoryQueue:
                     finished.append(dependent)
                 elif not dependent.waits_for:
                     self._schedule(dependent, dependent.due_ms)
+
+    def _mark_cancelled(self, jobs: list[MemoryJob], error: str) -> list[MemoryJob]:
+        """Marks all before any is finished, because none of them may fail because of another."""
+        for job in jobs:
+            job.state.update(status="cancelled", error=error, finished_ms=self._now_ms, wait=None)
+            job.signals.keep_outcome()
+        return jobs
+
+    def _cancel(self, jobs: list[MemoryJob], error: str) -> None:
+        for job in self._mark_cancelled(jobs, error):
+            self._finish(job, "cancelled", error)
+
+    def _time_out(self, call: MemoryCall) -> None:
+        call.has_timed_out = True
+        self._cancel(call.unfinished, CALL_ENDED)
+
+    def _submit_children(self, call: MemoryCall, jobs: list[Map]) -> None:
+        for job in jobs:
+            if (task := job["meta"]["task"]) not in self._app.tasks:
+                raise Final(f"invalid call {call.name!r}: task {task} belongs to another App")
+        first = {**jobs[0], "job_id": call.id}
+        elements = []
+        if call.count is not None:
+            elements = [{**job, "job_id": new_job_id(), "batch": call.id} for job in jobs]
+            first = {"job_id": call.id, "queue": first["queue"], "payload": b"", "hold": True}
+            first.update(meta={"task": jobs[0]["meta"]["task"]}, after_failed="run")
+        try:
+            self.submit([first, *elements], ())
+        except ValueError as error:
+            raise Final(f"invalid call {call.name!r}: {error}") from None
+        child = call.child = self._jobs[call.id]
+        call.results = list(child.inputs) or [child]
+        call.parent.children.append(child)
+        for element in child.inputs:
+            element.array = child
+        for each in call.jobs:
+            each.call, each.depth = call, call.parent.depth + 1
 
     def _close(self) -> None:
         self._loop.close()
@@ -352,19 +402,6 @@ class MemoryQueue:
 
     async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         return self.submit(jobs, given_ids)
-
-    def submit_children(self, jobs: list[Map]) -> None:
-        if (size := len(encode_frame(SUBMIT_BATCH, 0, jobs))) > BATCH_BYTES_MAX:
-            raise ValueError(f"{len(jobs)} jobs of {size} bytes exceed the limit of 2 MiB")
-        first, *elements = jobs
-        with self._lock:
-            parent = self._find(first["setup"]["parent"])
-            if first["job_id"] not in self._jobs:
-                self.submit([{**first, "after_failed": "run"}, *elements], ())
-                child = parent.children[first["job_id"]] = self._jobs[first["job_id"]]
-                child.parent = parent
-                for element in child.inputs:
-                    element.array = child
 
     def _existing(self, request: Map) -> MemoryJob | None:
         """Returns the job that makes this submit a duplicate."""
@@ -416,13 +453,8 @@ class MemoryQueue:
         return self._jobs[job_id]
 
     def get(self, job_id: bytes) -> Map:
-        return dict(self._find(job_id).state)
-
-    def get_all(self, ids: Sequence[bytes]) -> dict[bytes, Result]:
-        return {job_id: self.get(job_id) for job_id in ids}
-
-    def unwanted_after_restart(self, ids: Sequence[bytes]) -> set[bytes]:
-        return {job_id for job_id in ids if self._find(job_id).is_abandoned(by_restart=True)}
+        job = self._find(job_id)
+        return {**job.state, "progress": job.shown_progress()}
 
     def failed_member(self, callback: bytes) -> bytes | None:
         failed = (job for job in self._find(callback).inputs if job.is_retryable)
@@ -435,29 +467,40 @@ class MemoryQueue:
         with self._lock:
             jobs = [self._find(job_id) for job_id in ids]
             named = dict.fromkeys(each for job in jobs for each in (*job.elements, job))
-            unfinished = [job for job in named if job.status not in FINAL]
-            for job in unfinished:  # None of them may fail because of another.
-                job.state["status"] = "cancelled"
-                job.signals.keep_outcome()
-            for job in unfinished:
-                self._finish(job, "cancelled", "cancelled")
+            self._cancel([job for job in named if job.status not in FINAL], "cancelled")
             return sum(job.status == "cancelled" for job in jobs)
 
-    def retry(self, ids: Sequence[bytes], restart: bool, redo: list[str]) -> dict[bytes, Result]:
+    def _with_arrays(self, ids: Sequence[bytes]) -> list[MemoryJob]:
+        """An array and its elements are retried together."""
+        named = [self._find(job_id) for job_id in ids]
+        for array in named[:]:
+            named += [it for it in array.elements if it.status in ("failed", array.status)]
+        named += [it.array for it in named if it.is_retryable and it.array]
+        return list(dict.fromkeys(named))
+
+    def redo(self, ids: Sequence[bytes], names: list[str]) -> None:
         with self._lock:
-            named = [self._find(job_id) for job_id in ids]
-            for array in named[:]:  # An array and its elements are retried together.
-                named += [it for it in array.elements if it.status in ("failed", array.status)]
-            named += [it.array for it in named if it.is_retryable and it.array]
-            retryable = [it for it in dict.fromkeys(named) if it.is_retryable]
-            for name in redo if retryable else ():
+            retryable = [it for it in self._with_arrays(ids) if it.is_retryable]
+            for name in names if retryable else ():
                 if not any(job.redo(name, dry_run=True) for job in retryable):
                     message = f"no saved failure, timeout or failed call matches {name!r}"
                     raise Refused(message, FAILED_PRECONDITION, "FAILED_PRECONDITION")
             for job in retryable:
-                for name in redo:
+                for name in names:
                     job.redo(name)
-            results = {it.state["id"]: self._revive(it, restart) for it in dict.fromkeys(named)}
+
+    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
+        with self._lock:
+            results: dict[bytes, Result] = {}
+            stack = sorted(self._with_arrays(ids), key=lambda job: job.depth)[::-1]
+            while stack:  # A parent comes first, because it reopens the calls of its children.
+                job = stack.pop()
+                if job.state["id"] not in results:
+                    results[job.state["id"]] = self._revive(job, restart)
+                    for call in job.calls.values() if results[job.state["id"]] == {} else ():
+                        if call.is_open(self._now_ms):
+                            call.has_timed_out = False
+                            stack += [each for each in call.jobs if each.is_retryable]
             jobs = [self._jobs[each] for each, result in results.items() if result == {}]
             revived = set(jobs)
             for heap in (self._delayed, self._ready):  # A cancelled job may still be there.
@@ -475,6 +518,8 @@ class MemoryQueue:
         if not job.is_retryable or self._holder(job.request):
             why = "another job holds its unique key" if job.is_retryable else f"it is {job.status}"
             return Refused(why, FAILED_PRECONDITION, "FAILED_PRECONDITION")
+        if job.call and not job.call.is_open(self._now_ms):
+            return Refused(job.call.refusal(), FAILED_PRECONDITION, "FAILED_PRECONDITION")
         job.state.update(status="pending", past=[{"error": job.state["error"]}])
         job.state.update(attempt=job.state["attempt"] + 1, error=None, finished_ms=None)
         job.failures, job.postponements, job.exception = 0, 0, None
@@ -484,7 +529,7 @@ class MemoryQueue:
         if restart:
             job.checkpoints.clear()
             job.saved_failures.clear()
-            job.disowned = len(self._jobs)
+            job.calls.clear()
         job.signals.prepare_retry(restart)
         return {}
 
@@ -507,7 +552,7 @@ class MemoryQueue:
 
     def workflow(self, job_id: bytes) -> Map:
         with self._lock:
-            return workflow_of(self._find(job_id))
+            return workflow_of(self._find(job_id), self._now_ms)
 
     def wait(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
         return self._wait(ids, timeout, self._loop)

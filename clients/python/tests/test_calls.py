@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import functools
 import os
 import pickle
 import threading
@@ -11,7 +12,9 @@ from unittest import mock
 
 import calling_tasks as tasks
 import raftq
-from raftq._memory_jobs import MemoryStore
+from raftq._core._base import _CALL, _READ_CALLS
+from raftq._memory_store import MemoryStore
+from raftq._running._worker import TaskWorker
 from step_support import Case, words
 from support import DEADLINE_S, Cluster, until
 
@@ -20,7 +23,7 @@ MISUSES = [
     "used twice",
     *tasks.CHANGES,
     "job_id",
-    "unique key",
+    "unique=None",
     "without then",
     "or on_failure",
     "one task.prepare",
@@ -35,6 +38,11 @@ MISUSES = [
 
 def child_of(job, name):
     return tasks.app.job(next(it.value["child"] for it in job.checkpoints() if it.name == name))
+
+
+def line_of(job, depth):
+    """Returns the descendants of `descends`, down to its array."""
+    return [job := child_of(job, "down") for _ in range(depth + 1)]
 
 
 def repair(path):
@@ -76,9 +84,9 @@ class Everywhere:
             self.assertTrue(job.retry())
             self.fails(job, failure)
             repair(path)
-            self.assertEqual(job.retry_workflow(), 3)
+            self.assertEqual(job.retry_workflow(), 1)
             self.assertEqual([it.number for it in job.result(DEADLINE_S)], [1, 5, -6, 7])
-            self.assertEqual(sorted(words(path)), ["-6", "-6", "1", "5", "7"])
+            self.assertEqual(sorted(words(path)), ["-6", "-6", "-6", "1", "5", "7"])
 
     def test_restart_has_new_children_and_leaves_the_old(self):
         job = tasks.WAITING[0].submit(path := self.new_path(), -1, "0s", "1h")
@@ -116,20 +124,92 @@ class Everywhere:
             self.start_now(job)
             self.assertEqual(job.result(DEADLINE_S), 4)
 
-    def test_child_outlives_a_timeout_and_a_retry_gets_its_result(self):
-        job = tasks.WAITING[0].submit(path := self.new_path(), 4, "1d", "0s")
+    def test_timeout_cancels_a_queued_child_and_a_retry_revives_it(self):
+        job = tasks.WAITING[0].submit(path := self.new_path(), 4, "1d", "1s")
         self.fails(job, "WaitTimeout: child .* did not end in time")
-        self.start_now(child := child_of(job, "label"))
-        child.result(DEADLINE_S)
-        job.retry()
-        self.assertEqual((job.result(DEADLINE_S), words(path)), (4, ["4"]))
+        child = child_of(job, "label")
+        self.assertEqual((child.status, words(path)), ("cancelled", []))
+        self.assertRaisesRegex(raftq.Refused, "its call has ended", child.retry)
+        self.assertEqual(child.status, "cancelled")
+        with self.parents_paused():
+            job.retry()
+            until(lambda: child.status == "pending", "the child's retry")
 
-    def test_only_a_workflow_cancel_reaches_the_child(self):
-        job = tasks.WAITING[0].submit(self.new_path(), 4, "1d", "2d")
-        self.reach(job, "label")
-        job.cancel()
-        self.assertEqual(child_of(job, "label").status, "pending")
-        self.assertEqual((job.cancel_workflow(), child_of(job, "label").status), (1, "cancelled"))
+    def test_cancel_reaches_all_descendants_and_a_retry_revives_them(self):
+        job = tasks.descends.submit(path := self.new_path(), 2, 6, "1d")
+        until(lambda: self.run_due() or job.workflow().counts.completed, "the first leaf")
+        half = raftq.Progress(50, "1 of 2 children have finished")
+        until(lambda: line_of(job, 1)[-1].progress == half, "the progress of the leaves")
+        self.assertTrue(job.cancel())
+        cancelled = raftq.StatusCounts(completed=1, cancelled=5)
+        until(lambda: job.workflow().counts == cancelled, "the cascade")
+        self.assertTrue(job.retry())
+        until(lambda: not job.workflow().counts.cancelled, "the revival")
+        self.start_now(tasks.app.job(job.workflow().stages[0].job_id), line_of(job, 2)[-1])
+        job.result(DEADLINE_S)
+        self.assertEqual(words(path), ["5", "6"])
+
+    def test_error_ends_with_the_innermost_cause_and_only_the_root_can_be_retried(self):
+        job = tasks.descends.submit(path := self.new_path(), 4, -1)
+        self.fails(job, "ChildFailed")
+        leaf = job.workflow().stages[0].job_id
+        self.assertRegex(job.info().error, f"job {leaf}: ValueError: out of ink é+$")
+        repair(path)
+        for each in tasks.app.job(leaf), *line_of(job, 4):
+            self.assertRaisesRegex(raftq.Refused, "its call has ended", each.retry)
+        self.assertEqual(tasks.app.job(leaf).retry_workflow(), 1)
+        job.result(DEADLINE_S)
+        self.assertEqual(sorted(words(path)), ["-1", "-1", "5"])
+
+    def test_redo_reopens_a_handled_call_and_retries_its_child(self):
+        job = tasks.falls_back.submit(path := self.new_path(), True)
+        self.fails(job, "a later step")
+        self.assertRaisesRegex(raftq.Refused, "redo.*label", child_of(job, "label").retry)
+        repair(path)
+        self.assertEqual(job.retry_workflow(redo="label"), 1)
+        self.assertEqual((job.result(DEADLINE_S), words(path)), ([], ["-1", "fallback", "-1"]))
+
+    def test_redo_reaches_the_child_of_an_ended_call(self):
+        job = tasks.delegates.submit(path := self.new_path())
+        self.fails(job, "a later step")
+        repair(path)
+        self.assertEqual(job.retry_workflow(redo="label"), 1)
+        self.assertEqual((job.result(DEADLINE_S), words(path)), ([], ["-1", "fallback", "-1"]))
+
+    def test_results_follow_a_list_that_changes_its_order(self):
+        for task in tasks.ROTATING:
+            job = task.submit([2, 3, 2, 5])
+            self.assertEqual(job.result(DEADLINE_S), [[2, 4], [2, 4], [3, 9], [5, 25]])
+            self.assertEqual(job.workflow().counts, raftq.StatusCounts(completed=7))
+
+    def test_changed_list_is_final_and_names_the_first_difference(self):
+        for attempt in 2, 3:  # The second reads the outcome, and the third replays it.
+            job = tasks.changes.submit(path := self.new_path(), attempt)
+            self.fails(job, "child at index 1 of the call .all. was not in its first attempt")
+            self.assertEqual((job.info().attempt, words(path)), (attempt, []))
+
+    def test_fresh_id_as_an_argument_is_final(self):
+        self.fails(tasks.passes_fresh_id.submit(), "has other arguments.*in a step")
+
+    def test_settled_results_have_each_childs_own_failure(self):
+        for task in tasks.SETTLING:
+            job = task.submit(path := self.new_path(), [5, -6, 7])
+            first, (child, *failure), last = job.result(DEADLINE_S)
+            self.assertEqual((first, failure, last), (5, ["failed", "ValueError: out of ink"], 7))
+            self.assertEqual(tasks.app.job(child).info().arguments["number"], -6)
+            self.assertEqual(sorted(words(path)), ["-6", "5", "7"])
+
+    def test_settled_call_returns_a_cancel_and_raises_a_timeout(self):
+        job = tasks.settles_late.submit(self.new_path(), "2d")
+        self.reach(job, "all")
+        child_of(job, "all").cancel()
+        self.assertEqual(job.result(DEADLINE_S)[0][1], "cancelled")
+        self.fails(tasks.settles_late.submit(self.new_path(), "0s"), "WaitTimeout")
+
+    def test_results_can_exceed_a_page(self):
+        sizes = [900_000, 1, 900_001, 900_002, 900_003, 900_004, 2]
+        for task in tasks.PAGING:
+            self.assertEqual(task.submit(sizes).result(DEADLINE_S), [3, *sizes, 4])
 
     def test_misuse_is_final_submits_nothing_and_allows_no_fallback(self):
         for task in tasks.IGNORING:
@@ -165,21 +245,41 @@ class InMemory(Everywhere, Case):
     def run_due(self):
         self.jobs.run(0, check=False)
 
-    def start_now(self, _job):
+    def start_now(self, *_jobs):
         self.jobs.run("1d", check=False)
+
+    def parents_paused(self):
+        return contextlib.nullcontext()
+
+    def test_calls_nest_up_to_the_limit(self):
+        self.assertEqual(tasks.nests.submit(999).result(), 999)
+        self.fails(tasks.nests.submit(1000), "nest at most 1000 levels deep")
+
+    def test_child_that_is_due_at_the_deadline_does_not_start(self):
+        with mock.patch.dict(tasks.render._options, priority=9):
+            job = tasks.WAITING[0].submit(path := self.new_path(), 4, "1s", "1s")
+            self.fails(job, "WaitTimeout")
+        self.assertEqual(words(path), [])
+
+    def test_retry_gives_an_unread_call_a_new_deadline(self):
+        job = tasks.WAITING[0].submit(self.new_path(), 4, "90m", "1h")
+        self.jobs.run("50m")
+        self.assertTrue(job.cancel() and job.retry())
+        self.assertEqual(job.result(), 4)
 
     def test_submitted_lists_the_elements_without_their_array(self):
         tasks.squares.submit(2).result()
         listed = [(it.task, it.meta.get("index")) for it in self.jobs.submitted]
         self.assertEqual(listed, [("squares", None), ("square", "0"), ("square", "1")])
 
-    def test_array_is_cancelled_and_retried_with_its_elements(self):
+    def test_array_is_cancelled_and_revived_with_its_elements(self):
         job = tasks.squares.submit(2)
         with mock.patch.dict(tasks.square._options, delay_ms=1000):
             self.run_due()
         self.assertTrue((array := child_of(job, "all")).cancel())
         self.fails(job, "was cancelled")
-        self.assertTrue(array.retry() and job.retry())
+        self.assertRaisesRegex(raftq.Refused, "its call has ended", array.retry)
+        self.assertTrue(job.retry())
         self.assertEqual(job.result(), [0, 1])
 
     def test_child_that_is_retried_before_its_parent_reads_it_keeps_the_deadline(self):
@@ -190,23 +290,112 @@ class InMemory(Everywhere, Case):
         self.assertEqual(self.jobs.elapsed, 3600)
 
 
-class InCluster(Everywhere, Case):
+class ClusterCase(Case):
+    """The worker has only a worker's token."""
+
     @classmethod
     def setUpClass(cls):
         cluster = cls.cluster = Cluster(os.environ["RAFTQ"])
         cls.addClassCleanup(cluster.close)
-        token = cluster.token("submitter", "tasks", "unserved")
-        tokens = {"RAFTQ_TOKEN": cluster.token("worker", "tasks"), "SUBMITTER_TOKEN": token}
-        cluster.start_worker("worker", "calling_tasks", "--queue", "tasks", **tokens)
-        environment = {**cluster.env, "RAFTQ_TOKEN": token}
+        cls.token = cluster.token("submitter")
+        worker_token = cluster.token("worker", "tasks", "unserved", "hoarded")
+        flags = "--queue", "tasks", "--slots", "8"
+        cluster.start_worker("worker", "calling_tasks", *flags, RAFTQ_TOKEN=worker_token)
+        environment = {**cluster.env, "RAFTQ_TOKEN": cls.token}
         cluster.enter_context(mock.patch.dict(os.environ, environment, clear=True))
+        tasks.app._cluster = None
         cluster.callback(tasks.app.client.close)
 
+    def start_worker(self, name, *queues, **env):
+        flags = [word for queue in queues for word in ("--queue", queue)]
+        env = {"RAFTQ_TOKEN": self.cluster.cli("token", "add", name, "--role", "worker"), **env}
+        worker = self.cluster.start_worker(name, "calling_tasks", *flags, **env)
+        self.addCleanup(worker.stop)
+        return worker
+
+    @contextlib.contextmanager
+    def running(self, worker, run):
+        """Runs a worker in this process."""
+        token = self.cluster.cli("token", "add", worker.name, "--role", "admin")
+        with mock.patch.dict(os.environ, RAFTQ_TOKEN=token), mock.patch("logging.basicConfig"):
+            (thread := threading.Thread(target=run)).start()
+            try:
+                yield
+            finally:
+                worker.stop()
+                thread.join()
+
+    @contextlib.contextmanager
+    def paused(self, queue):
+        self.cluster.cli("queue", "pause", queue)
+        try:
+            yield
+        finally:
+            self.cluster.cli("queue", "resume", queue)
+
+
+class InCluster(Everywhere, ClusterCase):
     def run_due(self):
         pass
 
-    def start_now(self, job):
-        self.cluster.cli("run-now", job.id)
+    def start_now(self, job, array=None):
+        jobs = tasks.app.client.list("pending", batch=bytes.fromhex(array.id)) if array else ()
+        self.cluster.cli("run-now", *([it["id"].hex() for it in jobs] or [job.id]))
+
+    def parents_paused(self):
+        return self.paused("tasks")
+
+    def test_replay_reads_one_page_and_sends_only_the_open_call(self):
+        self.assertEqual(tasks.counts_requests.submit(5).result(DEADLINE_S), [1, 1])
+
+    def test_set_has_another_order_in_another_worker(self):
+        first = self.start_worker("seed1", "sets", PYTHONHASHSEED="1")
+        with self.paused("tasks"):
+            job = tasks.labels.submit(path := self.new_path(), list("abcdef"))
+            self.reach(job, "all")
+            first.stop()
+        self.start_worker("seed2", "sets", PYTHONHASHSEED="2")
+        self.assertEqual(job.result(DEADLINE_S), {it: it.upper() for it in "abcdef"})
+        self.assertEqual(len(set(words(path))), 2)
+
+    def results_after_cancel(self, candidates, looks):
+        """Calls each task, and cancels that child once it runs."""
+        paths = {it.name: self.new_path() for it in candidates}
+        jobs = [tasks.collects.submit(path, name, looks, "1h") for name, path in paths.items()]
+        until(lambda: all(map(words, paths.values())), "the children start")
+        for job in jobs:
+            child_of(job, "card").cancel()
+        return [job.result(DEADLINE_S) for job in jobs]
+
+    def test_child_that_never_learns_of_its_cancel_keeps_its_result(self):
+        self.assertEqual(self.results_after_cancel(tasks.CHARGING, looks=False), ["card"] * 4)
+
+    def test_child_that_learns_of_its_cancel_loses_its_result(self):
+        self.assertEqual(self.results_after_cancel(tasks.CHARGING, looks=True), ["invoice"] * 4)
+
+    def test_child_whose_step_is_rejected_loses_its_result(self):
+        results = self.results_after_cancel(tasks.CHARGING_IN_STEP, looks=False)
+        self.assertEqual(results, ["invoice"] * 2)
+
+    def test_low_level_handler_keeps_its_result_unless_it_looks(self):
+        worker, started = raftq.Worker(self.cluster.addrs), []
+
+        @worker.task("unserved")
+        def handler(job):
+            started.append(job.id)
+            until(job.cancelled if b"true" in job.payload else job._is_over, "the cancel")
+            return '"card"'
+
+        with self.running(worker, worker.run):
+            for looks, expected in (False, "card"), (True, "invoice"):
+                job = tasks.collects.submit(self.new_path(), "charge_elsewhere", looks, "1h")
+                until(lambda: started, "the child starts")
+                self.cluster.cli("cancel", started.pop().hex())
+                self.assertEqual(job.result(DEADLINE_S), expected)
+
+    def test_timeout_gives_the_result_only_of_a_child_that_did_not_look(self):
+        jobs = [tasks.collects.submit(self.new_path(), "charge", it, "3s") for it in (False, True)]
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["card", "invoice"])
 
     def test_purged_child_runs_again_only_after_a_restart(self):
         for task in tasks.WAITING:
@@ -221,26 +410,64 @@ class InCluster(Everywhere, Case):
             job.retry(restart=True)
             self.assertEqual(job.result(DEADLINE_S), -1)
 
-    def test_rejected_submit_fails_the_attempt_and_keeps_its_id(self):
+    def test_drain_admits_a_call(self):
         self.cluster.cli("queue", "drain", "unserved")
-        job = tasks.calls_elsewhere.options(retries=1).submit(path := self.new_path())
-        self.fails(job, "cannot submit the call 'away'")
-        self.assertEqual((job.info().attempt, words(path)), (2, []))
-        child = child_of(job, "away")
-        self.cluster.cli("queue", "resume", "unserved")
-        job.retry()
+        self.addCleanup(self.cluster.cli, "queue", "resume", "unserved")
+        job = tasks.calls_elsewhere.submit(self.new_path())
         self.reach(job, "away")
-        self.assertEqual(child.status, "pending")
+        self.assertEqual((child_of(job, "away").status, job.cancel()), ("pending", True))
 
-    def test_rejected_child_opens_no_wait_and_seals_the_attempt(self):
-        store = mock.Mock(is_new=True)
-        job = raftq.Context(raftq.new_job_id().hex(), "task", "tasks", _store=store)
-        refusal = raftq.Refused("no", raftq.FAILED_PRECONDITION, "FAILED_PRECONDITION")
-        with mock.patch.object(raftq.Client, "submit_batch", side_effect=refusal):
-            with self.assertRaisesRegex(raftq.Refused, "call 'a'.*no"):
-                job.call("a", tasks.square.prepare(1), timeout=1)
-        store.wait.assert_not_called()
-        self.assertRaises(raftq.Suspended, job.step, "b", self.fail)
+    def test_call_beyond_the_workers_queues_needs_a_submitters_token(self):
+        job = tasks.calls_foreign.options(retries=1).submit([1])
+        self.fails(job, "PERMISSION_DENIED.*cannot submit the call 'n1'")
+        self.assertEqual((job.info().attempt, job.workflow().counts.total), (2, 1))
+        bound = self.cluster.cli("token", "add", "bound", "--role", "worker", "--queue", "own")
+        self.start_worker("parents", "own", RAFTQ_TOKEN=bound, SUBMITTER_TOKEN=self.token)
+        self.start_worker("children", "foreign")
+        parent = tasks.calls_foreign.options(queue="own")
+        self.assertEqual(parent.submit([1, 2, 3]).result(DEADLINE_S), [-1, -2, -3])
+        self.fails(parent.submit([1, 0]), "child [0-9a-f]{32} failed: .*zero has no sign")
+
+    def test_below_level_14_a_call_is_postponed_without_a_retry_or_a_fallback(self):
+        """A 0.8.0 node rejects both requests as invalid. A later one rejects only the call."""
+        call, refusals, invalid = raftq.Client.call, [], raftq.INVALID_ARGUMENT
+
+        def refusing(client, kind, *args, **kwargs):
+            if refusals and (kind == _CALL or kind == _READ_CALLS and refusals[0] == invalid):
+                raise raftq.Refused("no", refusals[0])
+            return call(client, kind, *args, **kwargs)
+
+        worker = TaskWorker(tasks.app, ["levels"])
+        patch = mock.patch.object(raftq.Client, "call", refusing)
+        with patch, self.running(worker._worker, worker.run):
+            for code in invalid, raftq.FAILED_PRECONDITION:
+                refusals.append(code)
+                job = tasks.needs_level.submit(path := self.new_path())
+                until(lambda job=job: job.info().attempt > 1, "a postponement")
+                self.assertRegex(job.info().error, "s: the call 'a' needs cluster level 14")
+                refusals.clear()
+                self.cluster.call("run-now", job.id)
+                self.assertEqual((job.result(DEADLINE_S), words(path)), (9, []))
+
+
+class FullCluster(ClusterCase):
+    def test_parents_wait_for_room_until_their_timeout(self):
+        self.cluster.cli("cluster", "limits", "--resident-max", "8MiB")
+        path = self.new_path()
+        with self.paused("tasks"):
+            jobs = [tasks.hoards.submit(path, "1h") for _ in range(7)]
+            late = tasks.hoards.options(delay="1d").submit(path, "1s")
+        until(lambda: all(job.info().attempt > 1 for job in jobs), "all parents call")
+        waiting = next(job for job in jobs if job.workflow().counts.total == 1)
+        self.cluster.cli("run-now", late.id)
+        text = "WaitTimeout: the call 'all' did not start in time: .*--resident-max"
+        self.assertRaisesRegex(raftq.JobFailed, text, late.result, DEADLINE_S)
+        for job in jobs:
+            if job is not waiting:
+                job.cancel()
+        self.start_worker("children", "hoarded")
+        until(lambda: words(path), "the waiting parent completes")
+        self.assertEqual(words(path), ["1000000"])
 
 
 class Faults(unittest.TestCase):
@@ -259,7 +486,7 @@ class Faults(unittest.TestCase):
 
     def submit(self, body=None, **options):
         def call(job):
-            return job.call("a", self.child.prepare(job.attempt), timeout=60)
+            return job.call("a", self.child.prepare(1), timeout=60)
 
         def parent():
             try:
@@ -284,36 +511,43 @@ class Faults(unittest.TestCase):
             yield
         self.assertEqual(errors, [])
 
-    def test_attempt_that_fails_before_or_after_the_submit_leaves_one_child(self):
-        for is_applied, number in (False, 2), (True, 1):
+    def test_attempt_that_fails_before_or_after_the_request_leaves_one_child(self):
+        for is_applied in False, True:
             self.effects.clear()
-            with self.failing_once(self.jobs, "submit_children", OSError(), is_applied):
-                self.assertEqual(self.submit(retries=1).result(), number)
-            self.assertEqual(self.effects, [number])
+            with self.failing_once(MemoryStore, "call", OSError(), is_applied):
+                self.assertEqual(self.submit(retries=1).result(), 1)
+            self.assertEqual(self.effects, [1])
 
-    def test_outage_uses_no_retry(self):
-        outage = raftq.RaftqError("no leader", raftq.UNAVAILABLE, unknown=True)
-        for name in "submit_children", "get_all":
-            with self.failing_once(self.jobs, name, outage, True), mock.patch("raftq.log"):
-                self.assertEqual(self.submit().result(), 1)
-        self.assertEqual(self.effects, [1, 1])
+    def test_parent_that_fails_cancels_its_child(self):
+        with self.failing_once(MemoryStore, "call", OSError(), True):
+            self.assertRaisesRegex(raftq.JobFailed, "OSError", self.submit().result)
+        self.jobs.run()
+        self.assertEqual((self.jobs.submitted[1].handle.status, self.effects), ("cancelled", []))
 
-    def test_existing_id_counts_as_submitted(self):
-        exists = raftq.Refused("another job has this id", raftq.ALREADY_EXISTS)
-        with self.failing_once(self.jobs, "submit_children", exists, True):
-            self.assertEqual(self.submit().result(), 1)
+    def test_cancelled_child_keeps_its_result_unless_it_has_learned(self):
+        @self.app.task
+        def cancels(parent: str, then: str) -> int:
+            cursor = (job := raftq.current()).cursor("at", 0)
+            self.app.job(parent).cancel()
+            with contextlib.suppress(raftq.AttemptEnded):
+                {"returns": bool, "looks": job.cancelled, "saves": lambda: cursor.save(1)}[then]()
+            return 1
 
-    def test_call_with_a_record_never_submits(self):
-        job = self.submit(lambda job: job.call("a", self.child.prepare(1), timeout=0))
-        with mock.patch.object(self.jobs, "submit_children", wraps=self.jobs.submit_children) as it:
-            with self.failing_once(MemoryStore, "write", raftq.Final("full"), True):
-                self.assertRaisesRegex(raftq.JobFailed, "full", job.result)
-            job.retry()
-            with mock.patch.object(self, "effects", None):  # The fallback fails after the timeout.
-                self.assertRaisesRegex(raftq.JobFailed, "AttributeError", job.result)
+        for then in "returns", "looks", "saves":
+            self.submit(lambda job, it=then: job.call("a", cancels.prepare(job.id, it), timeout=60))
             self.jobs.run()
-            job.retry(redo="a")
-            self.assertEqual((job.result(), it.call_count), (1, 1))
+            expected = "completed" if then == "returns" else "cancelled"
+            self.assertEqual(self.jobs.submitted[-1].handle.status, expected)
+
+    def test_child_of_another_app_is_final(self):
+        other = raftq.App().task(tasks.int_of)
+        job = self.submit(lambda job: job.call("a", other.prepare(), timeout=60))
+        self.assertRaisesRegex(raftq.JobFailed, "another App", job.result)
+
+    def test_task_with_a_unique_key_can_be_called_without_it(self):
+        keyed = self.app.task(tasks.int_of, unique="key").options(unique=None)
+        job = self.submit(lambda job: job.call("a", keyed.prepare(), timeout=60))
+        self.assertEqual(job.result(), 0)
 
     def test_unreadable_records_fail_the_attempt(self):
         def body(job):
@@ -326,19 +560,22 @@ class Faults(unittest.TestCase):
         self.assertEqual((self.effects, len(self.jobs.submitted)), ([1], 2))
 
     def test_unusable_result_is_final_and_allows_no_fallback(self):
-        done = {"status": "completed", "stdout": b"1"}
+        done = {"id": bytes(16), "status": "completed", "result": b"1"}
         for text, result in [
-            ("purged.*dead retry --restart", raftq.Refused("no such job", raftq.NOT_FOUND)),
-            ("purged.*dead retry --restart", {**done, "status": "pending"}),
-            ("truncated.*keep-output", {**done, "output_cut": True}),
-            ("does not match its type", {**done, "stdout": b'"one"'}),
-            ("does not match its type", {**done, "stdout": b"\xff"}),
+            ("purged.*dead retry --restart", {**done, "status": "purged"}),
+            ("truncated.*keep-output", {**done, "cut": True}),
+            ("does not match its type", {**done, "result": b'"one"'}),
+            ("does not match its type", {**done, "result": b"\xff"}),
         ]:
-            job, results = self.submit(retries=3), mock.MagicMock()
-            results.__getitem__.return_value = result
-            with mock.patch.object(self.jobs, "get_all", return_value=results):
-                self.assertRaisesRegex(raftq.JobFailed, text, job.result)
-            self.assertEqual((job.info().attempt, self.effects.pop(), self.effects), (2, 1, []))
+            for is_settled in False, True:
+                job = self.submit(functools.partial(self.call_all, is_settled), retries=3)
+                item = {"name": "a", "count": 1, "digests": b"", "results": [result]}
+                with mock.patch("raftq._memory_store._item", return_value=item):
+                    self.assertRaisesRegex(raftq.JobFailed, text, job.result)
+                self.assertEqual((job.info().attempt, self.effects.pop(), self.effects), (2, 1, []))
+
+    def call_all(self, is_settled, job):
+        return job.call_all("a", self.child.map([1]), timeout=60, return_exceptions=is_settled)
 
     def test_wait_does_not_replay_a_call(self):
         def body(job):
@@ -363,9 +600,9 @@ class Faults(unittest.TestCase):
         def hook(submission):
             submission.meta["tenant"] = f"{tenant.get()} {local.name}"
             yield
-            seen.append(submission.task)
+            seen.append((submission.task, submission.job_ids))
 
-        self.assertEqual((job.result(), seen), ([1, 2], ["runs"]))
+        self.assertEqual((job.result(), seen), ([1, 2], [("runs", [])]))
         self.assertEqual([it.meta["tenant"] for it in self.jobs.submitted[1:]], ["ada shop"] * 2)
 
     def test_call_that_is_cancelled_before_it_begins_can_be_repeated(self):

@@ -56,6 +56,10 @@ async def accepted() -> None:
     assert_type(await job.acall("i", describe.prepare(1, "m"), timeout=60), str)
     assert_type(job.call_all("j", [length.prepare("a")], timeout="1h"), list[int])
     assert_type(await job.acall_all("k", length.map(["a"]), timeout="1h"), list[int])
+    settled = job.call_all("l", length.map(["a"]), timeout="1h", return_exceptions=True)
+    assert_type(settled, list[int | raftq.ChildFailed])
+    settled = await job.acall_all("m", [length.prepare("a")], timeout=1, return_exceptions=True)
+    assert_type(job.call_all("n", length.map([]), timeout=1, return_exceptions=False), list[int])
     raise raftq.RetryAfter("1m", hold_group=True)
 
 

@@ -24,7 +24,6 @@ from .._core import (
     READ_CHECKPOINTS,
     TRY_SECONDS,
     UNAVAILABLE,
-    WAIT_JOBS_MAX,
     Client,
     Map,
     RaftqError,
@@ -32,7 +31,6 @@ from .._core import (
     Result,
     log,
 )
-from .._core._base import _CHECK_RETRY
 from .._errors import ResultTimeout
 from ._submit_order import JOB_OVERHEAD_BYTES, Key, OrderedSubmit, SubmitOrder, keys_of
 from ._waiter import Waiter
@@ -100,18 +98,8 @@ class Backend(Protocol):
 
     async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]: ...
 
-    def submit_children(self, jobs: list[Map]) -> None:
-        """Submits a child, or an array and its elements, atomically. Raises ValueError if they are
-        too large."""
-
     def get(self, job_id: bytes) -> Map:
         """Returns a job, with the sleep or wait that holds it as `wait`."""
-
-    def get_all(self, ids: Sequence[bytes]) -> dict[bytes, Result]:
-        """Returns each job or its error, without waiting."""
-
-    def unwanted_after_restart(self, ids: Sequence[bytes]) -> set[bytes]:
-        """Returns the children whose results no parent would read after a restart of these jobs."""
 
     def failed_member(self, callback: bytes) -> bytes | None:
         """Returns a job of a batch that has failed or was cancelled."""
@@ -122,7 +110,11 @@ class Backend(Protocol):
     def cancel(self, ids: Sequence[bytes], missing_ok: bool = False) -> int:
         """Returns the number of jobs that are now cancelled."""
 
-    def retry(self, ids: Sequence[bytes], restart: bool, redo: list[str]) -> dict[bytes, Result]:
+    def redo(self, ids: Sequence[bytes], names: list[str]) -> None:
+        """Forgets saved failures, and reopens waits and calls. Raises Refused, and changes nothing,
+        if a name matches in none of the jobs."""
+
+    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
         """Retries jobs as one operation, and returns `{}` or the error for each."""
 
     def checkpoints(self, job_id: bytes) -> list[Map]: ...
@@ -336,19 +328,6 @@ class Cluster:
         except RaftqError as error:
             log.error("cannot cancel the incomplete workflow of job %s: %s", ids[0].hex(), error)
 
-    def submit_children(self, jobs: list[Map]) -> None:
-        self.client.submit_batch(jobs, atomic=True)
-
-    def get_all(self, ids: Sequence[bytes]) -> dict[bytes, Result]:
-        return self.client.wait(ids, 0)
-
-    def unwanted_after_restart(self, ids: Sequence[bytes]) -> set[bytes]:
-        unwanted: set[bytes] = set()
-        for start in range(0, len(ids), WAIT_JOBS_MAX):
-            check = self.client.call(_CHECK_RETRY, {"ids": ids[start : start + WAIT_JOBS_MAX]})
-            unwanted.update(check.get("abandoned", ()), check.get("kept", ()))
-        return unwanted
-
     def get(self, job_id: bytes) -> Map:
         job = self.client._get_job({"id": job_id, "record": True})
         return {**job, "wait": (job.get("record") or {}).get("wait")}
@@ -370,8 +349,11 @@ class Cluster:
             if getattr(result, "code", None) not in finished
         )
 
-    def retry(self, ids: Sequence[bytes], restart: bool, redo: list[str]) -> dict[bytes, Result]:
-        return self.client.retry(ids, restart=restart, redo=redo)
+    def redo(self, ids: Sequence[bytes], names: list[str]) -> None:
+        self.client._redo(list(ids), names)
+
+    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
+        return self.client.retry(ids, restart=restart)
 
     def checkpoints(self, job_id: bytes) -> list[Map]:
         return self.client.checkpoints(job_id)

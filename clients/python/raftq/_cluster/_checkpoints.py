@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import re
@@ -28,17 +29,21 @@ from .._core import (
     Job,
     Map,
     RaftqError,
+    Refused,
     _warn,
     clock,
     log,
 )
 from .._core._base import (
-    _WAIT_FOR_CHILD,
+    _CALL,
+    _READ_CALLS,
     _WAIT_FOR_NEXT_SIGNAL,
     _WAIT_FOR_SIGNAL,
     _WRITE_FAILURE,
 )
-from .._errors import AttemptEnded
+from .._core._frames import _token
+from .._errors import AttemptEnded, RetryAfter
+from ._calls import Call, ReadCalls, bodies_of
 from ._failures import KIND as FAILURE
 from ._failures import FailureWrite
 from ._save_pipeline import Callback, SavePipeline
@@ -56,11 +61,14 @@ CHECKPOINT_BYTES_MAX = 1 << 20
 # The timeout of a request doubles from this value, so that a frozen leader is soon given up.
 FIRST_TIMEOUT_S = 1.5
 
-# The longest timeout of a read, whose response can have 1 MiB.
+# The longest timeout of a read or a call, which can move 2 MiB.
 READ_TIMEOUT_MAX_S = 60.0
 
 # The pause before a request is repeated while the cluster is unavailable.
 RETRY_PAUSE_S = 0.1
+
+# Below level 14, a call delays its job by this much for each attempt so far, up to the maximum.
+LEVEL_DELAY_S, LEVEL_DELAY_MAX_S = 2, 300
 
 # The errors of an attempt that the cluster has ended.
 _ENDED = (STALE_FENCE, NOT_FOUND)
@@ -143,6 +151,11 @@ class Store(Protocol):
     def wait(self, wait: Wait) -> Map:
         """Returns the signal's state at once. Unless that is an outcome, the attempt is sealed."""
 
+    def call(self, call: Call) -> Map:
+        """Like `wait`. Returns the state as `wait`, and perhaps the first results as `calls`."""
+
+    def read_calls(self, read: ReadCalls) -> list[Map]: ...
+
 
 class NoStore:
     """Discards the checkpoints of a task that is called as a function."""
@@ -163,6 +176,12 @@ class NoStore:
             f"cannot wait for {wait.name!r}, because the task was called as a function: submit it, "
             "in a test inside `app.testing()`"
         )
+
+    def call(self, call: Call) -> Map:
+        return self.wait(call.wait)
+
+    def read_calls(self, read: ReadCalls) -> list[Map]:
+        return []
 
 
 def check_totals(saved: Mapping[str, Map], write: Write, failure_bytes: int = 0) -> None:
@@ -228,17 +247,67 @@ class ClusterStore:
         return True
 
     def wait(self, wait: Wait) -> Map:
-        job = self._job
-        # `call` is constant, because the attempt detects a repeated name itself.
-        body = {"job": job.id, "fence": job.fence, "call": 1, "name": wait.name}
-        body["timeout_ms"], body["sleep"], kind = wait.timeout_ms, wait.sleep, _WAIT_FOR_SIGNAL
+        body, kind = {**self._wait_body(wait), "sleep": wait.sleep}, _WAIT_FOR_SIGNAL
         if wait.signal:
             body["signal"], kind = wait.signal, _WAIT_FOR_NEXT_SIGNAL
-        elif wait.child:
-            body["child"], kind = wait.child, _WAIT_FOR_CHILD
-        signal = self._call(kind, body)
+        signal, job = self._call(kind, body), self._job
         job.retries_left = job.retries  # With an open wait, no failure is the last one either.
         return signal
+
+    def _wait_body(self, wait: Wait) -> Map:
+        """`call` is constant, because the attempt detects a repeated name itself."""
+        attempt = {"job": self._job.id, "fence": self._job.fence}
+        return {**attempt, "call": 1, "name": wait.name, "timeout_ms": wait.timeout_ms}
+
+    def call(self, call: Call) -> Map:
+        name = call.wait.name
+        body = {**self._wait_body(call.wait), "is_array": call.is_array, "digests": call.digests}
+        if call.jobs is not None:
+            body["jobs"] = bodies_of(name, call.jobs)
+        if call.token and call.token.strip() != _token.latest():
+            body["token"] = call.token.strip()
+        try:
+            response = self._send_call(name, body)
+        except RaftqError as error:
+            error.args = (f"cannot submit the call {name!r}: {error.args[0]}",)
+            raise
+        if not call.is_replay:
+            self._job.retries_left = self._job.retries
+        self._client._needs.check(self._client, body.get("jobs", ()))
+        return response
+
+    def _send_call(self, name: str, body: Map) -> Map:
+        """A 0.8.0 node rejects the request as invalid, like a wrong call. Only that node also
+        rejects a read."""
+        try:
+            return self._call_at_level(_CALL, name, body)
+        except Final:
+            with contextlib.suppress(Refused):  # The call has no results.
+                self.read_calls(ReadCalls(name, 0))
+        return self._call_at_level(_CALL, name, body)  # The node may just have been upgraded.
+
+    def read_calls(self, read: ReadCalls) -> list[Map]:
+        job = self._job
+        body = {"job": job.id, "fence": job.fence, "name": read.name, "from": read.start}
+        try:
+            return list(self._call_at_level(_READ_CALLS, read.name, body)["calls"])
+        except Final:
+            raise self._level_error(read.name) from None
+
+    def _call_at_level(self, kind: int, name: str, body: Map) -> Map:
+        try:
+            return self._call(kind, body)
+        except Refused as error:
+            if error.code != FAILED_PRECONDITION:
+                raise
+        raise self._level_error(name)
+
+    def _level_error(self, name: str) -> RetryAfter:
+        return RetryAfter(
+            min(LEVEL_DELAY_S * self._job.attempt, LEVEL_DELAY_MAX_S),
+            f"the call {name!r} needs cluster level 14: upgrade the nodes, and see "
+            "`raftq cluster level`",
+        )
 
     def write(self, write: Write) -> None:
         body, pipeline, threads = self._body(write), self._pipeline, self._pipeline.blocked_threads
@@ -281,25 +350,33 @@ class ClusterStore:
         """A cancelled attempt gets one try, because the cluster accepts its saves until it is
         reported. The rest of its time is for its cleanup. `spent_s` counts towards that try."""
         job, worker, timeout = self._job, self._job._worker, FIRST_TIMEOUT_S
-        longest = READ_TIMEOUT_MAX_S if kind == READ_CHECKPOINTS else TRY_SECONDS
+        is_read = kind in (READ_CHECKPOINTS, _READ_CALLS)
+        longest = READ_TIMEOUT_MAX_S if is_read or kind == _CALL else TRY_SECONDS
         while True:
+            registered_token = worker._registered_token
             try:
                 return self._client.call(kind, body, max(0.0, timeout - spent_s), one_try=timeout)
             except RaftqError as error:
                 if error.code in (ALREADY_EXISTS, INVALID_ARGUMENT):
                     raise Final(error.args[0]) from None
-                if error.code in _ENDED:
+                # For these two, NOT_FOUND is usually about the call.
+                is_of_call = error.code == NOT_FOUND and kind in (_CALL, _READ_CALLS)
+                if error.code in _ENDED and not is_of_call:
                     with worker._changed:  # A heartbeat would say so only later.
                         worker._withdraw([job.fence])
                 if job.cancelled():
                     raise AttemptEnded from error
-                # Both occur for a moment while the worker's token is replaced.
-                if error.is_final() and error.code not in (UNAUTHENTICATED, PERMISSION_DENIED):
+                # Both occur for a moment while the worker's token is replaced. A call can also lack
+                # the right to its children.
+                is_denied = error.code in (UNAUTHENTICATED, PERMISSION_DENIED)
+                if kind == _CALL and isinstance(error, Refused):
+                    is_denied = is_denied and registered_token != _token.latest()
+                if error.is_final() and not is_denied:
                     raise
                 if spent_s < timeout:  # Otherwise nothing was sent, and the error has no cause.
                     _warn("checkpoints", f"job {job.id.hex()} is waiting for the cluster: {error}")
                 time.sleep(max(RETRY_PAUSE_S, error.retry_after or 0))
             self._client._leader = worker._leader  # Heartbeats find a new leader first.
             timeout, spent_s = min(2 * timeout, longest), 0.0
-            if kind != READ_CHECKPOINTS:  # A task notices a shutdown's abort only between tries.
+            if not is_read:  # A task notices a shutdown's abort only between tries.
                 timeout = min(timeout, max(FIRST_TIMEOUT_S, worker._stop_at - clock()))

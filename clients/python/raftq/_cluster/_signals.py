@@ -28,7 +28,6 @@ class Wait(NamedTuple):
     sleep: bool
     signal: str | None = None
     """Set for a round, after which the signal can be awaited again. Otherwise the wait is plain."""
-    child: bytes | None = None
 
     @property
     def signal_name(self) -> str:

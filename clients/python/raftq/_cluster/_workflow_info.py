@@ -85,11 +85,11 @@ def read_workflow(backend: Backend, job_id: bytes) -> WorkflowInfo:
 
 
 def retry_workflow(backend: Backend, job_id: bytes, restart: bool, redo: list[str]) -> int:
-    ids = _whole(backend, job_id)["retryable"]
-    if restart:
-        unwanted = backend.unwanted_after_restart(ids)
-        ids = [each for each in ids if each not in unwanted]
-    results = backend.retry(ids, restart, redo)
+    workflow = _whole(backend, job_id)
+    ids = workflow["retryable"]
+    if redo:  # The cluster retries the child of an ended call together with its parent.
+        backend.redo([*ids, *(workflow.get("ended_children") or ())], redo)
+    results = backend.retry(ids, restart)
     rejected = {each: it for each, it in results.items() if isinstance(it, RaftqError)}
     count = len(ids) - len(rejected)
     after = backend.workflow(job_id)

@@ -858,7 +858,7 @@ class Client:
             last = OutcomeUnknown(f"the request may have taken effect, or still may; last: {last}", DEADLINE_EXCEEDED,
                                   "DEADLINE_EXCEEDED", True, last.retry_after)
         last.unknown, last.job_id = unknown, body.get("id")
-        last.job_ids = [job["id"] for job in body.get("jobs", ())]
+        last.job_ids = [job["id"] for job in body.get("jobs") or () if "id" in job]
         raise last
 
     def _connection(self, connections: _Connections, address: str, kind: int, deadline: float,

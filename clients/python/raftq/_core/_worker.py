@@ -211,6 +211,8 @@ class Job:
         self.at_most_once: bool = sent.get("at_most_once", False)
         self._has_interruption_limit: bool = sent.get("has_interruption_limit", False)
         self.has_checkpoints: bool = sent.get("has_checkpoints", False)
+        # Whether it is a child whose handler has not learned of a cancel, so that its success counts despite one.
+        self._is_undisturbed: bool = sent.get("is_child", False)
         self.slots: int = sent.get("slots") or 1
         self.resources: Dict[str, Union[int, List[str]]] = sent.get("resources") or {}
         self._devices = [(name, device) for name, grant in self.resources.items() if isinstance(grant, list)
@@ -230,7 +232,16 @@ class Job:
         """Whether the result does not count any more: the job's timeout is over, its lease is about to expire, or
         this worker was told to stop and its grace is over. Nobody can end a thread from outside, so a handler that
         takes long should look here now and then, and return. That a client cancelled the job comes within about a second.
+
+        A child job keeps its result despite a cancel, unless this has returned True.
         """
+        if self._is_over():
+            self._is_undisturbed = False
+            return True
+        return False
+
+    def _is_over(self) -> bool:
+        """Like `cancelled`, for a caller that does not tell the handler."""
         now = clock()
         if not self._is_dropped and self._has_expired(now):
             # For good, even if a heartbeat is answered just now: whoever was told so may return half a result.
@@ -250,14 +261,14 @@ class Job:
         """Keeps the timeout and the end of the grace period out of the wait for steps that outlive their task. The wait
         ends after `kill_after`, so before the cluster's own deadline."""
         with self._worker._changed:
-            if not self.cancelled() and clock() < self._worker._stop_at:
+            if not self._is_over() and clock() < self._worker._stop_at:
                 self._has_outcome = True
                 self._times_out = max(self._times_out, clock() + self._kill_after + 1.0)
                 self._worker._show_timeouts()
 
     def _is_overdue(self) -> bool:
         """Whether a cancelled attempt has no time left: it is about to be reported, or its lease is over."""
-        if not self.cancelled():
+        if not self._is_over():
             return False
         now, worker = clock(), self._worker
         due = self._due - (WITHDRAWN_SECONDS if self._is_withdrawn else 0.0)
@@ -1145,6 +1156,11 @@ class Worker:
                 next_step = {}
                 if job.fence in self._running:
                     _log_timeout(job, report.error or "")
+            if job._is_undisturbed and report.error is None:
+                next_step = {"undisturbed": True}
+                if self._stopping.pop(job.fence, None):  # its result replaces the report of its stop
+                    self._running[job.fence] = job
+                    self.abandoned -= 1
             self._finish(job, {**report_body(job.id, job.fence, report, job.keep_output), **next_step}, report.stderr)
             return report.error is None and not job._is_dropped and now < job._times_out
 

@@ -1,63 +1,55 @@
-"""Calls to child jobs. A call saves an id as a step, submits that id, and waits for it."""
+"""Calls to child jobs. A call is a wait whose request also saves a step and submits the children.
+
+A replay takes the results from pages that the attempt reads when it first needs them.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import itertools
 import json
-import time
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Iterable
+from typing import Any
 
-from .._cluster._checkpoints import RETRY_PAUSE_S, NoStore
-from .._core import (
-    ALREADY_EXISTS,
-    DEADLINE_EXCEEDED,
-    INVALID_ARGUMENT,
-    NOT_FOUND,
-    NOT_LEADER,
-    UNAVAILABLE,
-    Final,
-    Map,
-    RaftqError,
-    Result,
-    _warn,
-    is_stdout_cut,
-    new_job_id,
-    parse_job_id,
-)
-from .._core._client import _element_ids
+from .._cluster._calls import CHILDREN_MAX, Call, ReadCalls, digest_of
+from .._cluster._checkpoints import NoStore
+from .._core import Final, Map
 from .._errors import AttemptEnded, ChildFailed, WaitTimeout
 from .._options import Duration
 from .._tasks._workflow import Parallel, Step, _Request
-from .._values._codec import dumps
+from ._steps import Ledger, Sealing
 from ._threads import Threads
 from ._waits import WaitCall
 from ._wakeups import completion
 
-if TYPE_CHECKING:
-    from ._steps import Ledger
-
-T = TypeVar("T")
-
-CHILDREN_MAX = 1000
-
-_OUTAGES = (UNAVAILABLE, NOT_LEADER, DEADLINE_EXCEEDED)
+_HANDLED = (ChildFailed, WaitTimeout, AttemptEnded)
+_FAILURES = ("failed", "cancelled")
 _RESTART = "to run the job again with new children, use `raftq dead retry --restart`"
 
 
 class ChildCall(WaitCall):
-    """One use of `call` or `call_all`. The save and the submit are part of the wait's request, so
-    the order of replay sees only a wait."""
+    """One use of `call` or `call_all`. The order of replay sees only its wait."""
+
+    _is_call = True
+    _jobs: list[Map] | None = None
+    _is_compared = False  # whether the cluster has put the results in the order of this call
 
     def __init__(
-        self, ledger: Ledger, name: str, children: Any, timeout: Duration, is_array: bool
+        self,
+        ledger: Ledger,
+        name: str,
+        children: Any,
+        timeout: Duration,
+        is_array: bool,
+        is_settled: bool = False,
     ) -> None:
         super().__init__(ledger, name, timeout)
-        context = self._context
+        context, self._is_settled = self._context, is_settled
         with self._sealing():
-            self._steps = _checked(name, children if is_array else [children])
-            self._count = len(self._steps) if is_array else None
+            self._steps = steps = _listed(name, children) if is_array else [children]
+            _check(name, steps)
+            self._count = len(steps) if is_array else None
+            self._digests = b"".join([digest_of(it._task.name, it._job["payload"]) for it in steps])
             if isinstance(context._store, NoStore):
                 context._store.wait(self._wait)  # It raises the error of a direct call.
             if context._at_most_once:
@@ -65,35 +57,33 @@ class ChildCall(WaitCall):
 
     def run(self) -> list[Any]:
         with self._sealing():
-            super().run()
-            return self._decoded(self._read())
+            signal = super().run()
+            results = self._cached(signal)
+            return self._outcome(signal, self._read(signal) if results is None else results)
 
     async def arun(self) -> list[Any]:
         with self._sealing():
-            await super().arun()
-            return self._decoded(await completion(Threads(1).submit(self._read)))
+            signal = await super().arun()
+            if (results := self._cached(signal)) is None:
+                results = await completion(Threads(1).submit(lambda: self._read(signal)))
+            return self._outcome(signal, results)
 
-    @contextlib.contextmanager
-    def _sealing(self) -> Iterator[None]:
+    def _sealing(self) -> Sealing:
         """A fallback may follow only an outcome that the cluster has recorded. After any other
         error, the child may still run."""
+        return Sealing(self._context, (Exception,), unless=_HANDLED)
+
+    def __enter__(self) -> None:
+        super().__enter__()
         try:
-            yield
-        except (ChildFailed, WaitTimeout, AttemptEnded):
-            raise
-        except Exception as error:
-            self._context._seal(error)
+            self._ledger.start_call(self._wait.name)
+        except BaseException as error:
+            super().__exit__(type(error), error, None)
             raise
 
-    @contextlib.contextmanager
-    def _claimed(self) -> Iterator[None]:
-        name, count = self._wait.name, self._count
-        new = {"child": new_job_id().hex(), **({} if count is None else {"count": count})}
-        with super()._claimed(), self._ledger.calling(name, dumps(new)) as (saved, self._write):
-            self._id = _child_id(name, saved, count)
-            self._ids = [self._id] if count is None else _element_ids(self._id, {"open": count})
-            self._wait = self._wait._replace(child=self._id)
-            yield
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        self._ledger.end_call(self._wait.name, has_outcome=not kind)
+        super().__exit__(kind, error, traceback)
 
     def _request(self) -> Map:
         with self._hooked():
@@ -104,80 +94,108 @@ class ChildCall(WaitCall):
             return await super()._arequest()
 
     def _hooked(self) -> contextlib.AbstractContextManager[None]:
-        """Builds the jobs, unless the call has a record. Hooks need the caller's thread."""
-        if self._wait.name in self._ledger.signals or not self._steps:
+        """Builds the jobs, unless the call has its children. Hooks need the caller's thread."""
+        record = self._ledger.signals.get(self._wait.name, {})
+        if record.get("child") and not record.get("awaits_room"):
             return contextlib.nullcontext()
-        self._jobs = [{**step._job, "job_id": it} for step, it in zip(self._steps, self._ids)]
-        setup = {"parent": bytes.fromhex(self._context.id)}
-        if self._count is None:
-            self._jobs[0]["setup"] = setup
-        else:
+        self._jobs = [dict(step._job) for step in self._steps]
+        if not self._jobs:
+            return contextlib.nullcontext()
+        if self._count is not None:
             for index, job in enumerate(self._jobs):
-                job.update(batch=self._id, meta={**job["meta"], "index": str(index)})
-            task = self._steps[0]._task
-            array = {"job_id": self._id, "queue": task.queue, "payload": b"", "hold": True}
-            array.update(meta={"task": task.name}, setup={**setup, "array_size": self._count})
-            self._jobs.insert(0, array)
+                job["meta"] = {**job["meta"], "index": str(index)}
         return _Children(self._steps, self._jobs)._hooked()
 
-    def _ask(self) -> Map:
-        """A call that has a record never submits, because its child may have been purged."""
-        name, records = self._wait.name, self._ledger.signals
+    def _ask(self, is_replay: bool = False) -> Map:
+        token = self._steps[0]._task.app._token if self._jobs else None
+        is_array = self._count is not None
+        call = Call(self._wait, is_array, self._digests, self._jobs, token, is_replay)
         with self._sealing():  # The caller may have been cancelled.
-            if name not in records:
-                if self._write:
-                    self._ledger.write(self._write)
-                if not self._steps:
-                    return {"state": "received", "child_status": "completed"}
-                self._submit()
-            signal = super()._ask()
-        records.setdefault(name, {"name": name, "state": "open"})
+            response = self._ledger.call(call)
+        self._is_compared, pages = True, self._ledger.call_results
+        pages.pop(self._wait.name, None)
+        pages.update((it["name"], it) for it in response.get("calls") or ())
+        return dict(response["wait"])
+
+    def _value(self, signal: Map) -> Map:
+        name = self._wait.name
+        if signal["state"] == "timed_out":
+            if signal.get("awaits_room"):
+                reason = signal.get("child_error") or "the cluster had no room for its children"
+                raise WaitTimeout(f"the call {name!r} did not start in time: {reason}")
+            child = signal["child"].hex()
+            raise WaitTimeout(f"child {child} of the call {name!r} did not end in time")
+        if signal.get("child_status") not in ("completed", *_FAILURES):
+            raise self._purged(signal["child"])
         return signal
 
-    def _submit(self) -> None:
-        backend = self._steps[0]._task.app._backend()
-        failed = f"cannot submit the call {self._wait.name!r}"
+    def _needed(self, signal: Map) -> int:
+        """Returns how many results the call must read."""
+        return len(self._steps) if self._is_settled or signal["child_status"] == "completed" else 0
+
+    def _matches(self, item: Map) -> bool:
+        """A call that release 0.8.0 has made has no digests."""
+        is_same = self._is_compared or item["digests"] in (self._digests, b"")
+        return is_same and item.get("count") == self._count
+
+    def _cached(self, signal: Map) -> list[Map] | None:
+        """Returns the results if that takes no request."""
+        name, needed = self._wait.name, self._needed(signal)
+        item = self._ledger.call_results.get(name)
+        if item is None:
+            return [] if self._is_compared and not needed else None
+        if not self._matches(item) or len(item["results"]) < needed:
+            return None
+        del self._ledger.call_results[name]
+        return list(item["results"])
+
+    def _read(self, signal: Map) -> list[Map]:
+        item = self._first_part()
+        if not self._matches(item):
+            self._ask(is_replay=True)
+            item = self._first_part()
+        if item.get("count") != self._count:  # Only the purge of its array hides a length.
+            raise self._purged(signal["child"])
+        results = list(item["results"])
+        while len(results) < self._needed(signal):
+            if not (more := self._read_page(len(results))["results"]):
+                raise self._purged(signal["child"])
+            results += more
+        return results
+
+    def _first_part(self) -> Map:
+        item = self._ledger.call_results.pop(self._wait.name, None)
+        return item or self._read_page(0)
+
+    def _read_page(self, start: int) -> Map:
+        """Keeps the page's later calls in place of the previous page's, which bounds the memory."""
+        first, *later = self._context._store.read_calls(ReadCalls(self._wait.name, start))
+        self._ledger.call_results.clear()
+        self._ledger.call_results.update({it["name"]: it for it in later})
+        return first
+
+    def _outcome(self, signal: Map, results: list[Map]) -> list[Any]:
+        if (status := signal["child_status"]) in _FAILURES and not self._is_settled:
+            raise ChildFailed(signal["child"].hex(), status, signal.get("child_error") or "")
+        return list(map(self._result, self._steps, results))
+
+    def _result(self, step: Step[Any], job: Map) -> Any:
+        if job["status"] in _FAILURES and self._is_settled:
+            return ChildFailed(job["id"].hex(), job["status"], job.get("error") or "")
+        if job["status"] != "completed":
+            raise self._purged(job["id"])
+        if job.get("cut"):
+            raise Final(
+                f"the result of child {job['id'].hex()} was truncated: it must fit in the job's "
+                f"keep-output; {_RESTART}"
+            )
         try:
-            self._through_outage(lambda: backend.submit_children(self._jobs))
-        except ValueError as error:
-            raise Final(f"{failed}: {error}") from None
-        except RaftqError as error:
-            error.args = (f"{failed}: {error.args[0]}",)
-            if error.code == INVALID_ARGUMENT:
-                raise Final(error.args[0]) from None
-            if error.code != ALREADY_EXISTS:  # An earlier attempt has passed other arguments.
-                raise
-
-    def _value(self, signal: Map) -> None:
-        child, status = self._id.hex(), signal.get("child_status")
-        if signal["state"] == "timed_out":
-            raise WaitTimeout(f"child {child} of the call {self._wait.name!r} did not end in time")
-        if status in ("failed", "cancelled"):
-            raise ChildFailed(child, status, signal.get("child_error") or "")
-        if status != "completed":
-            raise self._purged(self._id)
-
-    def _read(self) -> dict[bytes, Result]:
-        if not self._steps:
-            return {}
-        backend = self._steps[0]._task.app._backend()
-        return self._through_outage(lambda: backend.get_all(self._ids))
-
-    def _decoded(self, jobs: dict[bytes, Result]) -> list[Any]:
-        return [self._result(step, it, jobs[it]) for step, it in zip(self._steps, self._ids)]
-
-    def _result(self, step: Step[Any], job_id: bytes, job: Result) -> Any:
-        if isinstance(job, RaftqError):
-            raise self._purged(job_id) if job.code == NOT_FOUND else job
-        if job["status"] != "completed":  # Another job has reused the id.
-            raise self._purged(job_id)
-        result = f"the result of child {job_id.hex()}"
-        if is_stdout_cut(job):
-            raise Final(f"{result} was truncated: it must fit in the job's keep-output; {_RESTART}")
-        try:
-            return step._task._signature.decode_result(json.loads(job["stdout"] or b"null"))
+            text = (job.get("result") or b"null").decode()
+            return step._task._signature.decode_result(json.loads(text))
         except (TypeError, ValueError, RecursionError) as error:
-            raise Final(f"{result} does not match its type: {error}") from error.__cause__
+            raise Final(
+                f"the result of child {job['id'].hex()} does not match its type: {error}"
+            ) from error.__cause__
 
     def _purged(self, job_id: bytes) -> Final:
         return Final(
@@ -185,53 +203,37 @@ class ChildCall(WaitCall):
             f"unknown: {_RESTART}"
         )
 
-    def _through_outage(self, request: Callable[[], T]) -> T:
-        """Repeats a request until the cluster decides it, or the attempt ends."""
-        while not self._context._is_cancelled():
-            try:
-                return request()
-            except RaftqError as error:
-                if not error.unknown and error.code not in _OUTAGES:
-                    raise
-                _warn("calls", f"job {self._context.id} is waiting for the cluster: {error}")
-            time.sleep(RETRY_PAUSE_S)
-        raise AttemptEnded
-
 
 class _Children(_Request):
     def __init__(self, steps: list[Step[Any]], jobs: list[Map]) -> None:
         self._steps, self._app, self._jobs = steps, steps[0]._task.app, jobs
 
 
-def _checked(name: str, children: object) -> list[Step[Any]]:
-    invalid = f"invalid call {name!r}"
+def _invalid(name: str, reason: str) -> Final:
+    return Final(f"invalid call {name!r}: {reason}")
+
+
+def _listed(name: str, children: object) -> list[Any]:
     children = children._steps if isinstance(children, Parallel) else children
     if not isinstance(children, Iterable):
-        raise Final(f"{invalid}: expected a list of task.prepare(...), or task.map(...)")
+        raise _invalid(name, "expected a list of task.prepare(...), or task.map(...)")
     steps = list(itertools.islice(children, CHILDREN_MAX + 1))
     if len(steps) > CHILDREN_MAX:
-        raise Final(f"{invalid}: it has over {CHILDREN_MAX} children: split it into several calls")
-    for step in steps:
-        if not isinstance(step, Step) or step._source or step._failure_handlers:
-            raise Final(f"{invalid}: a child is one task.prepare(...), without then or on_failure")
-        if "job_id" in step._job or "unique" in step._job:
-            raise Final(f"{invalid}: a child cannot have a job_id or a unique key: omit the option")
-        if step._task.app is not steps[0]._task.app:
-            raise Final(f"{invalid}: task {step._task.name} belongs to another App")
+        raise _invalid(name, f"it has over {CHILDREN_MAX} children: split it into several calls")
     return steps
 
 
-def _child_id(name: str, saved: bytes, count: int | None) -> bytes:
-    """Reads the value of a call's step, which is the same in all libraries."""
-    try:
-        call = json.loads(saved)
-        child, former = parse_job_id(call["child"]), call.get("count")
-    except (KeyError, TypeError, ValueError):
-        raise Final(f"{name!r} was saved as a step, and is now a call: use another name") from None
-    if former != count:
-        before, now = ("one child" if it is None else f"a list of {it}" for it in (former, count))
-        raise Final(
-            f"the call {name!r} was made with {before}, and now has {now}: compute the list in a "
-            "step, so that every attempt gets the same one"
-        )
-    return child
+def _check(name: str, steps: list[Any]) -> None:
+    for step in steps:
+        if not isinstance(step, Step) or step._source or step._failure_handlers:
+            raise _invalid(name, "a child is one task.prepare(...), without then or on_failure")
+        if "job_id" in step._job:
+            raise _invalid(name, "a child cannot have a job_id: omit the option")
+        if "unique" in step._job:
+            raise _invalid(
+                name,
+                f"a child cannot have a unique key: prepare task {step._task.name} with "
+                "`options(unique=None)`",
+            )
+        if step._task.app is not steps[0]._task.app:
+            raise _invalid(name, f"task {step._task.name} belongs to another App")

@@ -8,11 +8,12 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from .._cluster._checkpoints import NoStore, Store
 from .._cluster._signals import Wait
 from .._core import KILL_AFTER_MS
+from .._errors import ChildFailed
 from .._options import Duration
 from .._tasks._workflow import Parallel, Step
 from .._values._signature import arguments_of
@@ -55,7 +56,8 @@ class Context:
     """A fencing token, which is higher than that of every earlier attempt."""
     group: str | None = None
     meta: Mapping[str, str] = field(default_factory=dict)
-    _is_cancelled: Callable[[], bool] = field(default=bool, repr=False)
+    _is_over: Callable[[], bool] = field(default=bool, repr=False)
+    """Like `_is_cancelled`, for a caller that does not tell the task."""
     _report_progress: Callable[[int, str | None], None] = field(
         default=_ignore_progress, repr=False
     )
@@ -103,6 +105,8 @@ class Context:
     """The thread that calls the task's function."""
     _is_final: Callable[..., bool] | None = field(default=None, repr=False, compare=False)
     """Whether the task's options exclude an error from retries."""
+    _is_undisturbed: bool = field(default=False, repr=False, compare=False)
+    """Whether this is a child that has not learned of a cancel, so that its success counts."""
 
     @property
     def waiting_for(self) -> str | None:
@@ -116,7 +120,10 @@ class Context:
         return arguments_of(self._payload)
 
     def cancelled(self) -> bool:
-        """Whether the attempt was cancelled, timed out or moved to another worker."""
+        """Whether the attempt was cancelled, timed out or moved to another worker.
+
+        A child job that returns without having learned of its cancel keeps its result.
+        """
         ledger: Ledger | None = vars(self).get("_steps")
         return self._is_cancelled() or ledger is not None and ledger.scope.is_abandoned()
 
@@ -250,16 +257,19 @@ class Context:
 
     def call(self, name: str, child: Step[T], *, timeout: Duration) -> T:
         """Submits `task.prepare(...)` as a child job, and returns its result as the task's return
-        hint restores it. Needs an `App` whose token can submit and read the child.
+        hint restores it. The child has the rights of this job's submitter, within the worker's
+        queues, or else those of the `App`'s token.
 
-        A call is a step followed by a wait, and both have this name. The child is submitted once,
-        with the first attempt's arguments. Until it finishes, this job holds no slot, and then it
-        starts again from the top. The rules of `wait_for` apply.
+        A call is a step followed by a wait, and both have this name. The child is submitted once.
+        Until it finishes, this job holds no slot, and then it starts again from the top. The rules
+        of `wait_for` apply. Every attempt must pass the same task and arguments, or the job fails,
+        so compute a timestamp or a random id in a step.
 
-        Raises ChildFailed if the child fails or is cancelled, and WaitTimeout after `timeout`,
-        which leaves the child running, as does a cancellation of this job. Only these two can be
-        handled. Any other error fails the attempt even if the task catches it. It is final if the
-        result was purged, was truncated or does not match its hint.
+        Raises ChildFailed if the child fails or is cancelled. After `timeout`, the child and its
+        descendants are cancelled, and this raises WaitTimeout once they have stopped. They are also
+        cancelled when this job finishes. Only these two errors can be handled. Any other fails the
+        attempt even if the task catches it. It is final if the result was purged, was truncated or
+        does not match its hint.
 
         A child cannot have `job_id`, `unique`, `then` or `on_failure`, and cannot join this job's
         ordered group.
@@ -274,23 +284,60 @@ class Context:
         result: T = (await self._ledger.scope.abort_once(call.arun(), is_wait=True))[0]
         return result
 
+    @overload
     def call_all(
-        self, name: str, children: Iterable[Step[T]] | Parallel[T], *, timeout: Duration
-    ) -> list[T]:
+        self,
+        name: str,
+        children: Iterable[Step[T]] | Parallel[T],
+        *,
+        timeout: Duration,
+        return_exceptions: Literal[False] = False,
+    ) -> list[T]: ...
+    @overload
+    def call_all(
+        self,
+        name: str,
+        children: Iterable[Step[T]] | Parallel[T],
+        *,
+        timeout: Duration,
+        return_exceptions: bool,
+    ) -> list[T | ChildFailed]: ...
+    def call_all(
+        self, name: str, children: Any, *, timeout: Duration, return_exceptions: bool = False
+    ) -> list[Any]:
         """Like `call`, for a list of prepared tasks or for `task.map(...)`. The children run in
         parallel, as an array. Once all have finished, this returns their results in order, or
-        raises ChildFailed with the array's id.
+        raises ChildFailed with the array's id. With `return_exceptions`, each child that failed or
+        was cancelled has its own ChildFailed in the list instead. A timeout is still raised.
 
         A call has at most 1,000 children, and 2 MiB of arguments and options. Every attempt must
-        pass the same number of children, so compute a list that can change in a step.
+        pass the same children, in any order, so compute a list that can change in a step.
         """
-        return ChildCall(self._ledger, name, children, timeout, is_array=True).run()
+        return ChildCall(self._ledger, name, children, timeout, True, return_exceptions).run()
 
+    @overload
     async def acall_all(
-        self, name: str, children: Iterable[Step[T]] | Parallel[T], *, timeout: Duration
-    ) -> list[T]:
+        self,
+        name: str,
+        children: Iterable[Step[T]] | Parallel[T],
+        *,
+        timeout: Duration,
+        return_exceptions: Literal[False] = False,
+    ) -> list[T]: ...
+    @overload
+    async def acall_all(
+        self,
+        name: str,
+        children: Iterable[Step[T]] | Parallel[T],
+        *,
+        timeout: Duration,
+        return_exceptions: bool,
+    ) -> list[T | ChildFailed]: ...
+    async def acall_all(
+        self, name: str, children: Any, *, timeout: Duration, return_exceptions: bool = False
+    ) -> list[Any]:
         """Like `call_all`, without blocking the event loop. See `acall`."""
-        call = ChildCall(self._ledger, name, children, timeout, is_array=True)
+        call = ChildCall(self._ledger, name, children, timeout, True, return_exceptions)
         return await self._ledger.scope.abort_once(call.arun(), is_wait=True)
 
     @property
@@ -301,6 +348,14 @@ class Context:
         if ledger is None:
             ledger = known.setdefault("_steps", Ledger(self))
         return ledger
+
+    def _is_cancelled(self) -> bool:
+        """The answer can reach the task, which may then return only a part of its result."""
+        if not self._is_over():
+            return False
+        if not self._has_returned:
+            self._is_undisturbed = False
+        return True
 
     def _is_sealed(self) -> bool:
         return self._waiting_for is not None or self._wait_error is not None
@@ -346,7 +401,7 @@ class Context:
         """Returns a copy that can be sent to another process."""
         return replace(
             self,
-            _is_cancelled=bool,
+            _is_over=bool,
             _is_stopping=bool,
             _is_overdue=bool,
             _note_steps=bool,

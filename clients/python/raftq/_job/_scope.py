@@ -290,6 +290,7 @@ class Scope:
     def _wait_for_abort(self) -> None:
         """A task may have taken a held step for a slow one, so its outcome must not count."""
         context = self._context
+        context._is_undisturbed = False
         while self._has_steps() and not context._is_cancelled():
             self._changed.wait(CANCEL_CHECK_S)
         context._note_steps(False)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from .._cluster._calls import Call
 from .._cluster._checkpoints import ClusterStore, Kind, Write, check_name
 from .._cluster._failures import KIND as FAILURE
 from .._cluster._signals import KIND, Wait, has_outcome
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from ._context import Context
 
 T = TypeVar("T")
+
+_Kinds = tuple[type[Exception], ...]
 
 _FAILED_STEP = "_raftq_step"
 
@@ -57,6 +60,7 @@ class Ledger:
         self._saved: dict[str, Map] | None = {} if context._store.is_new else None
         self.signals: dict[str, Map] = {}  # the waits of earlier attempts, by name
         self.wait_calls: dict[str, object] = {}  # the running and returned sleeps and waits
+        self.call_results: dict[str, Map] = {}  # the unused calls of the last page, by name
         self._used: set[str] = set()  # the cursors, and the running and returned steps
         # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
         self._results: dict[str, _Result] = {}
@@ -187,6 +191,10 @@ class Ledger:
         if failures := self._context._failures:
             failures.note_cursor_save(name, earlier_failures, self.scope.enclosing())
 
+    @property
+    def is_read(self) -> bool:
+        return self._saved is not None
+
     def read(self) -> dict[str, Map]:
         """Returns the checkpoints of earlier attempts by name. Only the first call blocks."""
         with self._loading:
@@ -225,41 +233,48 @@ class Ledger:
         if has_outcome(signal := self._context._store.wait(wait)):
             self._context._note_progress()
         else:
-            self._context._open_wait, self._context._waiting_for = wait, wait.name
+            self._note_open(wait)
         return signal
 
-    @contextlib.contextmanager
-    def making_wait(self) -> Iterator[None]:
+    def call(self, call: Call) -> Map:
+        response = self._context._store.call(call)
+        if not call.is_replay:
+            self._context._note_progress()
+        if not has_outcome(response["wait"]):
+            self._note_open(call.wait)
+        return response
+
+    def _note_open(self, wait: Wait) -> None:
+        self._context._open_wait, self._context._waiting_for = wait, wait.name
+
+    def making_wait(self) -> Sealing:
         """Seals the attempt if a wait is rejected, or a task that catches errors would skip it."""
         if self._context._wait_error:  # Another ordinary exception might never end a loop.
             raise Suspended
-        try:
-            yield
-        except (Final, RaftqError) as error:
-            self._context._seal(error)
-            raise
+        return Sealing(self._context, (Final, RaftqError))
 
-    @contextlib.contextmanager
-    def calling(self, name: str, new: bytes) -> Iterator[tuple[bytes, Write | None]]:
-        """Claims the step of a call. Yields its value, and its save unless it is replayed."""
+    def start_call(self, name: str) -> None:
+        """Claims the step that the cluster saves for a call."""
         with self.lock:
             other = self._running_call = self._running_call or name
         if other != name:
             raise Final(f"cannot call {other!r} and {name!r} at the same time: use call_all")
         try:
-            if saved := self._claim("step", name):
-                with self.lock:  # It takes no turn, so it must not pass the steps before it.
-                    self._unreplayed = [at for at in self._unreplayed if at != saved["position"]]
-                yield saved["value"], None
-            else:  # An interrupted call may have saved its value.
-                first = _Result(Write("step", name, new, duration_ms=0), json.loads(new))
-                write = self._results.setdefault(name, first).write
-                yield write.value, write
+            saved = self._claim("step", name)
         except BaseException:
-            self._used.discard(name)
+            self.end_call(name, has_outcome=False)
             raise
-        finally:
-            self._running_call = None
+        if saved:  # It takes no turn, so it must not pass the steps before it.
+            with self.lock:
+                if self._unreplayed[-1:] == [saved["position"]]:  # The usual case needs no scan.
+                    self._unreplayed.pop()
+                elif saved["position"] in self._unreplayed:
+                    self._unreplayed.remove(saved["position"])
+
+    def end_call(self, name: str, has_outcome: bool) -> None:
+        if not has_outcome:
+            self._used.discard(name)
+        self._running_call = None
 
     def save_later(self, run: Run, save: Callable[[], T]) -> Future[T]:
         """Ends a run with a save in another thread, which no cancellation can prevent."""
@@ -415,6 +430,21 @@ class Ledger:
         if self._context._has_returned and not run.parent and not run.is_abandoned:
             self._context._keep_error(error)
         self.scope.end(run)
+
+
+class Sealing:
+    """Fails the attempt at these errors, whatever the task does with them. Every replayed wait
+    pays for this, and a generator would cost several times as much."""
+
+    def __init__(self, context: Context, errors: _Kinds, unless: _Kinds = ()) -> None:
+        self._context, self._errors, self._unless = context, errors, unless
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if kind and isinstance(error, self._errors) and not isinstance(error, self._unless):
+            self._context._seal(error)
 
 
 class _NamingErrors:

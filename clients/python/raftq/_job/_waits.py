@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import json
 import shlex
-from collections.abc import Iterator
 from typing import Any
 
 from .._cluster._checkpoints import check_name
@@ -24,6 +22,21 @@ from ._wakeups import completion
 @functools.lru_cache(CODECS_MAX)
 def _codec(hint: Any) -> Codec:
     return Codec("a signal", "value", hint)
+
+
+@functools.lru_cache(CODECS_MAX)
+def _parsed_ms(timeout: str) -> int:
+    return delay_ms("duration", timeout)
+
+
+def _timeout_ms(name: str, timeout: Duration) -> int:
+    """Every attempt repeats the earlier waits, so this parses each text once."""
+    if isinstance(timeout, str):
+        try:
+            return _parsed_ms(timeout)
+        except ValueError:
+            pass  # The error should name the wait.
+    return delay_ms(f"duration of {name!r}", timeout)
 
 
 def encode_signal(name: str, value: object, hint: Any, key: str | None) -> bytes:
@@ -50,6 +63,8 @@ def _second_wait(first: str | None, second: str) -> Final:
 class WaitCall:
     """One call of `sleep` or `wait_for`. A misuse is final, because a retry cannot help."""
 
+    _is_call = False
+
     def __init__(
         self,
         ledger: Ledger,
@@ -70,7 +85,7 @@ class WaitCall:
         if signal is not None:
             check_name(signal, "a signal")
         try:
-            timeout_ms = delay_ms(f"duration of {name!r}", timeout)
+            timeout_ms = _timeout_ms(name, timeout)
             self._codec = _codec(hint)
         except (TypeError, ValueError) as error:
             raise Final(str(error)) from None
@@ -84,9 +99,10 @@ class WaitCall:
             )
 
     def run(self) -> Any:
-        with self._ledger.making_wait():
-            self._ledger.read()
-        with self._ledger.making_wait(), self._claimed():
+        if not self._ledger.is_read:
+            with self._ledger.making_wait():
+                self._ledger.read()
+        with self._ledger.making_wait(), self:
             if (signal := self._replayed()) is None:
                 with self._scope.new_wait(self._wait.name, is_async=False):
                     signal = self._request()
@@ -96,7 +112,7 @@ class WaitCall:
     async def arun(self) -> Any:
         with self._ledger.making_wait():
             await self._ledger.aread()
-        with self._ledger.making_wait(), self._claimed():
+        with self._ledger.making_wait(), self:
             if (signal := self._replayed()) is None:
                 with self._scope.new_wait(self._wait.name, is_async=True):
                     signal = await self._arequest()
@@ -142,8 +158,7 @@ class WaitCall:
     def _ask(self) -> Map:
         return self._ledger.wait(self._wait)
 
-    @contextlib.contextmanager
-    def _claimed(self) -> Iterator[None]:
+    def __enter__(self) -> None:
         """Marks the name as used. A call that gets no outcome can be repeated."""
         name, calls = self._wait.name, self._ledger.wait_calls
         if (open_wait := self._context._waiting_for) in calls and not self._replayed():
@@ -157,20 +172,20 @@ class WaitCall:
                 "own name, for example with the loop's item in it, and pass `signal` to await one "
                 "signal again"
             )
-        try:
-            yield
-        except BaseException:
-            del calls[name]
-            raise
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        if kind:
+            del self._ledger.wait_calls[self._wait.name]
 
     def _replayed(self) -> Map | None:
         """Returns an earlier attempt's outcome. The store rejects a wait that has changed."""
-        name, _, is_sleep, signal_name, child = self._wait
+        name, _, is_sleep, signal_name = self._wait
         signal = self._ledger.signals.get(name)
         if not signal or signal["state"] not in OUTCOMES:
             return None
-        stored = signal.get("sleep", False), signal.get("signal") or name, signal.get("child")
-        return signal if stored == (is_sleep, signal_name or name, child) else None
+        is_call = signal.get("child") is not None
+        stored = signal.get("sleep", False), signal.get("signal") or name, is_call
+        return signal if stored == (is_sleep, signal_name or name, self._is_call) else None
 
     def _value(self, signal: Map) -> Any:
         name = self._wait.signal_name

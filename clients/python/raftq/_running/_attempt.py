@@ -407,7 +407,7 @@ def conclude(
         ended = AttemptOutcome("retrying", waiting_for=context.waiting_for)
     elif reason:  # `Worker` logs it, even if the task never returns.
         ended = AttemptOutcome("retrying" if context.retries_left else "failed", error=reason)
-    elif context._is_cancelled():
+    elif context._is_cancelled() and not (context._is_undisturbed and outcome.error is None):
         ended = AttemptOutcome("interrupted", error=outcome.error)
     elif outcome.error is not None:
         is_last = _is_last(context, outcome)

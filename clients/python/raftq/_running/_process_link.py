@@ -11,6 +11,7 @@ from concurrent import futures
 from multiprocessing.connection import Connection
 from typing import Any, Union
 
+from .._cluster._calls import Call, ReadCalls
 from .._cluster._checkpoints import Write
 from .._cluster._failures import FailureWrite
 from .._cluster._signals import Wait
@@ -21,7 +22,7 @@ from .._job._event_loop import CANCEL_CHECK_S
 from ._logs import TAIL_BYTES
 
 # None is a read.
-Request = Union[Write, FailureWrite, Wait, None]
+Request = Union[Write, FailureWrite, Wait, Call, ReadCalls, None]
 
 # A result, and the exception that replaces it.
 Response = tuple[Any, "BaseException | None"]
@@ -83,6 +84,12 @@ class Link:
     def wait(self, wait: Wait) -> Map:
         return dict(self._call(wait))
 
+    def call(self, call: Call) -> Map:
+        return dict(self._call(call))
+
+    def read_calls(self, read: ReadCalls) -> list[Map]:
+        return list(self._call(read))
+
     def close(self) -> None:
         """Waits for the requests that their callers have given up."""
         self._exchange_all()
@@ -142,6 +149,10 @@ def respond(context: Context, request: Request, check: Callable[[], None]) -> Re
             return [*ledger.read().values(), *ledger.signals.values(), *ledger.stored_failures]
         if isinstance(request, Wait):
             return ledger.wait(request)
+        if isinstance(request, Call):
+            return ledger.call(request)
+        if isinstance(request, ReadCalls):
+            return context._store.read_calls(request)
         if isinstance(request, FailureWrite):
             if (is_stored := context._store.write_failure(request)) and request.operation == "save":
                 context._note_progress()

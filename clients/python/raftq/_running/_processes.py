@@ -270,6 +270,8 @@ class _Child:
                 self.memory_bytes = value
             elif kind == "unfinished":
                 self.is_reusable = False
+            elif kind == "disturbed":
+                context._is_undisturbed = False
 
     def _receive(self) -> tuple[str, Any] | None:
         """Waits briefly for a message."""
@@ -285,7 +287,7 @@ class _Child:
             self._was_stopped = True
             self._stop.send(None)
             context._note_steps(self._is_in_step)
-        if context._is_cancelled():
+        if context._is_over():
             if context._is_overdue():
                 raise _Overdue
             if not self._was_cancelled:
@@ -407,7 +409,8 @@ def _run_job(
     context._store = link = Link(connection, is_new)
     context._report_progress, context._keep_outcome = link.progress, link.keep_outcome
     context._is_stopping, context._note_steps = stopping.is_set, link.note_steps
-    context._is_cancelled, context._timeout_error = cancelled.is_set, cancelled.text
+    context._is_over, context._timeout_error = cancelled.is_set, cancelled.text
+    was_undisturbed = context._is_undisturbed
     with attempt_scope():
         outcome, error = run_attempt(task, context, previous, loop, link.log)
         outcome = captured(context, outcome, error)
@@ -419,6 +422,8 @@ def _run_job(
         stream.flush()
     if context._steps_left_running:
         connection.send(("unfinished", None))
+    if was_undisturbed and not context._is_undisturbed:
+        connection.send(("disturbed", None))
     if task.app._max_process_memory:
         connection.send(("memory", _resident_bytes()))
     return outcome

@@ -35,7 +35,7 @@ class ProgressReporter:
         self._is_closed = False
 
     def report(self, percent: int, note: str | None) -> None:
-        if self._job.cancelled():
+        if self._job._is_over():
             return
         self._latest = percent, note
         with self._lock:
@@ -55,7 +55,7 @@ class ProgressReporter:
         if not sender:
             return
         job, latest = self._job, self._latest
-        is_carried = job._extended_reports and not job.cancelled() and not is_needed_now()
+        is_carried = job._extended_reports and not job._is_over() and not is_needed_now()
         if is_carried and latest != self._acknowledged:
             note = latest[1] and latest[1].encode()[:NOTE_BYTES_MAX].decode(errors="ignore")
             job._last_progress = {"percent": latest[0], "note": note}
@@ -77,7 +77,7 @@ class ProgressReporter:
                     self._client.progress(job.id, job.fence, *latest, timeout=TIMEOUT_S)
                     self._acknowledged = latest
                 except RaftqError as error:
-                    if job.cancelled() or job._last_progress:  # The attempt may have ended.
+                    if job._is_over() or job._last_progress:  # The attempt may have ended.
                         return
                     _warn("progress", f"cannot report the progress of job {job.id.hex()}: {error}")
                 finally:

@@ -154,6 +154,8 @@ class TaskWorker:
             outcome, error = self._attempt(job, context, job_log)
         finally:
             progress.close(self._may_read_progress)
+        if job._is_undisturbed != context._is_undisturbed:  # The task or a request has learned.
+            job._is_undisturbed = context._is_undisturbed = False
         if outcome.is_unstarted and (job.at_most_once or outcome.error is None):
             self._worker.return_unstarted(job, outcome.retry_after_ms or 0)
         elif outcome.retry_after_ms is not None:
@@ -199,7 +201,7 @@ class TaskWorker:
         context.failure = None
         context.slots = job.slots
         context.resources = job.resources
-        context._is_cancelled = job.cancelled
+        context._is_over = job._is_over
         context._report_progress = progress.report
         context._timeout_error = job._timeout_error
         context._payload = job.payload
@@ -213,6 +215,7 @@ class TaskWorker:
         context._is_overdue = job._is_overdue
         context._note_steps = job._note_steps
         context._keep_outcome = job._keep_outcome
+        context._is_undisturbed = job._is_undisturbed
         return context
 
     def _may_read_progress(self) -> bool:

@@ -239,6 +239,9 @@ class JobHandle(Generic[R]):
         Steps, cursors and signals are kept, unless `restart` is set. Raises Refused if the job
         would wait for a failed or cancelled input: use `retry_workflow` for such a job.
 
+        A parent's retry also retries the children of the call at which it stopped. Once that call
+        has ended, a child cannot be retried alone.
+
         `redo` names steps whose saved failures are forgotten, and timeouts or failed calls that are
         reopened although the job went on. `*` matches any text. Raises Refused if a name matches
         nothing.
@@ -250,7 +253,9 @@ class JobHandle(Generic[R]):
         if job["status"] not in _UNSUCCESSFUL:
             return False
         check_inputs(backend, job)
-        result = backend.retry([self._id], restart, names)[self._id]
+        if names:
+            backend.redo([self._id], names)
+        result = backend.retry([self._id], restart)[self._id]
         if isinstance(result, RaftqError) and self.status in _UNSUCCESSFUL:
             raise result
         return not isinstance(result, RaftqError)
@@ -310,8 +315,9 @@ class JobHandle(Generic[R]):
 
     def retry_workflow(self, *, restart: bool = False, redo: str | Sequence[str] = ()) -> int:
         """Retries the workflow's failed and cancelled jobs as one operation, and returns their
-        number. If one cannot be retried, this raises Refused after retrying the others. It
-        skips a child whose parent has continued without its result. See `retry` for `redo`."""
+        number. If one cannot be retried, this raises Refused after retrying the others. The
+        children of an ended call are left to their parent, and are not counted. See `retry`, also
+        for `redo`."""
         names = _redo_names(redo, restart)
         self._check_task()
         return retry_workflow(self._app._backend(), self._id, restart, names)

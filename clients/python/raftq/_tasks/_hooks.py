@@ -23,6 +23,7 @@ class Submission:
     queue: str
     """The queue of the last job."""
     job_ids: list[str]
+    """Empty for the children of a call, whose ids the cluster chooses."""
     meta: dict[str, str]
     """Initially empty. What a hook adds before it yields becomes metadata of every job."""
     _payload: bytes = field(default=b"", repr=False)

@@ -184,7 +184,7 @@ class _Request:
 
     @contextlib.contextmanager
     def _in_hooks(self) -> Iterator[None]:
-        last, ids = self._steps[-1], [job["job_id"].hex() for job in self._jobs]
+        last, ids = self._steps[-1], [job["job_id"].hex() for job in self._jobs if "job_id" in job]
         submission = Submission(last._task.name, last._job["queue"], ids, {}, last._job["payload"])
         with self._app._submit_hooks.around(submission):
             meta = checked_meta("meta", submission.meta)
