@@ -47,8 +47,8 @@ enum WorkflowVerb {
     /// Retry all failed and cancelled jobs of a workflow.
     ///
     /// Completed jobs do not run again, and saved steps are kept. A job whose steps are based on
-    /// an input that runs again needs `raftq dead retry --restart`. A child that its parent has
-    /// given up on is skipped. Names the jobs on stderr, and prints their number.
+    /// an input that runs again needs `raftq dead retry --restart`. A child is skipped if its
+    /// parent has gone on without it. Names the jobs on stderr, and prints their number.
     Retry {
         #[command(flatten)]
         member: Member,
@@ -89,8 +89,9 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
                 .retry_workflow_with_observer(id, redo, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
             print_changed_jobs("retried", &retried, session);
-            let (count, abandoned) = count?;
-            report_skipped_children(&abandoned);
+            let (count, ended) = count?;
+            let why = |id| (id, "this job is a child, and its call stays closed");
+            report_skipped_children(&ended.into_iter().map(why).collect::<Vec<_>>());
             print_changed_count(
                 id,
                 count,
@@ -182,9 +183,11 @@ fn print_workflow(workflow: &Workflow, session: &Session, out: &mut Out) -> Resu
     }
     table.write(out, true)?;
     out.flush()?;
-    if !workflow.ended_children.is_empty() {
+    if workflow.retryable.is_empty() && !workflow.ended_children.is_empty() {
         let count = format_job_count(workflow.ended_children.len() as u64);
-        narrate(&format!("A retry skips {count} that a parent has given up on."));
+        narrate(&format!(
+            "A retry skips {count}, because a child cannot run after its call has ended."
+        ));
     }
     if workflow.omitted_stages > 0 {
         narrate(&format!(

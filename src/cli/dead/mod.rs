@@ -1,8 +1,8 @@
 //! The `dead` subcommand: lists, retries and purges failed jobs.
 
-mod child_notices;
 mod dependents;
 mod purged_inputs;
+mod skipped_children;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,8 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::arrays::{advice, array_counts_and_size};
-pub(in crate::cli) use crate::cli::dead::child_notices::report_skipped_children;
 pub(in crate::cli) use crate::cli::dead::dependents::report_jobs_with_stale_inputs;
+pub(in crate::cli) use crate::cli::dead::skipped_children::report_skipped_children;
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, print_status_changes, report_failure_per_job};
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
@@ -22,7 +22,7 @@ use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::owner_filter::{self, OwnerFilter};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::read_options::ReadArgs;
-use crate::cli::support::session::Session;
+use crate::cli::support::session::{Session, convert_item_result};
 use crate::cli::update;
 use crate::client::bulk_changes::{ArrayElements, DependencyInfo};
 use crate::format::display::{format_job_count, quote};
@@ -36,8 +36,9 @@ use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::checkpoints::failures::invalid_redo_error;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, Status};
+use crate::phrases::WRONG_STATUS;
 use crate::types::{GroupName, JobId, Millis, QueueName};
-use crate::wire::message::{Filter, LIST_JOBS_MAX};
+use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Refusal};
 
 /// Maximum characters of an error in a list. `dead show` prints all of it.
 const ERROR_CHARS_MAX: usize = 64;
@@ -82,13 +83,13 @@ pub enum DeadVerb {
     /// waits until that dependency is retried and completes. Saved steps do not run again.
     /// If an input has run again since they were saved, the job needs --restart. Only the step,
     /// timeout or call whose failure ended the job runs again. For an earlier one, add --redo.
+    /// To run a failed child again, retry its parent.
     #[command(
         override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart|--redo NAME] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID] [--ignore-after] [--restart|--redo NAME] [NEW OPTIONS]",
         after_help = format!(
             "{SELECTION_HELP} A retry skips and reports a job that cannot run and would block an \
              ordered group; the exit code is then 1. It also skips the commands that you may not \
-             retry because other people own them, and the children that their parents have given up \
-             on."
+             retry because other people own them, and the children whose calls stay closed."
         )
     )]
     Retry(PickArgs),
@@ -104,7 +105,7 @@ pub enum DeadVerb {
         mut_arg("priority", |arg| arg.hide(true)),
         mut_arg("tags", |arg| arg.hide(true)),
         mut_arg("array_limit", |arg| arg.hide(true)),
-        after_help = SELECTION_HELP
+        after_help = format!("{SELECTION_HELP} It skips the children of unfinished parents.")
     )]
     Purge(PickArgs),
 }
@@ -191,7 +192,7 @@ pub struct PickArgs {
     /// `*` matches any text, and the flag can be repeated. `raftq show` lists the names. If a name
     /// matches in none of the jobs, none is retried. Saved steps and cursors are kept, so use
     /// --restart if the job has undone earlier steps, or if a cursor has passed the step. A call
-    /// gets its child's present outcome; `workflow retry --redo` also runs a failed child again.
+    /// runs its failed and cancelled children again.
     #[arg(long, value_name = "NAME", value_parser = parse_redo, conflicts_with = "restart")]
     pub redo: Vec<String>,
 
@@ -240,6 +241,33 @@ impl Operation<'_> {
         match self {
             Self::Retry(mode, correction, _) => session.retry_jobs(ids, elements, mode, correction),
             Self::Purge => session.purge(ids),
+        }
+    }
+
+    /// Like [`Operation::send`] for jobs that are not arrays, with the cluster's own rejections.
+    fn send_listed(
+        self,
+        ids: &[JobId],
+        session: &Session,
+    ) -> Result<Vec<Result<(), Refusal>>, Failure> {
+        let (client, elements) = (session.async_client(), ArrayElements::default());
+        let results = match self {
+            Self::Retry(mode, correction, _) => {
+                crate::tasks::block_on(client.retry_with_elements(ids, &elements, correction, mode))
+            }
+            Self::Purge => crate::tasks::block_on(client.purge(ids)),
+        };
+        session.told(results, Effect::Writes)
+    }
+
+    /// Returns whether a job was rejected only because it is a child, which `--all` then skips.
+    fn is_skipped_child(self, refusal: &Refusal) -> bool {
+        match self {
+            Self::Retry(..) => refusal.call_ended,
+            Self::Purge => {
+                refusal.code == Code::FailedPrecondition
+                    && !WRONG_STATUS.occurs_in(&refusal.message)
+            }
         }
     }
 
@@ -491,7 +519,12 @@ fn retry_or_purge_by_id(
     let elements =
         session.told(crate::tasks::block_on(listing), Effect::Reads).inspect_err(stopped)?;
     deed.forget_failures(&elements.expand_ids(&picked), session).inspect_err(stopped)?;
-    let sent = deed.send(&picked, &elements, session).inspect_err(stopped)?;
+    let mut sent = deed.send(&picked, &elements, session).inspect_err(stopped)?;
+    for (job, result) in outlines.iter().zip(&mut sent).filter(|_| deed != Operation::Purge) {
+        if result.as_ref().is_err_and(|failure| job.is_revived_despite(&failure.message)) {
+            *result = Ok(());
+        }
+    }
     let changed = picked.iter().zip(&sent).filter(|(_, result)| result.is_ok());
     let changed: Vec<JobId> = changed.map(|(id, _)| *id).collect();
     let mut sent = sent.into_iter();
@@ -523,6 +556,49 @@ struct CountShape {
     skipped: Option<Number>,
     #[serde(flatten)]
     stale: StaleShape,
+}
+
+/// What `--all` has done so far.
+struct Tally {
+    changed: Vec<JobId>,
+    /// The skipped children, each with the reason.
+    children: Vec<(JobId, String)>,
+    /// The number of other jobs that were not changed.
+    left: u64,
+    exit: Exit,
+}
+
+impl Tally {
+    fn change(
+        &mut self,
+        deed: Operation<'_>,
+        dead: &[FailedJob],
+        progress: &mut Progress,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        let is_purge = deed == Operation::Purge;
+        let listed = || Ok(dead.iter().map(|it| it.job.id).collect());
+        let ids = if is_purge { ids_unchanged_since_listing(dead, session) } else { listed() }?;
+        for (at, (&id, result)) in ids.iter().zip(deed.send_listed(&ids, session)?).enumerate() {
+            let retried = dead.get(at).filter(|_| !is_purge).map(|it| &it.job);
+            let result = match result {
+                Err(no) if retried.is_some_and(|job| job.is_revived_despite(&no.message)) => Ok(()),
+                Err(no) if deed.is_skipped_child(&no) => {
+                    self.children.push((id, no.message));
+                    continue;
+                }
+                other => convert_item_result(other, Effect::Writes),
+            };
+            match result {
+                Ok(()) => self.changed.push(id),
+                Err(Failure { exit, message, .. }) => {
+                    (self.left, self.exit) = (self.left + 1, worse(self.exit, exit));
+                    progress.remark(&format!("job {id}: {}: {message}", deed.failure_text()));
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Applies the operation once to every failed job. The whole list is fetched first. Otherwise, a
@@ -557,50 +633,31 @@ fn retry_or_purge_all(
     for (id, why) in &skipped {
         progress.remark(&format!("job {id}: not retried: {why}"));
     }
-    let (mut done, mut left) = (0u64, skipped.len() as u64);
-    let mut exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
-    let mut changed = Vec::new();
+    let exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
+    let mut tally =
+        Tally { changed: Vec::new(), children: Vec::new(), left: skipped.len() as u64, exit };
     let mut after = args.after;
     for chunk in dead.chunks(deed.jobs_per_chunk()) {
-        let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
-        let ids = if is_purge { ids_unchanged_since_listing(chunk, session) } else { listed() };
-        let (results, ids) = ids
-            .and_then(|ids| Ok((deed.send(&ids, &ArrayElements::default(), session)?, ids)))
-            .map_err(|failure| {
-                let so_far = match done {
-                    0 => failure.message,
-                    _ => format!(
-                        "{} {}, and then: {}",
-                        format_job_count(done),
-                        deed.success_text(),
-                        failure.message
-                    ),
-                };
-                let rest = format_resume_command(deed, args, after, session);
-                Failure { exit: worse(exit, failure.exit), message: so_far, ..failure }
-                    .hint(format!("To resume: {rest}"))
-            })?;
-        for (id, result) in ids.iter().zip(results) {
-            match result {
-                Ok(()) => {
-                    done += 1;
-                    changed.push(*id);
+        tally.change(deed, chunk, &mut progress, session).map_err(|failure| {
+            let so_far = match tally.changed.len() as u64 {
+                0 => failure.message,
+                done => {
+                    let (done, verb) = (format_job_count(done), deed.success_text());
+                    format!("{done} {verb}, and then: {}", failure.message)
                 }
-                Err(failure) => {
-                    left += 1;
-                    exit = worse(exit, failure.exit);
-                    progress.remark(&format!(
-                        "job {id}: {}: {}",
-                        deed.failure_text(),
-                        failure.message
-                    ));
-                }
-            }
-        }
+            };
+            let rest = format_resume_command(deed, args, after, session);
+            Failure { exit: worse(tally.exit, failure.exit), message: so_far, ..failure }
+                .hint(format!("To resume: {rest}"))
+        })?;
         after = chunk.last().map(|it| it.job.id);
+        let (done, total) = (tally.changed.len(), total - tally.children.len() as u64);
         progress.show(&format!("{done} of {} {}", format_job_count(total), deed.success_text()));
     }
     drop(progress);
+    let Tally { changed, children, left, exit } = tally;
+    let done = changed.len() as u64;
+    report_skipped_children(&children);
     let tied = dead
         .iter()
         .map(|it| &it.job)

@@ -87,7 +87,10 @@ pub(super) fn print_signals(signals: &[Signal], out: &mut Out) -> Result<(), Fai
             false if signal.sleep => "sleep",
             false => "signal",
         };
-        let state = signal.child_status.map_or(signal.state.as_str(), ChildStatus::as_str);
+        let state = match signal.awaits_room && signal.state == SignalState::Open {
+            true => "waiting for room",
+            false => signal.child_status.map_or(signal.state.as_str(), ChildStatus::as_str),
+        };
         let mut cells = vec![
             kind.into(),
             signal.name.clone(),

@@ -317,12 +317,15 @@ pub(super) fn option_and_usage_fields(
             .as_ref()
             .map(|it| (if it.sleep { "sleeps in" } else { "waits for" }, it.name.clone())),
     );
-    fields.extend(record.wait.as_ref().and_then(|it| it.child).map(|id| ("child", id.to_string())));
+    fields.extend(record.wait.as_ref().and_then(|wait| match wait.awaits_room {
+        true => Some(("child", "waiting for room in the cluster".into())),
+        false => wait.child.map(|id| ("child", id.to_string())),
+    }));
     fields.extend(record.parent.map(|id| ("parent", id.to_string())));
     fields.extend(record.retry_reopens.as_ref().map(|name| {
-        let is_failed_call = |it: &&Signal| it.is_wait_named(name) && it.child_status.is_some();
-        let advice = match record.signals.iter().find(is_failed_call) {
-            Some(_) => "; to run its child again too, use `workflow retry`",
+        let is_call = |it: &&Signal| it.is_wait_named(name) && it.child.is_some();
+        let advice = match record.signals.iter().find(is_call) {
+            Some(_) => ", and its unfinished children run again",
             None => "",
         };
         ("on retry", format!("it waits again in '{name}', with the full timeout{advice}"))

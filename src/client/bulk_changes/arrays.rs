@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::client::bulk_changes::Results;
+use crate::client::bulk_changes::{Results, has_rejection_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::{JobView, Status};
-use crate::phrases::{HAS_OPEN_ELEMENTS, NEEDS_ELEMENTS};
+use crate::phrases::{HAS_OPEN_ELEMENTS, NEEDS_ELEMENTS, WRONG_STATUS};
 use crate::types::JobId;
 use crate::wire::message::{Code, Filter, Refusal};
 
@@ -70,8 +70,10 @@ impl ArrayElements {
                      never submitted needs a new array",
                 ));
             }
-            let found =
-                self.expand_id(*id).find_map(|job| Some((job, refusals.get(&job)?.clone())));
+            let mut found =
+                self.expand_id(*id).filter_map(|job| Some((job, refusals.get(&job)?.clone())));
+            // The retry of the array's parent may have reached an element first.
+            let found = found.find(|(job, it)| job == id || !WRONG_STATUS.occurs_in(&it.message));
             let Some((job, mut refusal)) = found else { return Ok(()) };
             if job != *id {
                 // The array itself exists, although an element was purged.
@@ -128,7 +130,12 @@ impl Client {
         for &array in arrays {
             // A submit may still be adding elements. Naming the finished elements too costs less
             // than listing the others.
-            let submitted = self.close_batch(array).await?.submitted();
+            let submitted = match self.close_batch(array).await {
+                Ok(members) => members.submitted(),
+                // The array has finished and was purged meanwhile. Its cancel reports that.
+                Err(error) if has_rejection_code(&error, Code::NotFound) => 0,
+                Err(error) => return Err(error),
+            };
             ids.extend((0..submitted).map(|position| element_id(array, position)));
         }
         let elements = ids.len();
@@ -147,11 +154,11 @@ impl Client {
         if let Some(results) = self.try_action_in_one_request(action, ids).await?
             && !matches!(results.first(), Some(Err(it)) if NEEDS_ELEMENTS.occurs_in(&it.message))
         {
-            return Ok(results);
+            return Ok(self.accept_revived_children(ids, results).await);
         }
         let elements =
             self.elements_to_retry(&self.fetch_array_statuses(ids).await?, false).await?;
-        let results = self.apply_action_to_jobs(action, &elements.expand_ids(ids)).await?;
+        let results = self.retry_with_descendants(action, &elements.expand_ids(ids)).await?;
         Ok(elements.collapse_element_results(ids, results))
     }
 

@@ -9,6 +9,7 @@ use crate::collections::CollectExt;
 use crate::jobs::dependencies::AfterFailed;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
+use crate::phrases::WRONG_STATUS;
 use crate::types::{JobId, QueueName};
 
 /// The parts of a job that decide what it waits for.
@@ -27,6 +28,12 @@ impl DependencyInfo {
 
     pub(crate) fn options(&self) -> &Options {
         self.options.as_deref().unwrap_or(Options::NONE)
+    }
+
+    /// Returns whether the rejection of this job's retry means that its parent's retry came first.
+    pub(crate) fn is_revived_despite(&self, message: &str) -> bool {
+        let may_be_child = self.options().parent().or(self.options().batch).is_some();
+        may_be_child && self.status.is_final() && WRONG_STATUS.occurs_in(message)
     }
 }
 

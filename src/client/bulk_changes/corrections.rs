@@ -123,7 +123,7 @@ impl Client {
         mode: RetryMode,
     ) -> Result<Results, Error> {
         if correction.is_empty() {
-            return self.apply_action_to_jobs(mode.action(), ids).await;
+            return self.retry_with_descendants(mode.action(), ids).await;
         }
         let inverse =
             |job: JobView| correction.inverse(job.options.as_deref().unwrap_or(Options::NONE));
@@ -131,7 +131,7 @@ impl Client {
         let mut results = self.send_option_update(ids, correction, true).await?;
         let ready = ids.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ready: Vec<JobId> = ready.map(|(id, _)| *id).collect();
-        let retried = self.apply_action_to_jobs(mode.action(), &ready).await;
+        let retried = self.retry_with_descendants(mode.action(), &ready).await;
         let mut retries = retried.iter().flatten();
         let mut rejected = Vec::new();
         for ((id, inverse), result) in ids.iter().zip(inverses).zip(&mut results) {

@@ -3,6 +3,7 @@
 mod arrays;
 #[cfg(feature = "server")]
 mod blocked_retries;
+mod children;
 #[cfg(feature = "server")]
 mod corrections;
 mod owners;

@@ -1,9 +1,10 @@
 //! Client methods that read, retry and cancel a workflow.
 
 use std::collections::BTreeMap;
+#[cfg(feature = "server")]
 use std::collections::BTreeSet;
 
-use crate::client::bulk_changes::ChangeCounts;
+use crate::client::bulk_changes::{ChangeCounts, has_rejection_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::collections::CollectExt;
@@ -11,13 +12,15 @@ use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
-use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::message::{Code, Refusal, Reply, Request};
 
 /// Running jobs can add jobs, so a workflow is read again until nothing is left to cancel. This is
 /// the maximum number of passes.
 const PASSES_MAX: usize = 16;
 
 /// Maximum number of workflows that are searched for stale results after a retry.
+#[cfg(feature = "server")]
+#[cfg(feature = "server")]
 const SEARCHED_MAX: usize = 32;
 
 impl Client {
@@ -35,8 +38,8 @@ impl Client {
     }
 
     /// Retries all failed and cancelled jobs of a job's [workflow](Client::workflow) as one
-    /// operation, and returns their number. Completed jobs do not run again, nor do children that
-    /// their parents have given up on.
+    /// operation, and returns their number. Completed jobs do not run again, nor does a child
+    /// whose parent has gone on without it.
     ///
     /// Other people's commands are skipped. If there is nothing else to change, the call fails with
     /// `PERMISSION_DENIED`.
@@ -56,18 +59,20 @@ impl Client {
         redo: &[String],
         mut retried: impl FnMut(JobId),
     ) -> Result<(ChangeCounts, Vec<JobId>), Error> {
-        let mut workflow = self.fetch_untruncated_workflow(id).await?;
+        let Workflow { retryable: ids, ended_children: mut revived, .. } =
+            self.fetch_untruncated_workflow(id).await?;
         if !redo.is_empty() {
-            self.forget_failures_with_elements(&workflow.retryable, redo).await?;
-            // A parent needs the child of a reopened call again.
-            workflow = self.fetch_untruncated_workflow(id).await?;
+            self.forget_failures(&[&ids[..], &revived].concat(), redo).await?;
         }
-        let Workflow { retryable: ids, ended_children, .. } = workflow;
         let results = self.retry_expanding_arrays(Action::Retry, &ids).await?;
         ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
         let skipped = self.denied_jobs_of_other_owners(&ids, &results).await?;
-        let Workflow { retryable, first_failure, .. } = self.workflow(id).await?;
+        let Workflow { retryable, first_failure, ended_children, .. } = self.workflow(id).await?;
+        // The cluster retries the children of the calls that the retry has reopened.
+        let ended = ended_children.into_iter().collect_set();
+        let ended: Vec<JobId> = revived.extract_if(.., |id| ended.contains(id)).collect();
+        revived.iter().for_each(|id| retried(*id));
         // Another client may have retried or purged a job, which is not an error.
         let left = retryable.into_iter().filter(|id| !skipped.contains_key(id)).collect_set();
         let mut rejected = ids.iter().zip(results).filter_map(|(id, it)| Some((id, it.err()?)));
@@ -82,7 +87,7 @@ impl Client {
             let message = format!("job {} failed again: {}", first.id, first.error);
             return Err(rejection_error(Refusal::failed_precondition(message)));
         }
-        Ok((ChangeCounts::unless_all_skipped(count as u64, &skipped)?, ended_children))
+        Ok((ChangeCounts::unless_all_skipped((count + revived.len()) as u64, &skipped)?, ended))
     }
 
     /// Cancels all pending and running jobs of a job's [workflow](Client::workflow) as one
@@ -105,8 +110,12 @@ impl Client {
         mut cancelled: impl FnMut(JobId),
     ) -> Result<ChangeCounts, Error> {
         let (mut total, mut skipped) = (0, BTreeMap::new());
-        for _ in 0..PASSES_MAX {
-            let mut ids = self.fetch_untruncated_workflow(id).await?.unfinished;
+        for pass in 0..PASSES_MAX {
+            let mut ids = match self.fetch_untruncated_workflow(id).await {
+                // Retention may purge the job as soon as it is cancelled.
+                Err(error) if pass > 0 && has_rejection_code(&error, Code::NotFound) => Vec::new(),
+                workflow => workflow?.unfinished,
+            };
             ids.retain(|id| !skipped.contains_key(id));
             if ids.is_empty() {
                 return ChangeCounts::unless_all_skipped(total, &skipped);
@@ -121,6 +130,8 @@ impl Client {
 
     /// Returns the completed jobs with stale inputs in the workflows of these retried jobs.
     /// The retry has succeeded, so a workflow that cannot be read is skipped.
+    #[cfg(feature = "server")]
+    #[cfg(feature = "server")]
     pub(crate) async fn jobs_with_stale_inputs(&self, retried: &[JobId]) -> Vec<JobId> {
         let (mut stale, mut seen, mut searched) = (BTreeSet::new(), BTreeSet::new(), 0);
         for &id in retried {

@@ -124,7 +124,7 @@ pub(crate) fn describe_wait(wait: &Signal) -> String {
 
 /// Returns the start of a signal's value, or the id of a call's child.
 pub(crate) fn format_signal_value(signal: &Signal) -> String {
-    if let Some(child) = signal.child {
+    if let Some(child) = signal.child.filter(|_| !signal.awaits_room) {
         return format!("job {child}");
     }
     signal.value.as_deref().map(format_short_text_or_byte_size).unwrap_or_default()

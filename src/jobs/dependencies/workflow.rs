@@ -42,12 +42,14 @@ pub struct Workflow {
     pub omitted_stages: u64,
     /// The first job that failed by itself, rather than because of an input. Without such a job,
     /// this is the first that was cancelled, or else the first that failed because of an input.
+    /// A child does not count if its parent has gone on without it.
     pub first_failure: Option<WorkflowFailure>,
-    /// The failed and cancelled jobs, in the order of submission. A child that its parent has given
-    /// up on is left out, with its descendants, and does not count as the first failure.
+    /// The failed and cancelled jobs, in the order of submission. A child whose call has ended is
+    /// left out, because only a retry of its parent can run it again.
     #[serde(deserialize_with = "list")]
     pub retryable: Vec<JobId>,
-    /// The failed and cancelled children that only a retry of their parents can run again.
+    /// The failed and cancelled children whose calls have ended, except those that an ancestor's
+    /// retry is about to reach.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
     pub(crate) ended_children: Vec<JobId>,
     /// The pending and running jobs, in the order of submission.

@@ -8,7 +8,9 @@ use crate::jobs::dependencies::workflow::{
     WorkflowStage,
 };
 use crate::jobs::job::Status;
+use crate::jobs::job::calls::DEPTH_MAX;
 use crate::jobs::job::cause::Cause;
+use crate::queue::calls::Phase;
 use crate::queue::job::{Job, Kind, truncate};
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Level};
@@ -19,6 +21,19 @@ const NAME_BYTES_MAX: usize = 128;
 /// A page of workflows ends after examining this many jobs. This exceeds the largest workflow, so
 /// that one which is examined again on later pages leaves room for others.
 const LISTED_JOBS_MAX: usize = WORKFLOW_JOBS_MAX + 20_000;
+
+/// What a retry of its workflow does for a job that has failed or was cancelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Repair {
+    /// The retry names the job.
+    Direct,
+    /// The job is a child, and the retry of an ancestor reopens its call.
+    ThroughParent,
+    /// The same, and an ancestor's retry is already on its way to the job.
+    InProgress,
+    /// The job is a child whose call stays closed.
+    Skipped,
+}
 
 /// The jobs of a workflow, and the stages that they form.
 #[derive(Debug)]
@@ -32,8 +47,8 @@ pub(crate) struct WorkflowGraph<'a> {
     pub(crate) is_too_large: bool,
     /// See [`Workflow::stale_inputs`].
     pub(crate) stale: Vec<&'a Job>,
-    /// See [`Workflow::ended_children`].
-    pub(crate) ended_children: BTreeSet<JobId>,
+    /// Has every job that has failed or was cancelled.
+    repairs: BTreeMap<JobId, Repair>,
 }
 
 /// See [`WorkflowStage`].
@@ -60,11 +75,68 @@ impl Machine {
         let is_stale =
             |job: &&Job| job.status == Status::Completed && self.has_stale_result_or_steps(job);
         let stale = jobs.iter().copied().filter(is_stale).collect();
-        // Below this level, a retry of the parent would not extend to its children.
-        let has_ended = |job: &&&Job| self.level >= Level::CALLS && self.has_call_ended(job);
-        let failed = jobs.iter().filter(|job| is_retryable(job));
-        let ended_children = failed.filter(has_ended).map(|job| job.id).collect();
-        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale, ended_children })
+        let repairs = self.repairs_of(&jobs);
+        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale, repairs })
+    }
+
+    /// `jobs` are in the order of submission, so a parent precedes its children.
+    fn repairs_of(&self, jobs: &[&Job]) -> BTreeMap<JobId, Repair> {
+        let (mut repairs, mut reached) = (BTreeMap::new(), BTreeSet::new());
+        for job in jobs.iter().filter(|job| is_retryable(job)) {
+            // Below this level, a retry of the parent would not extend to its children.
+            let repair = if self.level < Level::CALLS || !self.has_call_ended(job) {
+                let cascade = self.caller_of(job).and_then(|it| self.cascades.get(it.id));
+                reached.extend(cascade.filter(|it| it.phase == Phase::Retry).map(|_| job.id));
+                Repair::Direct
+            } else {
+                let parent = self.parent_whose_retry_reruns(job).map(|it| it.id);
+                match parent.and_then(|id| repairs.get(&id).copied()) {
+                    _ if parent.is_some_and(|id| reached.contains(&id)) => Repair::InProgress,
+                    Some(Repair::Direct) => Repair::ThroughParent,
+                    inherited => inherited.unwrap_or(Repair::Skipped),
+                }
+            };
+            repairs.insert(job.id, repair);
+        }
+        repairs
+    }
+
+    /// Returns a child's parent, if a plain retry of that parent reopens the child's call.
+    fn parent_whose_retry_reruns<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
+        let child = self.array_of(job).unwrap_or(job);
+        let parent = self.parent_of(child)?;
+        let is_read = parent.call_of(child.id).is_some_and(|it| it.is_resolved());
+        let reopens = !is_read || parent.has_ended_after_call_of(child);
+        (is_retryable(parent) && !parent.has_disowned(child) && reopens).then_some(parent)
+    }
+
+    /// Returns whether a retry of its workflow runs a failed or cancelled job again.
+    pub(crate) fn is_rerun_by_workflow_retry(&self, job: &Job) -> bool {
+        let chain = std::iter::successors(Some(job), |it| self.parent_whose_retry_reruns(it));
+        is_retryable(job) && chain.take(DEPTH_MAX).any(|it| !self.has_call_ended(it))
+    }
+
+    /// Counts the further descendants that a cancel of these jobs would cancel. Returns also
+    /// whether the search stopped at [`WORKFLOW_JOBS_MAX`].
+    pub(crate) fn count_unfinished_descendants<'a>(&'a self, jobs: &[&'a Job]) -> (u64, bool) {
+        let mut seen: BTreeSet<u64> = jobs.iter().map(|job| job.sequence).collect();
+        let (mut open, mut count, mut examined) = (jobs.to_vec(), 0, 0);
+        while let Some(job) = open.pop() {
+            let elements =
+                job.is_array().then(|| self.relations.members_after(job.id, job.sequence));
+            let elements = elements.into_iter().flatten().filter_map(|(_, id)| self.jobs.get(&id));
+            for other in self.children_of(job).chain(elements.map(|it| &**it)) {
+                examined += 1;
+                if examined > WORKFLOW_JOBS_MAX {
+                    return (count, true);
+                }
+                if !other.status.is_final() && seen.insert(other.sequence) {
+                    count += u64::from(!other.is_array() && self.caller_of(other).is_some());
+                    open.push(other);
+                }
+            }
+        }
+        (count, false)
     }
 
     /// Returns up to `limit` workflows, and the `before` of the next page. A workflow's position is
@@ -302,9 +374,18 @@ pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
 }
 
 impl<'a> WorkflowGraph<'a> {
-    /// Returns whether a retry of the workflow includes this job.
+    fn repair_of(&self, job: &Job) -> Option<Repair> {
+        self.repairs.get(&job.id).copied()
+    }
+
+    /// Returns whether a retry of the workflow runs this job again, directly or through its parent.
     pub(crate) fn is_repairable(&self, job: &Job) -> bool {
-        is_retryable(job) && !self.ended_children.contains(&job.id)
+        matches!(self.repair_of(job), Some(Repair::Direct | Repair::ThroughParent))
+    }
+
+    /// Returns whether this is a failed or cancelled child that a retry of the workflow leaves out.
+    pub(crate) fn is_skipped(&self, job: &Job) -> bool {
+        self.repair_of(job) == Some(Repair::Skipped)
     }
 
     /// See [`Workflow::first_failure`].
@@ -333,8 +414,35 @@ impl<'a> WorkflowGraph<'a> {
         (ids, has_unrelated)
     }
 
+    /// Returns the first stages, and the number of the others. The arrays of calls are left out,
+    /// because their elements are a stage of the same name.
+    fn summarize_stages(&self) -> (Vec<WorkflowStage>, u64) {
+        let is_of_calls = |stage: &Stage<'_>| {
+            stage.has_only_redundant_arrays()
+                && stage.jobs.iter().all(|job| job.options().parent().is_some())
+        };
+        // For each stage, the positions in the summary that stand for it.
+        let (mut stages, mut positions) = (Vec::new(), Vec::<BTreeSet<u32>>::new());
+        let mut omitted = 0;
+        for stage in &self.stages {
+            let after = stage.after.iter().filter_map(|at| positions.get(*at)).flatten();
+            let after: BTreeSet<u32> = after.copied().collect();
+            if is_of_calls(stage) {
+                positions.push(after);
+            } else if stages.len() < STAGES_MAX {
+                positions.push(u32::try_from(stages.len()).into_iter().collect());
+                stages.extend(stage.summary(after));
+            } else {
+                positions.push(BTreeSet::new());
+                omitted += 1;
+            }
+        }
+        (stages, omitted)
+    }
+
     pub(crate) fn summary(&self, machine: &Machine) -> Workflow {
         let (related, has_unrelated) = self.jobs_related_to_array(machine);
+        let (stages, omitted_stages) = self.summarize_stages();
         let ids = |is_wanted: &dyn Fn(&Job) -> bool| {
             self.jobs.iter().filter(|job| is_wanted(job)).map(|job| job.id).collect()
         };
@@ -355,11 +463,13 @@ impl<'a> WorkflowGraph<'a> {
             id: self.origin.id,
             queues: std::iter::once(&self.origin.queue).chain(others).cloned().collect(),
             counts: status_counts(&self.jobs),
-            stages: self.stages.iter().take(STAGES_MAX).filter_map(Stage::summary).collect(),
-            omitted_stages: self.stages.len().saturating_sub(STAGES_MAX) as u64,
+            stages,
+            omitted_stages,
             first_failure: self.first_failure().map(failure),
-            retryable: ids(&|job| self.is_repairable(job)),
-            ended_children: ids(&|job| self.ended_children.contains(&job.id)),
+            retryable: ids(&|job| self.repair_of(job) == Some(Repair::Direct)),
+            ended_children: ids(&|job| {
+                matches!(self.repair_of(job), Some(Repair::ThroughParent | Repair::Skipped))
+            }),
             unfinished: ids(&|job| !job.status.is_final()),
             too_large: self.is_too_large,
             stale_inputs: self.stale.iter().map(|job| job.id).collect(),
@@ -375,13 +485,13 @@ impl Stage<'_> {
         !self.after.is_empty() && self.jobs.iter().all(|job| job.is_array())
     }
 
-    fn summary(&self) -> Option<WorkflowStage> {
+    fn summary(&self, after: BTreeSet<u32>) -> Option<WorkflowStage> {
         Some(WorkflowStage {
             name: self.name.into(),
             depth: self.depth,
             counts: status_counts(&self.jobs),
             job: primary_failure(&self.jobs).or(self.jobs.first().copied())?.id,
-            after: self.after.iter().filter_map(|at| u32::try_from(*at).ok()).collect(),
+            after: after.into_iter().collect(),
         })
     }
 }

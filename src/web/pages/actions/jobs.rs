@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use crate::client::bulk_changes::DependencyInfo;
+use crate::collections::CollectExt;
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
@@ -15,7 +16,7 @@ use crate::web::pages::actions::{Confirmation, Outcome, require_field};
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::{Budget, JobFilter, State, failure};
 use crate::web::pages::widgets::body::job_label;
-use crate::web::pages::widgets::display::{format_job_count, number};
+use crate::web::pages::widgets::display::{format_count, format_job_count, number};
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::wire::message::{Code, Refusal};
@@ -119,6 +120,7 @@ impl Operation {
     /// Asks whether to change `targets`. `scope` explains how they were chosen.
     fn build_confirmation(
         self,
+        machine: &Machine,
         frame: &PageContext,
         targets: &[&Job],
         scope: &Markup,
@@ -142,6 +144,7 @@ impl Operation {
         };
         let explanation = html! {
             p { (consequence) }
+            @if self == Self::Cancel { (descendants_notice(machine, &targets)) }
             @if self == Self::Purge && targets.iter().any(|job| job.is_array()) {
                 p .notice { "The elements of an array are deleted only if they are selected too." }
             }
@@ -162,6 +165,17 @@ impl Operation {
             if self == Self::RunNow { format!("Run {jobs} now") } else { format!("{verb} {jobs}") };
         Ok(Confirmation { label, explanation, is_destructive: self.is_destructive(), fields })
     }
+}
+
+/// Says how many descendants are cancelled with these jobs.
+fn descendants_notice(machine: &Machine, targets: &[&Job]) -> Markup {
+    let (count, is_partial) = machine.count_unfinished_descendants(targets);
+    html! { @if count > 0 {
+        p #descendants .notice {
+            "This also cancels " @if is_partial { "at least " }
+            (format_count(count, "unfinished descendant", "unfinished descendants")) "."
+        }
+    } }
 }
 
 /// Says that an action skips other people's jobs. Fails if it would skip all of its jobs.
@@ -238,7 +252,7 @@ pub(super) async fn confirmation_for_selected(
             }
         };
         let fields = targets.iter().map(|job| ("id", job.id.to_string())).collect();
-        operation.build_confirmation(&frame, &targets, &scope, fields)
+        operation.build_confirmation(&look.machine, &frame, &targets, &scope, fields)
     })
     .await?
 }
@@ -262,7 +276,7 @@ async fn confirmation_for_similar_failures(
             p .dim { "Jobs that fail later are not affected." }
         };
         let fields = vec![("like", like.to_string()), ("entry", entry.to_string())];
-        operation.build_confirmation(&frame, &targets, &scope, fields)
+        operation.build_confirmation(machine, &frame, &targets, &scope, fields)
     })
     .await?
 }
@@ -348,7 +362,7 @@ pub(super) async fn confirmation_for_filter_matches(
             ("count", found.jobs.len().to_string()),
             ("confirmed", "yes".into()),
         ];
-        operation.build_confirmation(&frame, &found.jobs, &scope, fields)
+        operation.build_confirmation(machine, &frame, &found.jobs, &scope, fields)
     })
     .await?
 }
@@ -452,8 +466,8 @@ pub(super) async fn append_stale_result_count(
     }
 }
 
-/// Retries jobs. Of several, skips those that would block an ordered group, and children that their
-/// parents have given up on. The results are in no order.
+/// Retries jobs. Of several, skips those that would block an ordered group. The results are in no
+/// order.
 pub(super) async fn retry_skipping_group_blockers(
     call: &Call,
     ids: &[JobId],
@@ -476,5 +490,10 @@ pub(super) async fn retry_skipping_group_blockers(
     let arrays: Vec<_> = arrays.map(|job| (job.id, job.status)).collect();
     let elements = client.elements_to_retry(&arrays, false).await?;
     let retried = client.retry_with_elements(&rest, &elements, &unchanged, mode).await?;
+    let jobs = jobs.iter().map(|job| (job.id, job)).collect_map();
+    let retried = rest.iter().zip(retried).map(|(id, result)| match result {
+        Err(no) if jobs.get(id).is_some_and(|job| job.is_revived_despite(&no.message)) => Ok(()),
+        other => other,
+    });
     Ok(skipped.into_iter().map(refusal).chain(retried).collect())
 }

@@ -56,8 +56,8 @@ impl WorkflowAction {
         match self {
             Self::Retry => {
                 "Every job of the workflow that has failed or was cancelled is requeued, and waits \
-                 for its inputs again. Completed jobs and saved steps do not run again, nor do \
-                 children that their parents have given up on."
+                 for its inputs again. Completed jobs and saved steps do not run again, nor does \
+                 a child whose parent has gone on without it."
             }
             Self::Cancel => {
                 "Every unfinished job of the workflow is cancelled, and running attempts are \
@@ -79,8 +79,7 @@ impl WorkflowAction {
             let graph = look.machine.workflow(id).ok_or_else(|| no_such_job(&look.machine, id))?;
             let own = |stage: &Stage<'_>| {
                 self.target_count(stage, |job| {
-                    !frame.is_viewer_denied_by_ownership(job)
-                        && !graph.ended_children.contains(&job.id)
+                    !frame.is_viewer_denied_by_ownership(job) && !graph.is_skipped(job)
                 })
             };
             let all = || graph.stages.iter();
@@ -137,7 +136,7 @@ impl WorkflowAction {
     pub(super) async fn perform(self, call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
         let id: JobId = require_field(form.get("id")?, "id")?;
         form.end()?;
-        let (counts, abandoned) = match self {
+        let (counts, ended) = match self {
             Self::Retry => call.client().retry_workflow_with_observer(id, &[], |_| {}).await?,
             Self::Cancel => {
                 (call.client().cancel_workflow_with_observer(id, |_| {}).await?, Vec::new())
@@ -148,11 +147,15 @@ impl WorkflowAction {
             Self::Retry => append_stale_result_count(call, &[id], message).await,
             Self::Cancel => message,
         };
-        let message = match abandoned.len() as u64 {
+        let message = match ended.len() as u64 {
             0 => message,
             count => format!(
-                "{message} Skipped {} that a parent has given up on.",
-                format_job_count(count)
+                "{message} Skipped {}.",
+                format_count(
+                    count,
+                    "child whose call has ended",
+                    "children whose calls have ended"
+                )
             ),
         };
         if counts.skipped == 0 {

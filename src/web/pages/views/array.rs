@@ -11,12 +11,12 @@ use crate::jobs::dependencies::array::INDEX;
 use crate::jobs::job::Status;
 use crate::jobs::options::Options;
 use crate::queue::job::Job;
-use crate::web::pages::actions::{DEPENDENTS, Operation};
+use crate::web::pages::actions::{DEPENDENTS, Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, PageContext, PageState};
 use crate::web::pages::search::failure::{self, GROUPED_MAX};
 use crate::web::pages::search::{QueryParams, State};
 use crate::web::pages::views::{job_edit, job_relations, wait_reasons};
-use crate::web::pages::widgets::buttons::{confirm_button, primary_button};
+use crate::web::pages::widgets::buttons::{confirm_button, primary_button, primary_confirm_button};
 use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::display::{badge, format_count, number, short_id};
 use crate::web::pages::widgets::links::{
@@ -54,6 +54,7 @@ pub(super) fn page_content(
             div {
                 (batch_members::render_progress(members, size, ("element", "elements")))
                 (failure_box::render_for_job(frame, job))
+                (job_relations::ended_call_notice(seen, job))
                 (render_failed_elements_by_error(seen, frame, job, members))
                 @if job.status == Status::Pending { (wait_reasons::render_section(seen, frame, job)) }
                 (job_relations::render_parent_and_children(seen, frame, job))
@@ -85,7 +86,8 @@ fn action_buttons(
     members: &Members,
 ) -> Markup {
     let (id, state) = (job.id.to_string(), State::from_job(job));
-    let may_retry = Operation::Retry.applies_to(state) || members.failed > 0;
+    let has_call_ended = seen.machine.has_call_ended(job);
+    let may_retry = !has_call_ended && (Operation::Retry.applies_to(state) || members.failed > 0);
     let label = match seen.machine.jobs_failed_because_of(&[job]).len() as u64 {
         0 => "Retry what failed".into(),
         others => {
@@ -97,7 +99,10 @@ fn action_buttons(
             @if may_retry && frame.may_change(job) {
                 (primary_button(frame, &label, Operation::Retry.action_name(), &[("id", &id), (DEPENDENTS, "yes")]))
             }
-            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job) {
+            @if has_call_ended && frame.may_change(job) && seen.machine.is_rerun_by_workflow_retry(job) {
+                (primary_confirm_button(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
+            }
+            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job).filter(|_| !has_call_ended) {
                 a .button href=(frame.page_url(&format!("jobs/{id}/edit"))) { (title) }
             }
             a .button href=(workflow_url(frame, job.id)) { "View workflow" }

@@ -91,7 +91,6 @@ fn page_content(
     reveals_env: bool,
 ) -> Content {
     let (path, preview) = (format!("jobs/{}", job.id), body::job_preview(job));
-    let progress = job.extra.as_ref().and_then(|extra| extra.progress.as_ref());
     let body_url = frame.page_url(&format!("{path}/body"));
     let is_detached = seen.machine.leases().detachment(job.id).is_some();
     let is_in_workflow = seen.machine.is_in_workflow(job);
@@ -116,16 +115,14 @@ fn page_content(
                     (failure_box::render_for_other_job(frame, cause, "An earlier job did not complete"))
                 }
                 (failure_box::render_for_job(frame, job))
-                (job_signals::render_replace_form(seen, frame, job))
-                (job_signals::render_retry_notice(seen, frame, job))
+                (job_relations::ended_call_notice(seen, job))
+                @if !seen.machine.has_call_ended(job) {
+                    (job_signals::render_replace_form(seen, frame, job))
+                    (job_signals::render_retry_notice(seen, frame, job))
+                }
                 @if seen.machine.has_stale_result_or_steps(job) { (stale_result_notice(job)) }
                 (edit_cron_hint(seen, frame, job))
-                @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
-                    p #progress .card .progress {
-                        (progress_bar(progress.percent.into(), 100, "Progress"))
-                        strong { (progress.percent) "%" } span { (progress.note) }
-                    }
-                }
+                (render_progress(seen, job))
                 (job_signals::render_awaited_signal_or_sleep(seen, frame, job))
                 (wait_reasons::render_section(seen, frame, job))
                 (job_relations::render_parent_and_children(seen, frame, job))
@@ -153,6 +150,21 @@ fn page_content(
     Content::auto_refreshing(body::task_name(job.options()).map_or(preview, String::from), page)
 }
 
+/// Renders the progress of a running job, or of the children that a job is waiting for.
+fn render_progress(seen: &PageState<'_>, job: &Job) -> Markup {
+    let awaits_child = || seen.machine.current_wait(job).is_some_and(|it| it.child.is_some());
+    let progress = (job.status == Status::Running || awaits_child())
+        .then(|| seen.machine.job_view_in_wall_time(job, false).progress);
+    html! {
+        @if let Some(progress) = progress.flatten() {
+            p #progress .card .progress {
+                (progress_bar(progress.percent.into(), 100, "Progress"))
+                strong { (progress.percent) "%" } span { (progress.note) }
+            }
+        }
+    }
+}
+
 fn action_buttons(
     seen: &PageState<'_>,
     frame: &PageContext,
@@ -160,7 +172,11 @@ fn action_buttons(
     is_in_workflow: bool,
 ) -> Markup {
     let id = job.id.to_string();
-    let is_offered = |operation: Operation| frame.may_change(job) && operation.applies_to_job(job);
+    let is_ended_child = job.status.is_final() && seen.machine.has_call_ended(job);
+    let is_offered = |operation: Operation| {
+        let is_retry = matches!(operation, Operation::Retry | Operation::Restart);
+        frame.may_change(job) && operation.applies_to_job(job) && !(is_retry && is_ended_child)
+    };
     let may_duplicate = frame.is_live_view_with_right(Right::Submit)
         && (job.kind == Kind::Payload || frame.may_submit_command_jobs())
         && body::describe_task_input(job).is_none()
@@ -177,7 +193,7 @@ fn action_buttons(
             @if (job.has_checkpoints() || job.has_waits_or_signals()) && is_offered(Operation::Restart) {
                 (confirm_button(frame, "Restart", Operation::Restart.action_name(), &[("id", &id)]))
             }
-            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job) {
+            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job).filter(|_| !is_ended_child) {
                 a .button href={ (id) "/edit" } { (title) }
             }
             @if may_duplicate {
@@ -199,7 +215,7 @@ fn workflow_card(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_stalle
             span { "This job is part of a workflow." }
             div .actions {
                 a .button href=(workflow_url(frame, job.id)) { "View workflow" }
-                @let is_repairable = Operation::Retry.applies_to_job(job) && !seen.machine.has_call_ended(job);
+                @let is_repairable = seen.machine.is_rerun_by_workflow_retry(job);
                 @if frame.may_change(job) && (is_stalled || is_repairable) {
                     @let id = job.id.to_string();
                     (primary_confirm_button(

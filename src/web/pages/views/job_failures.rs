@@ -11,6 +11,7 @@ use crate::web::pages::layout::{PageContext, PageState};
 pub(super) fn render_section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let may_redo = matches!(job.status, Status::Failed | Status::Cancelled)
         && frame.may_change(job)
+        && !seen.machine.has_call_ended(job)
         && !seen.machine.has_stale_checkpoints(job);
     let mut waits = if may_redo { seen.machine.signals_of(job) } else { Vec::new() };
     waits.retain(|it| it.has_failed() && job.wait_reopened_by_retry() != Some(&it.name));

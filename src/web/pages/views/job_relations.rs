@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use crate::queue::job::Job;
+use crate::web::pages::actions::Operation;
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::search::find_matching_jobs_near_id;
 use crate::web::pages::widgets::body::describe_task_input;
@@ -49,6 +50,22 @@ pub(super) fn render_prerequisites(seen: &PageState<'_>, frame: &PageContext, jo
                         " been purged."
                     }
                 }
+            }
+        }
+    }
+}
+
+/// Says how a child can run again, in place of a button that the cluster would reject.
+pub(super) fn ended_call_notice(seen: &PageState<'_>, job: &Job) -> Markup {
+    let advice = Operation::Retry.applies_to_job(job).then(|| seen.machine.ended_call_advice(job));
+    html! {
+        @if let Some(advice) = advice.flatten() {
+            p #ended-call .notice {
+                "This job is a child, and its call has ended: "
+                @for (at, part) in advice.split('`').enumerate() {
+                    @if at % 2 == 1 { code { (part) } } @else { (part) }
+                }
+                "."
             }
         }
     }

@@ -42,7 +42,9 @@ pub(super) fn render_awaited_signal_or_sleep(
                     "It is not repeated before the wait ends, unless you run the job now."
                 } @else { "It is repeated." }
             } }
-            @if let Some(child) = wait.child {
+            @if wait.awaits_room {
+                p { "It is waiting for room: the cluster is too full to accept its children." }
+            } @else if let Some(child) = wait.child {
                 p { "Its child, job " (job_link(frame, child)) ", has not finished." }
             } @else if frame.may_change(job) {
                 @let has_buttons = is_task(job) && !wait.sleep;
@@ -114,8 +116,7 @@ pub(super) fn render_retry_notice(seen: &PageState<'_>, frame: &PageContext, job
             h2 { "A retry waits again" }
             p { "The wait " bdi .task { (name) } " starts again, with its full timeout." }
             @if let Some(child) = failed { p {
-                "It reads the same failure, unless you also retry its child, job "
-                (job_link(frame, child.id)) "."
+                "Its child, job " (job_link(frame, child.id)) ", runs again."
             } }
         }
     }
@@ -165,6 +166,7 @@ fn signal_row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
     let status = match (signal.state, signal.sleep) {
         (SignalState::Unread, _) => "Unread",
         (SignalState::Open, _) if job.status.is_final() => "Unfinished",
+        (SignalState::Open, _) if signal.awaits_room => "Waiting for room",
         (SignalState::Open, true) => "Sleeping",
         (SignalState::Open, false) => "Waiting",
         (SignalState::Received, true) => "Woken early",
@@ -183,7 +185,9 @@ fn signal_row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
             td .main {
                 bdi .task { (signal.name) }
                 @if let Some(name) = &signal.signal { " " span .dim { "signal " bdi { (name) } } }
-                @if let Some(id) = signal.child { " " span .dim { "child " (job_link(frame, id)) } }
+                @if let Some(id) = signal.child.filter(|_| !signal.awaits_room) {
+                    " " span .dim { "child " (job_link(frame, id)) }
+                }
                 @if let Some(key) = &signal.key { " " span .dim { "key " bdi { (key) } } }
                 @if let Some(error) = &signal.child_error { div .detail .mono { (error) } }
                 @if let Some(value) = signal.value.as_ref().filter(|it| !it.is_empty()) {

@@ -109,10 +109,11 @@ fn page_content(
                 p .notice { "This job never ran, and none of its stored inputs is failed now." }
             }
         }
-        @if !graph.ended_children.is_empty() {
-            p #abandoned .notice {
-                "A parent has given up on " (format_job_count(graph.ended_children.len() as u64))
-                " that did not complete. A retry of the workflow skips such jobs."
+        @let skipped = graph.jobs.iter().filter(|job| graph.is_skipped(job)).count() as u64;
+        @if skipped > 0 {
+            p #ended-children .notice {
+                "A retry of the workflow skips " (format_job_count(skipped))
+                ", because a child cannot run after its call has ended."
             }
         }
         @if !graph.stale.is_empty() {
@@ -147,11 +148,10 @@ fn workflow_name(graph: &WorkflowGraph<'_>) -> String {
 }
 
 fn status_badge(graph: &WorkflowGraph<'_>) -> Markup {
-    let is_abandoned = |job: &Job| graph.ended_children.contains(&job.id);
-    // If the oldest job is abandoned, its parent was purged, and may not have handled the failure.
-    let has_parent = graph.jobs.first().is_some_and(|job| !is_abandoned(job));
+    // If the oldest job is skipped, its parent was purged, and may not have handled the failure.
+    let has_parent = graph.jobs.first().is_some_and(|job| !graph.is_skipped(job));
     let mut jobs = graph.jobs.clone();
-    jobs.retain(|job| !has_parent || !is_abandoned(job));
+    jobs.retain(|job| !has_parent || !graph.is_skipped(job));
     let counts = status_counts(&jobs);
     match (counts.pending + counts.running, counts.failed, counts.cancelled) {
         (0, 0, 0) if !graph.stale.is_empty() => badge("warn", "Completed, with stale results"),
@@ -166,7 +166,7 @@ fn status_badge(graph: &WorkflowGraph<'_>) -> Markup {
 fn action_buttons(frame: &PageContext, id: JobId, graph: &WorkflowGraph<'_>) -> Markup {
     let id = id.to_string();
     let is_offered = |operation: Operation| {
-        let mut jobs = graph.jobs.iter().filter(|job| !graph.ended_children.contains(&job.id));
+        let mut jobs = graph.jobs.iter().filter(|job| !graph.is_skipped(job));
         jobs.any(|job| frame.may_change(job) && operation.applies_to_job(job))
     };
     html! {
