@@ -20,6 +20,7 @@ use crate::worker::clock::Moment;
 use crate::worker::emptied_files::RESUMES;
 use crate::worker::job_variables;
 use crate::worker::output_files::OutputDir;
+use crate::worker::proc::ENV_IS_CHILD;
 
 /// Maximum size of a frame body. The largest valid frame has 1 MiB of command, payload or output. A
 /// longer frame closes the pipe.
@@ -195,6 +196,7 @@ impl Start {
         if details.has_checkpoints && (setup.stdout_path.is_some() || setup.stderr_path.is_some()) {
             variables.insert(RESUMES.into(), String::new());
         }
+        variables.extend(details.is_child.then(|| (ENV_IS_CHILD.into(), "1".into())));
         let memory_limit_bytes = details.resources.get(MEMORY).map(Resource::amount);
         Some(Self {
             fence,

@@ -7,6 +7,7 @@ use crate::format::times;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::metadata::{Metadata, env_var_suffix};
 use crate::jobs::resources::{GPU, Resources};
+use crate::worker::proc::ENV_IS_CHILD;
 
 /// Metadata that also sets the variables that OpenTelemetry reads (W3C Trace Context, Baggage).
 const TRACE_CONTEXT: [&str; 3] = ["TRACEPARENT", "TRACESTATE", "BAGGAGE"];
@@ -90,7 +91,7 @@ pub(super) fn is_resource_grant_variable(name: &str) -> bool {
 /// Returns whether a variable describes one job. A worker may itself run inside a job, and its
 /// commands must not inherit that job's values.
 pub(super) fn is_job_specific(name: &OsStr) -> bool {
-    [CRON, SLOT, FAILED_JOB].iter().any(|it| name == *it)
+    [CRON, SLOT, FAILED_JOB, ENV_IS_CHILD].iter().any(|it| name == *it)
         || [META_PREFIX, RESOURCE_PREFIX]
             .iter()
             .any(|it| name.as_encoded_bytes().starts_with(it.as_bytes()))

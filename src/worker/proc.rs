@@ -19,6 +19,9 @@ pub(crate) const ENV_JOB_ID: &str = "RAFTQ_JOB_ID";
 
 pub(crate) const ENV_ATTEMPT: &str = "RAFTQ_ATTEMPT";
 
+/// Set for a child job, whose success counts unless it was signalled.
+pub(crate) const ENV_IS_CHILD: &str = "RAFTQ_IS_CHILD";
+
 /// The attempt's fence. The variable also identifies a guard's descendant that has left its process
 /// group.
 pub(crate) const ENV_FENCE: &str = "RAFTQ_FENCE";

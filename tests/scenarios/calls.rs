@@ -8,7 +8,7 @@ use raftq::{CallError, Client, Context, Failure, Job, Task, UniqueKey};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Submits the children, and reads their results.
+/// Supplies the token that a call presents.
 pub(crate) static CLIENT: OnceLock<Client> = OnceLock::new();
 
 #[derive(Deserialize)]
@@ -74,6 +74,26 @@ pub(crate) async fn call(
     } else {
         job.call(client, label, children.next().ok_or("the call has no child")??, timeout).await
     }
+}
+
+/// Like [`call`] for a list. A child that has not completed produces its status.
+pub(crate) async fn settle(
+    job: &Context,
+    name: &str,
+    label: &str,
+    timeout: Duration,
+) -> Result<Vec<String>, Failure> {
+    let client = CLIENT.get().ok_or("the worker has no client")?;
+    let call: Call = serde_json::from_slice(&fs::read(format!("{name}.{label}.call"))?)?;
+    let children = call.children.into_iter().map(Child::into_job).collect::<Result<Vec<_>, _>>()?;
+    let mut values = Vec::new();
+    for outcome in job.call_all_settled::<Vec<String>>(client, label, children, timeout).await?? {
+        match outcome {
+            Err(CallError::ChildFailed { status, .. }) => values.push(status.as_str().into()),
+            outcome => values.extend(outcome?),
+        }
+    }
+    Ok(values)
 }
 
 /// Records the fields of a handled error in `NAME.error`, and returns the value that it produces.

@@ -398,6 +398,7 @@ impl Waits {
                 }
                 "beside" => values.push(self.need_beside_step(job, label).await?),
                 "call" => values.extend(self.call(job, label).await?),
+                "settle" => values.extend(calls::settle(job, &self.name, label, limit).await?),
                 "rescue" => match calls::call(job, &self.name, label, limit).await? {
                     Ok(results) => values.extend(results),
                     Err(error) => values.push(calls::handle(&self.name, &error)?.into()),

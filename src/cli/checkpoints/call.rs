@@ -28,7 +28,9 @@ use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::{attempt_from_env, send_attempt_note_with_retries};
 use crate::cli::support::read_options::unexpected_reply_error;
 use crate::cli::support::session::Session;
-use crate::client::call::children::{checked_request, is_rejected_with, wait_for_upgrade};
+use crate::client::call::children::{
+    checked_request, is_rejected_with, is_unauthorized, wait_for_upgrade,
+};
 use crate::client::clock::ceil_ms;
 use crate::client::error::Error;
 use crate::format::display::plain;
@@ -210,20 +212,14 @@ impl Call<'_> {
         session.retry_until_outcome_known(|| session.call(request.clone()))
     }
 
-    /// Returns `None` if the ordinary credentials do not allow the request. A process without any
-    /// may not even reach a node, so that is no outage to wait for.
+    /// Returns `None` if the ordinary credentials do not allow the request.
     fn try_ordinary_session<T>(
         &self,
         request: impl Fn(&Session) -> Result<T, Error>,
     ) -> Option<Result<T, Error>> {
         let session = self.ordinary.as_ref().ok()?;
-        let is_denied = |error: &Error| {
-            matches!(error, Error::Unreachable(_))
-                || is_rejected_with(error, Code::PermissionDenied)
-                || is_rejected_with(error, Code::Unauthenticated)
-        };
         let send = || match request(session) {
-            Err(error) if is_denied(&error) => Ok(None),
+            Err(error) if is_unauthorized(&error) => Ok(None),
             result => result.map(Some),
         };
         session.retry_until_outcome_known(send).transpose()

@@ -30,6 +30,13 @@ pub(crate) fn is_rejected_with(error: &Error, code: Code) -> bool {
     error.refusal().is_some_and(|it| it.code == code)
 }
 
+/// Returns whether a second set of credentials is of no use for a call. Those of another worker get
+/// STALE_FENCE, and a process without any may not even reach a node.
+pub(crate) fn is_unauthorized(error: &Error) -> bool {
+    let codes = [Code::PermissionDenied, Code::Unauthenticated, Code::StaleFence, Code::NotFound];
+    matches!(error, Error::Unreachable(_)) || codes.iter().any(|it| is_rejected_with(error, *it))
+}
+
 /// Returns the delay and the error with which an attempt ends, if `error` says that a node or a
 /// worker is too old for the call `name`.
 pub(crate) fn wait_for_upgrade(

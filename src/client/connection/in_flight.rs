@@ -64,7 +64,7 @@ pub(crate) enum Outcome {
 pub(crate) struct Shared {
     pub(crate) addr: Addr,
     pub(crate) welcome: Welcome,
-    socket: Stream,
+    pub(super) socket: Stream,
     /// A channel used as a semaphore. Each request in flight adds one message. Callers wait while
     /// the channel is full.
     permit_sender: Sender<()>,

@@ -34,6 +34,7 @@ use crate::client::connection::in_flight::{ConnectionLost, Outcome, Shared};
 use crate::client::credentials::Credential;
 use crate::client::moment::Moment;
 use crate::jobs::access::Secret;
+use crate::jobs::job::calls::CallRequest;
 use crate::phrases::NEEDS_LEVEL;
 use crate::tasks;
 use crate::transport::connect::reach;
@@ -266,6 +267,8 @@ impl Connection {
             let refusal = Refusal::new(Code::FailedPrecondition, text);
             return RequestOutcome::Response(Reply::Refused(refusal));
         }
+        let without_token = without_exposed_token(request, &shared.socket);
+        let request = without_token.as_ref().unwrap_or(request);
         let is_proposal = request.call().lane == Lane::Proposals;
         // A submit that will be merged waits for a permit too, so that it overtakes no other.
         let permit =
@@ -357,6 +360,13 @@ async fn connect_and_handshake(
     let frame = frame.ok_or_else(|| io::Error::other(HANDSHAKE_CLOSED))?;
     let greeting = Greeting::from_frame(&frame).map_err(io::Error::other)?;
     Ok((frames, greeting, clock::now().since(sent).min(ROUND_TRIP_MAX)))
+}
+
+/// Returns a call without its token, if `socket` would carry that to another host in plaintext.
+fn without_exposed_token(request: &Request, socket: &Stream) -> Option<Arc<Request>> {
+    let Request::Call(call) = request else { return None };
+    let is_exposed = call.token.is_some() && !socket.plain()?.peer_addr().is_ok_and(is_here);
+    is_exposed.then(|| Request::Call(Box::new(CallRequest { token: None, ..*call.clone() })).into())
 }
 
 /// Creates a local authentication proof. Keep the proof alive until the node has responded.

@@ -8,12 +8,14 @@ use crate::types::JobId;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The child did not finish in time. It keeps running.
-    #[error("child {job_id} did not finish in time")]
+    /// The child did not finish in time. It was cancelled, and has stopped.
+    #[error("child {job_id} did not finish in time{}", reason.as_ref().map(|it| format!(": {it}")).unwrap_or_default())]
     #[non_exhaustive]
     TimedOut {
         /// The child, or the array of all children.
         job_id: JobId,
+        /// Why the child was never submitted, if the cluster had no room for it.
+        reason: Option<String>,
     },
     /// The child failed or was cancelled.
     #[error("child {job_id} {}: {error}", if *status == Status::Failed { "failed" } else { "was cancelled" })]
@@ -23,7 +25,7 @@ pub enum CallError {
         job_id: JobId,
         /// Failed or cancelled.
         status: Status,
-        /// The start of the child's error.
+        /// The child's error, which ends with the innermost cause.
         error: String,
     },
 }

@@ -1,35 +1,55 @@
-//! Calls to child jobs, during which a job holds no slot (`wire-spec.md`, WAIT_FOR_CHILD).
+//! Calls to child jobs, during which a job holds no slot (`wire-spec.md`, CALL).
 
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
+use crate::client::call::children::{
+    checked_request, is_rejected_with, is_unauthorized, wait_for_upgrade,
+};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::job::{Job, new_id};
 use crate::client::json::decode;
 use crate::client::worker::call_error::CallError;
+use crate::client::worker::checkpoints::to_failure;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
-use crate::jobs::command_setup::Setup;
-use crate::jobs::dependencies::array::{INDEX, element_id};
-use crate::jobs::job::children::{
-    ChildStatus, SavedCall, child_array, purged_child_error, result_ids,
-};
+use crate::client::worker::open_calls::WaitCall;
+use crate::client::worker::test_signals::{TestCall, other_count_error};
+use crate::jobs::checkpoints::limits::duplicate_name_error;
+use crate::jobs::job::calls::{CallRequest, CallResults, CallsPage, Child, ChildResult};
+use crate::jobs::job::children::{ChildStatus, purged_child_error, truncated_result_error};
+use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{NewJob, Status};
 use crate::types::JobId;
 use crate::wire::message::{Code, Reply, Request};
 
+/// The outcome of each child, or else the error of the whole call.
+type Settled<T> = Result<Vec<Result<T, CallError>>, CallError>;
+
+/// What a call returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shape {
+    One,
+    /// The results of a list, unless a child has not completed.
+    All,
+    /// The outcome of each child of a list.
+    Settled,
+}
+
 impl Context {
-    /// Submits `child` once, and returns its result as JSON.
+    /// Runs `child` once, and returns its result as JSON.
     ///
-    /// A call is a [step](Context::step) followed by a [wait](Context::wait_for), both named
-    /// `name`. Until the child has finished, this returns a failure that suspends the job: pass it
-    /// on with `?`. **When the job wakes, its handler starts again from the top.** `client` submits
-    /// the child and reads its result, so it needs a submitter's token.
+    /// A call is a [step](Context::step) and a [wait](Context::wait_for), both named `name`. Until
+    /// the child has finished, this returns a failure that suspends the job: pass it on with `?`.
+    /// **When the job wakes, its handler starts again from the top,** and must pass the same task
+    /// and payload. The child is cancelled at the timeout, or when this job ends.
+    ///
+    /// A call acts for whoever submitted this job. The credentials of `client` are used only for a
+    /// child that the submitter or the worker's token does not allow.
     ///
     /// ```
     /// use std::time::Duration;
@@ -47,8 +67,9 @@ impl Context {
     ///
     /// # Errors
     /// As for [`Context::wait_for`]. A final failure if the child has an id, a unique key or
-    /// prerequisites, or if its result was purged, was truncated or does not match `T`. An ordinary
-    /// failure if the cluster rejects the submit for now. The inner error is the child's.
+    /// prerequisites, if it differs from that of an earlier attempt, or if its result was purged,
+    /// was truncated or does not match `T`. An ordinary failure if the child is not permitted. A
+    /// delayed retry while the cluster is below level 14. The inner error is the child's.
     pub async fn call<T: DeserializeOwned>(
         &self,
         client: &Client,
@@ -56,16 +77,15 @@ impl Context {
         child: Job,
         timeout: Duration,
     ) -> Result<Result<T, CallError>, Failure> {
-        let results = self.call_children(client, name, vec![child], false, timeout).await?;
-        match results.map(|mut all| all.pop()) {
-            Ok(Some(result)) => Ok(Ok(result)),
-            Ok(None) => Err(unexpected_reply().into()),
+        match self.call_children(client, name, vec![child], Shape::One, timeout).await? {
+            Ok(mut results) => results.pop().ok_or_else(|| unexpected_reply().into()),
             Err(error) => Ok(Err(error)),
         }
     }
 
     /// Like [`Context::call`], for up to 1,000 children that run in parallel. Returns their results
-    /// in order, once all have finished. Every attempt must pass the same number of children.
+    /// in the order of `children`, once all have finished. Every attempt must pass the same
+    /// children, in any order. In a test, the signal lists the results in the first attempt's order.
     ///
     /// # Errors
     /// As for [`Context::call`]. A final failure if the children exceed 2 MiB in total.
@@ -76,164 +96,303 @@ impl Context {
         children: impl IntoIterator<Item = Job>,
         timeout: Duration,
     ) -> Result<Result<Vec<T>, CallError>, Failure> {
-        self.call_children(client, name, children.into_iter().collect(), true, timeout).await
+        let children = children.into_iter().collect();
+        let settled = self.call_children(client, name, children, Shape::All, timeout).await?;
+        Ok(settled.and_then(|results| results.into_iter().collect()))
+    }
+
+    /// Like [`Context::call_all`], but returns each child's own result or error, so that one failure
+    /// withholds no other result.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use raftq::{Client, Context, Failure, Job};
+    /// async fn count(job: Context, client: Client, files: Vec<Job>) -> Result<u64, Failure> {
+    ///     let hour = Duration::from_secs(3600);
+    ///     let pages = job.call_all_settled::<u64>(&client, "pages", files, hour).await??;
+    ///     Ok(pages.into_iter().flatten().sum())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Context::call_all`]. The inner error is always [`CallError::TimedOut`].
+    pub async fn call_all_settled<T: DeserializeOwned>(
+        &self,
+        client: &Client,
+        name: &str,
+        children: impl IntoIterator<Item = Job>,
+        timeout: Duration,
+    ) -> Result<Result<Vec<Result<T, CallError>>, CallError>, Failure> {
+        let children = children.into_iter().collect();
+        self.call_children(client, name, children, Shape::Settled, timeout).await
     }
 
     async fn call_children<T: DeserializeOwned>(
         &self,
-        client: &Client,
-        name: &str,
-        children: Vec<Job>,
-        is_array: bool,
-        timeout: Duration,
-    ) -> Result<Result<Vec<T>, CallError>, Failure> {
-        let call = self.submit_and_wait(client, name, children, is_array, timeout).await;
-        call.map_err(|error| self.seal_with_error(error))
-    }
-
-    async fn submit_and_wait<T: DeserializeOwned>(
-        &self,
         submitter: &Client,
         name: &str,
         children: Vec<Job>,
-        is_array: bool,
+        shape: Shape,
         timeout: Duration,
-    ) -> Result<Result<Vec<T>, CallError>, Failure> {
-        let (wait, count) =
-            (self.build_wait_request(name, timeout), is_array.then_some(children.len()));
-        let mut exclusive = self.begin_wait(&wait).await?;
-        let new = SavedCall::new(new_id(), count);
-        let saved = self.step(name, || ready(Ok::<_, Failure>(new.clone()))).await?;
-        let job_id = saved.child_id(name, count).map_err(Failure::final_)?;
-        if children.is_empty() {
+    ) -> Result<Settled<T>, Failure> {
+        let call = async {
+            let wait = self.build_wait_request(name, timeout);
+            let exclusive = self.begin_wait(&wait).await?;
+            self.step_tracker().mark_has_steps();
+            if !self.checkpoint_cache().lock_state().used.insert(name.into()) {
+                return Err(Failure::final_(duplicate_name_error(name)));
+            }
+            let each = children.into_iter().map(|child| build_child(child, self.id()));
+            let jobs = each.collect::<Result<Vec<_>, _>>().map_err(|why| invalid(name, &why))?;
+            let digests = jobs.iter().flat_map(Child::digest).collect();
+            let call = CallRequest { jobs, digests, ..CallRequest::new(wait, shape != Shape::One) };
+            let InputSource::Cluster(worker) = self.input_source() else {
+                return self.call_in_test(exclusive, call).await;
+            };
+            let count = count_of(&call);
+            let (outcome, first) = self.replay_or_call(exclusive, worker, submitter, call).await?;
+            if let Some(error) = error_of_whole_call(outcome, shape, count)? {
+                return Ok(Err(error));
+            }
+            let results = self.read_results(worker, name, count, first).await?;
+            results.into_iter().map(|it| settle(name, it)).collect::<Result<_, _>>().map(Ok)
+        };
+        // The box keeps the future of every calling handler small.
+        Box::pin(call).await.map_err(|error| self.seal_with_error(error))
+    }
+
+    /// Returns the outcome of a call, and its first results if they are known.
+    async fn replay_or_call(
+        &self,
+        mut exclusive: WaitCall,
+        worker: &Client,
+        submitter: &Client,
+        call: CallRequest,
+    ) -> Result<(Signal, Option<CallResults>), Failure> {
+        let name = Arc::clone(&call.name);
+        let is_new = match self.take_resolved_wait(worker, &call.wait(), true).await {
+            Some(timeout) if timeout.child_status.is_none() => return Ok((timeout, None)),
+            Some(outcome) => {
+                let cached = self.checkpoint_cache().lock_state().call_results.remove(&*name);
+                let first = match cached {
+                    Some(first) => first,
+                    None => self.read_page(worker, &name, 0).await?,
+                };
+                // A job that has submitted its children itself has left no digests.
+                let is_same = first.digests.is_empty() || first.digests == call.digests;
+                if is_same && first.count == count_of(&call) {
+                    return Ok((outcome, Some(first)));
+                }
+                false
+            }
+            None => {
+                self.prepare_new_wait(&mut exclusive, &name).await?;
+                true
+            }
+        };
+        let (worker, submitter) = (worker.clone(), submitter.clone());
+        self.finish_wait_in_task(exclusive, |job| async move {
+            let result = job.send_call(&worker, &submitter, call).await?;
+            let CallsPage { wait, mut calls } = job.page_or_failure(&name, result)?;
+            let outcome = job.outcome_or_suspend(wait.ok_or_else(unexpected_reply)?, is_new)?;
+            Ok((outcome, calls.pop()))
+        })
+        .await
+    }
+
+    /// Sends a call, without its children if the cluster has them.
+    async fn send_call(
+        &self,
+        worker: &Client,
+        submitter: &Client,
+        mut call: CallRequest,
+    ) -> Result<Result<Reply, Error>, Failure> {
+        let (name, jobs) = (Arc::clone(&call.name), std::mem::take(&mut call.jobs));
+        let checked = |call| checked_request(call).map_err(|why| invalid(&name, &why));
+        let is_made = self.checkpoint_cache().lock_state().made_calls.remove(&*name);
+        if is_made {
+            match self.request_until_decided(worker, checked(call.clone())?).await? {
+                Err(error) if is_rejected_with(&error, Code::NotFound) => {}
+                result => return Ok(result),
+            }
+        }
+        let token = submitter.token_to_present_through(worker);
+        let request = checked(CallRequest { jobs, token, ..call })?;
+        let denied = match self.request_until_decided(worker, request.clone()).await? {
+            Err(error) if is_rejected_with(&error, Code::PermissionDenied) => error,
+            result => return Ok(result),
+        };
+        // An admin by socket or certificate has no token to present.
+        match submitter.request(request.clone()).await {
+            Err(error) if is_unauthorized(&error) => Ok(Err(denied)),
+            Err(error) if error.is_retryable() || !error.is_definite() => {
+                self.request_until_decided(submitter, request).await
+            }
+            result => Ok(result),
+        }
+    }
+
+    fn page_or_failure(
+        &self,
+        name: &str,
+        result: Result<Reply, Error>,
+    ) -> Result<CallsPage, Failure> {
+        let reply =
+            result.map_err(|error| match wait_for_upgrade(&error, name, self.attempt()) {
+                Some((delay, why)) => Failure::retry_after(delay, why),
+                None => to_failure(error),
+            })?;
+        let Reply::Calls(page) = reply else { return Err(unexpected_reply().into()) };
+        Ok(*page)
+    }
+
+    /// Reads a call's results from an index on, and caches those of the later calls in the page.
+    async fn read_page(
+        &self,
+        worker: &Client,
+        name: &str,
+        from: u32,
+    ) -> Result<CallResults, Failure> {
+        let (job, fence) = (self.id(), self.fence());
+        let read = Request::ReadCalls { job, fence, name: name.into(), from };
+        let page = self.page_or_failure(name, self.request_until_decided(worker, read).await?)?;
+        let mut calls = page.calls.into_iter();
+        let own = calls.next().ok_or_else(unexpected_reply)?;
+        self.checkpoint_cache().lock_state().call_results =
+            calls.map(|it| (it.name.clone(), it)).collect();
+        Ok(own)
+    }
+
+    /// Returns all results of a call, of which `first` may have some.
+    async fn read_results(
+        &self,
+        worker: &Client,
+        name: &str,
+        count: Option<u32>,
+        first: Option<CallResults>,
+    ) -> Result<Vec<ChildResult>, Failure> {
+        let mut part = match first {
+            Some(first) => first,
+            None => self.read_page(worker, name, 0).await?,
+        };
+        if part.count != count {
+            return Err(Failure::final_(other_count_error(name, part.count, count)));
+        }
+        let mut results = Vec::new();
+        loop {
+            let next = part.next_index();
+            results.append(&mut part.results);
+            let Some(from) = next else { return Ok(results) };
+            part = self.read_page(worker, name, from).await?;
+        }
+    }
+
+    /// Makes a call in a unit test, where a signal stands for the results.
+    async fn call_in_test<T: DeserializeOwned>(
+        &self,
+        mut exclusive: WaitCall,
+        call: CallRequest,
+    ) -> Result<Settled<T>, Failure> {
+        let (wait, name) = (call.wait(), Arc::clone(&call.name));
+        let now =
+            TestCall { child: new_id(), count: count_of(&call), digests: call.digests.clone() };
+        checked_request(call).map_err(|why| invalid(&name, &why))?;
+        let (earlier, has_timed_out) = {
+            let mut state = self.checkpoint_cache().lock_state();
+            if state.saved.contains_key(&*name) {
+                return Err(invalid(&name, "an earlier attempt has saved this name: use another"));
+            }
+            (state.test_signals.record_call(&name, &now), state.test_signals.has_timed_out(&name))
+        };
+        let first = earlier.as_ref().unwrap_or(&now);
+        let positions = match has_timed_out {
+            true => Vec::new(),
+            false => first.positions_of(&now, &name).map_err(Failure::final_)?,
+        };
+        if first.count == Some(0) {
+            if earlier.is_none() {
+                self.prepare_new_wait(&mut exclusive, &name).await?;
+                self.checkpoint_cache().lock_state().has_progress = true;
+            }
             return Ok(Ok(Vec::new()));
         }
-        let jobs = build_children(job_id, self.id(), children, is_array)
-            .map_err(|why| Failure::final_(format!("invalid call {name:?}: {why}")))?;
-        let InputSource::Cluster(worker) = self.input_source().clone() else {
-            let Some(sent) = self.resolve_test_wait(exclusive, &wait).await? else {
-                return Ok(Err(CallError::TimedOut { job_id }));
-            };
-            let results =
-                if is_array { decode(&sent.value) } else { decode(&sent.value).map(|it| vec![it]) };
-            return results.map(Ok).map_err(Failure::final_);
+        let Some(sent) = self.resolve_test_wait(exclusive, &wait).await? else {
+            return Ok(Err(CallError::TimedOut { job_id: first.child, reason: None }));
         };
-        let outcome = match self.take_resolved_wait(&worker, &wait, Some(job_id)).await {
-            Some(outcome) => outcome,
-            None => {
-                self.prepare_new_wait(&mut exclusive, name).await?;
-                if saved == new || !self.has_wait_record(&worker, name).await? {
-                    self.submit_children(submitter, name, jobs).await?;
-                }
-                self.request_outcome(exclusive, worker, Request::waiting(wait, Some(job_id)))
-                    .await?
-            }
+        let results: Result<Vec<T>, _> = match now.count {
+            Some(_) => decode(&sent.value),
+            None => decode(&sent.value).map(|one| vec![one]),
         };
-        let status = match outcome.child_status {
-            None => return Ok(Err(CallError::TimedOut { job_id })),
-            Some(ChildStatus::Completed) => {
-                return read_results(submitter, name, &result_ids(job_id, count)).await.map(Ok);
-            }
-            Some(ChildStatus::Purged) => {
-                return Err(Failure::final_(purged_child_error(name, job_id)));
-            }
-            Some(ChildStatus::Failed) => Status::Failed,
-            Some(ChildStatus::Cancelled) => Status::Cancelled,
-        };
-        let error = outcome.child_error.unwrap_or_default();
-        Ok(Err(CallError::ChildFailed { job_id, status, error }))
-    }
-
-    /// Returns whether an earlier attempt has waited under this name, and so has submitted the
-    /// child.
-    async fn has_wait_record(&self, worker: &Client, name: &str) -> Result<bool, Failure> {
-        let read =
-            Request::ReadCheckpoints { id: self.id(), fence: Some(self.fence()), name: None };
-        let Reply::Checkpoints(listing) = self.request_with_retries(worker, read).await? else {
-            return Err(unexpected_reply().into());
-        };
-        Ok(listing.signals.iter().any(|it| it.is_wait_named(name)))
-    }
-
-    async fn submit_children(
-        &self,
-        client: &Client,
-        name: &str,
-        jobs: Vec<NewJob>,
-    ) -> Result<(), Failure> {
-        loop {
-            self.check_not_abandoned()?;
-            let Err(error) = client.submit_atomic(jobs.clone()).await else { return Ok(()) };
-            let why = format!("cannot submit the call {name:?}: {error}");
-            match (error.refusal().map(|refusal| refusal.code), &error) {
-                // An earlier attempt has submitted the child, with other arguments.
-                (Some(Code::AlreadyExists), _) => return Ok(()),
-                (Some(Code::InvalidArgument), _) | (_, Error::Invalid(_)) => {
-                    return Err(Failure::final_(why));
-                }
-                // The request has used up its timeout, so the loop needs no pause.
-                _ if !error.is_definite() => {}
-                _ => return Err(Failure::new(why)),
-            }
-        }
+        let mut results: Vec<_> = results.map_err(Failure::final_)?.into_iter().map(Some).collect();
+        let each = positions.into_iter().map(|at| results.get_mut(at)?.take().map(Ok));
+        let results = each.collect::<Option<_>>();
+        results.map(Ok).ok_or_else(|| invalid(&name, "its signal has fewer results than children"))
     }
 }
 
-/// Returns the jobs of a call's atomic submit.
-fn build_children(
-    id: JobId,
-    parent: JobId,
-    children: Vec<Job>,
-    is_array: bool,
-) -> Result<Vec<NewJob>, String> {
-    let mut jobs = Vec::with_capacity(children.len());
-    for (at, mut child) in (0..).zip(children) {
-        if child.id.is_some() {
-            return Err("a child cannot have its own id: omit it".into());
-        }
-        // An element must be valid as a child too.
-        Arc::make_mut(child.options.setup.get_or_insert_default()).parent = Some(parent);
-        if let Some(fault) = child.options.invalid_child_error() {
-            return Err(fault);
-        }
-        child.id = Some(if is_array { element_id(id, at) } else { id });
-        if is_array {
-            let setup = child.options.setup.take().map(Arc::unwrap_or_clone).unwrap_or_default();
-            child.options.setup = Setup { parent: None, ..setup }.shared();
-            child = child.in_batch(id).meta(INDEX, at.to_string());
-        }
-        jobs.push(child.into_new().map_err(|error| error.to_string())?);
-    }
-    if is_array { child_array(id, parent, None, jobs) } else { Ok(jobs) }
+fn invalid(name: &str, why: &str) -> Failure {
+    Failure::final_(format!("invalid call {name:?}: {why}"))
 }
 
-/// Reads and decodes the results of completed jobs.
-async fn read_results<T: DeserializeOwned>(
-    client: &Client,
+fn count_of(call: &CallRequest) -> Option<u32> {
+    call.is_array.then(|| u32::try_from(call.jobs.len()).unwrap_or(u32::MAX))
+}
+
+fn build_child(child: Job, parent: JobId) -> Result<Child, String> {
+    if child.id.is_some() {
+        return Err("a child cannot have its own id: omit it".into());
+    }
+    // The leader links the child, but a unit test has none.
+    let mut linked = child.options.clone();
+    Arc::make_mut(linked.setup.get_or_insert_default()).parent = Some(parent);
+    linked.invalid_child_error().map_or(Ok(()), Err)?;
+    let NewJob { queue, body, options, .. } = child.into_new().map_err(|it| it.to_string())?;
+    Ok(Child { queue, body, options })
+}
+
+/// Returns the error that a call returns in place of all its results, if there is one.
+fn error_of_whole_call(
+    Signal { name, child, child_status, child_error, awaits_room, .. }: Signal,
+    shape: Shape,
+    count: Option<u32>,
+) -> Result<Option<CallError>, Failure> {
+    let job_id = child.unwrap_or_default();
+    let status = match child_status {
+        None => {
+            let reason = child_error.filter(|_| awaits_room);
+            return Ok(Some(CallError::TimedOut { job_id, reason }));
+        }
+        // An empty list has no array.
+        Some(ChildStatus::Purged) if count != Some(0) => {
+            return Err(Failure::final_(purged_child_error(&name, job_id)));
+        }
+        Some(ChildStatus::Completed | ChildStatus::Purged) => return Ok(None),
+        Some(ChildStatus::Failed) => Status::Failed,
+        Some(ChildStatus::Cancelled) => Status::Cancelled,
+    };
+    let error = CallError::ChildFailed { job_id, status, error: child_error.unwrap_or_default() };
+    Ok((shape != Shape::Settled).then_some(error))
+}
+
+/// Decodes the outcome of one child. The outer error fails the job.
+fn settle<T: DeserializeOwned>(
     name: &str,
-    ids: &[JobId],
-) -> Result<Vec<T>, Failure> {
-    let jobs = client.wait(ids, None).await?;
-    let each = ids.iter().zip(jobs).map(|(id, job)| {
-        let job = match job {
-            Ok(job) => job,
-            Err(it) if it.code == Code::NotFound => {
-                return Err(Failure::final_(purged_child_error(name, *id)));
-            }
-            Err(it) => {
-                return Err(Failure::new(format!("cannot read the result of child {id}: {it}")));
-            }
-        };
-        if job.status != Status::Completed {
-            return Err(Failure::final_(purged_child_error(name, *id)));
+    ChildResult { id, status, result, cut, error, .. }: ChildResult,
+) -> Result<Result<T, CallError>, Failure> {
+    let status = match status {
+        ChildStatus::Purged => return Err(Failure::final_(purged_child_error(name, id))),
+        ChildStatus::Completed if cut => return Err(Failure::final_(truncated_result_error(id))),
+        ChildStatus::Completed => {
+            return decode(if result.is_empty() { b"null" } else { &result }).map(Ok).map_err(
+                |why| {
+                    Failure::final_(format!(
+                        "the result of child {id} does not match its type: {why}"
+                    ))
+                },
+            );
         }
-        if job.is_stdout_cut() {
-            return Err(Failure::final_(job.truncation_message()));
-        }
-        let result = job.stdout();
-        decode(if result.is_empty() { b"null" } else { &result }).map_err(|why| {
-            Failure::final_(format!("the result of child {id} does not match its type: {why}"))
-        })
-    });
-    each.collect()
+        ChildStatus::Failed => Status::Failed,
+        ChildStatus::Cancelled => Status::Cancelled,
+    };
+    Ok(Err(CallError::ChildFailed { job_id: id, status, error: error.unwrap_or_default() }))
 }

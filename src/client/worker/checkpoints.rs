@@ -350,7 +350,13 @@ impl Context {
             self.check_not_abandoned()?;
             let error = match client.request(request.clone()).await {
                 Err(error) if error.is_retryable() || !error.is_definite() => error,
-                decided => return Ok(decided),
+                decided => {
+                    let refusal = decided.as_ref().err().and_then(Error::refusal);
+                    if refusal.is_some_and(|it| it.code == Code::StaleFence) {
+                        self.mark_disturbed();
+                    }
+                    return Ok(decided);
+                }
             };
             if !std::mem::replace(&mut has_warned, true) {
                 log::warn!("job {} is waiting for the cluster: {error}", self.id());

@@ -1,6 +1,6 @@
 //! A handler's view of its attempt: identity, progress, log, timeout extension and cancellation.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -69,6 +69,9 @@ impl Lease {
     }
 }
 
+/// The result of a handler that has completed without learning of a cancel, before its log is added.
+type SharedResult = Arc<Mutex<Option<Verdict>>>;
+
 /// An attempt's state, in one allocation so that a [`Context`] is cheap to clone.
 #[derive(Debug)]
 struct SharedState {
@@ -83,6 +86,10 @@ struct SharedState {
     ended: Shared<oneshot::Receiver<()>>,
     /// The numeric code of an [`Abandoned`] reason, or 0 if the attempt was not abandoned.
     abandoned: AtomicU8,
+    /// The handler has learned that its attempt is over, and so may have skipped work.
+    is_disturbed: AtomicBool,
+    /// Only a child has this. It is shared with the [`WeakHandle`].
+    undisturbed_result: Option<SharedResult>,
     scope: Arc<StepTracker>,
     lease: Lease,
     /// How long the attempt may outlive the worker's lease.
@@ -155,6 +162,8 @@ pub(crate) struct WeakHandle {
     state: Weak<SharedState>,
     log: Arc<Mutex<JobLog>>,
     output_max: usize,
+    keeps_log_on_success: bool,
+    undisturbed_result: Option<SharedResult>,
     /// Clones of the context count as running until this time.
     clones_until: Moment,
 }
@@ -168,7 +177,17 @@ impl WeakHandle {
 
     /// Returns the log so far, in an otherwise empty verdict.
     pub(crate) fn log_only_verdict(&self) -> Verdict {
-        let mut verdict = Verdict::failed(String::new());
+        self.with_log(Verdict::failed(String::new()))
+    }
+
+    /// Returns the result of a child's handler, if it has completed without noticing its end.
+    pub(crate) fn take_undisturbed_result(&self) -> Option<Verdict> {
+        let result = self.undisturbed_result.as_ref()?;
+        let verdict = result.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        Some(if self.keeps_log_on_success { self.with_log(verdict) } else { verdict })
+    }
+
+    fn with_log(&self, mut verdict: Verdict) -> Verdict {
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner).clone();
         log.prepend_to_verdict(&mut verdict, self.output_max);
         verdict
@@ -183,6 +202,8 @@ impl ContextHandle {
             state: Arc::downgrade(&self.state),
             log: Arc::clone(&self.state.log),
             output_max: output_limit(self.state.details.keep_output),
+            keeps_log_on_success: self.state.details.keep_output.is_some(),
+            undisturbed_result: self.state.undisturbed_result.clone(),
         }
     }
 
@@ -202,6 +223,11 @@ impl ContextHandle {
     /// Returns whether the attempt is marked as abandoned.
     pub(crate) fn is_marked_abandoned(&self) -> bool {
         self.state.abandoned.load(Ordering::Acquire) != 0
+    }
+
+    /// Returns whether the handler has learned that its attempt is over.
+    pub(super) fn is_disturbed(&self) -> bool {
+        self.state.is_disturbed.load(Ordering::Acquire)
     }
 
     /// Abandons the attempt, so that the handler's result is ignored. The first reason is kept.
@@ -240,6 +266,8 @@ impl Context {
             inputs,
             ended: over.shared(),
             abandoned: AtomicU8::new(0),
+            is_disturbed: AtomicBool::new(false),
+            undisturbed_result: assignment.details.is_child.then(Arc::default),
             scope: StepTracker::new(Duration::from_millis(
                 kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT),
             )),
@@ -262,6 +290,23 @@ impl Context {
 
     pub(super) fn execution_guard(&self) -> ExecutionGuard {
         ExecutionGuard { _count: Arc::clone(&self.state.executions), _context: self.clone() }
+    }
+
+    /// Records that the handler has learned that its attempt is over.
+    pub(super) fn mark_disturbed(&self) {
+        self.state.is_disturbed.store(true, Ordering::Release);
+    }
+
+    /// Keeps what a child's handler has returned, in case its attempt is abandoned before the worker
+    /// gets the result.
+    pub(super) fn keep_result_if_undisturbed(&self, verdict: &Verdict) {
+        if let Some(result) = &self.state.undisturbed_result
+            && verdict.completed
+            && !self.state.is_disturbed.load(Ordering::Acquire)
+            && self.state.scope.is_work_complete()
+        {
+            *result.lock().unwrap_or_else(PoisonError::into_inner) = Some(verdict.clone());
+        }
     }
 
     /// Returns the job's id.
@@ -417,7 +462,8 @@ impl Context {
     /// Returns `true` if the attempt was abandoned, in which case its result will be ignored.
     ///
     /// An async handler is dropped when its attempt is abandoned. A blocking handler should check
-    /// this periodically and return. No step or cursor is saved from then on.
+    /// this periodically and return. No step or cursor is saved from then on. A cancelled child
+    /// that completes without ever getting `true` here keeps its result.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.why_abandoned().is_some()
@@ -429,7 +475,8 @@ impl Context {
         if self.state.lease.has_expired(self.state.overtime_ms.load(Ordering::Acquire)) {
             self.state.mark_abandoned(Abandoned::TakenAway);
         }
-        Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire))
+        let why = Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire));
+        why.inspect(|_| self.mark_disturbed())
     }
 
     /// Returns `true` if the job was cancelled. A worker learns of this within about a second.

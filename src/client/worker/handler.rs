@@ -89,7 +89,11 @@ where
                 return to_attempt_result(Err(failure));
             }
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
-                Ok(Ok(output)) => to_attempt_result(check_result_size(H::to_bytes(output), limit)),
+                Ok(Ok(output)) => {
+                    let result = to_attempt_result(check_result_size(H::to_bytes(output), limit));
+                    running.keep_result_if_undisturbed(&result.0);
+                    result
+                }
                 Ok(Err(error)) => to_attempt_result(Err(failure_from_error(error, &running))),
                 Err(panic) => {
                     to_attempt_result(Err(log_panic_and_build_failure(panic.as_ref(), &running)))
@@ -151,6 +155,7 @@ pub(crate) fn run_attempt(
                     PanicBoundary { future, context: &context }.run_catching_panic().await
                 };
                 let (mut verdict, next) = run_until_report(&context, handling).await;
+                context.keep_result_if_undisturbed(&verdict);
                 context.copy_log_to_verdict(&mut verdict);
                 (verdict, next)
             }

@@ -16,6 +16,7 @@ use crate::client::worker::test_attempt::failures::TestFailures;
 use crate::client::worker::test_signals::TestSignals;
 use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
+use crate::jobs::job::calls::CallResults;
 use crate::jobs::job::signals::Signal;
 
 /// What an attempt knows about its job's checkpoints.
@@ -38,6 +39,10 @@ pub(super) struct State {
     pub(super) awaited: BTreeSet<String>,
     /// The waits that earlier attempts have resolved, by name.
     pub(super) resolved_waits: BTreeMap<String, Signal>,
+    /// The calls whose children earlier attempts have submitted.
+    pub(super) made_calls: BTreeSet<String>,
+    /// Results of calls that the handler has not reached yet. They come from one page.
+    pub(super) call_results: BTreeMap<String, CallResults>,
     pub(super) gate: WaitGate,
     pub(super) failures: FailureTracker,
     pub(super) failed_wait: Option<FailedWait>,

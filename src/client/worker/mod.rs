@@ -450,7 +450,10 @@ impl WorkerLoop {
             for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.has_handler_stopped(now))
             {
                 protocol.record_abandoned_handler_log(fence, weak.log_only_verdict());
-                protocol.on_stopped(fence);
+                match weak.take_undisturbed_result() {
+                    Some(verdict) => protocol.on_stopped_undisturbed(fence, verdict),
+                    None => protocol.on_stopped(fence),
+                }
             }
             if protocol.is_shutdown_grace_over(now) {
                 for (fence, running) in &self.running {
@@ -566,6 +569,9 @@ impl WorkerLoop {
         }
         if let Some(error) = &verdict.error {
             log_failure(&running.context.context(), error, step);
+        }
+        if running.context.is_disturbed() {
+            protocol.record_disturbance(fence);
         }
         protocol.finish_with_next_step(fence, verdict, step, now);
     }

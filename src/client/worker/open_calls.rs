@@ -80,7 +80,7 @@ impl Drop for StepCall<'_> {
 
 /// Excludes other waits of the attempt until this value is dropped.
 pub(super) struct WaitCall {
-    pub(super) context: Context,
+    context: Context,
     id: CallId,
     /// Dropping this admits the steps that were called meanwhile.
     excludes_steps: Option<oneshot::Sender<()>>,

@@ -131,6 +131,13 @@ impl StepTracker {
         Some(self.seal.report(returned))
     }
 
+    /// Returns whether no step is running or was held back, and the attempt is not sealed.
+    pub(super) fn is_work_complete(&self) -> bool {
+        let is_sealed = self.seal.error_to_stop_handler().is_some();
+        let state = self.lock_state();
+        !is_sealed && !state.is_incomplete && state.running == 0
+    }
+
     /// Attributes the steps that `code` calls to `caller`.
     pub(super) async fn run_attributing_steps_to<T>(
         &self,

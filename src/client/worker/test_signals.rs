@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::jobs::checkpoints::failures::matches_redo;
+use crate::jobs::job::calls::DIGEST_BYTES;
 use crate::jobs::job::signals::{Received, WaitRequest};
+use crate::types::JobId;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct TestSignals {
@@ -15,6 +17,53 @@ pub(super) struct TestSignals {
     timed_out: BTreeMap<String, bool>,
     /// The timeout that a manual retry reopens.
     last_timeout: Option<String>,
+    calls: BTreeMap<String, TestCall>,
+}
+
+/// A call as its first attempt has made it.
+#[derive(Clone, Debug)]
+pub(super) struct TestCall {
+    pub(super) child: JobId,
+    pub(super) count: Option<u32>,
+    pub(super) digests: Bytes,
+}
+
+impl TestCall {
+    /// Returns the position in this call of each child of a replay. Equal children are matched in
+    /// order. Fails as a cluster does if the children differ.
+    pub(super) fn positions_of(&self, replay: &Self, name: &str) -> Result<Vec<usize>, String> {
+        let differs = |what: String| {
+            format!(
+                "{what}: compute timestamps, random ids and lists in a step, so that every attempt \
+                 gets the same ones"
+            )
+        };
+        if self.count != replay.count {
+            return Err(differs(other_count_error(name, self.count, replay.count)));
+        }
+        let mut unmatched: Vec<_> = self.digests.chunks(DIGEST_BYTES).map(Some).collect();
+        let each = replay.digests.chunks(DIGEST_BYTES).enumerate().map(|(at, digest)| {
+            let position =
+                unmatched.iter_mut().position(|it| it.take_if(|it| *it == digest).is_some());
+            position.ok_or_else(|| {
+                differs(match self.count {
+                    Some(_) => format!(
+                        "the child at index {at} of the call {name:?} was not in its first attempt"
+                    ),
+                    None => {
+                        format!("the call {name:?} has other arguments than in its first attempt")
+                    }
+                })
+            })
+        });
+        each.collect()
+    }
+}
+
+pub(super) fn other_count_error(name: &str, before: Option<u32>, now: Option<u32>) -> String {
+    let describe =
+        |count: Option<u32>| count.map_or("one child".into(), |it| format!("a list of {it}"));
+    format!("the call {name:?} was made with {}, and now has {}", describe(before), describe(now))
 }
 
 #[derive(Clone, Debug)]
@@ -34,6 +83,17 @@ impl TestSignals {
             Some(known) => known.content = content,
             None => self.values.push(SentValue { signal: signal.into(), content, reader: None }),
         }
+    }
+
+    /// Records a call. Returns the earlier one with this name, if there is one.
+    pub(super) fn record_call(&mut self, name: &str, call: &TestCall) -> Option<TestCall> {
+        let earlier = self.calls.get(name).cloned();
+        self.calls.entry(name.into()).or_insert_with(|| call.clone());
+        earlier
+    }
+
+    pub(super) fn has_timed_out(&self, name: &str) -> bool {
+        self.timed_out.contains_key(name)
     }
 
     pub(super) fn is_resolved(&self, name: &str) -> bool {

@@ -16,7 +16,6 @@ use crate::client::worker::ledger::FailedWait;
 use crate::client::worker::open_calls::WaitCall;
 use crate::jobs::job::signals::{Received, Signal, SignalState, WaitRequest};
 use crate::tasks;
-use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
 
 impl Context {
@@ -147,11 +146,19 @@ impl Context {
         let InputSource::Cluster(client) = self.input_source().clone() else {
             return self.resolve_test_wait(call, &wait).await;
         };
-        let outcome = match self.take_resolved_wait(&client, &wait, None).await {
+        let outcome = match self.take_resolved_wait(&client, &wait, false).await {
             Some(outcome) => outcome,
             None => {
                 self.prepare_new_wait(&mut call, &wait.name).await?;
-                self.request_outcome(call, client, Request::waiting(wait, None)).await?
+                let request = Request::waiting(wait, None);
+                self.finish_wait_in_task(call, |job| async move {
+                    let reply = job.request_with_retries(&client, request).await?;
+                    let Reply::WaitState(signal) = reply else {
+                        return Err(unexpected_reply().into());
+                    };
+                    job.outcome_or_suspend(*signal, true)
+                })
+                .await?
             }
         };
         Ok(Received::from_outcome(outcome))
@@ -221,13 +228,14 @@ impl Context {
         &self,
         client: &Client,
         wait: &WaitRequest,
-        child: Option<JobId>,
+        is_call: bool,
     ) -> Option<Signal> {
         self.load_wait_outcomes(client).await;
         let resolved = self.checkpoint_cache().lock_state().resolved_waits.remove(&*wait.name);
         // The cluster rejects a wait that has changed.
         let is_same = |it: &Signal| {
-            (it.sleep, it.signal_name(), it.child) == (wait.sleep, wait.signal_name(), child)
+            (it.sleep, it.signal_name(), it.child.is_some())
+                == (wait.sleep, wait.signal_name(), is_call)
         };
         resolved.filter(is_same).inspect(|outcome| self.record_wait_outcome(outcome))
     }
@@ -237,21 +245,25 @@ impl Context {
             outcome.has_failed().then(|| FailedWait::new(&outcome.name));
     }
 
-    /// Asks the cluster for a wait's outcome, and suspends the attempt if there is none yet.
-    pub(super) async fn request_outcome(
+    /// Runs the requests of a wait to their end. The attempt must learn that it is sealed, even if
+    /// this future is dropped.
+    pub(super) async fn finish_wait_in_task<T, F>(
         &self,
         call: WaitCall,
-        client: Client,
-        request: Request,
-    ) -> Result<Signal, Failure> {
-        // The attempt must learn that it is sealed, even if this future is dropped.
+        requests: impl FnOnce(Self) -> F,
+    ) -> T
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
         let unfinished = self.step_tracker().track_running_save();
-        let request = async move {
-            let result = call.context.request_wait(&client, request).await;
+        let requests = Box::pin(requests(self.clone()));
+        let task = async move {
+            let result = requests.await;
             drop((call, unfinished));
             result
         };
-        tasks::spawn(request).await
+        tasks::spawn(task).await
     }
 
     fn suspend_for(&self, signal: &str) -> Failure {
@@ -280,26 +292,27 @@ impl Context {
         let read =
             Request::ReadCheckpoints { id: self.id(), fence: Some(self.fence()), name: None };
         let Ok(Reply::Checkpoints(listing)) = client.request(read).await else { return };
+        let mut state = self.checkpoint_cache().lock_state();
         for signal in listing.signals {
+            if signal.child.is_some() && !signal.awaits_room {
+                state.made_calls.insert(signal.name.clone());
+            }
             if matches!(signal.state, SignalState::Received | SignalState::TimedOut) {
-                self.checkpoint_cache()
-                    .lock_state()
-                    .resolved_waits
-                    .insert(signal.name.clone(), signal);
+                state.resolved_waits.insert(signal.name.clone(), signal);
             }
         }
     }
 
-    async fn request_wait(&self, client: &Client, request: Request) -> Result<Signal, Failure> {
-        let reply = self.request_with_retries(client, request).await?;
-        let Reply::WaitState(signal) = reply else { return Err(unexpected_reply().into()) };
-        match signal.state {
+    /// Returns a wait's outcome, or suspends the attempt if there is none yet. `is_new` means that
+    /// no earlier attempt is known to have got the outcome.
+    pub(super) fn outcome_or_suspend(&self, wait: Signal, is_new: bool) -> Result<Signal, Failure> {
+        match wait.state {
             SignalState::Received | SignalState::TimedOut => {
-                self.checkpoint_cache().lock_state().has_progress = true;
-                self.record_wait_outcome(&signal);
-                Ok(*signal)
+                self.checkpoint_cache().lock_state().has_progress |= is_new;
+                self.record_wait_outcome(&wait);
+                Ok(wait)
             }
-            SignalState::Open => Err(self.suspend_for(signal.signal_name())),
+            SignalState::Open => Err(self.suspend_for(wait.signal_name())),
             SignalState::Unread => Err(unexpected_reply().into()),
         }
     }

@@ -63,7 +63,8 @@ impl WorkerProtocol {
         self.finish_with_next_step(fence, verdict, NextStep::Usual, now);
     }
 
-    /// Records that an attempt finished with a verdict. `next` applies if the attempt failed.
+    /// Records that an attempt finished with a verdict. `next` applies if the attempt failed. A
+    /// command has a verdict only if it exited before the guard signalled it.
     pub(crate) fn finish_with_next_step(
         &mut self,
         fence: Fence,
@@ -125,6 +126,26 @@ impl WorkerProtocol {
         self.report_and_remove_stopped(fence, None);
     }
 
+    /// Records that a running handler has learned that its attempt is over.
+    pub(crate) fn record_disturbance(&mut self, fence: Fence) {
+        self.running.entry(fence).and_modify(|it| it.attempt.is_undisturbed_child = false);
+    }
+
+    /// Records that an abandoned handler has completed without noticing. If the cluster has
+    /// withdrawn a child, the result takes the place of the report that confirms the stop.
+    pub(crate) fn on_stopped_undisturbed(&mut self, fence: Fence, verdict: Verdict) {
+        let is_kept = |it: &StoppingAttempt| {
+            it.attempt.is_undisturbed_child && it.is_withdrawn() && !it.is_reported
+        };
+        if self.supports_leases
+            && self.stopping.get(&fence).is_some_and(is_kept)
+            && let Some(attempt) = self.remove_attempt(fence)
+        {
+            self.queue_report(fence, &attempt, verdict, NextStep::Usual);
+        }
+        self.on_stopped(fence);
+    }
+
     fn report_and_remove_stopped(&mut self, fence: Fence, output: Option<Verdict>) {
         self.report_stopped(fence, output);
         if self.stopping.contains_key(&fence) {
@@ -178,6 +199,7 @@ impl WorkerProtocol {
             .extend(attempt.long_lease_deadlines().map(|overtime| (fence, overtime)));
         let mut report =
             AttemptReport::new(StatusUpdate { job: attempt.job, fence, verdict }, next);
+        report.is_undisturbed = attempt.is_undisturbed_child && report.update.verdict.completed;
         if self.supports_leases {
             report.usage = attempt.usage;
         }

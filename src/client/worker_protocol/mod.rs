@@ -181,6 +181,9 @@ struct AttemptState {
     /// What the attempt has used, once it has stopped.
     usage: Usage,
     accepts_progress_in_report: bool,
+    /// The job is a child, and the attempt has not learned of a cancel. Its success then counts even
+    /// after one.
+    is_undisturbed_child: bool,
 }
 
 impl AttemptState {
@@ -194,6 +197,7 @@ impl AttemptState {
             steps: StepActivity::Unused,
             usage: Usage::default(),
             accepts_progress_in_report: assignment.details.extended_reports,
+            is_undisturbed_child: assignment.details.is_child,
         }
     }
 

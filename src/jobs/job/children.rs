@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::options::Options;
-#[cfg(any(feature = "json", feature = "server"))]
+#[cfg(feature = "server")]
 use crate::jobs::{command_setup::Setup, job::Body, job::NewJob};
 use crate::types::JobId;
 
@@ -43,9 +43,9 @@ impl ChildStatus {
     }
 }
 
-/// The value of a call's step. All libraries store the same JSON.
-#[cfg(any(feature = "json", feature = "server"))]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The value of a call's step. A worker that submits its children itself stores the same JSON.
+#[cfg(feature = "server")]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct SavedCall {
     /// The id of the child or the array, in hexadecimal.
     child: String,
@@ -54,11 +54,11 @@ pub(crate) struct SavedCall {
     count: Option<usize>,
 }
 
-#[cfg(any(feature = "json", feature = "server"))]
+#[cfg(feature = "server")]
 impl SavedCall {
     /// Returns the value of the step of a call with this child, or this array and its size.
     pub(crate) fn to_step(child: JobId, count: Option<u32>) -> bytes::Bytes {
-        let saved = Self::new(child, count.map(|count| count as usize));
+        let saved = Self { child: child.to_string(), count: count.map(|count| count as usize) };
         serde_json::to_vec(&saved).expect("a text and a number are JSON").into()
     }
 
@@ -67,37 +67,6 @@ impl SavedCall {
         let Self { child, count } = serde_json::from_slice(value).ok()?;
         Some((child.parse().ok()?, count))
     }
-
-    pub(crate) fn new(child: JobId, count: Option<usize>) -> Self {
-        Self { child: child.to_string(), count }
-    }
-
-    /// Returns the child's id, unless the call `name` now has another number of children.
-    pub(crate) fn child_id(&self, name: &str, count: Option<usize>) -> Result<JobId, String> {
-        let describe = |count: Option<usize>| {
-            count.map_or_else(|| "one child".into(), |count| format!("a list of {count}"))
-        };
-        if count != self.count {
-            return Err(format!(
-                "the call {name:?} was made with {}, and now has {}: compute the list in a step, so \
-                 that every attempt gets the same one",
-                describe(self.count),
-                describe(count)
-            ));
-        }
-        self.unchecked_child_id(name)
-    }
-
-    pub(crate) fn unchecked_child_id(&self, name: &str) -> Result<JobId, String> {
-        self.child.parse().map_err(|error| format!("the step {name:?} is not a call: {error}"))
-    }
-}
-
-/// Returns the jobs whose results a call returns: the child, or the `count` elements of that array.
-#[cfg(any(feature = "json", feature = "server"))]
-pub(crate) fn result_ids(child: JobId, count: Option<usize>) -> Vec<JobId> {
-    let element = |at: usize| crate::jobs::dependencies::array::element_id(child, at as u64);
-    count.map_or_else(|| vec![child], |count| (0..count).map(element).collect())
 }
 
 #[cfg(any(feature = "json", feature = "server"))]
@@ -144,7 +113,7 @@ impl Options {
 
 /// Returns the jobs of one atomic submit: the array `id`, and then its elements, which must already
 /// have their ids and their batch. The array is in the first element's queue, and runs nothing.
-#[cfg(any(feature = "json", feature = "server"))]
+#[cfg(feature = "server")]
 pub(crate) fn child_array(
     id: JobId,
     parent: JobId,

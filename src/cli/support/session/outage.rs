@@ -15,6 +15,7 @@ use crate::client::error::Error;
 use crate::phrases::TLS_FAILURE;
 use crate::types::JobId;
 use crate::wire::message::{Code, Request};
+use crate::worker::proc::ENV_IS_CHILD;
 
 /// The pause before a request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -26,6 +27,18 @@ const UNKNOWN_RETRY_TIMEOUT: Duration =
 
 /// The timeout of an advisory request. It outlasts an election.
 const ADVISORY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A worker learns of a cancel from its next heartbeat, or else loses its lease within this time.
+const STOP_SIGNAL_WAIT: Duration = Duration::from_secs(3);
+
+/// Keeps a rejection from a cancelled child until its worker has signalled it. A script that ignored
+/// the error and exited with 0 before that would complete its job without having done the work.
+fn await_stop_if_cancelled_child(error: &Error) {
+    let is_stale = error.refusal().is_some_and(|it| it.code == Code::StaleFence);
+    if is_stale && std::env::var_os(ENV_IS_CHILD).is_some() {
+        std::thread::sleep(STOP_SIGNAL_WAIT);
+    }
+}
 
 fn is_retryable_or_indefinite(error: &Error) -> bool {
     error.is_retryable() || !error.is_definite()
@@ -65,6 +78,7 @@ impl Session {
         request: impl FnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
         retry_while(|error| self.timeout.is_none() && is_retryable_or_indefinite(error), request)
+            .inspect_err(await_stop_if_cancelled_child)
     }
 
     /// Makes the requests about other jobs wait out outages, if this process runs inside `job`.
@@ -113,7 +127,7 @@ impl Session {
                 narrate(&format!("raftq: continuing without the cluster: {error}"));
                 Ok(())
             }
-            decided => decided.map(drop),
+            decided => decided.map(drop).inspect_err(await_stop_if_cancelled_child),
         }
     }
 }

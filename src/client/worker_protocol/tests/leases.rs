@@ -313,3 +313,35 @@ fn job_is_released_if_its_interruption_report_is_rejected() {
     protocol.on_response(CallTag::Report, Err(incarnation_ended_error()), at(2));
     assert_eq!(request_names(&protocol.poll_actions(at(2))), ["RELEASE_JOBS"]);
 }
+
+#[test]
+fn only_an_undisturbed_child_reports_its_success_after_a_cancel() {
+    let worker = |runs, is_child| {
+        let details = JobDetails { is_child, ..JobDetails::NONE };
+        worker_running(runs, vec![Attempt { details, ..assignment(7) }])
+    };
+    let outcome = |mut protocol: WorkerProtocol| {
+        let [report] = reports(&protocol.poll_actions(at(2))).try_into().unwrap();
+        (report.update.verdict.completed, report.is_undisturbed)
+    };
+    for is_child in [false, true] {
+        let mut handlers = worker(RunnerKind::Handlers, is_child);
+        handlers.on_job_withdrawn(Fence(7), Abandoned::Cancelled, at(1));
+        handlers.on_stopped_undisturbed(Fence(7), success());
+        assert_eq!(outcome(handlers), (is_child, is_child));
+
+        let mut commands = worker(RunnerKind::Commands, is_child);
+        commands.on_job_withdrawn(Fence(7), Abandoned::Cancelled, at(1));
+        commands.on_finished(Fence(7), success(), at(1));
+        assert_eq!(outcome(commands), (true, is_child));
+    }
+    let mut signalled = worker(RunnerKind::Commands, true);
+    signalled.on_job_withdrawn(Fence(7), Abandoned::Cancelled, at(1));
+    signalled.on_interrupted(Fence(7), Interruption::WorkerStopped, Some(success()));
+    assert_eq!(outcome(signalled), (false, false));
+
+    let mut rejected = worker(RunnerKind::Handlers, true);
+    rejected.record_disturbance(Fence(7));
+    rejected.on_finished(Fence(7), success(), at(1));
+    assert_eq!(outcome(rejected), (true, false));
+}
