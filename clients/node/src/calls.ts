@@ -283,14 +283,18 @@ export class Calls {
     const { name, steps: { length }, isSettled, values } = call;
     if (wait.child_status === 'purged') throw purged(name, wait.child ?? '');
     if (wait.child_status !== 'completed' && !isSettled) return;
-    for (let results = first?.results ?? []; ;) {
-      for (const result of results) {
+    for (let part = first; ;) {
+      if (part && (part.count ?? undefined) !== call.count) {
+        const what = `the call ${JSON.stringify(name)} was made with another number of children`;
+        throw new Final(`${what}: compute the list in a step`);
+      }
+      for (const result of part?.results ?? []) {
         const outcome = settle(name, result);
         values.push(isSettled ? outcome : valueOf(outcome));
       }
       if (values.length >= length) return;
-      ({ results } = await this.#read(name, values.length));
-      if (results.length === 0) throw new Error(`the call ${JSON.stringify(name)} lacks results`);
+      part = await this.#read(name, values.length);
+      if (part.results.length === 0) throw new Error(`${JSON.stringify(name)} lacks results`);
     }
   }
 

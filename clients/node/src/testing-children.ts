@@ -41,6 +41,18 @@ export function childOutcome(
   return { child_status: status, child_error: text.slice(0, read) };
 }
 
+/** Returns what a waiting parent shows of an array's elements, or else of its only child. */
+export function childProgress(child: JobInfo, elements: JobInfo[]): JobInfo['progress'] {
+  if (elements.length === 0) return child.progress && { ...child.progress, note: '' };
+  const [all, finished] = [elements.length, elements.filter((it) => isFinished(it.status)).length];
+  const note = `${finished} of ${all} children have finished`;
+  return { percent: Math.floor((100 * finished) / all), note };
+}
+
+function differs(what: string): Final {
+  return new Final(`${what}: compute timestamps, random ids and lists in a step`);
+}
+
 /** A call's children, which are of type `C`. */
 export class MemoryCall<C> {
   readonly name: string;
@@ -76,20 +88,16 @@ export class MemoryCall<C> {
     const [call, count] = [`the call ${JSON.stringify(this.name)}`, digests.length];
     if (this.count !== (isArray ? count : undefined)) {
       const describe = (size?: number) => (size === undefined ? 'one child' : `a list of ${size}`);
-      throw new Final(
-        `${call} was made with ${describe(this.count)}, and now has ` +
-          `${describe(isArray ? count : undefined)}: compute the list in a step, so that every ` +
-          'attempt gets the same one',
-      );
+      const now = describe(isArray ? count : undefined);
+      throw differs(`${call} was made with ${describe(this.count)}, and now has ${now}`);
     }
     const unmatched = [...this.#first];
     this.#latest = digests.flatMap((digest, index) => {
       const found = unmatched.findIndex((it) => it.digest === digest);
       if (found >= 0) return unmatched.splice(found, 1);
-      throw new Final(
-        `${isArray ? `child ${index}` : 'the child'} of ${call} differs from the first ` +
-          "attempt's: compute timestamps, random ids and file lists in a step",
-      );
+      throw differs(isArray
+        ? `the child at index ${index} of ${call} was not in its first attempt`
+        : `${call} has other arguments than in its first attempt`);
     });
   }
 }

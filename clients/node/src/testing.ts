@@ -28,7 +28,9 @@ import type { Grant } from './resources.js';
 import type { FailureWrite } from './step-failures.js';
 import type { StepScope } from './step-scope.js';
 import { MemoryCheckpoints, matcher } from './testing-checkpoints.js';
-import { DEPTH_MAX, MemoryCall, arrayEnding, childOutcome } from './testing-children.js';
+import {
+  DEPTH_MAX, MemoryCall, arrayEnding, childOutcome, childProgress,
+} from './testing-children.js';
 import { MemorySignals } from './testing-signals.js';
 import {
   type Signal, type WaitRequest, isTimeoutOrFailedCall, signalOf, waitLabel,
@@ -94,13 +96,28 @@ function hasCallEnded({ caller }: Entry): boolean {
   return isFinished(caller.parent.info.status);
 }
 
+/** Returns whether the parent has gone on after the call, so that only a `redo` reopens it. */
+function isHandled(caller: Caller): boolean {
+  return waitOf(caller)?.state !== 'open' && caller.parent.signals.lastTimeout !== caller.call.name;
+}
+
+/** Returns the jobs that a retry of their workflow reaches. A parent precedes its children. */
+function repairable(entries: Entry[]): Entry[] {
+  const found = new Set<Entry>();
+  for (const entry of entries.filter((it) => isApplicable('retry', it))) {
+    const { caller } = entry;
+    const isReopened = caller && found.has(caller.parent) && waitOf(caller) && !isHandled(caller);
+    if (isReopened || !hasCallEnded(entry)) found.add(entry);
+  }
+  return [...found];
+}
+
 function retryRefusal(id: string, caller: Caller): string {
-  const { parent: { info, signals }, call: { name } } = caller;
-  const wait = waitOf(caller);
-  const isHandled = wait?.state !== 'open' && signals.lastTimeout !== name;
-  let advice = `use retryWorkflow(${isHandled ? `{ redo: ${JSON.stringify(name)} }` : ''})`;
+  const { parent: { info }, call: { name } } = caller;
+  const redo = isHandled(caller) ? `{ redo: ${JSON.stringify(name)} }` : '';
+  let advice = `use retryWorkflow(${redo})`;
   if (!isFinished(info.status)) advice = `its parent ${info.id} goes on without it`;
-  if (!wait || info.status === 'completed') advice = 'submit the work as a new job';
+  if (!waitOf(caller) || info.status === 'completed') advice = 'submit the work as a new job';
   return `job ${id} cannot be retried, because its call has ended: ${advice}`;
 }
 
@@ -133,9 +150,11 @@ function isApplicable(action: JobAction, { info: { status } }: Entry): boolean {
   return action === 'cancel' ? !isFinished(status) : status === 'failed' || status === 'cancelled';
 }
 
-function infoOf({ info, signals: { open, wakeMs } }: Entry): JobInfo {
-  const isWaiting = open && wakeMs > 0 && info.status === 'pending';
-  return { ...info, ...(isWaiting ? { waitingFor: signalOf(open) } : {}) };
+function infoOf({ info, calls, signals: { open, wakeMs } }: Entry): JobInfo {
+  if (!open || wakeMs === 0 || info.status !== 'pending') return { ...info };
+  const child = calls.get(open.name)?.child;
+  const progress = child && childProgress(child.info, child.inputs.map((it) => it.info));
+  return { ...info, waitingFor: signalOf(open), progress: progress ?? info.progress };
 }
 
 function stored(entry: Entry): StoredJob {
@@ -292,7 +311,8 @@ export class MemoryQueue implements Backend, TestQueue {
 
   async workflow(id: string): Promise<Workflow> {
     await Promise.resolve();
-    return summarize(this.#connected(id));
+    const entries = this.#connected(id);
+    return summarize(entries, repairable(entries));
   }
 
   async actOnWorkflow(action: 'cancel' | 'retry', id: string, redo?: string[]): Promise<number> {
@@ -393,7 +413,8 @@ export class MemoryQueue implements Backend, TestQueue {
 
   /** Returns the job's children. */
   #cancel(entry: Entry): Entry[] {
-    this.#end(entry, 'cancelled', null);
+    const error = hasCallEnded(entry) ? "cancelled because its parent's call has ended" : null;
+    this.#end(entry, 'cancelled', error);
     entry.signals.keepLastTimeout();
     if (entry.abort && entry.caller) this.#withdrawn.add(entry);
     entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));

@@ -5,7 +5,10 @@ import type { JobInfo, JobStatus } from './backend.js';
 /** All jobs that prerequisites, batches and calls connect to one job, in either direction. */
 export interface Workflow {
   counts: Record<JobStatus, number>;
-  /** The first job that failed by itself, or else the first that was cancelled. */
+  /**
+   * The first job that failed by itself, or else the first that was cancelled. A child does not
+   * count if its parent has gone on without it.
+   */
   firstFailure: { id: string; name: string; status: JobStatus; error: string } | null;
   /** The first 500 stages, each after the stages that it waits for. */
   stages: WorkflowStage[];
@@ -79,7 +82,7 @@ function depthsOf(jobs: Vertex[]): Map<Vertex, number> {
 }
 
 /** Summarizes connected jobs, which are in the order of submission. */
-export function summarize(jobs: Vertex[]): Workflow {
+export function summarize(jobs: Vertex[], repairable: Vertex[]): Workflow {
   const depths = depthsOf(jobs);
   const depthOf = (job: Vertex) => depths.get(job) ?? 0;
   const keyOf = (job: Vertex) => `${depthOf(job)} ${nameOf(job.info)}`;
@@ -98,7 +101,7 @@ export function summarize(jobs: Vertex[]): Workflow {
       after: keys.flatMap((key, index) => (inputs.has(key) ? [index] : [])),
     };
   });
-  const first = firstFailure(jobs);
+  const first = firstFailure(repairable);
   return {
     counts: countsOf(jobs),
     firstFailure: first

@@ -235,6 +235,14 @@ const CASES: Record<string, Case> = {
     await job.cancel();
   },
 
+  "a waiting parent shows its children's progress": async ({ submit, suspended }, { task }) => {
+    const children = [task.with(1), task.with(2, { delay: '1d' })];
+    const job = await submit(({ callAll }) => callAll('a', children, LONG));
+    await suspended(job);
+    await until('the first child', async () => (await job.info()).progress?.percent === 50);
+    assert.equal((await job.info()).progress?.note, '1 of 2 children have finished');
+  },
+
   'each result goes to its own input, in any order': async ({ submit }, child) => {
     let starts = 0;
     const job = await submit(async ({ callAll, sleep }) => {
@@ -271,7 +279,7 @@ const CASES: Record<string, Case> = {
     assert.equal(await saved.result(), true);
   },
 
-  'settled results hold the failures beside the values': async ({ app, submit }, child) => {
+  'settled results hold the failures beside the values': async ({ app, name, submit }, child) => {
     child.broken.add(1);
     const job = await submit(async ({ callAllSettled, sleep }) => {
       const outcomes = await callAllSettled('a', child.task.map([0, 1, 2]), LONG);
@@ -284,13 +292,16 @@ const CASES: Record<string, Case> = {
       });
     });
     const outcomes = await job.result();
-    const failed = (await job.workflow()).firstFailure?.id ?? '';
+    let failed = '';
+    for await (const it of app.queue(name).jobs({ status: 'failed' })) {
+      if (it.meta.index === '1') failed = it.id;
+    }
     assert.deepEqual(outcomes, [
       { status: 'fulfilled', value: 0 },
       [failed, 'failed', 'Error: cannot double 1'],
       { status: 'fulfilled', value: 4 },
     ]);
-    assert.equal((await app.job(failed).info()).meta.index, '1');
+    assert.equal((await job.workflow()).firstFailure, null);
     const late = child.task.map([1], { delay: '1d' });
     const timedOut = await submit((it) => it.callAllSettled('a', late, { timeout: 0 }));
     assert.match(await errorOf(timedOut), /^WaitTimeout/);
@@ -632,24 +643,24 @@ test('a draining queue admits the calls of its jobs', async (t) => {
 
 test('in a full cluster, parents wait for room without a retry', async (t) => {
   const own = await Cluster.start(1);
-  await own.cli('cluster', 'limits', '--lease', '5m', '--resident-max', '8MiB');
+  await own.cli('cluster', 'limits', '--lease', '5m', '--resident-max', '1MiB');
   const app = new App({ addrs: own.addrs, logger: quiet });
   const { submit, errors } = newFixture(app, 'parents');
   const length = app.task('length', { queue: 'children' }, (text: string) => text.length);
-  const children = length.map(Array<string>(4).fill('x'.repeat(200_000)));
+  const children = length.map(Array<string>(50).fill('x'.repeat(1000)));
   const parent = (timeout: string): Handler => (job) => job.callAll('a', children, { timeout });
-  const jobs = await Promise.all(numbers(14).map(() => submit(parent('1h'))));
+  const jobs = await Promise.all(numbers(20).map(() => submit(parent('1h'))));
   const late = await submit(parent('100ms'), { delay: '1h' });
   work(t, app, { queues: ['parents'] });
   await until('every call', async () => {
     const infos = await Promise.all(jobs.map((job) => job.info()));
     return infos.every(({ waitingFor }) => waitingFor === 'a');
   });
-  assert.ok((await app.queue('children').counts()).pending < 14 * 5);
+  assert.ok((await app.queue('children').counts()).pending < 20 * 50);
   await late.runNow();
   assert.match(await errorOf(late), /^WaitTimeout: the call "a" did not start .*--resident-max/);
   work(t, app, { queues: ['children'] });
-  for (const job of jobs) assert.deepEqual(await job.result(), Array(4).fill(200_000));
+  for (const job of jobs) assert.deepEqual(await job.result(), Array(50).fill(1000));
   assert.equal(errors.length, 1);
 });
 

@@ -147,7 +147,7 @@ export class ClusterStore implements CheckpointStore {
     try {
       return await send(token);
     } catch (error) {
-      if (!(error instanceof RaftqError && error.code === 'UNAUTHENTICATED')) throw error;
+      if (!(error instanceof RaftqError && isDenial(error.code))) throw error;
       const renewed = backend?.token?.(true);
       if (renewed === token) throw error;
       return send(renewed);
