@@ -19,7 +19,7 @@ class Calls:
     def _prepare_child(self, argument: dict[str, Any], options: list[dict[str, Any]]) -> Any:
         task = TASKS[Path(self._name).resolve().parent]
         named = {name: value for option in options for name, value in option.items()}
-        named |= {name: f"{named[name]}ms" for name in ("ttl", "lease") if name in named}
+        named |= {it: f"{named[it]}ms" for it in named.keys() & {"ttl", "lease", "kill_after"}}
         if "id" in named:
             named["job_id"] = named.pop("id")
         named.pop("keep_output", None)  # A task keeps its whole result.
@@ -41,6 +41,11 @@ class Calls:
         if not isinstance(prepared := self._prepare(label), list):
             return await self._job.acall(label, prepared, timeout=self._timeout)
         return sum(await self._job.acall_all(label, prepared, timeout=self._timeout), [])
+
+    def settle(self, label: str) -> list[str]:
+        prepared = self._prepare(label)
+        results = self._job.call_all(label, prepared, timeout=self._timeout, return_exceptions=True)
+        return sum(([it.status] if isinstance(it, raftq.ChildFailed) else it for it in results), [])
 
     @contextlib.contextmanager
     def handling_errors(self, verb: str, values: list[str]) -> Iterator[None]:

@@ -13,6 +13,10 @@ from waits import Queue
 from world import World, expect, request, until
 
 DEFAULTS = {"queue": "tasks", "retries": 0, "lease": 300_000, "keep_output": 1 << 20}
+DURATIONS = ("ttl", "lease", "kill_after")
+SNAPSHOT_FLAGS = ["--snapshot-at", "1MiB", "--log-keep", "1MiB"]
+# For the cases with thousands of jobs.
+PATIENCE_S = 600
 
 
 class Child:
@@ -32,6 +36,13 @@ class Child:
         path = self.name.with_suffix(".ids")
         return path.read_text().split() if path.exists() else []
 
+    def events(self) -> list[str]:
+        path = self.name.with_suffix(".events")
+        return path.read_text().split() if path.exists() else []
+
+    def release(self) -> None:
+        self.name.with_suffix(".release").touch()
+
     def job(self) -> ClusterJob:
         """Waits until the child has started, and returns its latest job."""
         job = self._queue.unknown_job(until("the child starts", self.ids)[-1])
@@ -49,8 +60,10 @@ def command_line(world: World, path: Path, call: Call) -> list[object]:
     options = children[0].options if children else DEFAULTS
     words: list[object] = ["--env", f"RAFTQ={world.binary}", "--final-codes", "8,124"]
     for name, value in options.items():
-        words += [f"--{name.replace('_', '-')}", f"{value}{'ms' * (name in ('ttl', 'lease'))}"]
+        words += [f"--{name.replace('_', '-')}", f"{value}{'ms' * (name in DURATIONS)}"]
     argument: dict[str, Any] = children[0].argument if children else {"ms": 0, "actions": []}
+    if any(it.argument["actions"] != argument["actions"] for it in children):
+        argument = argument | {"actions": []}  # The words must not depend on the list's order.
     if isinstance(call, list):
         for child in call:
             actions = " ".join(child.argument["actions"])
@@ -75,7 +88,7 @@ def describe_calls(world: World, name: Path, calls: dict[str, Call]) -> None:
 
 
 def submit(queue: Queue, actions: str, calls: dict[str, Call], **options: Any) -> ClusterJob:
-    id = os.urandom(16).hex()
+    id = options.pop("id", None) or os.urandom(16).hex()
     describe_calls(queue.world, queue.world.folder / id, calls)
     return queue.submit(*actions.split(), id=id, **options)
 
@@ -94,6 +107,58 @@ def expect_runs(count: int, *children: Child) -> None:
     """Checks that each child was one job, with this many attempts."""
     runs = [(len(it.ids()), len(set(it.ids()))) for it in children]
     expect(runs, [(count, min(count, 1))] * len(children))
+
+
+def expect_status(status: str, *jobs: ClusterJob) -> None:
+    """Waits until the jobs have finished, because a cascade takes several log entries."""
+    expect([it.finished()["status"] for it in jobs], [status] * len(jobs))
+
+
+def expect_call_ended(child: ClusterJob) -> str:
+    """Checks that the child cannot be retried, and returns the reason."""
+    assert "its call has ended" in (reason := child.refusal()), reason
+    return reason
+
+
+def unserved(queue: Queue) -> dict[str, str]:
+    """Returns the options of a child that no worker starts."""
+    return {"tag" if queue.world.library.name == "shell" else "queue": "unserved"}
+
+
+def chain(queue: Queue, leaf: Call, length: int) -> Call:
+    """Puts this many jobs above the leaf, each of which calls the next."""
+    for _ in range(length):
+        leaf = Child(queue, "call:c").calls(c=leaf)
+    return leaf
+
+
+def log_index(world: World) -> int:
+    """Writes one entry, and returns its index."""
+    return world.post("jobs", {"queue": "unserved", "payload": ""})["index"]
+
+
+def gauge(world: World, name: str) -> int:
+    samples = dict(line.rpartition(" ")[::2] for line in world.fetch("/metrics").splitlines())
+    return int(samples[name])
+
+
+def write_snapshot(world: World) -> None:
+    """The node needs `SNAPSHOT_FLAGS`."""
+    index = log_index(world)
+
+    def covers_index() -> bool:
+        filler = world.post("jobs", {"queue": "filler", "payload": "x" * 500_000})["id"]
+        world.post("jobs:cancel", {"ids": [filler]})
+        world.post("jobs:purge", {"ids": [filler]})
+        return gauge(world, "raftq_snapshot_index") >= index
+
+    until("a snapshot is written", covers_index, pause=0.2)
+
+
+def kill_leader(world: World) -> None:
+    leader = until("a leader", lambda: (world.get("cluster") or {}).get("leader"))
+    world.kill(leader)
+    world.start_node(leader)
 
 
 class ManualWorker:

@@ -61,7 +61,7 @@ def tasks_and_their_repair(world: World) -> None:
     publish = world.submit("publish", {"order": 7, "photos": ["a", "b", "c"]})
     collect = world.submit("collect", {"order": 7})
     error = publish.error()
-    assert publish.info()["signals"][1]["child"] in error, error
+    assert error.endswith("b is broken"), error
     assert "invoice is broken" in collect.error()
     for path in world.folder.glob("broken-*"):
         path.unlink()
@@ -88,10 +88,9 @@ def scripts(world: World) -> None:
     parent = submit("raftq call late --within 1d --in 1d -- true")
     waits_in(parent, 1)
     child = ClusterJob(world, parent.info()["waiting_for"]["child"])
-    parent.cancel()
     expect(child.info()["status"], "pending")
     execute(world, "sh", "-ec", CANCEL, ID=parent.id)
-    expect(child.info()["status"], "cancelled")
+    expect(child.finished()["status"], "cancelled")
 
 
 def node(world: World) -> None:

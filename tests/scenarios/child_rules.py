@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from child_calls import Child, ManualWorker, called_id, change_calls, expect_runs, submit
-from children import FORGOTTEN_S, parent_before_its_submit, purge, submit_as_lost_attempt
+from children import FORGOTTEN_S, parent_with_a_partial_call, purge
 from replays import NO_BACKOFF
 from wait_queues import LONG_MS, ClusterJob, ClusterQueue
 from waits import SHORT_MS, row
@@ -27,7 +27,7 @@ def workflow_retry_repairs_all_levels(queue: ClusterQueue) -> None:
     expect_runs(2, leaf)
 
 
-def repair_skips_a_child_that_was_given_up(queue: ClusterQueue) -> None:
+def repair_skips_a_child_whose_call_has_ended(queue: ClusterQueue) -> None:
     world = queue.world
     for actions in ["rescue:c", "rescue:c step:fallback fail:", "rescue:c need:go", "call:c"]:
         leaf = Child(queue, "fail:")
@@ -39,10 +39,11 @@ def repair_skips_a_child_that_was_given_up(queue: ClusterQueue) -> None:
             parent.retry(restart=True)
             parent.wait_for("the new call", lambda it: it.get("held_ms"))
         leaf.job().release()
-        for command in (["workflow", "retry", leaf.job().id], ["dead", "retry", "--all"]):
-            notice = world.call(*command).stderr
-            assert f"skipped job {middle.job().id}" in notice, notice
-        assert leaf.job().id in world.post(f"workflows/{parent.id}:retry", {})["abandoned"]
+        world.call("workflow", "retry", leaf.job().id)
+        notice = world.call("dead", "retry", "--all").stderr
+        assert "skipped" in notice and "call has ended" in notice, notice
+        assert "code" not in world.post(f"workflows/{parent.id}:retry", {})
+        expect(queue.submit().result(), [])
         expect([it.job().info()["status"] for it in (middle, leaf)], ["failed"] * 2)
         expect_runs(1, leaf)
 
@@ -54,8 +55,7 @@ def repair_skips_a_handled_child_unless_it_is_redone(queue: ClusterQueue) -> Non
         parent.error()
         parent.release()
         child.job().release()
-        notice = queue.world.call("workflow", "retry", parent.id, *flags).stderr
-        assert (f"skipped job {child.job().id}" in notice) != bool(flags), notice
+        queue.world.raftq("workflow", "retry", parent.id, *flags)
         expect(parent.result(attempt=None), [result])
         expect(child.job().info()["status"], "completed" if flags else "failed")
 
@@ -85,7 +85,8 @@ def longer_cycle_is_named_and_ends_at_the_timeout(queue: ClusterQueue) -> None:
     why = queue.world.raftq("why", parent.id)
     assert "its child" in why and "ordered group" in why and called_id(middle.job()) in why, why
     parent, middle = start_cycle("short", SHORT_MS)
-    expect((parent.result(attempt=2), middle.job().result(attempt=2)), (["timeout"], ["a"]))
+    expect(parent.result(attempt=2), ["timeout"])
+    expect(queue.unknown_job(called_id(parent)).info()["status"], "cancelled")
 
 
 def views_link_both_ways(queue: ClusterQueue) -> None:
@@ -125,7 +126,6 @@ def only_the_awaited_child_wakes_its_parent(queue: ClusterQueue) -> None:
     parent.suspended()
     stray = queue.world.post("jobs", {"queue": "unserved", "payload": "", "parent": parent.id})
     queue.world.raftq("cancel", stray["id"])
-    purge(queue.world, stray["id"])
     expect(queue.submit().result(), [])
     parent.suspended()
     child.job().send("go", "a")
@@ -144,17 +144,15 @@ def parent_wakes_only_once_its_child_has_stopped(queue: ClusterQueue) -> None:
     expect(parent.result(attempt=2), ["failed"])
 
 
-def purge_before_the_wait_leaves_no_parent_waiting(queue: ClusterQueue) -> None:
-    parent = parent_before_its_submit(queue, Child(queue, queue="drained"))
-    change_calls(queue, parent, c=Child(queue, "say:again"))
-    with queue.paused():
-        parent.retry()
-        submit_as_lost_attempt(queue, parent, Child(queue))
-        queue.world.raftq("cancel", called_id(parent))
-        purge(queue.world, called_id(parent))
-    # The cluster remembers a purged id for a minute. After that, the child runs again.
-    info = parent.finished()
-    assert info["status"] == "completed" or "--restart" in info["error"], info
+def child_cannot_be_purged_before_the_wait(queue: ClusterQueue) -> None:
+    child = Child(queue)
+    parent, id = parent_with_a_partial_call(queue, child, child)
+    queue.world.raftq("cancel", id)
+    [refusal] = queue.world.post("jobs:purge", {"ids": [id]})["jobs"]
+    assert "until its parent has finished" in refusal["error"], refusal
+    parent.release()
+    assert id in parent.error() and "cancelled" in parent.error(), parent.error()
+    expect_runs(0, child)
 
 
 def retention_keeps_the_children_that_a_parent_needs(queue: ClusterQueue) -> None:
@@ -174,18 +172,17 @@ def retention_keeps_the_children_that_a_parent_needs(queue: ClusterQueue) -> Non
         return "NOT_FOUND" in world.fetch(f"/api/v1/jobs/{id}")
 
     (waiting, _), (failed, _) = start("call:c sleep:nap"), start("call:c fail:")
-    (cancelled, first), (deleted, second) = start("call:c sleep:nap"), start("call:c fail:")
+    (cancelled, _), (deleted, child) = start("call:c sleep:nap"), start("call:c fail:")
     cancelled.cancel()
     deleted.error()
     purge(world, deleted.id)
-    for child in (first, second):
-        until("retention purges the child", lambda child=child: is_purged(child))
-    waiting.send("nap", None)
+    until("retention purges the child", lambda: is_purged(child))
     failed.release()
-    failed.retry()
-    expect([it.result(attempt=3) for it in (waiting, failed)], [["a"]] * 2)
-    cancelled.retry()
-    assert "--restart" in cancelled.error(), cancelled.error()
+    for parent in (failed, cancelled):
+        parent.retry()
+    for parent in (waiting, cancelled):
+        parent.send("nap", None)
+    expect([it.result(attempt=None) for it in (waiting, failed, cancelled)], [["a"]] * 3)
 
 
 def wait_for(world: World, job: dict[str, Any], name: str, child: str, token: str = "") -> dict:
@@ -283,7 +280,7 @@ ROWS = {
     "children/workflows": row(
         views_link_both_ways,
         workflow_retry_repairs_all_levels,
-        repair_skips_a_child_that_was_given_up,
+        repair_skips_a_child_whose_call_has_ended,
         repair_skips_a_handled_child_unless_it_is_redone,
         workflow_cancel_reaches_all_descendants,
         longer_cycle_is_named_and_ends_at_the_timeout,
@@ -292,7 +289,7 @@ ROWS = {
         woken_parent_has_all_its_retries,
         only_the_awaited_child_wakes_its_parent,
         parent_wakes_only_once_its_child_has_stopped,
-        purge_before_the_wait_leaves_no_parent_waiting,
+        child_cannot_be_purged_before_the_wait,
         retention_keeps_the_children_that_a_parent_needs,
         only_an_array_has_a_parent,
         wait_reads_only_its_own_child,

@@ -5,11 +5,15 @@
 while the cluster keeps only 100 finished jobs. Each child must exist once, and each parent must get
 its own results, in order.
 
+`trees` adds cancels, timeouts and retries. No child may have an effect after its parent's fallback
+or end, no completed child may run again, and every job must end.
+
 `costs` checks that a call of 1,000 children takes two attempts, and that waiting parents write no
 log entry.
 
 `recovery` takes waiting parents through a restart, a snapshot, a backup and a restore. The workers
-of the newest release then run children. It finds that binary as `wait_upgrade.py` does.
+of the newest release then resume parents and children. It finds that binary as `wait_upgrade.py`
+does.
 """
 
 import argparse
@@ -26,7 +30,19 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from child_calls import Child, called_id, describe_calls, expect_runs, submit
+from child_calls import (
+    PATIENCE_S,
+    SNAPSHOT_FLAGS,
+    Child,
+    called_id,
+    describe_calls,
+    expect_runs,
+    gauge,
+    log_index,
+    submit,
+    write_snapshot,
+)
+from child_trees import CONCURRENT_PARENTS, RESILIENT, inject_faults, run_trees
 from children import CHILDREN_MAX
 from run import add_library_options, existing, library
 from upgrades import unpack_release
@@ -37,15 +53,10 @@ from world import World, expect, request, until
 from releases import NEWEST
 
 LIBRARIES = ["python", "python-async", "python-process", "node", "rust", "shell", "http"]
-PATIENCE_S = 600
-FAULT_S = 2.0
 IDLE_S = 10
 BATCH = 1000
 
 CHILDREN, NESTED_SHARE = 20, 0.1
-CONCURRENT_PARENTS = 16
-# Worker kills must not use up a job's attempts.
-RESILIENT = {"retries": 100, "lease": 3000}
 
 
 def post(world: World, path: str, body: object) -> Any:
@@ -87,47 +98,25 @@ def run_family(queue: ClusterQueue, seed: str) -> int:
     return len(everyone)
 
 
-def inject_faults(queue: ClusterQueue, is_done: threading.Event) -> Counter[str]:
-    world, counts = queue.world, Counter[str]()
-    workers = [queue.worker, world.worker(grace=1, slots=8)]
-    for fault in itertools.cycle(["leader kills", "worker kills", "deploys"]):
-        if is_done.wait(FAULT_S):
-            break
-        counts[fault] += 1
-        if fault == "leader kills":
-            leader = until("a leader", lambda: (world.get("cluster") or {}).get("leader"))
-            world.kill(leader)
-            world.start_node(leader)
-        else:
-            workers.append(world.worker(grace=counts[fault] % 2, slots=8))
-            workers.pop(0).stop() if fault == "deploys" else workers.pop(0).kill()
-    return counts
-
-
 def faults(world: World, options: argparse.Namespace) -> None:
     world.flags = [*world.flags, "--finished-keep", 100]
     world.cluster(3)
     queue, is_done = ClusterQueue(world, grace=0, slots=8), threading.Event()
     seeds = [f"{options.seed}/{it}" for it in range(options.parents or 300)]
+    counts = Counter[str]()
     with ThreadPoolExecutor(CONCURRENT_PARENTS + 1) as pool:
-        injector = pool.submit(inject_faults, queue, is_done)
+        injector = pool.submit(inject_faults, queue, counts, is_done)
         try:
             descendants = sum(pool.map(lambda seed: run_family(queue, seed), seeds))
         finally:
             is_done.set()
-    counts = injector.result()
+    injector.result()
     print(f"{len(seeds)} parents got the results of {descendants} descendants: {dict(counts)}")
     assert len(counts) == 3, "a fault did not occur: use more parents"
 
 
-def log_index(world: World) -> int:
-    """Writes one entry, and returns its index."""
-    return world.post("jobs", {"queue": "unserved", "payload": ""})["index"]
-
-
-def gauge(world: World, name: str) -> int:
-    samples = dict(line.rpartition(" ")[::2] for line in world.fetch("/metrics").splitlines())
-    return int(samples[name])
+def trees(world: World, options: argparse.Namespace) -> None:
+    print(run_trees(world, options.parents or 300, options.seed))
 
 
 def costs(world: World, options: argparse.Namespace) -> None:
@@ -175,18 +164,6 @@ class Family:
         expect_runs(2, *self.children)
 
 
-def write_snapshot(world: World) -> None:
-    index = log_index(world)
-
-    def covers_index() -> bool:
-        filler = world.post("jobs", {"queue": "filler", "payload": "x" * 500_000})["id"]
-        world.post("jobs:cancel", {"ids": [filler]})
-        world.post("jobs:purge", {"ids": [filler]})
-        return gauge(world, "raftq_snapshot_index") >= index
-
-    until("a snapshot is written", covers_index, pause=0.2)
-
-
 def restore(source: World, families: list[Family]) -> None:
     source.raftq("backup", "save", backup := source.folder / "backup")
     with World(source.binary, source.library) as world:
@@ -218,26 +195,21 @@ def run_children_on_old_workers(queue: ClusterQueue) -> None:
             command = world.command("list", "--status", "waiting", binary=str(released.raftq))
             assert parents[0].id[-8:] in world.execute(command).stdout
 
-            # The parents are cancelled meanwhile, because only their own library can resume them.
             queue.worker.stop()
-            for parent in parents:
-                parent.cancel()
             world.library = library(name, released)
             queue.worker = world.worker()
             for job in jobs:
                 job.send("go", name)
-                job.result(attempt=2)
+            for parent, count in zip(parents, (1, 2)):
+                expect(parent.result(attempt=2), [name] * count)
             queue.worker.stop()
             world.library = own
             queue.worker = world.worker()
-            for parent, count in zip(parents, (1, 2)):
-                parent.retry()
-                expect(parent.result(attempt=None), [name] * count)
-            print(f"the {name} worker of the newest release ran children")
+            print(f"the {name} worker of the newest release resumed parents and children")
 
 
 def recovery(world: World, options: argparse.Namespace) -> None:
-    world.flags = [*world.flags, "--snapshot-at", "1MiB", "--log-keep", "1MiB"]
+    world.flags = [*world.flags, *SNAPSHOT_FLAGS]
     queue = ClusterQueue(world)
     events = ["a restart", "a snapshot", "a restore"]
     families = {it: [Family(queue, is_list) for is_list in (False, True)] for it in events}
@@ -256,7 +228,7 @@ def recovery(world: World, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    trials = {"faults": faults, "costs": costs, "recovery": recovery}
+    trials = {"faults": faults, "trees": trees, "costs": costs, "recovery": recovery}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("raftq", type=Path, help="the server's binary")
     parser.add_argument("trial", choices=trials)
@@ -265,8 +237,8 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     add_library_options(parser)
     options = parser.parse_args()
-    if options.library == "shell" and options.trial != "recovery":
-        parser.error("only `recovery` supports shell scripts")
+    if options.library == "shell" and options.trial in ("faults", "costs"):
+        parser.error("only `trees` and `recovery` support shell scripts")
     sys.stdout.reconfigure(line_buffering=True)
     with World(existing(options.raftq), library(options.library, options)) as world:
         trials[options.trial](world, options)

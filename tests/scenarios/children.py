@@ -1,5 +1,7 @@
 """The scenarios of child jobs that concern a library. `child_rules.py` has those of the cluster.
 
+`child_ends.py` covers cancels and timeouts, and `child_limits.py` drains and full clusters.
+
 The children are jobs of the task `waits` too, which `waits.py` specifies. `call_tasks.py`,
 `tasks.mjs`, `calls.rs`, `waits.sh` and `http_worker.py` implement these further actions:
 
@@ -10,21 +12,42 @@ The children are jobs of the task `waits` too, which `waits.py` specifies. `call
     call-catch   is to `call` what `catch` is to `need`
     call-inside  does `call` inside the step "outer". The HTTP worker lacks it.
     call-both    does `call` for LABEL and for "other" at the same time. Only libraries have it.
+    settle       is like `call` for a list, but produces the status of a child that has not
+                 completed. Scripts lack it.
+
+Rust lacks these:
+
+    measure      is like `call`, but produces only the total length of the values
+    ignore       is like `hold`, but never learns of a cancel. A script ignores SIGTERM.
+    poll         records `hold`, waits for a cancel, and then does `ignore`. The HTTP worker lacks
+                 it.
 """
 
 import json
 import os
 import re
+import shlex
 import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from child_calls import Call, Child, ManualWorker, called_id, change_calls, expect_runs, submit
+from child_calls import (
+    Call,
+    Child,
+    ManualWorker,
+    called_id,
+    chain,
+    change_calls,
+    expect_call_ended,
+    expect_runs,
+    submit,
+    unserved,
+)
 from repeats import LONG_BACKOFF
 from replays import NO_BACKOFF
 from wait_queues import SCRIPT, ClusterJob, ClusterQueue
 from waits import SHORT_MS, Queue, row
-from world import World, expect, until
+from world import World, expect
 
 CHILDREN_MAX = 1000
 # Longer than the cluster remembers the id of a purged job.
@@ -65,9 +88,8 @@ def retry_keeps_a_result_and_restart_calls_again(queue: Queue) -> None:
     old, new = Child(queue, "say:old"), Child(queue, "say:new")
     parent = submit(queue, "call:c fail:", {"c": old})
     parent.error()
-    change_calls(queue, parent, c=new)
     parent.retry()
-    expect((final_error(parent, 3) and new.ids()), [])
+    final_error(parent, 3)
     parent.release()
     parent.retry()
     expect(parent.result(attempt=4), ["old"])
@@ -84,16 +106,35 @@ def retry_keeps_a_result_and_restart_calls_again(queue: Queue) -> None:
 def failed_child_fails_its_parent_until_it_is_repaired(queue: Queue) -> None:
     child = Child(queue, "fail:", "say:done")
     parent = submit(queue, "call:c", {"c": child}, retries=3)
-    for attempt in (2, 3):  # The second time, only the parent was retried.
-        error = final_error(parent, attempt)
+    for runs in (1, 2):
+        error = final_error(parent, 2 * runs)
         assert child.job().id in error and child.job().error() in error, error
-        expect_runs(1, child)
-        if attempt == 3:
-            child.job().release()
-            child.job().retry()
+        expect_runs(runs, child)
+        if runs == 2:
+            child.release()
         parent.retry()
     expect(parent.result(attempt=None), ["done"])
-    expect_runs(2, child)
+    expect_runs(3, child)
+
+
+def error_ends_with_the_innermost_cause(queue: Queue) -> None:
+    leaf = Child(queue, "fail:")
+    error = submit(queue, "call:c", {"c": chain(queue, [leaf], 5)}).error()
+    assert leaf.job().id in error and error.endswith(leaf.job().error()), error
+
+
+def settled_call_has_every_outcome(queue: Queue) -> None:
+    failing, waiting = Child(queue, "fail:", "say:b"), Child(queue, "need:go")
+    children = [Child(queue, "say:a"), failing, waiting, Child(queue, "say:d")]
+    parent = submit(queue, "settle:c step:next fail:", {"c": children})
+    waiting.job().suspended()
+    waiting.job().cancel()
+    parent.error()
+    failing.release()
+    parent.release()
+    parent.retry()
+    expect(parent.result(attempt=3), ["a", "failed", "cancelled", "d"])
+    expect_runs(1, *children)
 
 
 def handled_failure(queue: Queue, parent: ClusterJob) -> str:
@@ -113,8 +154,7 @@ def failure_has_an_id_a_status_and_an_error(queue: Queue) -> None:
 
 
 def expired_child_is_a_failure(queue: ClusterQueue) -> None:
-    unserved = {"tag" if queue.is_shell else "queue": "unserved"}
-    parent = submit(queue, "rescue:c", {"c": Child(queue, ttl=SHORT_MS, **unserved)})
+    parent = submit(queue, "rescue:c", {"c": Child(queue, ttl=SHORT_MS, **unserved(queue))})
     assert "ttl" in (error := handled_failure(queue, parent)), error
 
 
@@ -127,8 +167,7 @@ def list_fails_once_all_have_finished(queue: Queue) -> None:
     parent.suspended()
     slow.job().send("go", "a")
     assert failing.job().id in final_error(parent, 2), parent.error()
-    failing.job().release()
-    failing.job().retry()
+    failing.release()
     parent.retry()
     expect(parent.result(attempt=None), ["a", "b"])
     expect_runs(2, slow, failing)
@@ -138,36 +177,38 @@ def saved_fallback_outlasts_a_repair(queue: Queue) -> None:
     child = Child(queue, "fail:", "say:done")
     parent = submit(queue, "rescue:c step:fallback fail:", {"c": child})
     parent.error()
-    child.job().release()
-    child.job().retry()
-    child.job().result(attempt=2)
+    child.release()
+    expect_call_ended(child.job())
     parent.release()
     parent.retry()
     expect((parent.result(attempt=3), parent.steps()), (["failed"], ["fallback"]))
+    expect_runs(1, child)
 
 
-def parent_with_a_failed_fallback(queue: Queue) -> ClusterJob:
-    """Its child has completed since, and its fallback would succeed now."""
+def parent_with_a_failed_fallback(queue: Queue) -> tuple[ClusterJob, Child]:
+    """Its child and its fallback would succeed now."""
     child = Child(queue, "fail:", "say:done")
     parent = submit(queue, "rescue:c bill:fallback", {"c": child})
     parent.error()
-    child.job().release()
-    child.job().retry()
-    child.job().result(attempt=2)
+    child.release()
     parent.release()
-    return parent
+    return parent, child
 
 
 def retry_after_a_failed_fallback_keeps_the_branch(queue: Queue) -> None:
-    parent = parent_with_a_failed_fallback(queue)
+    parent, child = parent_with_a_failed_fallback(queue)
     parent.retry()
     expect((parent.result(attempt=3), parent.steps()), (["failed"], ["fallback"] * 2))
+    expect_runs(1, child)
 
 
-def redo_after_a_failed_fallback_waits_again(queue: ClusterQueue) -> None:
-    parent = parent_with_a_failed_fallback(queue)
-    queue.world.raftq("dead", "retry", parent.id, "--redo", "c")
-    expect((parent.result(attempt=3), parent.steps()), (["done"], ["fallback"] * 2))
+def refusal_prints_the_redo_that_reopens_a_handled_call(queue: ClusterQueue) -> None:
+    parent, child = parent_with_a_failed_fallback(queue)
+    advice = re.search(r"`raftq (.*? --redo .*?)`", reason := expect_call_ended(child.job()))
+    assert advice, reason
+    queue.world.raftq(*shlex.split(advice[1]))
+    expect((parent.result(attempt=None), parent.steps()), (["done"], ["fallback"] * 2))
+    expect_runs(2, child)
 
 
 def child_may_be_retried_before_its_parent_reads_it(queue: Queue) -> None:
@@ -184,22 +225,6 @@ def child_may_be_retried_before_its_parent_reads_it(queue: Queue) -> None:
         expect(parent.info()["held_ms"], deadline)
     child.job().send("go", "done")
     expect(parent.result(attempt=3), ["done"])
-
-
-def child_outlasts_a_timeout_and_a_cancellation(queue: Queue) -> None:
-    for is_cancelled in (False, True):
-        child, duration = Child(queue, "need:go"), {} if is_cancelled else {"ms": SHORT_MS}
-        parent = submit(queue, "call:c", {"c": child}, retries=3, **duration)
-        child.job().suspended()
-        if is_cancelled:
-            parent.cancel()
-        else:
-            queue.let_pass(SHORT_MS)
-            assert child.job().id in final_error(parent, 2), parent.error()
-        child.job().send("go", "late")
-        child.job().result(attempt=2)
-        parent.retry()
-        expect(parent.result(attempt=None), ["late"])
 
 
 def signal_does_not_end_a_call(queue: Queue) -> None:
@@ -221,14 +246,81 @@ def large_result_is_intact_in_a_replay(queue: Queue) -> None:
     expect(parent.result(attempt=3), ["x" * 1_000_000])
 
 
-def list_of_another_length_is_final(queue: Queue) -> None:
-    children, extra = [Child(queue, "need:go"), Child(queue)], Child(queue)
-    parent = submit(queue, "call:parts", {"parts": children}, retries=3)
+def results_follow_a_list_that_changes_its_order(queue: Queue) -> None:
+    """A script compares only its words, and keeps the first order."""
+    slow, twin = Child(queue, "need:go"), Child(queue, "say:b")
+    children = [slow, twin, Child(queue, "say:c"), twin]
+    parent = submit(queue, "call:c sleep:one sleep:two", {"c": children})
+    slow.job().suspended()
     parent.suspended()
-    change_calls(queue, parent, parts=[*children, extra])
-    children[0].job().send("go", "a")
-    assert "parts" in final_error(parent, 2), parent.error()
-    expect_runs(0, extra)
+    change_calls(queue, parent, c=children[::-1])
+    slow.job().send("go", "a")
+    parent.suspended(2)
+    change_calls(queue, parent, c=children[2:] + children[:2])
+    parent.send("one", None)
+    parent.suspended(3)
+    parent.send("two", None)
+    is_shell = queue.world.library.name == "shell"
+    expect(parent.result(attempt=4), list("abcb" if is_shell else "cbab"))
+
+
+def replay_with(queue: Queue, change: Callable[[Child, Child, Child], tuple[Call, Call]]) -> str:
+    """`change` returns the first call and its replay. Returns the parent's error."""
+    slow, extra = Child(queue, "need:go"), Child(queue, "say:extra")
+    first, second = change(slow, Child(queue, "say:b"), extra)
+    parent = submit(queue, "call:parts step:next", {"parts": first}, retries=3)
+    slow.job().suspended()
+    parent.suspended()
+    change_calls(queue, parent, parts=second)
+    slow.job().send("go", "a")
+    assert "parts" in (error := final_error(parent, 2)), error
+    expect((parent.steps(), extra.ids()), ([], []))
+    return error
+
+
+def replay_with_another_child_is_final(queue: Queue) -> None:
+    replay_with(queue, lambda a, _, extra: (a, extra))
+    replay_with(queue, lambda a, _, extra: (a, [a]))
+
+
+def replay_with_another_list_is_final(queue: Queue) -> None:
+    replay_with(queue, lambda a, b, extra: ([a, b], [a, b, extra]))
+    replay_with(queue, lambda a, b, _: ([a, b, b], [a, a, b]))
+    error = replay_with(queue, lambda a, b, extra: ([a, *[b] * 7], [a, *[b] * 6, extra]))
+    assert re.search(r"\b7\b", error), error
+
+
+def replay_of_a_script_ignores_its_input(queue: ClusterQueue) -> None:
+    folder = queue.world.folder
+    for name, source in [("piped", "ls in | {call} -"), ("listed", "ls in >list; {call} list")]:
+        for path in ("in", "out"):
+            (folder / name / path).mkdir(parents=True)
+        for file in "ab":
+            (folder / name / "in" / file).touch()
+        call = '"$0" call parts --within 1h --chdir . --each-line'
+        script = f"set -o pipefail; {source.format(call=call)} -- mv -v in/{{line}} out/"
+        command = ["bash", "-c", script, queue.world.binary]
+        id = queue.world.raftq("submit", "--chdir", folder / name, "--", *command)
+        info = queue.unknown_job(id).finished()
+        expect((info["error"], re.findall(r"out/(\w)", info["stdout"])), (None, ["a", "b"]))
+
+
+def refusal_is_the_error_of_a_bare_call(queue: ClusterQueue) -> None:
+    call = [queue.world.binary, "call", "c", "--within", "1h", "--unique", "key", "--", "true"]
+    error = queue.unknown_job(queue.world.raftq("submit", "--", *call)).error()
+    assert "unique" in error, error
+
+
+def waiting_parent_shows_the_progress_of_its_children(queue: ClusterQueue) -> None:
+    children = [Child(queue, "need:go") for _ in range(4)]
+    parent = submit(queue, "call:c", {"c": children})
+    for done, child in enumerate(children):
+        parent.wait_for(
+            f"the parent shows {done} of 4",
+            lambda it, done=done: (it.get("progress") or {}).get("percent") == 25 * done,
+        )
+        child.job().send("go", "a")
+    expect(parent.result(attempt=2), ["a"] * 4)
 
 
 def empty_list_returns_at_once(queue: Queue) -> None:
@@ -248,10 +340,10 @@ def expect_rejected(queue: Queue, action: str, call: Call, **options: object) ->
 
 def unfit_child_is_final(queue: Queue) -> None:
     earlier = queue.submit().id
-    options = [({"unique": "key"}, "unique")]
-    options.append(({"after": earlier}, "prerequisite|chain|without then|--after"))
-    if queue.world.library.name != "http":  # There, the caller chooses the id.
-        options.append(({"id": os.urandom(16).hex()}, r"(\b|_)id\b"))
+    remedies = {"python": "unique=None", "node": "unique: null"}
+    options = [({"unique": "key"}, remedies.get(queue.world.library.name, "unique"))]
+    options.append(({"after": earlier}, "prerequisite|chain|without then|after"))
+    options.append(({"id": os.urandom(16).hex()}, r"(\b|_)id\b"))
     for option, reason in options:
         for call in (Child(queue, **option), [Child(queue, **option), Child(queue)]):
             error = expect_rejected(queue, "call", call)
@@ -303,20 +395,19 @@ def child_that_ends_before_the_attempt_wakes_its_parent(queue: ClusterQueue) -> 
     second.stop()
 
 
-def parent_before_its_submit(queue: ClusterQueue, call: Call) -> ClusterJob:
-    """Returns a parent that has saved the id of its child, whose queue was draining."""
-    with queue.paused():
-        parent = submit(queue, "call:c step:next", {"c": call}, retries=1, **NO_BACKOFF)
-        queue.world.raftq("queue", "drain", "drained")
-    error = final_error(parent, 2)
-    assert "drain" in error + parent.logs() + "".join(queue.world.log_tails("*.error")), error
-    expect(parent.steps(), [])
-    queue.world.raftq("queue", "resume", "drained")
-    return parent
+def parent_with_a_partial_call(
+    queue: ClusterQueue, call: Call, submitted: Call | None, **options: object
+) -> tuple[ClusterJob, str]:
+    """Starts a call with separate requests, as 0.8.0 does. Returns the parent and the child's id.
 
-
-def submit_as_lost_attempt(queue: ClusterQueue, parent: ClusterJob, call: Call, **options) -> None:
-    """Submits what an attempt of a pending parent would have, before it died."""
+    The parent holds. Once it is released, its attempt fails, and the next one makes `call`.
+    """
+    world, id = queue.world, os.urandom(16).hex()
+    parent = submit(queue, "hold: trip:1 call:c", {"c": call}, retries=1, **options or NO_BACKOFF)
+    parent.wait_for_event("hold")
+    value = {"child": id} | ({"count": len(call)} if isinstance(call, list) else {})
+    step = {"fence": parent.info()["fence"], "name": "c", "value": json.dumps(value)}
+    responses = [world.post(f"jobs/{parent.id}:save-step", step)]
 
     def job(child: Child) -> dict[str, object]:
         name, actions, ms = child.argument.values()
@@ -324,30 +415,27 @@ def submit_as_lost_attempt(queue: ClusterQueue, parent: ClusterJob, call: Call, 
             return {"queue": "tasks", "command": ["bash", str(SCRIPT), name, str(ms), *actions]}
         return {"queue": "tasks", "meta": {"task": "waits"}, "payload": json.dumps(child.argument)}
 
-    link = {"id": called_id(parent), "parent": parent.id}
-    if isinstance(call, list):
-        response = queue.world.post("jobs:batch", {"jobs": list(map(job, call)), "array": link})
-    else:
-        response = queue.world.post("jobs", job(call) | link | options)
-    assert "code" not in response, response
+    link = {"id": id, "parent": parent.id}
+    if isinstance(submitted, list):
+        array = {"jobs": list(map(job, submitted)), "array": link}
+        responses.append(world.post("jobs:batch", array))
+    elif submitted:
+        responses.append(world.post("jobs", job(submitted) | link))
+    assert not any("code" in it for it in responses), responses
+    return parent, id
 
 
-def retry_of_a_rejected_submit_uses_the_same_id(queue: ClusterQueue) -> None:
-    parent = parent_before_its_submit(queue, Child(queue, queue="drained"))
-    id, child = called_id(parent), Child(queue, "say:new")
-    change_calls(queue, parent, c=child)
-    parent.retry()
-    expect((parent.result(attempt=None), child.ids()), (["new"], [id]))
+def call_follows_a_saved_id_without_a_child(queue: ClusterQueue) -> None:
+    parent, _ = parent_with_a_partial_call(queue, child := Child(queue, "say:new"), None)
+    parent.release()
+    expect((parent.result(attempt=None), child.ids()), (["new"], [called_id(parent)]))
 
 
-def crash_after_the_submit_keeps_the_first_child(queue: ClusterQueue) -> None:
+def call_adopts_a_submitted_child(queue: ClusterQueue) -> None:
     for wrap in (lambda it: it, lambda it: [it]):
-        parent = parent_before_its_submit(queue, wrap(Child(queue, queue="drained")))
         old, new = Child(queue, "say:old"), Child(queue, "say:new")
-        change_calls(queue, parent, c=wrap(new))
-        with queue.paused():
-            parent.retry()
-            submit_as_lost_attempt(queue, parent, wrap(old))
+        parent, _ = parent_with_a_partial_call(queue, wrap(new), wrap(old))
+        parent.release()
         expect(parent.result(attempt=None), ["old"])
         expect_runs(1, old)
         expect_runs(0, new)
@@ -356,13 +444,10 @@ def crash_after_the_submit_keeps_the_first_child(queue: ClusterQueue) -> None:
 def retention_keeps_a_child_whose_wait_has_not_begun(queue: ClusterQueue) -> None:
     world, started = queue.world, []
     world.raftq("cluster", "limits", "--finished-keep", 1)
-    world.raftq("queue", "drain", "drained")
     for wrap in (lambda it: it, lambda it: [it]):
-        call, child = wrap(Child(queue, queue="drained")), Child(queue, "say:a")
-        parent = submit(queue, "call:c", {"c": call}, retries=1, **LONG_BACKOFF)
-        parent.wait_for("the backoff", lambda it: it["attempt"] == 2)
-        change_calls(queue, parent, c=wrap(child))
-        submit_as_lost_attempt(queue, parent, wrap(child))
+        call = wrap(child := Child(queue, "say:a"))
+        parent, _ = parent_with_a_partial_call(queue, call, call, **LONG_BACKOFF)
+        parent.release()
         child.job().result()
         started.append((parent, child))
     for _ in range(FORGOTTEN_S // 5):
@@ -374,56 +459,55 @@ def retention_keeps_a_child_whose_wait_has_not_begun(queue: ClusterQueue) -> Non
         expect_runs(1, child)
 
 
-def full_cluster_fails_the_attempt(queue: ClusterQueue) -> None:
-    world, child = queue.world, Child(queue, "say:a")
-    world.raftq("cluster", "limits", "--resident-max", "1MiB")
-    filler = {"jobs": [{"queue": "unserved", "payload": ""}] * 500}
-    world.raftq("queue", "pause", "unserved")
-    with queue.paused():
-        parent = submit(queue, "call:c", {"c": child}, retries=1, **NO_BACKOFF)
-        until("the cluster is full", lambda: "EXHAUSTED" in str(world.post("jobs:batch", filler)))
-    error = final_error(parent, 2) + world.log_tails("*.error")
-    assert "resident" in error, error
-    id = called_id(parent)
-    world.raftq("cluster", "limits", "--resident-max", "1GiB")
-    parent.retry()
-    expect((parent.result(attempt=None), child.ids()), (["a"], [id]))
-
-
-def worker_token_cannot_call(world: World) -> None:
+def worker_token_can_call(world: World) -> None:
     world.cluster()
     token = world.raftq("token", "add", "worker", "--role", "worker", "--commands")
     world.library = replace(world.library, env=world.library.env | {"RAFTQ_TOKEN": token})
     queue = ClusterQueue(world)
-    child = Child(queue)
-    options = {"env": f"RAFTQ_TOKEN={token}"} if queue.is_shell else {}
-    parent = submit(queue, "call:c step:next", {"c": child}, **options)
-    error = parent.error() + world.log_tails("*.error")
-    assert "role submitter" in error, error
-    expect((queue.submit().result(), parent.steps(), child.ids()), ([], [], []))
+    # Without the token, a script would act as the node's user.
+    env = {"env": f"RAFTQ_TOKEN={token}"} if queue.is_shell else {}
+    middle = Child(queue, "call:c", **env).calls(c=[Child(queue, "say:a")])
+    expect(submit(queue, "call:c", {"c": middle}, **env).result(attempt=2), ["a"])
+
+
+def child_belongs_to_the_owner_of_its_parent(world: World) -> None:
+    world.cluster()
+    world.raftq("auth", "owners", "on")
+    alice = {"RAFTQ_TOKEN": world.raftq("token", "add", "alice", "--commands")}
+    queue = ClusterQueue(world)
+    leaf = Child(queue, "need:go")
+    middle = Child(queue, "call:c").calls(c=[leaf])
+    parent = submit(queue, "call:c", {"c": middle}, owner="alice")
+    leaf.job().suspended()
+    jobs = [parent, middle.job(), leaf.job()]
+    mine = {it["id"] for it in world.query("list", "--mine", env=alice)}
+    assert mine >= {it.id for it in jobs}, mine
+    world.cli("workflow", "cancel", parent.id, env=alice)
+    expect([it.finished()["status"] for it in jobs], ["cancelled"] * 3)
 
 
 def purge(world: World, id: str) -> None:
     response = world.post("jobs:purge", {"ids": [id]})
-    assert "code" not in json.dumps(response), response
+    expect([it["status"] for it in response["jobs"]], ["purged"])
 
 
 def purged_child_runs_again_only_after_a_restart(queue: ClusterQueue) -> None:
     for was_read in (False, True):
-        child = Child(queue, "need:go")
+        child = Child(queue, "hold:")
         parent = submit(queue, "call:c fail:", {"c": child})
-        child.job().suspended()
-        if not was_read:
-            parent.cancel()
-        child.job().send("go", "a")
-        child.job().result(attempt=2)
+        child.job().wait_for_event("hold")
+        with queue.paused():
+            child.release()
+            child.job().result()
+            if not was_read:
+                parent.cancel()
         parent.finished()
         purge(queue.world, child.job().id)
         parent.release()
         for _ in range(2):
             parent.retry()
             assert "--restart" in parent.error(), parent.error()
-        expect_runs(2, child)
+        expect_runs(1, child)
         change_calls(queue, parent, c=Child(queue, "say:new"))
         parent.retry(restart=True)
         expect(parent.result(attempt=None), ["new"])
@@ -455,7 +539,8 @@ def cases(library: str) -> dict[str, list[Callable]]:
         three_levels_need_one_slot,
         signal_does_not_end_a_call,
         large_result_is_intact_in_a_replay,
-        child_outlasts_a_timeout_and_a_cancellation,
+        results_follow_a_list_that_changes_its_order,
+        error_ends_with_the_innermost_cause,
         failure_has_an_id_a_status_and_an_error,
     ]
     repairs: list[Callable] = [
@@ -467,22 +552,27 @@ def cases(library: str) -> dict[str, list[Callable]]:
         child_may_be_retried_before_its_parent_reads_it,
     ]
     misuse: list[Callable] = [unfit_child_is_final, at_most_once_job_cannot_call]
-    misuse.append(oversized_list_is_final)
+    misuse += [oversized_list_is_final, replay_with_another_child_is_final]
     crashes: list[Callable] = []
-    if library != "http":  # These are checks of a library.
-        misuse += [list_of_another_length_is_final, call_inside_a_step_is_final]
+    if library != "http":  # This is a check of a library.
+        misuse.append(call_inside_a_step_is_final)
+    if library != "shell":
+        calls.append(settled_call_has_every_outcome)
+        misuse.append(replay_with_another_list_is_final)
     if library not in ("http", "shell"):
         misuse += [concurrent_calls_are_final, empty_list_returns_at_once]
     if library == "shell":
-        misuse.append(usage_error_kills_the_script)
+        calls.append(replay_of_a_script_ignores_its_input)
+        misuse += [usage_error_kills_the_script, refusal_is_the_error_of_a_bare_call]
     if "testing" not in library:
         calls += [expired_child_is_a_failure, child_that_ends_before_the_attempt_wakes_its_parent]
-        repairs.append(redo_after_a_failed_fallback_waits_again)
+        calls.append(waiting_parent_shows_the_progress_of_its_children)
+        repairs.append(refusal_prints_the_redo_that_reopens_a_handled_call)
         misuse += [truncated_result_is_final] * (library != "http")
         misuse.append(child_cannot_join_its_parents_ordered_group)
         crashes += [
-            retry_of_a_rejected_submit_uses_the_same_id,
-            crash_after_the_submit_keeps_the_first_child,
+            call_follows_a_saved_id_without_a_child,
+            call_adopts_a_submitted_child,
             purged_child_runs_again_only_after_a_restart,
         ]
     return {"calls": calls, "repairs": repairs, "misuse": misuse, "crashes": crashes}
@@ -494,6 +584,7 @@ def table(library: str) -> dict[str, Callable[[World], None]]:
     if "testing" not in library:
         rows["slow/children/retention"] = row(retention_keeps_a_child_whose_wait_has_not_begun)
     if "testing" not in library and library != "http":
-        rows["slow/children/full"] = row(full_cluster_fails_the_attempt)
-        rows[f"{tier}children/worker-token"] = worker_token_cannot_call
+        rows[f"{tier}children/worker-token"] = worker_token_can_call
+    if library == "shell":  # Only commands have owners.
+        rows["children/owner"] = child_belongs_to_the_owner_of_its_parent
     return rows

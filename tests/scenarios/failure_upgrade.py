@@ -11,7 +11,7 @@ from typing import Any
 
 import repeats
 from replays import NO_BACKOFF
-from upgrade_states import CASES, OLD_LIBRARY_CASES, Crossing, finish
+from upgrade_states import CASES, OLD_LIBRARY_CASES, Crossing, finish, in_a_call
 from upgrades import Upgrade
 from wait_queues import ClusterJob, ClusterQueue
 from waits import TOO_LATE
@@ -32,7 +32,9 @@ class Worker:
     is_new: bool
 
 
-class FailureTrial:
+class Deployment:
+    """A cluster of the release, with its worker `old`. Further workers have the new library."""
+
     def __init__(self, world: World, new_binary: str, new: Library) -> None:
         self.world, self.upgrade, self.library = world, Upgrade(world, new_binary), new
         self.queue, self.workers = ClusterQueue(world, slots=SLOTS), []
@@ -57,6 +59,8 @@ class FailureTrial:
             self.world.raftq("worker", "resume" if each is worker else "quiet", each.name)
         self.upgrade.install(worker.is_new)
 
+
+class FailureTrial(Deployment):
     def stored(self, job: ClusterJob) -> dict[str, Any]:
         """Returns the job's state, with its saved steps, waits and signals."""
         listing = until("the steps", lambda: self.world.get(f"jobs/{job.id}/checkpoints"))
@@ -125,6 +129,7 @@ class FailureTrial:
         self.use(first)
         crossing = Crossing(self.queue, self.upgrade.old_binary, first.is_new, last.is_new)
         cases = CASES if first.is_new or self.queue.is_shell else CASES + OLD_LIBRARY_CASES
+        cases = cases if first.is_new else [*cases, in_a_call]  # A new library needs level 14.
         runs = [case(crossing) for case in cases]
         return {run: next(run) for run in runs}
 

@@ -75,69 +75,47 @@ def run_slow_step(task: dict[str, Any], verb: str) -> dict[str, Any] | None:
 
 def child_job(argument: dict[str, Any], options: list[dict[str, Any]]) -> dict[str, Any]:
     job = {name.replace("_", "-"): value for option in options for name, value in option.items()}
-    job |= {name: f"{job[name]}ms" for name in ("ttl", "lease") if name in job}
+    job |= {name: f"{job[name]}ms" for name in ("ttl", "lease", "kill-after") if name in job}
     job |= {"after": [job["after"]]} if "after" in job else {}
     return {"queue": "tasks", "meta": {"task": "waits"}, "payload": json.dumps(argument), **job}
 
 
-def submit_children(parent: str, child: str, is_list: bool, children: list[dict]) -> None:
-    jobs = [child_job(**each) for each in children]
-    try:
-        if is_list:
-            call("jobs:batch", {"jobs": jobs, "array": {"id": child, "parent": parent}})
-        else:
-            call("jobs", {"id": child, "parent": parent, **jobs[0]})
-    except Rejected as error:
-        if b"ALREADY_EXISTS" not in error.args[0]:
-            raise
-
-
-def read_results(child: str, is_list: bool, children: list[dict]) -> list[str]:
-    ids = [child]
-    if is_list:
-        elements = call(f"jobs?batch={child}&limit=1000")["jobs"]
-        if len(elements) < len(children):
-            raise Rejected(b"an element was purged")
-        ids = [it["id"] for it in sorted(elements, key=lambda it: int(it["meta"]["index"]))]
-    return [value for id in ids for value in json.loads(call(f"jobs/{id}")["stdout"])]
-
-
-def call_child(task: dict[str, Any], path: str, fence: str, saved: dict, name: str) -> dict:
-    """Returns the state of the wait, with `values` if the child has completed."""
+def call_child(task: dict[str, Any], path: str, fence: str, name: str) -> dict:
+    """Returns the state of the wait, with the `results` of its children once they have ended."""
     spec = json.loads(Path(f"{task['name']}.{name}.call").read_text())
-    if name not in saved:
-        saved[name] = json.dumps({"child": os.urandom(16).hex()})
-        call(f"{path}:save-step", {"fence": fence, "name": name, "value": saved[name]})
-    child = json.loads(saved[name])["child"]
-    signals = call(f"{path}/checkpoints?fence={fence}").get("signals", [])
-    if not any(it["name"] == name and "child" in it for it in signals):
-        submit_children(path.removeprefix("jobs/"), child, **spec)
-    wait = {"fence": fence, "name": name, "timeout_ms": task["ms"], "child": child}
-    state = call(f"{path}:wait-for", wait)
-    if state.get("child_status") == "completed":
-        try:
-            state["values"] = read_results(child, **spec)
-        except Rejected:
-            state["child_status"] = "purged"
-    return state
+    jobs = [child_job(**each) for each in spec["children"]]
+    body = {"fence": fence, "name": name, "timeout_ms": task["ms"], "is_array": spec["is_list"]}
+    response = call(f"{path}:call", body | {"jobs": jobs})
+    results = [it for each in response.get("calls", []) for it in each["results"]]
+    while response["wait"]["state"] == "received" and len(results) < len(jobs):
+        page = call(f"{path}/calls?fence={fence}&name={name}&from={len(results)}")
+        results += page["calls"][0]["results"]
+    return response["wait"] | {"results": results}
 
 
 def run_call(task: dict[str, Any], verb: str, state: dict, values: list[str]) -> dict | None:
     """Adds the call's values, or returns the report that ends the attempt."""
-    status = state.get("child_status")
-    error = f"child {state['child']} is {status}: {state.get('child_error')}"
+    status, results = state.get("child_status"), state["results"]
     if state["state"] == "open" and verb == "call-catch":
         hold(task)
         return {"output": '["caught"]'}
     if state["state"] == "open":
         return {"error": "waiting"}
-    if status == "purged":
+    if "purged" in [status, *(it["status"] for it in results)]:
         return {"error": "the child was purged: use --restart", "final": True}
-    if status != "completed" and verb != "rescue":
-        return {"error": "the call has no result", "final": True}  # The cluster adds the cause.
-    if status in ("failed", "cancelled"):
+    if status == "completed" or (status and verb == "settle"):
+        lists = [
+            json.loads(it["stdout"]) if it["status"] == "completed" else [it["status"]]
+            for it in results
+        ]
+        produced = sum(lists, [])
+        values += [str(sum(map(len, produced)))] if verb == "measure" else produced
+    elif verb == "rescue":
+        error = f"child {state.get('child')} is {status}: {state.get('child_error')}"
         Path(f"{task['name']}.error").write_text(error)
-    values += state.get("values", ["failed" if status else "timeout"])
+        values.append("failed" if status else "timeout")
+    else:
+        return {"error": "the call has no result", "final": True}  # The cluster adds the cause.
     return None
 
 
@@ -164,7 +142,7 @@ def run_actions(task, path, fence, saved, failed):
             if count(task, f"run:{name}") > 1 and not name.startswith("down"):
                 return {"output": json.dumps([name])}
             unsaved = name
-        elif verb == "hold":
+        elif verb in ("hold", "ignore"):
             hold(task)
         elif verb == "fail" and not os.path.exists(f"{task['name']}.release"):
             return {"error": "not released"}
@@ -179,8 +157,8 @@ def run_actions(task, path, fence, saved, failed):
             return {"error": "tripped"}
         elif verb in ("say", "big"):
             values.append(name if verb == "say" else "x" * int(name))
-        elif verb in ("call", "call-catch", "rescue"):
-            if report := run_call(task, verb, call_child(task, path, fence, saved, name), values):
+        elif verb in ("call", "call-catch", "rescue", "settle", "measure"):
+            if report := run_call(task, verb, call_child(task, path, fence, name), values):
                 return report
         elif verb in ("sleep", "wait", "need", "catch", "round", "peek", "beside", "ask"):
             is_sleep = verb == "sleep" or (verb, name) == ("ask", "nap")
@@ -211,7 +189,7 @@ def waits(task, *attempt):
     try:
         return run_actions(task, *attempt)
     except Rejected as error:
-        return {"error": str(error), "final": b"drained" not in error.args[0]}
+        return {"error": str(error), "final": True}
     finally:
         record(task, "finally")
 
@@ -225,6 +203,8 @@ def run(job):
             saved = {each["name"]: each["value"] for each in listing["checkpoints"]}
             failed = {each["name"] for each in listing.get("failures", [])}
         outcome = (waits if "actions" in task else steps)(task, path, fence, saved, failed)
+        if job.get("is_child") and "error" not in outcome:
+            outcome["undisturbed"] = True  # No handler here learns of a cancel.
         call(f"{WORKER}:report", {"jobs": [{"id": job["id"], "fence": fence, **outcome}]})
 
 

@@ -31,7 +31,7 @@ const calls = {
   waitingFor: (id) => contexts.get(id).waitingFor,
   send: (id, ...signal) => app.job(id).send(...signal).then((it) => it.status, (it) => it.code),
   cancel: (id) => app.job(id).cancel(),
-  retry: (id, restart) => app.job(id).retry({ restart }),
+  retry: (id, restart) => app.job(id).retry({ restart }).then(() => '', (it) => it.message),
 };
 
 async function runDueJobs() {

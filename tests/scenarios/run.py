@@ -16,8 +16,11 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import child_ends
 import child_examples
+import child_limits
 import child_rules
+import child_trees
 import children
 import repeats
 import replays
@@ -43,7 +46,8 @@ TABLES = {
     "python-testing-async": waits.TEST_QUEUE_TABLE,
     "node-testing": {},
 }
-for module in (repeats, replays, rounds, wait_examples, children, child_rules, child_examples):
+CHILD_MODULES = (children, child_ends, child_limits, child_trees, child_rules, child_examples)
+for module in (repeats, replays, rounds, wait_examples, *CHILD_MODULES):
     TABLES = {name: table | module.table(name) for name, table in TABLES.items()}
 
 

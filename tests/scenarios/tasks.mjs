@@ -113,7 +113,8 @@ const words = (path) => readFileSync(path, 'utf8').trim().split(/\s+/);
 const unservedTask = (queue) => new App({ name: 'other' }).task('waits', { queue }, () => null);
 
 function prepareChild({ argument, options }) {
-  const { after, queue, ...named } = Object.assign({}, ...options);
+  const { after, queue, kill_after: killAfter, ...named } = Object.assign({}, ...options);
+  if (killAfter) named.killAfter = killAfter;
   delete named.keep_output; // A task keeps its whole result.
   const prepared = (queue === waits.queue ? waits : unservedTask(queue)).with(argument, named);
   return after ? prepared.pipe(waits) : prepared;
@@ -122,10 +123,11 @@ function prepareChild({ argument, options }) {
 export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
   const values = [];
   const step = (label) => job.step(label, () => record(name, `run:${label}`));
-  const hold = async () => {
+  const holdUntil = async (signal) => {
     record(name, 'hold');
-    while (!existsSync(`${name}.release`)) await sleep(20, undefined, { signal: job.signal });
+    while (!existsSync(`${name}.release`)) await sleep(20, undefined, { signal });
   };
+  const hold = () => holdUntil(job.signal);
   const need = async (label, options) => {
     values.push(await job.waitFor(label, { timeout: ms, parse: parseString, ...options }));
   };
@@ -144,14 +146,12 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
   const fail = () => {
     if (!existsSync(`${name}.release`)) throw new Error('not released');
   };
-  const call = async (label) => {
+  const results = async (label, method = 'callAll') => {
     const { is_list: isList, children } = JSON.parse(readFileSync(`${name}.${label}.call`, 'utf8'));
     const [prepared, options] = [children.map(prepareChild), { timeout: ms }];
-    const results = isList
-      ? job.callAll(label, prepared, options)
-      : job.call(label, prepared[0], options);
-    values.push(...(await results).flat());
+    return isList ? job[method](label, prepared, options) : job.call(label, prepared[0], options);
   };
+  const call = async (label) => values.push(...(await results(label)).flat());
   let earlyResult;
   const undo = async (error) => {
     await hold();
@@ -181,7 +181,17 @@ export const waits = app.task('waits', async ({ name, actions, ms }, job) => {
     },
     say: (label) => values.push(label),
     big: (label) => values.push('x'.repeat(Number(label))),
+    ignore: () => holdUntil(undefined),
+    poll: () => hold().catch(() => holdUntil(undefined)),
     call,
+    settle: async (label) => {
+      for (const it of await results(label, 'callAllSettled')) {
+        values.push(...(it.value ?? [it.reason.status]));
+      }
+    },
+    measure: async (label) => {
+      values.push(String((await results(label)).flat().reduce((sum, it) => sum + it.length, 0)));
+    },
     rescue: (label) => call(label).catch((error) => {
       if (error instanceof WaitTimeout) return values.push('timeout');
       if (!(error instanceof ChildFailed)) throw error;

@@ -153,7 +153,6 @@ CASES: list[Case] = [
     between_a_failure_and_its_fallback,
     waiting_after_a_failure,
     sleeping,
-    in_a_call,
     failed_at_a_timeout,
     failed_after_a_handled_timeout,
     retried_with_the_old_option,

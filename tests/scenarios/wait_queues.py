@@ -125,6 +125,12 @@ class ClusterJob(Job):
     def retry(self, restart: bool = False) -> None:
         self._world.raftq("dead", "retry", self.id, "--cancelled", *["--restart"] * restart)
 
+    def refusal(self) -> str:
+        """Tries a retry that must be rejected, and returns the reason."""
+        done = self._world.call("dead", "retry", self.id, "--cancelled")
+        assert done.returncode, done
+        return done.stderr
+
     def logs(self) -> str:
         return self._world.raftq("logs", self.id)
 
@@ -200,6 +206,12 @@ class MemoryJob(ClusterJob):
     def retry(self, restart: bool = False) -> None:
         assert self.handle.retry(restart=restart)
 
+    def refusal(self) -> str:
+        try:
+            return f"the retry returned {self.handle.retry()}"
+        except self._queue.refused as error:
+            return str(error)
+
     def logs(self) -> str:
         return self.handle.info().logs
 
@@ -262,7 +274,10 @@ class NodeJob(ClusterJob):
         assert self._call("cancel", self.id)
 
     def retry(self, restart: bool = False) -> None:
-        self._call("retry", self.id, restart)
+        expect(self._call("retry", self.id, restart), "")
+
+    def refusal(self) -> str:
+        return self._call("retry", self.id, False)
 
     def logs(self) -> str:
         return self.info()["logs"]

@@ -99,7 +99,12 @@ class Actions:
         job = self.job
         if verb == "step":
             job.step(label, self.record, f"run:{label}")
-        elif verb == "hold":
+        elif verb in ("hold", "ignore"):
+            self.hold()
+        elif verb == "poll":
+            self.record("hold")
+            while not job.cancelled():
+                time.sleep(0.02)
             self.hold()
         elif verb == "fail" and not self.has("release"):
             raise RuntimeError("not released")
@@ -112,6 +117,10 @@ class Actions:
         elif verb in ("call", "call-catch", "rescue"):
             with self.calls.handling_errors(verb, self.values):
                 self.values += self.calls.call(label)
+        elif verb == "settle":
+            self.values += self.calls.settle(label)
+        elif verb == "measure":
+            self.values.append(str(sum(map(len, self.calls.call(label)))))
         elif verb == "call-inside":
             job.step("outer", self.run, "call", label)
         elif verb == "sleep":

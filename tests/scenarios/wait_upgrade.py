@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Takes waiting jobs from the newest release through a rolling upgrade and a deploy.
 
-On the way, old and new nodes, workers and senders must work together. It then runs the trial of
-`failure_upgrade.py`. It needs what `run.py` needs. The old binary is RAFTQ_OLD_<COMMIT>, or is
-built from Git. Rust has only today's library.
+On the way, old and new nodes, workers and senders must work together. It then runs the trials of
+`failure_upgrade.py` and `child_upgrade.py`. It needs what `run.py` needs. The old binary is
+RAFTQ_OLD_<COMMIT>, or is built from Git. Rust has only today's library.
 """
 
 import argparse
@@ -13,7 +13,8 @@ import tempfile
 from pathlib import Path
 
 import failure_upgrade
-from child_calls import Child, submit
+from child_calls import SNAPSHOT_FLAGS
+from child_upgrade import CallTrial
 from run import add_library_options, existing, library
 from upgrades import Upgrade, unpack_release
 from wait_queues import ClusterJob, ClusterQueue
@@ -23,7 +24,7 @@ from world import Library, World, expect
 from releases import NEWEST
 
 LIBRARIES = ["python", "python-async", "node", "shell", "rust", "http"]
-# The old library beside each new one in `failure_upgrade.py`.
+# The old library beside each new one in `failure_upgrade.py` and `child_upgrade.py`.
 OLD_LIBRARIES = {name: name for name in LIBRARIES if name != "http"} | {"rust": "python"}
 
 ORIGINAL = ("step:a", "step:b", "need:x", "step:c", "need:message", "step:d")
@@ -82,7 +83,7 @@ class Trial:
         expect((job.result(attempt=None), job.steps()), (["1", "2"], list("abcd")))
 
     def try_waits(self) -> None:
-        """Both versions send to the current worker's jobs, which also wait in rounds and call."""
+        """Both versions send to the current worker's jobs, which also wait in rounds."""
         for is_new in (False, True):
             job = self.waiting_job()
             expect(self.send(is_new, job, "2", key="k"), "")
@@ -90,8 +91,6 @@ class Trial:
         job = self.queue.submit("peek:0", "round:1")
         job.suspended()
         expect((self.send(False, job, "old"), job.result(attempt=None)), ("", ["timeout", "old"]))
-        parent = submit(self.queue, "call:c", {"c": [Child(self.queue, "say:a")]})
-        expect(parent.result(attempt=None), ["a"])
 
     def run(self) -> None:
         world, queue, upgrade = self.world, self.queue, self.upgrade
@@ -100,10 +99,6 @@ class Trial:
         for_old_worker, sleeper = self.waiting_job(), queue.submit("sleep:nap", "need:message")
         sleeper.suspended()
         expect(self.send(False, sleeper, "early"), "")
-        child = Child(queue, "need:go")
-        parent = submit(queue, "call:c", {"c": child})
-        parent.suspended()
-        child.job().suspended()
 
         self.deploy(is_new=True)
         self.try_waits()
@@ -121,7 +116,7 @@ class Trial:
 
         expect([job.deadline("message") for job in jobs], deadlines)
         listed = {it["id"] for it in world.query("list", "--status", "waiting")}
-        expect(listed, {job.id for job in [*jobs, for_old_worker, parent, child.job()]})
+        expect(listed, {job.id for job in [*jobs, for_old_worker]})
         for job, actions in zip(jobs, DEPLOYS):
             job.deploy(*actions)
             expect(self.send(False, job, "2"), "")
@@ -129,8 +124,6 @@ class Trial:
         sleeper.deploy("sleep:nap", "round:0", "round:1")
         sleeper.send("nap", None)
         expect(sleeper.result(attempt=None), ["early", "keyed"])
-        child.job().send("go", "late")
-        expect(parent.result(attempt=None), ["late"])
 
         jobs = [for_old_worker, self.waiting_job()]
         self.deploy(is_new=False)
@@ -158,7 +151,16 @@ def run_failures(options: argparse.Namespace, folder: str) -> None:
         print(f"{name}: jobs in every state finished after the upgrade from 0.8.0")
 
 
-TRIALS = {"waits": run_waits, "failures": run_failures}
+def run_calls(options: argparse.Namespace, folder: str) -> None:
+    released = unpack_release(failure_upgrade.RELEASE, folder)
+    for name in filter(OLD_LIBRARIES.get, options.only or LIBRARIES):
+        with World(str(released.raftq), library(OLD_LIBRARIES[name], released)) as world:
+            world.flags = [*world.flags, *SNAPSHOT_FLAGS]
+            CallTrial(world, existing(options.raftq), library(name, options)).run()
+        print(f"{name}: waiting jobs finished their calls after the upgrade from 0.8.0")
+
+
+TRIALS = {"waits": run_waits, "failures": run_failures, "calls": run_calls}
 
 
 def main() -> None:

@@ -38,6 +38,8 @@ for action; do
     case ${action%:*} in
     step) step "$label" ;;
     hold) hold ;;
+    ignore) trap '' TERM && hold ;;
+    poll) trap 'record hold' TERM && hold ;;
     fail) [ -e "$name.release" ] || exit 1 ;;
     bill)
         bill="echo run:$label >>'$name.events'; test -e '$name.release'"
@@ -82,6 +84,7 @@ for action; do
         *) value=$(join "$lists") ;;
         esac
         ;;
+    measure) value=$(call | tr -d '[]"\n' | wc -c) ;;
     call-catch)
         trap : TERM
         lists=$(call) || undo
