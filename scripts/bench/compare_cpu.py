@@ -46,6 +46,12 @@ def thread_times_ns(pids: Iterable[int]) -> dict[int, int]:
     return times
 
 
+def total_s(pids: Iterable[int]) -> float:
+    """Returns the CPU time of these processes, and of their children that have exited."""
+    # utime, stime, cutime and cstime
+    return sum(int(ticks) for pid in pids for ticks in _stat(pid)[11:15]) / TICKS_PER_S
+
+
 def _stat(pid: int) -> list[str]:
     """Returns the fields of /proc/PID/stat from the state on, or none if the process is gone."""
     try:
@@ -55,8 +61,7 @@ def _stat(pid: int) -> list[str]:
 
 
 def _foreign_s() -> float:
-    # utime, stime, cutime and cstime: the last two cover the commands that have exited.
-    own = sum(int(ticks) for pid in process_tree(os.getpid()) for ticks in _stat(pid)[11:15])
+    own_s = total_s(process_tree(os.getpid()))
     fields = Path("/proc/stat").read_text().split(maxsplit=9)[1:9]
     user, nice, system, _idle, _iowait, irq, softirq, steal = map(int, fields)
-    return (user + nice + system + irq + softirq + steal - own) / TICKS_PER_S
+    return (user + nice + system + irq + softirq + steal) / TICKS_PER_S - own_s
