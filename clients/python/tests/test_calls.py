@@ -462,9 +462,7 @@ class FullCluster(ClusterCase):
         self.cluster.cli("run-now", late.id)
         text = "WaitTimeout: the call 'all' did not start in time: .*--resident-max"
         self.assertRaisesRegex(raftq.JobFailed, text, late.result, DEADLINE_S)
-        for job in jobs:
-            if job is not waiting:
-                job.cancel()
+        tasks.app.client.cancel(bytes.fromhex(job.id) for job in jobs if job is not waiting)
         self.start_worker("children", "hoarded")
         until(lambda: words(path), "the waiting parent completes")
         self.assertEqual(words(path), ["1000000"])

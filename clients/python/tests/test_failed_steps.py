@@ -13,7 +13,7 @@ from unittest import mock
 
 import raftq
 from raftq import current
-from raftq._memory_jobs import MemoryStore
+from raftq._memory_store import MemoryStore
 
 needs_groups = unittest.skipIf(sys.version_info < (3, 11), "needs exception groups")
 

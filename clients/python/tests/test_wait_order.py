@@ -10,7 +10,7 @@ from unittest import mock
 
 import raftq
 from raftq._cluster._signals import Wait
-from raftq._memory_jobs import MemoryStore
+from raftq._memory_store import MemoryStore
 
 
 async def on_busy_loop(call):
