@@ -35,7 +35,7 @@ pub(crate) struct Cascade {
     pub(in crate::queue) sequence: u64,
     pub(in crate::queue) queue: QueueName,
     pub(in crate::queue) key: Option<UniqueKey>,
-    pub(in crate::queue) batch: Option<JobId>,
+    pub(crate) batch: Option<JobId>,
     pub(in crate::queue) group: Option<GroupName>,
     pub(crate) phase: Phase,
     /// The sequence number of the last child that this phase is done with.

@@ -72,14 +72,20 @@ pub(in crate::queue) struct LatestWaits {
     /// `sealed`. See `apply/checkpoints/repeats.rs`.
     #[serde(default)]
     pub(in crate::queue) is_repeating: bool,
+    /// Replaces `timed_out` for a call whose reader was lost, and may have acted on the failure. A
+    /// later attempt that stops at the call shows that it had not.
+    #[serde(default)]
+    pub(in crate::queue) in_doubt: Option<Arc<str>>,
 }
 
 /// Omits the trailing fields that are unset, because lower levels do not know them.
 impl Serialize for LatestWaits {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { sealed, timed_out, attempts, received, is_repeating } = self;
-        let has_received = received.is_some() || *is_repeating;
-        let count = 3 + usize::from(has_received) + usize::from(*is_repeating);
+        let Self { sealed, timed_out, attempts, received, is_repeating, in_doubt } = self;
+        let has_repeating = *is_repeating || in_doubt.is_some();
+        let has_received = received.is_some() || has_repeating;
+        let optional = [has_received, has_repeating, in_doubt.is_some()];
+        let count = 3 + optional.into_iter().filter(|it| *it).count();
         let mut fields = serializer.serialize_tuple(count)?;
         fields.serialize_element(sealed)?;
         fields.serialize_element(timed_out)?;
@@ -87,8 +93,11 @@ impl Serialize for LatestWaits {
         if has_received {
             fields.serialize_element(received)?;
         }
-        if *is_repeating {
+        if has_repeating {
             fields.serialize_element(is_repeating)?;
+        }
+        if in_doubt.is_some() {
+            fields.serialize_element(in_doubt)?;
         }
         fields.end()
     }
@@ -372,6 +381,7 @@ impl Signals {
         for &index in indexes.iter().rev() {
             if let Some(record) = self.records.get(index) {
                 self.latest.timed_out.take_if(|name| *name == record.name);
+                self.latest.in_doubt.take_if(|name| *name == record.name);
                 self.reopen(index);
             }
         }
@@ -395,7 +405,8 @@ impl Signals {
     }
 
     pub(in crate::queue) fn add_to_digest(&self, fold: &mut Fold) {
-        let LatestWaits { sealed, timed_out, attempts, received, is_repeating } = &self.latest;
+        let LatestWaits { sealed, timed_out, attempts, received, is_repeating, in_doubt } =
+            &self.latest;
         fold.u8(b'W').id(&self.sum.value().to_le_bytes());
         fold.bytes(timed_out.as_deref().unwrap_or_default().as_bytes());
         for (fence, number, worker) in attempts {
@@ -409,6 +420,9 @@ impl Signals {
         }
         if *is_repeating {
             fold.u8(b'R');
+        }
+        if let Some(name) = in_doubt {
+            fold.u8(b'?').bytes(name.as_bytes());
         }
     }
 }

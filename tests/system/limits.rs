@@ -347,7 +347,6 @@ fn check_requests(cluster: &Cluster) -> Vec<String> {
         ("ids to wait for", 1024, &|n| frame(Request::WaitJobs { ids: ids(n), wait_ms: 0 })),
         ("ids to cancel", 1024, &|n| frame(Request::CancelJobs { ids: ids(n) })),
         ("ids to purge", 1024, &|n| frame(Request::PurgeJobs { ids: ids(n) })),
-        ("ids to check for a retry", 1024, &|n| frame(Request::CheckRetry { ids: ids(n) })),
         ("ids over HTTP", 10_000, &|n| {
             let ids: Vec<String> = ids(n).iter().map(JobId::to_string).collect();
             Forms::default().http("POST", "jobs:purge", json!({"ids": ids}))

@@ -54,6 +54,7 @@ impl Machine {
                 .filter(|it| it.call.is_some())
                 .all(|it| is_valid_call(it, self.level))
             && (!latest.is_repeating || self.level >= Level::REPEATS)
+            && (latest.in_doubt.is_none() || self.level >= Level::CALLS)
             && self.jobs.get(&id).is_some_and(|job| !job.has_waits_or_signals());
         if !is_valid {
             return Err(inconsistency_error(&format!("job {id} has invalid signals")));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::jobs::change::{Change, What};
 use crate::jobs::command::{Command, Event, Fired, Outcome};
 use crate::jobs::cron::CronChange;
 use crate::jobs::groups::GroupRules;
@@ -258,7 +259,7 @@ impl Reference {
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.failures.on_applied(&self.machine, command, &applied.outcome)?;
                     self.signals.on_applied(&self.machine, command, &applied.outcome)?;
-                    self.children.on_applied(&self.machine, command, &applied.outcome)?;
+                    self.children.on_applied(&self.machine, command, &applied)?;
                     self.checkpoints.on_applied(&self.machine, command, &running, &applied)?;
                     self.stale_inputs.on_applied(&self.machine, &applied.events)?;
                     bulk.check_no_starts_during_operation(&self.machine, &applied.events)?;
@@ -270,6 +271,7 @@ impl Reference {
                     self.groups.check_assignments(&self.machine, &applied.events, &self.order)?;
                     array_limits::check_array_limits(&self.machine, &applied.events, &self.order)?;
                     self.reposition_affected_jobs(command, entry.index);
+                    self.reposition_jobs_of_cascades(&applied.changes, entry.index);
                     bulk.job_ids().for_each(|job| self.update_ready_position(job, entry.index));
                     self.event_history.push(
                         entry.index,
@@ -287,7 +289,8 @@ impl Reference {
                     together.check_outcome(&self.machine, &applied.outcome)?;
                     if let Command::SubmitJob(jobs)
                     | Command::SubmitAtomic(jobs)
-                    | Command::SubmitElements(jobs, _) = command
+                    | Command::SubmitElements(jobs, _)
+                    | Command::Call(jobs, _) = command
                     {
                         jobs.iter().for_each(|job| self.update_ready_position(job.id, entry.index));
                         jobs.iter().try_for_each(|job| self.check_unique_key(job.id))?;
@@ -350,6 +353,15 @@ impl Reference {
         }
     }
 
+    /// Updates the positions of the jobs that a cascade has retried, or has begun to block.
+    fn reposition_jobs_of_cascades(&mut self, changes: &[Change], index: Index) {
+        let retried = changes.iter().filter(|it| it.what == What::Revived).filter_map(|it| it.job);
+        let blocked = self.machine.cascades().iter().map(|it| it.job);
+        for job in Vec::from_iter(retried.chain(blocked)) {
+            self.update_ready_position(job, index);
+        }
+    }
+
     /// Checks that a submitted job is the only holder of its unique key.
     fn check_unique_key(&mut self, id: JobId) -> Result<(), Violation> {
         let is_open = |job: &Job| !job.status.is_final() && !job.constraints().has_released_key;
@@ -378,7 +390,7 @@ impl Reference {
         if self.machine.dependencies().is_due() {
             return Ok(());
         }
-        let stopping = self.machine.stopping_attempts();
+        let (stopping, cascades) = (self.machine.stopping_attempts(), self.machine.cascades());
         for job in self.held.iter().filter_map(|id| self.machine.job(*id)) {
             // If a prerequisite fails, only a retried job keeps waiting for the prerequisite's
             // retry.
@@ -391,6 +403,7 @@ impl Reference {
             for (_, other) in after.filter(|(bit, _)| job.waits() >> bit & 1 == 1) {
                 if self.machine.job(*other).is_none_or(|it| is_over(it))
                     && stopping.get(*other).is_none()
+                    && cascades.get(*other).is_none()
                 {
                     return Err(format!(
                         "job {} still waits for its finished prerequisite {other}; expected it to \
@@ -400,7 +413,8 @@ impl Reference {
                 }
             }
             let has_reason = job.constraints().awaits_retries
-                || stopping.iter().any(|it| it.batch == Some(job.id));
+                || stopping.iter().any(|it| it.batch == Some(job.id))
+                || cascades.iter().any(|it| it.batch == Some(job.id));
             if job.members().is_some_and(|members| members.is_done() && !members.released)
                 && !has_reason
             {

@@ -1,8 +1,9 @@
 //! Makes running jobs call children, while jobs are retried, cancelled and purged by retention.
 //!
-//! Each request is the next step of a call, as a library would make it after any crash: it submits
-//! the child unless the wait has a record. `checks/children.rs` checks that a child is submitted
-//! once, and that its parent waits for exactly as long as it should.
+//! Each request is the next step of a call, as a library would make it after any crash. Half of the
+//! calls are one request. The others submit their child unless the wait has a record, and then wait.
+//! `checks/children.rs` checks that a child is submitted once and ends with its call, and that its
+//! parent waits for exactly as long as it should.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
+use crate::jobs::job::calls::{CallRequest, Child};
 use crate::jobs::job::children::child_array;
 use crate::jobs::job::signals::{SignalState, WaitRequest};
 use crate::jobs::job::{NewJob, Status};
@@ -85,6 +87,17 @@ impl Calls {
         let next =
             CALLS.into_iter().find(|name| !is_over(name)).filter(|_| scenario.rng.u32(0..4) > 0);
         let name = next.or_else(|| scenario.rng.choice(CALLS))?;
+        let timeout_ms = scenario.rng.choice([0, 150, 1500, 4000])?;
+        let wait = WaitRequest::new((parent.id, parent.fence()?), name, timeout_ms, 1);
+        let wait = WaitRequest { stop: scenario.rng.u32(0..4) == 0, ..wait };
+        for job in machine.children_of(parent).flat_map(|it| [it.id, element_id(it.id, 0)]) {
+            if machine.job(job).is_some() && !self.jobs.contains(&job) {
+                self.jobs.push(job);
+            }
+        }
+        if (parent.sequence + name.len() as u64).is_multiple_of(2) {
+            return Some(call_request(scenario, wait, parent.sequence.is_multiple_of(3)));
+        }
         let jobs = self.submits.entry((parent.id, name)).or_insert_with(|| {
             let jobs = new_children(scenario, parent.id);
             self.jobs.extend(jobs.iter().map(|job| job.id));
@@ -95,13 +108,21 @@ impl Calls {
         if !has_record && (!machine.is_known(child) || scenario.rng.u32(0..3) == 0) {
             return Some(Request::SubmitAtomic(jobs.clone()));
         }
-        let timeout_ms = scenario.rng.choice([0, 150, 1500, 4000])?;
-        let wait = WaitRequest::new((parent.id, parent.fence()?), name, timeout_ms, 1);
-        Some(Request::waiting(
-            WaitRequest { stop: scenario.rng.u32(0..4) == 0, ..wait },
-            Some(child),
-        ))
+        Some(Request::waiting(wait, Some(child)))
     }
+}
+
+/// Returns a call of one child, or of two in a random order.
+fn call_request(scenario: &mut Scenario, wait: WaitRequest, is_array: bool) -> Request {
+    let mut items = if is_array { vec![1, 2] } else { vec![1] };
+    scenario.rng.shuffle(&mut items);
+    let child = |_| {
+        let NewJob { queue, body, options, .. } = new_job(scenario, Options::default());
+        Child { queue, body, options }
+    };
+    let jobs = items.iter().map(child).collect();
+    let digests = items.into_iter().flat_map(u64::to_be_bytes).collect();
+    Request::Call(Box::new(CallRequest { jobs, digests, ..CallRequest::new(wait, is_array) }))
 }
 
 fn new_job(scenario: &mut Scenario, options: Options) -> NewJob {

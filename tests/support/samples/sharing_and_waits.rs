@@ -1,6 +1,8 @@
 //! Sample messages about owners, exceptions for groups, waits and signals.
 
+use bytes::Bytes;
 use raftq::jobs::bulk::{KeptProgress, RetryMode};
+use raftq::jobs::job::Body;
 use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
 use serde::Serialize;
@@ -17,8 +19,38 @@ struct Wait {
 }
 
 #[derive(Serialize)]
-struct Check {
-    waits: Vec<(JobId, &'static str)>,
+struct Call {
+    job: JobId,
+    jobs: [Child; 1],
+    digests: Bytes,
+    #[serde(flatten)]
+    rest: Value,
+}
+
+#[derive(Serialize)]
+struct Child {
+    queue: &'static str,
+    body: Body,
+}
+
+#[derive(Serialize)]
+struct Calls {
+    calls: [CallResults; 1],
+}
+
+#[derive(Serialize)]
+struct CallResults {
+    name: &'static str,
+    digests: Bytes,
+    from: u32,
+    results: [ChildResult; 1],
+}
+
+#[derive(Serialize)]
+struct ChildResult {
+    id: JobId,
+    status: &'static str,
+    result: Bytes,
 }
 
 pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
@@ -95,7 +127,18 @@ fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
         key: None,
         wait: "turn-2".into(),
     };
-    let check = Check { waits: vec![(job(), "turn-2")] };
+    let digests = Bytes::from_static(&[0xd1; 8]);
+    let call = Call {
+        job: job(),
+        jobs: [Child { queue: "mail", body: Body::Payload("42".into()) }],
+        digests: digests.clone(),
+        rest: json!({"fence": 53_248, "name": "label", "timeout_ms": 60_000}),
+    };
+    let read =
+        Request::ReadCalls { job: job(), fence: Fence(53_248), name: "label".into(), from: 0 };
+    let result = ChildResult { id: JobId([0x0c; 16]), status: "completed", result: "7".into() };
+    let page =
+        Calls { calls: [CallResults { name: "label", digests, from: 0, results: [result] }] };
     let child = Request::WaitForChild {
         job: job(),
         fence: Fence(53_248),
@@ -107,9 +150,10 @@ fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
     };
     vec![
         ("RETRY_KEEPING_WAITS", 111, Any::Request(retry)),
-        ("CHECK_RETRY", 112, Any::Request(Request::CheckRetry { ids: vec![job()] })),
-        ("RETRY_CHECKED", 112, Any::Reply(Reply::RetryChecked(private(check)))),
         ("ANSWER_WAIT", 113, Any::Request(answer)),
         ("WAIT_FOR_CHILD", 114, Any::Request(child)),
+        ("CALL", 117, Any::Request(Request::Call(private(call)))),
+        ("READ_CALLS", 118, Any::Request(read)),
+        ("CALLS", 118, Any::Reply(Reply::Calls(private(page)))),
     ]
 }

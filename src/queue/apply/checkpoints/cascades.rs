@@ -208,7 +208,8 @@ impl Machine {
     }
 
     /// Completes a cancelled child whose handler has finished without noticing the cancel. The
-    /// attempt is still stopping, so neither the parent nor a dependent has seen the cancel.
+    /// attempt is still stopping, so neither the parent nor a dependent has seen the cancel. The
+    /// child is pending if its parent has been retried meanwhile.
     pub(in crate::queue) fn complete_undisturbed_child(
         &mut self,
         update: &StatusUpdate,
@@ -217,13 +218,14 @@ impl Machine {
         let is_stopping = self.stopping.get(update.job).is_some_and(|it| it.fence == update.fence);
         let job = self.jobs.get(&update.job).filter(|job| {
             is_stopping
-                && job.status == Status::Cancelled
+                && matches!(job.status, Status::Cancelled | Status::Pending)
                 && job.fence() == Some(update.fence)
                 && job.wait_that_ended_attempt(update.fence).is_none()
                 && self.caller_of(job).is_some()
         });
         let Some(job) = job.filter(|_| update.verdict.completed) else { return };
-        let (batch, (short, kept)) = (job.batch(), split_large_output_from_report(job, update));
+        let (short, kept) = split_large_output_from_report(job, update);
+        let batch = job.batch().filter(|_| job.status == Status::Cancelled);
         self.mark_member_unfinished(batch, Status::Cancelled);
         self.finish_job(update.job, End::reported(&short.verdict), events);
         self.store_attempt_output(update.job, kept.as_ref().unwrap_or(&short.verdict));

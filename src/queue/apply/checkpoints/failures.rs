@@ -12,7 +12,7 @@ use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::command::ChangeError;
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
-use crate::phrases::WRONG_STATUS;
+use crate::phrases::{WRONG_STATUS, mentions_job};
 use crate::queue::failures::{FailureRecord, FailureState};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
@@ -157,8 +157,16 @@ impl Machine {
     ) {
         let is_cause = next == NextStep::Final
             || end.exit_code.is_some_and(|code| EXIT_CODES_OF_WAITS.contains(&code));
-        let has_timeout = self.jobs.get(&id).is_some_and(|job| job.last_timeout().is_some());
-        if has_timeout && !is_cause && self.level >= Level::SAVED_FAILURES {
+        // `Job::settle_failures` deals with an attempt that has no report.
+        let job =
+            self.jobs.get(&id).filter(|_| end.reported && self.level >= Level::SAVED_FAILURES);
+        let Some(job) = job else { return };
+        if is_cause && job.has_call_in_doubt() {
+            // A library replays a call without a request, but its error names the child.
+            let error = end.error.as_deref().unwrap_or_default();
+            let is_named = |it: &SignalRecord| it.child().is_some_and(|id| mentions_job(error, id));
+            self.change_job(id, |job| job.end_doubt_about_call(is_named));
+        } else if !is_cause && (job.last_timeout().is_some() || job.has_call_in_doubt()) {
             self.change_job(id, Job::keep_last_timeout);
         }
     }
@@ -166,20 +174,39 @@ impl Machine {
 
 impl Job {
     /// Drops the failures after which an ending attempt has not gone on. An attempt without a
-    /// report may have acted on its last timeout, which therefore becomes final.
+    /// report may have acted on its last timeout, which therefore becomes final, or for a call is
+    /// in doubt.
     pub(in crate::queue) fn settle_failures(&mut self, level: Level, is_reported: bool) {
         if self.extra.is_some() && level >= Level::SAVED_FAILURES {
             self.forget_failures(FailureRecord::is_noted);
-            if !is_reported {
-                self.keep_last_timeout();
+            let last = self.last_timeout().and_then(|name| self.find_wait(name));
+            match last.filter(|_| !is_reported).map(|(_, it)| it.call.is_some()) {
+                Some(true) => {
+                    self.change_signals(|it| it.latest.in_doubt = it.latest.timed_out.take())
+                }
+                Some(false) => self.keep_last_timeout(),
+                None => {}
             }
         }
     }
 
     /// Makes the last timeout or failed call final.
     pub(super) fn keep_last_timeout(&mut self) {
-        if self.last_timeout().is_some() && !is_planted(Bug::HandledTimeoutReopens) {
-            self.change_signals(|it| it.latest.timed_out = None);
+        let has_timeout = self.last_timeout().is_some() || self.has_call_in_doubt();
+        if has_timeout && !is_planted(Bug::HandledTimeoutReopens) {
+            self.change_signals(|it| (it.latest.timed_out, it.latest.in_doubt) = (None, None));
+        }
+    }
+
+    pub(super) fn has_call_in_doubt(&self) -> bool {
+        self.signals().is_some_and(|it| it.latest.in_doubt.is_some())
+    }
+
+    /// Makes the call that is in doubt the last failure again, if an attempt has read it.
+    pub(super) fn end_doubt_about_call(&mut self, is_read: impl Fn(&SignalRecord) -> bool) {
+        let call = self.signals().and_then(|it| self.find_wait(it.latest.in_doubt.as_ref()?));
+        if call.is_some_and(|(_, it)| is_read(it)) {
+            self.change_signals(|it| it.latest.timed_out = it.latest.in_doubt.take());
         }
     }
 }

@@ -87,7 +87,10 @@ impl Machine {
             let wait = former.wait.map(|it| StartedWait { last_call: (fence, call), ..it });
             let record = SignalRecord { wait, call: child.map(Box::new), ..former.clone() };
             let view = self.signal_view(former);
-            self.change_job(id, |job| job.change_signals(|it| it.put(Some(index), record)));
+            self.change_job(id, |job| {
+                job.change_signals(|it| it.put(Some(index), record));
+                job.end_doubt_about_call(|it| it.name == *name);
+            });
             return Ok(view);
         }
         let mut values = job.records_of_signal(request.signal_name()).filter(|_| child.is_none());
@@ -131,6 +134,7 @@ impl Machine {
                     record,
                 );
                 signals.latest.timed_out = view.has_failed().then(|| Arc::clone(name));
+                signals.latest.in_doubt = None;
                 signals.latest.received = is_replaceable.then(|| Arc::clone(name));
                 let is_awaited = signals.latest.sealed.as_ref().is_some_and(|it| it.1 == *name);
                 signals.latest.is_repeating &= !(is_resolved && is_awaited);
@@ -257,6 +261,9 @@ impl Job {
 
     /// Records that the job has made progress, so that its last wait keeps its outcome.
     pub(super) fn make_wait_outcome_final(&mut self) {
+        if self.has_call_in_doubt() {
+            self.change_signals(|it| it.latest.in_doubt = None);
+        }
         let latest = self.signals().map(|signals| &signals.latest);
         if latest.is_some_and(|it| it.timed_out.is_some() || it.received.is_some()) {
             self.change_signals(|it| (it.latest.timed_out, it.latest.received) = (None, None));
@@ -285,8 +292,9 @@ impl Job {
         };
         let index = reopened.and_then(|name| self.find_wait(name)).map(|(index, _)| index);
         self.change_signals(|signals| {
-            let received = signals.latest.received.take();
-            signals.latest = LatestWaits { received, timed_out: kept, ..LatestWaits::default() };
+            let LatestWaits { received, in_doubt, .. } = std::mem::take(&mut signals.latest);
+            signals.latest =
+                LatestWaits { received, in_doubt, timed_out: kept, ..LatestWaits::default() };
             if let Some(index) = index {
                 signals.reopen(index);
             }

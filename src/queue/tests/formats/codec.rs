@@ -10,6 +10,7 @@ use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite};
 use crate::jobs::command::{AddCron, Command, CronFire, Limits, Registration, Release, Stamped};
 use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::job::calls::CallCommand;
 use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Options;
@@ -133,6 +134,17 @@ fn samples() -> Vec<Stamped> {
             value: "declined".into(),
             ..FailureWrite::new((id(1), Fence(7)), FailureOperation::Save, "card")
         })),
+        Command::Call(
+            vec![command(2)],
+            Box::new(CallCommand {
+                wait: WaitRequest::new((id(1), Fence(7)), "label", 9, 3),
+                child: id(2),
+                count: None,
+                digests: "12345678".into(),
+                is_one_digest: false,
+                is_postponed: false,
+            }),
+        ),
         Command::RedoJobs(vec![id(1)], "row-*".into(), true),
         Command::WaitForChild(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), id(2)),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),

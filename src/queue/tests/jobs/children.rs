@@ -1,4 +1,4 @@
-//! Child jobs: links, waits, retention, repairs and rights.
+//! Children that a job submits itself, at level 13: links, waits, retention, repairs and rights.
 
 use crate::jobs::access::{By, KeyChange, NewToken, Role};
 use crate::jobs::checkpoints::Operation;
@@ -14,7 +14,6 @@ use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
 use crate::jobs::job::{NewJob, Status, StatusUpdate};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
-use crate::queue::query::children::{Demand, Demands};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{command, command_with, id, pair, payload, verdict};
 use crate::queue::tests::jobs::signals::{
@@ -86,14 +85,6 @@ fn keep_no_finished_jobs(rig: &mut Rig) {
     rig.apply_due_work();
 }
 
-fn demand(rig: &Rig, number: u64) -> Demand {
-    Demands::new(&rig.machine).of(rig.job(number))
-}
-
-fn retryable(rig: &Rig) -> Vec<JobId> {
-    rig.machine.workflow(id(PARENT)).unwrap().summary(&rig.machine).retryable
-}
-
 fn elements(count: u64, options: &Options) -> Vec<NewJob> {
     let options = Options::shared(Options { batch: Some(id(CHILD)), ..options.clone() });
     let element =
@@ -102,7 +93,7 @@ fn elements(count: u64, options: &Options) -> Vec<NewJob> {
 }
 
 fn submit_array(rig: &mut Rig, elements: Vec<NewJob>) -> Result<(), SubmitOutcome> {
-    let jobs = child_array(id(CHILD), id(PARENT), elements).unwrap();
+    let jobs = child_array(id(CHILD), id(PARENT), None, elements).unwrap();
     let Outcome::SubmittedAtomic(result) = rig.apply(Command::SubmitAtomic(jobs)) else { panic!() };
     result.map(drop).map_err(|it| it.outcome)
 }
@@ -330,49 +321,6 @@ fn cost_of_finishing_a_child_is_independent_of_siblings_and_other_parents() {
 }
 
 #[test]
-fn repair_skips_the_children_that_a_parent_has_given_up_on() {
-    let cases: [(Change, Demand); 6] = [
-        (|rig| rig.finish(PARENT, false), Demand::UnlessWaitsAreKept),
-        // The parent is running its fallback.
-        (|_| {}, Demand::Abandoned),
-        (|rig| rig.finish(PARENT, true), Demand::Abandoned),
-        (
-            |rig| {
-                assert!(is_written(rig, Operation::SaveStep));
-                rig.finish(PARENT, false);
-            },
-            Demand::Abandoned,
-        ),
-        (
-            |rig| {
-                rig.finish(PARENT, false);
-                rig.apply(Command::RestartJob(vec![id(PARENT)], false));
-            },
-            Demand::Abandoned,
-        ),
-        (
-            |rig| {
-                rig.finish(PARENT, false);
-                rig.retry(PARENT);
-            },
-            Demand::Wanted,
-        ),
-    ];
-    for (continue_parent, expected) in cases {
-        let mut rig = parent_with_child();
-        rig.submit(command_with(3, child_options(CHILD)));
-        rig.run(3, false);
-        rig.run(CHILD, false);
-        assert_eq!(demand(&rig, 3), Demand::Wanted);
-        assert_eq!(outcome(&mut rig), Some(Failed));
-        continue_parent(&mut rig);
-        assert_eq!([demand(&rig, CHILD), demand(&rig, 3)], [expected; 2]);
-        let repaired = [CHILD, 3].map(|number| retryable(&rig).contains(&id(number)));
-        assert_eq!(repaired, [expected != Demand::Abandoned; 2]);
-    }
-}
-
-#[test]
 fn restart_of_a_workflow_runs_no_old_descendant() {
     let mut rig = parent_with_child();
     rig.submit(command_with(3, child_options(CHILD)));
@@ -385,25 +333,6 @@ fn restart_of_a_workflow_runs_no_old_descendant() {
         Outcome::PartlyRestarted(vec![refused, refused, RetryOutcome::Retried])
     );
     assert_eq!(rig.retry(CHILD), RetryOutcome::Retried);
-}
-
-#[test]
-fn child_of_a_cancelled_parent_is_repaired_only_with_its_workflow() {
-    let mut rig = parent_with_child();
-    suspend(&mut rig);
-    rig.cancel(PARENT);
-    rig.run(CHILD, false);
-    let check = rig.machine.check_retry([rig.job(CHILD)].into_iter());
-    assert!(check.unwanted_failed_jobs().contains(&id(CHILD)));
-    assert_eq!(retryable(&rig), [id(PARENT), id(CHILD)]);
-}
-
-#[test]
-fn child_of_a_purged_parent_is_abandoned() {
-    let mut rig = parent_with_failed_child();
-    rig.finish(PARENT, true);
-    keep_no_finished_jobs(&mut rig);
-    assert_eq!(demand(&rig, CHILD), Demand::Abandoned);
 }
 
 #[test]
@@ -424,7 +353,7 @@ fn invalid_children_are_rejected() {
             Err(SubmitOutcome::Invalid(_))
         ));
     }
-    let fits = |count| child_array(id(CHILD), id(PARENT), elements(count, Options::NONE)).is_ok();
+    let fits = |count| child_array(id(CHILD), id(PARENT), None, elements(count, Options::NONE)).is_ok();
     assert!(fits(CHILDREN_MAX.into()) && !fits(u64::from(CHILDREN_MAX) + 1));
     let unknown = SubmitOutcome::Untied(Untied::NoParent(id(9)));
     assert_eq!(rig.submit(command_with(CHILD, child_options(9))), unknown);

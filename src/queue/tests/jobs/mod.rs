@@ -4,6 +4,7 @@ mod after;
 mod arrays;
 mod atomic;
 mod bulk;
+mod calls;
 mod checkpoints;
 mod children;
 mod commands;

@@ -65,7 +65,13 @@ fn submit(rig: &mut Rig, queue: &str, options: Options) -> u64 {
 
 fn report(rig: &mut Rig, job: u64, completed: bool, usage: Usage) {
     let (update, next) = (update(job, rig.fence(job), completed), NextStep::Usual);
-    rig.apply(Command::ReportAttempts(vec![AttemptReport { update, next, usage, progress: None }]));
+    rig.apply(Command::ReportAttempts(vec![AttemptReport {
+        update,
+        next,
+        usage,
+        progress: None,
+        is_undisturbed: false,
+    }]));
 }
 
 fn finish(rig: &mut Rig, job: u64) {

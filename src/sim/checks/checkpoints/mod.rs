@@ -15,6 +15,7 @@ use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Event, Outcome, RetryOutcome};
 use crate::jobs::job::Status;
+use crate::jobs::job::children::SavedCall;
 use crate::queue::machine::{Applied, Machine};
 use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::violation::Violation;
@@ -96,6 +97,14 @@ impl CheckpointChecker {
                     self.check_and_record_write(machine, write, *running)?;
                 }
             }
+        }
+        // A call that takes the entry's id saves it as a step.
+        if let (Command::Call(_, call), Outcome::Called(id, Ok(wait))) = (command, &applied.outcome)
+            && let Some(job) = machine.job(*id).filter(|_| wait.child == Some(call.child))
+        {
+            let step = (SavedCall::to_step(call.child, call.count), 0);
+            self.jobs.entry(job.sequence).or_default().insert(wait.name.clone(), step);
+            touched.push(*id);
         }
         if let (Command::RestartJob(ids, _), Outcome::Retried(outcomes)) =
             (command, &applied.outcome)

@@ -65,7 +65,7 @@ const CRON_ROUTES: [&str; 7] = [
 
 /// Other routes, beside those that [`Scene::all_routes`] enumerates.
 const OTHER_ROUTES: &str = r#"WHY_JOB {"id":"{id}"} | GET_WORKFLOW {"id":"{id}"}
-    | CHECK_RETRY {"ids":["{id}"]} | READ_INPUTS {"id":"{id}"} | WATCH {"oldest":true}
+    | READ_INPUTS {"id":"{id}"} | WATCH {"oldest":true}
     | LIST_LOG {"limit":1000} | raftq why {id} | raftq log list | raftq logs {id}
     | /api/v1/events?after=oldest | /api/v1/log?limit=1000 | /metrics | / | /jobs
     | /jobs/new?like={id} | /jobs/{id}/body | /jobs/{id}/edit | /batches/{id} | /workflows
