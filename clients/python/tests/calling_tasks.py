@@ -358,7 +358,7 @@ def collects(path: Path, task: str, looks: bool, timeout: str) -> str:
 @app.task
 def hoards(path: Path, timeout: str) -> None:
     """A full cluster soon purges finished jobs, so this notes its results."""
-    children = [length.prepare("x" * 1000)] * 1000
+    children = [length.prepare("x" * 1000)] * 125
     note(path, sum(raftq.current().call_all("all", children, timeout=timeout)))
 
 

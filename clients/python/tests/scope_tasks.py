@@ -342,9 +342,9 @@ async def refunds_after_group(path: Path) -> None:
 
 @app.task
 def notices_the_stop(path: Path) -> None:
-    is_cancelled: Any = raftq.current()._is_cancelled
+    is_over: Any = raftq.current()._is_over
     note(path, "started")
-    until(lambda: is_cancelled.__self__._worker._stops, "the stop")
+    until(lambda: is_over.__self__._worker._stops, "the stop")
     note(path, "ended")
 
 
@@ -382,8 +382,8 @@ def never_returns(path: Path) -> None:
     def watch() -> None:
         note(path, "started")
         until(job.cancelled, "the abort")
-        is_cancelled: Any = job._is_cancelled
-        attempt = is_cancelled.__self__
+        is_over: Any = job._is_over
+        attempt = is_over.__self__
         for moment in (attempt._dropped_at, attempt._due):
             note(path, moment - attempt._worker._stop_at)
         threading.Event().wait()

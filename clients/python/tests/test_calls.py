@@ -452,7 +452,7 @@ class InCluster(Everywhere, ClusterCase):
 
 class FullCluster(ClusterCase):
     def test_parents_wait_for_room_until_their_timeout(self):
-        self.cluster.cli("cluster", "limits", "--resident-max", "8MiB")
+        self.cluster.cli("cluster", "limits", "--resident-max", "1MiB")
         path = self.new_path()
         with self.paused("tasks"):
             jobs = [tasks.hoards.submit(path, "1h") for _ in range(7)]
@@ -465,7 +465,7 @@ class FullCluster(ClusterCase):
         tasks.app.client.cancel(bytes.fromhex(job.id) for job in jobs if job is not waiting)
         self.start_worker("children", "hoarded")
         until(lambda: words(path), "the waiting parent completes")
-        self.assertEqual(words(path), ["1000000"])
+        self.assertEqual(words(path), ["125000"])
 
 
 class Faults(unittest.TestCase):

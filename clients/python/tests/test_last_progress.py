@@ -69,7 +69,7 @@ class LastProgress(unittest.TestCase):
             until(lambda: job._last_progress, "the end of the task")
             self.sent.append(percent)
 
-        job = mock.Mock(cancelled=bool, _last_progress=None, _is_withdrawn=False)
+        job = mock.Mock(_is_over=bool, _last_progress=None, _is_withdrawn=False)
         reporter = ProgressReporter(mock.Mock(progress=send), job)
         with mock.patch("raftq._running._progress.TIMEOUT_S", DEADLINE_S):
             reporter.report(1, None)

@@ -158,8 +158,8 @@ def steps_in_transaction() -> None:
     job = current()
     with transaction.atomic():
         job.step("first", query, "SELECT 1")
-        is_cancelled: Any = job._is_cancelled
-        while not is_cancelled.__self__._worker._stops:
+        is_over: Any = job._is_over
+        while not is_over.__self__._worker._stops:
             time.sleep(0.05)
         job.step("second", query, "SELECT 2")
         job.cursor("rows", 0).save(1)
