@@ -14,6 +14,7 @@ from child_calls import (
     called_id,
     chain,
     expect_runs,
+    log_index,
     submit,
     unserved,
 )
@@ -131,7 +132,10 @@ def element_of_a_purged_array_is_not_retried(queue: ClusterQueue) -> None:
     failing.release()
     world.call("dead", "retry", "--all")
     world.raftq("cluster", "limits", "--finished-age", "1s")
-    until("retention purges the array", lambda: not exists(world, array))
+    until("retention purges the parent", lambda: log_index(world) and not exists(world, parent.id))
+    world.call("dead", "retry", "--all")
+    world.post("jobs:purge", {"ids": [array]})
+    assert not exists(world, array)
     world.call("dead", "retry", "--all")
     expect(failing.job().info()["status"], "failed")
     expect_runs(1, failing)

@@ -54,7 +54,8 @@ class CallTrial(Deployment):
         child = Child(self.queue, "say:a")
         parent = submit(self.queue, "rescue:c step:next", {"c": child})
         info = parent.wait_for("the requeue", lambda it: it["attempt"] > 1 or it["finished_ms"])
-        expect((info["finished_ms"], parent.steps(), child.ids()), (None, [], []))
+        assert not info["finished_ms"], info["error"]
+        expect((parent.steps(), child.ids()), ([], []))
         parent.wait_for("the delay", lambda it: it["status"] == "pending")
         assert "level 14" in (why := self.world.raftq("why", parent.id)), why
         return parent, child

@@ -107,7 +107,7 @@ def failed_child_fails_its_parent_until_it_is_repaired(queue: Queue) -> None:
     child = Child(queue, "fail:", "say:done")
     parent = submit(queue, "call:c", {"c": child}, retries=3)
     for runs in (1, 2):
-        error = final_error(parent, 2 * runs)
+        error = final_error(parent, 2) if runs == 1 else parent.error()
         assert child.job().id in error and child.job().error() in error, error
         expect_runs(runs, child)
         if runs == 2:
