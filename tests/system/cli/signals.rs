@@ -208,3 +208,20 @@ fn invalid_json_for_a_task_gets_advice_for_its_source() {
         assert!(code == 2 && stderr.contains(advice) && !stderr.contains(other), "{stderr}");
     }
 }
+
+#[test]
+fn replayed_call_drains_its_input_and_keeps_the_first_order() {
+    let cluster = Cluster::start("replayed call", 1, &[]);
+    // The replay gets other lines, and more of them than a pipe holds.
+    let script =
+        "lines() { [ $RAFTQ_ATTEMPT = 1 ] && printf 'b\\na\\n' || seq 99999 || touch broken; }
+        lines | raftq call parts --within 1d --each-line - --array-limit 1 -- printf %s {line}";
+    let job = cluster.json(&["wait", &submit(&cluster, &[], script)]);
+    assert_eq!((job["stdout"].as_str(), job["attempt"].as_u64()), (Some("b\na\n"), Some(2)));
+    assert!(!cluster.dir().join("broken").exists());
+
+    let changed = submit(&cluster, &[], "exec raftq call c --within 1d -- echo $RAFTQ_ATTEMPT");
+    assert_eq!(cluster.raftq(&["wait", &changed]).status.code(), Some(8));
+    let error = cluster.json(&["get", &changed])["error"].to_string();
+    assert!(error.contains("has other arguments"), "{error}");
+}

@@ -1,6 +1,7 @@
 //! The client library over real sockets, against scripted nodes and a real cluster.
 
 mod calls;
+mod children;
 mod examples;
 mod fan_in;
 mod merging;
