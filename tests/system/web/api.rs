@@ -203,6 +203,15 @@ fn check_failure_routes(
     assert_eq!((&failure["round"], &failure["value"]), (&json!("nap"), &json!("{}")));
 }
 
+/// The call is empty, because an open one would end the attempt.
+fn check_call_routes(check: &mut impl FnMut(&str, &str, &Value) -> Value, id: &str, fence: &Value) {
+    let call =
+        json!({"fence": fence, "name": "none", "timeout_ms": 1000, "is_array": true, "jobs": []});
+    assert_eq!(check("POST", &format!("jobs/{id}:call"), &call)["wait"]["state"], "received");
+    let page = check("GET", &format!("jobs/{id}/calls?fence={fence}&name=none&from=0"), &NONE);
+    assert_eq!(page["calls"][0]["count"], 0);
+}
+
 #[test]
 fn every_route_matches_the_openapi_document() {
     let cluster = Cluster::start("web tour", 3, &[]);
@@ -262,6 +271,7 @@ fn every_route_matches_the_openapi_document() {
     let [step, cursor] = saved["checkpoints"].as_array().unwrap().as_slice() else { panic!() };
     assert_eq!((&step["value_base64"], &cursor["value"]), (&json!("/w=="), &json!("2")));
     assert_eq!(cursor["version"], 8);
+    check_call_routes(&mut check, id, fence);
     let child = check("POST", "jobs", &json!({"payload": "x", "queue": "idle", "parent": id}));
     let child = child["id"].as_str().unwrap();
     let array = json!({"id": new_id().to_string(), "parent": id});
@@ -284,7 +294,7 @@ fn every_route_matches_the_openapi_document() {
     assert_eq!(reported["jobs"][0]["taken"], true);
     assert_eq!(reported["reserved"][0]["id"], next["id"]);
     let repaired = check("POST", &format!("workflows/{id}:retry"), &json!({}));
-    assert_eq!(repaired["abandoned"], json!([child]));
+    assert!(repaired["ended_children"].as_array().unwrap().contains(&json!(child)), "{repaired}");
     check("GET", &format!("workflows/{id}"), &NONE);
     check("POST", "workers/tourist:release", &json!({"incarnation": start, "leaving": true}));
     drop(heartbeats);

@@ -74,7 +74,7 @@ const ROUTES: [(&str, &str, &str, &str); 18] = [
 ];
 
 /// The operations whose id names a new job, a running attempt or a node, or filters a stream.
-const NO_ANSWER: [&str; 12] = [
+const NO_ANSWER: [&str; 14] = [
     "putJob",
     "putBatch",
     "listCheckpoints",
@@ -84,6 +84,8 @@ const NO_ANSWER: [&str; 12] = [
     "forgetFailure",
     "goOn",
     "waitForSignal",
+    "callChildren",
+    "listCalls",
     "reportProgress",
     "listEvents",
     "getNodeMetrics",

@@ -2,6 +2,7 @@
 
 mod api;
 mod arrays;
+mod calls;
 mod corrections;
 mod full_cluster;
 pub(crate) mod heartbeats;

@@ -79,7 +79,7 @@ pub(super) fn parent_leads_to_its_children_and_a_retry_keeps_their_failure() {
     browser.open(&format!("http://{}{page}", cluster.addr(1)));
     fits();
     browser.click("document.querySelector('#children td.main a')");
-    browser.until("document.querySelector('#parent')");
+    browser.until(&shows("#ended-call", "--redo parts"));
     fits();
     browser.click("document.querySelector('#parent td.main a')");
     browser.until(&format!("location.pathname === '{page}'"));
@@ -89,7 +89,7 @@ pub(super) fn parent_leads_to_its_children_and_a_retry_keeps_their_failure() {
     browser.press("Retry");
     browser.until(&shows(".title .badge", "Completed"));
     browser.click("document.querySelector('#workflow a')");
-    browser.until(&shows("#abandoned", "2 jobs"));
+    browser.until(&shows("#ended-children", "2 jobs"));
     browser.until(&shows(".title .badge", "Completed"));
     fits();
     assert_eq!(browser.console_errors(), Vec::<String>::new());

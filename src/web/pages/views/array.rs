@@ -88,6 +88,8 @@ fn action_buttons(
     let (id, state) = (job.id.to_string(), State::from_job(job));
     let has_call_ended = seen.machine.has_call_ended(job);
     let may_retry = !has_call_ended && (Operation::Retry.applies_to(state) || members.failed > 0);
+    let is_rerun = has_call_ended && seen.machine.is_rerun_by_workflow_retry(job);
+    let edit = job_edit::edit_form_title_if_allowed(frame, job).filter(|_| !has_call_ended);
     let label = match seen.machine.jobs_failed_because_of(&[job]).len() as u64 {
         0 => "Retry what failed".into(),
         others => {
@@ -99,10 +101,10 @@ fn action_buttons(
             @if may_retry && frame.may_change(job) {
                 (primary_button(frame, &label, Operation::Retry.action_name(), &[("id", &id), (DEPENDENTS, "yes")]))
             }
-            @if has_call_ended && frame.may_change(job) && seen.machine.is_rerun_by_workflow_retry(job) {
+            @if is_rerun && frame.may_change(job) {
                 (primary_confirm_button(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
             }
-            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job).filter(|_| !has_call_ended) {
+            @if let Some(title) = edit {
                 a .button href=(frame.page_url(&format!("jobs/{id}/edit"))) { (title) }
             }
             a .button href=(workflow_url(frame, job.id)) { "View workflow" }

@@ -177,6 +177,7 @@ fn action_buttons(
         let is_retry = matches!(operation, Operation::Retry | Operation::Restart);
         frame.may_change(job) && operation.applies_to_job(job) && !(is_retry && is_ended_child)
     };
+    let edit = job_edit::edit_form_title_if_allowed(frame, job).filter(|_| !is_ended_child);
     let may_duplicate = frame.is_live_view_with_right(Right::Submit)
         && (job.kind == Kind::Payload || frame.may_submit_command_jobs())
         && body::describe_task_input(job).is_none()
@@ -193,7 +194,7 @@ fn action_buttons(
             @if (job.has_checkpoints() || job.has_waits_or_signals()) && is_offered(Operation::Restart) {
                 (confirm_button(frame, "Restart", Operation::Restart.action_name(), &[("id", &id)]))
             }
-            @if let Some(title) = job_edit::edit_form_title_if_allowed(frame, job).filter(|_| !is_ended_child) {
+            @if let Some(title) = edit {
                 a .button href={ (id) "/edit" } { (title) }
             }
             @if may_duplicate {
