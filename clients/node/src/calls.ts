@@ -182,9 +182,10 @@ function valueOf(outcome: Settled<unknown>): unknown {
 }
 
 function timedOut(name: string, { child = '', child_error: why, awaits_room }: Signal): Error {
-  const call = `the call ${JSON.stringify(name)}`;
-  if (awaits_room) return new WaitTimeout(`${call} did not start in time: ${why ?? 'no room'}`);
-  return new WaitTimeout(`child ${child} of ${call} did not finish in time`);
+  // The cluster recognizes the call that has ended a job by the child's id in the error.
+  const what = `child ${child} of the call ${JSON.stringify(name)}`;
+  if (awaits_room) return new WaitTimeout(`${what} did not start in time: ${why ?? 'no room'}`);
+  return new WaitTimeout(`${what} did not finish in time`);
 }
 
 /** The calls of one attempt. */

@@ -170,7 +170,7 @@ export class Job<R = unknown> {
 
   /**
    * Retries the failed and cancelled jobs of the `workflow()`, and returns their number. The child
-   * of an ended call does not count, and runs only if its parent's retry reopens the call.
+   * of an ended call runs only if its parent's retry reopens the call.
    */
   async retryWorkflow(options?: RedoOptions): Promise<number> {
     const { redo } = checked('job.retryWorkflow', options, RETRY_WORKFLOW);

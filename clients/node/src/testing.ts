@@ -64,8 +64,6 @@ interface Entry extends Vertex {
   calls: Map<string, MemoryCall<Entry>>;
   /** Set for a child, and for an array of children and its elements. */
   caller?: Caller;
-  /** The job runs nothing, and stands for its `inputs`. */
-  isArray?: true;
   isBatch: boolean;
   isOpenBatch: boolean;
   runs: number;
@@ -317,10 +315,10 @@ export class MemoryQueue implements Backend, TestQueue {
 
   async actOnWorkflow(action: 'cancel' | 'retry', id: string, redo?: string[]): Promise<number> {
     if (redo) this.#redo(this.#connected(id), redo);
-    // The retry of a parent reaches the children of the calls that it reopens.
-    const isWanted = (entry: Entry) => action === 'cancel' || !hasCallEnded(entry);
-    const entries = this.#connected(id).filter((it) => isApplicable(action, it) && isWanted(it));
-    // An action on an array includes its elements, so the results would not count those.
+    const all = this.#connected(id);
+    const entries =
+      action === 'retry' ? repairable(all) : all.filter((it) => isApplicable(action, it));
+    // An action also reaches elements and children, so the results would not count those.
     await this.act(action, entries.map(({ job }) => job.id));
     return entries.length;
   }

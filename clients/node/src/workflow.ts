@@ -37,6 +37,8 @@ export interface Vertex {
   info: JobInfo;
   inputs: Vertex[];
   children: Vertex[];
+  /** The job runs nothing, and stands for its `inputs`, which are the children of a call. */
+  isArray?: true;
   /** Orders the finished jobs, because the queue's clock does not advance while jobs run. */
   finishOrder: number;
 }
@@ -87,12 +89,13 @@ export function summarize(jobs: Vertex[], repairable: Vertex[]): Workflow {
   const depthOf = (job: Vertex) => depths.get(job) ?? 0;
   const keyOf = (job: Vertex) => `${depthOf(job)} ${nameOf(job.info)}`;
   const groups = new Map<string, [Vertex, ...Vertex[]]>();
-  for (const job of jobs.toSorted((a, b) => depthOf(a) - depthOf(b))) {
+  for (const job of jobs.filter((it) => !it.isArray).sort((a, b) => depthOf(a) - depthOf(b))) {
     if (!groups.get(keyOf(job))?.push(job)) groups.set(keyOf(job), [job]);
   }
   const keys = [...groups.keys()];
   const stages = [...groups.values()].slice(0, STAGES_MAX).map((members) => {
-    const inputs = new Set(members.flatMap((job) => inputsOf(job).map(keyOf)));
+    const awaited = members.flatMap(inputsOf).flatMap((it) => (it.isArray ? it.inputs : it));
+    const inputs = new Set(awaited.map(keyOf));
     return {
       name: nameOf(members[0].info),
       depth: depthOf(members[0]),

@@ -114,9 +114,11 @@ const CASES: Record<string, Case> = {
     assert.ok(thrown instanceof ChildFailed && thrown instanceof Final);
     assert.deepEqual([thrown.jobId, thrown.status], [(await childOf(app, job)).id, 'failed']);
     assert.match(thrown.error, /^1 failed of 3/);
-    assert.equal((await job.workflow()).firstFailure?.error, 'Error: cannot double 1');
+    const { firstFailure, stages } = await job.workflow();
+    assert.equal(firstFailure?.error, 'Error: cannot double 1');
+    assert.deepEqual(stages.map((it) => [it.name, it.after]), [['double', []], ['any', [0]]]);
     child.broken.clear();
-    assert.equal(await job.retryWorkflow(), 1);
+    assert.equal(await job.retryWorkflow(), 3);
     assert.deepEqual([await job.result(), child.runs], [[0, 2, 4], [0, 1, 2, 1]]);
   },
 
@@ -161,7 +163,7 @@ const CASES: Record<string, Case> = {
     await job.retry({ restart: true });
     await errorOf(job);
     child.broken.clear();
-    assert.equal(await job.retryWorkflow(), 1);
+    assert.equal(await job.retryWorkflow(), 2);
     assert.deepEqual([await job.result(), await statusOf(first)], [2, 'failed']);
     await assert.rejects(first.retry(), { message: /its call has ended/ });
   },
@@ -647,20 +649,22 @@ test('in a full cluster, parents wait for room without a retry', async (t) => {
   const app = new App({ addrs: own.addrs, logger: quiet });
   const { submit, errors } = newFixture(app, 'parents');
   const length = app.task('length', { queue: 'children' }, (text: string) => text.length);
-  const children = length.map(Array<string>(50).fill('x'.repeat(1000)));
-  const parent = (timeout: string): Handler => (job) => job.callAll('a', children, { timeout });
+  const children = length.map(Array<string>(20).fill('x'.repeat(3500)));
+  // So small a cluster soon purges a completed parent.
+  const results = new Map<string, number[]>();
+  const parent = (timeout: string): Handler => async (job) => {
+    results.set(job.id, await job.callAll('a', children, { timeout }));
+  };
   const jobs = await Promise.all(numbers(20).map(() => submit(parent('1h'))));
   const late = await submit(parent('100ms'), { delay: '1h' });
   work(t, app, { queues: ['parents'] });
-  await until('every call', async () => {
-    const infos = await Promise.all(jobs.map((job) => job.info()));
-    return infos.every(({ waitingFor }) => waitingFor === 'a');
-  });
-  assert.ok((await app.queue('children').counts()).pending < 20 * 50);
+  for (const job of jobs) await until('the call', async () => (await job.info()).attempt > 1);
+  assert.ok((await app.queue('children').counts()).pending < 20 * 20);
   await late.runNow();
-  assert.match(await errorOf(late), /^WaitTimeout: the call "a" did not start .*--resident-max/);
+  assert.match(await errorOf(late), /^WaitTimeout: child \w{32} .* not start .*--resident-max/);
   work(t, app, { queues: ['children'] });
-  for (const job of jobs) assert.deepEqual(await job.result(), Array(50).fill(1000));
+  await until('every result', () => results.size === jobs.length);
+  for (const it of results.values()) assert.deepEqual(it, Array(20).fill(3500));
   assert.equal(errors.length, 1);
 });
 
