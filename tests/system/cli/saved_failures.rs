@@ -260,17 +260,16 @@ fn repair_skips_and_names_a_child_whose_failure_is_kept() {
         assert!(notices(&cluster, &args).contains(&skipped), "{args}");
     }
     let retried = call(cluster.addr(1), "POST", &format!("workflows/{parent}:retry"), &json!({}));
-    assert_eq!(retried.json()["abandoned"], json!([child]));
-    assert_eq!(cluster.json(&["get", &child])["attempt"], 1);
-    assert!(page(format!("/jobs/{child}")).contains("has given up on this job"));
+    assert_eq!(retried.json()["ended_children"], json!([child]));
+    assert!(page(format!("/jobs/{child}")).contains("its call has ended"));
     let workflow = page(format!("/workflows/{child}"));
     assert!(workflow.contains(">Completed</span><div class=\"actions\"></div>"), "{workflow}");
     assert!(!page("/workflows".into()).contains(">Failed</span>"));
 
-    assert!(notices(&cluster, &format!("dead retry {child}")).contains("has given up on it"));
-    until("the child runs", || {
-        (cluster.json(&["get", &child])["status"] == "completed").then_some(())
-    });
+    let (code, _, stderr) = shell(&cluster, &format!("raftq dead retry {child}"));
+    assert!(code == 1 && stderr.contains("its call has ended"), "{stderr}");
+    let child = cluster.json(&["get", &child]);
+    assert_eq!((&child["status"], &child["attempt"]), (&json!("failed"), &json!(1)));
 }
 
 #[test]
@@ -287,10 +286,10 @@ fn redo_of_a_handled_call_runs_its_child_again() {
 }
 
 #[test]
-fn pages_say_that_a_retry_needs_the_child_that_ended_its_parent() {
+fn pages_say_that_a_retry_runs_the_child_that_ended_its_parent() {
     let cluster = Cluster::start("reopened call", 1, &[]);
     let [parent] = &failed_jobs(&cluster, "raftq call card --within 1d -- false");
     let page = |path: String| get(cluster.addr(1), &path).text();
-    assert!(page(format!("/jobs/{parent}")).contains("unless you also retry its child"));
+    assert!(page(format!("/jobs/{parent}")).contains(", runs again."));
     assert!(page(format!("/workflows/{parent}")).contains(">Failed</span><div class=\"actions\">"));
 }
