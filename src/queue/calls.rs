@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::unique_keys::Place;
 use crate::queue::job::Job;
-use crate::types::{GroupName, JobId, QueueName, UniqueKey};
+use crate::types::{GroupName, JobId, Millis, QueueName, UniqueKey};
 
 /// The size of one cascade for the purposes of the resident limit.
 const CASCADE_BYTES: u64 = 512;
@@ -63,10 +63,6 @@ impl Cascade {
         self.key.clone().map(|key| (self.queue.clone(), key))
     }
 
-    fn is_active(&self) -> bool {
-        !matches!(self.phase, Phase::Await(_))
-    }
-
     fn digest_hash(&self) -> u128 {
         let mut fold = Fold::new(b'P');
         fold.id(&self.job.0).u64(self.sequence).bytes(self.queue.as_str().as_bytes());
@@ -89,6 +85,8 @@ pub(crate) struct Cascades {
     all: OrdMap<JobId, Cascade>,
     /// The jobs whose cascades have a step to take.
     active: OrdSet<JobId>,
+    /// The others, by the child that they await.
+    by_child: OrdSet<(JobId, JobId)>,
     by_key: OrdSet<(Place, JobId)>,
     by_batch: OrdSet<(JobId, JobId)>,
     sum: Sum,
@@ -109,6 +107,20 @@ impl Cascades {
 
     pub(in crate::queue) fn next_active(&self) -> Option<&Cascade> {
         self.get(*self.active.get_min()?)
+    }
+
+    pub(in crate::queue) fn awaiting(&self, child: JobId) -> Option<&Cascade> {
+        let (awaited, job) = self.by_child.range((child, FIRST_ID)..).next()?;
+        self.get(*job).filter(|_| *awaited == child)
+    }
+
+    /// Iterates over the callbacks of the batches that have a member with a cascade.
+    pub(in crate::queue) fn batch_ids(&self) -> impl Iterator<Item = JobId> {
+        let first = self.by_batch.get_min().map(|(batch, _)| *batch);
+        std::iter::successors(first, |previous: &JobId| {
+            let rest = self.by_batch.range((*previous, JobId([u8::MAX; 16]))..);
+            rest.map(|(batch, _)| *batch).find(|batch| batch != previous)
+        })
     }
 
     /// Returns the cascade of a member of a batch.
@@ -139,7 +151,11 @@ impl Cascades {
         let job = cascade.job;
         self.remove(job);
         self.sum.add(cascade.digest_hash());
-        self.active.extend(cascade.is_active().then_some(job));
+        if let Phase::Await(child) = cascade.phase {
+            self.by_child.insert((child, job));
+        } else {
+            self.active.insert(job);
+        }
         self.by_key.extend(cascade.unique_key().map(|place| (place, job)));
         self.by_batch.extend(cascade.batch.map(|callback| (callback, job)));
         self.all.insert(job, cascade);
@@ -149,6 +165,9 @@ impl Cascades {
         let cascade = self.all.remove(&job)?;
         self.sum.take(cascade.digest_hash());
         self.active.remove(&job);
+        if let Phase::Await(child) = cascade.phase {
+            self.by_child.remove(&(child, job));
+        }
         if let Some(place) = cascade.unique_key() {
             self.by_key.remove(&(place, job));
         }
@@ -164,8 +183,17 @@ impl Cascades {
 pub(in crate::queue) struct CallAdmission {
     /// Jobs up to this sequence number are older than level 14, so their submitters are unknown.
     pub(in crate::queue) last_old_sequence: u64,
-    /// The root of the tree that may exceed the resident limit, and the bytes that it has taken.
-    pub(in crate::queue) reserve: Option<(JobId, u64)>,
+    pub(in crate::queue) reserve: Option<Reserve>,
+}
+
+/// The tree of jobs that may exceed the resident limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reserve {
+    pub(in crate::queue) root: JobId,
+    /// What its calls have taken of the reserve.
+    pub(in crate::queue) bytes: u64,
+    /// The log time of the last such call.
+    pub(in crate::queue) used_ms: Millis,
 }
 
 impl CallAdmission {
@@ -173,7 +201,7 @@ impl CallAdmission {
         if *self == Self::default() {
             return 0;
         }
-        let (root, bytes) = self.reserve.unwrap_or((FIRST_ID, 0));
-        Fold::new(b'Q').u64(self.last_old_sequence).id(&root.0).u64(bytes).finish()
+        let Reserve { root, bytes, used_ms } = self.reserve.unwrap_or_default();
+        Fold::new(b'Q').u64(self.last_old_sequence).id(&root.0).u64(bytes).millis(used_ms).finish()
     }
 }

@@ -17,6 +17,7 @@ use crate::jobs::resources::Resources;
 use crate::queue::digest::{Content, Fold};
 use crate::queue::index::groups::GROUP_BYTES;
 use crate::queue::index::ready_lines::{Class, Lane, Work};
+use crate::queue::index::sorted_map::min_of_options;
 use crate::queue::index::unique_keys;
 use crate::queue::job_extra::{Extra, Past, options_weight};
 use crate::queue::payload_store::{Kept, Whole, stored_bytes};
@@ -461,14 +462,16 @@ impl Job {
     #[must_use]
     pub fn wakes_ms(&self) -> Option<Millis> {
         let extra = self.extra.as_ref()?;
-        match self.status {
+        let own = match self.status {
             Status::Pending if self.held_until_wall_time().is_some() => extra.blocked_until_ms(),
             Status::Pending => [extra.held_ms, extra.expires_ms, extra.blocked_until_ms()]
                 .into_iter()
                 .flatten()
                 .min(),
             Status::Running | Status::Completed | Status::Failed | Status::Cancelled => None,
-        }
+        };
+        let call = extra.signals.as_ref().filter(|_| !self.status.is_final());
+        min_of_options(own, call.and_then(|signals| signals.call_deadline_ms()))
     }
 
     /// Returns the number of attempts used, including the current or next one.

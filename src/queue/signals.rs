@@ -158,6 +158,8 @@ pub(in crate::queue) struct Call {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::queue) struct CallState {
+    /// The deadline has passed, and the cluster has begun to stop the child.
+    pub(in crate::queue) is_past_deadline: bool,
     /// The child was unfinished at the deadline. Only its completion can still be received.
     pub(in crate::queue) has_timed_out: bool,
     /// How often the call has found no room for its children, or 0 once it has them.
@@ -312,7 +314,10 @@ impl SignalRecord {
         if let Some(Call { child, outcome, is_reopened, state, children }) = self.call.as_deref() {
             fold.u8(b'c').id(&child.0).u8((*is_reopened).into());
             if !state.is_empty() {
-                fold.u8(b't').u8(state.has_timed_out.into()).u64(state.room_polls.into());
+                fold.u8(b't')
+                    .u8(state.is_past_deadline.into())
+                    .u8(state.has_timed_out.into())
+                    .u64(state.room_polls.into());
                 fold.id(&state.cause.unwrap_or_default().0);
             }
             if let Some(Children { count, digests, positions }) = children.as_deref() {
@@ -328,6 +333,14 @@ impl SignalRecord {
 }
 
 impl Signals {
+    /// Returns when the open call's child must be stopped, even if its parent is not waiting.
+    pub(in crate::queue) fn call_deadline_ms(&self) -> Option<Millis> {
+        let (_, name) = self.latest.sealed.as_ref()?;
+        let record = self.records.iter().rfind(|it| it.name == *name && it.wait.is_some())?;
+        let call = record.call.as_ref().filter(|it| it.children.is_some())?;
+        record.deadline_ms().filter(|_| !record.is_resolved() && !call.state.is_past_deadline)
+    }
+
     /// Replaces the record at `index`, or appends one.
     pub(in crate::queue) fn put(&mut self, index: Option<usize>, record: SignalRecord) {
         if let Some(index) = index {

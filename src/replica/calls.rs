@@ -11,6 +11,7 @@ use crate::jobs::options::Options;
 use crate::queue::apply::checkpoints::call_room::resident_bytes_of;
 use crate::queue::digest::Fold;
 use crate::queue::job::Job;
+use crate::replica::access::children::check_entry_size;
 use crate::replica::core::Replica;
 use crate::replica::outcomes::RETRY_AFTER_MS;
 use crate::replica::waiters::Waits;
@@ -53,6 +54,7 @@ impl<W> Replica<W> {
             Some(parent) if !children.is_empty() => {
                 let mut jobs = self.build_children(parent, &request, child, children)?;
                 self.authorize_children(parent, &request, &mut jobs, waiter)?;
+                check_entry_size(&jobs)?;
                 jobs
             }
             Some(_) | None => Vec::new(),

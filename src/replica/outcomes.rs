@@ -15,13 +15,13 @@ use crate::jobs::job::calls::CallsPage;
 use crate::jobs::job::signals::{Signal, SignalError};
 use crate::jobs::lease::ForgetOutcome;
 use crate::phrases::{
-    HAS_OPEN_ELEMENTS, KEY_TAKEN, UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG, WRONG_STATUS,
+    HAS_OPEN_ELEMENTS, KEY_TAKEN, NEEDS_LEVEL, UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG, WRONG_STATUS,
 };
 use crate::queue::machine::Machine;
 use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::replica::reads::change_history;
 use crate::replica::waiters::submitted;
-use crate::types::{Index, JobId};
+use crate::types::{Index, JobId, Level};
 use crate::wire::bulk_state::BulkState;
 use crate::wire::crons::CronAdded;
 use crate::wire::message::{Code, QueueChanged, Refusal, Reply, Submitted, Watched};
@@ -100,6 +100,13 @@ pub(super) fn reply_for_outcome(outcome: &Outcome, machine: &Machine) -> Option<
         | Outcome::Ticked
         | Outcome::CronsFired(_) => return None,
     })
+}
+
+pub(super) fn level_too_low_error(needed: Level, level: Level) -> Refusal {
+    Refusal::failed_precondition(format!(
+        "this request {NEEDS_LEVEL} {needed}, but the cluster has level {level}. The level rises \
+         after all nodes are upgraded; see `raftq cluster level`"
+    ))
 }
 
 pub(super) fn queue_full_error() -> Refusal {

@@ -3,6 +3,7 @@
 use crate::jobs::command::{NotTaken, SubmitOutcome};
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
+use crate::replica::access::children::check_entry_size;
 use crate::replica::capacity::cycle_searches::{
     batch_needing_cycle_search, too_many_batches_rejection,
 };
@@ -104,6 +105,7 @@ impl<W> Replica<W> {
             self.record_submitter(job, parent, &waiter)
                 .map_err(|refusal| Refusal { item: Some(at), ..refusal })
         });
+        let recorded = recorded.and_then(|()| check_entry_size(&jobs));
         match recorded.and_then(|()| self.admit_atomic_submit(&jobs, &ids)) {
             Ok(()) => {
                 let command = self.machine.atomic_submit_command(jobs);

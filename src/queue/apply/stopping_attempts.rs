@@ -205,9 +205,22 @@ impl Machine {
         self.has_unconfirmed_stop(id) || self.is_stopping_array(id)
     }
 
+    /// Like [`Machine::stopping_batch_member`], but also counts a member's stopping children.
     pub(in crate::queue) fn has_stopping_member(&self, callback: &Job) -> bool {
+        let has_cancelled = callback.members().is_some_and(|it| it.cancelled > 0);
+        let mut batches = self.cascades.batch_ids().take_while(|_| has_cancelled);
         self.stopping_batch_member(callback).is_some()
             || self.cascades.first_in_batch(callback.id).is_some()
+            || batches.any(|id| self.is_cancelled_array_in(id, callback))
+    }
+
+    fn is_cancelled_array_in(&self, id: JobId, callback: &Job) -> bool {
+        self.jobs.get(&id).is_some_and(|job| {
+            job.is_array()
+                && job.status == Status::Cancelled
+                && job.options().batch == Some(callback.id)
+                && job.sequence > callback.sequence
+        })
     }
 
     /// Returns a stopping member of a batch, or a stopping element of a cancelled array in it.
@@ -219,16 +232,8 @@ impl Machine {
         if own.is_some() || self.level < Level::PLACEMENT || callback.members()?.cancelled == 0 {
             return own;
         }
-        let is_member = |job: &Job| {
-            job.is_array()
-                && job.status == Status::Cancelled
-                && job.options().batch == Some(callback.id)
-                && job.sequence > callback.sequence
-        };
-        let array = self
-            .stopping
-            .batch_ids()
-            .find(|id| self.jobs.get(id).is_some_and(|it| is_member(it)))?;
+        let array =
+            self.stopping.batch_ids().find(|id| self.is_cancelled_array_in(*id, callback))?;
         self.stopping.first_in_batch(array)
     }
 
@@ -335,6 +340,7 @@ impl Machine {
         if self.has_unconfirmed_stop(id) {
             return;
         }
+        self.resume_cascade(id);
         let (status, parent) = match self.jobs.get(&id) {
             Some(job) => (job.status, job.options().parent()),
             None => (self.status_of(id).unwrap_or(Status::Cancelled), None),

@@ -73,6 +73,9 @@ impl Machine {
     fn fire_job_timer(&mut self, id: JobId, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&id) else { return };
         let is_due = |at: Option<Millis>| at.is_some_and(|at| at <= self.now);
+        if is_due(job.signals().and_then(|signals| signals.call_deadline_ms())) {
+            return self.time_out_overdue_calls(id);
+        }
         let expires_ms = self.expires_at(job);
         let held_ms =
             job.held_until_wall_time().map(|at| self.calendar.to_log_time(at)).or(job.held_ms());

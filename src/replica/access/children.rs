@@ -17,7 +17,11 @@ use crate::replica::access::owners::inherit_owner;
 use crate::replica::core::Replica;
 use crate::types::{GroupName, JobId, Level};
 use crate::wire::message::{Code, Refusal};
+use crate::wire::request::BATCH_BYTES_MAX;
 use crate::wire::rights;
+
+/// How much the leader may add to the jobs of one request.
+const ADDED_BYTES_MAX: usize = 1 << 20;
 
 fn denied(text: String) -> Refusal {
     Refusal::new(Code::PermissionDenied, text)
@@ -41,6 +45,20 @@ fn limit_calls(job: &mut NewJob, queues: &[QueuePattern]) {
     if !queues.is_empty() {
         setup_of(job).submitter_queues = queues.to_vec();
     }
+}
+
+/// Checks that the jobs of one entry still fit in a frame with their submitter's queues.
+pub(in crate::replica) fn check_entry_size(jobs: &[NewJob]) -> Result<(), Refusal> {
+    let patterns = jobs.iter().flat_map(|job| options_of(job).submitter_queues());
+    let is_small = patterns.map(|it| it.as_str().len() + 2).sum::<usize>() <= ADDED_BYTES_MAX;
+    let bytes = || jobs.iter().map(|job| job.body.len() + options_of(job).to_bytes().len());
+    if is_small || bytes().sum::<usize>() <= BATCH_BYTES_MAX + ADDED_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Refusal::invalid(
+        "these jobs are too large together, because each records the queues of its submitter's \
+         token: split them, or use a token with fewer queues",
+    ))
 }
 
 impl<W> Replica<W> {

@@ -2,5 +2,5 @@
 
 pub(crate) mod authentication;
 pub(super) mod authorization;
-mod children;
+pub(super) mod children;
 mod owners;

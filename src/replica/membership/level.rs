@@ -7,7 +7,6 @@
 //! floor through the log. A directory is never converted when it opens: a follower can hold
 //! acknowledged jobs beyond its commit index, and only an election settles the end of the log.
 
-use crate::phrases::NEEDS_LEVEL;
 use crate::queue::machine::Machine;
 use crate::raft::configuration;
 use crate::raft::core::Role;
@@ -15,10 +14,11 @@ use crate::raft::message::{Configuration, Entry, EntryKind};
 use crate::replica::core::Replica;
 use crate::replica::leader::LeaderState;
 use crate::replica::membership::bootstrap::Met;
+use crate::replica::outcomes::level_too_low_error;
 use crate::replica::waiters::Waits;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Level, NodeId, TICK_MS, Ticks};
-use crate::wire::message::{Code, Refusal};
+use crate::wire::message::Refusal;
 
 /// How long all nodes must support the next level before the cluster moves to it. The delay lets an
 /// operator roll back a faulty version or put the level on hold.
@@ -187,13 +187,6 @@ impl<W> Replica<W> {
     /// Rejects a request that needs a higher level than the cluster has.
     pub(in crate::replica) fn level_too_low_rejection(&self, needed: Level) -> Option<Refusal> {
         let level = self.raft.configuration().level;
-        if needed <= level || is_planted(Bug::BelowLevel) {
-            return None;
-        }
-        let text = format!(
-            "this request {NEEDS_LEVEL} {needed}, but the cluster has level {level}. The level \
-             rises after all nodes are upgraded; see `raftq cluster level`"
-        );
-        Some(Refusal::new(Code::FailedPrecondition, text))
+        (needed > level && !is_planted(Bug::BelowLevel)).then(|| level_too_low_error(needed, level))
     }
 }

@@ -23,6 +23,7 @@ use crate::queue::tokens::Token;
 use crate::raft::configuration::{self, Member};
 use crate::raft::message::{Entry, EntryKind};
 use crate::replica::leader::crons::list_crons;
+use crate::replica::outcomes::level_too_low_error;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
@@ -283,6 +284,9 @@ fn calls_reply(
     name: &str,
     from: u32,
 ) -> Result<Reply, Refusal> {
+    if machine.level() < Level::CALLS {
+        return Err(level_too_low_error(Level::CALLS, machine.level()));
+    }
     let job = find_job_if_fence_is_current(machine, id, Some(fence))?;
     match machine.read_call_page(job, name, from) {
         Ok(calls) => Ok(Reply::Calls(Box::new(CallsPage { wait: None, calls }))),

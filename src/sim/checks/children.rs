@@ -113,6 +113,9 @@ impl ChildWatch {
         for cascade in machine.cascades().iter() {
             if let Phase::Await(child) = cascade.phase
                 && status_if_ended(machine, child).is_some()
+                // A purged child may still be stopping.
+                && machine.stopping_attempts().get(child).is_none()
+                && machine.cascades().get(child).is_none()
             {
                 return Err(format!(
                     "the cascade of job {} never ends: it waits for {child}, which has stopped",

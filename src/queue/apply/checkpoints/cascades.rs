@@ -17,7 +17,7 @@ use crate::queue::apply::results::split_large_output_from_report;
 use crate::queue::calls::{Cascade, Phase};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
-use crate::queue::signals::SignalRecord;
+use crate::queue::signals::{CallState, SignalRecord};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level};
 
@@ -65,17 +65,19 @@ impl Machine {
         let Some(job) = job.filter(|_| self.level >= Level::CALLS).map(Arc::clone) else { return };
         for (index, record) in job.signal_records().iter().enumerate() {
             let child = record.child().filter(|_| !record.is_resolved() && self.is_overdue(record));
-            let Some(child) = child.filter(|it| !self.has_child_ended(&job, *it)) else { continue };
-            let is_unfinished =
-                self.find_child(&job, child).is_some_and(|it| !it.status.is_final());
-            let is_new = is_unfinished && !record.call_state().has_timed_out;
+            let Some(child) = child else { continue };
+            let is_new = !record.call_state().is_past_deadline;
             if is_new {
+                let has_timed_out =
+                    self.find_child(&job, child).is_some_and(|it| !it.status.is_final());
+                let state =
+                    CallState { is_past_deadline: true, has_timed_out, ..record.call_state() };
                 let mut record = SignalRecord::clone(record);
-                record.call.iter_mut().for_each(|it| it.state.has_timed_out = true);
+                record.call.iter_mut().for_each(|it| it.state = state);
                 self.change_job(id, |job| job.change_signals(|it| it.put(Some(index), record)));
             }
             let phase = self.cascades.get(id).map(|it| it.phase);
-            if is_new || phase.is_none() {
+            if (is_new || phase.is_none()) && !self.has_child_ended(&job, child) {
                 let retries = phase.filter(|it| *it == Phase::Retry);
                 self.start_cascade(&job, retries.unwrap_or(Phase::Cancel));
             }
@@ -122,10 +124,12 @@ impl Machine {
         self.cascades.put(cascade);
     }
 
-    /// Lets a cascade go on if it was waiting for this child.
-    pub(super) fn resume_cascade(&mut self, parent: JobId, child: JobId) {
-        let cascade = self.cascades.get(parent).filter(|it| it.phase == Phase::Await(child));
-        if let Some(cascade) = cascade.filter(|_| !is_planted(Bug::CascadeNeverEnds)).cloned() {
+    /// Lets a cascade go on if it was waiting for this child. A purged child may still be stopping.
+    pub(in crate::queue) fn resume_cascade(&mut self, child: JobId) {
+        if self.has_unconfirmed_stop(child) || is_planted(Bug::CascadeNeverEnds) {
+            return;
+        }
+        while let Some(cascade) = self.cascades.awaiting(child).cloned() {
             self.cascades.put(Cascade { phase: Phase::Confirm, ..cascade });
         }
     }

@@ -236,7 +236,7 @@ impl Machine {
 
     /// Wakes a job if it is waiting for this child, and the child has ended.
     pub(in crate::queue) fn wake_parent(&mut self, id: JobId, child: JobId) {
-        self.resume_cascade(id, child);
+        self.resume_cascade(child);
         let parent = self.jobs.get(&id).filter(|it| it.held_ms().is_some());
         if parent
             .is_some_and(|it| it.awaited_child() == Some(child) && self.has_child_ended(it, child))

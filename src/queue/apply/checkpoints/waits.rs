@@ -19,7 +19,7 @@ use crate::queue::signals::{Call, LatestWaits, SignalRecord, StartedWait, WAITS_
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level, Millis};
 
-/// The delays after which a call looks for room again, of which the last recurs.
+/// The longest delays after which a call looks for room again, of which the last recurs.
 const ROOM_POLLS_MS: [u64; 5] = [250, 500, 1000, 2000, 5000];
 
 impl Machine {
@@ -195,7 +195,9 @@ impl Machine {
         let deadline_ms = record.deadline_ms().filter(|_| record.sent.is_none() && !has_ended)?;
         let poll_ms = record.call_state().room_polls.checked_sub(1).and_then(|earlier| {
             let delay_ms = ROOM_POLLS_MS.get(earlier as usize).or(ROOM_POLLS_MS.last())?;
-            Some(Millis(self.now.0.saturating_add(*delay_ms)))
+            // Each poll has a new id. Parents that polled together would leave the reserve idle.
+            let [.., draw] = record.child()?.0;
+            Some(Millis(self.now.0.saturating_add(delay_ms - delay_ms * u64::from(draw) / 512)))
         });
         [Some(deadline_ms), retry_ms, poll_ms].into_iter().flatten().min()
     }

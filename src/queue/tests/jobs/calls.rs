@@ -10,8 +10,8 @@ use crate::jobs::command::{
     Command, Event, Limits, Outcome, Pair, PurgeOutcome, RetryOutcome, SubmitOutcome,
 };
 use crate::jobs::command_setup::Setup;
-use crate::jobs::dependencies::JobIds;
 use crate::jobs::dependencies::array::element_id;
+use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::calls::{CallCommand, DIGEST_BYTES};
 use crate::jobs::job::children::{ChildStatus, SavedCall, child_array};
 use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
@@ -301,13 +301,56 @@ fn child_that_failed_in_time_is_no_timeout() {
 }
 
 #[test]
-fn child_does_not_start_after_the_deadline_of_a_parent_without_a_timer() {
-    let mut rig = cluster(Level::CALLS);
-    let child = call_child(&mut rig, root());
-    rig.apply(Command::RunNow(vec![root()]));
-    rig.advance_clock(TIMEOUT_MS);
-    assert!(!start(&mut rig, child));
-    assert_eq!(call(&mut rig, root()).state, SignalState::TimedOut);
+fn deadline_cancels_the_child_of_a_parent_that_is_not_waiting() {
+    for is_running in [false, true] {
+        let mut rig = cluster(Level::CALLS);
+        let child = call_child(&mut rig, root());
+        rig.apply(Command::RunNow(vec![root()]));
+        assert!(start(&mut rig, child) && (!is_running || start(&mut rig, root())));
+        rig.advance_clock(TIMEOUT_MS);
+        assert_eq!(status(&rig, child), Status::Cancelled);
+        confirm_stop(&mut rig, child);
+        assert_eq!(call(&mut rig, root()).state, SignalState::TimedOut);
+    }
+}
+
+#[test]
+fn purged_child_still_holds_the_key_of_its_parent() {
+    let mut rig = Rig::with_round_trips(Level::CALLS).with_worker(4);
+    let unique = Options { unique: UniqueKey::new("key").ok(), ..Options::default() };
+    rig.submit(command_with(1, unique.clone()));
+    let job = call_child(&mut rig, root());
+    assert!(start(&mut rig, job));
+    let fence = rig.machine.job(job).unwrap().fence().unwrap();
+    cancel(&mut rig, root());
+    rig.apply(Command::PurgeJob(vec![root(), job]));
+    rig.submit(command_with(2, unique));
+    assert!(!start(&mut rig, id(2)));
+    rig.report(StatusUpdate { job, fence, verdict: verdict(false) });
+    assert!(start(&mut rig, id(2)));
+}
+
+#[test]
+fn callback_waits_for_the_children_of_a_cancelled_array() {
+    let mut rig = Rig::with_round_trips(Level::CALLS).with_worker(4);
+    let (hold, element) = (Options { hold: true, ..Options::default() }, element_id(id(2), 0));
+    let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
+    rig.submit_all([
+        command_with(1, Options { after_failed: Some(AfterFailed::Run), ..hold.clone() }),
+        command_with(2, Options { batch: Some(root()), setup, ..hold }),
+        NewJob {
+            id: element,
+            ..command_with(0, Options { batch: Some(id(2)), ..Options::default() })
+        },
+    ]);
+    rig.apply(Command::CloseBatch(root()));
+    let child = call_child(&mut rig, element);
+    assert!(start(&mut rig, child));
+    rig.apply(Command::CancelJob(vec![element, id(2)]));
+    assert!(!start(&mut rig, root()));
+    confirm_stop(&mut rig, child);
+    rig.apply_due_work();
+    assert!(start(&mut rig, root()));
 }
 
 #[test]
@@ -501,7 +544,7 @@ fn parents_that_hold_earlier_results_all_finish_in_a_full_cluster() {
     limit(&mut rig, Limits { resident_bytes_max: 1 << 20, id_kept_ms: 0, ..Limits::default() });
     rig.submit_commands(1..=40);
     let (items, mut polls) = (Vec::from_iter(0..40), 0);
-    for _ in 0..200 {
+    for _ in 0..550 {
         for parent in (1..=40).map(id) {
             if rig.machine.job(parent).is_none() || !start(&mut rig, parent) {
                 continue;
@@ -519,7 +562,7 @@ fn parents_that_hold_earlier_results_all_finish_in_a_full_cluster() {
         }
         let children = rig.scheduled_jobs().into_iter().filter(|it| *it > id(40));
         children.for_each(|it| complete(&mut rig, it, ""));
-        rig.advance_clock(250);
+        rig.advance_clock(100);
         // A finished job is larger than it was at its admission.
         assert!(rig.machine.resident_bytes() < 2 << 20);
     }
