@@ -11,7 +11,7 @@ import os
 import random
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -20,13 +20,13 @@ from wait_queues import LONG_MS, ClusterJob, ClusterQueue
 from world import World, expect, until
 
 FAULTS = ["leader kills", "worker kills", "deploys"]
-FAULT_S = 2.0
+FAULT_S, TREES_PER_FAULT = 2.0, 4
 CONCURRENT_PARENTS = 16
 # Worker kills must not use up a job's attempts.
 RESILIENT = {"retries": 100, "lease": 3000}
 
 # Leaves sleep before their effect, so that cancels and timeouts find some of them unfinished.
-NAP_MS, TIMEOUT_MS = (1, 3000), (500, 3000)
+NAP_MS, TIMEOUT_MS = (1, 4000), (1500, 4000)
 RETRIES_MAX = 30
 # What happens to a tree. A fallback follows a handled failure or timeout.
 PLOTS = [
@@ -40,12 +40,15 @@ PLOTS = [
 
 
 def inject_faults(
-    queue: ClusterQueue, counts: Counter[str], is_done: threading.Event, limit: int | None = None
+    queue: ClusterQueue, counts: Counter[str], is_done: threading.Event, is_due: Callable[[], bool]
 ) -> None:
+    """`is_due` lets a slow machine make progress between the faults."""
     world = queue.world
     workers = [queue.worker, world.worker(grace=1, slots=8)]
-    for fault in itertools.islice(itertools.cycle(FAULTS), limit):
-        if is_done.wait(FAULT_S):
+    for fault in itertools.cycle(FAULTS):
+        while not is_done.wait(FAULT_S) and not is_due():
+            pass
+        if is_done.is_set():
             break
         counts[fault] += 1
         if fault == "leader kills":
@@ -166,17 +169,19 @@ def run_trees(world: World, count: int, seed: int = 1) -> str:
     """Runs at least `count` trees, and more until every fault has occurred. Returns a summary."""
     world.cluster(3)
     queue, is_done = ClusterQueue(world, grace=0, slots=8), threading.Event()
-    numbers, faults = itertools.count(), Counter[str]()
+    numbers, faults, finished = itertools.count(), Counter[str](), list[Tree]()
 
-    def trees() -> Iterator[Tree]:
+    def is_due() -> bool:
+        return sum(faults.values()) < len(FAULTS) + len(finished) // TREES_PER_FAULT
+
+    def run_lane(_: int) -> None:
         while (n := next(numbers)) < count or (len(faults) < len(FAULTS) and not injector.done()):
-            yield Tree(queue, PLOTS[n % len(PLOTS)], f"{seed}-{n}").run()
+            finished.append(Tree(queue, PLOTS[n % len(PLOTS)], f"{seed}-{n}").run())
 
     with ThreadPoolExecutor(CONCURRENT_PARENTS + 1) as pool:
-        injector = pool.submit(inject_faults, queue, faults, is_done, max(count, len(FAULTS)))
+        injector = pool.submit(inject_faults, queue, faults, is_done, is_due)
         try:
-            lanes = pool.map(list, [trees() for _ in range(min(count, CONCURRENT_PARENTS))])
-            finished = sum(lanes, [])
+            list(pool.map(run_lane, range(min(count, CONCURRENT_PARENTS))))
         finally:
             is_done.set()
     injector.result()

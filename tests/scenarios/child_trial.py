@@ -105,7 +105,7 @@ def faults(world: World, options: argparse.Namespace) -> None:
     seeds = [f"{options.seed}/{it}" for it in range(options.parents or 300)]
     counts = Counter[str]()
     with ThreadPoolExecutor(CONCURRENT_PARENTS + 1) as pool:
-        injector = pool.submit(inject_faults, queue, counts, is_done)
+        injector = pool.submit(inject_faults, queue, counts, is_done, lambda: True)
         try:
             descendants = sum(pool.map(lambda seed: run_family(queue, seed), seeds))
         finally:

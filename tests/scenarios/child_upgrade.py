@@ -22,7 +22,6 @@ OLD_LIBRARY_CASES = [
     child_ends.cancel_reaches_two_levels_and_a_retry_revives_them,
     child_ends.restart_ends_the_old_call,
     child_limits.purge_spares_the_child_of_a_waiting_parent,
-    lambda queue: child_limits.drain_finishes_its_parents(queue, calls=2),
 ]
 
 
@@ -38,7 +37,7 @@ class Family:
         calls["last"] = self.others[2]
         self.parent = submit(queue, "step:a call:first call:c call:last", calls)
         self.child.job().suspended()
-        self.parent.suspended(2)
+        self.parent.wait_until_waiting("c")
 
     def finish(self) -> None:
         self.child.job().send("go", "c")
@@ -73,7 +72,8 @@ class CallTrial(Deployment):
         child.job().send("go", "a")
         expect((child.job().finished()["status"], child.job().steps()), ("cancelled", []))
         child_ends.retry_until_completed(parent)
-        expect((parent.result(attempt=None), child.job().steps()), (["a"], ["card"]))
+        # A further timeout may interrupt the step, which then runs again.
+        expect((parent.result(attempt=None), set(child.job().steps())), (["a"], {"card"}))
 
     def run(self) -> None:
         world, upgrade, old, new = self.world, self.upgrade, self.old, self.start_new_worker()
@@ -104,5 +104,9 @@ class CallTrial(Deployment):
             self.use(last)
             family.finish()
         self.use(old)
+        child_limits.drain_finishes_its_parents(self.queue, calls=2)
+        # With one slot, no child can finish before its parent waits.
+        world.library = self.old_library
+        self.use(self.add_worker(world.worker(slots=1), is_new=False))
         for case in OLD_LIBRARY_CASES:
             case(self.queue)

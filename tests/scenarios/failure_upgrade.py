@@ -39,7 +39,7 @@ class Deployment:
         self.world, self.upgrade, self.library = world, Upgrade(world, new_binary), new
         self.queue, self.workers = ClusterQueue(world, slots=SLOTS), []
         self.old = self.add_worker(self.queue.worker, is_new=False)
-        world.library = new
+        self.old_library, world.library = world.library, new
 
     def add_worker(self, process: Process, is_new: bool) -> Worker:
         def new_names() -> set[str]:
