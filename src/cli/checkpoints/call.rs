@@ -75,10 +75,10 @@ const UNSUPPORTED: [&str; 15] = [
         raftq call NAME --within DUR [OPTIONS] --payload TEXT|@FILE|-",
     mut_args(hide_if_unsupported),
     after_help = format!(
-        "The child is submitted once, however often the script starts. With --array or --each-line, \
-         up to 1000 children run in parallel, and their results are printed in order. Every attempt \
-         must give the same command, --payload, --array, --each-line and --stdin, or the job fails. \
-         Only the first attempt reads the files that they name.\n\n\
+        "The child is submitted once, however often the script starts. With --array or \
+         --each-line, up to 1000 children run in parallel, and their results are printed in order. \
+         Every attempt must give the same command, --payload, --array, --each-line and --stdin, or \
+         the job fails. Only the first attempt reads the files that they name.\n\n\
          {WAIT_HELP}\n\n\
          The exit code is 0 if the child completed, 8 if it failed or was cancelled, and 124 after \
          the time limit. Any other error kills the script. A call acts for whoever submitted this \
@@ -325,7 +325,10 @@ impl Call<'_> {
     /// Returns the children as whole jobs, if the ordinary credentials may read them all.
     fn read_jobs(&self, results: &[ChildResult]) -> Option<Vec<JobView>> {
         let ids: Vec<JobId> = results.iter().map(|it| it.id).collect();
-        let jobs = self.try_ordinary_session(|it| it.client().wait(&ids, None))?.ok()?;
+        let first = *ids.first()?;
+        // A long poll would take longer to find that these credentials reach no node.
+        let read = |it: &Session| it.client().get(first).and_then(|_| it.client().wait(&ids, None));
+        let jobs = self.try_ordinary_session(read)?.ok()?;
         jobs.into_iter().map(|job| job.ok().filter(|it| it.status == Status::Completed)).collect()
     }
 }

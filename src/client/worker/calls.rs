@@ -85,7 +85,8 @@ impl Context {
 
     /// Like [`Context::call`], for up to 1,000 children that run in parallel. Returns their results
     /// in the order of `children`, once all have finished. Every attempt must pass the same
-    /// children, in any order. In a test, the signal lists the results in the first attempt's order.
+    /// children, in any order. In a test, the signal lists the results in the first attempt's
+    /// order.
     ///
     /// # Errors
     /// As for [`Context::call`]. A final failure if the children exceed 2 MiB in total.
@@ -101,8 +102,8 @@ impl Context {
         Ok(settled.and_then(|results| results.into_iter().collect()))
     }
 
-    /// Like [`Context::call_all`], but returns each child's own result or error, so that one failure
-    /// withholds no other result.
+    /// Like [`Context::call_all`], but returns each child's own result or error, so that one
+    /// failure withholds no other result.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -69,7 +69,8 @@ impl Lease {
     }
 }
 
-/// The result of a handler that has completed without learning of a cancel, before its log is added.
+/// The result of a handler that has completed without learning of a cancel, before its log is
+/// added.
 type SharedResult = Arc<Mutex<Option<Verdict>>>;
 
 /// An attempt's state, in one allocation so that a [`Context`] is cheap to clone.
@@ -297,8 +298,8 @@ impl Context {
         self.state.is_disturbed.store(true, Ordering::Release);
     }
 
-    /// Keeps what a child's handler has returned, in case its attempt is abandoned before the worker
-    /// gets the result.
+    /// Keeps what a child's handler has returned, in case its attempt is abandoned before the
+    /// worker gets the result.
     pub(super) fn keep_result_if_undisturbed(&self, verdict: &Verdict) {
         if let Some(result) = &self.state.undisturbed_result
             && verdict.completed

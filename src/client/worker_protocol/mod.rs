@@ -181,8 +181,8 @@ struct AttemptState {
     /// What the attempt has used, once it has stopped.
     usage: Usage,
     accepts_progress_in_report: bool,
-    /// The job is a child, and the attempt has not learned of a cancel. Its success then counts even
-    /// after one.
+    /// The job is a child, and the attempt has not learned of a cancel. Its success then counts
+    /// even after one.
     is_undisturbed_child: bool,
 }
 

@@ -31,8 +31,9 @@ const ADVISORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A worker learns of a cancel from its next heartbeat, or else loses its lease within this time.
 const STOP_SIGNAL_WAIT: Duration = Duration::from_secs(3);
 
-/// Keeps a rejection from a cancelled child until its worker has signalled it. A script that ignored
-/// the error and exited with 0 before that would complete its job without having done the work.
+/// Keeps a rejection from a cancelled child until its worker has signalled it. A script that
+/// ignored the error and exited with 0 before that would complete its job without having done the
+/// work.
 fn await_stop_if_cancelled_child(error: &Error) {
     let is_stale = error.refusal().is_some_and(|it| it.code == Code::StaleFence);
     if is_stale && std::env::var_os(ENV_IS_CHILD).is_some() {
