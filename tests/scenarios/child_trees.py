@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from child_calls import PATIENCE_S, Child, kill_leader, submit
+from child_calls import PATIENCE_S, SNAPSHOT_FLAGS, Child, kill_leader, submit
 from wait_queues import LONG_MS, ClusterJob, ClusterQueue
 from world import World, expect, until
 
@@ -167,6 +167,7 @@ class Tree:
 
 def run_trees(world: World, count: int, seed: int = 1) -> str:
     """Runs at least `count` trees, and more until every fault has occurred. Returns a summary."""
+    world.flags = [*world.flags, *SNAPSHOT_FLAGS]
     world.cluster(3)
     queue, is_done = ClusterQueue(world, grace=0, slots=8), threading.Event()
     numbers, faults, finished = itertools.count(), Counter[str](), list[Tree]()
