@@ -164,6 +164,8 @@ pub(in crate::queue) struct CallState {
     pub(in crate::queue) has_timed_out: bool,
     /// How often the call has found no room for its children, or 0 once it has them.
     pub(in crate::queue) room_polls: u32,
+    /// The room that the call awaits, or 0 if only the leader can tell when there is room.
+    pub(in crate::queue) room_bytes: u64,
     /// The innermost job whose failure is the outcome.
     pub(in crate::queue) cause: Option<JobId>,
 }
@@ -318,7 +320,7 @@ impl SignalRecord {
                     .u8(state.is_past_deadline.into())
                     .u8(state.has_timed_out.into())
                     .u64(state.room_polls.into());
-                fold.id(&state.cause.unwrap_or_default().0);
+                fold.u64(state.room_bytes).id(&state.cause.unwrap_or_default().0);
             }
             if let Some(Children { count, digests, positions }) = children.as_deref() {
                 fold.u8(b'd').u64(count.map_or(u64::MAX, u64::from)).bytes(digests);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use crate::jobs::command::Command;
 use crate::jobs::dependencies::array::{INDEX, element_id};
 use crate::jobs::job::NewJob;
-use crate::jobs::job::calls::{CallCommand, CallRequest, Child, DEPTH_MAX, DIGEST_BYTES};
+use crate::jobs::job::calls::{
+    CallCommand, CallRequest, Child, DEPTH_MAX, DIGEST_BYTES, digests_of,
+};
 use crate::jobs::job::children::child_array;
 use crate::jobs::options::Options;
 use crate::queue::apply::checkpoints::call_room::resident_bytes_of;
@@ -43,7 +45,7 @@ impl<W> Replica<W> {
             return Err(Refusal { retry_after_ms: Some(RETRY_AFTER_MS), ..refusal });
         }
         if request.digests.is_empty() {
-            request.digests = request.jobs.iter().flat_map(Child::digest).collect();
+            request.digests = digests_of(&request.jobs);
         }
         let children = std::mem::take(&mut request.jobs);
         let count = children.len().max(request.digests.len() / DIGEST_BYTES);
@@ -59,18 +61,21 @@ impl<W> Replica<W> {
             }
             Some(_) | None => Vec::new(),
         };
-        let is_postponed = !jobs.is_empty()
-            && (self.capacity_rejection().is_some()
-                || self.machine.room_for_call(request.job, &jobs).is_none());
+        let bytes = resident_bytes_of(&jobs);
+        let postponed_bytes = match jobs.is_empty() {
+            true => None,
+            false if self.capacity_rejection().is_some() => Some(0),
+            false => self.machine.room_for_call(request.job, bytes).is_none().then_some(bytes),
+        };
         let call = CallCommand {
             wait: request.wait(),
             child,
             count: request.is_array.then(|| u32::try_from(count).unwrap_or(u32::MAX)),
             digests: request.digests,
             is_one_digest: request.is_one_digest,
-            is_postponed,
+            postponed_bytes,
         };
-        Ok(Command::Call(if is_postponed { Vec::new() } else { jobs }, Box::new(call)))
+        Ok(Command::Call(if postponed_bytes.is_some() { Vec::new() } else { jobs }, Box::new(call)))
     }
 
     /// Returns an id that starts with the time, like those of clients. No other entry has this term

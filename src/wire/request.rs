@@ -988,12 +988,12 @@ impl Request {
         }
     }
 
-    /// Returns the request to forward, if a command may send this one for its own attempt with its
-    /// job token. Otherwise the error is the request itself.
+    /// Limits a write to the rights of a job token. Returns `false` unless it is one that a command
+    /// may make for its own attempt.
     #[cfg(feature = "server")]
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows no other write")]
-    pub(crate) fn for_job_token(mut self, own: (JobId, Fence)) -> Result<Self, Self> {
-        let attempt = match &mut self {
+    pub(crate) fn restrict_to_job_token(&mut self, own: (JobId, Fence)) -> bool {
+        let attempt = match self {
             Self::ReportProgress(ProgressReport { job, fence, .. })
             | Self::NoteWaitError { job, fence, .. }
             | Self::WaitForChild { job, fence, .. }
@@ -1005,9 +1005,9 @@ impl Request {
                 call.is_job_token = true;
                 (call.job, call.fence)
             }
-            _ => return Err(self),
+            _ => return false,
         };
-        if attempt == own { Ok(self) } else { Err(self) }
+        attempt == own
     }
 
     /// Returns the jobs that this request submits.

@@ -195,15 +195,14 @@ impl Server {
     async fn authorize_and_respond(
         &self,
         own: (JobId, Fence),
-        request: Request,
+        mut request: Request,
     ) -> Result<Frame, Refusal> {
         if !self.tokens.lock_grants().contains_key(&own.1) {
             return Err(invalid_token_error());
         }
-        let request = match request.for_job_token(own) {
-            Ok(write) => return Ok(self.forward_to_cluster(write).await?.to_frame(0)),
-            Err(other) => other,
-        };
+        if request.restrict_to_job_token(own) {
+            return Ok(self.forward_to_cluster(request).await?.to_frame(0));
+        }
         #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
         let reply = match &request {
             Request::Ping => Reply::Pong,

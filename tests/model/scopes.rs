@@ -371,6 +371,8 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::HandledTimeoutReopens
         | Bug::ParentNeverWakes
         | Bug::ChildSubmittedTwice
+        | Bug::ChildOutlivesCall
+        | Bug::CascadeNeverEnds
         | Bug::LevelUnasked => return None,
     };
     Some(Scope { sights: &[], ..scope })

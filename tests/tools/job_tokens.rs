@@ -19,6 +19,7 @@ pub(crate) fn tests() -> Vec<Test> {
             job_token_allows_only_progress_reports_and_reading_prerequisites,
             callback_job_token_can_read_the_batch_members,
             job_token_can_read_array_elements,
+            job_token_calls_over_http_only_for_its_own_attempt_and_submitter,
             job_on_a_command_worker_needs_only_its_job_token,
             failure_handler_job_token_can_read_the_failed_job,
             a_job_token_needs_no_certificate_in_an_encrypted_cluster,
@@ -133,6 +134,37 @@ fn a_job_token_needs_no_certificate_in_an_encrypted_cluster() {
 
 /// A command that prints its token, and keeps running.
 const PRINT_TOKEN: &str = "echo $RAFTQ_JOB_TOKEN; exec sleep 600";
+
+fn job_token_calls_over_http_only_for_its_own_attempt_and_submitter() {
+    let cluster = Cluster::start("job token calls", 1, &["--run-as", "nobody"]);
+    let bound = add_token(&cluster, "bound", &["--commands", "--queue", "default"]);
+    let body = format!(r#"{{"command":["sh","-c","{PRINT_TOKEN}"]}}"#);
+    let job = "1".repeat(32);
+    let send = |token: &str, line: &str, body: &str| {
+        let send = || Caller::with("caller", token).http(cluster.addr(1), line, "", body);
+        until("a response", || send().ok().filter(|it| it.0 != 503)).0
+    };
+    assert_eq!(send(&bound, &format!("PUT /api/v1/jobs/{job}"), &body), 201);
+    let token =
+        until("the token", || Some(cluster.ok(&["logs", &job])).filter(|it| it.ends_with('\n')));
+    let (token, other) = (token.trim(), "2".repeat(32));
+    let fence = cluster.json(&["get", &job])["fence"].as_u64().unwrap();
+    let call = |id: &str, fence: u64, name: &str, jobs: &str| {
+        let body = format!(
+            r#"{{"fence":{fence},"name":"{name}","timeout_ms":600000,"is_array":true,"jobs":[{jobs}]}}"#
+        );
+        send(token, &format!("POST /api/v1/jobs/{id}:call"), &body)
+    };
+    let read = |id: &str, fence: u64| {
+        send(token, &format!("GET /api/v1/jobs/{id}/calls?fence={fence}&name=none"), "")
+    };
+    assert_eq!([call(&job, fence, "none", ""), read(&job, fence)], [200, 200]);
+    for (id, fence) in [(&other, fence), (&job, fence + 1)] {
+        assert_eq!([call(id, fence, "none", ""), read(id, fence)], [403, 403]);
+    }
+    assert_eq!(call(&job, fence, "far", r#"{"queue":"far","payload":"x"}"#), 403);
+    assert_eq!(call(&job, fence, "own", r#"{"payload":"x"}"#), 200);
+}
 
 /// Checks that the token of `job` reads `input`, which printed "first", but not `other`.
 fn check_reads(cluster: &Cluster, job: &str, input: &str, other: &str, has_failed: bool) {

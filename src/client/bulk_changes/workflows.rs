@@ -20,7 +20,6 @@ const PASSES_MAX: usize = 16;
 
 /// Maximum number of workflows that are searched for stale results after a retry.
 #[cfg(feature = "server")]
-#[cfg(feature = "server")]
 const SEARCHED_MAX: usize = 32;
 
 impl Client {
@@ -130,7 +129,6 @@ impl Client {
 
     /// Returns the completed jobs with stale inputs in the workflows of these retried jobs.
     /// The retry has succeeded, so a workflow that cannot be read is skipped.
-    #[cfg(feature = "server")]
     #[cfg(feature = "server")]
     pub(crate) async fn jobs_with_stale_inputs(&self, retried: &[JobId]) -> Vec<JobId> {
         let (mut stale, mut seen, mut searched) = (BTreeSet::new(), BTreeSet::new(), 0);

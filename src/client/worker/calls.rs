@@ -20,7 +20,9 @@ use crate::client::worker::failure::Failure;
 use crate::client::worker::open_calls::WaitCall;
 use crate::client::worker::test_signals::{TestCall, other_count_error};
 use crate::jobs::checkpoints::limits::duplicate_name_error;
-use crate::jobs::job::calls::{CallRequest, CallResults, CallsPage, Child, ChildResult};
+use crate::jobs::job::calls::{
+    CallRequest, CallResults, CallsPage, Child, ChildResult, digests_of,
+};
 use crate::jobs::job::children::{ChildStatus, purged_child_error, truncated_result_error};
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{NewJob, Status};
@@ -145,7 +147,7 @@ impl Context {
             }
             let each = children.into_iter().map(|child| build_child(child, self.id()));
             let jobs = each.collect::<Result<Vec<_>, _>>().map_err(|why| invalid(name, &why))?;
-            let digests = jobs.iter().flat_map(Child::digest).collect();
+            let digests = digests_of(&jobs);
             let call = CallRequest { jobs, digests, ..CallRequest::new(wait, shape != Shape::One) };
             let InputSource::Cluster(worker) = self.input_source() else {
                 return self.call_in_test(exclusive, call).await;

@@ -12,7 +12,7 @@ use crate::types::JobId;
 pub(crate) const ELEMENTS_MAX: u32 = 100_000;
 
 /// The metadata entry that holds an element's index.
-#[cfg(any(feature = "json", feature = "server"))]
+#[cfg(feature = "server")]
 pub(crate) const INDEX: &str = "index";
 
 /// The bits of an id that follow its time.

@@ -1,11 +1,15 @@
 //! Calls to child jobs: the request, its log command, and the pages of results.
 
+#[cfg(any(feature = "json", feature = "server"))]
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::Secret;
+#[cfg(any(feature = "json", feature = "server"))]
+use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Body;
 use crate::jobs::job::children::{CHILDREN_MAX, ChildStatus, too_many_children_error};
 use crate::jobs::job::signals::{Signal, WaitRequest};
@@ -37,7 +41,7 @@ pub(crate) struct Child {
 impl Child {
     /// Returns a digest of what the child computes: its task and payload, or its words and input.
     #[cfg(any(feature = "json", feature = "server"))]
-    pub(crate) fn digest(&self) -> [u8; DIGEST_BYTES] {
+    fn digest(&self) -> [u8; DIGEST_BYTES] {
         let options = self.options.as_deref().unwrap_or(Options::NONE);
         match &self.body {
             Body::Payload(payload) => {
@@ -51,6 +55,30 @@ impl Child {
             }
         }
     }
+}
+
+/// Returns the digests of a call's children. A deploy may change their options, so those count only
+/// among children that nothing else tells apart.
+#[cfg(any(feature = "json", feature = "server"))]
+pub(crate) fn digests_of(children: &[Child]) -> Bytes {
+    let placement = |child: &Child| {
+        let options = child.options.as_deref().unwrap_or(Options::NONE);
+        let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
+        let (chdir, env) = (setup.chdir.clone(), setup.env.clone());
+        let setup = Setup { chdir, env, ..Setup::default() }.shared();
+        let (group, tags) = (options.group.clone(), options.tags.clone());
+        let options = Options { group, tags, setup, ..Options::default() };
+        digest_of([child.queue.as_str().as_bytes(), &options.to_bytes()])
+    };
+    let digests = Vec::from_iter(children.iter().map(Child::digest));
+    let mut alike: BTreeMap<_, Vec<&Child>> = BTreeMap::new();
+    digests.iter().zip(children).for_each(|(it, child)| alike.entry(*it).or_default().push(child));
+    alike.retain(|_, all| all.windows(2).any(|it| placement(it[0]) != placement(it[1])));
+    let each = digests.iter().zip(children).flat_map(|(it, child)| match alike.contains_key(it) {
+        true => digest_of([&it[..], &placement(child)]),
+        false => *it,
+    });
+    each.collect()
 }
 
 /// Returns the start of the SHA-256 of these parts, with a zero byte between them.
@@ -160,8 +188,9 @@ pub struct CallCommand {
     pub(crate) count: Option<u32>,
     pub(crate) digests: Bytes,
     pub(crate) is_one_digest: bool,
-    /// The leader has left out the children, because the cluster has no room for them.
-    pub(crate) is_postponed: bool,
+    /// Set if the leader has left out the children, because the cluster has no room for their bytes.
+    /// It is 0 if a node is short of memory or disk space.
+    pub(crate) postponed_bytes: Option<u64>,
 }
 
 /// The outcome of one child.
@@ -212,5 +241,26 @@ impl CallResults {
         let text = |it: &ChildResult| it.result.len() + it.error.as_ref().map_or(0, String::len);
         let results: usize = self.results.iter().map(|it| ITEM_BYTES_MAX + text(it)).sum();
         ITEM_BYTES_MAX + self.name.len() + self.digests.len() + results
+    }
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_count_only_among_children_that_are_otherwise_equal() {
+        let child = |payload: &'static str, group: &str| Child {
+            queue: QueueName::default(),
+            body: Body::Payload(payload.into()),
+            options: Options::shared(Options::for_group(group.parse().unwrap())),
+        };
+        let digests = |groups: [&str; 2], other| {
+            digests_of(&[child("1", groups[0]), child(other, groups[1])])
+        };
+        assert_eq!(digests(["a", "b"], "2"), digests(["c", "d"], "2"));
+        let (first, swapped) = (digests(["a", "b"], "1"), digests(["b", "a"], "1"));
+        assert_ne!(first, swapped);
+        assert_eq!(first[..DIGEST_BYTES], swapped[DIGEST_BYTES..]);
     }
 }

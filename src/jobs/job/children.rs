@@ -79,7 +79,10 @@ pub(crate) fn purged_child_error(name: &str, id: JobId) -> String {
 
 #[cfg(any(feature = "json", feature = "server"))]
 pub(crate) fn truncated_result_error(id: JobId) -> String {
-    format!("the result of job {id} is truncated: raise its keep-output, or return less")
+    format!(
+        "the result of job {id} is truncated: raise its keep-output, or return less, and then use \
+         `raftq dead retry --restart`"
+    )
 }
 
 pub(crate) fn too_many_children_error(count: usize) -> String {

@@ -136,6 +136,7 @@ pub struct Signal {
 #[cfg(any(feature = "json", feature = "server"))]
 impl Signal {
     /// Returns whether this is the wait `name`, and not a value that was sent under that name.
+    #[cfg(feature = "server")]
     pub(crate) fn is_wait_named(&self, name: &str) -> bool {
         self.name == name && (self.child.is_some() || self.until_ms.is_some())
     }

@@ -66,15 +66,12 @@ pub(super) async fn serve_job_token_session(
 pub(super) async fn respond(
     ctx: &Arc<Ctx>,
     attempt: AttemptId,
-    request: Request,
+    mut request: Request,
 ) -> Result<Reply, Refusal> {
-    let request = match request.for_job_token((attempt.job, attempt.fence)) {
-        Ok(write) => {
-            let pass = Arc::new(Pass::full(""));
-            return Ok(forward::forward_to_leader(ctx, &pass, write).await);
-        }
-        Err(other) => other,
-    };
+    if request.restrict_to_job_token((attempt.job, attempt.fence)) {
+        let pass = Arc::new(Pass::full(""));
+        return Ok(forward::forward_to_leader(ctx, &pass, request).await);
+    }
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
     let ids = match &request {
         Request::Ping => return Ok(Reply::Pong),

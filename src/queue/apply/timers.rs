@@ -86,6 +86,9 @@ impl Machine {
                 self.finish_job(id, End::decided(Status::Failed, &reason), events);
             }
             (Status::Pending, _) if is_due(held_ms) => {
+                if self.hold_again_without_room(id) {
+                    return;
+                }
                 self.change_job(id, |job| {
                     job.with_extra(|it| (it.held_ms, it.expires_ms) = (None, expires_ms));
                 });

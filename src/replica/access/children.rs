@@ -131,9 +131,9 @@ impl<W> Replica<W> {
             // UNAUTHENTICATED would make a client drop its connection, which is valid.
             denied("the submitter's token in this call is unknown or revoked".into())
         })?;
-        self.check_credential_at_log_end(token.new.id).map_err(|why| match why.code {
-            Code::Unauthenticated => denied(format!("the submitter's token: {}", why.message)),
-            _ => why,
+        self.check_credential_at_log_end(token.new.id).map_err(|why| match why.is_retryable() {
+            true => why,
+            false => denied(format!("the submitter's token: {}", why.message)),
         })?;
         Ok(token)
     }

@@ -113,11 +113,7 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
             Some(graph) => Reply::Workflow(Box::new(graph.summary(machine))),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
-        Request::ListResources { worker } => {
-            let all = machine.workers().map(|worker| &worker.id);
-            let wanted = all.filter(|name| worker.as_ref().is_none_or(|worker| worker == *name));
-            Reply::Resources(wanted.filter_map(|name| machine.worker_resources(name)).collect())
-        }
+        Request::ListResources { worker } => list_resources(machine, worker.as_ref()),
         Request::CheckNeeds { queue, command, tags, slots, need } => {
             let work = if *command { Work::Commands } else { Work::Payloads(queue.clone()) };
             let class = Class { work, tags: tags.clone() };
@@ -202,6 +198,12 @@ fn owner_settings(machine: &Machine, pass: Option<&Pass>) -> OwnerSettings {
             .map(|(worker, account)| CommandWorker { worker, account })
             .collect(),
     }
+}
+
+fn list_resources(machine: &Machine, worker: Option<&WorkerId>) -> Reply {
+    let all = machine.workers().map(|worker| &worker.id);
+    let wanted = all.filter(|name| worker.is_none_or(|worker| worker == *name));
+    Reply::Resources(wanted.filter_map(|name| machine.worker_resources(name)).collect())
 }
 
 fn list_leases(machine: &Machine, job: Option<JobId>, worker: Option<&WorkerId>) -> Reply {

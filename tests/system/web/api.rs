@@ -215,8 +215,7 @@ fn check_call_routes(check: &mut impl FnMut(&str, &str, &Value) -> Value, id: &s
 #[test]
 fn every_route_matches_the_openapi_document() {
     let cluster = Cluster::start("web tour", 3, &[]);
-    let addr = cluster.addr(1);
-    let spec = get(addr, "/api/v1/openapi.json").json();
+    let (addr, spec) = (cluster.addr(1), get(cluster.addr(1), "/api/v1/openapi.json").json());
     let job = cluster.ok(&["submit", "--", "true"]).trim().to_owned();
     let failed = cluster.ok(&["submit", "--", "false"]).trim().to_owned();
     let held = cluster.ok(&["submit", "--in", "1h", "--", "true"]).trim().to_owned();

@@ -13,6 +13,7 @@ use crate::jobs::job::NewJob;
 use crate::jobs::job::calls::{CallCommand, DIGEST_BYTES};
 use crate::jobs::job::children::SavedCall;
 use crate::jobs::job::signals::{Signal, SignalError, WaitRequest};
+use crate::queue::apply::checkpoints::call_room::resident_bytes_of;
 use crate::queue::apply::checkpoints::waits::validate_wait_request;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::checkpoints::Record;
@@ -51,7 +52,10 @@ impl Machine {
             None => self.call_from_step(&job, &wait.name)?,
         };
         let earlier = earlier.map(|call| self.compare_call(&job, call, command)).transpose()?;
-        if earlier.is_none() && jobs.is_empty() && !command.is_postponed && command.count != Some(0)
+        if earlier.is_none()
+            && jobs.is_empty()
+            && command.postponed_bytes.is_none()
+            && command.count != Some(0)
         {
             return Err(SignalError::NoChildren);
         }
@@ -172,9 +176,15 @@ impl Machine {
         // The entry's buffer must not outlive it.
         let digests = command.digests.to_vec().into();
         let children = Arc::new(Children { count, digests, positions: Vec::new() });
-        let room_polls = if is_submitted { 0 } else { polls.saturating_add(1) };
+        let (room_polls, room_bytes) = match is_submitted {
+            true => (0, 0),
+            false => (
+                polls.saturating_add(1),
+                command.postponed_bytes.unwrap_or_else(|| resident_bytes_of(jobs)),
+            ),
+        };
         Ok(Call {
-            state: CallState { room_polls, ..CallState::default() },
+            state: CallState { room_polls, room_bytes, ..CallState::default() },
             children: is_submitted.then_some(children),
             ..Call::new(child)
         })
@@ -187,7 +197,8 @@ impl Machine {
         jobs: &[NewJob],
         events: &mut Vec<Event>,
     ) -> Result<bool, SignalError> {
-        let room = self.room_for_call(wait.job, jobs).filter(|_| !jobs.is_empty());
+        let room =
+            self.room_for_call(wait.job, resident_bytes_of(jobs)).filter(|_| !jobs.is_empty());
         let Some(room) = room else { return Ok(false) };
         match self.submit_atomic(&EntryJobs::admitted(jobs), events).map_err(|it| it.outcome) {
             Ok(_) => {

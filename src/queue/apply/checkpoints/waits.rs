@@ -19,9 +19,6 @@ use crate::queue::signals::{Call, LatestWaits, SignalRecord, StartedWait, WAITS_
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level, Millis};
 
-/// The longest delays after which a call looks for room again, of which the last recurs.
-const ROOM_POLLS_MS: [u64; 5] = [250, 500, 1000, 2000, 5000];
-
 impl Machine {
     /// Returns the outcome of a wait for a signal, or for `child`. If there is none yet, seals the
     /// attempt.
@@ -193,13 +190,7 @@ impl Machine {
         let child = record.child().filter(|_| !record.awaits_room());
         let has_ended = child.is_some_and(|child| self.has_child_ended(job, child));
         let deadline_ms = record.deadline_ms().filter(|_| record.sent.is_none() && !has_ended)?;
-        let poll_ms = record.call_state().room_polls.checked_sub(1).and_then(|earlier| {
-            let delay_ms = ROOM_POLLS_MS.get(earlier as usize).or(ROOM_POLLS_MS.last())?;
-            // Each poll has a new id. Parents that polled together would leave the reserve idle.
-            let [.., draw] = record.child()?.0;
-            Some(Millis(self.now.0.saturating_add(delay_ms - delay_ms * u64::from(draw) / 512)))
-        });
-        [Some(deadline_ms), retry_ms, poll_ms].into_iter().flatten().min()
+        [Some(deadline_ms), retry_ms, self.next_poll_ms(record)].into_iter().flatten().min()
     }
 
     /// Returns whether the wait of a pending job is over.

@@ -142,7 +142,7 @@ fn samples() -> Vec<Stamped> {
                 count: None,
                 digests: "12345678".into(),
                 is_one_digest: false,
-                is_postponed: false,
+                postponed_bytes: None,
             }),
         ),
         Command::RedoJobs(vec![id(1)], "row-*".into(), true),

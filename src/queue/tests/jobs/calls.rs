@@ -113,7 +113,7 @@ fn try_call(
         count: items.map(|it| u32::try_from(it.len()).unwrap()),
         digests: digests.collect(),
         is_one_digest: false,
-        is_postponed: false,
+        postponed_bytes: None,
     };
     let Outcome::Called(_, result) = rig.apply(Command::Call(jobs, call.into())) else { panic!() };
     if result.as_ref().is_ok_and(|it| it.state == SignalState::Open) {
@@ -525,9 +525,8 @@ fn call_without_room_times_out_without_children() {
     let resident_bytes_max = rig.machine.resident_bytes() + 10_000;
     limit(&mut rig, Limits { resident_bytes_max, ..Limits::default() });
     assert!(call_all(&mut rig, root(), 100).awaits_room);
-    assert!(!start(&mut rig, root()));
-    rig.advance_clock(1000);
-    assert!(call_all(&mut rig, root(), 100).awaits_room);
+    rig.advance_clock(10_000);
+    assert!(!start(&mut rig, root()), "an attempt would find no room");
     rig.advance_clock(TIMEOUT_MS);
     limit(&mut rig, Limits::default());
     let timeout = call_all(&mut rig, root(), 100);

@@ -353,7 +353,8 @@ fn invalid_children_are_rejected() {
             Err(SubmitOutcome::Invalid(_))
         ));
     }
-    let fits = |count| child_array(id(CHILD), id(PARENT), None, elements(count, Options::NONE)).is_ok();
+    let fits =
+        |count| child_array(id(CHILD), id(PARENT), None, elements(count, Options::NONE)).is_ok();
     assert!(fits(CHILDREN_MAX.into()) && !fits(u64::from(CHILDREN_MAX) + 1));
     let unknown = SubmitOutcome::Untied(Untied::NoParent(id(9)));
     assert_eq!(rig.submit(command_with(CHILD, child_options(9))), unknown);

@@ -133,10 +133,9 @@ pub(in crate::web::api) async fn call_children(
     call.query.end()?;
     call.reserve_memory(body.jobs.len() * JOB_BYTES)?;
     let mut request = Request::Call(Box::new(body.into_request(job)?));
-    if let Some(own) = call.job_token {
-        // A job token's pass has all rights, which must not apply to the children.
-        request =
-            request.for_job_token((own.job, own.fence)).map_err(|_| job_token_scope_error())?;
+    // A job token's pass has all rights, which must not apply to the children.
+    if call.job_token.is_some_and(|own| !request.restrict_to_job_token((own.job, own.fence))) {
+        return Err(job_token_scope_error());
     }
     let bytes = request.to_frame(0).body.len();
     if bytes > BATCH_BYTES_MAX {

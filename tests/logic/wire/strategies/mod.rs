@@ -109,7 +109,16 @@ fn refusal() -> impl Strategy<Value = Refusal> {
             let (code, message, unknown, retry_after_ms, leader) = fields;
             let incarnation = incarnation.map(Incarnation);
             let call_ended = item.is_some_and(|it| it % 2 == 0);
-            Refusal { code, message, unknown, retry_after_ms, leader, incarnation, item, call_ended }
+            Refusal {
+                code,
+                message,
+                unknown,
+                retry_after_ms,
+                leader,
+                incarnation,
+                item,
+                call_ended,
+            }
         },
     )
 }
@@ -1009,9 +1018,11 @@ fn level_7_request() -> impl Strategy<Value = Request> {
             ids,
             mode: RetryMode { ignores_after: ignore_after, keeps: KeptProgress::StepsAndWaits }
         }),
-        (job_id(), any::<u64>(), "[a-z]{1,9}", any::<u32>()).prop_map(|(job, fence, name, from)| {
-            Request::ReadCalls { job, fence: Fence(fence), name, from }
-        }),
+        (job_id(), any::<u64>(), "[a-z]{1,9}", any::<u32>()).prop_map(
+            |(job, fence, name, from)| {
+                Request::ReadCalls { job, fence: Fence(fence), name, from }
+            }
+        ),
         (vec(job_id(), 0..9), "[a-z*]{1,9}", any::<bool>())
             .prop_map(|(ids, name, dry_run)| Request::RedoJobs { ids, name, dry_run }),
         (job_id(), "[a-z]{1,9}", vec(any::<u8>(), 0..9), any::<bool>()).prop_map(
