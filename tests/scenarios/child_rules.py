@@ -39,10 +39,10 @@ def repair_skips_a_child_whose_call_has_ended(queue: ClusterQueue) -> None:
             parent.retry(restart=True)
             parent.wait_for("the new call", lambda it: it.get("held_ms"))
         leaf.job().release()
-        world.call("workflow", "retry", leaf.job().id)
-        notice = world.call("dead", "retry", "--all").stderr
-        assert "skipped" in notice and "call has ended" in notice, notice
-        assert "code" not in world.post(f"workflows/{parent.id}:retry", {})
+        for command in (["workflow", "retry", leaf.job().id], ["dead", "retry", "--all"]):
+            notice = world.call(*command).stderr
+            assert f"skipped job {middle.job().id}" in notice, notice
+        assert leaf.job().id in world.post(f"workflows/{parent.id}:retry", {})["ended_children"]
         expect(queue.submit().result(), [])
         expect([it.job().info()["status"] for it in (middle, leaf)], ["failed"] * 2)
         expect_runs(1, leaf)
@@ -55,7 +55,8 @@ def repair_skips_a_handled_child_unless_it_is_redone(queue: ClusterQueue) -> Non
         parent.error()
         parent.release()
         child.job().release()
-        queue.world.raftq("workflow", "retry", parent.id, *flags)
+        notice = queue.world.call("workflow", "retry", parent.id, *flags).stderr
+        assert (f"skipped job {child.job().id}" in notice) != bool(flags), notice
         expect(parent.result(attempt=None), [result])
         expect(child.job().info()["status"], "completed" if flags else "failed")
 
