@@ -6,17 +6,26 @@ import contextvars
 import functools
 import os
 import pickle
+import socket
 import threading
+import time
 import unittest
 from unittest import mock
 
 import calling_tasks as tasks
 import raftq
-from raftq._core._base import _CALL, _READ_CALLS
+from raftq._core._base import _CALL, _CALLS, _READ_CALLS, PREAMBLE, WELCOME
+from raftq._core._connection import Connection
+from raftq._core._frames import encode_frame
 from raftq._memory_store import MemoryStore
 from raftq._running._worker import TaskWorker
 from step_support import Case, words
 from support import DEADLINE_S, Cluster, until
+
+try:
+    import pydantic
+except ImportError:
+    pydantic = None
 
 MISUSES = [
     "inside a step",
@@ -460,12 +469,100 @@ class FullCluster(ClusterCase):
         until(lambda: all(job.info().attempt > 1 for job in jobs), "all parents call")
         waiting = next(job for job in jobs if job.workflow().counts.total == 1)
         self.cluster.cli("run-now", late.id)
-        text = "WaitTimeout: the call 'all' did not start in time: .*--resident-max"
+        text = "WaitTimeout: child [0-9a-f]{32} of the call 'all' did not start .*--resident-max"
         self.assertRaisesRegex(raftq.JobFailed, text, late.result, DEADLINE_S)
         tasks.app.client.cancel(bytes.fromhex(job.id) for job in jobs if job is not waiting)
         self.start_worker("children", "hoarded")
         until(lambda: words(path), "the waiting parent completes")
         self.assertEqual(words(path), ["125000"])
+
+
+class Digests(unittest.TestCase):
+    def setUp(self):
+        self.app = raftq.App()
+        testing = self.app.testing()
+        testing.__enter__()
+        self.addCleanup(testing.__exit__, None, None, None)
+
+    def replayed(self, first, later):
+        """Returns the results of a call whose list changes after the first attempt."""
+
+        def parent():
+            job = raftq.current()
+            return job.call_all("a", first if job.attempt == 1 else later, timeout=60)
+
+        return self.app.task(parent, name=f"parent{len(self.app.tasks)}").submit().result()
+
+    def test_queue_group_and_tags_count_only_between_equal_children(self):
+        @self.app.task
+        def who(number: int) -> str:
+            return raftq.current().meta["label"]
+
+        def child(option, number, value, label):
+            options = {option: [value] if option == "tags" else value}
+            return who.options(meta={"label": label}, **options).prepare(number)
+
+        for option in "queue", "group", "tags":
+            a, b = (child(option, 1, it, it) for it in "ab")
+            old, new = (child(option, 2, it, "c") for it in ("old", "new"))
+            self.assertEqual(self.replayed([a, b, old, old], [b, a, new, new]), list("bacc"))
+
+    @unittest.skipUnless(pydantic, "needs Pydantic")
+    def test_unset_fields_count(self):
+        class Patch(pydantic.BaseModel):
+            size: int = 0
+
+        @self.app.task
+        def fields(patch: Patch) -> int:
+            return len(patch.model_fields_set)
+
+        children = [fields.prepare(Patch()), fields.prepare(Patch(size=0))]
+        self.assertEqual(self.replayed(children, children[::-1]), [1, 0])
+
+    @unittest.skipUnless(pydantic, "needs Pydantic")
+    def test_order_of_a_set_in_a_model_does_not_count(self):
+        @pydantic.dataclasses.dataclass
+        class Inner:
+            sets: set[frozenset[int]]
+
+        class Outer(pydantic.BaseModel):
+            numbers: set[int]
+            inner: list[Inner]
+
+        @self.app.task
+        def total(outer: Outer, inner: Inner) -> int:
+            return sum(outer.numbers)
+
+        def children(numbers):
+            inner = Inner({frozenset(numbers)})
+            return [total.prepare(Outer(numbers=numbers, inner=[inner]), inner)]
+
+        self.assertNotEqual(list({0, 8}), list({8, 0}))  # Their hashes collide.
+        self.assertEqual(self.replayed(children([0, 8]), children([8, 0])), [8])
+
+
+class Tokens(unittest.TestCase):
+    def sent(self, is_here):
+        """Returns what a node receives of a call in plaintext."""
+        ours, node = socket.socketpair()
+        node.sendall(PREAMBLE + encode_frame(WELCOME, 0, {"version": 1, "level_max": 14}))
+        node.sendall(encode_frame(_CALLS, 1, {}))
+        deadline = time.monotonic() + DEADLINE_S
+
+        def dialer(address, _others, greet):
+            list(greet(ours))
+            return mock.Mock(run=lambda *_: (address, ours))
+
+        fakes = {"_Dialer": dialer, "_prove": contextlib.nullcontext, "is_here": lambda _: is_here}
+        with ours, node, mock.patch.dict(Connection._greet.__globals__, fakes):
+            connection = Connection("node:1", deadline, bytes(16), token="of the worker")
+            connection.request(_CALL, {"name": "label", "token": "secret"}, deadline)
+            return node.recv(4096)
+
+    def test_call_withholds_its_token_in_plaintext_to_another_host(self):
+        self.assertIn(b"secret", self.sent(is_here=True))
+        self.assertIn(b"label", sent := self.sent(is_here=False))
+        self.assertNotIn(b"secret", sent)
 
 
 class Faults(unittest.TestCase):

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+import json
+from collections import Counter
 from typing import NamedTuple
 
 from .._core import BATCH_BYTES_MAX, Final, Map, checked_options, encode_frame, submit_body
 from .._core._base import _CALL
+from .._meta import UNSET
 from ._signals import Wait
 
 CHILDREN_MAX = 1000
@@ -34,8 +37,30 @@ class ReadCalls(NamedTuple):
     start: int
 
 
-def digest_of(task: str, payload: bytes) -> bytes:
-    return hashlib.sha256(b"%b\0%b" % (task.encode(), payload)).digest()[:DIGEST_BYTES]
+def digests_of(children: list[tuple[str, Map]]) -> bytes:
+    """Identifies each task and job by its arguments. A deploy may change options, so the queue,
+    group and tags count only where nothing else tells children apart."""
+    digests = [_digest_of(task, job) for task, job in children]
+    if len(set(digests)) < len(digests):
+        routes = [_route_of(job) for _, job in children]
+        counts = Counter(digest for digest, _ in set(zip(digests, routes)))
+        for index, digest in enumerate(digests):
+            if counts[digest] > 1:
+                digests[index] = _hash(digest + routes[index])
+    return b"".join(digests)
+
+
+def _digest_of(task: str, job: Map) -> bytes:
+    data, unset = b"%b\0%b" % (task.encode(), job["payload"]), job["meta"].get(UNSET)
+    return _hash(b"%b\0%b" % (data, unset.encode()) if unset else data)
+
+
+def _route_of(job: Map) -> bytes:
+    return json.dumps([job["queue"], job.get("group"), sorted(set(job.get("tags") or ()))]).encode()
+
+
+def _hash(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()[:DIGEST_BYTES]
 
 
 def bodies_of(name: str, jobs: list[Map]) -> list[Map]:

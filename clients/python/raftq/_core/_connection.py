@@ -14,8 +14,8 @@ from typing import Iterator, List, Optional, Sequence, Tuple
 from ._base import (
     ANSWER, BODY_BYTES_MAX, CHANGES, CONNECT_SECONDS, ConnectionFailed, FAILED_PRECONDITION, HEADER_BYTES, HELLO,
     IGNORABLE, Map, NODES, NOT_LEADER, PAUSE_FIRST, PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected,
-    TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME, _BROKEN_SECONDS, _DIAL_SECONDS, _LEVEL_FLOOR, _PING,
-    _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
+    TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME, _BROKEN_SECONDS, _CALL, _DIAL_SECONDS, _LEVEL_FLOOR,
+    _PING, _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
 from ._frames import _prove, _tls_failure, _token, decode_frame, encode_frame, hello_body, is_here
 from ._dial import _Dialer, _Wait, _host_and_port
 
@@ -65,7 +65,7 @@ class Connection:
             with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
                 candidate.sendall(PREAMBLE + encode_frame(HELLO, 0, hello))
             yield candidate, selectors.EVENT_READ, "the handshake"
-            self.socket, self._unread = candidate, b""
+            self.socket, self._unread, self._is_safe = candidate, b"", is_safe
             if self._read(len(PREAMBLE), deadline) != PREAMBLE:
                 raise ConnectionFailed("the server at this address is not raftq")
             kind, _flags, _corr, self.welcome = self._read_frame(deadline)
@@ -82,6 +82,8 @@ class Connection:
     def request(self, kind: int, body: Map, deadline: float) -> Map:
         """Sends a request and returns the body of its reply; Refused if it was refused."""
         self.corr = self.corr % (_PING_CORR - 1) + 1
+        if kind == _CALL and not self._is_safe:  # as in HELLO
+            body = {key: value for key, value in body.items() if key != "token"}
         data = encode_frame(kind, self.corr, body)
         if len(data) - HEADER_BYTES > self.limit:
             raise ValueError(f"the request exceeds this node's size limit ({self.limit} bytes)")

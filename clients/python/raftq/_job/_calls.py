@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from .._cluster._calls import CHILDREN_MAX, Call, ReadCalls, digest_of
+from .._cluster._calls import CHILDREN_MAX, Call, ReadCalls, digests_of
 from .._cluster._checkpoints import NoStore
 from .._core import Final, Map
 from .._errors import AttemptEnded, ChildFailed, WaitTimeout
@@ -49,7 +49,7 @@ class ChildCall(WaitCall):
             self._steps = steps = _listed(name, children) if is_array else [children]
             _check(name, steps)
             self._count = len(steps) if is_array else None
-            self._digests = b"".join([digest_of(it._task.name, it._job["payload"]) for it in steps])
+            self._digests = digests_of([(it._task.name, it._job) for it in steps])
             if isinstance(context._store, NoStore):
                 context._store.wait(self._wait)  # It raises the error of a direct call.
             if context._at_most_once:
@@ -120,11 +120,12 @@ class ChildCall(WaitCall):
     def _value(self, signal: Map) -> Map:
         name = self._wait.name
         if signal["state"] == "timed_out":
+            # The cluster recognizes the call that has ended a job by the child's id in the error.
+            what = f"child {signal['child'].hex()} of the call {name!r}"
             if signal.get("awaits_room"):
                 reason = signal.get("child_error") or "the cluster had no room for its children"
-                raise WaitTimeout(f"the call {name!r} did not start in time: {reason}")
-            child = signal["child"].hex()
-            raise WaitTimeout(f"child {child} of the call {name!r} did not end in time")
+                raise WaitTimeout(f"{what} did not start in time: {reason}")
+            raise WaitTimeout(f"{what} did not end in time")
         if signal.get("child_status") not in ("completed", *_FAILURES):
             raise self._purged(signal["child"])
         return signal

@@ -52,6 +52,8 @@ class PydanticType:
         if not isinstance(value, model_class(self._cls)):
             raise Mismatch(f"expected {self._cls.__name__}, got {type(value).__name__}")
         data = value.model_dump(mode="json", by_alias=True, round_trip=True)
+        if is_argument:
+            _sort_sets(value, data)
         for _, model, fields in _objects(value, data):
             if is_model(model) and (is_argument or _ignores_extras(model)):
                 _add_input_keys(model, fields)
@@ -106,6 +108,16 @@ class PydanticType:
 
 def _objects(value: Any, data: Any, path: str = "") -> Iterator[tuple[str, Any, dict[str, Any]]]:
     """Yields each model, dataclass and dict in a value with its path and its JSON object."""
+    is_root = is_model(value) and value.__pydantic_root_model__
+    is_object = isinstance(value, dict) or is_model(value) or dataclasses.is_dataclass(value)
+    if isinstance(data, dict) and is_object and not is_root:
+        yield path, value, data
+    for step, part, item in _parts(value, data):
+        yield from _objects(part, item, path + step)
+
+
+def _parts(value: Any, data: Any) -> list[tuple[str, Any, Any]]:
+    """Returns the containers directly inside a value, each with its step and its JSON."""
     parts: list[tuple[str, Any, Any]] = []
     if is_model(value) and value.__pydantic_root_model__:
         parts = [("", value.root, data)]
@@ -113,20 +125,25 @@ def _objects(value: Any, data: Any, path: str = "") -> Iterator[tuple[str, Any, 
         if isinstance(value, (list, tuple)) and len(value) == len(data):
             parts = [(f"[{index}]", *pair) for index, pair in enumerate(zip(value, data))]
     elif not isinstance(data, dict):
-        return
+        return []
     elif isinstance(value, dict):
-        yield path, value, data
         if value.keys() <= data.keys():
             parts = [(f"[{key!r}]", item, data[key]) for key, item in value.items()]
         elif len(value) == len(data):  # JSON has converted the keys.
             parts = [(f"[{key!r}]", value[key], item) for key, item in zip(value, data.values())]
     elif is_model(value) or dataclasses.is_dataclass(value):
-        yield path, value, data
         for name, keys in _keys(value).items():
             parts += [(f".{name}", getattr(value, name, None), data[k]) for k in keys if k in data]
-    for step, part, item in parts:
-        if isinstance(item, (list, dict)):
-            yield from _objects(part, item, path + step)
+    return [part for part in parts if isinstance(part[2], (list, dict))]
+
+
+def _sort_sets(value: Any, data: Any) -> None:
+    """Pydantic writes a set in hash order, but a repeated submit must have the same payload."""
+    is_set = isinstance(value, (set, frozenset)) and isinstance(data, list)
+    for _, part, item in _parts(list(value) if is_set else value, data):
+        _sort_sets(part, item)
+    if is_set and len(value) == len(data):
+        data.sort(key=json.dumps)
 
 
 def _keys(value: Any) -> dict[str, set[str]]:
