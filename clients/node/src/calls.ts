@@ -147,9 +147,23 @@ function childrenFault(steps: Step[]): string | undefined {
   return `the arguments exceed ${ARGUMENT_BYTES_MAX >> 20} MiB in total: use several calls`;
 }
 
-function digestOf({ task, job }: Step): string {
-  const hash = createHash('sha256').update(`${task}\0${job.payload}`);
-  return hash.digest('hex').slice(0, DIGEST_DIGITS);
+function hash(text: string): string {
+  return createHash('sha256').update(text).digest('hex').slice(0, DIGEST_DIGITS);
+}
+
+/**
+ * Identifies each child by its task and argument. A deploy may change options, so the queue, group
+ * and tags count only where nothing else tells children apart.
+ */
+function digestsOf(steps: Step[]): string[] {
+  const digests = steps.map(({ task, job }) => hash(`${task}\0${job.payload}`));
+  if (new Set(digests).size === digests.length) return digests;
+  const routes = steps.map(({ job: { queue, group, tags } }) => (
+    JSON.stringify([queue, group, [...new Set(tags)].sort()])
+  ));
+  const last = new Map(digests.map((digest, index) => [digest, routes[index]]));
+  const mixed = new Set(digests.filter((digest, index) => routes[index] !== last.get(digest)));
+  return digests.map((it, index) => (mixed.has(it) ? hash(it + (routes[index] ?? '')) : it));
 }
 
 function isSameCall({ count, digests }: Call, stored: CallPart): boolean {
@@ -235,7 +249,7 @@ export class Calls {
         'time, or use callAll()';
     }
     if (fault) throw new TypeError(`cannot call ${JSON.stringify(name)}: ${fault}`);
-    const [digests, isSettled] = [steps.map(digestOf), method === 'callAllSettled'];
+    const [digests, isSettled] = [digestsOf(steps), method === 'callAllSettled'];
     return {
       name, timeoutMs, sleep: false, isCall: true, steps, submitter, count, digests, isSettled,
       values,

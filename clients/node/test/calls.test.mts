@@ -387,6 +387,24 @@ testCases(Object.fromEntries(Object.entries(CASES).map(([name, check]) => [
   name, (fixture: Fixture) => check(fixture, doubler({ app: fixture.app, queue: fixture.name })),
 ])));
 
+test('children that differ only in group or tags keep their results', async () => {
+  for (const options of [(it: string) => ({ group: it }), (it: string) => ({ tags: [it] })]) {
+    const { app, submit } = inMemory();
+    const task = app.task('who', (_: number, job) => job.meta['label']);
+    let starts = 0;
+    const job = await submit(({ callAll }) => {
+      const isFirst = starts++ === 0;
+      const children = (isFirst ? ['a', 'b'] : ['b', 'a']).map((label) => (
+        task.with(1, { ...options(label), meta: { label } })
+      ));
+      // Equal children may still change their options together.
+      const twin = task.with(2, { ...options(isFirst ? 'old' : 'new'), meta: { label: 'c' } });
+      return callAll('a', [...children, twin, twin], LONG);
+    });
+    assert.deepEqual(await job.result(), ['b', 'a', 'c', 'c']);
+  }
+});
+
 test('the test queue times a call out on its own clock', async () => {
   const { app, queue, submit } = inMemory();
   const { task } = doubler({ app, queue: 'tasks' });
