@@ -125,8 +125,7 @@ function innermostCause(entry: Entry): Entry {
     const { info, isArray, inputs, calls, signals } = cause;
     const name = signals.lastTimeout ?? '';
     const child = signals.find(name)?.state === 'received' ? calls.get(name)?.child : undefined;
-    const called = child && info.error?.includes(child.job.id) ? child : undefined;
-    const next = isArray ? inputs.find((it) => it.info.status === info.status) : called;
+    const next = isArray ? inputs.find((it) => it.info.status === info.status) : child;
     if (!next) return cause;
     cause = next;
   }

@@ -50,7 +50,7 @@ impl Context {
     /// **When the job wakes, its handler starts again from the top,** and must pass the same task
     /// and payload. The child is cancelled at the timeout, or when this job ends.
     ///
-    /// A call acts for whoever submitted this job. The credentials of `client` are used only for a
+    /// A call acts for this job's submitter. The credentials of `client` are used only for a
     /// child that the submitter or the worker's token does not allow.
     ///
     /// ```

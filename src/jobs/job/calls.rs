@@ -122,7 +122,7 @@ pub struct CallRequest {
     /// A submitter's token, for children that the parent's own submitter could not have submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<Secret>,
-    /// Set by whoever accepts a job token, whose own rights must not apply to the children.
+    /// Set by the node or worker that accepts a job token. Its own rights must not apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_job_token: bool,
 }
@@ -188,7 +188,7 @@ pub struct CallCommand {
     pub(crate) count: Option<u32>,
     pub(crate) digests: Bytes,
     pub(crate) is_one_digest: bool,
-    /// Set if the leader has left out the children, because the cluster has no room for their bytes.
+    /// Set if the leader has left out the children, because there is no room for their bytes.
     /// It is 0 if a node is short of memory or disk space.
     pub(crate) postponed_bytes: Option<u64>,
 }

@@ -1,6 +1,6 @@
 //! Decides what a call may submit, and records in each job what its own calls may.
 //!
-//! A call acts for whoever submitted the parent, so a worker's or a job's token is enough. For any
+//! A call acts for the parent's submitter, so a worker's or a job's token is enough. For any
 //! other child, the caller needs the rights of a submitter.
 
 use std::sync::Arc;

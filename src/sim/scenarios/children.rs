@@ -1,7 +1,7 @@
 //! Makes running jobs call children, while jobs are retried, cancelled and purged by retention.
 //!
 //! Each request is the next step of a call, as a library would make it after any crash. Half of the
-//! calls are one request. The others submit their child unless the wait has a record, and then wait.
+//! calls are one request. The others submit their child unless the wait has a record, then wait.
 //! `checks/children.rs` checks that a child is submitted once and ends with its call, and that its
 //! parent waits for exactly as long as it should.
 

@@ -21,7 +21,7 @@ use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
 use crate::queue::tests::builders::{command, command_with, id, pair, verdict};
 use crate::queue::tests::rig::Rig;
-use crate::types::{JobId, Level, UniqueKey};
+use crate::types::{JobId, Level, Millis, UniqueKey};
 
 const TIMEOUT_MS: u64 = 60_000;
 
@@ -95,7 +95,8 @@ fn try_call(
     items: Option<&[u16]>,
 ) -> Result<Signal, SignalError> {
     assert!(start(rig, parent));
-    let child = id(1_000_000 + rig.machine.applied_index().0);
+    let index = rig.machine.applied_index().0;
+    let child = JobId::new(Millis(1_000_000 + index), fastrand::Rng::with_seed(index).u128(..));
     let options = Options::shared(Options { batch: Some(child), ..Options::default() });
     let element = |at| NewJob { id: element_id(child, at), options: options.clone(), ..command(0) };
     let jobs = match items.map(<[u16]>::len) {
