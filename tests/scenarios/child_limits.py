@@ -151,8 +151,8 @@ def call_waits_for_room_until_its_timeout(queue: ClusterQueue) -> None:
         waiting = submit(queue, "call:c", {"c": [child] * 300})
         until("the cluster is full", lambda: "EXHAUSTED" in str(world.post("jobs:batch", filler)))
     assert "--resident-max" in (error := late.error() + world.log_tails("*.error")), error
-    waiting.wait_for_event("finally", 2)
-    expect((waiting.info()["error"], exists(world, called_id(waiting))), (None, False))
+    waiting.suspended()
+    assert not exists(world, called_id(waiting))
     world.raftq("cluster", "limits", "--resident-max", "1GiB")
     until("the call is admitted", lambda: exists(world, called_id(waiting)))
     expect(len(world.get(f"jobs?batch={called_id(waiting)}&limit=1000")["jobs"]), 300)

@@ -100,10 +100,9 @@ fn every_job_option_has_a_flag_json_form_description_and_memory_size() {
     let mut untested: BTreeSet<_> =
         grammar.get_arguments().filter_map(|it| it.get_long()).collect();
     // Only `submit --array` sets the options of an array, and only `run` the shortest lease.
-    // The leader sets `owner_is_admin`, and `raftq call` sets `parent`.
-    let has_flag = |name: &&str| {
-        !name.starts_with("array_") && !["lease_min_ms", "owner_is_admin", "parent"].contains(name)
-    };
+    // The leader sets `owner_is_admin` and `submitter_queues`, and `raftq call` sets `parent`.
+    let without_flag = ["lease_min_ms", "owner_is_admin", "submitter_queues", "parent"];
+    let has_flag = |name: &&str| !name.starts_with("array_") && !without_flag.contains(name);
     untested.extend(Setup::TABLE.iter().map(|row| row.0).filter(has_flag));
     for line in SAMPLES {
         let (required, own) = line.rsplit_once("--").unwrap();

@@ -86,7 +86,7 @@ impl Machine {
                 self.finish_job(id, End::decided(Status::Failed, &reason), events);
             }
             (Status::Pending, _) if is_due(held_ms) => {
-                if self.hold_again_without_room(id) {
+                if job.signals().is_some() && self.hold_again_without_room(id) {
                     return;
                 }
                 self.change_job(id, |job| {
