@@ -11,6 +11,7 @@
 //! RAFTQ_ENTRY_JOBS=100000 cargo test --release --locked --lib entry_cost -- --nocapture
 //! ```
 
+mod calls;
 mod node;
 mod rows;
 mod sharing;

@@ -177,7 +177,7 @@ impl Node {
             dir,
             limits: Limits::default(),
             snapshot_bytes_min: 1 << 40,
-            level_max: Level::FLOOR,
+            level_max: machine.level().max(Level::FLOOR),
             history_bytes_max: 32 << 20,
             snapshot_bytes: 0,
             seed: 1,

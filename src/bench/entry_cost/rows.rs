@@ -21,13 +21,13 @@ use super::node::{
     Cost, Fixture, Node, command_job, job_id, job_ids, options_depending_on, payload_job,
     single_tag, worker_id, worker_registration,
 };
-use super::sharing;
+use super::{calls, sharing};
 
 /// A test case: (command, description of its worst entry, measuring function, step limit). The
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 50] = [
+pub(crate) const ROWS: [Row; 52] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -143,6 +143,8 @@ pub(crate) const ROWS: [Row; 50] = [
     ("WriteCheckpoints", "one step of a job in a flooded group", save_step_cost, 50),
     ("WaitForSignal", "one element of a limited array", sharing::wait_for_signal_cost, 77),
     ("SendSignal", "wake one element of a limited array", sharing::send_signal_cost, 50),
+    ("Call", "the maximum number of children", calls::call_cost, 24_000),
+    ("CancelJob", "the parent of the maximum number of children", calls::cancel_parent_cost, 7_100),
     ("SetOwners", "turn on", sharing::set_owners_cost, 50),
     (
         "ChangeGroupException",

@@ -125,6 +125,7 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
         "owner" => {
             (setup.owner, granted.run_as_owner) = ("alice".parse().ok(), "alice".parse().ok())
         }
+        "submitter_queues" => setup.submitter_queues = vec!["mail".parse().unwrap()],
         "slots" => (setup.slots, granted.slots) = (Some(2), Some(2)),
         "need" => {
             (setup.need, granted.resources) = (setup.need.with_amount("license", 1), one_license())
@@ -158,7 +159,8 @@ fn each_setup_option_reaches_the_worker_when_set_alone() {
         assert_eq!(setup.payload_fault().is_none(), is_for_payloads, "{name}");
         let setup = Some(Arc::new(setup));
         actual.setup = setup.clone().filter(|_| !is_for_cluster);
-        assert_ne!(actual, plain, "{name}");
+        // Only the leader reads the queues of the submitter.
+        assert_eq!(actual == plain, name == "submitter_queues", "{name}");
         assert_eq!(received_attempt(Options { setup, ..Options::default() }), actual, "{name}");
     }
 }
