@@ -73,7 +73,9 @@ pub(crate) fn digests_of(children: &[Child]) -> Bytes {
     let digests = Vec::from_iter(children.iter().map(Child::digest));
     let mut alike: BTreeMap<_, Vec<&Child>> = BTreeMap::new();
     digests.iter().zip(children).for_each(|(it, child)| alike.entry(*it).or_default().push(child));
-    alike.retain(|_, all| all.windows(2).any(|it| placement(it[0]) != placement(it[1])));
+    alike.retain(|_, all| {
+        all.iter().zip(all.iter().skip(1)).any(|(one, next)| placement(one) != placement(next))
+    });
     let each = digests.iter().zip(children).flat_map(|(it, child)| match alike.contains_key(it) {
         true => digest_of([&it[..], &placement(child)]),
         false => *it,
