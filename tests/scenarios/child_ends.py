@@ -230,8 +230,10 @@ def child_that_saw_the_cancel_has_no_result(queue: ClusterQueue) -> None:
 
 
 def child_that_never_saw_the_cancel_keeps_its_result(queue: ClusterQueue) -> None:
-    """A command always gets SIGTERM, so it has seen the cancel."""
+    """A command has seen the cancel once its worker has signalled it."""
     parent, child = overdue(queue, "hold", "ignore:", "say:charged", **PATIENT)
+    if queue.is_shell:
+        child.job().wait_for_event("sigterm")
     expect_held(queue, parent)
     child.release()
     expect(parent.result(attempt=2), ["timeout" if queue.is_shell else "charged"])

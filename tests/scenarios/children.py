@@ -18,7 +18,7 @@ The children are jobs of the task `waits` too, which `waits.py` specifies. `call
 Rust lacks these:
 
     measure      is like `call`, but produces only the total length of the values
-    ignore       is like `hold`, but never learns of a cancel. A script ignores SIGTERM.
+    ignore       is like `hold`, but never learns of a cancel. A script only records `sigterm`.
     poll         records `hold`, waits for a cancel, and then does `ignore`. The HTTP worker lacks
                  it.
 """

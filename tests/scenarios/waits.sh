@@ -38,7 +38,7 @@ for action; do
     case ${action%:*} in
     step) step "$label" ;;
     hold) hold ;;
-    ignore) trap '' TERM && hold ;;
+    ignore) trap 'record sigterm' TERM && hold ;;
     poll) trap 'record hold' TERM && hold ;;
     fail) [ -e "$name.release" ] || exit 1 ;;
     bill)
