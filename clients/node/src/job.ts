@@ -72,6 +72,10 @@ export class Job<R = unknown> {
   /**
    * Waits for the job, through all of its retries, and returns its result.
    *
+   * The result arrives unchanged, with these exceptions: an object with `toJSON()`, such as a
+   * `Date` or `Buffer`, becomes that method's result, an undefined or non-enumerable property is
+   * omitted, `-0` becomes `0`, and `undefined` itself becomes `null`.
+   *
    * With more than 32 waiting calls, a result can arrive about 0.2 s late, and later with more than
    * 4,000. After an outage of `requestTimeout`, to which a frozen node can add 10 s, the call
    * throws a `RaftqError`, and can be repeated.

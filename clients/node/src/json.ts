@@ -99,7 +99,7 @@ function encode(given: unknown, parents: object[], isResult: boolean): string {
   }
   parents.push(value);
   const parts: string[] = [];
-  for (const [key, item] of isArray ? value.entries() : properties(value, isResult)) {
+  for (const [key, item] of isArray ? value.entries() : properties(value)) {
     // A missing property reads as undefined, so omitting it changes nothing.
     if (item === undefined && !isArray) continue;
     try {
@@ -119,11 +119,11 @@ function encode(given: unknown, parents: object[], isResult: boolean): string {
   return isArray ? `[${parts.join()}]` : `{${parts.join()}}`;
 }
 
-/** An argument includes its inherited data, which the handler would otherwise miss. */
-function properties(value: Record<string, unknown>, isResult: boolean): [string, unknown][] {
+/** Includes inherited data, which the reader would otherwise miss. */
+function properties(value: Record<string, unknown>): [string, unknown][] {
   const entries = Object.entries(value);
   const prototype = Reflect.getPrototypeOf(value);
-  if (isResult || prototype === null || prototype === Object.prototype) return entries;
+  if (prototype === null || prototype === Object.prototype) return entries;
   const inherited = Object.keys(prototype).filter((key) => !Object.hasOwn(value, key));
   for (const key of inherited) {
     const item = value[key];

@@ -38,7 +38,8 @@ const anything = fc.letrec((tie) => ({
 })).value;
 
 /** Equal for a handler: `0` is `-0`, and a missing property is `undefined`. */
-function isEqual(sent: unknown, received: unknown): boolean {
+function isEqual(sent: unknown, received: unknown, isResult = false): boolean {
+  if (isResult && sent instanceof Date) return sent.toISOString() === received;
   if (typeof sent !== 'object' || sent === null) return sent === received;
   if (typeof received !== 'object' || received === null) return false;
   const kind = (value: object) => Object.prototype.toString.call(value);
@@ -50,7 +51,7 @@ function isEqual(sent: unknown, received: unknown): boolean {
     key === '__proto__' && !Object.hasOwn(value, key) ? undefined : Reflect.get(value, key);
   return keys.every((key) => {
     const own = Object.hasOwn(received, key) ? read(received, key) : undefined;
-    return isEqual(read(sent, key), own);
+    return isEqual(read(sent, key), own, isResult);
   });
 }
 
@@ -90,15 +91,37 @@ test('every JSON value is accepted', async () => {
   }), { seed, numRuns: 500 });
 });
 
-test('a result is what JSON.stringify makes of it, or the job fails', async () => {
+test('a result arrives equal, except that a Date becomes a string, or the job fails', async () => {
   await fc.assert(fc.asyncProperty(anything, async (value) => {
     const app = new App();
     app.testing();
     const job = await app.task('constant', () => value).submit();
     const result = await job.result().catch((error: unknown) => error);
     if (result instanceof JobFailed) assert.match(result.message, /cannot represent result/);
-    else assert.deepEqual(result, JSON.parse(JSON.stringify(value ?? null)));
+    else assert.ok(isEqual(value ?? null, result, true), 'the result differs');
   }), { seed, numRuns: 500 });
+});
+
+test('a result that JSON would change fails its job without a retry', async () => {
+  const values = [
+    NaN, -Infinity, 1n, new Map([[1, 2]]), new Set([1]), new Point(), new Error('e'), [undefined],
+    new Uint8Array(1), new Date(NaN), () => 1, { toJSON: () => NaN }, { toJSON: () => undefined },
+  ];
+  for (const value of values) {
+    const app = new App();
+    app.testing();
+    const job = await app.task('constant', { retries: 1 }, (): unknown => ({ value })).submit();
+    await assert.rejects(job.result(), /cannot represent result\.value/);
+    assert.equal((await job.info()).attempt, 1);
+  }
+});
+
+test("a result and a step's value keep their inherited data", async () => {
+  const app = new App();
+  app.testing();
+  const row: unknown = { __proto__: { __proto__: null, a: 0, b: 2, save: () => 1 }, a: 1 };
+  const task = app.task('row', async (_: void, job) => [row, await job.step('row', () => row)]);
+  assert.deepEqual(await (await task.submit()).result(), [{ a: 1, b: 2 }, { a: 1, b: 2 }]);
 });
 
 test('a schema never passes on less than was submitted', async () => {
