@@ -75,7 +75,7 @@ export interface CallResponse {
 export interface CallStore {
   /** Starts or continues a call. If its wait is open, that seals the attempt. */
   call(request: CallRequest): Promise<CallResponse | undefined>;
-  /** Returns a page that starts at the result `from` of a call, and goes on with later calls. */
+  /** Returns a page that starts at the result `from` of a call, and continues with later calls. */
   readCalls(name: string, from: number): Promise<CallPart[] | undefined>;
 }
 

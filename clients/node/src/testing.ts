@@ -114,7 +114,7 @@ function retryRefusal(id: string, caller: Caller): string {
   const { parent: { info }, call: { name } } = caller;
   const redo = isHandled(caller) ? `{ redo: ${JSON.stringify(name)} }` : '';
   let advice = `use retryWorkflow(${redo})`;
-  if (!isFinished(info.status)) advice = `its parent ${info.id} goes on without it`;
+  if (!isFinished(info.status)) advice = `its parent ${info.id} continues without it`;
   if (!waitOf(caller) || info.status === 'completed') advice = 'submit the work as a new job';
   return `job ${id} cannot be retried, because its call has ended: ${advice}`;
 }

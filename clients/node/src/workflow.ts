@@ -7,7 +7,7 @@ export interface Workflow {
   counts: Record<JobStatus, number>;
   /**
    * The first job that failed by itself, or else the first that was cancelled. A child does not
-   * count if its parent has gone on without it.
+   * count if its parent has continued without it.
    */
   firstFailure: { id: string; name: string; status: JobStatus; error: string } | null;
   /** The first 500 stages, each after the stages that it waits for. */
