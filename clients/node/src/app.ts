@@ -31,6 +31,9 @@ import { work } from './worker/runner.js';
 const QUEUE_DEFAULT = 'tasks';
 const REQUEST_MS_DEFAULT = 15_000;
 
+/** @internal A symbol, so that it collides with no property that a program adds to an app. */
+export const MODULE = Symbol('raftq.module');
+
 const toStderr = (message: string) => console.error(`raftq: ${message}`);
 
 /**
@@ -40,6 +43,8 @@ const toStderr = (message: string) => console.error(`raftq: ${message}`);
  * TLS, and reads a token file again after a rejection.
  */
 export class App {
+  /** @internal The file from which `raftq-node` has loaded the app. */
+  [MODULE]: string | undefined;
   readonly #options: Checked<typeof options.APP>;
   readonly #registry: Registry;
   readonly #submitter: Submitter;
@@ -142,12 +147,12 @@ export class App {
   cron(name: string, cronOptions: CronOptions, handler: (job: CallingJob) => unknown): unknown {
     const call = `app.cron('${options.name(name, 'app.cron: `name`')}')`;
     const given = checked(call, cronOptions, options.CRON);
-    const { schedule, tz = 'UTC', missed = 'skip', ...rest } = given;
+    const { schedule, tz = 'UTC', missed, ...rest } = given;
     if (!schedule) throw wrong(`${call}: \`schedule\``, schedule, "for example '30 2 * * *'");
     handlerFunction(handler, `${call}: \`handler\``);
     const task = this.#declare<void, unknown>(call, name, rest);
     task.handle((_, job) => handler(job));
-    const timing = { schedule, tz, missed };
+    const timing = { schedule, tz, ...(missed && { missed }) };
     this.#registry.crons.push(newCron(call, name, task.declaration, undefined, timing));
     return task;
   }
@@ -159,7 +164,10 @@ export class App {
     return new Queue(() => this.#backend(), name);
   }
 
-  /** Prepares different tasks or chains to run in parallel. */
+  /**
+   * Prepares different tasks or chains to run in parallel. A prepared job runs once, so the submit
+   * throws if the same one is listed twice, unless it has an `id`.
+   */
   all<const F extends readonly Flow<unknown>[]>(
     flows: F,
   ): Parallel<{ -readonly [K in keyof F]: F[K] extends Flow<infer R> ? R : never }> {
@@ -242,6 +250,9 @@ export class App {
   /**
    * Runs jobs, and resolves after a graceful shutdown.
    *
+   * The worker starts only if the limits, rates and crons that the app declares for its queues are
+   * in the cluster, or have been applied before. It waits for the cluster to check that.
+   *
    * Every attempt starts in the `AsyncLocalStorage` context of this call. A bundler must use the
    * `module` export condition, as esbuild does, or leave `raftq` external.
    *
@@ -252,18 +263,20 @@ export class App {
    * application's own `uncaughtException` listener, the worker only adds the stack trace to the
    * job's log. An `unhandledRejection` listener receives rejections instead of the worker.
    *
-   * @throws {RaftqError} if the cluster rejects the worker, or if stuck handlers fill its slots.
+   * @throws {RaftqError} if a declaration has never been applied, if the cluster rejects the
+   * worker, or if stuck handlers fill its slots.
    */
   async work(workOptions?: WorkOptions): Promise<void> {
     const given = checked('app.work', workOptions, options.WORK);
     this.#checkNotTesting('app.work');
     const connection = this.#connection();
     if (given.token !== undefined) connection.credentials.token = given.token;
-    await work(this.#registry, connection, given);
+    await work(this.#registry, connection, given, this[MODULE]);
   }
 
   /**
-   * Installs the declared queue rules and crons. Needs an admin's token.
+   * Installs the declared queue rules and crons, and records them in the cluster, so that this
+   * release's workers still start after a later change. Needs an admin's token.
    *
    * It leaves undeclared rules and the crons of `task.schedule()` alone. If the app has a `name`,
    * it removes the app's crons that are no longer declared.
@@ -304,7 +317,8 @@ export class App {
     options.checkCombination(call, { ...defaults, unique: 'any' });
     const declaration: Declaration = {
       name, queue, defaults, rules, group, unique, finalOn, parse, schema, version, discardResult,
-      app: given.queue === undefined ? this.#options.name : undefined,
+      app: queue === QUEUE_DEFAULT ? this.#options.name : undefined,
+      hasChosenQueue: given.queue !== undefined,
     };
     this.#registry.addTask(call, declaration);
     return new DeclaredTask(this.#submitter, declaration);

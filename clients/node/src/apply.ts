@@ -1,7 +1,7 @@
 // Installs an app's queue rules and crons. Workers never do this, so an old one cannot revert them.
 
-import { cronBody, rulesBody } from './cluster/job-format.js';
-import type { Transport } from './cluster/transport.js';
+import { cronBody, declaredByQueue, rulesBody } from './cluster/job-format.js';
+import { type Transport, needsUpgrade } from './cluster/transport.js';
 import { RaftqError } from './errors.js';
 import type { CheckedRules } from './options.js';
 import type { Declaration, Registry } from './registry.js';
@@ -26,6 +26,26 @@ function warnAboutSharedRules(app: Registry): void {
         `${others.map((other) => other.name).join(', ')}: give the task its own \`queue\`, ` +
         'or declare a shared rule with app.queue()',
     );
+  }
+}
+
+/** Lets this release's workers start even after an operator or a later release has made changes. */
+async function record(app: Registry, transport: Transport): Promise<void> {
+  for (const [queue, body] of declaredByQueue(app.rules, app.crons)) {
+    try {
+      await transport.request('POST', `queues/${queue}/declarations`, { body });
+    } catch (error) {
+      if (!(error instanceof RaftqError)) throw error;
+      if (!needsUpgrade(error)) {
+        const what = `cannot record the declarations of queue ${queue}, which are installed`;
+        throw new RaftqError(error.code, `${what}: ${error.message}`, error);
+      }
+      app.monitor.logger.warn(
+        'the declarations are installed but not recorded, because the cluster is below level 14: ' +
+          'run `apply` again after its upgrade',
+      );
+      return;
+    }
   }
 }
 
@@ -76,6 +96,7 @@ export async function apply(
     const body = { ...cronBody(cron), source };
     await run({ action: 'set', kind: 'cron', name: cron.name }, 'PUT', body);
   }
+  if (!dryRun) await record(app, transport);
   for (const { name } of existing.filter((cron) => cron.source === source)) {
     if (!declared.has(name)) await run({ action: 'remove', kind: 'cron', name }, 'DELETE');
   }

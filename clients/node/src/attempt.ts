@@ -16,9 +16,9 @@ import { around } from './hooks.js';
 import { type IfStorable, fromJson, toJson } from './json.js';
 import { type LazyAbort, withLazySignal } from './lazy-abort.js';
 import { formatLog } from './log-format.js';
-import { META_VERSION, RELAY_TASK, readInternal, visibleMeta } from './meta.js';
+import { META_VERSION, RELAY_TASK, ownerOf, readInternal, visibleMeta } from './meta.js';
 import type { FailedAttempt } from './monitor.js';
-import { NEEDS_VERSION, NOT_UNDERSTOOD, TIMED_OUT } from './phrases.js';
+import { NEEDS_VERSION, NOT_UNDERSTOOD, OTHER_APPLICATION, TIMED_OUT } from './phrases.js';
 import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
@@ -338,7 +338,7 @@ export function failedAttempt(job: Assignment, outcome?: Outcome): FailedAttempt
   return { id, task: meta.task ?? null, queue, attempt, meta, isFinal };
 }
 
-/** Leaves a job to a worker of another release. */
+/** Leaves a job to a worker of another release or app. */
 class Declined extends RetryAfter {
   constructor(reason: string) {
     // Workers take turns, so with a fixed delay, two jobs could each return to the wrong worker.
@@ -352,15 +352,19 @@ type Served = Declaration & Required<Pick<Declaration, 'handler'>>;
 const RELAY: Served = {
   name: RELAY_TASK, queue: '', defaults: {}, rules: {}, version: 1, discardResult: false,
   group: undefined, unique: undefined, finalOn: undefined, parse: undefined, schema: undefined,
-  app: undefined, handler: (result: unknown) => result,
+  app: undefined, hasChosenQueue: false, handler: (result: unknown) => result,
 };
 
-/** Returns the job's task, or throws unless this worker understands the job's metadata. */
+/** Returns the job's task, or throws if the job's metadata asks for another worker. */
 function taskOf(app: Registry, { meta = {} }: Assignment): Served {
   const { task: name, task_input: input = 'result' } = meta;
   if (name === undefined) throw new Final('the job names no task: submit it with --meta task=NAME');
   const task = app.tasks.get(name) ?? (name === RELAY_TASK ? RELAY : undefined);
   if (!task?.handler) throw new Declined(`${NOT_UNDERSTOOD.text}know the task ${name}`);
+  const owner = task.app && ownerOf(meta);
+  if (owner && owner !== task.app) {
+    throw new Declined(`${OTHER_APPLICATION.text} (name=${owner}): give each its own queue`);
+  }
   const version = readInternal(meta, META_VERSION) ?? '1';
   if (!(Number(version) <= task.version)) {
     throw new Declined(`${NEEDS_VERSION.text}${version} of ${name}, not ${task.version}`);

@@ -121,7 +121,8 @@ export interface Cron {
   name: string;
   schedule: string;
   tz: string;
-  missed: string;
+  /** Unless the app declares it, the cluster chooses. */
+  missed: string | undefined;
   job: Omit<NewJob, 'id'>;
 }
 

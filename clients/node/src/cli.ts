@@ -7,7 +7,7 @@ import { resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { parseArgs } from 'node:util';
 
-import { App } from './app.js';
+import { App, MODULE } from './app.js';
 import { reload, runNode } from './dev.js';
 import { stackTrace } from './error-text.js';
 import { RaftqError, messageOf } from './errors.js';
@@ -75,6 +75,7 @@ async function load([path, ...extra]: string[]): Promise<App> {
   const places = [exports, exports?.default].flatMap((each) => [each?.app, each?.default]);
   const app = places.find((each) => each instanceof App);
   if (!app) throw new UsageError(`${path} does not export an App as \`app\` or by default`);
+  app[MODULE] = path;
   return app;
 }
 

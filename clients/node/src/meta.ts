@@ -5,8 +5,14 @@ type Meta = Readonly<Record<string, string>>;
 /** The entry with a task's `version`, if that is above 1. */
 export const META_VERSION = 'raftq.version';
 
-/** The entry with the app's name, if the job is in the queue that all apps share. */
+/**
+ * The entry with the app's name, if the job is in the queue that all apps share. A second word
+ * follows if the submitter has its own handler for the task.
+ */
 export const META_APP = 'raftq.app';
+
+/** Python's counterpart is `python name=NAME CHECKSUM`. A task without a body has no checksum. */
+const META_PYTHON_ORIGIN = 'task_origin';
 
 /** The entry with a digest of a batch's members, if its callback has a chosen id. */
 export const META_MEMBERS = 'raftq.members';
@@ -27,6 +33,17 @@ export function internalValue(text: string | number): string {
 export function readInternal(meta: Meta | undefined, name: Name): string | undefined {
   const value = meta?.[name];
   return value?.startsWith(MARKER) ? value.slice(MARKER.length) : undefined;
+}
+
+export function appValue(name: string, hasHandler: boolean): string {
+  return internalValue(hasHandler ? `${name} handler` : name);
+}
+
+/** Returns the name of the app that has submitted a job, if the job is meant for its handler. */
+export function ownerOf(meta: Meta): string | undefined {
+  const origin = /^node:(\S+) \S/.exec(meta[META_APP] ?? '') ??
+    /^python name=(\S+) \S/.exec(meta[META_PYTHON_ORIGIN] ?? '');
+  return origin?.[1];
 }
 
 export function visibleMeta(meta: Meta = {}): Record<string, string> {

@@ -26,7 +26,10 @@ export interface Logger {
 }
 
 export type AppOptions = Optional<{
-  /** Owns the app's crons, so that `apply` can remove those that are no longer declared. */
+  /**
+   * Owns the app's crons, so that `apply` can remove those that are no longer declared. In the
+   * queue `tasks`, an app with another name does not run a job that this app submits and can run.
+   */
   name: string;
   /** Options for all tasks, which each task can override. */
   defaults: JobOptions & { queue?: string | undefined };
@@ -102,7 +105,10 @@ export type JobOptions = Optional<{
   meta: Readonly<Record<string, string>>;
 }>;
 
-/** Cluster-wide rules of a queue. `apply` installs them, and `null` removes a rule. */
+/**
+ * Cluster-wide rules of a queue. `apply` installs them, and `null` removes a rule. The queue's
+ * workers do not start until its limits and rates have been applied.
+ */
 export type QueueRules = Optional<{
   /** Maximum number of concurrent jobs. */
   limit: number | null;
@@ -156,7 +162,10 @@ type Timing = {
 } & Optional<{
   /** A time zone such as `'Europe/Berlin'`. Default UTC. */
   tz: string;
-  /** What to do about slots that the cluster missed. Default `'skip'`. */
+  /**
+   * What to do about slots that the cluster missed. Default `'once'`, which runs the latest one.
+   * Without this option, a stored cron that has `'skip'` keeps it.
+   */
   missed: 'skip' | 'once' | 'all';
 }>;
 

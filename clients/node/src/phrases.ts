@@ -34,13 +34,14 @@ export const NEEDS_LEVEL = new Phrase('Anywhere', 'needs level');
 export const UNIQUE_UNTIL_FLAG = new Phrase('Anywhere', '--unique-until started');
 export const UNIQUE_FOR_FLAG = new Phrase('Anywhere', '`unique-for`');
 
-// Stored errors. With the last two, a worker declines a job, and the scheduler prefers another.
+// Stored errors. With the last three, a worker declines a job, and the scheduler prefers another.
 export const PREREQUISITE = new Phrase('Start', 'prerequisite ');
 export const TIMED_OUT = new Phrase('Start', 'timed out after ');
 export const RETRY_AFTER = new Phrase('Start', 'retry after ');
 export const WORKER_STOPPED = new Phrase('End', 'its worker was stopped');
 export const NOT_UNDERSTOOD = new Phrase('Anywhere', 'this worker does not ');
 export const NEEDS_VERSION = new Phrase('Anywhere', 'the job needs version ');
+export const OTHER_APPLICATION = new Phrase('Anywhere', 'the job belongs to another application');
 
 /** A line in an attempt's log. The value is the step's name in double quotes. */
 export const STEP_FAILED = new Phrase('Anywhere', 'raftq: step * failed');

@@ -53,6 +53,20 @@ function digest(parts: Iterable<string | number>): string {
   return createHash('sha256').update([...parts].join()).digest('hex').slice(0, 32);
 }
 
+/** A repeated step would run only once. With an `id`, that is what the program has asked for. */
+export function checkListedOnce(steps: Step[]): void {
+  const seen = new Set<Step>();
+  for (const step of steps) {
+    if (seen.has(step) && step.job.id === undefined) {
+      throw new TypeError(
+        `the same prepared job of ${step.task} is listed twice, but would run once: ` +
+          'to run it several times, call with() or pipe() for each',
+      );
+    }
+    seen.add(step);
+  }
+}
+
 function checkDistinctIds(from: Step[]): void {
   const ids = [...new Set(from)].flatMap(({ job }) => job.id ?? []);
   if (new Set(ids).size === ids.length) return;
@@ -116,7 +130,10 @@ export class Plan {
   #visit(step: Step, parent?: NewJob): Visit {
     const from = Array.isArray(step.from) ? step.from : step.from ? [step.from] : [];
     const visit: Visit = { step, from, inputs: new Set() };
-    if (from.length > 1) checkDistinctIds(from);
+    if (from.length > 1) {
+      checkListedOnce(from);
+      checkDistinctIds(from);
+    }
     if (from.length <= AFTER_MAX || this.jobs.has(step.job.id ?? '')) return visit;
     visit.callback = this.#newJob(step.job, parent?.id);
     this.jobs.set(visit.callback.id, visit.callback);

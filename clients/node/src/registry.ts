@@ -17,8 +17,9 @@ export interface Declaration {
   parse: CheckedTask['parse'];
   schema: CheckedTask['schema'];
   version: number;
-  /** The app's name, if the task has not chosen a queue. */
+  /** The app's name, if the task is in the queue that all apps share. */
   app: string | undefined;
+  hasChosenQueue: boolean;
   discardResult: boolean;
   defaults: CheckedJob;
   /** The queue rules that the task has declared itself. */

@@ -10,14 +10,14 @@ import { type Submission, around } from './hooks.js';
 import { Job } from './job.js';
 import { toJson } from './json.js';
 import {
-  META_APP, META_MEMBERS, META_VERSION, RELAY_TASK, internalValue, readInternal,
+  META_APP, META_MEMBERS, META_VERSION, RELAY_TASK, appValue, internalValue, readInternal,
 } from './meta.js';
 import {
   type CheckedSchedule, type CheckedSubmit, checkCombination, groupName, metaEntries, metaExcess,
   uniqueKey,
 } from './options.js';
 import { UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG } from './phrases.js';
-import { Plan, type Request, type Step } from './plan.js';
+import { Plan, type Request, type Step, checkListedOnce } from './plan.js';
 import type { Declaration, Registry } from './registry.js';
 import { conform } from './schema.js';
 import { SubmitOrder } from './submit-order.js';
@@ -59,7 +59,9 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
     if (own.uniqueUntil === undefined) delete job.uniqueUntil;
   }
   if (task.version > 1) job.meta[META_VERSION] = internalValue(task.version);
-  if (task.app !== undefined) job.meta[META_APP] ??= internalValue(task.app);
+  if (task.app !== undefined && (task.handler || !task.hasChosenQueue)) {
+    job.meta[META_APP] ??= appValue(task.app, task.handler !== undefined);
+  }
   for (const [key, check] of [['group', groupName], ['unique', uniqueKey]] as const) {
     const declared = task[key];
     if (own[key] !== undefined || declared === undefined) continue;
@@ -97,7 +99,7 @@ export function newCron(
   name: string,
   task: Declaration,
   value: unknown,
-  { schedule, tz = 'UTC', missed = 'skip', ...own }: CheckedSchedule,
+  { schedule, tz = 'UTC', missed, ...own }: CheckedSchedule,
 ): Cron {
   if (!schedule) throw wrong(`${call}: \`schedule\``, schedule, "for example '30 2 * * *'");
   const { job } = newStep(call, task, { value, name: 'argument' }, own);
@@ -143,6 +145,7 @@ export class Submitter {
 
   /** Submits the steps with all steps before them, and returns one job for each of `steps`. */
   async submit(steps: Step[]): Promise<Job[]> {
+    if (steps.length > 1) checkListedOnce(steps);
     const plan = new Plan();
     const ids = steps.map((step) => plan.add(step));
     const backend = this.backend();
@@ -185,16 +188,19 @@ export class Submitter {
 
   /** A caller's large tracing headers must not fail a submit. */
   #fitted(meta: Record<string, string>): Record<string, string> {
+    if (!metaExcess(meta)) return meta;
+    const whole = { ...meta };
+    dropAppName(meta);
     for (let excess; (excess = metaExcess(meta));) {
-      if (dropAppName(meta)) continue;
       const key = OPTIONAL_META.find((each) => each in meta);
       if (key === undefined) throw new TypeError(`submit: \`meta\` ${excess}`);
-      Reflect.deleteProperty(meta, key);
+      for (const each of [meta, whole]) Reflect.deleteProperty(each, key);
       if (this.#dropped.has(key)) continue;
       this.#dropped.add(key);
       this.#app.monitor.warn(`omitting ${key} from jobs whose metadata would be too large`);
     }
-    return meta;
+    // A dropped header may have made room for the app's name.
+    return metaExcess(whole) ? meta : whole;
   }
 }
 

@@ -98,13 +98,13 @@ test('the shop limits each customer, obeys a 429, and survives a leader kill', a
   const denied = ['apply', 'worker'].map((command) => Process.node([CLI, command, SHOP], asWeb));
   const apply = Process.node([CLI, 'apply', SHOP], admin);
   const web = Process.node([path('../example/web.mjs')], asWeb);
-  const worker = Process.node([CLI, 'worker', SHOP], asWorker);
   for (const each of denied) {
     assert.equal(await each.exited, 1);
     assert.match(each.output, /role|limited to/);
   }
   assert.equal(await apply.exited, 0, apply.output);
   assert.equal(apply.output, 'set queue carrier\nset cron pickup\n');
+  const worker = Process.node([CLI, 'worker', SHOP], asWorker);
   await web.printed('listening');
 
   const order = async (customer: string, ...addresses: string[]) => {

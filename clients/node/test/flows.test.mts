@@ -49,17 +49,40 @@ testBoth({
     };
   },
 
-  'a job is an input of several fan-ins, or of one several times': (app, queue) => {
+  'a job is an input of several fan-ins, or with an id of one several times': (app, queue) => {
     const { source, echo, takeRuns } = declare(app, queue);
     return async () => {
       for (const length of [3, 65]) {
-        const members = range(length).map((n) => source.with(n));
+        const members = range(length).map((n) => source.with(n, n > 0 ? {} : { id: randomUUID() }));
         const again = app.all([...members.toReversed(), ...members.slice(0, 1)]);
         const job = await app.all([app.all(members).pipe(echo), again.pipe(echo)])
           .pipe(echo).submit();
         assert.deepEqual(await job.result(), [range(length), [...range(length).reverse(), 0]]);
         assert.deepEqual(takeRuns(), range(length));
       }
+    };
+  },
+
+  'listing a prepared job twice is an error, and submits nothing': (app, queue) => {
+    const { source, echo, takeRuns } = declare(app, queue);
+    return async () => {
+      const job = source.with(1);
+      const chain = job.pipe(echo);
+      const others = range(65).map((n) => source.with(n));
+      const repeats = [
+        app.all([job, job]), app.all([chain, chain]), app.all([job, job]).pipe(echo),
+        app.all([job, ...others, job]).pipe(echo),
+        app.all([app.all([job, job]).pipe(echo), chain]).pipe(echo),
+      ];
+      const error = { name: 'TypeError', message: /job of (source|echo) is listed twice/ };
+      for (const flow of repeats) await assert.rejects(flow.submit(), error);
+      const { pending, running, completed } = await app.queue(queue).counts();
+      assert.equal(pending + running + completed, 0);
+
+      const beside = await app.all([job, chain, source.with(1)]).pipe(echo).submit();
+      assert.deepEqual([await beside.result(), takeRuns()], [[1, 1, 1], [1, 1]]);
+      for (const again of [await job.submit(), await job.submit()]) await again.result();
+      assert.deepEqual(takeRuns(), [1, 1]);
     };
   },
 

@@ -83,10 +83,10 @@ test('a task and a cron get their slots and resources', async (t) => {
   app.cron('tick', { queue: 'granted', schedule: '@daily', need: { gpu: 2 } }, (job) => {
     scheduled = grant(job);
   });
+  await app.apply();
   work(t, app, { resources: { gpu: ['7', '8'], mem: '2GiB' } });
   const job = await task.submit(null);
   assert.deepEqual(await job.result(), [2, { gpu: ['7'], mem: 1536 << 20 }, ['7']]);
-  await app.apply();
   await cluster.cli('cron', 'trigger', 'tick');
   assert.deepEqual(await until('the cron', () => scheduled), [1, { gpu: ['7', '8'] }, ['7', '8']]);
 });

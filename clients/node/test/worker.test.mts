@@ -85,17 +85,6 @@ void describe('a worker', { concurrency: 6 }, () => {
     });
   }
 
-  test("warns once if it runs another app's jobs of the default queue", async (t) => {
-    const [billing, crm] = [newApp({ name: 'billing' }), newApp({ name: 'crm' })];
-    const warnings: string[] = [];
-    crm.onError((error) => warnings.push(String(error)));
-    crm.task('delete-user', () => 'crm');
-    work(t, crm);
-    const jobs = await billing.declare<number, string>('delete-user').map([1, 2]).submit();
-    assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), ['crm', 'crm']);
-    assert.equal(warnings.filter((it) => it.includes('for the app billing')).length, 1);
-  });
-
   test('accepts a cron of a named app with the maximum of metadata', async () => {
     const app = newApp({ name: 'full' });
     const meta = Object.fromEntries(Array.from({ length: 15 }, (_, n) => [`k${n}`, 'v']));

@@ -119,6 +119,27 @@ export function cronBody({ schedule, tz, missed, job }: Cron): Record<string, un
   return { ...jobLine(job), spec: schedule, tz, missed, replace: true };
 }
 
+/** The rules and schedules that an app declares for one queue. */
+export type Declared = Record<string, unknown>;
+
+/** Returns the queues that have a declaration. Retention and removed rules are not declarations. */
+export function declaredByQueue(
+  rules: ReadonlyMap<string, CheckedRules>,
+  crons: readonly Cron[],
+): Map<string, Declared> {
+  const queues = new Map<string, Declared & { crons: object[] }>();
+  for (const [queue, each] of rules) {
+    const entries = Object.entries(rulesBody({ ...each, retain: null })).filter(([, it]) => it);
+    if (entries.length > 0) queues.set(queue, { ...Object.fromEntries(entries), crons: [] });
+  }
+  for (const { name, schedule, tz, missed, job: { queue } } of crons) {
+    const declared = queues.get(queue) ?? { crons: [] };
+    declared.crons.push({ name, spec: schedule, tz, missed });
+    queues.set(queue, declared);
+  }
+  return queues;
+}
+
 export function rulesBody(rules: CheckedRules): Record<string, unknown> {
   const { limit, rate, limitPerGroup, ratePerGroup, ordered = false } = rules;
   const order = limitPerGroup ? { ordered } : {};

@@ -6,12 +6,12 @@
 import type { MessagePort } from 'node:worker_threads';
 
 import type { Assignment, Outcome, RetryBudget } from '../attempt.js';
+import type { Declared } from '../cluster/job-format.js';
 import type { Connection } from '../cluster/transport.js';
 import type { AbortCause } from '../errors.js';
 import type { FailedAttempt } from '../monitor.js';
 import type { WorkerState } from '../options.js';
 import type { Grant } from '../resources.js';
-import type { Declared } from './unapplied.js';
 
 /** How often the runner shows that its event loop is turning. It also does so after a handler. */
 export const PULSE_MS = 250;
@@ -28,7 +28,10 @@ export interface Settings {
   slots: number;
   resources: Grant;
   stuckMs: number | null;
-  declared: Declared;
+  /** By queue, for those of `queues` that have a declaration. */
+  declared: Map<string, Declared>;
+  /** The argument with which `raftq-node` has loaded the app. */
+  module: string | undefined;
 }
 
 export interface ThreadData {
@@ -64,6 +67,7 @@ export type ToRunner =
   | { type: 'info' | 'warn'; message: string }
   /** `timeout` is set if the attempt has failed for that reason. */
   | { type: 'failed'; message: string; attempt: FailedAttempt; timeout: string | undefined }
-  | { type: 'unapplied'; missing: string[] }
+  /** Describes the declarations that were applied, and have since been changed in the cluster. */
+  | { type: 'changed'; changed: string[] }
   | { type: 'state'; state: WorkerState }
   | { type: 'stopped'; error?: { code: string; message: string } | undefined };

@@ -11,13 +11,13 @@ import { RaftqError } from '../errors.js';
 import type { WorkerState } from '../options.js';
 import { WORKER_STOPPED } from '../phrases.js';
 import { Attempts } from './attempts.js';
+import { checkDeclarations } from './declarations.js';
 import { newLeaseClock } from './lease-clock.js';
 import { GIVE_UP_MS } from './lease.js';
 import { LiveLogs } from './live-logs.js';
 import { SHUTDOWN_MESSAGE, type Settings, type ToProtocol, type ToRunner } from './messages.js';
 import { type Registered, Registrar, type Withdrawn, checkLevel } from './registrar.js';
 import { type Refill, Reporter } from './reporter.js';
-import { findUnapplied } from './unapplied.js';
 
 /** How often deadlines are checked. */
 const TICK_MS = 50;
@@ -84,6 +84,7 @@ export class Protocol {
   readonly #attempts: Attempts;
   readonly #leaseNow = newLeaseClock();
   readonly #registrar: Registrar;
+  #areDeclarationsChecked = false;
   #session: Session | undefined;
   /** When the last acknowledged heartbeat or registration was sent, on the lease clock. */
   #renewed = -Infinity;
@@ -286,10 +287,7 @@ export class Protocol {
     while (this.#needsSession()) {
       const registered = await this.#register();
       if (!registered) return;
-      if (!this.#session) {
-        this.#serveLogs();
-        void this.#checkDeclared();
-      }
+      if (!this.#session) this.#serveLogs();
       const session = this.#begin(registered);
       void this.#reserve(session);
       await this.#until(() => session.isOver || this.#isLeaving);
@@ -304,10 +302,15 @@ export class Protocol {
     void new LiveLogs(this.#settings, (key) => this.#attempts.find(key)).serve();
   }
 
-  /** On this thread, a pending request ends with the worker. */
-  async #checkDeclared(): Promise<void> {
-    const missing = await findUnapplied(this.#settings.connection, this.#settings.declared);
-    if (missing.length > 0) this.#send({ type: 'unapplied', missing });
+  /** Returns why the worker must not make its first registration yet. */
+  async #checkCluster(): Promise<RaftqError | undefined> {
+    const obstacle = await checkLevel(this.#transport, LEAVE_MS);
+    if (obstacle || this.#areDeclarationsChecked) return obstacle;
+    const changed = await checkDeclarations(this.#transport, this.#settings, LEAVE_MS);
+    if (changed instanceof RaftqError) return changed;
+    this.#areDeclarationsChecked = true;
+    if (changed.length > 0) this.#send({ type: 'changed', changed });
+    return undefined;
   }
 
   /** Retries while the cluster is unavailable. Returns nothing if the worker must stop. */
@@ -315,7 +318,7 @@ export class Protocol {
     const { name } = this.#settings;
     let deniedSince: number | undefined;
     while (this.#needsSession()) {
-      const obstacle = this.#session ? undefined : await checkLevel(this.#transport, LEAVE_MS);
+      const obstacle = this.#session ? undefined : await this.#checkCluster();
       const response = obstacle ?? (await this.#registrar.register(() => this.#attempts.kept()));
       if (!(response instanceof RaftqError)) return response;
       if (response instanceof ObsoleteIncarnation) {

@@ -12,10 +12,11 @@ import {
   label, runAttempt, whyDeclined,
 } from '../attempt.js';
 import { nextTurn, realNow, sleep } from '../clock.js';
+import { declaredByQueue } from '../cluster/job-format.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError, Suspended } from '../errors.js';
 import { LazyAbort } from '../lazy-abort.js';
-import { META_APP, readInternal } from '../meta.js';
+import { META_APP, ownerOf, readInternal } from '../meta.js';
 import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
 import { WORKER_STOPPED } from '../phrases.js';
 import type { Registry } from '../registry.js';
@@ -161,10 +162,10 @@ class Runner {
         if (message.timeout === undefined) break;
         monitor.notify(new Aborted('timeout', message.timeout), message.attempt);
         break;
-      case 'unapplied':
+      case 'changed':
         monitor.logger.warn(
-          `the cluster lacks the declared ${message.missing.join(', ')}: ` +
-            'run `raftq-node apply` or call app.apply()',
+          'an operator or another release has changed these declarations since they were ' +
+            `applied, and the cluster's values hold: ${message.changed.join('; ')}`,
         );
         break;
       case 'state':
@@ -281,14 +282,15 @@ class Runner {
     this.#warnOnce(`${what}; such jobs wait for another worker`);
   }
 
-  /** The job still runs, because one application may name its submitter and worker differently. */
-  #noteOtherApp({ meta }: Assignment): void {
-    const owner = readInternal(meta, META_APP);
-    const task = this.#app.tasks.get(meta?.task ?? '');
-    if (owner === undefined || !task?.handler || (task.app ?? owner) === owner) return;
+  /** The job runs, because a submitter without a handler may mean this app's task. */
+  #noteOtherApp({ meta = {} }: Assignment): void {
+    const task = this.#app.tasks.get(meta.task ?? '');
+    if (!task?.handler || task.app === undefined || task.hasChosenQueue) return;
+    const submitter = readInternal(meta, META_APP);
+    if (submitter === undefined || submitter === task.app || ownerOf(meta) !== undefined) return;
     this.#warnOnce(
-      `this worker runs ${task.name} for the app ${owner}: give each app its own \`queue\`, or ` +
-        'set the same `queue` in both if they share the task',
+      `this worker runs ${task.name} for the app ${submitter}: give each app its own \`queue\`, ` +
+        'or set the same `queue` in both if they share the task',
     );
   }
 
@@ -366,6 +368,7 @@ export async function work(
   app: Registry,
   connection: Connection,
   options: CheckedWork,
+  module: string | undefined,
 ): Promise<void> {
   const { name = defaultName(), slots = SLOTS_DEFAULT, tags = [], signal } = options;
   const { resources = {} } = options;
@@ -394,9 +397,10 @@ export async function work(
   try {
     onState('connecting');
     const isNamed = options.name !== undefined;
-    const declared = { rules: app.rules, crons: app.crons.map((cron) => cron.name) };
+    const all = [...declaredByQueue(app.rules, app.crons)];
+    const declared = new Map(all.filter(([queue]) => queues.includes(queue)));
     await runner.run({
-      connection, name, isNamed, queues, tags, slots, resources, stuckMs, declared,
+      connection, name, isNamed, queues, tags, slots, resources, stuckMs, declared, module,
     });
   } catch (error) {
     app.monitor.notify(error);
