@@ -57,6 +57,50 @@ class InMemory(unittest.TestCase):
             self.assertEqual(job.result(DEADLINE_S), 4 + count / 4)
             self.assertEqual(job.workflow().counts.completed, count + 3)
 
+    def test_a_prepared_job_runs_once_within_a_submit(self):
+        for count in (2, 70):
+            shared = tasks.invert.prepare(4).then(tasks.invert)
+            branches = [shared.then(tasks.invert) for _ in range(count)]
+            workflow = raftq.gather(*branches, shared).then(tasks.total)
+            jobs = [workflow.submit(), workflow.submit()]
+            self.assertEqual([job.result(DEADLINE_S) for job in jobs], [4 + count / 4] * 2)
+            size = count + 3 + (count > 64)  # A large fan-in needs a relay.
+            self.assertEqual([job.workflow().counts.completed for job in jobs], [size] * 2)
+
+    def test_two_fan_ins_share_their_inputs(self):
+        for count in (2, 70):
+            both = raftq.gather(*map(tasks.token.prepare, range(count)))
+            first, second = raftq.gather(*(both.then(tasks.echo) for _ in "ab")).submit()
+            self.assertEqual(first.result(DEADLINE_S), second.result(DEADLINE_S))
+            self.assertEqual(len(set(first.result())), count)
+
+    def test_a_shared_job_has_each_failure_handler_once(self):
+        shared, handler = tasks.invert.prepare(0), self.with_id(tasks.report).prepare("failed")
+        branches = [shared.on_failure(handler).then(tasks.invert) for _ in range(2)]
+        raftq.gather(*branches, shared).submit()
+        report = tasks.app.job(handler._job["job_id"].hex()).result(DEADLINE_S)
+        self.assertRegex(report, "^failed: ZeroDivisionError")
+
+    def test_listing_a_prepared_job_twice_is_an_error(self):
+        one, handler = tasks.invert.prepare(1), tasks.report.prepare("failed")
+        for steps in (
+            [one] * 2,
+            [one] * 70,
+            [one.then(tasks.invert)] * 2,
+            [one, one.on_failure(handler)],
+            [one.then(handler), one.then(handler)],
+        ):
+            for workflow in raftq.gather(*steps), raftq.gather(*steps).then(tasks.total):
+                self.assertRaisesRegex(ValueError, "listed twice.*call prepare", workflow.submit)
+
+    def test_a_prepared_job_runs_again_after_another_job(self):
+        token = tasks.token.prepare(0)
+        jobs = raftq.gather(token, token.then(token), token.then(token).then(token)).submit()
+        self.assertEqual(len(set(jobs.result(DEADLINE_S))), 3)
+
+    def test_a_call_runs_a_prepared_job_for_each_item(self):
+        self.assertEqual(len(set(tasks.three_tokens.submit().result(DEADLINE_S))), 3)
+
     def test_a_shared_step_can_join_a_large_fan_in_after_another_branch(self):
         shared = self.with_id(tasks.invert).prepare(4)
         members = [*map(tasks.invert.prepare, [1] * 70), shared]

@@ -1,5 +1,4 @@
-"""Turns the steps of a workflow into jobs. A step with a `job_id` becomes one job, however many
-branches use it."""
+"""Turns the steps of a workflow into jobs. A step becomes one job, however many branches use it."""
 
 from __future__ import annotations
 
@@ -9,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._core import Map, new_job_id
 from .._meta import RELAY_TASK
+from .._values._signature import ON_FAILURE
 
 if TYPE_CHECKING:
     from ._workflow import Step
@@ -25,13 +25,18 @@ class Graph:
         self.given_ids: set[bytes] = set()
         self.jobs: dict[bytes, Map] = {}  # Each job follows the jobs that it refers to.
         self._positions: dict[bytes, int] = {}
-        self._steps: dict[bytes, Step[Any]] = {}  # the first step with each given id
+        self._steps: dict[bytes, Step[Any]] = {}  # the first step with each id
+        self._ids: dict[tuple[int, int], bytes] = {}  # by `_identity`
         self._inputs: dict[bytes, list[bytes]] = {}
         self._handled: set[tuple[bytes, int]] = set()  # a job, and the identity of its handler
 
-    def add(self, last: Step[Any]) -> bytes:
-        """Adds the jobs of a step, and returns the id of its own job. It keeps its own stack,
-        because a chain can be longer than the recursion limit."""
+    def add(self, steps: Sequence[Step[Any]]) -> list[bytes]:
+        """Adds the jobs of these steps, and returns the id of each step's own job."""
+        _check_distinct(steps)
+        return [self._add_last(step) for step in steps]
+
+    def _add_last(self, last: Step[Any]) -> bytes:
+        """Keeps its own stack, because a chain can be longer than the recursion limit."""
         stack = [self._add_step(last)]
         job_id: Any = None
         while stack:
@@ -47,7 +52,8 @@ class Graph:
         """Yields each step that must be added, and receives the id of its job."""
         if step._task.app is not self._app:
             raise ValueError(f"task {step._task.name} belongs to another App")
-        job_id: bytes = step._job.get("job_id") or new_job_id()
+        identity = _identity(step)
+        job_id: bytes = step._job.get("job_id") or self._ids.get(identity) or new_job_id()
         if first := self._steps.get(job_id):
             _check_same(first, step)
         if "job_id" in step._job:
@@ -58,9 +64,8 @@ class Graph:
                 yield from self._add_with_inputs(step, job)
             else:
                 self._put(job)
-            job_id = job["job_id"]
-            if job_id in self.given_ids:
-                self._steps[job_id] = step
+            job_id = self._ids[identity] = job["job_id"]
+            self._steps[job_id] = step
         elif step._source is not first._source:
             inputs = []
             for each in _inputs_of(step):
@@ -74,6 +79,8 @@ class Graph:
 
     def _add_with_inputs(self, step: Step[Any], job: Map) -> Generator[Step[Any], bytes, None]:
         steps = _inputs_of(step)
+        if len(steps) > 1:
+            _check_distinct(steps)
         if step._takes_input:
             kind = "results" if hasattr(step._source, "_steps") else "result"
             job["meta"] = {**job["meta"], "task_input": kind}
@@ -144,13 +151,34 @@ class Graph:
         others = sorted(earlier, key=self._positions.__getitem__)
         if "job_id" in handler:
             self.given_ids.add(handler["job_id"])
-        self._put({"job_id": new_job_id(), **handler, "after": [*others[1 - AFTER_MAX :], job_id]})
+        arguments = handler["payload"][1:]
+        payload = ON_FAILURE + (b"" if arguments == b"}" else b",") + arguments
+        job = {"job_id": new_job_id(), **handler, "payload": payload, "after_failed": "run"}
+        self._put({**job, "after": [*others[1 - AFTER_MAX :], job_id]})
 
     def _put(self, job: Map) -> None:
         if job["job_id"] in self.jobs:
             raise ValueError(_SAME_ID)
         self._positions[job["job_id"]] = len(self.jobs)
         self.jobs[job["job_id"]] = job
+
+
+def _identity(step: Step[Any]) -> tuple[int, int]:
+    """Identifies a prepared job in its place. `on_failure` and `then` copy the step itself."""
+    return id(step._job), id(step._source)
+
+
+def _check_distinct(steps: Sequence[Step[Any]]) -> None:
+    """Rejects a list such as `[step] * 3`, which looks like three runs."""
+    seen = set()
+    for step in steps:
+        identity = _identity(step)
+        if identity in seen and "job_id" not in step._job:
+            raise ValueError(
+                f"the same prepared job of {step._task.name} is listed twice, but would run once: "
+                "to run it several times, call prepare for each"
+            )
+        seen.add(identity)
 
 
 def _derived_id(*parts: bytes) -> bytes:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from .._core import Map, new_job_id
 from .._meta import fitted, visible
 from .._options import checked_meta
-from .._values._signature import ON_FAILURE
 from ._graph import Graph
 from ._handles import JobHandle, JobList
 from ._hooks import Submission
@@ -31,9 +30,9 @@ _NO_HOOKS = contextlib.nullcontext()
 class Step(Generic[R]):
     """A call of a task that has not been submitted, together with the steps before it.
 
-    Unlike a step of `Context.step`, it becomes a whole job. One that appears twice in a workflow
-    runs twice, unless it has a `job_id`. Where a fan-in cannot take such a shared job directly, a
-    job of the built-in task `raftq.relay` passes its result on.
+    Unlike a step of `Context.step`, it becomes a whole job. Within a submit it runs once, however
+    many branches use it. Where a fan-in cannot take such a shared job directly, a job of the
+    built-in task `raftq.relay` passes its result on.
     """
 
     def __init__(
@@ -59,6 +58,7 @@ class Step(Generic[R]):
     ) -> Step[S]: ...
     def then(self, task: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
         """Adds a task whose first argument is this step's result, or a prepared step as it is.
+        After different steps, one prepared step becomes different jobs.
 
         A Node.js or Rust task takes no further arguments, and fails without a retry if it gets any.
         """
@@ -75,10 +75,8 @@ class Step(Generic[R]):
             raise ValueError(f"task {handler._task.name} belongs to another App")
         if handler._failure_handlers:
             raise TypeError("a failure handler cannot have a failure handler")
-        arguments = handler._job["payload"][1:]
-        payload = ON_FAILURE + (b"" if arguments == b"}" else b",") + arguments
         step = copy.copy(self)
-        step._failure_handlers += ({**handler._job, "payload": payload, "after_failed": "run"},)
+        step._failure_handlers += (handler._job,)
         return step
 
     def submit(self) -> JobHandle[R]:
@@ -125,7 +123,8 @@ class Parallel(Generic[R]):
 
 
 def gather(*steps: Step[S]) -> Parallel[S]:
-    """Runs steps of different tasks in parallel."""
+    """Runs steps of different tasks in parallel. The submit raises ValueError if the same step is
+    listed twice, unless it has a `job_id`."""
     for step in steps:
         if not isinstance(step, Step):
             raise TypeError(f"invalid step {step!r}: expected task.prepare(...)")
@@ -163,7 +162,7 @@ class _Request:
             self._given_ids = set(self._ids if "job_id" in step._job else ())
             return
         graph = Graph(self._app)
-        self._ids = [graph.add(step) for step in steps]
+        self._ids = graph.add(steps)
         self._jobs, self._given_ids = list(graph.jobs.values()), graph.given_ids
 
     def send(self) -> list[JobHandle[Any]]:

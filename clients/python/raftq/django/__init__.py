@@ -26,6 +26,7 @@ from .._app import App
 from .._job._context import Context
 from .._job._event_loop import EventLoop
 from .._meta import Identity
+from .._tasks._graph import Graph
 from .._tasks._hooks import AttemptOutcome
 from .._tasks._workflow import Parallel, Step
 from ._commit import on_commit
@@ -141,7 +142,10 @@ def submit_on_commit(step: Step[Any] | Parallel[Any], using: str | None = None) 
     """
     if not isinstance(step, (Step, Parallel)):
         raise TypeError(f"invalid step {step!r}: expected task.prepare(...)")
-    on_commit(step.submit, [step] if isinstance(step, Step) else step._steps, using)
+    steps = [step] if isinstance(step, Step) else step._steps
+    if steps:
+        Graph(steps[-1]._task.app).add(steps)  # An invalid workflow must fail before the commit.
+    on_commit(step.submit, steps, using)
 
 
 @app.around_run
