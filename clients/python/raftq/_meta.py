@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import dis
 import inspect
 import re
 import zlib
@@ -22,6 +23,10 @@ COUNT_MAX, BYTES_MAX = 16, 2048
 # a stub. A cron always has the label.
 ORIGIN = "task_origin"
 
+# The counterpart of `ORIGIN` in Node.js: "node:", the application's name, and after a space its
+# implementation, if it has one.
+_NODE_APP = "raftq.app"
+
 # The number of positional arguments of a call, if the task has the option `positional`.
 POSITIONAL = "task_positional"
 
@@ -37,8 +42,8 @@ SHARED_QUEUE = "tasks"
 # The built-in task that returns the result of its prerequisite. Node.js has it too.
 RELAY_TASK = "raftq.relay"
 
-# Starts the label of an application that has neither a name nor a project.
-DIRECTORY = "dir="
+# Start the label of an application with an explicit name, and of one without a name or a project.
+NAME, DIRECTORY = "name=", "dir="
 
 # W3C Trace Context and Baggage allow these to be dropped.
 _EXPENDABLE = ("baggage", "tracestate")
@@ -105,13 +110,17 @@ class Identity:
     def is_foreign(self, label: str) -> bool:
         """Whether `apply` must leave a cron with this label alone."""
         if not self.labels:  # The application may be deployed without its pyproject.toml.
-            return label.startswith("name=")
+            return label.startswith(NAME)
         return bool(label) and not label.startswith(DIRECTORY) and label not in self.labels
 
 
 def owner_of(meta: Mapping[str, str]) -> tuple[str, str]:
     """Returns the submitter's label and the checksum of its implementation. Each may be empty."""
-    owner = meta[ORIGIN].partition(" ")[2] if is_checked(meta) else ""
+    owner = ""
+    if is_checked(meta):
+        owner = meta[ORIGIN].partition(" ")[2]
+    elif meta.get(_NODE_APP, "").startswith("node:"):
+        owner = NAME + meta[_NODE_APP].removeprefix("node:")
     label, _, implementation = owner.partition(" ")
     return label, implementation
 
@@ -140,12 +149,19 @@ def project_of(root: Path | None) -> str | None:
 
 
 def implementation_of(function: Callable[..., Any]) -> str:
-    """Returns a checksum of the function's file, or "" if it is a stub or has no source."""
+    """Returns a checksum of the function's file, or "" if the function is a stub."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     if not code:
         return ""
+    instructions = list(dis.get_instructions(code))
+    if all(it.argval is None for it in instructions if re.search("LOAD_|_CONST", it.opname)):
+        return ""  # It only returns None.
     checksum, stub_lines = _read(code.co_filename)
-    return "" if code.co_firstlineno in stub_lines else checksum
+    if checksum:
+        return "" if code.co_firstlineno in stub_lines else checksum
+    # There is no source, as in a zip file or with `python -c`. A stub that raises never returns.
+    can_return = any(it.opname in ("RETURN_VALUE", "RETURN_CONST") for it in instructions)
+    return "compiled" if can_return else ""
 
 
 @cache

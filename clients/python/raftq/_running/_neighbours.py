@@ -1,7 +1,8 @@
 """Keeps the applications in the shared queue from running each other's jobs.
 
-A name, a directory and the code can all differ between two releases of one application, and a
-submitter need not have a worker. Only a running worker shows that a job has another place to go.
+Two explicit names settle that. A project, a directory and the code can all differ between two
+releases of one application, so without names only a running worker shows that a job has another
+place to go.
 """
 
 from __future__ import annotations
@@ -9,9 +10,12 @@ from __future__ import annotations
 import time
 import zlib
 from collections.abc import Sequence
+from typing import Any
 
 from .._core import Map, RaftqError, _warn
+from .._meta import NAME
 from .._tasks._registry import Registry
+from .._tasks._task import BaseTask
 
 # The server's limit.
 _TAGS_MAX = 16
@@ -36,19 +40,21 @@ class Neighbours:
         self._workers: list[Map] = []
         self._stale_at = 0.0
 
-    def should_leave(self, task: str, label: str, implementation: str) -> bool:
+    def should_leave(self, task: BaseTask[..., Any], label: str, implementation: str) -> bool:
         """Whether a job is for the workers of the application that submitted it."""
-        identity, own = self._app._identity, self._app.tasks.get(task)
-        if not own or label in (identity.label, *identity.labels):
+        identity = self._app._identity
+        if not implementation or label in (identity.label, *identity.labels):
             return False
-        if implementation in ("", own._implementation):
+        if identity.name and label.startswith(NAME):
+            return True
+        if implementation == task._implementation():
             return False
         if self._has_worker(label):
             return True
         _warn(
-            f"{task} of {label}",
-            f"this worker runs {task} for another release or application ({label}), of which it "
-            "sees no worker: give each application its own App(name=..., queue=...)",
+            f"{task.name} of {label}",
+            f"this worker runs {task.name} for another release or application ({label}), of which "
+            "it sees no worker: give each application its own App(name=..., queue=...)",
         )
         return False
 

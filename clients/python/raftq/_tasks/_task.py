@@ -74,6 +74,9 @@ class BaseTask(Generic[P, R]):
         self._in_process: bool = options.pop("process", False)
         self._options: Map = {"queue": app._queue}
         self._set_options(options)
+        self._declared_queue = self.queue
+        # The copies that `options` makes share the cache.
+        self._implementation = functools.cache(functools.partial(implementation_of, function))
         for option in ("group", "unique"):
             value = options.get(option)
             if isinstance(value, str) and value in self._signature.parameters:
@@ -142,9 +145,13 @@ class BaseTask(Generic[P, R]):
         decode = self._signature.decode_result
         return JobHandle(self.app, binary_id("job_id", job_id), decode, self.name)
 
-    @functools.cached_property
-    def _implementation(self) -> str:
-        return implementation_of(self.function)
+    def _origin(self) -> str:
+        """A job in the shared queue is for another application if this one does not serve that."""
+        is_served = self.queue == SHARED_QUEUE and (
+            self._declared_queue == SHARED_QUEUE or SHARED_QUEUE in self.app._queues()
+        )
+        implementation = is_served and self._implementation()
+        return self.app._identity.origin(implementation) if implementation else "python"
 
     def _is_final(self, *errors: BaseException) -> bool:
         """`errors` are an exception and its group. An option can name the class of either."""
@@ -181,9 +188,7 @@ class BaseTask(Generic[P, R]):
         supplied_later = signature.input if source else None
         arguments.pop(supplied_later or "", None)
         payload, unset = signature.encode_arguments(arguments)
-        is_owned = self.queue == SHARED_QUEUE and self._implementation
-        origin = self.app._identity.origin(self._implementation) if is_owned else "python"
-        meta = {ORIGIN: origin, **self._options["meta"]}
+        meta = {ORIGIN: self._origin(), **self._options["meta"]}
         if unset:
             meta[UNSET] = unset
         if self._keeps_positions and (args or source):
