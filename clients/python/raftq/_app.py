@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import inspect
 import re
+import shlex
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
@@ -79,18 +80,20 @@ class App(Registry):
 
     Without `name`, an application is identified by the project in the `pyproject.toml` next to its
     package or `src`, or else by its directory. In the shared queue `tasks`, a worker leaves a job
-    to the application that submitted it only if all of these hold:
+    to the application that submitted it, in Python or Node.js, if they have different names and the
+    submitter implements the task: its body is more than `...`, `pass`, a docstring, `return None`
+    or a `raise`. If either has no `name`, these must hold too:
 
-    - The submitter implements the task: its body is more than `...`, `pass`, a docstring or a
-      `raise`.
     - The applications differ, and so do the files that define the task.
     - A worker of the submitter is running, which its tag `app=...` shows. Listing the workers needs
       a `token` that can read.
 
-    A job that is left is offered again, up to 1,000 times. With `at_most_once`, it fails.
+    A job that is left is offered again for about three hours, and then fails. With `at_most_once`,
+    it fails at once. Before you change `name`, let the jobs in `tasks` finish.
     """
 
     _memory: MemoryQueue | None
+    _command_arguments: Sequence[str] = ()  # what told the command line its application and nodes
 
     def __init__(
         self,
@@ -159,12 +162,15 @@ class App(Registry):
         /,
         *,
         tz: str = "UTC",
-        missed: Literal["skip", "once", "all"] = "skip",
+        missed: Literal["skip", "once", "all"] | None = None,
         **options: Unpack[TaskOptions],
     ) -> _Decorator:
         """Makes a function without required arguments a task that runs on a schedule.
 
         Write the schedule as cron fields or with `@`, as in `@every 1h`, not as `5pm`.
+
+        `missed` decides about the slots that pass during an outage: "once" runs the latest, "all"
+        runs each, and "skip" none. The default is "once", but a stored cron keeps its "skip".
         """
         _check_schedule(schedule, missed)
         converted = convert_options(options, TaskOptions.__annotations__)
@@ -183,7 +189,7 @@ class App(Registry):
         step: Step[Any],
         *,
         tz: str = "UTC",
-        missed: Literal["skip", "once", "all"] = "skip",
+        missed: Literal["skip", "once", "all"] | None = None,
     ) -> None:
         """Declares a cron that submits `task.prepare(...)` of an existing task."""
         _check_schedule(schedule, missed)
@@ -256,6 +262,9 @@ class App(Registry):
 
         `resources`, such as `{"gpu": ["0", "1"], "mem": "64GiB"}`, is what jobs can `need`.
 
+        Raises RaftqError before the first job if a limit, rate or cron of its queues is not in the
+        cluster and was never applied.
+
         Failures go to the logger `raftq`. To silence it, set its level, because a worker overrides
         `disable_existing_loggers`. After `sentry_sdk.init`, each final failure, including a timeout
         or a crashed task process, is a Sentry event with the tags `raftq_task` and `raftq_job`, and
@@ -274,6 +283,9 @@ class App(Registry):
 
         It adds, replaces and removes the application's own crons. `prune` also removes undeclared
         rules of the tasks' queues, and other applications' crons that only a directory identifies.
+
+        The cluster records the declarations, so that workers still start after an operator or a
+        later release has changed them.
         """
         return list(apply(self, dry_run, prune))
 
@@ -296,6 +308,20 @@ class App(Registry):
         finally:
             self._memory = previous
             memory._close()
+
+    def _apply_command(self) -> str:
+        arguments = self._command_arguments or [self._target()]
+        return shlex.join(["python", "-m", "raftq", "apply", *arguments])
+
+    def _target(self) -> str:
+        """Returns `MODULE:app`. Only the main module may import the tasks of other modules."""
+        is_spread = any(task.function.__module__ != self._module for task in self._tasks.values())
+        for name in ("__main__", self._module) if is_spread else (self._module,):
+            module = getattr(sys.modules.get(name), "__dict__", {})
+            for attribute, value in list(module.items()):
+                if value is self:
+                    return f"{_import_name(module)}:{attribute}"
+        return "MODULE:app"
 
     def _add_task(self, function: Any, options: Map) -> BaseTask[..., Any]:
         if not callable(function) or not hasattr(function, "__name__"):
@@ -347,7 +373,7 @@ class App(Registry):
 def _check_schedule(schedule: object, missed: object) -> None:
     if not isinstance(schedule, str):
         raise TypeError('a cron needs a schedule, as in @app.cron("30 2 * * *")')
-    if missed not in ("skip", "once", "all"):
+    if missed not in (None, "skip", "once", "all"):
         raise ValueError(f'invalid missed {missed!r}: expected "skip", "once" or "all"')
 
 

@@ -118,6 +118,7 @@ def _load(target: str) -> App:
 def _run(app: App, args: argparse.Namespace) -> None:
     if args.addrs is not None:
         app._addrs, app._cluster = checked_addresses("--addrs", args.addrs), None
+    app._command_arguments = [args.app, *(["--addrs", args.addrs] if args.addrs else [])]
     if args.command == "apply":
         changes = 0
         for change in apply(app, args.dry_run, args.prune):

@@ -3,7 +3,6 @@
 import asyncio
 import multiprocessing
 import os
-import runpy
 import sys
 import unittest
 import warnings
@@ -13,15 +12,7 @@ from unittest import mock
 
 import raftq
 import sample_tasks as tasks
-from raftq._tasks._apply import warn_of_unapplied
 from support import DEADLINE_S, Cluster, until
-
-UNAPPLIED = """
-import raftq
-app = raftq.App(name="unapplied", queue="unapplied")
-app.task(lambda: 1, name="mail", queue="unapplied", limit=3, limit_per_group=1)
-app.cron("@yearly", name="report")(lambda: None)
-"""
 
 
 def setUpModule():
@@ -259,23 +250,6 @@ class Applying(unittest.TestCase):
         crons = {cron["name"]: cron["spec"] for cron in second.client.crons()}
         self.assertEqual(crons, {"a": "@hourly", "c": "@daily"})
         self.assertEqual((len(second.apply(prune=True)), second.apply(prune=True)), (3, []))
-
-    def test_a_worker_names_what_is_not_applied_and_starts_anyway(self):
-        (path := cluster.folder / "unapplied.py").write_text(UNAPPLIED)
-        app = runpy.run_path(str(path))["app"]
-        self.addCleanup(app.client.close)
-        app.client.change_queue("unapplied", {"limit": 3})
-        lacks = "(queue unapplied: limit_per_group none -> 1; cron report: add @yearly (UTC)): run"
-        for name, env, text in ("reading", {}, lacks), ("denied", tokens, "cannot check whether"):
-            worker = cluster.start_worker(name, "unapplied", cwd=cluster.folder, **env)
-            until(lambda name=name, text=text: text in cluster.log(name), text)
-            self.assertEqual(result(app.tasks["mail"].submit()), 1)
-            worker.stop(DEADLINE_S)
-        self.assertEqual(len(app.apply()), 2)
-        self.addCleanup(app.client.change_cron, "report", "remove")
-        with mock.patch.object(raftq.log, "warning") as warning:
-            warn_of_unapplied(app)
-        warning.assert_not_called()
 
     def test_real_requests_inside_a_test_are_logged(self):
         app = raftq.App()

@@ -112,6 +112,8 @@ def raises():
 @app.task
 @functools.lru_cache
 def wrapped(): ...
+
+app.task(lambda: None, name="returns")
 """
 
 SCHEDULES = """
@@ -125,6 +127,7 @@ class Case(unittest.TestCase):
         self.cluster = Cluster(os.environ["RAFTQ"])
         self.addCleanup(self.cluster.close)
         self.client = self.cluster.enter_context(raftq.Client(self.cluster.addrs))
+        self.apps = {}
 
     def install(self, directory, source):
         """Writes `tasks.py`, and returns its globals."""
@@ -137,9 +140,11 @@ class Case(unittest.TestCase):
         sys.modules["tasks"] = module
         exec(compile(path.read_text(), path, "exec"), names)
         self.cluster.callback(names["app"].client.close)
+        self.apps[directory] = names["app"]
         return names
 
     def start(self, directory, **env):
+        self.apps[directory].apply()
         return self.cluster.start_worker(
             directory, "tasks", cwd=self.cluster.folder / directory, **env
         )
@@ -303,23 +308,58 @@ class Applications(Case):
             path.write_text(SHOP.format(name=name, options=f"{self.cluster.addrs}, {options}"))
         self.check_jobs_apart(billing, crm, RAFTQ_TOKEN=tokens["worker"])
 
-    def test_a_deploy_with_another_name_directory_and_code_runs_the_queued_jobs(self):
-        releases = [self.shop("v1"), self.shop("v2", project="v2"), self.shop("v3", "name='v3'")]
+    def test_a_deploy_that_adds_a_name_runs_the_queued_jobs(self):
+        releases = [self.shop("v1"), self.shop("v2", project="v2")]
         jobs = [release["delete_user"].submit() for release in releases]
-        self.shop("v4", "name='v4'")
-        self.start("v4")
-        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["v4"] * 3)
-        self.assertRegex(self.cluster.log("v4"), r"WARNING.*runs delete_user for .*name=v3")
+        self.shop("v3", "name='v3'")
+        self.start("v3")
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["v3"] * 2)
+        self.assertRegex(self.cluster.log("v3"), r"WARNING.*runs delete_user for .*project=v2")
 
-    def test_stubs_and_shared_code_run_elsewhere_although_the_submitter_has_a_worker(self):
-        names = "ellipsis", "passes", "documented", "raises", "wrapped"
-        options = "ADDRS, name=os.environ.get('SHOP_ROLE', 'web')"
-        shared = "import os" + SHOP.format(name="shared", options=options)
+    def test_a_named_application_keeps_its_jobs_while_it_has_no_worker(self):
+        billing, crm = self.shop("billing", "name='billing'"), self.shop("crm", "name='crm'")
+        twin = raftq.App(self.cluster.addrs, name="billing")
+        self.addCleanup(twin.client.close)
+        compiled = eval("lambda: 'without source'")
+        jobs = [
+            billing["delete_user"].submit(),
+            twin.task(crm["delete_user"].function).submit(),
+            self.submit_as_node_js("node:billing handler"),
+        ]
+        del twin._tasks["delete_user"]
+        jobs.append(twin.task(compiled, name="delete_user").submit())
+        self.start("crm", RAFTQ_TOKEN=self.cluster.token("worker", "tasks"))
+        for job in jobs:
+            self.assert_waits(job, r"belongs to another application \(name=billing\)")
+        self.assertEqual(crm["delete_user"].submit().result(DEADLINE_S), "crm")
+        self.start("billing")
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["billing"] * 4)
+
+    def submit_as_node_js(self, owner):
+        meta = {"task": "delete_user", "raftq.app": owner}
+        job_id = self.client.submit(payload=b"{}", queue="tasks", meta=meta)
+        return next(iter(self.apps.values())).job(job_id.hex())
+
+    def test_a_submit_to_another_application_on_purpose_runs_there(self):
+        self.shop("crm", "name='crm'")
+        self.start("crm")
+        elsewhere = self.shop("billing", "name='billing', queue='billing'")["delete_user"]
+        jobs = [elsewhere.options(queue="tasks").submit(), self.submit_as_node_js("node:billing")]
+        for source in ("def delete_user(): ...", "def delete_user(): raise NotImplementedError"):
+            exec(source, names := {})
+            app = raftq.App(self.cluster.addrs, name="web")
+            self.addCleanup(app.client.close)
+            jobs.append(app.task(names["delete_user"]).submit())
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["crm"] * 4)
+
+    def test_stubs_and_unnamed_copies_run_elsewhere_although_the_submitter_has_a_worker(self):
+        names = "ellipsis", "passes", "documented", "raises", "wrapped", "returns"
+        shared = SHOP.format(name="shared", options="ADDRS")
         shared += f"for name in {names}: app.task(lambda: 'shared', name=name)"
         web = SHOP.format(name="web", options="ADDRS, name='web'")
         self.install("web", web.replace("delete_user", "own"))
         self.install("worker", shared)
-        self.serve("web", "worker", SHOP_ROLE="worker")
+        self.serve("web", "worker")
         tasks = [self.install("copy", shared)["delete_user"]]
         tasks += self.install("stubs", STUBS)["app"].tasks.values()
         for task in tasks:
@@ -327,6 +367,7 @@ class Applications(Case):
                 job = task.submit()
                 until(lambda job=job: self.ran_now(job), "the other application's worker")
                 self.assertEqual(job.result(DEADLINE_S), "shared")
+        self.assertNotIn("another release or application", self.cluster.log("worker"))
 
     def ran_now(self, job):
         """Skips the delay after a worker that does not know the task."""

@@ -77,7 +77,6 @@ class Example(unittest.TestCase):
     def run_shop(self, cluster, gateway):
         worker, web = (cluster.token(role, "tasks", "payments") for role in ("worker", "submitter"))
         (port,), url = free_ports(1), f"http://127.0.0.1:{gateway.server_port}"
-        cluster.start_worker("worker", "shop:app", cwd=EXAMPLE, RAFTQ_TOKEN=worker, GATEWAY_URL=url)
         uvicorn = [sys.executable, "-m", "uvicorn", "web:api", "--port", str(port)]
         cluster.start("web", *uvicorn, cwd=EXAMPLE, RAFTQ_TOKEN=web)
         apply = [sys.executable, "-m", "raftq", "apply", "shop:app"]
@@ -85,6 +84,7 @@ class Example(unittest.TestCase):
             "PERMISSION_DENIED", cluster.run(*apply, cwd=EXAMPLE, code=1, RAFTQ_TOKEN=web)
         )
         self.assertIn("limit_per_group", cluster.run(*apply, cwd=EXAMPLE))
+        cluster.start_worker("worker", "shop:app", cwd=EXAMPLE, RAFTQ_TOKEN=worker, GATEWAY_URL=url)
         until(lambda: is_listening(port), "the web server")
 
         def order(customer, prices):

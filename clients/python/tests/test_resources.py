@@ -95,6 +95,7 @@ class Workers(unittest.TestCase):
 
     def start(self, gpu):
         flags = ["--slots", "4", "--resource", f"gpu={gpu}", "--resource", "mem=2GiB"]
+        app.apply()
         self.cluster.start_worker("worker", "resource_tasks", *flags)
         until(lambda: any("worker" in each.values() for each in app.client.workers()), "the worker")
 
@@ -102,7 +103,7 @@ class Workers(unittest.TestCase):
         self.start("7,")
         expected = [2, {"gpu": ["7"], "mem": 1536 << 20}, ["7"]]
         self.assertEqual(granted.submit().result(DEADLINE_S), expected)
-        self.assertEqual((len(app.apply()), app.apply()), (1, []))
+        self.assertEqual(app.apply(), [])
         job_id = raftq.new_job_id()
         app.client.change_cron("nightly", {"trigger": job_id})
         self.assertEqual(app.job(job_id.hex()).result(DEADLINE_S), expected)

@@ -78,20 +78,23 @@ fn run_subcommands(release: &str) {
 
 fn released_python_packages_run_tasks() {
     check_each(releases().filter(Release::has_packages), |Release { commit, .. }| {
-        run_tasks(commit, |packages| python_tasks(commit, &packages.join("python")));
+        run_tasks(commit, None, |packages| python_tasks(commit, &packages.join("python")));
     });
 }
 
 fn released_python_tasks_run_with_the_current_package() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python");
     check_each(releases().filter(Release::has_packages), |Release { commit, .. }| {
-        run_tasks(commit, |_| python_tasks(commit, &package));
+        let mut apply = interpreter();
+        apply.args(["-m", "raftq", "apply", "tasks:app"]).env("PYTHONPATH", &package);
+        apply.current_dir(release_dir(commit));
+        run_tasks(commit, Some(apply), |_| python_tasks(commit, &package));
     });
 }
 
 fn released_nodejs_packages_run_tasks() {
     check_each(releases().filter(Release::has_packages), |Release { commit, .. }| {
-        run_tasks(commit, |packages| {
+        run_tasks(commit, None, |packages| {
             let mut node = Command::new("node");
             node.arg(release_dir(commit).join("tasks.cjs"));
             node.env("NODE_PATH", packages.join("node_modules"));
@@ -107,12 +110,17 @@ fn python_tasks(release: &str, search_path: &Path) -> Command {
 }
 
 /// Runs a task program as a worker and as a submitter. `program` receives the directory of the
-/// released packages.
-fn run_tasks(release: &str, program: impl Fn(&Path) -> Command) {
+/// released packages. `apply` installs the program's limits before its worker starts.
+fn run_tasks(release: &str, apply: Option<Command>, program: impl Fn(&Path) -> Command) {
     let (cluster, dir) = (started("released tasks"), scratch("released packages"));
     let archive = release_dir(release).join("packages.tar.gz");
     let unpacked = Command::new("tar").arg("xzf").arg(archive).arg("-C").arg(&dir).status();
     assert!(unpacked.unwrap().success());
+    if let Some(mut apply) = apply {
+        let output = apply.env("RAFTQ_ADDRS", cluster.addrs()).output().unwrap();
+        let (code, text) = exit_and_output(&output);
+        assert_eq!(code, Some(0), "{text}");
+    }
     let command = |role: &str| {
         let mut command = program(&dir);
         command.arg(role).env("RAFTQ_ADDRS", cluster.addrs());

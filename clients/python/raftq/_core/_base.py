@@ -71,6 +71,7 @@ HEADER = struct.Struct(">IBBHI")  # length, kind, flags, group, corr; the CRC fo
 IGNORABLE = 0x01
 NO_CLUSTER = bytes(16)
 _LEVEL_FLOOR = 13  # the lowest `level_max` that a node may have (§8): that of raftq 0.8.0
+_DECLARE_LEVEL = 14  # the lowest `level_max` of a node that knows DECLARE, and the lowest level that records
 _QUEUE_NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 # Limits (§3)
@@ -108,7 +109,7 @@ CLOSE_BATCH, CHECK_NEEDS = 0x26, 0x63
 STAGE_JOBS, RUN_STAGED = 0x2a, 0x2b
 READ_CHECKPOINTS, WRITE_CHECKPOINT, RESTART_JOBS, GET_WORKFLOW, SERVE_OUTPUT = 0x66, 0x67, 0x68, 0x69, 0x3f
 _WAIT_FOR_SIGNAL, _SEND_SIGNAL, _WAIT_FOR_NEXT_SIGNAL, _SEND_KEYED_SIGNAL = 0x6b, 0x6c, 0x71, 0x72
-_WRITE_FAILURE, _REDO_JOBS, _CALL, _READ_CALLS = 0x7a, 0x7b, 0x7c, 0x7d
+_WRITE_FAILURE, _REDO_JOBS, _CALL, _READ_CALLS, _DECLARE = 0x7a, 0x7b, 0x7c, 0x7d, 0x7e
 RUN_NOW, CHANGE_GROUP_RULES, LIST_GROUPS = 0x28, 0x3d, 0x3e
 CHANGES = {SUBMIT_JOB, SUBMIT_BATCH, CANCEL_JOBS, CHANGE_QUEUE, RETRY_JOBS, PURGE_JOBS, REGISTER_WORKER,
            BATCH_UPDATE_JOB_STATUS, RELEASE_JOBS, CLOSE_BATCH, RUN_NOW, CHANGE_GROUP_RULES, ADD_CRON, CHANGE_CRON,
@@ -116,7 +117,7 @@ CHANGES = {SUBMIT_JOB, SUBMIT_BATCH, CANCEL_JOBS, CHANGE_QUEUE, RETRY_JOBS, PURG
            _SEND_KEYED_SIGNAL}  # not STAGE_JOBS, which changes no job, or what a task's store repeats
 _UNREPEATABLE = {RETRY_JOBS, RESTART_JOBS, _REDO_JOBS, RUN_NOW}  # done twice, they are not the same as done once (§9)
 _WORKER_KINDS = {REGISTER_WORKER, HEARTBEAT, RESERVE, BATCH_UPDATE_JOB_STATUS, RELEASE_JOBS, WRITE_CHECKPOINT, SERVE_OUTPUT,
-                 _WAIT_FOR_SIGNAL, _WAIT_FOR_NEXT_SIGNAL, _CALL, _WRITE_FAILURE}
+                 _WAIT_FOR_SIGNAL, _WAIT_FOR_NEXT_SIGNAL, _CALL, _WRITE_FAILURE, _DECLARE}
 ANSWER = 0x80  # the bit that makes a request's kind its answer's, except for _SHARED_ANSWERS
 UPDATED = 0xa3  # which answers BATCH_UPDATE_JOB_STATUS
 _CALLS = 0xf8  # which answers CALL and READ_CALLS

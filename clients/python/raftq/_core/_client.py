@@ -26,7 +26,7 @@ from ._base import (
     CHECK_NEEDS, NEEDS_CHECKS_MAX, NEEDS_SECONDS, NEEDS_WAIT_SECONDS, WARNING_SECONDS,
     GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS, _SEND_KEYED_SIGNAL, _SEND_SIGNAL,
     POLL_SECONDS, _BULK_ACTIONS, _BadCredentials, _DIAL_SECONDS, _READ_FULL_OUTPUT, _TlsFailed, _UNREPEATABLE,
-    _REDO_JOBS, _REDO_JOBS_MAX, _WORKER_KINDS, clock, log)
+    _DECLARE, _DECLARE_LEVEL, _REDO_JOBS, _REDO_JOBS_MAX, _WORKER_KINDS, clock, log)
 from ._phrases import _HAS_OPEN_ELEMENTS, _NEEDS_ELEMENTS, _Phrase
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
@@ -610,13 +610,15 @@ class Client:
         return self.call(LIST_CRONS, {"name": name})["crons"][0]
 
     def add_cron(self, name: str, spec: str, command: Optional[Sequence[str]] = None, payload: Optional[bytes] = None,
-                 queue: str = "default", tz: str = "UTC", missed: str = "skip", source: Optional[str] = None,
+                 queue: str = "default", tz: str = "UTC", missed: Optional[str] = None, source: Optional[str] = None,
                  replace: bool = False, **options: Any) -> Map:
-        """Adds a cron, or with `replace` changes it. Its job is given as for `submit`."""
+        """Adds a cron, or with `replace` changes it. Its job is given as for `submit`. `missed` is "skip", "once" or
+        "all". Without it, the cron gets "once", unless it replaces one that has "skip"."""
         body = submit_body(b"", queue, command, payload, checked_options(options))
         del body["id"]
-        return self.call(ADD_CRON, {**body, "name": name, "spec": spec, "tz": tz, "missed": missed, "source": source,
-                                    "replace": replace})
+        if missed is not None:
+            body["missed"] = missed
+        return self.call(ADD_CRON, {**body, "name": name, "spec": spec, "tz": tz, "source": source, "replace": replace})
 
     def change_cron(self, name: str, change: Union[str, Map]) -> Map:
         """Changes a cron: "pause", "resume", "remove" or {"trigger": new_job_id()}."""
@@ -902,6 +904,10 @@ class Client:
         if named and named.get("addr") == address and named["id"] == connection.welcome["node"]:
             self._named = None
             _detours.pop(self.cluster, None)
+        if kind == _DECLARE and connection.welcome["level_max"] < _DECLARE_LEVEL:  # another node may be newer
+            connections.pop(address).socket.close()
+            raise Rejected(f"node {connection.welcome['node']} is too old to check that the declared limits and crons are "
+                           "applied: upgrade the nodes first", FAILED_PRECONDITION, "FAILED_PRECONDITION")
         return connection
 
     def _request(self, connection: Connection, kind: int, body: Map, deadline: float, latest: float = -math.inf) -> Map:

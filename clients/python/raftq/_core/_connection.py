@@ -15,7 +15,8 @@ from ._base import (
     ANSWER, BODY_BYTES_MAX, CHANGES, CONNECT_SECONDS, ConnectionFailed, FAILED_PRECONDITION, HEADER_BYTES, HELLO,
     IGNORABLE, Map, NODES, NOT_LEADER, PAUSE_FIRST, PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected,
     TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME, _BROKEN_SECONDS, _CALL, _DIAL_SECONDS, _LEVEL_FLOOR,
-    _PING, _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
+    CHANGE_QUEUE, _DECLARE, _PING, _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND,
+    _UNREPEATABLE)
 from ._frames import _prove, _tls_failure, _token, decode_frame, encode_frame, hello_body, is_here
 from ._dial import _Dialer, _Wait, _host_and_port
 
@@ -110,7 +111,8 @@ class Connection:
             self._is_mid_request = False
             if answer == REFUSED:
                 raise Refused.from_map(reply)
-            if answer != _SHARED_ANSWERS.get(kind, kind | ANSWER):
+            is_record = kind == _DECLARE and body["mode"] == "record"
+            if answer != (CHANGE_QUEUE | ANSWER if is_record else _SHARED_ANSWERS.get(kind, kind | ANSWER)):
                 raise ConnectionFailed(f"unexpected response of kind {answer:#04x} to a request of kind {kind:#04x}")
             return reply
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
-import threading
 import time
 from collections.abc import Sequence
 from sys import modules
@@ -14,6 +12,8 @@ from .._cluster._checkpoints import FIRST_TIMEOUT_S, ClusterStore
 from .._cluster._save_pipeline import ROUNDS_MAX, SavePipeline
 from .._core import (
     FAILED_PRECONDITION,
+    TURN_SECONDS,
+    Client,
     Final,
     Job,
     Map,
@@ -21,6 +21,7 @@ from .._core import (
     Report,
     RetryAfter,
     Worker,
+    clock,
     log,
 )
 from .._core._phrases import _OTHER_APPLICATION
@@ -28,7 +29,7 @@ from .._job._context import Context
 from .._job._event_loop import CANCEL_CHECK_S, EventLoop
 from .._job._query_thread import close_connections
 from .._meta import ORIGIN, RELAY_TASK, SHARED_QUEUE, owner_of, visible
-from .._tasks._apply import warn_of_unapplied
+from .._tasks._apply import check_applied
 from .._tasks._registry import Registry
 from ._attempt import (
     Outcome,
@@ -53,22 +54,39 @@ from ._sentry import attempt_scope
 # The delay before a job whose inputs could not be read is tried again.
 INPUTS_DELAY_S = 1.0
 
-# The mean delay before a job that another application's worker should run is offered again.
+# The mean delay before a job that another application's worker should run is offered again. It
+# grows with the attempts, so that the job's 1,000 delays outlast hours without such a worker.
 NEIGHBOUR_DELAY_MS = 500
+NEIGHBOUR_ATTEMPTS_PER_DELAY = 20
 
 
 class _Worker(Worker):
     def __init__(self, app: Registry, **settings: Any) -> None:
         super().__init__(app._addresses(), **settings)
-        self._check = threading.Thread(target=warn_of_unapplied, args=(app,), daemon=True)
+        self._app, self._is_checked = app, False
         self.live_logs = LiveLogs(self)
 
     def _start_poller(self, leader: str | None) -> None:
         super()._start_poller(leader)
         self.live_logs.follow(leader)
-        if self._check.ident is None:  # The worker has reached the cluster for the first time.
-            with contextlib.suppress(RuntimeError):  # No thread can be started.
-                self._check.start()
+
+    def _attend(self, client: Client) -> None:
+        """Registers only after the check of the declarations, so that no job precedes it."""
+        if self._is_checked:
+            return super()._attend(client)
+        with self._changed:
+            if self._stops or self._fault or clock() < self._due:
+                self._changed.wait(TURN_SECONDS)
+                return
+        try:
+            check_applied(self._app, client, self._handlers)
+            self._is_checked = True
+        except RaftqError as error:
+            with self._changed:
+                if error.is_final():
+                    self._fault = error
+                else:
+                    self._not_answered(error)
 
     def return_unstarted(self, job: Job, delay_ms: int) -> None:
         """Requeues a job without using an attempt. The cluster offers it again at once, so the
@@ -227,15 +245,15 @@ class TaskWorker:
     ) -> tuple[Outcome, BaseException | None]:
         if context.task == RELAY_TASK:
             return relay(context, lambda: self._inputs(job)), None
-        origin = job.meta.get(ORIGIN, "python")  # Only the shared queue names an owner.
-        if origin != "python" and not origin.startswith(self._own_origin):
-            label, implementation = owner_of(job.meta)
-            if self._neighbours.should_leave(context.task, label, implementation):
-                error = f"{_OTHER_APPLICATION} ({label}): give each its own queue"
-                return declined(error, NEIGHBOUR_DELAY_MS), None
         task = find_task(self._app, context)
         if isinstance(task, Outcome):
             return task, None
+        if job.queue == SHARED_QUEUE and not job.meta.get(ORIGIN, "").startswith(self._own_origin):
+            label, implementation = owner_of(job.meta)
+            if self._neighbours.should_leave(task, label, implementation):
+                error = f"{_OTHER_APPLICATION} ({label}): give each its own queue"
+                factor = max(1, job.attempt // NEIGHBOUR_ATTEMPTS_PER_DELAY)
+                return declined(error, NEIGHBOUR_DELAY_MS * factor), None
         previous = read_inputs(context, lambda: self._inputs(job))
         # A job that has not waited for inputs has just been started, before the stop.
         has_waited = previous != [] or context.failure is not None

@@ -1,13 +1,23 @@
-"""Installs an application's queue rules and crons in the cluster."""
+"""Installs an application's queue rules and crons in the cluster, and checks that for a worker."""
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Callable, Iterator
-from itertools import chain
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import NamedTuple
 
-from .._core import Client, Map, RaftqError, checked_options, log
+from .._core import (
+    FAILED_PRECONDITION,
+    HEARTBEAT_SECONDS,
+    LEASE_SECONDS,
+    Client,
+    Map,
+    RaftqError,
+    checked_options,
+    log,
+)
+from .._core._base import _DECLARE, _DECLARE_LEVEL
 from .._meta import DIRECTORY, ORIGIN, is_checked, owner_of
 from .._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY
 from ._registry import Cron, Registry
@@ -39,34 +49,71 @@ def apply(app: Registry, dry_run: bool, prune: bool) -> Iterator[str]:
     changes += _cron_removals(client, app, prune)
     for change in changes:
         if not dry_run:
-            try:
+            with _explained(f"cannot apply `{change.description}`"):
                 change.make()
-            except RaftqError as error:
-                error.args = (f"cannot apply `{change.description}`: {error.args[0]}",)
-                raise
         yield change.description
+    if not dry_run:
+        _record(client, _declarations(app))
 
 
-def warn_of_unapplied(app: Registry) -> None:
-    """Logs the declared rules and crons that the cluster lacks."""
-    rules = {queue: declared for queue, declared in app._rules.items() if declared}
-    if not rules and not app._crons:
-        return
-    lacking = []
-    try:
-        with Client(app._addresses(), app._timeout, token=app._token) as client:
-            for change in chain(_rule_changes(client, rules, False), _cron_changes(client, app)):
-                lacking.append(change.description)
-    except RaftqError as error:
-        log.info("cannot check whether `apply` has installed the limits and crons: %s", error)
-    except ValueError as conflict:
-        lacking.append(str(conflict))
-    if lacking:
-        log.warning(
-            "the cluster lacks declared limits or crons (%s): run `python -m raftq apply "
-            "MODULE:app`, or call app.apply()",
-            "; ".join(lacking),
+def _declarations(app: Registry) -> dict[str, Map]:
+    """Returns the `declared` map of DECLARE for each queue that has a rule or a cron."""
+    queues = {queue: dict(rules) for queue, rules in app._rules.items() if any(rules.values())}
+    for name, cron in app._crons.items():
+        declared = {"name": name, "spec": cron.spec, "tz": cron.tz, "missed": cron.missed}
+        queues.setdefault(cron.job["queue"], {}).setdefault("crons", []).append(declared)
+    return queues
+
+
+def check_applied(app: Registry, client: Client, queues: Container[str]) -> None:
+    """Raises RaftqError if a declaration for these queues is not in the cluster and was never
+    applied. Any other difference is the decision of an operator, or of another release."""
+    unapplied, changed = [], []
+    for queue, declared in _declarations(app).items():
+        if queue not in queues:
+            continue
+        body = {"queue": queue, "mode": "check", "declared": declared}
+        report = client.call(_DECLARE, body, LEASE_SECONDS, HEARTBEAT_SECONDS)
+        unapplied += report["unapplied"]
+        changed += report["changed"]
+    if unapplied:
+        raise RaftqError(
+            "the worker cannot start, because these declarations were never applied: "
+            f"{'; '.join(unapplied)}\nTo apply them, run `{app._apply_command()}` with an admin's "
+            "token; --dry-run shows the changes",
+            FAILED_PRECONDITION,
+            "FAILED_PRECONDITION",
         )
+    if changed:
+        log.warning(
+            "the cluster's values hold for these declarations, which an operator or another "
+            "release has changed since `apply`: %s",
+            "; ".join(changed),
+        )
+
+
+def _record(client: Client, queues: Mapping[str, Map]) -> None:
+    """Lets this release's workers start even after an operator or a later release has changed
+    what it declares."""
+    if queues and client.status()["level"] < _DECLARE_LEVEL:
+        log.warning(
+            "the declarations are installed but not recorded, because the cluster is below level "
+            "%d: run `apply` again after its upgrade",
+            _DECLARE_LEVEL,
+        )
+        return
+    for queue, declared in queues.items():
+        with _explained(f"cannot record the declarations of queue {queue}, which are installed"):
+            client.call(_DECLARE, {"queue": queue, "mode": "record", "declared": declared})
+
+
+@contextlib.contextmanager
+def _explained(what: str) -> Iterator[None]:
+    try:
+        yield
+    except RaftqError as error:
+        error.args = (f"{what}: {error.args[0]}",)
+        raise
 
 
 def _rule_changes(client: Client, rules: dict[str, Map], prune: bool) -> Iterator[_Change]:
@@ -165,10 +212,12 @@ def _label(installed: Map) -> str:
 
 def _is_installed(cron: Cron, installed: Map) -> bool:
     job = {**installed.get("options", {}), **installed["body"], "queue": installed["queue"]}
-    schedule = installed["spec"], installed["tz"], installed["missed"]
+    policies = (cron.missed,) if cron.missed else ("once", "skip")  # The cluster keeps `skip`.
+    if (installed["spec"], installed["tz"]) != cron[:2] or installed["missed"] not in policies:
+        return False
     options = dict(cron.job)
     declared = {name: options.pop(name) for name in ("payload", "queue")} | checked_options(options)
-    return schedule == cron[:3] and _normalized(job) == _normalized(declared)
+    return _normalized(job) == _normalized(declared)
 
 
 def _normalized(job: Map) -> Map:

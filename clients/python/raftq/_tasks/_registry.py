@@ -26,7 +26,7 @@ apps: weakref.WeakSet[Registry] = weakref.WeakSet()
 class Cron(NamedTuple):
     spec: str
     tz: str
-    missed: str
+    missed: str | None
     job: Map
 
 
@@ -91,6 +91,10 @@ class Registry:
         """Returns the queues that a worker serves by default."""
         crons = (cron.job["queue"] for cron in self._crons.values())
         return {*(task.queue for task in self._tasks.values()), *crons}
+
+    def _apply_command(self) -> str:
+        """Returns the command line that applies the declarations."""
+        raise NotImplementedError
 
     def _addresses(self) -> list[str]:
         return self._addrs or find_addresses()
