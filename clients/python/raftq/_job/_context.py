@@ -20,6 +20,7 @@ from .._values._signature import arguments_of
 from ._calls import ChildCall
 from ._failures import Failures
 from ._steps import Cursor, Ledger
+from ._transactions import Transactions
 from ._waits import WaitCall
 
 if TYPE_CHECKING:
@@ -107,6 +108,8 @@ class Context:
     """Whether the task's options exclude an error from retries."""
     _is_undisturbed: bool = field(default=False, repr=False, compare=False)
     """Whether this is a child that has not learned of a cancel, so that its success counts."""
+    _transactions: Transactions | None = field(default=None, repr=False, compare=False)
+    """None unless the application uses Django."""
 
     @property
     def waiting_for(self) -> str | None:
@@ -160,6 +163,9 @@ class Context:
         Without a return hint, as for a `lambda`, the result must be plain JSON. Steps work in
         threads, coroutines and `process=True` tasks, but not in a process that the task has forked.
         A task that you call as a function shares its caller's step names.
+
+        With Django, the job fails if a step writes through a transaction that it does not commit
+        itself. PostgreSQL and SQLite also report rows that a function or a CTE has changed.
 
         A step that outlasts its failed task by less than `kill_after` is saved if it returns, so a
         step that stops early must raise an exception. The job does not time out during this wait.

@@ -6,12 +6,15 @@ Otherwise `sync_to_async` runs the queries of all coroutines of a process in one
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 import sys
 from collections.abc import Iterator
 from concurrent import futures
+from typing import Any
 
-from ._context import Context
+from ._context import Context, active
+from ._transactions import Transactions
 
 
 @contextlib.contextmanager
@@ -32,6 +35,23 @@ def query_thread(job: Context) -> Iterator[None]:
             # a thread task, so that the slots bound the number of connections.
             patience = 0 if job._steps_left_running else job._kill_after
             futures.wait([closed], None if job._is_cancelled() else patience)
+
+
+def watch_transactions(job: Context, in_test: bool) -> None:
+    """Starts an attempt's record of its connections, which includes those of its query thread."""
+    _watch_new_connections()
+    job._transactions = Transactions(in_test)
+
+
+@functools.cache
+def _watch_new_connections() -> None:
+    signals = importlib.import_module("django.db.backends.signals")
+    signals.connection_created.connect(_note_connection)
+
+
+def _note_connection(connection: Any, **others: object) -> None:
+    if (job := active.get()) and job._transactions:
+        job._transactions.add(connection)
 
 
 def close_connections() -> None:

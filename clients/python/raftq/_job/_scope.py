@@ -88,6 +88,8 @@ class Scope:
                 raise AttemptEnded
             if context._is_sealed() and not parent:
                 self.suspend()
+            if parent and parent.is_abandoned and context._wait_error:
+                raise Suspended
             return parent
 
     def enclosing(self) -> Run | None:

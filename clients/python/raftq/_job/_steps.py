@@ -7,14 +7,15 @@ import contextlib
 import inspect
 import json
 import math
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar
 
 from .._cluster._calls import Call
-from .._cluster._checkpoints import ClusterStore, Kind, Write, check_name
+from .._cluster._checkpoints import ClusterStore, Kind, NoStore, Write, check_name
 from .._cluster._failures import KIND as FAILURE
 from .._cluster._signals import KIND, Wait, has_outcome
 from .._core import RETRY_AFTERS_MAX, Final, Map, RaftqError
@@ -24,6 +25,7 @@ from ._failures import Failures
 from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
+from ._transactions import StepGuard, Transactions
 from ._turns import Turns
 from ._wakeups import completion
 
@@ -310,7 +312,10 @@ class Ledger:
             return None
         run.thread = threading.get_ident()
         with run.entered(), _NamingErrors(run):
-            value = function(*args, **kwargs)
+            if guard := self._guard(run):
+                value = guard.call(function, args, kwargs)
+            else:
+                value = function(*args, **kwargs)
         if inspect.iscoroutine(value):
             value.close()
             raise Final(f"step {name!r} is async: use `await job.astep(...)`")
@@ -322,10 +327,39 @@ class Ledger:
         run.task = asyncio.current_task()
         try:
             with self._ended_on_error(run), run.entered(), _NamingErrors(run):
+                if guard := self._guard(run):
+                    return await guard.acall(function, args, kwargs)
                 value = function(*args, **kwargs)
                 return await value if inspect.isawaitable(value) else value
         finally:
             run.task = None
+
+    def transactions(self) -> Transactions | None:
+        """Returns None without Django, and in a direct call, which saves nothing."""
+        context = self._context
+        if context._transactions is None and "django.db" in sys.modules:  # The task imported it.
+            if not isinstance(context._store, NoStore):
+                context._transactions = Transactions(in_test=False)
+        return context._transactions
+
+    def _guard(self, run: Run) -> StepGuard | None:
+        if not (transactions := self.transactions()):
+            return None
+        remedy = "open the transaction inside the step, and not around it"
+        return StepGuard(
+            transactions, lambda what: self.reject(run, f"step {run.name!r} {what}", remedy)
+        )
+
+    def reject(self, step: Run | None, what: str, remedy: str) -> NoReturn:
+        """Fails the job, whatever the task catches. Neither the steps around the caller nor their
+        failures are saved, so that a corrected release runs them again."""
+        error = Final(
+            f"{what} inside a transaction that the task or a hook has opened, and would stay saved "
+            f"after a rollback: {remedy}"
+        )
+        self._context._seal(error)
+        self.scope.abandon(step)
+        raise Suspended  # A fallback under `except Exception` must not run.
 
     async def _call_in_thread(
         self, run: Run, name: str, function: Any, args: Any, kwargs: Map
@@ -504,6 +538,8 @@ class Cursor(Generic[T]):
         data, scope = self._codec.encode(value), self._ledger.scope
         run = scope.start_save()
         try:
+            if transactions := self._ledger.transactions():
+                self._reject_inside(transactions.open_here())
             if data != self._data:
                 self._ledger.note_cursor_save(self._codec.name, self._earlier_failures)
             self._save(data)
@@ -514,7 +550,17 @@ class Cursor(Generic[T]):
         """Like `save`, without blocking the event loop."""
         await self._ledger.scope.abort_once(self._asave(self._codec.encode(value)))
 
+    def _reject_inside(self, connections: list[Any]) -> None:
+        for connection in connections:
+            what = f"cursor {self._codec.name!r} is saved"
+            remedy = f"save it after the commit of the database {connection.alias!r}"
+            self._ledger.reject(self._ledger.scope.enclosing(), what, remedy)
+
     async def _asave(self, data: bytes) -> None:
+        if transactions := self._ledger.transactions():
+            if connections := await transactions.for_coroutine(transactions.open_here):
+                self._ledger.scope.check()  # An attempt that is ending saves nothing anyway.
+                self._reject_inside(connections)
         if data != self._data:
             self._ledger.note_cursor_save(self._codec.name, self._earlier_failures)
         run = self._ledger.scope.start_save()

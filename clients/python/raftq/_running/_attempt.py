@@ -41,6 +41,7 @@ from .._core._phrases import (
 from .._errors import AttemptEnded, Suspended, leaves
 from .._job._context import Context, activated, active
 from .._job._event_loop import EventLoop
+from .._job._query_thread import watch_transactions
 from .._job._steps import failed_step_line
 from .._meta import POSITIONAL, UNSET, is_checked
 from .._tasks._hooks import AttemptOutcome
@@ -53,6 +54,8 @@ from ._logs import sink
 
 # The mean delay before a job that this worker's code cannot run is offered again.
 UNKNOWN_TASK_DELAY_MS = 5000
+
+_RESULT_REMEDY = "Change the value or its hint, or set ignore_result=True if nothing reads it"
 
 _ABORTS = (asyncio.CancelledError, AttemptEnded)
 
@@ -166,6 +169,8 @@ def run_attempt(
     context._thread, context._is_final = threading.get_ident(), task._is_final
     tokens = active.set(context), sink.set(write_log)
     try:
+        if "django.db" in sys.modules:
+            watch_transactions(context, in_test=task.app._memory is not None)
         with hooks.around(context) if hooks else _NO_HOOKS:
             args, kwargs = _arguments(task, context, previous)
             try:
@@ -211,7 +216,7 @@ def task_failure(task: BaseTask[..., Any], context: Context, raised: BaseExcepti
     """Like `failure`, with the task's options and the job's saved failures."""
     failures = context._failures
     advice = (failures.advice, failures.cause_advice) if failures else ()
-    return failure(raised, task._is_final, context.retries_left > 0, *advice)
+    return failure(raised, context._is_final or task._is_final, context.retries_left > 0, *advice)
 
 
 def _no_advice(error: BaseException) -> str:
@@ -340,11 +345,12 @@ def _arguments(
     return signature.to_call(arguments, int(meta.get(POSITIONAL, 0)))
 
 
-def _encode_result(task: BaseTask[..., Any], value: object) -> bytes:
+def _encode_result(task: BaseTask[..., Any], value: object, remedy: str = _RESULT_REMEDY) -> bytes:
     try:
         result = task._signature.encode_result(value)
     except (TypeError, ValueError) as error:
-        raise Final(f"cannot store the result of {task.name}: {error}") from error.__cause__
+        text = f"cannot store the result of {task.name}: {error}. {remedy}"
+        raise Final(text) from error.__cause__
     if len(result) > KEEP_OUTPUT_BYTES:
         raise Final(
             f"the result of {task.name} has {len(result)} bytes, and the limit is "

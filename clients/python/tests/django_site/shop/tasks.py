@@ -162,7 +162,7 @@ def steps_in_transaction() -> None:
         while not is_over.__self__._worker._stops:
             time.sleep(0.05)
         job.step("second", query, "SELECT 2")
-        job.cursor("rows", 0).save(1)
+    job.cursor("rows", 0).save(1)
 
 
 def settle_late(job: Context, started: threading.Event, is_declined: bool) -> None:
@@ -207,6 +207,8 @@ def misbehave(how: str) -> Any:
             raise KeyError(how)
         except KeyError as error:
             raise ValueError("Traceback (most recent call last):\nof another host") from error
+    if how == "object":
+        return {"rows": [1, object()]}
     return {"nan": float("nan"), "large": "x" * 2**20, "keys": {1: 1, "1": 2}}[how]
 
 
