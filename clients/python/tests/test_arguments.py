@@ -167,17 +167,6 @@ class Examples(unittest.TestCase):
             warnings.simplefilter("ignore")
             self.assertEqual(deliver(Tagged, Tagged()).path, Path("unvalidated"))
 
-    def test_a_result_that_would_change_completes_with_a_warning(self):
-        app = raftq.App()
-
-        @app.task
-        def refund() -> Event:
-            return Refund(id=1, cents=5)
-
-        with app.testing(), self.assertLogs("raftq") as logs:
-            self.assertEqual(refund.submit().result(), Event(id=1))
-        self.assertIn("result: Event has no field 'cents'", logs.output[0])
-
     def test_a_result_keeps_its_unset_fields_for_other_languages(self):
         app = raftq.App()
 

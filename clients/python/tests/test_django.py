@@ -186,6 +186,11 @@ class Transactions(unittest.TestCase):
         with transaction.atomic():
             shop.divide.enqueue(4)
 
+    def test_an_invalid_workflow_fails_before_the_commit(self):
+        twice = raftq.gather(*[shop.select.prepare("SELECT 1")] * 2)
+        with transaction.atomic():
+            self.assertRaisesRegex(ValueError, "twice", raftq_django.submit_on_commit, twice)
+
     def test_jobs_are_submitted_at_the_commit_and_not_after_a_rollback(self):
         with shop.app.testing() as jobs:
             with transaction.atomic():
@@ -441,6 +446,12 @@ class Results(unittest.TestCase):
                 result.refresh()
                 self.assertEqual(seen, [("FAILED", kinds.get(how, raftq.Final))])
                 self.assertEqual(seen, [(result.status, result.errors[-1].exception_class)])
+
+    def test_a_result_that_is_not_json_uses_no_retry(self):
+        result = finished(shop.misbehave.enqueue("object"))
+        self.assertEqual((result.status, result.attempts), ("FAILED", 1))
+        self.assertIs(result.errors[0].exception_class, TypeError)
+        self.assertRegex(result.errors[0].traceback, r"result\['rows'\]\[1\]: .*Return plain JSON")
 
     def test_the_signal_waits_for_a_step_that_outlasts_the_failure(self):
         seen = []

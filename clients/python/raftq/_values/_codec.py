@@ -1,6 +1,6 @@
 """Converts between Python values and JSON, according to type hints.
 
-An argument is rejected unless the receiver would get an equal value.
+An argument or a result is rejected unless the receiver would get an equal value.
 """
 
 from __future__ import annotations
@@ -92,13 +92,8 @@ class Codec:
         if type(value) in self._unchanged and (type(value) is not str or value.isascii()):
             return value
         data = convert_at(self._name, self._encode, value)
-        try:
-            convert_at(self._name, functools.partial(self._check, value), data)
-        except Exception as error:
-            if not self._is_result:
-                raise
-            # The task has done its work, and perhaps nothing reads the result.
-            self._warn("stores a result that may not arrive as it was returned", error)
+        check = self._check_result if self._is_result else self._check
+        convert_at(self._name, functools.partial(check, value), data)
         return data
 
     def decode(self, data: object, is_strict: bool) -> Any:
@@ -113,7 +108,8 @@ class Codec:
             mode: Mode = "decode_set" if is_strict else "decode_lenient"
             value = convert_at(self._name, self._decoder(mode), data)
             if not is_strict:
-                self._warn("ignores a field of a job", error)
+                text = _redact(f"{self._task} ignores a field of a job: {error}")
+                _warn(f"{self._name} of {self._task}", text)
             return value
 
     def decode_known(self, data: object) -> Any:
@@ -128,12 +124,28 @@ class Codec:
         return self._decoders[mode]
 
     def _check(self, value: object, data: Any) -> None:
-        # Only containers and unpaired surrogates can change on the way through JSON text.
-        is_stable = isinstance(data, (int, float)) or isinstance(data, str) and data.isascii()
-        check_equal(value, self._decoder("decode")(data if is_stable else json.loads(dumps(data))))
+        check_equal(value, self._decoder("decode")(_through_text(data)))
 
-    def _warn(self, text: str, error: Exception) -> None:
-        _warn(f"{self._name} of {self._task}", _redact(f"{self._task} {text}: {error}"))
+    def _check_result(self, value: object, data: Any) -> None:
+        try:
+            received = self._decoder("decode_known")(_through_text(data))
+            check_equal(value, received, _as_own_class if self.has_models else None)
+        except (Mismatch, RecursionError):
+            raise
+        except Exception as error:  # of a validator. A retry would repeat the work, and the error.
+            raise Mismatch(f"reading it would raise {type(error).__name__}") from error
+
+
+def _through_text(data: Any) -> Any:
+    """Only containers and unpaired surrogates can change on the way through JSON text."""
+    is_stable = isinstance(data, (int, float)) or isinstance(data, str) and data.isascii()
+    return data if is_stable else json.loads(dumps(data))
+
+
+def _as_own_class(model: Any) -> Any:
+    """Returns a model as it reaches a task whose hint names the model's own class."""
+    codec = PydanticType(type(model))
+    return codec.decode(codec.encode(model, is_argument=False), str)
 
 
 def dumps(value: object) -> bytes:
@@ -336,7 +348,7 @@ class _Compiler:
                 return _checked(cls, name, lambda member: _plain(member.value))
             find = _exact_member if self._mode == "decode_exact" else _member
             return _guarded(functools.partial(find, cls), name)
-        if cls is time and self._mode == "encode":
+        if cls is time and self._encodes:
             return _checked(cls, name, _time_with_zone)
         if form := _text_form(cls):
             return _checked(cls, name, form[0]) if self._encodes else _checked(str, name, form[1])
@@ -483,6 +495,8 @@ class _Compiler:
                         data[name] = encoded
             if init_vars and rebuilt is not None and _has_other_attributes(value, rebuilt, fields):
                 text = f"the InitVar {', '.join(init_vars)} is not sent: make it a field"
+                if self._mode == "encode_result":
+                    raise Mismatch(text)
                 _warn(f"InitVar of {cls.__name__}", f"{cls.__name__} arrives changed, as {text}")
             return data
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import enum
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from decimal import Decimal
 from typing import Any
+
+_REMEDY = "remove what hides, excludes or converts it, or use a plain value"
 
 
 class Mismatch(TypeError):
@@ -38,15 +39,18 @@ def model_class(cls: Any) -> Any:
     return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
 
 
-def check_equal(sent: Any, received: Any) -> None:
+def check_equal(sent: Any, received: Any, as_own_class: Callable[[Any], Any] | None = None) -> None:
     """Raises Mismatch unless two values are equal. The message shows neither, as one may be secret.
 
     The hint decides the kind of a collection, so a tuple may arrive as a list. Of a model, only the
     fields count, and neither its private attributes nor its exact class.
+
+    With `as_own_class`, a model may have more fields than its hint, if they survive that function.
+    Every field is then compared, because a class's own `==` can overlook a masked secret.
     """
-    with contextlib.suppress(AttributeError):  # A field with `init=False` may not be set.
-        if (sent == received) is True:
-            return
+    is_trusted = not as_own_class or not (isinstance(sent, (list, tuple, Mapping)) or _fields(sent))
+    if is_trusted and _is_equal(sent, received):
+        return
     parts: dict[Any, Any]
     others: dict[Any, Any]
     if is_model(received) and isinstance(sent, model_class(type(received))):
@@ -56,28 +60,36 @@ def check_equal(sent: Any, received: Any) -> None:
             if name in others and not field.exclude and name not in sent.model_fields_set:
                 if parts[name] is field.default and type(parts[name]) is not type(others[name]):
                     parts[name] = others[name]
+        if as_own_class and type(sent) is not type(received) and parts.keys() - others.keys():
+            check_equal(sent, as_own_class(sent), as_own_class)
+            parts = {name: parts[name] for name in parts if name in others}
     elif type(sent) is type(received) and (fields := _fields(sent)):
         parts, others, step = fields, _fields(received), ".{}"
     elif isinstance(sent, Mapping) and isinstance(received, Mapping):
         parts, others, step = dict(sent.items()), dict(received), "[{!r}]"
     elif isinstance(sent, (list, tuple, range)) and isinstance(received, (list, tuple)):
         parts, others, step = dict(enumerate(sent)), dict(enumerate(received)), "[{}]"
-    elif _is_equivalent(sent, received):
+    elif not is_trusted and _is_equal(sent, received) or _is_equivalent(sent, received):
         return
     elif type(sent) is type(received):
-        raise Mismatch(
-            f"this {type(sent).__name__} would arrive with another value: "
-            "remove what hides, excludes or converts it, or pass a plain value"
-        )
+        raise Mismatch(f"this {type(sent).__name__} would arrive with another value: {_REMEDY}")
     else:
-        raise Mismatch(f"this {type(sent).__name__} would arrive as {type(received).__name__}")
+        kinds = f"{type(sent).__name__} would arrive as {type(received).__name__}"
+        raise Mismatch(f"this {kinds}: {_REMEDY}")
     if parts.keys() != others.keys():
         raise Mismatch(f"this {type(sent).__name__} would arrive with other items")
     for key, part in parts.items():
         try:
-            check_equal(part, others[key])
+            check_equal(part, others[key], as_own_class)
         except Mismatch as error:
             raise error.at(step.format(key)) from None
+
+
+def _is_equal(sent: Any, received: Any) -> bool:
+    try:
+        return (sent == received) is True
+    except AttributeError:  # A field with `init=False` may not be set.
+        return False
 
 
 def _fields(value: Any) -> dict[str, Any]:

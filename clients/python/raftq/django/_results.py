@@ -50,6 +50,17 @@ def as_json(task: Any, value: object) -> Any:
     return json.loads(text, object_pairs_hook=_distinct)
 
 
+def path_of_non_json(task: Any, value: object) -> str:
+    """Locates the part of a value that `as_json` has rejected, as in `['lines'][2]`."""
+    parts = enumerate(value) if isinstance(value, (list, tuple)) else ()
+    for key, part in value.items() if isinstance(value, Mapping) else parts:
+        try:
+            as_json(task, part)
+        except (TypeError, ValueError):
+            return f"[{key!r}]{path_of_non_json(task, part)}"
+    return ""
+
+
 def _distinct(pairs: list[tuple[str, Any]]) -> Map:
     if len(values := dict(pairs)) < len(pairs):
         raise ValueError('two keys of a dict, such as 1 and "1", are the same in JSON')

@@ -32,7 +32,7 @@ from .._running._attempt import (
 from . import app
 from ._api import api_of
 from ._history import Attempt, earlier_attempts
-from ._results import add_attempts, as_json, stored_result, time_of, update
+from ._results import add_attempts, as_json, path_of_non_json, stored_result, time_of, update
 
 # How long a retry waits for the history of its job, which it can do without.
 HISTORY_S = 1.0
@@ -104,8 +104,16 @@ class _Run:
         """Returns a result as JSON. It raises now what storing it would raise after the signal."""
         if self._job._is_sealed():  # The task has caught its suspension.
             raise Suspended
-        value = as_json(self._result.task, value)
-        _encode_result(self._task, value)
+        remedy = "Return plain JSON, such as an id"
+        try:
+            value = as_json(self._result.task, value)
+        except (TypeError, ValueError) as error:
+            # Django's own tests expect this class, so it cannot become a Final.
+            self._job._is_final = lambda *errors: True
+            path = path_of_non_json(self._result.task, value)
+            text = f"cannot store the result of {self._task.name}: result{path}: {error}. {remedy}"
+            raise (TypeError if isinstance(error, TypeError) else ValueError)(text) from None
+        _encode_result(self._task, value, remedy)
         return value
 
     def succeed(self, value: object) -> bool:
