@@ -57,7 +57,8 @@ def drain_finishes_its_parents(queue: ClusterQueue, calls: int) -> None:
     assert "code" in world.post("jobs", {"queue": "tasks", "payload": ""})
     for parent in parents:
         parent.release()
-    world.raftq("queue", "drain", "tasks", "--wait")
+    # Each replay of a script starts a process for each earlier call.
+    world.cli("queue", "drain", "tasks", "--wait", timeout=PATIENCE_S)
     expect([it.info()["status"] for it in parents], ["completed"] * 3)
     expect([it.result(attempt=None) for it in parents], [values] * 3)
     world.raftq("queue", "resume", "tasks")
