@@ -17,7 +17,7 @@ from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport.base import StdChannel
 from kombu.utils import json
 
-from .._core import Report, _warn
+from .._core import PERMISSION_DENIED, Refused, Report, _warn
 from . import _history, _jobs, _retries, _routing
 from ._broadcasts import ANNOUNCES, BROADCASTS, EVENTS, REPLIES
 from ._cluster import Cluster, kombu_errors
@@ -34,7 +34,7 @@ from ._messages import (
     valid_name,
 )
 from ._renewal import NOT_RENEWED, Renewal
-from ._routing import Binding
+from ._routing import ACKNOWLEDGED, LISTENING, Binding, Routes
 from ._weak import WeakCallback
 
 if TYPE_CHECKING:
@@ -47,13 +47,8 @@ UNDRAINED_BROADCASTS_MAX = 10_000
 CLOSE_S = 5.0
 # How long a caller waits for a large reply that has been announced.
 ANNOUNCED_S = 30.0
-NOT_DURABLE = (
-    "queue {} is not durable, because exchange {} is a fanout: each running consumer gets every "
-    "message, and none is stored. Use a topic exchange, or set auto_delete"
-)
-NOT_STORED = "only publishers that declare a queue may use its bindings, since storing them failed"
+NOT_STORED = "an auto_delete queue may miss messages, since storing its bindings failed"
 NOT_REVOKED = "a revoked retry may run after its workers restart, since cancelling it failed"
-NOT_ROUTED = "only running no_ack consumers get a transient message, since reading bindings failed"
 
 Callback = Callable[[Any], object]
 
@@ -71,17 +66,29 @@ def _is_events(exchange: str, kind: str | None) -> bool:
     return kind == "topic" and _routing.is_event_exchange(exchange)
 
 
+def _is_stored(binding: Binding) -> bool:
+    """Events and remote control are never queued, so publishers need not know their bindings."""
+    is_control = binding.exchange.endswith(".pidbox")
+    return not is_control and not _is_events(binding.exchange, binding.type)
+
+
 class _Subscription:
     """The broadcasts of one kombu queue."""
 
-    def __init__(self, channel: Channel, bindings: set[Binding], feeds: set[str]) -> None:
+    def __init__(self, channel: Channel, queue: str) -> None:
         self.callback: Callback | None = None
-        self._channel, self._bindings, self._feeds = channel, frozenset(bindings), feeds
+        self._channel, self._queue = channel, queue
+        self._bindings: frozenset[Binding] = frozenset()
+        self._feeds: set[str] = set()
         self._inbox = channel.transport.inbox
         self._room = threading.Semaphore(UNDRAINED_BROADCASTS_MAX)
         self._listener = WeakCallback(self._receive)
-        for feed in feeds:
-            channel.transport.broadcaster.subscribe(feed, self._listener)
+
+    def follow(self, bindings: set[Binding], feeds: set[str]) -> None:
+        self._bindings = frozenset(bindings)
+        for feed in feeds - self._feeds:
+            self._channel.transport.broadcaster.subscribe(feed, self._listener)
+            self._feeds.add(feed)
 
     def close(self) -> None:
         self.callback = None
@@ -94,20 +101,26 @@ class _Subscription:
         properties = envelope.get(ANNOUNCES) or envelope["properties"]
         route, nonce = properties["delivery_info"], properties.get(NONCE, "")
         exchange, key = route["exchange"], route["routing_key"]
-        queues = {it.queue for it in self._bindings if it.exchange == exchange and it.matches(key)}
-        if all(it in envelope.get(QUEUED, ()) and self._channel.takes_jobs(it) for it in queues):
+        if not any(it.exchange == exchange and it.matches(key) for it in self._bindings):
             return
+        jobs = None  # the consumer that gets this message as a job, unless it is rejected
+        if self._queue in envelope.get(QUEUED, ()):
+            jobs = self._channel.optional_jobs.get(self._queue)
+            if jobs is None or jobs.is_registered():
+                return
         if ANNOUNCES in envelope:
             self._inbox.expected[nonce] = time.monotonic() + ANNOUNCED_S
         elif self._room.acquire(blocking=False):
             message = to_message(envelope, self._channel, str(uuid.uuid4()))
-            self._inbox.put(functools.partial(self._deliver, message, nonce), is_urgent=True)
+            self._inbox.put(functools.partial(self._deliver, message, nonce, jobs), is_urgent=True)
         else:
             _warn("celery inbox", "dropping broadcasts, because their consumer is too slow")
 
-    def _deliver(self, message: Any, nonce: str) -> bool:
+    def _deliver(self, message: Any, nonce: str, jobs: JobConsumer | None) -> bool:
         self._room.release()
         self._inbox.expected.pop(nonce, None)
+        if jobs and not jobs.is_rejected():
+            return False
         if callback := self.callback:
             callback(message)
         return callback is not None
@@ -121,9 +134,10 @@ class Channel(StdChannel):  # type: ignore[misc]
         self.connection: Transport | None = transport  # None once closed, as kombu expects
         self._router = transport.router
         self._consumers: dict[str, str] = {}  # the queue of each consumer tag
+        self._callbacks: dict[str, tuple[Callback, bool]] = {}  # by queue, with `no_ack`
         self._subscriptions: dict[str, _Subscription] = {}  # by queue
         self._jobs: JobConsumer | None = None
-        self._optional_jobs: dict[str, JobConsumer] = {}  # by queue
+        self.optional_jobs: dict[str, JobConsumer] = {}  # by queue
         self._renewals: dict[str, Renewal] = {}  # by queue
         # By delivery tag. The intake keeps a delivery alive until it is reported.
         self.deliveries: weakref.WeakValueDictionary[str, Delivery] = weakref.WeakValueDictionary()
@@ -147,7 +161,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self.connection = None
         self.transport.channels.remove(self)
         if self.transport.pid == os.getpid():  # A forked child leaves its parent's jobs alone.
-            for queue in {*self._subscriptions, *self._optional_jobs, *self._renewals}:
+            for queue in {*self._subscriptions, *self.optional_jobs, *self._renewals}:
                 self._stop_listening(queue)
             if self._jobs and self._jobs.hostname:  # The worker's step closes them.
                 self._jobs.pause()
@@ -177,42 +191,51 @@ class Channel(StdChannel):  # type: ignore[misc]
 
     @kombu_errors()
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
+        binding = self._router.binding(queue, exchange, routing_key)
+        if queue in self.transport.temporary_queues:
+            self._store_temporary({binding})
+        elif _is_stored(binding):
+            self._router.store_declared(self.transport.cluster, binding, is_temporary=False)
         bindings = self._router.bindings.setdefault(queue, set())
-        bindings.add(binding := self._router.binding(queue, exchange, routing_key))
-        if binding.is_fanout() and queue not in self.transport.temporary_queues:
-            _warn(f"celery fanout {queue}", NOT_DURABLE.format(queue, exchange))
-        if _feed(exchange, None) == REPLIES and queue not in self._subscriptions:
+        is_new = binding not in bindings
+        bindings.add(binding)
+        if _feed(exchange, None) == REPLIES:
             # Celery sends a command before it starts to consume the replies.
-            self._subscriptions[queue] = _Subscription(self, bindings, {REPLIES})
-        self._store_declared(queue, {binding})
+            self._subscribe(queue, {REPLIES})
         for channel in list(self.transport.channels):
-            if renewal := channel._renewals.get(queue):
-                renewal.start()
+            if is_new and queue in channel._callbacks:
+                channel._listen(queue)
 
-    def _store_declared(
-        self, queue: str, bindings: set[Binding], has_acks: bool = False, is_renewal: bool = False
+    def _store_temporary(
+        self, bindings: set[Binding], no_ack: bool | None = None, is_renewal: bool = False
     ) -> bool:
-        """Returns False after a failure, which only warns: a consumer has to start on a full
-        cluster too, in order to drain it."""
-        is_temporary = is_renewal or queue in self.transport.temporary_queues
+        """Returns False if the cluster is full or unavailable, which only warns: a consumer has to
+        start on a full cluster too, in order to drain it. `no_ack` is None without a consumer."""
         loss, try_to = NOT_RENEWED if is_renewal else NOT_STORED, self.transport.cluster.try_to
 
         def store(binding: Binding, cluster: Cluster) -> bool:
-            is_acknowledged = has_acks and binding.type == "topic"
-            self._router.store_declared(cluster, binding, is_temporary, is_acknowledged)
+            consumer = None
+            if binding.type == "topic" and no_ack is not None:
+                consumer = LISTENING if no_ack else ACKNOWLEDGED
+            self._router.store_declared(cluster, binding, True, consumer)
             return True
 
         results = [
             try_to(functools.partial(store, it), loss, not is_renewal)
             for it in bindings
-            if not _feed(it.exchange, it.type) and not _is_events(it.exchange, it.type)
+            if _is_stored(it) and not it.is_fanout()
         ]
         return all(results)
 
     @kombu_errors()
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
-        binding = self._router.binding(queue, exchange, routing_key)
-        self._router.unbind(self.transport.cluster, binding)
+        self._unbind(self._router.binding(queue, exchange, routing_key))
+
+    def _unbind(self, binding: Binding) -> None:
+        is_broadcast = binding.is_fanout() and binding.queue in self.transport.temporary_queues
+        if _is_stored(binding) and not is_broadcast:
+            self._router.unbind(self.transport.cluster, binding)
+        self._router.bindings.get(binding.queue, set()).discard(binding)
 
     @kombu_errors()
     def queue_purge(self, queue: str, **_: object) -> int:
@@ -223,7 +246,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         if if_empty and _jobs.counts(self.transport.cluster, valid_name(queue))[1]:
             return 0
         for binding in list(self._router.bindings.get(queue, ())):
-            self._router.unbind(self.transport.cluster, binding)
+            self._unbind(binding)
         self.after_reply_message_received(queue)
         return _jobs.purge(self.transport.cluster, valid_name(queue))
 
@@ -267,63 +290,61 @@ class Channel(StdChannel):  # type: ignore[misc]
             _jobs.publish(cluster, valid_name(key), message)
             return
         kind, broadcast = self._router.types.get(exchange), self.transport.broadcaster.publish
-        if feed := _feed(exchange, kind):
-            is_control = exchange.endswith(".pidbox")
-            is_command = feed == BROADCASTS and is_control
-            ids = _jobs.revoked_ids(decoded_body(message)) if is_command else []
+        if feed := _feed(exchange, None):  # remote control
+            ids = _jobs.revoked_ids(decoded_body(message)) if feed == BROADCASTS else []
             unreached = _jobs.revoke(cluster, ids)
-            broadcast(feed, message, is_control)
+            broadcast(feed, message, True)
             if unreached:  # The scan must not delay the command, which may terminate a task.
                 revoke = functools.partial(_jobs.revoke_spares, task_ids=unreached)
                 cluster.try_to(revoke, NOT_REVOKED, is_brief=False)
             return None
         is_task = bool(task_fields(message))
         is_event = not is_task and _is_events(exchange, kind)
-        if kind == "topic" and properties.get("delivery_mode") == TRANSIENT and not is_task:
-            # Consumers with `no_ack` rely on this broadcast, which needs no token for their queue.
-            route = functools.partial(self._router.route_transient, exchange=exchange, key=key)
-            is_brief = self.transport.broadcaster.buffers_events  # Otherwise both await an outage.
-            found = None if is_event else cluster.try_to(route, NOT_ROUTED, is_brief)
-            queued = self._publish_copies(message, {it.queue for it in found or ()})
-            if queued:  # Its size has been checked, and the list must not count against the limit.
-                return broadcast(EVENTS, {**message, QUEUED: queued}, True)
-            return broadcast(EVENTS, message, is_event)
-        bindings, others = self._router.route(cluster, exchange, key, is_task)
-        if any(binding.type == "fanout" for binding in bindings):
-            broadcast(BROADCASTS, message, False)
-        elif others and not bindings and not is_task:  # A rejected copy only logs a warning.
-            self._publish_copies(message, {binding.queue for binding in others}, is_brief=False)
-        elif queues := {binding.queue for binding in bindings or others}:
-            for queue in sorted(queues):
-                _jobs.publish(cluster, valid_name(queue), message)
-            extra = {binding.queue for binding in others}
+        is_transient = properties.get("delivery_mode") == TRANSIENT
+        if is_event and is_transient:
+            return broadcast(EVENTS, message, True)
+        if kind == "fanout" or kind == "topic" and is_transient and not is_task:
+            routes = self._router.route_broadcast(cluster, exchange, key, is_task, kind == "fanout")
+            return self._broadcast(BROADCASTS if kind == "fanout" else EVENTS, message, routes)
+        bindings, declared = self._router.route(cluster, exchange, key, is_task)
+        if any(binding.type == "fanout" for binding in (*bindings, *declared)):
+            self._broadcast(BROADCASTS, message, declared)
+        elif routes := {**declared, **dict.fromkeys(bindings, True)}:
+            if not any(routes.values()):  # The message has no other place to go.
+                routes = dict.fromkeys(routes, True)
             implied = self._router.binding(key, exchange, key)
-            if not is_task and implied.is_implied() and key not in queues:
-                has_workers = functools.partial(_jobs.has_workers, queue=valid_name(key))
-                if cluster.try_to(has_workers, f"queue {key} may miss messages"):
-                    extra.add(key)
-            self._publish_copies(message, extra - queues)
+            if not is_task and implied.is_implied() and implied not in routes:
+                if _jobs.has_workers(cluster, valid_name(key)):
+                    routes[implied] = True
+            self._publish_copies(message, routes)
         elif is_event:
-            cluster.try_to(lambda _: broadcast(EVENTS, message, True), "an event is lost", False)
+            broadcast(EVENTS, message, True)
         elif is_task:  # AMQP drops a message without a route, but a task is valuable.
             raise OperationalError(
                 f"no queue is bound to exchange {exchange!r} with routing key {key!r}: "
                 "name the task's queue, or start a worker that consumes it"
             )
 
-    def _publish_copies(
-        self, message: Envelope, queues: set[str], is_brief: bool = True
-    ) -> list[str]:
-        """Returns those that got it. The publisher may not know them, so a failure only warns."""
+    def _broadcast(self, feed: str, message: Envelope, routes: Routes) -> None:
+        """Running consumers need no token for their queue to get the broadcast."""
+        if queued := self._publish_copies(message, routes):
+            message = {**message, QUEUED: queued}
+        # A copy has passed the size check, and the list must not count against the limit.
+        self.transport.broadcaster.publish(feed, message, bool(queued))
 
-        def publish(queue: str, cluster: Cluster) -> None:
-            _jobs.publish(cluster, valid_name(queue), message)
-            queued.append(queue)
-
-        queued: list[str] = []
-        for queue in sorted(queues):
-            loss = f"queue {queue} misses messages"
-            self.transport.cluster.try_to(functools.partial(publish, queue), loss, is_brief)
+    def _publish_copies(self, message: Envelope, routes: Routes) -> list[str]:
+        """Returns the queues that got it. Another program's temporary queue must not stop a
+        publisher whose token lacks it, so that rejection only warns."""
+        required = {binding.queue for binding, is_required in routes.items() if is_required}
+        queued = []
+        for queue in sorted({binding.queue for binding in routes}):
+            try:
+                _jobs.publish(self.transport.cluster, valid_name(queue), message)
+                queued.append(queue)
+            except Refused as error:
+                if queue in required or error.code != PERMISSION_DENIED:
+                    raise
+                _warn("celery copies", f"auto_delete queue {queue} misses messages: {error}")
         return queued
 
     # Consuming.
@@ -335,6 +356,18 @@ class Channel(StdChannel):  # type: ignore[misc]
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **_: object
     ) -> str:
+        self._callbacks[queue] = callback, no_ack
+        try:
+            self._listen(queue, is_new_consumer=True)
+        except BaseException:
+            self._stop_listening(queue)
+            raise
+        self._consumers[consumer_tag] = queue
+        return consumer_tag
+
+    def _listen(self, queue: str, is_new_consumer: bool = False) -> None:
+        """Starts whatever the queue's consumer needs for its current bindings."""
+        (callback, no_ack), name = self._callbacks[queue], valid_name(queue)
         bindings = self._router.bindings.get(queue, set())
         feeds = {it: _feed(it.exchange, it.type) for it in bindings}
         if no_ack:
@@ -344,35 +377,37 @@ class Channel(StdChannel):  # type: ignore[misc]
         for binding, feed in feeds.items():
             if binding.is_fanout() or is_durable and not feed:
                 self._router.store_consumed(self.transport.cluster, binding)
-        if names := {feed for feed in feeds.values() if feed} | ({EVENTS} if events else set()):
-            if queue not in self._subscriptions:
-                self._subscriptions[queue] = _Subscription(self, bindings, names)
-            self._subscriptions[queue].callback = callback
-        jobs = None
-        if not feeds or None in feeds.values():
+        names = {feed for feed in feeds.values() if feed} | ({EVENTS} if events else set())
+        if names:
+            self._subscribe(queue, names).callback = callback
+        jobs, has_stored_fanout = None, is_durable and any(map(Binding.is_fanout, bindings))
+        has_jobs = self._jobs is not None and self._jobs.has_queue(name)
+        if queue in self.optional_jobs:
+            jobs = self.optional_jobs[queue]
+        elif has_jobs or has_stored_fanout or not feeds or None in feeds.values():
             jobs = self.jobs
         elif any(feeds[it] == EVENTS for it in bindings - events):
             jobs = JobConsumer(self.transport.cluster, self.transport.inbox)
-            jobs = self._optional_jobs.setdefault(queue, jobs)
-            jobs.is_optional = True
-        if jobs and not is_durable and queue not in self._renewals:
-            is_stored = self._store_declared(queue, bindings, not no_ack)
-            self._renewals[queue] = Renewal(self._renew, queue, not no_ack)
-            if bindings:  # Otherwise `queue_bind` starts it. A reply queue never needs the thread.
+            self.optional_jobs[queue], jobs.is_optional = jobs, True
+        if jobs and not is_durable:
+            is_stored = self._store_temporary(bindings, no_ack)
+            if queue not in self._renewals:
+                self._renewals[queue] = Renewal(self._renew, queue, no_ack)
+            if bindings:  # A reply queue never needs the thread.
                 self._renewals[queue].start(is_stored)
-        if jobs:
+        if jobs and (is_new_consumer or not jobs.has_queue(name)):
             jobs.is_intermittent |= no_ack and not is_durable
-            jobs.add(valid_name(queue), functools.partial(self._deliver, callback, no_ack))
-        self._consumers[consumer_tag] = queue
-        return consumer_tag
+            jobs.add(name, functools.partial(self._deliver, callback, no_ack))
 
-    def takes_jobs(self, queue: str) -> bool:
-        jobs = self._optional_jobs.get(queue)
-        return jobs is None or jobs.has_queues()
+    def _subscribe(self, queue: str, feeds: set[str]) -> _Subscription:
+        if queue not in self._subscriptions:
+            self._subscriptions[queue] = _Subscription(self, queue)
+        self._subscriptions[queue].follow(self._router.bindings[queue], feeds)
+        return self._subscriptions[queue]
 
-    def _renew(self, queue: str, has_acks: bool) -> bool:
+    def _renew(self, queue: str, no_ack: bool) -> bool:
         bindings = set(self._router.bindings.get(queue, ()))
-        return self._store_declared(queue, bindings, has_acks, is_renewal=True)
+        return self._store_temporary(bindings, no_ack, is_renewal=True)
 
     def basic_cancel(self, consumer_tag: str, **_: object) -> None:
         queue = self._consumers.pop(consumer_tag, None)
@@ -383,17 +418,18 @@ class Channel(StdChannel):  # type: ignore[misc]
             self._jobs.remove(valid_name(queue))
 
     def _stop_listening(self, queue: str) -> None:
+        self._callbacks.pop(queue, None)
         if subscription := self._subscriptions.pop(queue, None):
             subscription.close()
         if renewal := self._renewals.pop(queue, None):
             renewal.stop()
-        if jobs := self._optional_jobs.pop(queue, None):
+        if jobs := self.optional_jobs.pop(queue, None):
             jobs.close(CLOSE_S)
 
     @kombu_errors()
     def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> Any:
         if queue in self.transport.temporary_queues:  # This renews them.
-            self._store_declared(queue, self._router.bindings.get(queue, set()))
+            self._store_temporary(self._router.bindings.get(queue, set()))
         messages: list[Any] = []
         while not messages and (delivery := self.jobs.get(valid_name(queue))):
             self._deliver(messages.append, no_ack, delivery)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import queue as queues
 import threading
+import time
 from collections.abc import Callable
 
 from celery.exceptions import WorkerShutdown
@@ -20,8 +21,9 @@ from ._weak import WeakCallback
 # Stands in for kombu's unlimited prefetch count.
 DEFAULT_SLOTS = 256
 GET_POLL_S = 0.2
+REGISTRATION_POLL_S = 0.01
 UNDRAINED_S = 0.5
-ONLY_TRANSIENT = "this consumer of queue %s gets only transient messages, and the others wait: %s"
+ONLY_TRANSIENT = "this consumer of queue %s gets only transient messages, and stored ones wait: %s"
 
 Callback = Callable[[Delivery], bool]
 Arrivals = queues.Queue["Delivery | Exception | None"]
@@ -58,8 +60,21 @@ class JobConsumer:
                 if delivery.job.queue == queue and not delivery.is_delivered:
                     delivery.release()
 
-    def has_queues(self) -> bool:
-        return bool(self._callbacks)
+    def has_queue(self, queue: str) -> bool:
+        return queue in self._callbacks
+
+    def is_registered(self) -> bool:
+        return any(intake._was_registered for intake in self._current)
+
+    def is_rejected(self) -> bool:
+        """Waits a moment for the outcome of a registration that is in progress."""
+        self._start_intake()
+        deadline = time.monotonic() + TRY_SECONDS
+        while not all(intake.is_closed.is_set() for intake in self._current):
+            if self.is_registered() or time.monotonic() > deadline:
+                return False
+            time.sleep(REGISTRATION_POLL_S)
+        return True
 
     def set_slots(self, count: int) -> None:
         slots = min(count or DEFAULT_SLOTS, WORKER_SLOTS_MAX)

@@ -6,18 +6,17 @@ stored in the cluster. The default exchange, which most applications use, needs 
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import json
 import math
 import re
 import time
-from collections.abc import Iterator
 from typing import NamedTuple
 
 from celery._state import _get_active_apps
+from kombu.exceptions import OperationalError
 
-from .._core import NOT_FOUND, PERMISSION_DENIED, RaftqError, Refused, _warn, log
+from .._core import NOT_FOUND, PERMISSION_DENIED, RaftqError, Refused
 from ._cluster import Cluster
 from ._messages import hashed_id
 
@@ -28,6 +27,9 @@ QUEUE = "celery.bindings"
 # Consumers of durable queues store the first kind. Only that kind displaces an implied binding,
 # and only the second can expire.
 KINDS = CONSUMED, DECLARED = "exchange", "declared"
+# The consumer of a temporary binding, as a key of its metadata. A listener has `no_ack`, and gets
+# the transient messages of a topic exchange as broadcasts, so that none are left when it has gone.
+ACKNOWLEDGED, LISTENING = "acknowledged", "listening"
 BINDINGS_MAX = 10_000
 DECLARED_MAX = 1_000
 # The binding of an `auto_delete` queue expires unless a consumer renews it.
@@ -43,6 +45,10 @@ def is_event_exchange(exchange: str) -> bool:
     """A connection does not know its application, so this asks all those of the process."""
     configured = (app.conf.event_exchange for app in list(_get_active_apps()) if app.configured)
     return exchange == DEFAULT_EVENT_EXCHANGE or exchange in configured
+
+
+class BindingsDenied(OperationalError):  # type: ignore[misc]
+    """The token has no access to the stored bindings."""
 
 
 class Binding(NamedTuple):
@@ -69,9 +75,12 @@ class Binding(NamedTuple):
 class Stored(NamedTuple):
     binding: Binding
     job: bytes
-    # Whether a consumer that acknowledges has stored it. Others read transient messages elsewhere.
-    is_acknowledged: bool
+    consumer: str | None  # ACKNOWLEDGED, LISTENING, or None for a mere declaration
     expiry: float  # in Unix time
+
+
+# Whether a publish has to reach each binding, as it does a durable one.
+Routes = dict[Binding, bool]
 
 
 class Router:
@@ -88,29 +97,34 @@ class Router:
 
     def route(
         self, cluster: Cluster, exchange: str, key: str, is_task: bool = False
-    ) -> tuple[set[Binding], set[Binding]]:
+    ) -> tuple[set[Binding], Routes]:
         """Returns the bindings that match: the own, consumed or implied ones, and the declared."""
-        matching = functools.partial(self._matching, cluster, is_task=is_task)
-        found = self._own(exchange, key)
-        found |= {it.binding for it in matching(CONSUMED, exchange, key, found)}
-        implied = self.binding(key, exchange, key)
-        if implied.is_implied() and not found:
-            found = {implied}
-        others = {it.binding for it in matching(DECLARED, exchange, key, found)}
-        return found, others - found
+        matching = functools.partial(self._matching, cluster, exchange, key, is_task)
+        found, implied = self._own(exchange, key), self.binding(key, exchange, key)
+        try:
+            found |= {it.binding for it in matching(CONSUMED, bool(found))}
+            if implied.is_implied() and not found:
+                found = {implied}
+            return found, _routes(matching(DECLARED, bool(found)))
+        except BindingsDenied:
+            if not implied.is_implied():
+                raise
+        for kind in KINDS:  # A token for the queue alone is enough for its implied binding.
+            self._cache[hashed_id(kind, exchange)] = (time.monotonic() + CACHE_S, [])
+        return found | {implied}, {}
 
-    def route_transient(self, cluster: Cluster, exchange: str, key: str) -> set[Binding]:
-        """Returns the matching bindings of a topic exchange that a broadcast does not serve."""
-        stored = self._matching(cluster, CONSUMED, exchange, key, set())
-        stored += self._matching(cluster, DECLARED, exchange, key, {it.binding for it in stored})
-        found = {it.binding for it in stored if it.is_acknowledged}
-        queues = {it.queue for it in self._own(exchange, key) | {it.binding for it in stored}}
-        for queue in queues - {it.queue for it in found}:
-            _warn_not_stored(queue, exchange)
-        return found
+    def route_broadcast(
+        self, cluster: Cluster, exchange: str, key: str, is_task: bool, is_fanout: bool
+    ) -> Routes:
+        """Returns the matching bindings whose queues also need the broadcast message as a job."""
+        matching = functools.partial(self._matching, cluster, exchange, key, is_task)
+        if is_fanout:
+            return _routes(matching(DECLARED, True))
+        stored = matching(CONSUMED, False)
+        stored += matching(DECLARED, bool(stored))
+        return _routes([it for it in stored if it.consumer != LISTENING])
 
     def unbind(self, cluster: Cluster, binding: Binding) -> None:
-        self.bindings.get(binding.queue, set()).discard(binding)
         if not binding.is_implied():
             stored = [it for kind in KINDS for it in self._read(cluster, kind, binding.exchange)]
             cluster.client.cancel([it.job for it in stored if it.binding == binding])
@@ -120,11 +134,10 @@ class Router:
         if binding.type == "fanout":
             binding = binding._replace(key="", queue="")  # Publishers need only the type.
         if not binding.is_implied():
-            with _tolerating_rejection(binding):
-                _submit(cluster, CONSUMED, binding, {})
+            _submit(cluster, CONSUMED, binding, {})
 
     def store_declared(
-        self, cluster: Cluster, binding: Binding, is_temporary: bool, is_acknowledged: bool = False
+        self, cluster: Cluster, binding: Binding, is_temporary: bool, consumer: str | None = None
     ) -> None:
         """Stores or renews a binding, and removes the expired ones of its exchange.
 
@@ -132,24 +145,30 @@ class Router:
         """
         if binding.is_implied():
             return
-        with _tolerating_rejection(binding):
-            exchange, now = binding.exchange, time.time()
-            stored = self._cached(DECLARED, exchange) or self._read(cluster, DECLARED, exchange)
-            wanted = now + TEMPORARY_S if is_temporary else math.inf
-            same = [it for it in stored if it.binding == binding]
-            same = [it for it in same if it.is_acknowledged == is_acknowledged]
-            if any(it.expiry >= wanted - RENEWAL_S / 2 for it in same):
-                return
+        exchange, now = binding.exchange, time.time()
+        stored = self._cached(DECLARED, exchange) or self._read(cluster, DECLARED, exchange)
+        wanted = now + TEMPORARY_S if is_temporary else math.inf
+        live = [it for it in stored if it.expiry >= now]
+        own = [it for it in live if it.binding == binding]
+        same = [it for it in own if it.consumer == consumer]
+        replaced = []
+        if consumer == LISTENING:  # Its declaration must not collect messages after it has gone.
+            replaced = [it for it in own if it.consumer is None and it.expiry < math.inf]
+        if not any(it.expiry >= wanted - RENEWAL_S / 2 for it in same):
             self._remove(cluster, [it.job for it in stored if it.expiry < now])
-            live = [it for it in stored if it.expiry >= now]
-            if not same and len({(it.binding, it.is_acknowledged) for it in live}) >= DECLARED_MAX:
-                _warn_unknown(binding, f"the exchange has {DECLARED_MAX} bindings")
-                return
-            meta = {"acknowledged": "1"} if is_acknowledged else {}
+            if not own and len({it.binding for it in live}) >= DECLARED_MAX:
+                raise OperationalError(
+                    f"cannot bind queue {binding.queue}: exchange {exchange} has {DECLARED_MAX} "
+                    "bindings, which is the limit. Delete unused queues, or use another exchange"
+                )
+            meta = {consumer: "1"} if consumer else {}
             job = _submit(cluster, DECLARED, binding, {**meta, "expiry": str(wanted)})
             # Otherwise each poll of the queue would renew the binding until the cache expires.
-            stored.append(Stored(binding, job, is_acknowledged, wanted))
-            self._remove(cluster, [it.job for it in same if it.expiry >= now])
+            stored.append(Stored(binding, job, consumer, wanted))
+            replaced += same
+        if replaced:
+            self._remove(cluster, [it.job for it in replaced])
+            stored[:] = [it for it in stored if it not in replaced]
 
     def _remove(self, cluster: Cluster, jobs: list[bytes]) -> None:
         """An open batch keeps its cancelled jobs beyond retention. Only an admin may purge them."""
@@ -167,13 +186,7 @@ class Router:
         return {it for it in own if it.exchange == exchange and it.matches(key)}
 
     def _matching(
-        self,
-        cluster: Cluster,
-        kind: str,
-        exchange: str,
-        key: str,
-        found: set[Binding],
-        is_task: bool = False,
+        self, cluster: Cluster, exchange: str, key: str, is_task: bool, kind: str, has_route: bool
     ) -> list[Stored]:
         """A cached list counts only if the message has a route."""
 
@@ -181,7 +194,7 @@ class Router:
             return [it for it in stored if it.binding.matches(key) and it.expiry >= time.time()]
 
         cached = self._cached(kind, exchange, is_task)
-        if cached is not None and ((matching := select(cached)) or found):
+        if cached is not None and ((matching := select(cached)) or has_route):
             return matching
         return select(self._read(cluster, kind, exchange))
 
@@ -193,8 +206,11 @@ class Router:
     def _read(self, cluster: Cluster, kind: str, exchange: str) -> list[Stored]:
         batch = hashed_id(kind, exchange)
         try:
-            jobs = cluster.client.list("pending", limit=BINDINGS_MAX + 1, batch=batch)
+            # Without the queue's name, a token that lacks access would get an empty list.
+            jobs = cluster.client.list("pending", QUEUE, limit=BINDINGS_MAX + 1, batch=batch)
         except RaftqError as error:
+            if error.code == PERMISSION_DENIED:
+                raise _denied(exchange, error) from error
             if error.code != NOT_FOUND:
                 raise
             jobs = []
@@ -207,40 +223,33 @@ class Router:
                 Binding(*json.loads(meta["binding"])),
                 float(meta.get("expiry", "inf")),
             )
-            is_acknowledged = kind == CONSUMED or "acknowledged" in meta
-            stored.append(Stored(binding, job["id"], is_acknowledged, expiry))
+            consumer = next((it for it in (ACKNOWLEDGED, LISTENING) if it in meta), None)
+            stored.append(Stored(binding, job["id"], consumer, expiry))
         self._cache[batch] = (time.monotonic() + CACHE_S, stored)
         return stored
+
+
+def _routes(stored: list[Stored]) -> Routes:
+    durable = {it.binding for it in stored if it.expiry == math.inf}
+    return {it.binding: it.binding in durable for it in stored}
 
 
 def _submit(cluster: Cluster, kind: str, binding: Binding, meta: dict[str, str]) -> bytes:
     batch, text = hashed_id(kind, binding.exchange), json.dumps(binding)
     submit = functools.partial(cluster.client.submit, queue=QUEUE)
-    submit(payload=binding.exchange.encode(), job_id=batch, hold=True)
-    key = hashed_id(text, *meta.values()).hex()
-    return submit(payload=text.encode(), batch=batch, meta={"binding": text, **meta}, unique=key)
-
-
-@contextlib.contextmanager
-def _tolerating_rejection(binding: Binding) -> Iterator[None]:
+    key = hashed_id(text, *meta, *meta.values())
+    meta = {"binding": text, **meta}
     try:
-        yield
+        submit(payload=binding.exchange.encode(), job_id=batch, hold=True)
+        return submit(payload=text.encode(), batch=batch, meta=meta, unique=key.hex())
     except Refused as error:
-        if not error.is_final():
-            raise
-        _warn_unknown(binding, error)
+        if error.code == PERMISSION_DENIED:
+            raise _denied(binding.exchange, error) from error
+        raise
 
 
-def _warn_unknown(binding: Binding, reason: object) -> None:
-    text = f"only publishers that declare {binding} will use it: {reason}"
-    _warn(f"celery bindings {binding.exchange}", text)
-
-
-@functools.lru_cache(maxsize=BINDINGS_MAX)
-def _warn_not_stored(queue: str, exchange: str) -> None:
-    log.warning(
-        "queue %s does not store the transient messages of topic exchange %s until a consumer "
-        "acknowledges: only running no_ack consumers get them. Publish with delivery_mode=2",
-        queue,
-        exchange,
+def _denied(exchange: str, error: RaftqError) -> BindingsDenied:
+    return BindingsDenied(
+        f"cannot use the bindings of exchange {exchange}: {error}. Put a submitter's "
+        "token that includes the queues `celery.*` in the broker URL. See docs/celery.md"
     )

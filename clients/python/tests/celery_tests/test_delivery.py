@@ -23,6 +23,7 @@ from raftq.celery import MessageTooLarge, _broadcasts, _channel, _cluster, _requ
 
 TRANSPORT = "raftq.celery:Transport"
 SEED, SAMPLE = 1, 24
+DENIED = r"cannot use the bindings of exchange .*`celery\.\*`"
 
 
 def lose_responses(count):
@@ -37,6 +38,23 @@ def lose_responses(count):
         return response
 
     return mock.patch.object(Client, "call", lose)
+
+
+def full_once(queue):
+    """Rejects the first submit to the queue."""
+    call, rejected = Client.call, []
+
+    def reject(client, kind, body, *args):
+        if kind == _core.SUBMIT_JOB and body["queue"] == queue and not rejected:
+            rejected.append(body)
+            raise _core.Refused("full", _core.RESOURCE_EXHAUSTED)
+        return call(client, kind, body, *args)
+
+    return mock.patch.object(Client, "call", reject)
+
+
+def task_headers():
+    return {"task": "note", "id": str(uuid.uuid4())}
 
 
 def publish(connection, exchange, key, body, **options):
@@ -58,20 +76,26 @@ class Case(unittest.TestCase):
         self.addCleanup(connection.release)
         return connection
 
+    def token(self, *queues):
+        flags = [word for queue in queues for word in ("--queue", queue)]
+        return self.shop.cli("token", "add", unique("token"), *flags).strip()
+
+    def connect_with(self, *queues):
+        return self.connect(self.token(*queues))
+
 
 class Exchanges(Case):
-    def test_sample_gives_the_messages_of_redis_or_a_warning(self):
+    def test_sample_gives_the_messages_of_redis(self):
         sample = random.Random(SEED).sample([it for it in CASES if it.type != "fanout"], SAMPLE)
         sample += random.Random(SEED).sample([it for it in CASES if it.type == "fanout"], 3)
 
         def deliver(case):
             return run(case, self.connect, self.connect, len(case.on_raftq()))
 
-        with self.assertLogs("raftq", "WARNING") as logs, ThreadPoolExecutor(12) as pool:
+        with ThreadPoolExecutor(12) as pool:
             results = list(pool.map(deliver, sample))
-        for case, (queue, seen) in zip(sample, results):
-            self.assertTrue(case.allows(seen), (case, seen))
-            self.assertTrue(not case.is_lost() or queue in str(logs.output), case)
+        for case, (_, seen) in zip(sample, results):
+            self.assertEqual(seen, case.on_raftq(), case)
 
     def test_each_queue_of_an_exchange_gets_each_message_once(self):
         exchange, reading, writing = (
@@ -155,13 +179,13 @@ class Exchanges(Case):
                 connection.release()
         self.assertEqual(route(), {live.name})
 
-    def test_deleted_queue_loses_its_binding_and_too_many_log_a_warning(self):
+    def test_deleted_queue_loses_its_binding_and_too_many_raise(self):
         exchange, connection = kombu.Exchange(unique("x")), self.connect()
         first, second = (kombu.Queue(unique("q"), exchange, "k")(connection) for _ in range(2))
-        with mock.patch.object(_routing, "DECLARED_MAX", 1), self.assertLogs("raftq") as logs:
-            first.declare()
-            second.declare()
-        self.assertEqual([second.name in line for line in own_lines(logs)], [True])
+        with mock.patch.object(_routing, "DECLARED_MAX", 1):
+            for _ in range(2):
+                first.declare()
+            self.assertRaisesRegex(OperationalError, f"{second.name}.* limit", second.declare)
         first.delete()
         publish(self.connect(), exchange, "k", 1)
         self.assertEqual(first.queue_declare(passive=True).message_count, 0)
@@ -179,44 +203,13 @@ class Exchanges(Case):
             self.assertEqual(sizes, [1 << 20, 2 << 20])
         self.assertEqual(self.shop.client.list("pending", _routing.QUEUE), before)
 
-    def test_restricted_tokens_keep_their_routes(self):
-        shop, exchange = self.shop, kombu.Exchange(unique("x"), "topic")
-        listen(self.connect(), kombu.Queue(unique("forbidden"), exchange, "#"), False)
-        for queues in ("celery.*", "celery.events"):
-            token = shop.cli("token", "add", unique("token"), "--queue", queues).strip()
-            queue = kombu.Queue(unique("q"), exchange, "#")
-            with mock.patch.dict(os.environ, RAFTQ_TOKEN=token), self.assertLogs("raftq") as logs:
-                bodies = listen(reading := self.connect(token=token), queue, True)
-                until(lambda: drain(reading, [], 0) or "only transient" in str(logs.output), "log")
-                publish(self.connect(token=token), exchange, "a", 1, delivery_mode=1)
-                self.assertEqual(drain(reading, bodies, 1), [1])
-        token = shop.cli("token", "add", unique("token"), "--queue", "own*").strip()
-        for name in ("own", "own-too"):  # The second queue has an implied binding.
-            exchange, writing = kombu.Exchange(name), self.connect(token=token)
-            queue = kombu.Queue("own-too", exchange, name)
-            kombu.Queue(unique("forbidden"), exchange, name)(self.connect()).declare()
-            publish(writing, exchange, name, 1, declare=[queue])
-            self.assertEqual(queue(writing).purge(), 1)
-
-    def test_only_a_task_raises_if_its_declared_queues_reject_it(self):
-        token = self.shop.cli("token", "add", unique("token"), "--queue", "celery.*").strip()
-        task = {"task": "note", "id": str(uuid.uuid4())}
-        for kind, is_temporary in (("direct", False), ("topic", True)):
-            exchange, narrow = kombu.Exchange(unique("x"), kind), self.connect(token=token)
-            for writing, body in ((narrow, 1), (self.connect(), "x" * (1 << 20))):
-                queue = kombu.Queue(unique("q"), exchange, "k", auto_delete=is_temporary)
-                queue(self.connect()).declare()
-                with self.assertLogs("raftq", "WARNING") as logs:
-                    publish(writing, exchange, "k", body)
-                self.assertIn(f"queue {queue.name} misses", str(logs.output))
-            with self.assertRaises(OperationalError):
-                publish(narrow, exchange, "k", [[], {}, {}], headers=task)
-
-    def test_persistent_event_without_a_token_for_events_logs_a_warning(self):
-        token = self.shop.cli("token", "add", unique("token"), "--queue", "celery").strip()
-        exchange = kombu.Exchange("celeryev", "topic")
-        with self.assertLogs("raftq", "WARNING"):
-            publish(self.connect(token=token), exchange, "a", 1, delivery_mode=2)
+    def test_token_for_one_queue_is_enough_for_its_implied_binding(self):
+        writing, name = self.connect_with("own"), "own"
+        queue = kombu.Queue(name, exchange := kombu.Exchange(name), name)
+        for headers in ({}, task_headers(), task_headers()):
+            publish(writing, exchange, name, 1, declare=[queue], headers=headers)
+        self.assertEqual(queue(writing).purge(), 3)
+        self.assertRaisesRegex(OperationalError, DENIED, publish, writing, exchange, "other", 1)
 
     def test_copy_does_not_lower_the_size_limit_of_a_transient_message(self):
         exchange, reading = kombu.Exchange(unique("x"), "topic"), self.connect()
@@ -237,8 +230,7 @@ class Exchanges(Case):
         queues = [kombu.Queue(unique("q"), exchange, key)(self.connect()) for key in "aab"]
 
         def send(key):
-            headers = {"task": "note", "id": str(uuid.uuid4())}
-            publish(writing, exchange, key, [[], {}, {}], headers=headers)
+            publish(writing, exchange, key, [[], {}, {}], headers=task_headers())
 
         queues[1].declare()
         queues[0](writing).declare()
@@ -252,6 +244,154 @@ class Exchanges(Case):
             late.declare()
             publish(writing, exchange, "a", "not a task")
         self.assertEqual([it.purge() for it in (*queues, late)], [3, 3, 1, 1])
+
+
+class Losses(Case):
+    """A message reaches each queue that RabbitMQ would keep it in, or its publisher raises."""
+
+    def declared(self, exchange, **options):
+        queue = kombu.Queue(unique("q"), exchange, "k", **options)
+        queue(self.connect()).declare()
+        return queue
+
+    def pending(self, queue):
+        return len(self.shop.client.list("pending", queue.name))
+
+    def test_queue_keeps_messages_until_its_first_consumer(self):
+        for kind, auto_delete in (("topic", False), ("topic", True), ("fanout", False)):
+            for no_ack in (False, True):
+                exchange, reading = kombu.Exchange(unique("x"), kind), self.connect()
+                queue = self.declared(exchange, auto_delete=auto_delete)
+                publish(self.connect(), exchange, "k", "early", delivery_mode=1)
+                self.assertEqual(self.pending(queue), 1, (kind, auto_delete))
+                bodies = listen(reading, queue, no_ack)
+                publish(self.connect(), exchange, "k", "late", delivery_mode=1)
+                self.assertCountEqual(drain(reading, bodies, 2), ["early", "late"])
+
+    def test_only_a_durable_queue_keeps_messages_after_its_listener(self):
+        for kind in ("topic", "fanout"):
+            exchange = kombu.Exchange(unique("x"), kind)
+            queues = [self.declared(exchange, auto_delete=it) for it in (False, True)]
+            with self.connect() as reading:
+                for queue in queues:
+                    listen(reading, queue, True)
+            publish(self.connect(), exchange, "k", 1, delivery_mode=1)
+            self.assertEqual(list(map(self.pending, queues)), [1, 0], kind)
+
+    def test_temporary_queue_that_is_declared_again_keeps_messages_again(self):
+        queue = self.declared(kombu.Exchange(unique("x"), "topic"), auto_delete=True)
+        with self.connect() as reading:
+            listen(reading, queue, True)
+        queue(self.connect()).declare()
+        publish(self.connect(), queue.exchange, "k", 1, delivery_mode=1)
+        self.assertEqual(self.pending(queue), 1)
+
+    def test_fanout_reaches_both_kinds_of_queue_without_the_exchanges_type(self):
+        exchange, reading = kombu.Exchange(unique("x"), "fanout"), self.connect()
+        durable = self.declared(exchange)
+        kombu.Producer(self.connect()).publish(1, exchange=exchange.name)
+        live = listen(reading, kombu.Queue(unique("q"), exchange, auto_delete=True), True)
+        kombu.Producer(self.connect()).publish(2, exchange=exchange.name)
+        self.assertEqual((drain(reading, live, 1), self.pending(durable)), ([2], 2))
+        (bound := durable(self.connect())).declare()
+        bound.delete()
+        publish(self.connect(), exchange, "", 3)
+        self.assertEqual(self.pending(durable), 0)
+
+    def test_events_and_commands_are_not_kept_for_durable_queues(self):
+        app = self.shop.new_app(control_exchange=unique("control"), event_exchange=unique("events"))
+        exchanges = app.control.mailbox.exchange, kombu.Exchange(app.conf.event_exchange, "topic")
+        queues = [kombu.Queue(unique("q"), it, "#") for it in exchanges]
+        for queue in queues:
+            queue(self.connect()).declare()
+        app.control.enable_events()
+        with app.events.Dispatcher(self.connect()) as dispatcher:
+            dispatcher.send("worker-heartbeat")
+        self.assertEqual(list(map(self.pending, queues)), [0, 0])
+
+    def test_binding_that_is_added_to_a_consumed_queue_delivers(self):
+        queue = self.declared(kombu.Exchange(unique("x"), "topic"), exclusive=True)
+        bodies = listen(reading := self.connect(), queue, True)
+        for count, kind in enumerate(("topic", "fanout", "direct"), 1):
+            (exchange := kombu.Exchange(unique("x"), kind)(reading)).declare()
+            queue(reading).bind_to(exchange, "k")
+            publish(self.connect(), kombu.Exchange(exchange.name, kind), "k", kind, delivery_mode=1)
+            self.assertEqual(drain(reading, bodies, count)[count - 1 :], [kind])
+
+    def test_denied_binding_raises(self):
+        narrow = self.connect_with("q-*", "celery.events", "celery.broadcasts")
+        for kind in ("direct", "topic", "fanout"):
+            exchange = kombu.Exchange(unique("x"), kind)
+            for auto_delete in (False, True):
+                queue = kombu.Queue(unique("q"), exchange, "k", auto_delete=auto_delete)
+                with self.assertRaisesRegex(OperationalError, DENIED, msg=(kind, auto_delete)):
+                    listen(narrow, queue, True)
+
+    def test_reader_cannot_declare_a_binding(self):
+        reader = self.connect(self.shop.token("reader"))
+        queue = kombu.Queue(unique("q"), kombu.Exchange(unique("x")), "k")
+        self.assertRaisesRegex(OperationalError, DENIED, queue(reader).declare)
+
+    def test_publisher_that_may_not_read_the_bindings_raises(self):
+        narrow = self.connect_with("q-*", "celery.events", "celery.broadcasts")
+        for kind in ("direct", "topic", "fanout"):
+            self.declared(exchange := kombu.Exchange(unique("x"), kind))
+            for mode in (1, 2):
+                with self.assertRaisesRegex(OperationalError, DENIED, msg=(kind, mode)):
+                    publish(narrow, exchange, "k", 1, delivery_mode=mode)
+
+    def test_recommended_token_declares_and_publishes(self):
+        writing = self.connect_with("q-*", "celery.*")
+        for kind in ("direct", "topic", "fanout"):
+            queue = kombu.Queue(unique("q"), kombu.Exchange(unique("x"), kind), "k")
+            publish(writing, queue.exchange, "k", 1, delivery_mode=1, declare=[queue])
+            self.assertEqual(self.pending(queue), 1, kind)
+
+    def test_durable_queue_that_rejects_a_message_raises(self):
+        narrow = self.connect_with("celery.*", "own")
+        for kind in ("direct", "topic", "fanout"):
+            self.declared(exchange := kombu.Exchange(unique("x"), kind))
+            own = kombu.Queue("own", exchange, "k")
+            for mode in (1, 2):
+                send = partial(publish, exchange=exchange, key="k", delivery_mode=mode)
+                self.assertRaises(OperationalError, send, narrow, body=1)
+                self.assertRaises(OperationalError, send, narrow, body=1, declare=[own])
+                self.assertRaises(MessageTooLarge, send, self.connect(), body="x" * (1 << 20))
+
+    def test_forbidden_temporary_queue_raises_only_if_it_is_the_only_route(self):
+        exchange, narrow = kombu.Exchange(unique("x")), self.connect_with("celery.*", "mine")
+        tap, own = self.declared(exchange, auto_delete=True), kombu.Queue("mine", exchange, "k")
+        for headers in ({}, task_headers()):
+            self.assertRaises(OperationalError, publish, narrow, exchange, "k", 1, headers=headers)
+        own(self.connect()).declare()
+        with mock.patch.dict(_core._frames._warned, clear=True), self.assertLogs("raftq") as logs:
+            publish(narrow, exchange, "k", 1)
+        self.assertIn(f"queue {tap.name} misses", str(own_lines(logs)))
+        self.assertEqual(self.pending(own), 1)
+
+    def test_event_without_a_token_for_events_raises(self):
+        narrow, exchange = self.connect_with("celery.bindings"), kombu.Exchange("celeryev", "topic")
+        for mode in (1, 2):
+            with self.assertRaisesRegex(OperationalError, "celery.events"):
+                publish(narrow, exchange, "a", 1, delivery_mode=mode)
+
+    def test_listener_without_a_workers_token_gets_transient_messages(self):
+        token, writing = self.token("celery.*"), self.connect(self.token())
+
+        def is_logged(reading, logs):
+            drain(reading, [], 0)
+            return "only transient" in str(logs.output)
+
+        for auto_delete in (False, True):
+            exchange, reading = kombu.Exchange(unique("x"), "topic"), self.connect(token)
+            queue = kombu.Queue(unique("q"), exchange, "#", auto_delete=auto_delete)
+            with mock.patch.dict(os.environ, RAFTQ_TOKEN=token), self.assertLogs("raftq") as logs:
+                bodies = listen(reading, queue, True)
+                for number in (1, 2):  # The first one precedes the consumer's registration.
+                    publish(writing, exchange, "a", number, delivery_mode=1)
+                    self.assertEqual(drain(reading, bodies, number)[number - 1 :], [number])
+                until(partial(is_logged, reading, logs), "the warning")
+            self.assertEqual(self.pending(queue), 0 if auto_delete else 2)
 
 
 class Renewals(Case):
@@ -403,9 +543,10 @@ class Degraded(Case):
             self.assertEqual(polled(self.connect()).get(no_ack=True).payload, "c")
         self.assertEqual([drain(reading, it, 1) for it in lists], [["durable"], ["b"]])
 
-    def test_buffered_broadcast_and_temporary_queue_do_not_wait_for_an_outage(self):
+    def test_buffered_event_and_temporary_queue_do_not_wait_for_an_outage(self):
         exchange, writing = kombu.Exchange("orders", "topic"), self.connect()
-        producer, broadcaster = kombu.Producer(writing, exchange), writing.transport.broadcaster
+        producer = kombu.Producer(writing, kombu.Exchange("celeryev", "topic"))
+        broadcaster = writing.transport.broadcaster
         producer.declare()
         broadcaster.buffers_events, broadcaster._sender = True, mock.Mock()  # It only buffers.
         self.shop.kill()
@@ -414,8 +555,8 @@ class Degraded(Case):
             for number in range(10):
                 producer.publish(number, "a", delivery_mode=1)
                 kombu.Queue(unique("q"), exchange, "#", auto_delete=True)(writing).declare()
-        self.assertEqual((len(broadcaster._events), reads.call_count), (10, 2))
-        self.assertEqual(len(own_lines(logs)), 2)
+        self.assertEqual((len(broadcaster._events), reads.call_count), (10, 1))
+        self.assertEqual(len(own_lines(logs)), 1)
 
     def test_further_consumer_of_broadcasts_starts_during_an_outage(self):
         exchange, reading = kombu.Exchange("orders", "topic"), self.connect()
@@ -431,26 +572,30 @@ class Degraded(Case):
         publish(reading, exchange, "a", 1, delivery_mode=1)
         until(lambda: bodies, "the broadcast")
 
-    def test_failed_copy_spares_the_other_routes(self):
+    def test_failed_copy_raises_and_its_retry_stores_each_message_once(self):
         exchange, reading = kombu.Exchange("orders", "topic"), self.connect()
-        live = listen(reading, kombu.Queue("live", exchange, "#", auto_delete=True), True)
-        with self.connect() as earlier:
-            for name in ("full", "other"):
-                listen(earlier, kombu.Queue(name, exchange, "#"), False)
-        call = Client.call
+        queues = [kombu.Queue(name, exchange, "#")(reading) for name in ("first", "full")]
+        for queue in queues:
+            queue.declare()
+        send = partial(publish, self.connect(), exchange, "a", 1, delivery_mode=1)
+        with full_once("full"):
+            self.assertRaises(_cluster.Unavailable, send)
+        self.assertEqual([it.purge() for it in queues], [1, 0])
+        with full_once("full"):
+            send(retry=True, retry_policy={"max_retries": 3, "interval_start": 0})
+        self.assertEqual([it.purge() for it in queues], [1, 1])
 
-        def reject(client, kind, body, *args):
-            if kind == _core.SUBMIT_JOB and body["queue"] == "full":
-                raise _core.Refused("full", _core.RESOURCE_EXHAUSTED)
-            return call(client, kind, body, *args)
+    def test_durable_binding_that_cannot_be_stored_raises(self):
+        queue = kombu.Queue("new", kombu.Exchange("orders"), "a")(self.connect())
+        with full_once(_routing.QUEUE):
+            self.assertRaises(_cluster.Unavailable, queue.declare)
 
-        _cluster.BRIEF_TIMEOUT_S = DEADLINE_S
-        with mock.patch.object(Client, "call", reject), self.assertLogs("raftq") as logs:
-            for number in range(2):
-                publish(self.connect(), exchange, "a", number, delivery_mode=1)
-        self.assertIn("queue full misses", str(logs.output))
-        self.assertEqual(drain(reading, live, 2), [0, 1])
-        self.assertEqual(kombu.Queue("other")(reading).purge(), 2)
+    def test_transient_message_in_a_worker_raises_if_its_routes_are_unknown(self):
+        writing, down = self.connect(), _core.RaftqError("down", _core.UNAVAILABLE, "UNAVAILABLE")
+        writing.transport.broadcaster.buffers_events = True
+        with mock.patch.object(Client, "list", side_effect=down):
+            with self.assertRaises(_cluster.Unavailable):
+                publish(writing, kombu.Exchange("orders", "topic"), "a", 1, delivery_mode=1)
 
 
 class Publishing(Case):
