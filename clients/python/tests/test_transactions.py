@@ -6,7 +6,7 @@ import sys
 import unittest
 
 from postgres import postgres
-from support import Cluster, require
+from support import DEADLINE_S, Cluster, require
 
 require("django", "psycopg")
 
@@ -59,8 +59,10 @@ class Transactions(unittest.TestCase):
     def check(self, mode, skipped=()):
         runs = [(name, "default") for name in PROGRAMS if name not in skipped]
         runs += [(name, "sqlite") for name, _ in runs if name not in ONLY_POSTGRESQL]
-        output = self.cluster.run(sys.executable, "transaction_tasks.py", mode, json.dumps(runs))
-        outcomes = json.loads(output)
+        command = [sys.executable, "transaction_tasks.py", mode, json.dumps(runs)]
+        done = self.cluster.execute(command, timeout=10 * DEADLINE_S)  # It runs dozens of jobs.
+        self.assertEqual(done.returncode, 0, done.stderr)
+        outcomes = json.loads(done.stdout)
         self.assertEqual(len(outcomes), len(runs))
         for (name, using), (status, error, rows, attempt, saves) in zip(runs, outcomes):
             with self.subTest(name, using=using):

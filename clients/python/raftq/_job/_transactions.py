@@ -37,10 +37,14 @@ _POSTGRESQL_CHANGES = """
 _IN_TRANSACTION, _IN_FAILED_TRANSACTION = 2, 3
 
 
+def _is_supported() -> bool:
+    """An older Django does not list its `atomic` blocks."""
+    return bool(sys.modules["django"].VERSION >= (4, 1))
+
+
 def _thread_connections() -> list[Any]:
-    """Returns no connections unless the application uses Django 4.1 or later."""
     connections = getattr(sys.modules.get("django.db"), "connections", None)
-    if connections is None or sys.modules["django"].VERSION < (4, 1):
+    if connections is None or not _is_supported():
         return []
     if not sys.modules["django.conf"].settings.configured:
         return []
@@ -58,7 +62,8 @@ class Transactions:
             self._known[connection] = depth
 
     def add(self, connection: Any) -> None:
-        self._known.setdefault(connection, 0)
+        if _is_supported():
+            self._known.setdefault(connection, 0)
 
     def open_here(self) -> list[Any]:
         """Returns this thread's connections that are in a transaction. Django hides them from a

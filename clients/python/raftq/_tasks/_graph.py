@@ -79,8 +79,7 @@ class Graph:
 
     def _add_with_inputs(self, step: Step[Any], job: Map) -> Generator[Step[Any], bytes, None]:
         steps = _inputs_of(step)
-        if len(steps) > 1:
-            _check_distinct(steps)
+        _check_distinct(steps)
         if step._takes_input:
             kind = "results" if hasattr(step._source, "_steps") else "result"
             job["meta"] = {**job["meta"], "task_input": kind}
@@ -170,6 +169,8 @@ def _identity(step: Step[Any]) -> tuple[int, int]:
 
 def _check_distinct(steps: Sequence[Step[Any]]) -> None:
     """Rejects a list such as `[step] * 3`, which looks like three runs."""
+    if len({id(step._job) for step in steps}) == len(steps):
+        return
     seen = set()
     for step in steps:
         identity = _identity(step)
