@@ -689,19 +689,17 @@ pub fn run_worker_or<T>(
     shutdown: impl Future<Output = ()>,
     at_once: impl Future<Output = T>,
 ) -> Result<Result<StopReport, Error>, T> {
-    let working = Box::pin(worker.run_until(shutdown));
+    let working = Box::pin(worker.run(shutdown));
     match block_on(select(working, Box::pin(at_once))) {
         Either::Left((ended, _)) => Ok(ended),
         Either::Right((why, _)) => Err(why),
     }
 }
 
-/// Runs a worker on this thread until `shutdown` completes. See [`Worker::run_until`].
-///
-/// Check [`StopReport::reason`]: a worker that the cluster rejects also returns `Ok`.
+/// Runs a worker on this thread until `shutdown` completes. See [`Worker::run`].
 ///
 /// # Errors
 /// Same as the async version.
 pub fn run_worker(worker: Worker, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
-    block_on(worker.run_until(shutdown))
+    block_on(worker.run(shutdown))
 }

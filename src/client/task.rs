@@ -84,8 +84,6 @@ impl<A, R> Task<A, R> {
     where
         A: Serialize,
     {
-        super::json::finite_floats::reject_non_finite(argument)
-            .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
         Ok(self.apply_name_and_defaults(Job::json(self.queue, argument)?))
     }
 

@@ -5,7 +5,7 @@ use serde::ser::{self, Error as _};
 use serde_json::Error;
 
 /// Fails with the path of the first number that JSON cannot represent.
-pub(in crate::client) fn reject_non_finite<T: Serialize + ?Sized>(value: &T) -> Result<(), String> {
+pub(super) fn reject_non_finite<T: Serialize + ?Sized>(value: &T) -> Result<(), String> {
     serde_path_to_error::serialize(value, FloatCheck).map_err(|error| error.to_string())
 }
 

@@ -1,6 +1,6 @@
 //! Submits JSON payloads and reads JSON results, in the format of the Python and Node.js packages.
 
-pub(super) mod finite_floats;
+mod finite_floats;
 
 use std::time::Duration;
 
@@ -143,11 +143,14 @@ impl Client {
     }
 }
 
-/// Serializes a value. The error names the offending field.
+/// Serializes a value. The error names the offending field. JSON has no NaN and no infinity.
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> {
     let mut bytes = Vec::new();
     serde_path_to_error::serialize(value, &mut serde_json::Serializer::new(&mut bytes))
         .map_err(|error| error.to_string())?;
+    if bytes.windows(4).any(|it| it == b"null") {
+        finite_floats::reject_non_finite(value)?;
+    }
     Ok(bytes.into())
 }
 
@@ -197,8 +200,7 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         let random = std::iter::repeat_with(|| f64::from_bits(rng.u64(..))).take(10_000);
         for number in random.chain([f64::NAN, f64::INFINITY, -0.0]) {
-            let checked = finite_floats::reject_non_finite(&Some(number));
-            assert_eq!(checked.is_ok(), number.is_finite(), "{number}");
+            assert_eq!(encode(&Some(number)).is_ok(), number.is_finite(), "{number}");
             if number.is_finite() {
                 let arrived: f64 = decode(&encode(&number).unwrap()).unwrap();
                 assert_eq!(arrived.to_bits(), number.to_bits(), "{number:e}");

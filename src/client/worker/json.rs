@@ -279,6 +279,10 @@ mod tests {
             .task("q", "refund", async |_, refund: Refund| Ok(refund.reason))
             .task("q", "nothing", async |_, ()| Ok(()))
             .task("q", "inputs", async |job: Context, ()| job.json_inputs::<u8>().await)
+            .task("q", "mean", async |_, count: f64| Ok([Some(0.0 / count)]))
+            .task("q", "mean-step", async |job: Context, count: f64| {
+                job.step("mean", async || Ok::<_, Failure>(Some(0.0 / count))).await.map(drop)
+            })
             .task_blocking("q", "text", |_, bytes: usize| Ok("a".repeat(bytes - 2)))
     }
 
@@ -315,6 +319,8 @@ mod tests {
             (task("sum", "[]").meta(TASK_INPUT, "all"), &[], "expected result or results"),
             (task("sum", "[1]").meta(TASK_INPUT, CHAIN), &["[2]"], "has extra arguments"),
             (task("text", "1025").keep_output(1024), &[], "the result has 1025 bytes"),
+            (task("mean", "0"), &[], "the result: [0]: JSON cannot represent NaN"),
+            (task("mean-step", "0"), &[], "JSON cannot represent NaN"),
             (task("nothing", r#"{"a":1}"#), &[], "expected unit"),
             (task("refund", "{}"), &[], "missing field `reason`"),
             (task("sum", r#"["unknown field"]"#), &[], "invalid type"),

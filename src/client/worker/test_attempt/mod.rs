@@ -131,7 +131,7 @@ impl TestAttempt {
 
     #[cfg(feature = "json")]
     fn with_signal(self, name: &str, value: impl serde::Serialize, key: Option<&str>) -> Self {
-        let value = Bytes::from(serde_json::to_vec(&value).expect("the value can be serialized"));
+        let value = crate::client::json::encode(&value).expect("the value can be serialized");
         self.context.checkpoint_cache().lock_state().test_signals.send(name, key, value);
         self
     }
