@@ -92,6 +92,10 @@ impl Level {
     /// The same as `SAFE_DEFAULTS`. A call is one command, and a child ends with its call.
     pub const CALLS: Self = Self::SAFE_DEFAULTS;
 
+    /// The same as `SAFE_DEFAULTS`. Applied declarations are recorded, `once` runs the latest
+    /// missed slot, and a cron job's TTL counts from its slot.
+    pub const DECLARATIONS: Self = Self::SAFE_DEFAULTS;
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::SAFE_DEFAULTS;
 

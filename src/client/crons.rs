@@ -6,7 +6,7 @@ use crate::client::blocking;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::client::job::Job;
-use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
+use crate::jobs::cron::{CronChange, CronView, Missed, MissedChoice, NewCron, Placing, UTC};
 use crate::tasks;
 use crate::types::CronName;
 use crate::wire::crons::{CronAdded, CronChanged, CronFilter};
@@ -27,7 +27,7 @@ pub struct Cron {
     name: String,
     spec: String,
     zone: String,
-    missed: Missed,
+    missed: Option<Missed>,
     job: Job,
     on_failure: Option<String>,
 }
@@ -38,7 +38,7 @@ impl Cron {
     #[must_use]
     pub fn new(name: impl Into<String>, spec: impl Into<String>, job: impl Into<Job>) -> Self {
         let (name, spec, zone) = (name.into(), spec.into(), UTC.into());
-        Self { name, spec, zone, missed: Missed::default(), job: job.into(), on_failure: None }
+        Self { name, spec, zone, missed: None, job: job.into(), on_failure: None }
     }
 
     /// Sets the schedule's time zone, such as `Europe/Berlin`. The default is UTC.
@@ -49,10 +49,10 @@ impl Cron {
     }
 
     /// Sets what happens to missed runs. Runs are missed when the cluster has no leader for a
-    /// minute or more. By default, missed runs are skipped.
+    /// minute or more. The default is [`Missed::Once`], but a stored cron keeps [`Missed::Skip`].
     #[must_use]
     pub fn missed(mut self, missed: Missed) -> Self {
-        self.missed = missed;
+        self.missed = Some(missed);
         self
     }
 
@@ -73,7 +73,7 @@ impl Cron {
             Error::Invalid(format!("invalid cron name {:?}: {error}", self.name))
         })?;
         let job = self.job.into_new()?;
-        let (spec, tz, missed) = (self.spec, self.zone, self.missed);
+        let (spec, tz, missed) = (self.spec, self.zone, self.missed.unwrap_or_default());
         let (queue, body, mut options) = (job.queue, job.body, job.options);
         if let Some(command) = self.on_failure {
             Arc::make_mut(options.get_or_insert_default()).on_failure = Some(Arc::new(command));
@@ -90,7 +90,8 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with `ALREADY_EXISTS` if a different cron has the same name.
     pub async fn add_cron(&self, cron: Cron) -> Result<CronAdded, Error> {
-        self.add_new_cron(cron.into_new()?).await
+        let choice = MissedChoice::of(cron.missed);
+        self.send_cron(cron.into_new()?, Placing::default(), choice).await
     }
 
     /// Adds a cron, or replaces the cron of the same name. Use this method in a deploy.
@@ -98,7 +99,8 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn set_cron(&self, cron: Cron) -> Result<CronAdded, Error> {
-        self.place_cron(cron.into_new()?, Placing { replace: true, source: None }).await
+        let choice = MissedChoice::of(cron.missed);
+        self.send_cron(cron.into_new()?, Placing { replace: true, source: None }, choice).await
     }
 
     /// Like [`Self::add_cron`], but takes the wire form.
@@ -114,8 +116,17 @@ impl Client {
     /// # Errors
     /// Same as [`Self::add_cron`].
     pub async fn place_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Error> {
+        self.send_cron(cron, placing, MissedChoice::Given).await
+    }
+
+    pub(crate) async fn send_cron(
+        &self,
+        cron: NewCron,
+        placing: Placing,
+        choice: MissedChoice,
+    ) -> Result<CronAdded, Error> {
         let Reply::CronAdded(added) =
-            self.request(Request::AddCron(Box::new(cron), placing)).await?
+            self.request(Request::AddCron(Box::new(cron), placing, choice)).await?
         else {
             return Err(unexpected_reply());
         };

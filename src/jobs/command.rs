@@ -225,6 +225,8 @@ commands! {
         WriteFailure(write: Box<FailureWrite>) = 59,
         /// Forgets the saved failures, timeouts and failed calls that match a pattern.
         RedoJobs(ids: Vec<JobId>, name: String, dry_run: bool) = 60,
+        /// Records that an application's declarations were applied.
+        RecordDeclarations(queue: QueueName, fingerprints: Vec<u64>) = 62,
     }
 }
 
@@ -258,6 +260,7 @@ impl Command {
             | Self::SendSignal(_)
             | Self::SetOwners(_)
             | Self::ChangeGroupException(..)
+            | Self::RecordDeclarations(..)
             | Self::ChangeKeys(_) => true,
             Self::SubmitJob(_)
             | Self::SubmitAtomic(_)
@@ -299,6 +302,7 @@ impl Command {
             Self::SetLimits(_) => Level::FIRST,
             Self::WriteFailure(_) | Self::RedoJobs(..) => Level::SAVED_FAILURES,
             Self::Call(..) => Level::CALLS,
+            Self::RecordDeclarations(..) => Level::DECLARATIONS,
             Self::By(_, command) => command.level(),
             _ => Level::FLOOR,
         }
@@ -405,6 +409,7 @@ impl Command {
             Self::ChangeGroupException(queue, group, change) => {
                 format!("{queue}, group {group}: {}", change.in_words())
             }
+            Self::RecordDeclarations(queue, all) => format!("{queue}: {} applied", all.len()),
             Self::StageJobs(part) => {
                 format!("{:?}: {}", part.action, describe_list(&part.ids, |id| id))
             }

@@ -10,6 +10,7 @@ pub mod command_setup;
 pub mod cron;
 mod cron_origin;
 pub mod cron_spec;
+pub mod declarations;
 pub mod dependencies;
 pub mod duration;
 pub mod groups;

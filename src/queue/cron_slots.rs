@@ -64,6 +64,20 @@ pub fn following(spec: &Spec, zone: &TimeZone, slot: Millis, after: Millis) -> O
     }
 }
 
+/// Returns the last slot up to `until`, or `slot` if none lies between them.
+pub(crate) fn latest_until(spec: &Spec, zone: &TimeZone, slot: Millis, until: Millis) -> Millis {
+    // A bisection, in which no slot lies after `high` and up to `until`.
+    let (mut latest, mut high, mut probe) = (slot, until, slot);
+    while latest < high {
+        match following(spec, zone, slot, probe).filter(|next| *next <= until) {
+            Some(next) => latest = next,
+            None => high = probe,
+        }
+        probe = Millis(latest.0.midpoint(high.0));
+    }
+    latest
+}
+
 /// Maps each matching local time to one instant.
 fn next_match_once_per_local_time(
     fields: &Fields,
@@ -211,6 +225,27 @@ mod tests {
             slots.push(stamp.to_zoned(zone.clone()).strftime("%m-%d %H:%M:%S%z").to_string());
         }
         slots
+    }
+
+    #[test]
+    fn latest_slot_is_the_last_of_the_successive_slots() {
+        let (zone, mut rng) = (zone("Europe/Berlin"), fastrand::Rng::with_seed(1));
+        for text in ["@every 7h", "30 2 * * *", "0 */5 * * *", "0 0 1 * *"] {
+            let spec = Spec::parse(text).unwrap();
+            let next = |at: &Millis| following(&spec, &zone, *at, *at);
+            let first = next(&ms("2026-10-01T00:00:00Z"));
+            let all: Vec<Millis> = std::iter::successors(first, next).take(200).collect();
+            assert_eq!(latest_until(&spec, &zone, all[0], Millis(0)), all[0]);
+            for pair in all.windows(2) {
+                for until in [pair[0].0, rng.u64(pair[0].0..pair[1].0), pair[1].0 - 1] {
+                    assert_eq!(
+                        latest_until(&spec, &zone, all[0], Millis(until)),
+                        pair[0],
+                        "{text}"
+                    );
+                }
+            }
+        }
     }
 
     #[test]

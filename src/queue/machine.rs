@@ -22,6 +22,7 @@ use crate::queue::apply::results::DependentState;
 use crate::queue::apply::stopping_attempts::StoppingAttempts;
 use crate::queue::calendar::Calendar;
 use crate::queue::calls::{CallAdmission, Cascades};
+use crate::queue::declarations::AppliedDeclarations;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
 use crate::queue::ended_work::FinishEvent;
 use crate::queue::index::bulk_operations::Operations;
@@ -95,6 +96,7 @@ pub struct Machine {
     pub(in crate::queue) accounts: Accounts,
     pub(in crate::queue) bulk: Operations,
     pub(in crate::queue) crons: Crons,
+    pub(in crate::queue) declarations: AppliedDeclarations,
     pub(in crate::queue) keys: Arc<Keys>,
     /// Jobs that crons have submitted on schedule.
     pub(in crate::queue) crons_fired: u64,
@@ -212,6 +214,7 @@ impl Machine {
             accounts: Accounts::default(),
             bulk: Operations::default(),
             crons: Crons::default(),
+            declarations: AppliedDeclarations::default(),
             keys: Arc::default(),
             crons_fired: 0,
             digests: OrdMap::new(),
@@ -411,6 +414,9 @@ impl Machine {
             Command::SetOwners(enabled) => Outcome::KeysChanged(self.set_owner_tracking(*enabled)),
             Command::ChangeGroupException(queue, group, change) => {
                 Outcome::QueueChanged(self.change_group_exception(queue, group, *change))
+            }
+            Command::RecordDeclarations(queue, fingerprints) => {
+                Outcome::QueueChanged(self.record_declarations(queue, fingerprints))
             }
             Command::DropJob(ids) => {
                 Outcome::Purged(ids.iter().map(|id| self.purge_to_free_space(*id)).collect())
@@ -712,7 +718,8 @@ impl Machine {
             sum.wrapping_add(self.leases.digest_sum()).wrapping_add(self.calendar.digest_sum());
         let sum = sum
             .wrapping_add(self.allocations.digest_sum())
-            .wrapping_add(self.accounts.digest_sum());
+            .wrapping_add(self.accounts.digest_sum())
+            .wrapping_add(self.declarations.digest_sum());
         Digest(sum.wrapping_add(self.bulk.digest_sum()).wrapping_add(self.scalar_fields_hash()))
     }
 

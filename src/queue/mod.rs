@@ -65,6 +65,7 @@ pub mod codec;
 mod codec_fast_path;
 pub mod constraints;
 pub mod cron_slots;
+pub(crate) mod declarations;
 pub mod digest;
 pub(crate) mod ended_work;
 mod failures;

@@ -2,10 +2,12 @@
 
 use crate::jobs::bulk::{RetryMode, RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
+use crate::jobs::declarations::DeclareMode;
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::signals::{NewSignal, SendOptions, WaitRequest};
 use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
+use crate::queue::declarations::fingerprint;
 use crate::raft::core::Role;
 use crate::replica::capacity::cycle_searches::too_many_batches_rejection;
 use crate::replica::core::Replica;
@@ -125,6 +127,10 @@ impl<W> Replica<W> {
                 let command = Command::ChangeGroupException(queue, group, change);
                 self.propose_for_request(command, waiter, arrived);
             }
+            Request::Declare { queue, mode: DeclareMode::Record, declared } => {
+                let all = declared.each().map(|it| fingerprint(&queue, &it)).collect();
+                self.propose_for_request(Command::RecordDeclarations(queue, all), waiter, arrived);
+            }
             Request::RunNow { ids } => {
                 self.propose_for_request(Command::RunNow(ids), waiter, arrived)
             }
@@ -182,7 +188,9 @@ impl<W> Replica<W> {
             Request::ReportProgress(report) => {
                 self.propose_progress_report(report, waiter, arrived)
             }
-            Request::AddCron(cron, placing) => self.add_cron(*cron, placing, waiter, arrived),
+            Request::AddCron(cron, placing, choice) => {
+                self.add_cron(*cron, placing, choice, waiter, arrived);
+            }
             Request::ChangeCron { name, change } => {
                 self.change_cron(name, change, waiter, arrived);
             }
@@ -206,6 +214,7 @@ impl<W> Replica<W> {
             | Request::ListOwnedJobs { .. }
             | Request::ListWaitingJobs { .. }
             | Request::ReadCalls { .. }
+            | Request::Declare { mode: DeclareMode::Check, .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

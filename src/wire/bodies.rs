@@ -13,7 +13,7 @@ use crate::jobs::change::Said;
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::failures::FailureWrite;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
-use crate::jobs::cron::NewCron;
+use crate::jobs::cron::{MissedChoice, NewCron};
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::calls::CallRequest;
 use crate::jobs::job::owners::{AccountFault, CommandAccount};
@@ -30,7 +30,7 @@ use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::resources::{Resources, Selection, Usage};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
-use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
+use crate::wire::crons::{CronFilter, GivenMissed, LIST_CRONS_MAX, PlacedCron};
 use crate::wire::error::{
     WireError, check_count, check_header, checked_kind_name, reject_if_invalid,
 };
@@ -156,8 +156,9 @@ impl Request {
                 let percent = u32::from(percent);
                 named::encode_into(&ProgressBody { job, fence, percent, note }, out);
             }
-            Self::AddCron(cron, placing) if placing.is_plain() => named::encode_into(&**cron, out),
-            Self::AddCron(cron, placing) => named::encode_into(&PlacedCron { cron, placing }, out),
+            Self::AddCron(cron, placing, choice) => {
+                named::encode_into(&PlacedCron::new(cron, placing, *choice), out);
+            }
             Self::ListCrons(filter) => named::encode_into(filter, out),
             Self::ChangeMembers(change) => {
                 named::encode_into(&ChangeMembersBody::from(change), out)
@@ -787,7 +788,8 @@ pub(super) struct HoldBody {
 fn read_add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let cron: NewCron = named::decode(name, body)?;
     reject_if_invalid(name, cron.fault())?;
-    Ok(Request::AddCron(Box::new(cron), named::decode(name, body)?))
+    let GivenMissed { missed } = named::decode(name, body)?;
+    Ok(Request::AddCron(Box::new(cron), named::decode(name, body)?, MissedChoice::of(missed)))
 }
 
 fn read_list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError> {

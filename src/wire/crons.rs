@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, NewCron, Placing};
+use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, Missed, MissedChoice, NewCron, Placing};
 use crate::jobs::cron_spec::SPEC_BYTES_MAX;
-use crate::types::{CronName, JobId, Millis};
+use crate::jobs::job::Body;
+use crate::jobs::options::Options;
+use crate::types::{CronName, JobId, Millis, QueueName};
 
 /// Maximum page size of `ListCrons`; a larger limit is capped.
 pub const LIST_CRONS_MAX: usize = 1000;
@@ -12,13 +14,35 @@ pub const LIST_CRONS_MAX: usize = 1000;
 /// Upper bound on a cron's encoded size, without its options and body.
 pub(super) const CRON_BYTES: usize = 1024 + SPEC_BYTES_MAX + CRON_ERROR_BYTES_MAX;
 
-/// An `ADD_CRON` body with the keys of both structs in one map.
+/// An `ADD_CRON` body.
 #[derive(Serialize)]
 pub(super) struct PlacedCron<'a> {
+    name: &'a CronName,
+    spec: &'a str,
+    tz: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missed: Option<Missed>,
+    queue: &'a QueueName,
+    body: &'a Body,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    options: Option<&'a Options>,
     #[serde(flatten)]
-    pub(super) cron: &'a NewCron,
-    #[serde(flatten)]
-    pub(super) placing: &'a Placing,
+    placing: Option<&'a Placing>,
+}
+
+impl<'a> PlacedCron<'a> {
+    pub(super) fn new(cron: &'a NewCron, placing: &'a Placing, choice: MissedChoice) -> Self {
+        let NewCron { name, spec, tz, missed, queue, body, options } = cron;
+        let missed = (choice == MissedChoice::Given).then_some(*missed);
+        let (options, placing) = (options.as_deref(), Some(placing).filter(|it| !it.is_plain()));
+        Self { name, spec, tz, missed, queue, body, options, placing }
+    }
+}
+
+/// The key of an `ADD_CRON` body whose absence [`NewCron`] cannot show.
+#[derive(Deserialize)]
+pub(super) struct GivenMissed {
+    pub(super) missed: Option<Missed>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,6 +21,8 @@ kinds! {
     /// Notifies a client that the node list has changed.
     NODES = 0x04,
 
+    /// Checks an application's declarations for a queue, or records that they were applied.
+    DECLARE = 0x0e in crate,
     /// Checks the connection.
     PING = 0x10,
     /// Submits one job.
@@ -231,6 +233,8 @@ kinds! {
 
     /// An error response to any request.
     REFUSED = 0x80,
+    /// The response to a `DECLARE` that checks.
+    DECLARATIONS = 0x8e in crate,
     /// The response to [`PING`].
     PONG = 0x90,
     /// The response to [`SUBMIT_JOB`].
@@ -362,7 +366,7 @@ const fn build_name_table() -> [Option<&'static str>; 256] {
 /// Returns whether this is a client's or worker's request, which gets exactly one response.
 #[must_use]
 pub fn is_request(kind: u8) -> bool {
-    matches!(kind, PING..PRE_VOTE | READ_AS_ATTEMPT..REPLY_BIT) && name(kind).is_some()
+    matches!(kind, DECLARE..PRE_VOTE | READ_AS_ATTEMPT..REPLY_BIT) && name(kind).is_some()
 }
 
 /// Returns whether this is a Raft message.

@@ -8,6 +8,7 @@ use crate::jobs::change::{Event, Position};
 use crate::jobs::checkpoints::JobCheckpoints;
 use crate::jobs::command::Limits;
 use crate::jobs::cron::CronView;
+use crate::jobs::declarations::DeclarationReport;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::InputPage;
 use crate::jobs::dependencies::workflow::Workflow;
@@ -175,6 +176,7 @@ pub enum Reply {
     /// A page of jobs, each with the wait that holds it.
     WaitingJobs(Box<WaitingPage>),
     Calls(Box<CallsPage>),
+    Declarations(DeclarationReport),
     Workflow(Box<Workflow>),
     /// The live workers that have declared resources.
     Resources(Vec<WorkerResources>),

@@ -103,6 +103,7 @@ impl Reply {
             Self::WaitState(_) => kind::WAIT_STATE,
             Self::SignalSent(_) => kind::SIGNAL_SENT,
             Self::Owners(_) => kind::OWNERS,
+            Self::Declarations(_) => kind::DECLARATIONS,
             Self::WaitingJobs(_) => kind::WAITING_JOBS,
             Self::Calls(_) => kind::CALLS,
             Self::Workflow(_) => kind::WORKFLOW,
@@ -238,6 +239,10 @@ impl Reply {
                 })
                 .sum(),
             Self::Owners(it) => (1 + it.workers.len()).saturating_mul(ITEM_OVERHEAD_BYTES),
+            Self::Declarations(it) => {
+                let texts = it.unapplied.iter().chain(&it.changed);
+                ITEM_OVERHEAD_BYTES + texts.map(|text| text.len() + 5).sum::<usize>()
+            }
             Self::NeedsChecked(why) => ITEM_OVERHEAD_BYTES + why.as_ref().map_or(0, String::len),
             Self::FullOutput(output) => {
                 ITEM_OVERHEAD_BYTES
@@ -397,6 +402,7 @@ impl Reply {
             kind::WAIT_STATE => named::decode(name, body).map(Self::WaitState),
             kind::SIGNAL_SENT => named::decode(name, body).map(Self::SignalSent),
             kind::OWNERS => named::decode(name, body).map(Self::Owners),
+            kind::DECLARATIONS => named::decode(name, body).map(Self::Declarations),
             kind::WAITING_JOBS => named::decode(name, body).map(Self::WaitingJobs),
             kind::CALLS => named::decode(name, body).map(Self::Calls),
             kind::WORKFLOW => named::decode(name, body).map(Self::Workflow),
@@ -526,6 +532,7 @@ impl Reply {
             Self::WaitState(signal) => named::encode(signal),
             Self::SignalSent(receipt) => named::encode(receipt),
             Self::Owners(settings) => named::encode(settings),
+            Self::Declarations(report) => named::encode(report),
             Self::WaitingJobs(page) => named::encode(page),
             Self::Calls(page) => named::encode(page),
             Self::Workflow(workflow) => named::encode(workflow),

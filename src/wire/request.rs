@@ -10,7 +10,8 @@ use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::failures::{FailureWrite, invalid_redo_error};
 use crate::jobs::checkpoints::limits::invalid_name_error;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
-use crate::jobs::cron::{CronChange, NewCron, Placing};
+use crate::jobs::cron::{CronChange, MissedChoice, NewCron, Placing};
+use crate::jobs::declarations::{Declarations, DeclareMode};
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
@@ -236,7 +237,7 @@ requests! {
         /// Records a job's progress: `Reply::ProgressNoted`. Leader only.
         ReportProgress(ProgressReport),
         /// Adds a cron: `Reply::CronAdded`. Leader only.
-        AddCron(Box<NewCron>, Placing),
+        AddCron(Box<NewCron>, Placing, MissedChoice),
         /// Reads one cron, or a page of crons ordered by name: `Reply::Crons`. Linearizable on any
         /// node.
         ListCrons(CronFilter),
@@ -571,6 +572,9 @@ requests! {
             #[serde(default)]
             from: u32,
         } = READ_CALLS,
+        /// Checks declarations: `Reply::Declarations`, linearizable on any node. Or records them:
+        /// `Reply::QueueChanged`, leader only.
+        Declare { queue: QueueName, mode: DeclareMode, declared: Box<Declarations> } = DECLARE,
         /// Like [`Request::SendSignal`], but only this wait may receive the value.
         AnswerWait {
             id: JobId,
@@ -718,6 +722,8 @@ impl Request {
             Self::ChangeQueue { .. } => const { &define_call((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
             Self::ChangeGroupRules { .. } => const { &define_call((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
             Self::ChangeGroupException { .. } => const { &define_call((k::CHANGE_GROUP_EXCEPTION, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
+            Self::Declare { mode: DeclareMode::Record, .. } => const { &define_call((k::DECLARE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "record the declarations of queue") },
+            Self::Declare { mode: DeclareMode::Check, .. } => const { &define_call((k::DECLARE, k::DECLARATIONS), Follower, Reads, Work, 0, "check the declarations of queue") },
             Self::ChangeWorker { .. } => const { &define_call((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change worker") },
             // A repeat could end the lease of a worker that has returned and was lost again.
             Self::ForgetWorker { .. } => const { &define_call((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker") },
@@ -872,6 +878,7 @@ impl Request {
             Self::ChangeGroupException { change, .. } => {
                 reject_if_invalid(name, change.validation_error())?;
             }
+            Self::Declare { declared, .. } => reject_if_invalid(name, declared.fault())?,
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
             Self::ChangeQueue { change, .. } => reject_if_invalid(name, change.fault())?,
             Self::ChangeGroupRules { change, .. } => reject_if_invalid(name, change.fault())?,
@@ -952,6 +959,7 @@ impl Request {
         match self.plain() {
             Self::WriteFailure(_) | Self::RedoJobs { .. } => Level::SAVED_FAILURES,
             Self::Call(_) | Self::ReadCalls { .. } => Level::CALLS,
+            Self::Declare { .. } => Level::DECLARATIONS,
             _ => Level::FLOOR,
         }
     }
@@ -1153,6 +1161,7 @@ impl Request {
             | Self::ListOwnedJobs { .. }
             | Self::ListWaitingJobs { .. }
             | Self::ChangeGroupException { .. }
+            | Self::Declare { .. }
             | Self::ListTokens => Vec::new(),
         }
     }

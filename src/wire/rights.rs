@@ -113,7 +113,9 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
         Request::ListGroups { queues, .. } => {
             queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
         }
-        Request::CheckNeeds { queue, .. } => check_queue(pass, Some(queue)),
+        Request::CheckNeeds { queue, .. } | Request::Declare { queue, .. } => {
+            check_queue(pass, Some(queue))
+        }
         Request::Watch(watch) => check_queue(pass, watch.queue.as_ref()),
         // Inputs may be in any queue. With a fence, the replica checks that the attempt is the
         // caller's.
@@ -284,6 +286,7 @@ pub(crate) fn for_each_options(reply: &mut Reply, visit: &impl Fn(&mut Option<Ar
         | Reply::SignalSent(_)
         | Reply::Owners(_)
         | Reply::Calls(_)
+        | Reply::Declarations(_)
         | Reply::Workflow(_)
         | Reply::Resources(_)
         | Reply::NeedsChecked(_)

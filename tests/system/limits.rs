@@ -8,7 +8,7 @@ use raftq::Lease;
 use raftq::client::job::new_id;
 use raftq::jobs::command::{Registration, StatusUpdate};
 use raftq::jobs::command_setup::Setup;
-use raftq::jobs::cron::{Missed, NewCron, Placing};
+use raftq::jobs::cron::{Missed, MissedChoice, NewCron, Placing};
 use raftq::jobs::dependencies::JobIds;
 use raftq::jobs::intake::ProgressReport;
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
@@ -139,7 +139,7 @@ fn cron(spec: &str, env: BTreeMap<String, String>) -> Forms {
     let cron =
         NewCron { name: CronName::new(&name()).unwrap(), spec, tz, missed, queue, body, options };
     Forms { cli: Some((args, String::new())), ..Forms::default() }
-        .frame(Request::AddCron(Box::new(cron), Placing::default()))
+        .frame(Request::AddCron(Box::new(cron), Placing::default(), MissedChoice::Given))
         .http("PUT", &format!("crons/{}", name()), object)
 }
 

@@ -3,7 +3,8 @@
 use crate::jobs::bulk::{Action, OperationId, Stage};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Outcome, Release, StatusUpdate};
-use crate::jobs::cron::{Missed, NewCron, Placing};
+use crate::jobs::cron::{CRONS_MAX, Missed, MissedChoice, NewCron, Placing};
+use crate::jobs::declarations::{Declarations, DeclareMode, DeclaredCron};
 use crate::jobs::dependencies::AFTER_MAX;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Intake, ProgressReport};
@@ -145,6 +146,7 @@ pub(crate) const ROWS: [Row; 52] = [
     ("SendSignal", "wake one element of a limited array", sharing::send_signal_cost, 50),
     ("Call", "the maximum number of children", calls::call_cost, 24_000),
     ("CancelJob", "the parent of the maximum number of children", calls::cancel_parent_cost, 7_100),
+    ("RecordDeclarations", "the maximum number of crons", record_declarations_cost, 38_000),
     ("SetOwners", "turn on", sharing::set_owners_cost, 50),
     (
         "ChangeGroupException",
@@ -656,11 +658,27 @@ fn node_with_crons(jobs: u64, crons: u64) -> Node {
     let mut node = Node::new(Fixture::with_jobs((0..jobs).map(plain_job)));
     for number in 0..crons {
         assert!(matches!(
-            node.request(Request::AddCron(Box::new(every_minute_cron(number)), Placing::default())),
+            node.request(Request::AddCron(
+                Box::new(every_minute_cron(number)),
+                Placing::default(),
+                MissedChoice::Given
+            )),
             Reply::CronAdded { .. }
         ));
     }
     node
+}
+
+fn record_declarations_cost(jobs: u64) -> Cost {
+    let cron = |NewCron { name, spec, tz, .. }| DeclaredCron { name, spec, tz, missed: None };
+    let crons = (0..CRONS_MAX as u64).map(every_minute_cron).map(cron).collect();
+    let declared = Box::new(Declarations { crons, ..Declarations::default() });
+    let (queue, mode) = (QueueName::default(), DeclareMode::Record);
+    let request = Request::Declare { queue, mode, declared };
+    node_with_crons(jobs, 0).measure_worst_turn(|node| {
+        let reply = node.request(request.clone());
+        assert!(matches!(reply, Reply::QueueChanged(_)), "{reply:?}");
+    })
 }
 
 fn add_cron_cost(jobs: u64) -> Cost {
@@ -669,6 +687,7 @@ fn add_cron_cost(jobs: u64) -> Cost {
         drop(node.request(Request::AddCron(
             Box::new(every_minute_cron(jobs.min(9_999))),
             Placing::default(),
+            MissedChoice::Given,
         )))
     })
 }

@@ -27,7 +27,7 @@ use crate::format::display::{format_command_line, plain};
 use crate::format::number::Number;
 use crate::format::text_encoding;
 use crate::format::{new_job, schedule, times};
-use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
+use crate::jobs::cron::{CronChange, CronView, Missed, MissedChoice, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::{Tags, invalid_failure_command_error};
@@ -531,7 +531,7 @@ impl<'a> ImportPlan<'a> {
                     replace: matches!(action, Action::Replace(_)),
                     source: Some(self.source.clone()),
                 };
-                Ok(session.add_cron(cron.clone(), placing)?.next_ms)
+                Ok(session.add_cron(cron.clone(), placing, MissedChoice::Given)?.next_ms)
             }
             Action::Remove(name) if !self.args.dry_run => {
                 match session.change_cron(name, CronChange::Remove) {

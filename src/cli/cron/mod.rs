@@ -22,7 +22,9 @@ use crate::format::display::{format_command_line, moment, or_nothing, plain, quo
 use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
 use crate::format::{new_job, schedule, times};
-use crate::jobs::cron::{CronChange, CronOutcome, CronView, Missed, NewCron, Placing, UTC};
+use crate::jobs::cron::{
+    CronChange, CronOutcome, CronView, Missed, MissedChoice, NewCron, Placing, UTC,
+};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
 use crate::types::{CronName, JobId, Millis, QueueName};
@@ -57,7 +59,8 @@ When clocks go forward, a slot in the skipped interval fires once, right after t
 clocks go back, a slot in the repeated interval fires only at its first occurrence, unless the \
 cron runs every hour.
 
-A slot (scheduled time) is missed if it could not fire for a minute or more; see --missed.
+A slot (scheduled time) is missed if it could not fire for a minute or more; see --missed. A \
+job's --ttl counts from its slot, so it limits how late a missed slot may run.
 
 If the cron stalls, the stdin of --on-failure starts with `Cron NAME has stalled`. A stall ends \
 when a job finishes, or is submitted after lost slots. If the --on-failure command itself fails or \
@@ -138,10 +141,10 @@ pub struct AddArgs {
     #[arg(long)]
     pub replace: bool,
 
-    /// How to handle missed slots: `skip` submits no job, `once` submits one job, and `all` submits
-    /// a job for each of the first 1000 slots.
-    #[arg(long, value_name = "skip|once|all", default_value = "skip")]
-    pub missed: Missed,
+    /// How to handle missed slots: `skip` submits no job, `once` submits one for the latest slot,
+    /// and `all` one for each of the first 1000 [default: once; an existing cron keeps skip].
+    #[arg(long, value_name = "skip|once|all")]
+    pub missed: Option<Missed>,
 
     /// The queue for the jobs.
     #[arg(long, value_name = "Q", default_value = "default")]
@@ -209,7 +212,7 @@ fn add_cron(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
         name: args.name.clone(),
         spec: args.spec.clone(),
         tz: args.tz.clone().unwrap_or_else(|| UTC.into()),
-        missed: args.missed,
+        missed: args.missed.unwrap_or_default(),
         queue: args.queue.clone(),
         body,
         options,
@@ -221,9 +224,15 @@ fn add_cron(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let (queue, body, options) = (cron.queue.clone(), cron.body.clone(), cron.options.clone());
     let needs = Need::of(&NewJob { id, queue, body, options }).into_iter().collect_set();
     let placing = Placing { replace: args.replace, source: None };
-    let added = session.add_cron(cron, placing).map_err(|failure| {
-        with_unknown_outcome_advice(failure, "added", "It is safe to repeat the command.", session)
-    })?;
+    let added =
+        session.add_cron(cron, placing, MissedChoice::of(args.missed)).map_err(|failure| {
+            with_unknown_outcome_advice(
+                failure,
+                "added",
+                "It is safe to repeat the command.",
+                session,
+            )
+        })?;
     if session.json() {
         out.json(&AddedShape::new(&args.name, added))?;
     } else {

@@ -105,7 +105,7 @@ impl SpecifiedSettings {
                 .or(known.map(|known| &known.queue))
                 .cloned()
                 .unwrap_or_default(),
-            missed: self.missed.or(known.map(|known| known.missed)).unwrap_or_default(),
+            missed: self.missed.or(known.map(|known| known.missed)).unwrap_or(Missed::Skip),
             options: Options::shared(Options {
                 tags,
                 on_failure,

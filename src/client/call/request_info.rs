@@ -91,6 +91,7 @@ pub(crate) fn describe_request(request: &Request) -> String {
     let about = match request.plain() {
         Request::ChangeQueue { queue, .. }
         | Request::ChangeGroupRules { queue, .. }
+        | Request::Declare { queue, .. }
         | Request::ChangeGroupException { queue, .. } => queue.to_string(),
         Request::ChangeWorker { worker, .. }
         | Request::ForgetWorker { worker }
@@ -98,7 +99,7 @@ pub(crate) fn describe_request(request: &Request) -> String {
         | Request::Reserve { worker, .. } => worker.to_string(),
         Request::RegisterWorker(new) | Request::RegisterProcess(new, _) => new.worker.to_string(),
         Request::ReleaseJobs(release) => release.worker.to_string(),
-        Request::AddCron(cron, _) => cron.name.to_string(),
+        Request::AddCron(cron, ..) => cron.name.to_string(),
         Request::ChangeCron { name, .. } => name.to_string(),
         Request::TransferLeadership { to: Some(to) } => to.to_string(),
         other => match other.jobs().as_slice() {

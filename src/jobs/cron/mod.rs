@@ -43,9 +43,9 @@ pub const CRON_ERROR_BYTES_MAX: usize = 256;
 #[serde(rename_all = "snake_case")]
 pub enum Missed {
     /// Skip them.
-    #[default]
     Skip,
-    /// Submit a single job for all the missed slots.
+    /// Submit a job for the latest missed slot.
+    #[default]
     Once,
     /// Submit a job for each of the first [`MADE_UP_MAX`] missed slots.
     All,
@@ -74,6 +74,21 @@ impl FromStr for Missed {
             .into_iter()
             .find(|missed| missed.as_str() == text)
             .ok_or("expected skip, once or all")
+    }
+}
+
+/// Whether a request to add a cron has chosen its [`Missed`] policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissedChoice {
+    Given,
+    /// The default applies, unless a stored cron of that name has [`Missed::Skip`]. A deploy must
+    /// not make such a cron start late.
+    Omitted,
+}
+
+impl MissedChoice {
+    pub(crate) fn of(missed: Option<Missed>) -> Self {
+        if missed.is_some() { Self::Given } else { Self::Omitted }
     }
 }
 
@@ -107,7 +122,7 @@ pub struct NewCron {
 /// The default time zone.
 pub const UTC: &str = "UTC";
 
-fn default_time_zone() -> String {
+pub(super) fn default_time_zone() -> String {
     UTC.into()
 }
 

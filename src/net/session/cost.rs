@@ -82,6 +82,7 @@ pub(super) fn response_bytes_estimate(request: &Request) -> usize {
         | Request::GetWorkflow { .. }
         | Request::ListQueues(_)
         | Request::ListGroups { .. }
+        | Request::Declare { .. }
         | Request::ListCrons(_) => LIST_JOBS_MAX,
         _ => 1,
     };

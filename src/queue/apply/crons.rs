@@ -7,7 +7,7 @@ use crate::jobs::clock_change::CronMove;
 use crate::jobs::command::{
     AddCron, CronAddOutcome, CronChangeOutcome, CronFire, Event, Fired, SubmitOutcome,
 };
-use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CRONS_MAX, CronChange, ON_TIME_MS};
+use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CRONS_MAX, CronChange, MADE_UP_MAX, ON_TIME_MS};
 use crate::queue::index::crons::{Cron, Crons, content_hash};
 use crate::queue::machine::Machine;
 use crate::types::{CronName, Level, Millis};
@@ -169,9 +169,9 @@ impl Machine {
         cron.last_slot_ms = Some(slot);
         // The next slot must be later than this slot, or the cron would fire forever.
         cron.next_ms = fire.next_ms.filter(|next| *next > slot);
-        let fired = if cron.submits(slot, self.applied_wall_time()) {
+        let fired = if cron.submits(fire, self.applied_wall_time(), self.level) {
             let is_late = self.applied_wall_time().since(slot) >= ON_TIME_MS;
-            cron.made_up = if is_late { cron.made_up + 1 } else { 0 };
+            cron.made_up = if is_late { (cron.made_up + 1).min(MADE_UP_MAX) } else { 0 };
             self.submit_job_for_cron_slot(&mut cron, slot, events)
         } else {
             cron.skipped += 1;

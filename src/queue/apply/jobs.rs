@@ -189,15 +189,28 @@ impl Machine {
         (held_ms, options.ttl_ms.map(|ttl| Millis(begins.saturating_add(ttl))))
     }
 
+    /// Moves the expiry of a cron's job forward by the time for which its slot was overdue.
+    pub(in crate::queue) fn count_expiry_from_slot(
+        &self,
+        expires_ms: Millis,
+        options: &Options,
+        created_ms: Millis,
+    ) -> Millis {
+        let origin = options.cron.as_ref().filter(|it| it.failed_job.is_none());
+        let origin = origin.filter(|_| self.level >= Level::DECLARATIONS);
+        Millis(expires_ms.0.saturating_sub(origin.map_or(0, |it| created_ms.since(it.slot_ms))))
+    }
+
     /// Builds a new job's `Extra`, converting its options to absolute times.
     fn build_job_extra(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
         let start_ms = options
             .requested_start_ms(self.applied_wall_time())
             .map(|at| self.calendar.to_log_time(at));
         let (held_ms, expires_ms) = self.hold_and_expiry_times_ms(start_ms, options);
+        let created_ms = self.applied_wall_time();
         Extra {
             held_ms,
-            expires_ms,
+            expires_ms: expires_ms.map(|at| self.count_expiry_from_slot(at, options, created_ms)),
             options: Some(Arc::clone(options)),
             waits: resolved.map_or(0, |resolved| resolved.waits),
             members: options.hold.then(Box::default),

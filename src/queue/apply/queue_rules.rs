@@ -72,6 +72,10 @@ impl Machine {
     ) -> QueueOutcome {
         let (queue, rule) = (Some(name.clone()), change.map(Box::new));
         self.record_change(Change { queue, rule, ..Change::new(What::QueueChanged) });
+        self.queue_change_outcome(name)
+    }
+
+    pub(in crate::queue) fn queue_change_outcome(&self, name: &QueueName) -> QueueOutcome {
         let queue = self.indexes.queues().get(name);
         let (pending, running) =
             queue.map_or((0, 0), |queue| (queue.counts.pending(), queue.reported_running_count()));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use crate::jobs::command::CronFire;
 use crate::jobs::cron::health::{AwaitedRun, CronHealth, CronOutcome};
 use crate::jobs::cron::{
     CRON_ERROR_BYTES_MAX, CronView, LostSlots, MADE_UP_MAX, Missed, NewCron, ON_TIME_MS,
@@ -18,7 +19,7 @@ use crate::jobs::options::Options;
 use crate::queue::digest::{Content, Fold, Sum};
 use crate::queue::job;
 use crate::queue::job_extra::hash_non_identity_options;
-use crate::types::{CronName, Index, JobId, Millis};
+use crate::types::{CronName, Index, JobId, Level, Millis};
 
 /// A cron's accounting overhead, excluding its definition.
 const CRON_BYTES: u64 = 512 + CRON_ERROR_BYTES_MAX as u64;
@@ -72,11 +73,18 @@ impl Cron {
         }
     }
 
-    /// Returns whether firing this slot now submits a job.
-    #[must_use]
-    pub fn submits(&self, slot: Millis, now: Millis) -> bool {
-        let is_late = now.since(slot) >= ON_TIME_MS;
-        !is_late || self.made_up < catch_up_slots_max(self.new.missed)
+    /// Below that level, `once` runs the first missed slot, and only after a slot on time.
+    pub(crate) fn runs_latest_missed_slot(&self, level: Level) -> bool {
+        self.new.missed == Missed::Once && level >= Level::DECLARATIONS
+    }
+
+    /// Returns whether firing a slot now submits a job.
+    pub(in crate::queue) fn submits(&self, fire: &CronFire, now: Millis, level: Level) -> bool {
+        let is_missed = |slot: Millis| now.since(slot) >= ON_TIME_MS;
+        if self.runs_latest_missed_slot(level) {
+            return !fire.next_ms.is_some_and(is_missed);
+        }
+        !is_missed(fire.slot_ms) || self.made_up < catch_up_slots_max(self.new.missed)
     }
 
     /// Returns where to start searching for the slot after `slot`. Slots before that time are

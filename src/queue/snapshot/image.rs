@@ -5,8 +5,8 @@
 //! workers, leases, jobs, purged ids, timed unique keys, pending notifications, tokens,
 //! revocations, stopping attempts, draining workers, kept outputs, retained jobs, checkpoints,
 //! signals, failures, groups, sweeps, the number of starts, turns, bulk operations, the calendar,
-//! offers and grants of resources, the switch for owners, and a trailer with the counts and the
-//! digest. Each kind is sorted by key.
+//! offers and grants of resources, the switch for owners, exceptions, declarations, and a trailer
+//! with the counts and the digest. Each kind is sorted by key.
 //!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
@@ -145,6 +145,8 @@ pub(in crate::queue) const CASCADES: u8 = 29;
 pub(in crate::queue) const CALL_ADMISSION: u8 = 30;
 /// The digests of the children of calls, as (job, name, children).
 pub(in crate::queue) const CHILDREN: u8 = 31;
+/// Applied declarations as (fingerprint, index).
+pub(in crate::queue) const DECLARATIONS: u8 = 32;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -534,6 +536,7 @@ impl Machine {
                     .then(|| encode_part(OWNERS, &keys.is_recording_owners())),
             )
             .chain(encode_in_chunks(EXCEPTIONS, self.group_exception_records()))
+            .chain(encode_in_chunks(DECLARATIONS, self.declarations.iter()))
             .chain(std::iter::once_with(move || encode_part(TRAILER, &trailer)))
     }
 

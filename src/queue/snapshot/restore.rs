@@ -33,10 +33,11 @@ use crate::queue::queues::Rules;
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     BULK, CALENDAR, CALL_ADMISSION, CASCADES, CHECKPOINTS, CHILDREN, COUNTER_MAX, CRONS,
-    CronRecord, DRAINING, DUE, DueRecord, EXCEPTIONS, FAILURES, FORGOTTEN, ForgottenRecord, GROUPS,
-    HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS, OWNERS, QUEUES,
-    RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, SHARED_ENV, SIGNALS, STARTS, STOPPING, SWEEPS,
-    TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_for_image_version,
+    CronRecord, DECLARATIONS, DRAINING, DUE, DueRecord, EXCEPTIONS, FAILURES, FORGOTTEN,
+    ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS,
+    OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, SHARED_ENV, SIGNALS, STARTS,
+    STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord,
+    level_for_image_version,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, check_job_consistent, decode_ending, inconsistency_error, is_issued_fence,
@@ -202,6 +203,7 @@ impl Restore {
             OWNERS => self.restore_owners_setting(decode_record_argument(record)?),
             EXCEPTIONS => require_machine(&mut self.machine)?
                 .restore_group_exceptions(decode_record_argument::<List<_>>(record)?.0),
+            DECLARATIONS => self.restore_declarations(decode_record_argument(record)?),
             BULK => self.restore_bulk_operations(record),
             CALENDAR => self.restore_calendar(decode_record_argument(record)?),
             OUTPUTS => {
@@ -285,6 +287,15 @@ impl Restore {
             return Err(inconsistency_error("owners need a higher feature level"));
         }
         Arc::make_mut(&mut machine.keys).set_owner_recording(enabled);
+        Ok(())
+    }
+
+    fn restore_declarations(&mut self, List(all): List<(u64, Index)>) -> Result<(), ImageError> {
+        let machine = require_machine(&mut self.machine)?;
+        if machine.level < Level::DECLARATIONS {
+            return Err(inconsistency_error("declarations need a higher feature level"));
+        }
+        all.into_iter().for_each(|(it, applied)| machine.declarations.insert(it, applied));
         Ok(())
     }
 

@@ -13,6 +13,7 @@ pub(super) mod builders;
 mod calendar;
 mod cron_alerts;
 mod crons;
+mod declarations;
 mod formats;
 mod jobs;
 mod owners;

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 
 use crate::jobs::command::{AddCron, Command, CronChangeOutcome, CronFire};
-use crate::jobs::cron::{CronChange, LEFT_OUT_MAX, NewCron, Placing};
+use crate::jobs::cron::{
+    CronChange, LEFT_OUT_MAX, Missed, MissedChoice, NewCron, ON_TIME_MS, Placing,
+};
 use crate::jobs::cron_spec::Spec;
-use crate::queue::cron_slots::following;
+use crate::queue::cron_slots::{following, latest_until};
 use crate::queue::index::crons::Cron;
 use crate::queue::machine::Machine;
 use crate::replica::core::Replica;
@@ -32,8 +34,9 @@ impl<W> Replica<W> {
     /// Proposes a cron with its first slot.
     pub(in crate::replica) fn add_cron(
         &mut self,
-        cron: NewCron,
+        mut cron: NewCron,
         placing: Placing,
+        choice: MissedChoice,
         waiter: W,
         arrived: Ticks,
     ) {
@@ -59,6 +62,10 @@ impl<W> Replica<W> {
         let grows = known.is_none_or(|known| replace && cron.memory() > known.new.memory());
         if let Some(refusal) = self.capacity_rejection().filter(|_| grows) {
             return self.reject(waiter, refusal);
+        }
+        if choice == MissedChoice::Omitted && known.is_some_and(|it| it.new.missed == Missed::Skip)
+        {
+            cron.missed = Missed::Skip;
         }
         let add = AddCron { cron: Arc::new(cron), next_ms, placing };
         self.flush_buffered_then_propose(Command::AddCron(add), arrived, Waits::Whole { waiter });
@@ -140,7 +147,7 @@ impl<W> Replica<W> {
             if fires.len() >= FIRES_MAX || bytes >= FIRES_BYTES_MAX || counted >= COUNTED_MAX {
                 break;
             }
-            let after = cron.resumes_after(slot_ms, now);
+            let after = self.skip_cron_slots_until(cron, slot_ms, now);
             let Some(next_ms) = self.next_cron_slot_after(cron, slot_ms, after) else { continue };
             bytes = bytes.saturating_add(cron.new.body.len());
             let (name, created) = (cron.new.name.clone(), cron.created);
@@ -154,6 +161,17 @@ impl<W> Replica<W> {
                 leader.cron_fired_index = index;
             }
         }
+    }
+
+    /// Returns the time after which the slot that follows `slot` is sought.
+    fn skip_cron_slots_until(&self, cron: &Cron, slot: Millis, now: Millis) -> Millis {
+        if !cron.runs_latest_missed_slot(self.machine.level()) {
+            return cron.resumes_after(slot, now);
+        }
+        let missed_until = Millis(now.0.saturating_sub(ON_TIME_MS));
+        let schedule = Spec::parse(&cron.new.spec).ok().zip(self.zones.zone(&cron.new.tz));
+        let latest = schedule.map(|(spec, zone)| latest_until(&spec, &zone, slot, missed_until));
+        latest.map_or(slot, |latest| slot.max(Millis(latest.0.saturating_sub(1))))
     }
 
     /// Computes a cron's next slot after a time. The outer `None` means that this node does not

@@ -128,6 +128,9 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
             let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
             Reply::Groups(queues.iter().map(|queue| machine.groups(queue, limit)).collect())
         }
+        Request::Declare { queue, declared, .. } => {
+            Reply::Declarations(machine.check_declarations(queue, declared))
+        }
         Request::ListCrons(filter) => list_crons(machine, filter),
         Request::GetLimits => Reply::Limits(Box::new(*machine.limits())),
         Request::PreviewPurge { limits, queue, retain, at_ms } => {

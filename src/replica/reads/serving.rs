@@ -193,6 +193,7 @@ impl<W> Replica<W> {
             | Request::ListOwnedJobs { .. }
             | Request::ListWaitingJobs { .. }
             | Request::ReadCalls { .. }
+            | Request::Declare { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

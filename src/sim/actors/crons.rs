@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use crate::jobs::command::{CronFire, Fired};
 use crate::jobs::cron::health::ON_FAILURE_QUEUE;
-use crate::jobs::cron::{CronChange, Missed, NewCron, ON_TIME_MS, Placing};
+use crate::jobs::cron::{CronChange, Missed, MissedChoice, NewCron, ON_TIME_MS, Placing};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::queue::index::crons::Cron;
@@ -48,14 +48,20 @@ pub fn draw(rng: &mut Rng) -> Request {
         0 => CronChange::Pause,
         1 => CronChange::Resume,
         2 => CronChange::Remove,
-        _ => return Request::AddCron(Box::new(random_cron(name, rng)), Placing::default()),
+        _ => {
+            return Request::AddCron(
+                Box::new(random_cron(name, rng)),
+                Placing::default(),
+                MissedChoice::Given,
+            );
+        }
     };
     Request::ChangeCron { name, change }
 }
 
 /// Gives a new cron metadata and a failure command, which need level 7.
 pub(super) fn with_failure_command(mut request: Request) -> Request {
-    if let Request::AddCron(cron, _) = &mut request {
+    if let Request::AddCron(cron, ..) = &mut request {
         let options = Arc::make_mut(cron.options.get_or_insert_default());
         options.meta.insert("task", "cron");
         options.on_failure = Some(Arc::new("true".into()));

@@ -11,7 +11,7 @@ use crate::format::schedule;
 use crate::format::schema::CronJob;
 use crate::jobs::access::Pass;
 use crate::jobs::command_setup::hidden_values::hide_values_from;
-use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
+use crate::jobs::cron::{CronChange, CronView, Missed, MissedChoice, NewCron, Placing, UTC};
 use crate::types::{CronName, JobId};
 use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayload;
@@ -80,7 +80,8 @@ pub(super) struct CronBody {
     spec: Option<String>,
     /// The schedule's time zone, such as `Europe/Berlin`. The default is `UTC`.
     tz: Option<String>,
-    /// What to do with runs that were missed while there was no leader. The default is `skip`.
+    /// What to do with runs that were missed while there was no leader. The default is `once`,
+    /// but a stored cron keeps `skip`.
     missed: Option<Missed>,
     /// Replace a different cron of this name, keeping its pause and its counts.
     #[serde(default)]
@@ -105,7 +106,7 @@ pub(super) async fn put(
         Refusal::invalid(r#"a cron needs a spec, such as "*/10 * * * *" or "@hourly""#)
     })?;
     let spec = schedule::spec(&spec).map_err(Refusal::invalid)?;
-    let placing = Placing { replace, source };
+    let (placing, choice) = (Placing { replace, source }, MissedChoice::of(missed));
     let (tz, missed) = (tz.unwrap_or_else(|| UTC.into()), missed.unwrap_or_default());
     let asked: JobOptions = serde_path_to_error::deserialize(Value::Object(job))
         .map_err(|error| Refusal::invalid(error.to_string()))?;
@@ -115,7 +116,7 @@ pub(super) async fn put(
     let job = jobs::build_job(asked, None)?;
     let (queue, body, options) = (job.queue, job.body, job.options);
     let cron = NewCron { name: name.clone(), spec, tz, missed, queue, body, options };
-    let added = call.client().place_cron(cron, placing).await?;
+    let added = call.client().send_cron(cron, placing, choice).await?;
     Ok(Created::new(added.created, &AddedShape::new(&name, added)))
 }
 

@@ -117,6 +117,10 @@ pub(super) const ROUTES: &[Route] = routes! {
         "listGroups", "List the groups of a queue that have the most unfinished jobs.";
     PATCH "queues/{name}/groups" => queues::exceptions::change_group_exception, Admin,
         "updateGroup", "Give one group its own limit or rate, or end that exception.";
+    POST "queues/{name}/declarations/check" => queues::declarations::check, Work,
+        "checkDeclarations", "Find the declared rules and crons that differ from the cluster's.";
+    POST "queues/{name}/declarations" => queues::declarations::record, Admin,
+        "recordDeclarations", "Record that declared rules and crons were applied. Safe to retry.";
     PATCH "queues/{name}" => queues::change_rules, Admin,
         "updateQueue", "Change a queue's rules: pause, drain or limit it.";
 

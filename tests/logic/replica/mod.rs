@@ -5,6 +5,7 @@ mod floor;
 mod hosts;
 mod level;
 mod members;
+mod missed_slots;
 mod placing;
 mod reads;
 mod refill;
@@ -14,7 +15,7 @@ mod worker_heartbeats;
 use bytes::Bytes;
 use raftq::jobs::change::{Position, What};
 use raftq::jobs::command::{Command, Limits, Registration, Release, Stamped, StatusUpdate};
-use raftq::jobs::cron::{Missed, NewCron, Placing};
+use raftq::jobs::cron::{Missed, MissedChoice, NewCron, Placing};
 use raftq::jobs::job::{Body, NewJob, Serves, Status, Verdict};
 use raftq::jobs::options::Tags;
 use raftq::jobs::output_layout::Layout;
@@ -758,7 +759,9 @@ fn add_cron(world: &mut World, spec: &str, tz: &str) -> Reply {
         body: Body::Command(vec!["true".into()]),
         options: None,
     };
-    world.turn(vec![world.ask(1, Request::AddCron(Box::new(cron), Placing::default()))]);
+    world.turn(vec![
+        world.ask(1, Request::AddCron(Box::new(cron), Placing::default(), MissedChoice::Given)),
+    ]);
     world.turn(Vec::new());
     let reply = world.responses(1).pop().unwrap();
     world.answers.clear();

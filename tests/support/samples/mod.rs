@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use raftq::jobs::access::{By, KeyChange, NewToken, Role as KeyRole, Secret, TokenView};
 use raftq::jobs::change::{Change, Event, OfCron, Position, Said, What};
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
-use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
+use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, MissedChoice, NewCron, Placing};
 use raftq::jobs::dependencies::{AfterFailed, JobIds, Members};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::attempt::{Attempt, JobDetails};
@@ -652,7 +652,11 @@ fn crons() -> Vec<(&'static str, u32, Any)> {
     let change = |change| Any::Request(Request::ChangeCron { name: name(), change });
     let filter = CronFilter { name: Some(name()), after: None, limit: 1 };
     vec![
-        ("ADD_CRON", 48, Any::Request(Request::AddCron(Box::new(new), Placing::default()))),
+        (
+            "ADD_CRON",
+            48,
+            Any::Request(Request::AddCron(Box::new(new), Placing::default(), MissedChoice::Given)),
+        ),
         (
             "CRON_ADDED",
             48,

@@ -1,7 +1,8 @@
-//! Sample messages about owners, exceptions for groups, waits and signals.
+//! Sample messages about owners, exceptions for groups, declarations, waits and signals.
 
 use bytes::Bytes;
 use raftq::jobs::bulk::{KeptProgress, RetryMode};
+use raftq::jobs::declarations::{DeclarationReport, Declarations, DeclareMode};
 use raftq::jobs::job::Body;
 use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
@@ -148,7 +149,14 @@ fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
         call: 0,
         child: JobId([0x0c; 16]),
     };
+    let declared = Box::new(Declarations { limit: Some(2), ..Declarations::default() });
+    let declare =
+        Request::Declare { queue: "mail".parse().unwrap(), mode: DeclareMode::Check, declared };
+    let unapplied = vec!["queue mail: limit 2 (the cluster has none)".into()];
+    let report = DeclarationReport { unapplied, changed: Vec::new() };
     vec![
+        ("DECLARE", 119, Any::Request(declare)),
+        ("DECLARATIONS", 119, Any::Reply(Reply::Declarations(report))),
         ("RETRY_KEEPING_WAITS", 111, Any::Request(retry)),
         ("ANSWER_WAIT", 113, Any::Request(answer)),
         ("WAIT_FOR_CHILD", 114, Any::Request(child)),

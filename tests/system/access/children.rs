@@ -21,7 +21,13 @@ use crate::support::released::release_dir;
 use crate::support::shell::shell;
 use crate::web::heartbeats::Heartbeats;
 
-fn request(cluster: &Cluster, token: &str, method: &str, path: &str, body: &Value) -> Answer {
+pub(super) fn request(
+    cluster: &Cluster,
+    token: &str,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> Answer {
     let headers = [&format!("Authorization: Bearer {token}"), "Content-Type: application/json"];
     let body = if body.is_null() { String::new() } else { body.to_string() };
     http::request(cluster.addr(1), method, path, &headers, &body)

@@ -2,6 +2,7 @@
 
 mod children;
 mod commands;
+mod declarations;
 mod node_states;
 mod owners;
 mod proxies;

@@ -48,6 +48,8 @@ fn sample_calls(ids: &[String], worker: &str) -> Vec<(&'static str, String, Valu
         ("PATCH", "queues/q".into(), json!({"limit_per_group": 1, "ordered": true})),
         ("PATCH", "queues/q".into(), json!({"rate_per_group": "1/1s"})),
         ("PATCH", "queues/q/groups".into(), json!({"group": "a b", "limit": 2, "rate": "none"})),
+        ("POST", "queues/q/declarations".into(), json!({"limit": 2})),
+        ("POST", "queues/q/declarations/check".into(), json!({"limit": 2, "limit_per_group": 3})),
         ("PATCH", "owners".into(), json!({"enabled": true})),
         ("GET", "owners".into(), NONE),
         ("POST", "jobs".into(), json!({"command": ["true"], "in": "1h", "owner": "ann"})),

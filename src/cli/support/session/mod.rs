@@ -22,7 +22,7 @@ use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::change::Event;
 use crate::jobs::command::Limits;
-use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
+use crate::jobs::cron::{CronChange, CronView, MissedChoice, NewCron, Placing};
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::correction::Correction;
@@ -332,8 +332,14 @@ impl Session {
         self.told(self.client.queues(), Effect::Reads)
     }
 
-    pub fn add_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Failure> {
-        self.told(self.client.place_cron(cron, placing), Effect::Writes)
+    pub fn add_cron(
+        &self,
+        cron: NewCron,
+        placing: Placing,
+        choice: MissedChoice,
+    ) -> Result<CronAdded, Failure> {
+        let added = crate::tasks::block_on(self.client.as_async().send_cron(cron, placing, choice));
+        self.told(added, Effect::Writes)
     }
 
     pub fn change_cron(&self, name: &CronName, change: CronChange) -> Result<CronChanged, Failure> {

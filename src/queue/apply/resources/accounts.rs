@@ -213,6 +213,7 @@ impl Machine {
         let created_ms = self.calendar.to_log_time(job.created_ms);
         let start_ms = self.earliest_start_log_time(job).unwrap_or_default().max(created_ms);
         let expires_ms = Millis(start_ms.min(self.now).0.saturating_add(ttl_ms));
+        let expires_ms = self.count_expiry_from_slot(expires_ms, job.options(), job.created_ms);
         self.change_job(id, |job| job.with_extra(|extra| extra.expires_ms = Some(expires_ms)));
     }
 

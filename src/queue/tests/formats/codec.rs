@@ -145,6 +145,7 @@ fn samples() -> Vec<Stamped> {
                 postponed_bytes: None,
             }),
         ),
+        Command::RecordDeclarations(queue("q"), vec![1, u64::MAX]),
         Command::RedoJobs(vec![id(1)], "row-*".into(), true),
         Command::WaitForChild(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), id(2)),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),

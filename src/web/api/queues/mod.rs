@@ -1,5 +1,6 @@
 //! API routes that list queues and their groups, and change their rules.
 
+pub(super) mod declarations;
 pub(super) mod exceptions;
 mod rules;
 

@@ -16,7 +16,8 @@ use raftq::jobs::bulk::{KeptProgress, RetryMode};
 use raftq::jobs::change::{Change, Event, OfCron, Position, Said, What};
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::command_setup::Setup;
-use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
+use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, MissedChoice, NewCron, Placing};
+use raftq::jobs::declarations::DeclareMode;
 use raftq::jobs::dependencies::{AfterFailed, JobIds, Members};
 use raftq::jobs::intake::{Intake, PERCENT_MAX, Progress, ProgressReport};
 use raftq::jobs::job::attempt::{Attempt, JobDetails};
@@ -468,7 +469,7 @@ fn requests() -> impl Strategy<Value = Request> {
             Request::ReportProgress(ProgressReport { job, fence: Fence(fence), percent, note })
         }),
         (new_cron(), any::<bool>(), option::of(cron_name())).prop_map(|(cron, replace, source)| {
-            Request::AddCron(Box::new(cron), Placing { replace, source })
+            Request::AddCron(Box::new(cron), Placing { replace, source }, MissedChoice::Given)
         }),
         (cron_name(), cron_change())
             .prop_map(|(name, change)| Request::ChangeCron { name, change }),
@@ -1023,6 +1024,13 @@ fn level_7_request() -> impl Strategy<Value = Request> {
                 Request::ReadCalls { job, fence: Fence(fence), name, from }
             }
         ),
+        (any::<bool>(), 1u32..99, "[a-z]{1,9}").prop_map(|(is_check, limit, name)| {
+            let crons = [serde_json::json!({"name": name, "spec": "@daily"})];
+            let declared = serde_json::json!({"limit": limit, "crons": crons});
+            let mode = if is_check { DeclareMode::Check } else { DeclareMode::Record };
+            let declared = serde_json::from_value(declared).unwrap();
+            Request::Declare { queue: QueueName::default(), mode, declared }
+        }),
         (vec(job_id(), 0..9), "[a-z*]{1,9}", any::<bool>())
             .prop_map(|(ids, name, dry_run)| Request::RedoJobs { ids, name, dry_run }),
         (job_id(), "[a-z]{1,9}", vec(any::<u8>(), 0..9), any::<bool>()).prop_map(

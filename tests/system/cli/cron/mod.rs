@@ -5,7 +5,7 @@ mod apply;
 mod crontabs;
 mod times;
 
-use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
+use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, MissedChoice, NewCron, Placing};
 use raftq::jobs::job::Body;
 use raftq::jobs::options::Options;
 use raftq::types::{CronName, JobId, Millis, QueueName};
@@ -91,7 +91,7 @@ fn add_sends_the_given_cron() {
     };
     assert_eq!(
         node.received().first(),
-        Some(&Request::AddCron(Box::new(cron), Placing::default()))
+        Some(&Request::AddCron(Box::new(cron), Placing::default(), MissedChoice::Given))
     );
     let object = json(&node.raftq(&["cron", "add", "p", "@hourly", "--payload", "x", "--json"]));
     let wanted = serde_json::json!({"cron": "p", "created": true, "next_ms": 1_795_773_600_000u64});
