@@ -141,8 +141,8 @@ class App(Registry):
         hint, or one that is imported only under `TYPE_CHECKING`. On Python 3.9, write
         `Optional[int]`, not `int | None`. A task's `submit` describes how arguments are checked.
 
-        A result that does not match its hint fails the job without a retry. One that matches but
-        would change is stored with a warning. A reader ignores unknown fields in a result.
+        A result that does not match its hint, or that would arrive changed, fails the job without a
+        retry. A reader ignores unknown fields in a result.
 
         A worker returns a job with an unknown parameter, field or enum member, so that a newer
         worker can run it. A model ignores an unknown field that the submitter left unset. In a job
@@ -225,7 +225,8 @@ class App(Registry):
         the event loop.
 
         If the attempt ends in a sleep or wait, the hook sees a normal return, and `job.waiting_for`
-        is set. A hook that opens a transaction must check that to roll it back.
+        is set. A hook that opens a transaction must check that to roll it back. With Django, the
+        job fails if a step writes through such a transaction, or if a cursor is saved inside it.
         """
         self._run_hooks.add(hook)
         return hook
