@@ -207,7 +207,7 @@ class Examples(unittest.TestCase):
 
         self.assertEqual(vars(deliver(Late, Late(2))), {"size": 2})
 
-    def test_a_lost_init_var_is_a_warning(self):
+    def test_a_lost_init_var_is_rejected(self):
         @dataclass
         class Scaled:
             size: int
@@ -216,9 +216,9 @@ class Examples(unittest.TestCase):
             def __post_init__(self, factor):
                 self.area = self.size * factor
 
-        with self.assertLogs("raftq") as logs:
-            self.assertEqual(deliver(Scaled, Scaled(2, 5)), Scaled(2))
-        self.assertIn("InitVar factor is not sent", logs.output[0])
+        self.assertEqual(deliver(Scaled, Scaled(2)).area, 2)
+        with self.assertRaisesRegex(TypeError, "InitVar factor is not sent"):
+            deliver(Scaled, Scaled(2, 5))
 
     def test_a_lazy_translation_is_rejected_with_advice(self):
         lazy = type("__proxy__", (), {})()

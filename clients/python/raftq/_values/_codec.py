@@ -31,10 +31,7 @@ from ._unset import UnsetKey
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]
-Mode = Literal[
-    "encode", "encode_result",
-    "decode", "decode_set", "decode_lenient", "decode_known", "decode_exact",
-]  # fmt: skip
+Mode = Literal["encode", "decode", "decode_set", "decode_lenient", "decode_known", "decode_exact"]
 """`decode` rejects every unknown field. `decode_set` skips those that were unset in a model, and
 `decode_lenient` all those of a model. Results use `decode_known`, which skips those of any class,
 because a newer worker may have added them. Signals use `decode_exact`, which also keeps a model
@@ -77,7 +74,7 @@ class Codec:
 
     def __init__(self, task: str, name: str, hint: Any, is_result: bool = False) -> None:
         self._task, self._name, self._hint, self._is_result = task, name, hint, is_result
-        compiler = _Compiler("encode_result" if is_result else "encode")
+        compiler = _Compiler("encode")
         self._encode = compiler.compile(hint)
         self._decoders: dict[Mode, Convert] = {}
         # The parts of the hint that JSON cannot represent. Their values are rejected.
@@ -296,7 +293,7 @@ class _Compiler:
     """Builds the conversions of one mode, so that hints are inspected once and not for each job."""
 
     def __init__(self, mode: Mode) -> None:
-        self._mode, self._encodes = mode, mode.startswith("encode")
+        self._mode, self._encodes = mode, mode == "encode"
         self.unsupported: list[Any] = []
         self.has_models = False
         self._records: dict[type, Convert] = {}  # lets a class refer to itself
@@ -494,10 +491,7 @@ class _Compiler:
                     if not hasattr(rebuilt, name) or getattr(rebuilt, name) != getattr(value, name):
                         data[name] = encoded
             if init_vars and rebuilt is not None and _has_other_attributes(value, rebuilt, fields):
-                text = f"the InitVar {', '.join(init_vars)} is not sent: make it a field"
-                if self._mode == "encode_result":
-                    raise Mismatch(text)
-                _warn(f"InitVar of {cls.__name__}", f"{cls.__name__} arrives changed, as {text}")
+                raise Mismatch(f"the InitVar {', '.join(init_vars)} is not sent: make it a field")
             return data
 
         def build(data: Any) -> Any:
