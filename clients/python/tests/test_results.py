@@ -86,6 +86,18 @@ class Doubling:
 
 
 @dataclass
+class UncomparedDoubling(Doubling):
+    count: int = field(compare=False)
+
+
+class Float64(float):
+    """Like NumPy's, whose `==` returns no bool."""
+
+    def __eq__(self, other):
+        return int(float(self) == other)
+
+
+@dataclass
 class Scaled:
     size: int
     factor: dataclasses.InitVar[int] = 1
@@ -132,6 +144,7 @@ class Results(unittest.TestCase):
             (Picky, Picky(code="de"), "result: reading it would raise KeyError"),
             (Loose, Loose(value=date(2030, 1, 2)), "result.value: "),
             (Doubling, Doubling(1), "result.count: "),
+            (UncomparedDoubling, UncomparedDoubling(1), "result.count: "),
             (Scaled, Scaled(2, 5), "result: the InitVar factor"),
             (float, 2**53 + 1, "result: "),
             (time, time(9, tzinfo=BERLIN), "result: "),
@@ -164,6 +177,8 @@ class Results(unittest.TestCase):
             (Excluded, Excluded()),
             (list[User], [User(id=2)]),
             (Scaled, Scaled(2)),
+            (float, Float64(0.5)),
+            (tuple[float, Any], (Float64(0.5), Float64(1.5))),
             (datetime, datetime(2030, 1, 2, 3, tzinfo=BERLIN)),
         ]:
             with self.subTest(hint=hint):

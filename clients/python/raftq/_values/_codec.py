@@ -80,6 +80,7 @@ class Codec:
         # The parts of the hint that JSON cannot represent. Their values are rejected.
         self.unsupported = compiler.unsupported
         self.has_models = compiler.has_models
+        self._compares_fields = compiler.has_models or compiler.has_uncompared_fields
         # The classes whose values are the same in JSON, and need neither conversion nor check.
         scalars = (_NONE, bool, int, str)
         matching = scalars if hint is Any else [each for each in scalars if each is hint]
@@ -126,7 +127,7 @@ class Codec:
     def _check_result(self, value: object, data: Any) -> None:
         try:
             received = self._decoder("decode_known")(_through_text(data))
-            check_equal(value, received, _as_own_class if self.has_models else None)
+            check_equal(value, received, _as_own_class if self._compares_fields else None)
         except (Mismatch, RecursionError):
             raise
         except Exception as error:  # of a validator. A retry would repeat the work, and the error.
@@ -295,7 +296,7 @@ class _Compiler:
     def __init__(self, mode: Mode) -> None:
         self._mode, self._encodes = mode, mode == "encode"
         self.unsupported: list[Any] = []
-        self.has_models = False
+        self.has_models = self.has_uncompared_fields = False
         self._records: dict[type, Convert] = {}  # lets a class refer to itself
 
     def compile(self, hint: Any) -> Convert:
@@ -509,6 +510,7 @@ class _Compiler:
         optional = {n for n, hint in annotated.items() if "NotRequired[" in str(hint)}
         if dataclasses.is_dataclass(cls):
             names = [field.name for field in dataclasses.fields(cls)]
+            self.has_uncompared_fields |= not all(it.compare for it in dataclasses.fields(cls))
             late += [field.name for field in dataclasses.fields(cls) if not field.init]
             init_vars += [n for n, hint in hints.items() if isinstance(hint, dataclasses.InitVar)]
         else:

@@ -112,6 +112,8 @@ def _is_equivalent(sent: Any, received: Any) -> bool:
     if isinstance(sent, datetime) and isinstance(received, datetime):
         # During a clock change, times of different zones are never equal.
         return sent.isoformat() == received.isoformat()
+    if isinstance(sent, float) and isinstance(received, float):
+        return float(sent) == received  # NumPy's `==` returns no bool.
     if type(sent) is not type(received) or isinstance(sent, enum.Enum):
         return False
     if isinstance(sent, Decimal):  # NaN
