@@ -375,6 +375,7 @@ class Losses(Case):
             with self.assertRaisesRegex(OperationalError, "celery.events"):
                 publish(narrow, exchange, "a", 1, delivery_mode=mode)
 
+    @mock.patch("raftq.celery._consumer.TRY_SECONDS", DEADLINE_S)
     def test_listener_without_a_workers_token_gets_transient_messages(self):
         token, writing = self.token("celery.*"), self.connect(self.token())
 
@@ -577,7 +578,9 @@ class Degraded(Case):
         queues = [kombu.Queue(name, exchange, "#")(reading) for name in ("first", "full")]
         for queue in queues:
             queue.declare()
-        send = partial(publish, self.connect(), exchange, "a", 1, delivery_mode=1)
+        # kombu 5.6 cannot declare a producer's own exchange again in a retry.
+        options = {"exchange": exchange.name, "declare": [exchange]}
+        send = partial(kombu.Producer(self.connect()).publish, 1, "a", 1, **options)
         with full_once("full"):
             self.assertRaises(_cluster.Unavailable, send)
         self.assertEqual([it.purge() for it in queues], [1, 0])
