@@ -22,6 +22,7 @@ import child_limits
 import child_rules
 import child_trees
 import children
+import declarations
 import repeats
 import replays
 import rounds
@@ -47,7 +48,7 @@ TABLES = {
     "node-testing": {},
 }
 CHILD_MODULES = (children, child_ends, child_limits, child_trees, child_rules, child_examples)
-for module in (repeats, replays, rounds, wait_examples, *CHILD_MODULES):
+for module in (declarations, repeats, replays, rounds, wait_examples, *CHILD_MODULES):
     TABLES = {name: table | module.table(name) for name, table in TABLES.items()}
 
 
