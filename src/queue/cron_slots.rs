@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn latest_slot_is_the_last_of_the_successive_slots() {
-        let (zone, mut rng) = (zone("Europe/Berlin"), fastrand::Rng::with_seed(1));
+        let zone = zone("Europe/Berlin");
         for text in ["@every 7h", "30 2 * * *", "0 */5 * * *", "0 0 1 * *"] {
             let spec = Spec::parse(text).unwrap();
             let next = |at: &Millis| following(&spec, &zone, *at, *at);
@@ -237,7 +237,7 @@ mod tests {
             let all: Vec<Millis> = std::iter::successors(first, next).take(200).collect();
             assert_eq!(latest_until(&spec, &zone, all[0], Millis(0)), all[0]);
             for pair in all.windows(2) {
-                for until in [pair[0].0, rng.u64(pair[0].0..pair[1].0), pair[1].0 - 1] {
+                for until in [pair[0].0, pair[0].0 + 1, pair[1].0 - 1] {
                     assert_eq!(
                         latest_until(&spec, &zone, all[0], Millis(until)),
                         pair[0],

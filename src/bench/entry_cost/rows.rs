@@ -28,7 +28,7 @@ use super::{calls, sharing};
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 52] = [
+pub(crate) const ROWS: [Row; 53] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -675,7 +675,9 @@ fn record_declarations_cost(jobs: u64) -> Cost {
     let declared = Box::new(Declarations { crons, ..Declarations::default() });
     let (queue, mode) = (QueueName::default(), DeclareMode::Record);
     let request = Request::Declare { queue, mode, declared };
-    node_with_crons(jobs, 0).measure_worst_turn(|node| {
+    let mut fixture = Fixture::with_jobs((0..jobs).map(plain_job));
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::DECLARATIONS);
+    Node::new(fixture).measure_worst_turn(|node| {
         let reply = node.request(request.clone());
         assert!(matches!(reply, Reply::QueueChanged(_)), "{reply:?}");
     })

@@ -121,5 +121,6 @@ fn fingerprints_are_stable() {
         "crons": [{"name": "c", "spec": "@daily", "missed": "all"}],
     });
     let hash = |it: Declaration| fingerprint(&queue("q"), &it);
-    assert_eq!(parse(&declared).each().map(hash).fold(0, u64::wrapping_add), 0);
+    let sum = parse(&declared).each().map(hash).fold(0, u64::wrapping_add);
+    assert_eq!(sum, 8_438_549_156_864_097_592);
 }

@@ -44,6 +44,9 @@ impl<W> Replica<W> {
             return self.reject(waiter, Refusal::invalid(fault));
         }
         let Some(waiter) = self.reject_if_not_leader_or_timed_out(waiter, arrived) else { return };
+        if choice == MissedChoice::Omitted && !self.raft.own_term_applied() {
+            return self.reject(waiter, not_caught_up_error());
+        }
         let level = cron.options.as_ref().map(|options| options.level());
         if let Some(refusal) = level.and_then(|level| self.level_too_low_rejection(level)) {
             return self.reject(waiter, refusal);
@@ -90,10 +93,7 @@ impl<W> Replica<W> {
         let replaced = self.leader.as_ref().and_then(|leader| leader.cron_replaced_index);
         let is_replacing = replaced.is_some_and(|index| self.machine.applied_index() < index);
         if change == CronChange::Resume && (is_replacing || !self.raft.own_term_applied()) {
-            let text = "this leader has not caught up with its log yet; retry in a moment";
-            let refusal = Refusal::unavailable(text);
-            let retry_after_ms = Some(RETRY_AFTER_MS);
-            return self.reject(waiter, Refusal { retry_after_ms, ..refusal });
+            return self.reject(waiter, not_caught_up_error());
         }
         let known = self.machine.crons().get(&name);
         let next_ms = match change {
@@ -237,6 +237,11 @@ pub(in crate::replica) fn cron_change_reply(
             }
         },
     }
+}
+
+fn not_caught_up_error() -> Refusal {
+    let text = "this leader has not caught up with its log yet; retry in a moment";
+    Refusal { retry_after_ms: Some(RETRY_AFTER_MS), ..Refusal::unavailable(text) }
 }
 
 fn no_such_cron_error() -> Refusal {

@@ -37,8 +37,12 @@ fn stall_until(world: &mut World, wall_ms: u64) {
 }
 
 fn newest_leader() -> World {
-    let mut world = World::leader(1);
-    world.turns(1100);
+    let mut world = World::new(1);
+    let config = Config { level_max: Level::NEWEST, ..config(Limits::default()) };
+    let turn = Turn { now: Ticks(0), wall: Millis(1000) };
+    (world.replica, world.keeps_log) =
+        (Replica::new(config, boot(1, &[]), Machine::new(), turn), true);
+    world.turns(1400);
     assert_eq!(world.replica.machine().level(), Level::NEWEST);
     world
 }

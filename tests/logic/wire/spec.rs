@@ -185,6 +185,7 @@ fn documented_limits_match_the_constants() {
         ("RATE_COUNT_MAX", u64::from(queue_rules::RATE_COUNT_MAX)),
         ("RULED_QUEUES_MAX", raftq::queue::queues::RULED_QUEUES_MAX as u64),
         ("CRONS_MAX", cron::CRONS_MAX as u64),
+        ("DESCRIPTIONS_MAX", raftq::jobs::declarations::DESCRIPTIONS_MAX as u64),
         ("SPEC_BYTES_MAX", cron_spec::SPEC_BYTES_MAX as u64),
         ("EVERY_MS_MIN", cron_spec::EVERY_MS_MIN),
         ("ON_TIME_MS", cron::ON_TIME_MS),
