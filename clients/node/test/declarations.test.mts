@@ -85,14 +85,15 @@ test("an operator's override holds, also if apply found the rule installed", asy
   for (const limit of [9, null]) {
     await app.queue('override').update({ limit });
     await start();
-    assert.equal((await read('queues/override')).limit, limit);
+    assert.equal((await read('queues/override')).limit ?? null, limit);
   }
   assert.equal(changes().length, 2);
 });
 
 test('a worker checks each of its own queues, and no other', async (t) => {
   const relay = await startRelay(t, node);
-  const { app, start } = release('plain', { limit: null, retain: {} }, undefined, relay.address);
+  const retain = { count: 3 };
+  const { app, start } = release('plain', { limit: null, retain }, undefined, relay.address);
   app.declare('foreign', { queue: 'foreign', limit: 1 });
   app.task('second', { queue: 'second', rate: '1/s' }, () => null);
   app.cron('third', { queue: 'third', ...yearly }, () => null);

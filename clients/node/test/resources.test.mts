@@ -124,7 +124,9 @@ test('a submit warns once if no worker is large enough', async (t) => {
 });
 
 test('the command line declares resources', async () => {
-  const command = [CLI, 'worker', path('../example/shop.mjs')];
+  const shop = path('../example/shop.mjs');
+  assert.equal(await Process.node([CLI, 'apply', shop]).exited, 0);
+  const command = [CLI, 'worker', shop];
   const start = (...flags: string[]) =>
     Process.node([...command, ...flags.map((it) => `--resource=${it}`)]);
   for (const [flags, message] of [
