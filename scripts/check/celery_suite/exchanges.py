@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
 """Compares raftq with Redis for every set-up of an exchange, a queue and a consumer.
 
-raftq must deliver Redis's messages, and those of a durable fanout queue. The script needs
-redis-server and .ci/celery-requirements.txt.
+raftq must deliver Redis's messages, or log a warning. It needs redis-server and
+.ci/celery-requirements.txt.
 """
 
 from __future__ import annotations
 
 import argparse
+import logging
+import logging.handlers
 import multiprocessing
 import sys
 from collections.abc import Iterator
@@ -36,6 +38,8 @@ def main() -> int:
     parser.add_argument("program", help="the raftq binary")
     args = parser.parse_args()
     end_on_signals()
+    warnings = logging.handlers.BufferingHandler(sys.maxsize)
+    logging.getLogger("raftq").addHandler(warnings)
     with Servers(args.program, 1) as servers, ThreadPoolExecutor(THREADS) as pool:
         # kombu's Redis channels share a dictionary, without a lock.
         with ProcessPoolExecutor(THREADS, multiprocessing.get_context("spawn")) as processes:
@@ -46,15 +50,16 @@ def main() -> int:
         def problems(case: Case) -> Iterator[str]:
             if on_redis[case] != case.on_redis():
                 yield f"Redis delivers {on_redis[case]}"
-            _, seen = run(case, connect, connect, len(case.on_raftq()))
-            if seen != case.on_raftq():
+            queue, seen = run(case, connect, connect, len(case.on_raftq()))
+            is_warned = any(queue in it.getMessage() for it in list(warnings.buffer))
+            if seen != case.on_raftq() or case.is_lost() and not is_warned:
                 yield f"raftq delivers {seen}"
 
         found = list(pool.map(lambda case: [f"{case}: {it}" for it in problems(case)], CASES))
     for lines in filter(None, found):
         print(*lines, sep="\n")
-    failed = sum(map(bool, found))
-    print(f"{len(CASES)} set-ups: {failed} failed")
+    lost, failed = sum(map(Case.is_lost, CASES)), sum(map(bool, found))
+    print(f"{len(CASES)} set-ups: {failed} failed, {lost} only warn")
     return 1 if failed else 0
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from amqp.protocol import queue_declare_ok_t
 from celery.worker.state import revoked
 from kombu.exceptions import ChannelError, OperationalError
-from kombu.transport.base import StdChannel
+from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
 from kombu.utils import json
 
 from .._core import PERMISSION_DENIED, Refused, Report, _warn
@@ -34,7 +34,7 @@ from ._messages import (
     valid_name,
 )
 from ._renewal import NOT_RENEWED, Renewal
-from ._routing import ACKNOWLEDGED, LISTENING, Binding, Routes
+from ._routing import Binding, BindingsDenied, Routes
 from ._weak import WeakCallback
 
 if TYPE_CHECKING:
@@ -47,6 +47,10 @@ UNDRAINED_BROADCASTS_MAX = 10_000
 CLOSE_S = 5.0
 # How long a caller waits for a large reply that has been announced.
 ANNOUNCED_S = 30.0
+NOT_DURABLE = (
+    "queue {} is not durable, because exchange {} is a fanout: each running consumer gets every "
+    "message, and none is stored. Use a topic exchange, or set auto_delete"
+)
 NOT_STORED = "an auto_delete queue may miss messages, since storing its bindings failed"
 NOT_REVOKED = "a revoked retry may run after its workers restart, since cancelling it failed"
 
@@ -67,9 +71,9 @@ def _is_events(exchange: str, kind: str | None) -> bool:
 
 
 def _is_stored(binding: Binding) -> bool:
-    """Events and remote control are never queued, so publishers need not know their bindings."""
-    is_control = binding.exchange.endswith(".pidbox")
-    return not is_control and not _is_events(binding.exchange, binding.type)
+    """Broadcasts and events are never queued, so publishers need not know their bindings."""
+    exchange, kind = binding.exchange, binding.type
+    return not _feed(exchange, kind) and not _is_events(exchange, kind)
 
 
 class _Subscription:
@@ -179,6 +183,9 @@ class Channel(StdChannel):  # type: ignore[misc]
     def exchange_delete(self, exchange: str, **_: object) -> None:
         self._router.types.pop(exchange, None)
 
+    def prepare_queue_arguments(self, arguments: Any, expires: Any = None, **_: object) -> Any:
+        return to_rabbitmq_queue_arguments(arguments, expires=expires)
+
     @kombu_errors()
     def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
         queue = queue or f"amq.gen-{uuid.uuid4()}"
@@ -186,6 +193,10 @@ class Channel(StdChannel):  # type: ignore[misc]
         if not passive and options.get("auto_delete"):
             self.transport.temporary_queues.add(queue)
             return queue_declare_ok_t(queue, 0, 0)
+        if not passive:
+            self.transport.transient_queues.discard(queue)
+            if not options.get("durable", True) or "x-expires" in (options.get("arguments") or ()):
+                self.transport.transient_queues.add(queue)
         _, pending = _jobs.counts(self.transport.cluster, valid_name(queue))
         return queue_declare_ok_t(queue, pending, 0)
 
@@ -195,7 +206,9 @@ class Channel(StdChannel):  # type: ignore[misc]
         if queue in self.transport.temporary_queues:
             self._store_temporary({binding})
         elif _is_stored(binding):
-            self._router.store_declared(self.transport.cluster, binding, is_temporary=False)
+            self._store_lasting(binding)
+        elif binding.is_fanout():
+            _warn(f"celery fanout {queue}", NOT_DURABLE.format(queue, exchange))
         bindings = self._router.bindings.setdefault(queue, set())
         is_new = binding not in bindings
         bindings.add(binding)
@@ -206,24 +219,31 @@ class Channel(StdChannel):  # type: ignore[misc]
             if is_new and queue in channel._callbacks:
                 channel._listen(queue)
 
+    def _store_lasting(self, binding: Binding) -> None:
+        is_durable = binding.queue not in self.transport.transient_queues
+        stores_transient = is_durable and binding.type == "topic"
+        try:
+            self._router.store_declared(self.transport.cluster, binding, False, stores_transient)
+        except BindingsDenied:
+            if not binding.is_incidental():  # The queue's consumer stores that one, or raises.
+                raise
+
     def _store_temporary(
-        self, bindings: set[Binding], no_ack: bool | None = None, is_renewal: bool = False
+        self, bindings: set[Binding], has_acks: bool = False, is_renewal: bool = False
     ) -> bool:
         """Returns False if the cluster is full or unavailable, which only warns: a consumer has to
-        start on a full cluster too, in order to drain it. `no_ack` is None without a consumer."""
+        start on a full cluster too, in order to drain it."""
         loss, try_to = NOT_RENEWED if is_renewal else NOT_STORED, self.transport.cluster.try_to
 
         def store(binding: Binding, cluster: Cluster) -> bool:
-            consumer = None
-            if binding.type == "topic" and no_ack is not None:
-                consumer = LISTENING if no_ack else ACKNOWLEDGED
-            self._router.store_declared(cluster, binding, True, consumer)
+            stores_transient = has_acks and binding.type == "topic"
+            self._router.store_declared(cluster, binding, True, stores_transient)
             return True
 
         results = [
             try_to(functools.partial(store, it), loss, not is_renewal)
             for it in bindings
-            if _is_stored(it) and not it.is_fanout()
+            if _is_stored(it)
         ]
         return all(results)
 
@@ -232,8 +252,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._unbind(self._router.binding(queue, exchange, routing_key))
 
     def _unbind(self, binding: Binding) -> None:
-        is_broadcast = binding.is_fanout() and binding.queue in self.transport.temporary_queues
-        if _is_stored(binding) and not is_broadcast:
+        if _is_stored(binding):
             self._router.unbind(self.transport.cluster, binding)
         self._router.bindings.get(binding.queue, set()).discard(binding)
 
@@ -253,6 +272,7 @@ class Channel(StdChannel):  # type: ignore[misc]
     def after_reply_message_received(self, queue: str) -> None:
         self._router.bindings.pop(queue, None)
         self.transport.temporary_queues.discard(queue)
+        self.transport.transient_queues.discard(queue)
         self._stop_listening(queue)
 
     # Publishing.
@@ -290,10 +310,12 @@ class Channel(StdChannel):  # type: ignore[misc]
             _jobs.publish(cluster, valid_name(key), message)
             return
         kind, broadcast = self._router.types.get(exchange), self.transport.broadcaster.publish
-        if feed := _feed(exchange, None):  # remote control
-            ids = _jobs.revoked_ids(decoded_body(message)) if feed == BROADCASTS else []
+        if feed := _feed(exchange, kind):
+            is_control = exchange.endswith(".pidbox")
+            is_command = feed == BROADCASTS and is_control
+            ids = _jobs.revoked_ids(decoded_body(message)) if is_command else []
             unreached = _jobs.revoke(cluster, ids)
-            broadcast(feed, message, True)
+            broadcast(feed, message, is_control)
             if unreached:  # The scan must not delay the command, which may terminate a task.
                 revoke = functools.partial(_jobs.revoke_spares, task_ids=unreached)
                 cluster.try_to(revoke, NOT_REVOKED, is_brief=False)
@@ -303,12 +325,16 @@ class Channel(StdChannel):  # type: ignore[misc]
         is_transient = properties.get("delivery_mode") == TRANSIENT
         if is_event and is_transient:
             return broadcast(EVENTS, message, True)
-        if kind == "fanout" or kind == "topic" and is_transient and not is_task:
-            routes = self._router.route_broadcast(cluster, exchange, key, is_task, kind == "fanout")
-            return self._broadcast(BROADCASTS if kind == "fanout" else EVENTS, message, routes)
+        if kind == "topic" and is_transient and not is_task:
+            routes = self._router.route_transient(cluster, exchange, key)
+            if queued := self._publish_copies(message, routes):
+                # Its size has been checked, and the list must not count against the limit.
+                return broadcast(EVENTS, {**message, QUEUED: queued}, True)
+            # Consumers with `no_ack` rely on this broadcast, which needs no token for their queue.
+            return broadcast(EVENTS, message, False)
         bindings, declared = self._router.route(cluster, exchange, key, is_task)
-        if any(binding.type == "fanout" for binding in (*bindings, *declared)):
-            self._broadcast(BROADCASTS, message, declared)
+        if any(binding.type == "fanout" for binding in bindings):
+            broadcast(BROADCASTS, message, False)
         elif routes := {**declared, **dict.fromkeys(bindings, True)}:
             if not any(routes.values()):  # The message has no other place to go.
                 routes = dict.fromkeys(routes, True)
@@ -324,13 +350,6 @@ class Channel(StdChannel):  # type: ignore[misc]
                 f"no queue is bound to exchange {exchange!r} with routing key {key!r}: "
                 "name the task's queue, or start a worker that consumes it"
             )
-
-    def _broadcast(self, feed: str, message: Envelope, routes: Routes) -> None:
-        """Running consumers need no token for their queue to get the broadcast."""
-        if queued := self._publish_copies(message, routes):
-            message = {**message, QUEUED: queued}
-        # A copy has passed the size check, and the list must not count against the limit.
-        self.transport.broadcaster.publish(feed, message, bool(queued))
 
     def _publish_copies(self, message: Envelope, routes: Routes) -> list[str]:
         """Returns the queues that got it. Another program's temporary queue must not stop a
@@ -380,19 +399,19 @@ class Channel(StdChannel):  # type: ignore[misc]
         names = {feed for feed in feeds.values() if feed} | ({EVENTS} if events else set())
         if names:
             self._subscribe(queue, names).callback = callback
-        jobs, has_stored_fanout = None, is_durable and any(map(Binding.is_fanout, bindings))
+        jobs = None
         has_jobs = self._jobs is not None and self._jobs.has_queue(name)
         if queue in self.optional_jobs:
             jobs = self.optional_jobs[queue]
-        elif has_jobs or has_stored_fanout or not feeds or None in feeds.values():
+        elif has_jobs or not feeds or None in feeds.values():
             jobs = self.jobs
         elif any(feeds[it] == EVENTS for it in bindings - events):
             jobs = JobConsumer(self.transport.cluster, self.transport.inbox)
             self.optional_jobs[queue], jobs.is_optional = jobs, True
         if jobs and not is_durable:
-            is_stored = self._store_temporary(bindings, no_ack)
+            is_stored = self._store_temporary(bindings, not no_ack)
             if queue not in self._renewals:
-                self._renewals[queue] = Renewal(self._renew, queue, no_ack)
+                self._renewals[queue] = Renewal(self._renew, queue, not no_ack)
             if bindings:  # A reply queue never needs the thread.
                 self._renewals[queue].start(is_stored)
         if jobs and (is_new_consumer or not jobs.has_queue(name)):
@@ -405,9 +424,9 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._subscriptions[queue].follow(self._router.bindings[queue], feeds)
         return self._subscriptions[queue]
 
-    def _renew(self, queue: str, no_ack: bool) -> bool:
+    def _renew(self, queue: str, has_acks: bool) -> bool:
         bindings = set(self._router.bindings.get(queue, ()))
-        return self._store_temporary(bindings, no_ack, is_renewal=True)
+        return self._store_temporary(bindings, has_acks, is_renewal=True)
 
     def basic_cancel(self, consumer_tag: str, **_: object) -> None:
         queue = self._consumers.pop(consumer_tag, None)

@@ -17,12 +17,12 @@ NOT_RENEWED = "an auto_delete queue may miss messages, since renewing its bindin
 class Renewal:
     """Calls a channel's method `store` regularly, until it is stopped or the channel is collected.
 
-    `store` gets the queue and `no_ack`, and returns whether it has succeeded.
+    `store` gets the queue and `has_acks`, and returns whether it has succeeded.
     """
 
-    def __init__(self, store: Callable[[str, bool], bool], queue: str, no_ack: bool) -> None:
+    def __init__(self, store: Callable[[str, bool], bool], queue: str, has_acks: bool) -> None:
         self._store = weakref.WeakMethod(store, self._on_collected)
-        self._queue, self._no_ack = queue, no_ack
+        self._queue, self._has_acks = queue, has_acks
         self._pid, self._stop = os.getpid(), threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -49,7 +49,7 @@ class Renewal:
     def _renew(self) -> bool:
         store = self._store()
         try:
-            return store is not None and store(self._queue, self._no_ack)
+            return store is not None and store(self._queue, self._has_acks)
         except Exception as error:  # The thread must outlive any one failure.
             _warn(f"celery {NOT_RENEWED}", f"{NOT_RENEWED}: {error!r}")
             return False

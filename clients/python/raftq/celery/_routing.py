@@ -16,7 +16,7 @@ from typing import NamedTuple
 from celery._state import _get_active_apps
 from kombu.exceptions import OperationalError
 
-from .._core import NOT_FOUND, PERMISSION_DENIED, RaftqError, Refused
+from .._core import NOT_FOUND, PERMISSION_DENIED, RaftqError, Refused, log
 from ._cluster import Cluster
 from ._messages import hashed_id
 
@@ -27,9 +27,9 @@ QUEUE = "celery.bindings"
 # Consumers of durable queues store the first kind. Only that kind displaces an implied binding,
 # and only the second can expire.
 KINDS = CONSUMED, DECLARED = "exchange", "declared"
-# The consumer of a temporary binding, as a key of its metadata. A listener has `no_ack`, and gets
-# the transient messages of a topic exchange as broadcasts, so that none are left when it has gone.
-ACKNOWLEDGED, LISTENING = "acknowledged", "listening"
+# This key in the metadata of a declared binding makes its queue store transient topic messages. A
+# durable queue has it, and so does a temporary one whose consumer acknowledges.
+STORES_TRANSIENT = "acknowledged"
 BINDINGS_MAX = 10_000
 DECLARED_MAX = 1_000
 # The binding of an `auto_delete` queue expires unless a consumer renews it.
@@ -71,11 +71,23 @@ class Binding(NamedTuple):
         """Whether this is the binding that Celery gives a queue by default."""
         return self.type == "direct" and self.exchange == self.key == self.queue
 
+    def is_incidental(self) -> bool:
+        """Whether Celery has bound an entry of `task_queues` like the default queue, for lack of
+        an exchange and a key. Its tasks do not use that binding."""
+        if not self._replace(queue=self.key).is_implied():
+            return False
+        return any(
+            self.exchange == app.conf.task_default_exchange
+            and self.queue in (getattr(it, "name", it) for it in app.conf.task_queues or ())
+            for app in list(_get_active_apps())
+            if app.configured
+        )
+
 
 class Stored(NamedTuple):
     binding: Binding
     job: bytes
-    consumer: str | None  # ACKNOWLEDGED, LISTENING, or None for a mere declaration
+    stores_transient: bool  # Otherwise its consumers get such messages as broadcasts.
     expiry: float  # in Unix time
 
 
@@ -113,16 +125,14 @@ class Router:
             self._cache[hashed_id(kind, exchange)] = (time.monotonic() + CACHE_S, [])
         return found | {implied}, {}
 
-    def route_broadcast(
-        self, cluster: Cluster, exchange: str, key: str, is_task: bool, is_fanout: bool
-    ) -> Routes:
-        """Returns the matching bindings whose queues also need the broadcast message as a job."""
-        matching = functools.partial(self._matching, cluster, exchange, key, is_task)
-        if is_fanout:
-            return _routes(matching(DECLARED, True))
-        stored = matching(CONSUMED, False)
-        stored += matching(DECLARED, bool(stored))
-        return _routes([it for it in stored if it.consumer != LISTENING])
+    def route_transient(self, cluster: Cluster, exchange: str, key: str) -> Routes:
+        """Returns the matching bindings of a topic exchange that a broadcast does not serve."""
+        stored = self._matching(cluster, exchange, key, False, CONSUMED, False)
+        stored += self._matching(cluster, exchange, key, False, DECLARED, bool(stored))
+        routes = _routes([it for it in stored if it.stores_transient])
+        for queue in {it.binding.queue for it in stored} - {it.queue for it in routes}:
+            _warn_not_stored(queue, exchange)
+        return routes
 
     def unbind(self, cluster: Cluster, binding: Binding) -> None:
         if not binding.is_implied():
@@ -137,7 +147,7 @@ class Router:
             _submit(cluster, CONSUMED, binding, {})
 
     def store_declared(
-        self, cluster: Cluster, binding: Binding, is_temporary: bool, consumer: str | None = None
+        self, cluster: Cluster, binding: Binding, is_temporary: bool, stores_transient: bool
     ) -> None:
         """Stores or renews a binding, and removes the expired ones of its exchange.
 
@@ -150,25 +160,20 @@ class Router:
         wanted = now + TEMPORARY_S if is_temporary else math.inf
         live = [it for it in stored if it.expiry >= now]
         own = [it for it in live if it.binding == binding]
-        same = [it for it in own if it.consumer == consumer]
-        replaced = []
-        if consumer == LISTENING:  # Its declaration must not collect messages after it has gone.
-            replaced = [it for it in own if it.consumer is None and it.expiry < math.inf]
-        if not any(it.expiry >= wanted - RENEWAL_S / 2 for it in same):
-            self._remove(cluster, [it.job for it in stored if it.expiry < now])
-            if not own and len({it.binding for it in live}) >= DECLARED_MAX:
-                raise OperationalError(
-                    f"cannot bind queue {binding.queue}: exchange {exchange} has {DECLARED_MAX} "
-                    "bindings, which is the limit. Delete unused queues, or use another exchange"
-                )
-            meta = {consumer: "1"} if consumer else {}
-            job = _submit(cluster, DECLARED, binding, {**meta, "expiry": str(wanted)})
-            # Otherwise each poll of the queue would renew the binding until the cache expires.
-            stored.append(Stored(binding, job, consumer, wanted))
-            replaced += same
-        if replaced:
-            self._remove(cluster, [it.job for it in replaced])
-            stored[:] = [it for it in stored if it not in replaced]
+        same = [it for it in own if it.stores_transient == stores_transient]
+        if any(it.expiry >= wanted - RENEWAL_S / 2 for it in same):
+            return
+        self._remove(cluster, [it.job for it in stored if it.expiry < now])
+        if not own and len({it.binding for it in live}) >= DECLARED_MAX:
+            raise OperationalError(
+                f"cannot bind queue {binding.queue}: exchange {exchange} has {DECLARED_MAX} "
+                "bindings, which is the limit. Delete unused queues, or use another exchange"
+            )
+        meta = {STORES_TRANSIENT: "1"} if stores_transient else {}
+        job = _submit(cluster, DECLARED, binding, {**meta, "expiry": str(wanted)})
+        # Otherwise each poll of the queue would renew the binding until the cache expires.
+        stored.append(Stored(binding, job, stores_transient, wanted))
+        self._remove(cluster, [it.job for it in same])
 
     def _remove(self, cluster: Cluster, jobs: list[bytes]) -> None:
         """An open batch keeps its cancelled jobs beyond retention. Only an admin may purge them."""
@@ -223,8 +228,8 @@ class Router:
                 Binding(*json.loads(meta["binding"])),
                 float(meta.get("expiry", "inf")),
             )
-            consumer = next((it for it in (ACKNOWLEDGED, LISTENING) if it in meta), None)
-            stored.append(Stored(binding, job["id"], consumer, expiry))
+            stores_transient = kind == CONSUMED or STORES_TRANSIENT in meta
+            stored.append(Stored(binding, job["id"], stores_transient, expiry))
         self._cache[batch] = (time.monotonic() + CACHE_S, stored)
         return stored
 
@@ -237,7 +242,7 @@ def _routes(stored: list[Stored]) -> Routes:
 def _submit(cluster: Cluster, kind: str, binding: Binding, meta: dict[str, str]) -> bytes:
     batch, text = hashed_id(kind, binding.exchange), json.dumps(binding)
     submit = functools.partial(cluster.client.submit, queue=QUEUE)
-    key = hashed_id(text, *meta, *meta.values())
+    key = hashed_id(text, *meta.values())
     meta = {"binding": text, **meta}
     try:
         submit(payload=binding.exchange.encode(), job_id=batch, hold=True)
@@ -252,4 +257,14 @@ def _denied(exchange: str, error: RaftqError) -> BindingsDenied:
     return BindingsDenied(
         f"cannot use the bindings of exchange {exchange}: {error}. Put a submitter's "
         "token that includes the queues `celery.*` in the broker URL. See docs/celery.md"
+    )
+
+
+@functools.lru_cache(maxsize=BINDINGS_MAX)
+def _warn_not_stored(queue: str, exchange: str) -> None:
+    log.warning(
+        "queue %s does not store the transient messages of topic exchange %s: only running no_ack "
+        "consumers get them. Declare it as durable, or publish with delivery_mode=2",
+        queue,
+        exchange,
     )

@@ -50,6 +50,8 @@ class Transport(base.Transport):  # type: ignore[misc]
         self.pid = os.getpid()
         self.router = _routing.Router()
         self.temporary_queues: set[str] = set()
+        # Declared with `durable=False` or an expiry. Unlike temporary ones, they stay bound.
+        self.transient_queues: set[str] = set()
         self.channels: list[Channel] = []
         self._channel_ids = itertools.count(1)
         self._inbox: Inbox | None = None

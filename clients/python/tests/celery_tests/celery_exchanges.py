@@ -37,9 +37,19 @@ class Case(NamedTuple):
         """scripts/check/celery_suite/exchanges.py compares this with a real server."""
         return MESSAGES if self.consumes_first or self.type != "fanout" else []
 
+    def is_broadcast(self) -> bool:
+        return self.type == "topic" and self.delivery_mode == 1 and self.declares_exchange
+
+    def is_lost(self) -> bool:
+        """Whether raftq logs a warning, instead of delivering the messages."""
+        is_durable = self.durable and not (self.auto_delete or self.exclusive)
+        return self.is_broadcast() and not self.consumes_first and not is_durable
+
     def on_raftq(self) -> list[int]:
-        """Unlike Redis, raftq also keeps the messages of a fanout for a durable queue."""
-        return self.on_redis() if self.auto_delete or self.exclusive else MESSAGES
+        return [] if self.is_lost() else self.on_redis()
+
+    def allows(self, seen: list[int]) -> bool:
+        return seen == self.on_raftq()
 
 
 _FLAG = (False, True)

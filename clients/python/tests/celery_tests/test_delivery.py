@@ -23,6 +23,12 @@ from raftq.celery import MessageTooLarge, _broadcasts, _channel, _cluster, _requ
 
 TRANSPORT = "raftq.celery:Transport"
 SEED, SAMPLE = 1, 24
+NOT_DURABLE = [
+    {"auto_delete": True},
+    {"durable": False},
+    {"expires": 60},
+    {"queue_arguments": {"x-expires": 60_000}},
+]
 DENIED = r"cannot use the bindings of exchange .*`celery\.\*`"
 
 
@@ -85,17 +91,18 @@ class Case(unittest.TestCase):
 
 
 class Exchanges(Case):
-    def test_sample_gives_the_messages_of_redis(self):
+    def test_sample_gives_the_messages_of_redis_or_a_warning(self):
         sample = random.Random(SEED).sample([it for it in CASES if it.type != "fanout"], SAMPLE)
         sample += random.Random(SEED).sample([it for it in CASES if it.type == "fanout"], 3)
 
         def deliver(case):
             return run(case, self.connect, self.connect, len(case.on_raftq()))
 
-        with ThreadPoolExecutor(12) as pool:
+        with self.assertLogs("raftq", "WARNING") as logs, ThreadPoolExecutor(12) as pool:
             results = list(pool.map(deliver, sample))
-        for case, (_, seen) in zip(sample, results):
-            self.assertEqual(seen, case.on_raftq(), case)
+        for case, (queue, seen) in zip(sample, results):
+            self.assertTrue(case.allows(seen), (case, seen))
+            self.assertTrue(not case.is_lost() or queue in str(logs.output), case)
 
     def test_each_queue_of_an_exchange_gets_each_message_once(self):
         exchange, reading, writing = (
@@ -247,7 +254,7 @@ class Exchanges(Case):
 
 
 class Losses(Case):
-    """A message reaches each queue that RabbitMQ would keep it in, or its publisher raises."""
+    """A direct or topic message reaches each durable queue, or its publisher raises."""
 
     def declared(self, exchange, **options):
         queue = kombu.Queue(unique("q"), exchange, "k", **options)
@@ -257,46 +264,77 @@ class Losses(Case):
     def pending(self, queue):
         return len(self.shop.client.list("pending", queue.name))
 
-    def test_queue_keeps_messages_until_its_first_consumer(self):
-        for kind, auto_delete in (("topic", False), ("topic", True), ("fanout", False)):
-            for no_ack in (False, True):
-                exchange, reading = kombu.Exchange(unique("x"), kind), self.connect()
-                queue = self.declared(exchange, auto_delete=auto_delete)
-                publish(self.connect(), exchange, "k", "early", delivery_mode=1)
-                self.assertEqual(self.pending(queue), 1, (kind, auto_delete))
-                bodies = listen(reading, queue, no_ack)
-                publish(self.connect(), exchange, "k", "late", delivery_mode=1)
-                self.assertCountEqual(drain(reading, bodies, 2), ["early", "late"])
+    def test_durable_queue_keeps_messages_until_its_first_consumer(self):
+        for no_ack in (False, True):
+            exchange, reading = kombu.Exchange(unique("x"), "topic"), self.connect()
+            queue = self.declared(exchange)
+            publish(self.connect(), exchange, "k", "early", delivery_mode=1)
+            self.assertEqual(self.pending(queue), 1)
+            bodies = listen(reading, queue, no_ack)
+            publish(self.connect(), exchange, "k", "late", delivery_mode=1)
+            self.assertCountEqual(drain(reading, bodies, 2), ["early", "late"])
 
-    def test_only_a_durable_queue_keeps_messages_after_its_listener(self):
-        for kind in ("topic", "fanout"):
-            exchange = kombu.Exchange(unique("x"), kind)
-            queues = [self.declared(exchange, auto_delete=it) for it in (False, True)]
-            with self.connect() as reading:
-                for queue in queues:
-                    listen(reading, queue, True)
-            publish(self.connect(), exchange, "k", 1, delivery_mode=1)
-            self.assertEqual(list(map(self.pending, queues)), [1, 0], kind)
-
-    def test_temporary_queue_that_is_declared_again_keeps_messages_again(self):
-        queue = self.declared(kombu.Exchange(unique("x"), "topic"), auto_delete=True)
+    def test_only_a_durable_queue_keeps_transient_messages_after_its_listener(self):
+        exchange = kombu.Exchange(unique("x"), "topic")
+        durable, *others = (self.declared(exchange, **it) for it in ({}, *NOT_DURABLE))
         with self.connect() as reading:
-            listen(reading, queue, True)
-        queue(self.connect()).declare()
-        publish(self.connect(), queue.exchange, "k", 1, delivery_mode=1)
-        self.assertEqual(self.pending(queue), 1)
+            for queue in (durable, *others):
+                listen(reading, queue, True)
+        send = partial(publish, self.connect(), exchange, "k", 1)
+        with self.assertLogs("raftq", "WARNING") as logs:
+            send(delivery_mode=1)
+        for queue in (durable, *others):
+            is_warned = queue.name in str(own_lines(logs))
+            expected = (1, False) if queue is durable else (0, True)
+            self.assertEqual((self.pending(queue), is_warned), expected)
+        send(delivery_mode=2)
+        send(delivery_mode=1, headers=task_headers())
+        self.assertEqual(list(map(self.pending, others)), [2] * len(others))
 
-    def test_fanout_reaches_both_kinds_of_queue_without_the_exchanges_type(self):
-        exchange, reading = kombu.Exchange(unique("x"), "fanout"), self.connect()
-        durable = self.declared(exchange)
-        kombu.Producer(self.connect()).publish(1, exchange=exchange.name)
-        live = listen(reading, kombu.Queue(unique("q"), exchange, auto_delete=True), True)
-        kombu.Producer(self.connect()).publish(2, exchange=exchange.name)
-        self.assertEqual((drain(reading, live, 1), self.pending(durable)), ([2], 2))
-        (bound := durable(self.connect())).declare()
-        bound.delete()
-        publish(self.connect(), exchange, "", 3)
-        self.assertEqual(self.pending(durable), 0)
+    def test_any_queue_keeps_transient_messages_for_a_consumer_that_acknowledges(self):
+        for options in NOT_DURABLE:
+            queue = self.declared(kombu.Exchange(unique("x"), "topic"), **options)
+            with self.connect() as reading:
+                listen(reading, queue, False)
+            publish(self.connect(), queue.exchange, "k", 1, delivery_mode=1)
+            self.assertEqual(self.pending(queue), 1, options)
+
+    def test_each_listener_gets_transient_messages_if_the_publisher_declares_the_queue(self):
+        for options in NOT_DURABLE:
+            queue = kombu.Queue(unique("q"), kombu.Exchange(unique("x"), "topic"), "k", **options)
+            readers = [(it, listen(it, queue, True)) for it in (self.connect(), self.connect())]
+            writing = self.connect()
+            for number in range(3):
+                publish(writing, queue.exchange, "k", number, delivery_mode=1, declare=[queue])
+            self.assertEqual(self.pending(queue), 0, options)
+            self.assertEqual([drain(*it, 3) for it in readers], [[0, 1, 2]] * 2, options)
+
+    def test_each_consumer_of_a_fanout_queue_gets_each_message_without_a_token_for_it(self):
+        token = self.token("celery", "celery.*")
+        worker = self.shop.cli("token", "add", unique("t"), "--role", "worker", "--queue", "celery")
+        queue = kombu.Queue(unique("q"), kombu.Exchange(unique("x"), "fanout"))
+        with mock.patch.dict(os.environ, RAFTQ_TOKEN=worker.strip()):
+            connections = [self.connect(token) for _ in range(3)]
+            readers = [(it, listen(it, queue, it is connections[0])) for it in connections]
+            publish(self.connect(token), queue.exchange, "", 1)
+            kombu.Producer(self.connect(token)).publish(2, exchange=queue.exchange.name)
+            self.assertEqual([drain(*it, 2) for it in readers], [[1, 2]] * 3)
+        self.assertEqual(self.pending(queue), 0)
+
+    def test_task_queue_with_celerys_default_binding_needs_no_token_for_bindings(self):
+        default, mail, keyed = unique("default"), unique("q"), unique("q")
+        token = self.token(default, "q-*")
+        app = self.shop.new_app(
+            broker_url=f"raftq://:{token}@{self.shop.addr(1)}",
+            task_default_queue=default,
+            task_queues=[kombu.Queue(default), kombu.Queue(mail), kombu.Queue(keyed, None, "k")],
+        )
+        app.send_task("note", queue=mail)
+        queue = app.amqp.queues[mail]
+        self.assertEqual(self.pending(queue), 1)
+        self.assertRaisesRegex(OperationalError, DENIED, listen, self.connect(token), queue, False)
+        for other in (app.amqp.queues[keyed], kombu.Queue(unique("q"), queue.exchange, default)):
+            self.assertRaisesRegex(OperationalError, DENIED, other(self.connect(token)).declare)
 
     def test_events_and_commands_are_not_kept_for_durable_queues(self):
         app = self.shop.new_app(control_exchange=unique("control"), event_exchange=unique("events"))
@@ -334,7 +372,7 @@ class Losses(Case):
 
     def test_publisher_that_may_not_read_the_bindings_raises(self):
         narrow = self.connect_with("q-*", "celery.events", "celery.broadcasts")
-        for kind in ("direct", "topic", "fanout"):
+        for kind in ("direct", "topic"):
             self.declared(exchange := kombu.Exchange(unique("x"), kind))
             for mode in (1, 2):
                 with self.assertRaisesRegex(OperationalError, DENIED, msg=(kind, mode)):
@@ -342,14 +380,14 @@ class Losses(Case):
 
     def test_recommended_token_declares_and_publishes(self):
         writing = self.connect_with("q-*", "celery.*")
-        for kind in ("direct", "topic", "fanout"):
+        for kind in ("direct", "topic"):
             queue = kombu.Queue(unique("q"), kombu.Exchange(unique("x"), kind), "k")
             publish(writing, queue.exchange, "k", 1, delivery_mode=1, declare=[queue])
             self.assertEqual(self.pending(queue), 1, kind)
 
     def test_durable_queue_that_rejects_a_message_raises(self):
         narrow = self.connect_with("celery.*", "own")
-        for kind in ("direct", "topic", "fanout"):
+        for kind in ("direct", "topic"):
             self.declared(exchange := kombu.Exchange(unique("x"), kind))
             own = kombu.Queue("own", exchange, "k")
             for mode in (1, 2):

@@ -15,7 +15,7 @@ import kombu
 from celery import group
 from celery.exceptions import ImproperlyConfigured
 from celery.utils import worker_direct
-from celery_support import DEADLINE_S, Shop, support, unique, until, value
+from celery_support import DEADLINE_S, Shop, own_lines, support, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
 from raftq.celery import _bootstep, _broadcasts, _cluster, _consumer
@@ -275,19 +275,14 @@ class Separate(unittest.TestCase):
             result = app.tasks["note"].apply_async(["slow"], retry=False)
         self.assertEqual(shop.job(result)["status"], "pending")
 
-    def test_task_for_a_durable_fanout_queue_waits_for_a_worker(self):
-        shop = self.start()
-        options = {"exchange": "orders", "exchange_type": "fanout", "routing_key": "new"}
-        queues = {name: dict(options) for name in ("billing", "shipping")}
-        app = shop.new_app(task_queues=queues, task_default_queue="billing")
-        with app.connection() as connection:
-            app.amqp.queues["shipping"](connection).declare()
-        app.tasks["note"].delay("early")
-        shop.worker("-P", "solo", settings={"task_queues": queues})
-        until(lambda: shop.runs("early") == 2, "a run for each queue")
-        app.tasks["note"].delay("late")
-        until(lambda: len(shop.client.list("completed")) == 4, "the jobs complete")
-        self.assertEqual(sorted(shop.all_runs()), ["early", "early", "late", "late"])
+    def test_only_a_fanout_queue_without_auto_delete_logs_a_warning(self):
+        shop, exchange = self.start(), kombu.Exchange("orders", type="fanout")
+        with shop.app.connection() as connection, self.assertLogs("raftq", "WARNING") as logs:
+            kombu.Queue("temporary", exchange, auto_delete=True)(connection).declare()
+            kombu.Queue("direct", kombu.Exchange("other"))(connection).declare()
+            kombu.Queue("billing", exchange)(connection).declare()
+        (line,) = own_lines(logs)
+        self.assertIn("queue billing is not durable", line)
 
     def test_rpc_result_backend(self):
         shop = self.start(result_backend="rpc://")
