@@ -58,6 +58,7 @@ fn digest_hash(fingerprint: u64, applied: Index) -> u128 {
 }
 
 /// Identifies a declaration for a queue. The result is stored, so this function must never change.
+#[expect(clippy::cast_possible_truncation, reason = "half of the hash is enough")]
 pub(crate) fn fingerprint(queue: &QueueName, declaration: &Declaration) -> u64 {
     let mut fold = Fold::new(b'D');
     fold.bytes(queue.as_str().as_bytes());

@@ -367,7 +367,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Below [`Level::CALLS`], the state machine would retry a child whose result nobody reads.
+    /// Below [`Level::CALLS`], the state machine would retry a child whose call has ended.
     fn ended_call_rejection(&self, ids: &[JobId]) -> Option<Refusal> {
         let refusal = self.level_too_low_rejection(Level::CALLS)?;
         let mut jobs = ids.iter().filter_map(|id| self.machine.job(*id));

@@ -30,7 +30,7 @@ use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::resources::{Resources, Selection, Usage};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
-use crate::wire::crons::{CronFilter, GivenMissed, LIST_CRONS_MAX, PlacedCron};
+use crate::wire::crons::{CronFilter, GivenMissed, LIST_CRONS_MAX, write_add_cron};
 use crate::wire::error::{
     WireError, check_count, check_header, checked_kind_name, reject_if_invalid,
 };
@@ -156,9 +156,7 @@ impl Request {
                 let percent = u32::from(percent);
                 named::encode_into(&ProgressBody { job, fence, percent, note }, out);
             }
-            Self::AddCron(cron, placing, choice) => {
-                named::encode_into(&PlacedCron::new(cron, placing, *choice), out);
-            }
+            Self::AddCron(cron, placing, choice) => write_add_cron(cron, placing, *choice, out),
             Self::ListCrons(filter) => named::encode_into(filter, out),
             Self::ChangeMembers(change) => {
                 named::encode_into(&ChangeMembersBody::from(change), out)

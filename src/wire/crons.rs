@@ -1,5 +1,6 @@
 //! Bodies of cron requests and responses (`wire-spec.md` §11).
 
+use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, Missed, MissedChoice, NewCron, Placing};
@@ -7,6 +8,7 @@ use crate::jobs::cron_spec::SPEC_BYTES_MAX;
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::types::{CronName, JobId, Millis, QueueName};
+use crate::wire::named;
 
 /// Maximum page size of `ListCrons`; a larger limit is capped.
 pub const LIST_CRONS_MAX: usize = 1000;
@@ -16,7 +18,7 @@ pub(super) const CRON_BYTES: usize = 1024 + SPEC_BYTES_MAX + CRON_ERROR_BYTES_MA
 
 /// An `ADD_CRON` body.
 #[derive(Serialize)]
-pub(super) struct PlacedCron<'a> {
+struct PlacedCron<'a> {
     name: &'a CronName,
     spec: &'a str,
     tz: &'a str,
@@ -30,13 +32,16 @@ pub(super) struct PlacedCron<'a> {
     placing: Option<&'a Placing>,
 }
 
-impl<'a> PlacedCron<'a> {
-    pub(super) fn new(cron: &'a NewCron, placing: &'a Placing, choice: MissedChoice) -> Self {
-        let NewCron { name, spec, tz, missed, queue, body, options } = cron;
-        let missed = (choice == MissedChoice::Given).then_some(*missed);
-        let (options, placing) = (options.as_deref(), Some(placing).filter(|it| !it.is_plain()));
-        Self { name, spec, tz, missed, queue, body, options, placing }
-    }
+pub(super) fn write_add_cron(
+    cron: &NewCron,
+    placing: &Placing,
+    choice: MissedChoice,
+    out: &mut BytesMut,
+) {
+    let NewCron { name, spec, tz, missed, queue, body, options } = cron;
+    let missed = (choice == MissedChoice::Given).then_some(*missed);
+    let (options, placing) = (options.as_deref(), Some(placing).filter(|it| !it.is_plain()));
+    named::encode_into(&PlacedCron { name, spec, tz, missed, queue, body, options, placing }, out);
 }
 
 /// The key of an `ADD_CRON` body whose absence [`NewCron`] cannot show.

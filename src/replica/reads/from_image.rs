@@ -148,16 +148,9 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
             Some(view) => Reply::Job(Box::new(view)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
-        Request::GetJobRecord { id, checkpoints } => match job_record(machine, *id) {
-            Ok(record) if *checkpoints => Reply::JobRecord(Box::new(record)),
-            Ok(record) => Reply::JobRecord(Box::new(JobRecord {
-                checkpoints: Vec::new(),
-                failures: Vec::new(),
-                signals: Vec::new(),
-                ..record
-            })),
-            Err(refusal) => Reply::Refused(refusal),
-        },
+        Request::GetJobRecord { id, checkpoints } => {
+            job_record_reply(machine, *id, *checkpoints).unwrap_or_else(Reply::Refused)
+        }
         Request::Reserve { worker, incarnation, after, max, .. } => {
             let max = usize::try_from(*max).unwrap_or(RESERVE_JOBS_MAX);
             let assignments =
@@ -182,6 +175,14 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
         }
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
+}
+
+fn job_record_reply(machine: &Machine, id: JobId, checkpoints: bool) -> Result<Reply, Refusal> {
+    let mut record = job_record(machine, id)?;
+    if !checkpoints {
+        (record.checkpoints, record.failures, record.signals) = Default::default();
+    }
+    Ok(Reply::JobRecord(Box::new(record)))
 }
 
 /// Returns a job's record, which includes its body.
