@@ -49,6 +49,9 @@ pub struct DeclaredCron {
     /// The policy for missed slots. If it is omitted, every policy matches.
     #[serde(default)]
     pub missed: Option<Missed>,
+    /// The application that owns the cron. If it is given, a cron of another source never matches.
+    #[serde(default)]
+    pub source: Option<CronName>,
 }
 
 /// What a request does with declarations.

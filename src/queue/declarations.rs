@@ -10,7 +10,7 @@ use crate::jobs::declarations::{
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::machine::Machine;
-use crate::types::{Index, QueueName};
+use crate::types::{CronName, Index, QueueName};
 
 /// The record keeps this many declarations, and drops the one that was applied longest ago. The
 /// bound is small enough to leave the record out of the resident limit.
@@ -69,9 +69,10 @@ pub(crate) fn fingerprint(queue: &QueueName, declaration: &Declaration) -> u64 {
             fold.u8(2).u64((*limit).into()).u8((*is_ordered).into())
         }
         Declaration::GroupRate(rate) => fold.u8(3).u64(rate.count.into()).u64(rate.per_ms),
-        Declaration::Cron(DeclaredCron { name, spec, tz, missed }) => {
+        Declaration::Cron(DeclaredCron { name, spec, tz, missed, source }) => {
             let texts = [name.as_str(), spec, tz, missed.map_or("", |it| it.as_str())];
-            texts.iter().fold(fold.u8(4), |fold, text| fold.bytes(text.as_bytes()))
+            let texts = texts.into_iter().chain(source.as_ref().map(CronName::as_str));
+            texts.fold(fold.u8(4), |fold, text| fold.bytes(text.as_bytes()))
         }
     };
     fold.finish() as u64
@@ -123,10 +124,13 @@ impl Machine {
             }
             Declaration::GroupRate(_) => rules.per_group.rate.map(Declaration::GroupRate),
             Declaration::Cron(declared) => {
-                let cron = &self.crons.get(&declared.name).filter(|it| it.new.queue == *queue)?.new;
-                let (name, spec, tz) = (cron.name.clone(), cron.spec.clone(), cron.tz.clone());
-                let missed = declared.missed.and(Some(cron.missed));
-                Some(Declaration::Cron(DeclaredCron { name, spec, tz, missed }))
+                let cron = self.crons.get(&declared.name).filter(|it| {
+                    it.new.queue == *queue
+                        && (declared.source.is_none() || it.source == declared.source)
+                })?;
+                let (spec, tz) = (cron.new.spec.clone(), cron.new.tz.clone());
+                let missed = declared.missed.and(Some(cron.new.missed));
+                Some(Declaration::Cron(DeclaredCron { spec, tz, missed, ..declared.clone() }))
             }
         }
     }

@@ -172,6 +172,20 @@ def two_applications_share_a_queue(world: World) -> None:
     site.expect_work(second)
 
 
+def another_application_has_the_cron(world: World) -> None:
+    site = Site(world)
+    site.apply(Release(crons=("report",)))
+    site.expect_exit(Release(crons=("report",), name="crm"), f"{CRON} (the cluster has none)")
+
+
+def dry_run_shows_an_override(world: World) -> None:
+    site = Site(world)
+    site.apply(Release())
+    world.raftq("queue", "limit", "mail", 9)
+    site.start_apply(Release(), "--dry-run").wait_for_log("limit 9")
+    expect(site.state(), (9, []))
+
+
 def applied_without_a_record(world: World) -> None:
     site, release = Site(world), Release(rules=RULES | {"ordered": True}, crons=("report",))
     site.apply_without_record(release)
@@ -328,5 +342,7 @@ def table(library: str) -> dict[str, Callable[[World], None]]:
         "declarations/removed-cron": old_worker_after_removal_of_a_cron,
         "declarations/operator": operator_changes_a_limit,
         "declarations/two-applications": two_applications_share_a_queue,
+        "declarations/foreign-cron": another_application_has_the_cron,
+        "declarations/dry-run": dry_run_shows_an_override,
         "declarations/no-record": applied_without_a_record,
     }

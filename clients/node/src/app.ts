@@ -54,7 +54,7 @@ export class App {
   constructor(appOptions?: AppOptions) {
     this.#options = checked('new App', appOptions, options.APP);
     const { logger = { info: toStderr, warn: toStderr } } = this.#options;
-    this.#registry = new Registry(new Monitor(logger));
+    this.#registry = new Registry(new Monitor(logger), this.#options.name);
     const { requestTimeout = REQUEST_MS_DEFAULT } = this.#options;
     this.#submitter = new Submitter(() => this.#backend(), this.#registry, requestTimeout);
     if (this.#options.addrs !== undefined) findAddresses(this.#options.addrs, logger);
@@ -284,7 +284,7 @@ export class App {
   async apply(applyOptions?: { dryRun?: boolean | undefined }): Promise<Applied[]> {
     const { dryRun = false } = checked('app.apply', applyOptions, { dryRun: boolean });
     this.#checkNotTesting('app.apply');
-    return apply(this.#registry, this.#transport(), this.#options.name, dryRun);
+    return apply(this.#registry, this.#transport(), dryRun);
   }
 
   /**

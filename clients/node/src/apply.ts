@@ -5,6 +5,7 @@ import { type Transport, needsUpgrade } from './cluster/transport.js';
 import { RaftqError } from './errors.js';
 import type { CheckedRules } from './options.js';
 import type { Declaration, Registry } from './registry.js';
+import type { Report } from './worker/declarations.js';
 
 /** One step of `apply()`. Setting what is already set changes nothing. */
 export interface Applied {
@@ -31,7 +32,7 @@ function warnAboutSharedRules(app: Registry): void {
 
 /** Lets this release's workers start even after an operator or a later release has made changes. */
 async function record(app: Registry, transport: Transport): Promise<void> {
-  for (const [queue, body] of declaredByQueue(app.rules, app.crons)) {
+  for (const [queue, body] of declaredByQueue(app.rules, app.crons, app.name)) {
     try {
       await transport.request('POST', `queues/${queue}/declarations`, { body });
     } catch (error) {
@@ -49,6 +50,21 @@ async function record(app: Registry, transport: Transport): Promise<void> {
   }
 }
 
+/** The steps of a dry run include those that change nothing, so they cannot show an override. */
+async function logDifferences(app: Registry, transport: Transport): Promise<void> {
+  const { logger } = app.monitor;
+  try {
+    for (const [queue, body] of declaredByQueue(app.rules, app.crons, app.name)) {
+      const path = `queues/${queue}/declarations/check`;
+      const report = await transport.request<Report>('POST', path, { body, isRead: true });
+      for (const text of [...report.unapplied, ...report.changed]) logger.warn(`differs: ${text}`);
+    }
+  } catch (error) {
+    if (!(error instanceof RaftqError)) throw error;
+    logger.warn(`cannot compare the declarations with the cluster: ${error.message}`);
+  }
+}
+
 /**
  * Removals come last. After a failure, calling it again completes the rest.
  *
@@ -57,9 +73,9 @@ async function record(app: Registry, transport: Transport): Promise<void> {
 export async function apply(
   app: Registry,
   transport: Transport,
-  source: string | undefined,
   dryRun: boolean,
 ): Promise<Applied[]> {
+  const source = app.name;
   type Crons = { crons: { name: string; source: string | null }[] };
   const { crons: existing } = await transport.request<Crons>('GET', 'crons');
   const declared = new Set(app.crons.map((cron) => cron.name));
@@ -96,7 +112,7 @@ export async function apply(
     const body = { ...cronBody(cron), source };
     await run({ action: 'set', kind: 'cron', name: cron.name }, 'PUT', body);
   }
-  if (!dryRun) await record(app, transport);
+  await (dryRun ? logDifferences : record)(app, transport);
   for (const { name } of existing.filter((cron) => cron.source === source)) {
     if (!declared.has(name)) await run({ action: 'remove', kind: 'cron', name }, 'DELETE');
   }

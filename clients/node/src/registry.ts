@@ -36,9 +36,12 @@ export class Registry {
   readonly runHooks: RunHook[] = [];
   readonly stopHooks: (() => unknown)[] = [];
   readonly monitor: Monitor;
+  /** The app's name, which is also the source of its crons. */
+  readonly name: string | undefined;
 
-  constructor(monitor: Monitor) {
+  constructor(monitor: Monitor, name: string | undefined) {
     this.monitor = monitor;
+    this.name = name;
   }
 
   addTask(call: string, task: Declaration): void {

@@ -54,7 +54,7 @@ for (const [queue, [rules, cron]] of Object.entries(DECLARATIONS)) {
     const { app, task, start, changes } = release(queue, rules, cron, relay.address);
     const job = await task.submit();
     await app.apply({ dryRun: true });
-    const message = new RegExp(`never been applied: queue ${queue}\\b.*call app\\.apply\\(\\)`);
+    const message = new RegExp(`been applied:\n  queue ${queue}\\b.*\n.*call app\\.apply\\(\\)`);
     await assert.rejects(start(), { ...UNAPPLIED, message });
     assert.ok(relay.calls.every(({ verb }) => verb !== 'register'));
     await app.apply();

@@ -160,5 +160,5 @@ class OldNodes(Case):
 
     def test_the_worker_asks_an_upgraded_node(self):
         asked = self.as_release_0_8_0({1, 3})
-        self.assertRaisesRegex(raftq.RaftqError, "never applied: queue mail", self.shop.work)
+        self.assertRaisesRegex(raftq.RaftqError, "never applied:\n  queue mail", self.shop.work)
         self.assertEqual(set(asked), {2})

@@ -670,7 +670,13 @@ fn node_with_crons(jobs: u64, crons: u64) -> Node {
 }
 
 fn record_declarations_cost(jobs: u64) -> Cost {
-    let cron = |NewCron { name, spec, tz, .. }| DeclaredCron { name, spec, tz, missed: None };
+    let cron = |NewCron { name, spec, tz, .. }| DeclaredCron {
+        name,
+        spec,
+        tz,
+        missed: None,
+        source: None,
+    };
     let crons = (0..CRONS_MAX as u64).map(every_minute_cron).map(cron).collect();
     let declared = Box::new(Declarations { crons, ..Declarations::default() });
     let (queue, mode) = (QueueName::default(), DeclareMode::Record);

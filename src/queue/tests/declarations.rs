@@ -83,8 +83,13 @@ fn cron_matches_by_queue_and_schedule() {
     assert_eq!(check(&rig, "ticks", &same), MATCHES);
     assert_eq!(check(&rig, "ticks", &with("missed", "skip")), MATCHES);
     record(&mut rig, &same);
-    for (key, value) in [("name", "d"), ("spec", "@daily"), ("tz", "Asia/Tokyo"), ("missed", "all")]
-    {
+    for (key, value) in [
+        ("name", "d"),
+        ("spec", "@daily"),
+        ("tz", "Asia/Tokyo"),
+        ("missed", "all"),
+        ("source", "crm"),
+    ] {
         assert_eq!(check(&rig, "ticks", &with(key, value)), UNAPPLIED, "{key}");
     }
     let report = rig.machine.check_declarations(&queue("other"), &parse(&same));

@@ -126,6 +126,7 @@ export type Declared = Record<string, unknown>;
 export function declaredByQueue(
   rules: ReadonlyMap<string, CheckedRules>,
   crons: readonly Cron[],
+  source: string | undefined,
 ): Map<string, Declared> {
   const queues = new Map<string, Declared & { crons: object[] }>();
   for (const [queue, each] of rules) {
@@ -134,7 +135,7 @@ export function declaredByQueue(
   }
   for (const { name, schedule, tz, missed, job: { queue } } of crons) {
     const declared = queues.get(queue) ?? { crons: [] };
-    declared.crons.push({ name, spec: schedule, tz, missed });
+    declared.crons.push({ name, spec: schedule, tz, missed, source });
     queues.set(queue, declared);
   }
   return queues;

@@ -6,7 +6,7 @@ import { RaftqError } from '../errors.js';
 import type { Settings } from './messages.js';
 
 /** The cluster's descriptions of the declarations that differ from its rules and crons. */
-interface Report {
+export interface Report {
   unapplied: string[];
   /** Applied once, and then changed by an operator or another release. */
   changed: string[];
@@ -43,6 +43,6 @@ export async function checkDeclarations(
   }
   const unapplied = reports.flatMap((report) => report.unapplied);
   if (unapplied.length === 0) return reports.flatMap((report) => report.changed);
-  const message = `these declarations have never been applied: ${unapplied.join('; ')}`;
-  return new RaftqError('FAILED_PRECONDITION', `${message}. ${applyAdvice(module)}`);
+  const message = `these declarations have never been applied:\n  ${unapplied.join('\n  ')}`;
+  return new RaftqError('FAILED_PRECONDITION', `${message}\n${applyAdvice(module)}`);
 }

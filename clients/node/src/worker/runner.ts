@@ -397,7 +397,7 @@ export async function work(
   try {
     onState('connecting');
     const isNamed = options.name !== undefined;
-    const all = [...declaredByQueue(app.rules, app.crons)];
+    const all = [...declaredByQueue(app.rules, app.crons, app.name)];
     const declared = new Map(all.filter(([queue]) => queues.includes(queue)));
     await runner.run({
       connection, name, isNamed, queues, tags, slots, resources, stuckMs, declared, module,

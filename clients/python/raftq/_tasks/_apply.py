@@ -59,8 +59,11 @@ def apply(app: Registry, dry_run: bool, prune: bool) -> Iterator[str]:
 def _declarations(app: Registry) -> dict[str, Map]:
     """Returns the `declared` map of DECLARE for each queue that has a rule or a cron."""
     queues = {queue: dict(rules) for queue, rules in app._rules.items() if any(rules.values())}
+    # A default name can differ between `apply` and a worker.
+    source = _source(app) if app._identity.name else None
     for name, cron in app._crons.items():
-        declared = {"name": name, "spec": cron.spec, "tz": cron.tz, "missed": cron.missed}
+        schedule = {"spec": cron.spec, "tz": cron.tz, "missed": cron.missed}
+        declared = {"name": name, "source": source, **schedule}
         queues.setdefault(cron.job["queue"], {}).setdefault("crons", []).append(declared)
     return queues
 
@@ -77,10 +80,11 @@ def check_applied(app: Registry, client: Client, queues: Container[str]) -> None
         unapplied += report["unapplied"]
         changed += report["changed"]
     if unapplied:
+        listed = "".join(f"\n  {text}" for text in unapplied)
         raise RaftqError(
-            "the worker cannot start, because these declarations were never applied: "
-            f"{'; '.join(unapplied)}\nTo apply them, run `{app._apply_command()}` with an admin's "
-            "token; --dry-run shows the changes",
+            f"the worker cannot start, because these declarations were never applied:{listed}\n"
+            f"To apply them, run `{app._apply_command()}` with an admin's token; --dry-run shows "
+            "the changes",
             FAILED_PRECONDITION,
             "FAILED_PRECONDITION",
         )
