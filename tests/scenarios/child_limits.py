@@ -180,10 +180,21 @@ def results_beyond_the_budget_are_kept(queue: ClusterQueue, mib: int, width: int
 
 
 def many_calls_lose_no_result(queue: ClusterQueue) -> None:
-    queue.world.raftq("cluster", "limits", "--resident-max", "8MiB")
-    calls = [[Child(queue, f"say:{n}")] * 1000 for n in range(8)]
-    parent = patiently(in_sequence(queue, calls))
-    expect(parent.result(attempt=None), [str(n) for n in range(8) for _ in range(1000)])
+    """The children outgrow the limit and the reserve, so a call waits until the limit is raised."""
+    world = queue.world
+    world.raftq("cluster", "limits", "--resident-max", "8MiB")
+    children = [Child(queue, f"say:{n}") for n in range(8)]
+    parent = in_sequence(queue, [[it] * 1000 for it in children])
+
+    def awaits_room() -> object:
+        return (parent.info().get("waiting_for") or {}).get("awaits_room")
+
+    until("a call waits for room", awaits_room, PATIENCE_S, pause=0.2)
+    expect(children[-1].ids(), [])
+    world.raftq("cluster", "limits", "--resident-max", "1GiB")
+    expected = [str(n) for n in range(8) for _ in range(1000)]
+    expect(patiently(parent).result(attempt=None), expected)
+    expect({len(it.ids()) for it in children}, {1000})
 
 
 def depth_has_a_limit(queue: ClusterQueue) -> None:
