@@ -41,9 +41,10 @@ export function appValue(name: string, hasHandler: boolean): string {
 
 /** Returns the name of the app that has submitted a job, if the job is meant for its handler. */
 export function ownerOf(meta: Meta): string | undefined {
-  const origin = /^node:(\S+) \S/.exec(meta[META_APP] ?? '') ??
-    /^python name=(\S+) \S/.exec(meta[META_PYTHON_ORIGIN] ?? '');
-  return origin?.[1];
+  const [name, handler] = readInternal(meta, META_APP)?.split(' ') ?? [];
+  if (handler) return name;
+  const [language, label = '', implementation] = meta[META_PYTHON_ORIGIN]?.split(' ') ?? [];
+  return language === 'python' && implementation ? /^name=(.+)/.exec(label)?.[1] : undefined;
 }
 
 export function visibleMeta(meta: Meta = {}): Record<string, string> {

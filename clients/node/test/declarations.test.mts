@@ -99,7 +99,7 @@ test('a worker checks each of its own queues, and no other', async (t) => {
   app.cron('third', { queue: 'third', ...yearly }, () => null);
   await start({ queues: ['plain'] });
   assert.ok(relay.calls.every(({ url }) => !url.includes('declarations')));
-  await assert.rejects(start(), /applied: queue second[^;]*; queue third[^;]*\. If this release/);
+  await assert.rejects(start(), /applied:\n +queue second.*\n +queue third.*\nIf this release/);
 });
 
 test("a worker needs only its own token, which must allow the worker's queues", async () => {
@@ -138,7 +138,7 @@ test('the command exits with code 1, and prints how to apply its module', async 
   const run = (...args: string[]) => Process.node(args, cluster.env, directory);
   const [command, program] = [run(CLI, 'worker', 'my tasks.cjs'), run('my tasks.cjs')];
   assert.deepEqual([await command.exited, await program.exited], [1, 1]);
-  assert.match(command.output, /limit 1.*run `npx raftq-node apply 'my tasks\.cjs'`/);
+  assert.match(command.output, /limit 1.*\n.*run `npx raftq-node apply 'my tasks\.cjs'`/);
   assert.match(program.output, /limit 1.*call app\.apply\(\)/);
 });
 
