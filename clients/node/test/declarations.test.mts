@@ -139,7 +139,7 @@ test('the command exits with code 1, and prints how to apply its module', async 
   const [command, program] = [run(CLI, 'worker', 'my tasks.cjs'), run('my tasks.cjs')];
   assert.deepEqual([await command.exited, await program.exited], [1, 1]);
   assert.match(command.output, /limit 1.*\n.*run `npx raftq-node apply 'my tasks\.cjs'`/);
-  assert.match(program.output, /limit 1.*call app\.apply\(\)/);
+  assert.match(program.output, /limit 1.*\n.*call app\.apply\(\)/);
 });
 
 test('a worker with a declaration does not register at a node that cannot check it', async (t) => {
