@@ -148,4 +148,23 @@ mod tests {
         let words = [90_000, 60_000, 1500, 7_200_000, 86_400_000, 0].map(format_ms);
         assert_eq!(words, ["90s", "1m", "1500ms", "2h", "1d", "0ms"]);
     }
+
+    /// The tests of the Python and Node.js libraries read the same table.
+    #[cfg(feature = "json")]
+    #[test]
+    fn durations_match_the_shared_table() {
+        #[derive(serde::Deserialize)]
+        struct Table {
+            accepted_ms: std::collections::BTreeMap<String, u64>,
+            rejected: Vec<String>,
+        }
+        let table: Table =
+            serde_json::from_str(include_str!("../../tests/durations.json")).unwrap();
+        for (text, ms) in table.accepted_ms {
+            assert_eq!(parse_ms(&text), Ok(ms), "{text:?}");
+        }
+        for text in table.rejected {
+            assert!(parse_ms(&text).is_err(), "{text:?}");
+        }
+    }
 }

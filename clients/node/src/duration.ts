@@ -1,4 +1,6 @@
 // Parses durations and rates in the formats of the command line.
+//
+// The grammar is that of src/jobs/duration.rs. The tests of both read tests/durations.json.
 
 import { inspect } from 'node:util';
 
@@ -21,23 +23,31 @@ const UNITS: [RegExp, number][] = [
   [/^(ms|msecs?|milliseconds?)$/, 1],
 ];
 
-/** Returns the milliseconds in `text`, or NaN. */
+const SPACES = String.raw`\p{White_Space}*`;
+const TERM = new RegExp(
+  String.raw`(?:^${SPACES})?(?=\.?\d)(\d*)(?:\.(\d{0,20}))?${SPACES}([A-Za-z]+)${SPACES}` +
+    String.raw`(?:(?:,|[Aa][Nn][Dd]) (?=[\d.]))?`,
+  'uy',
+);
+
+/** Returns the milliseconds in `text`, or NaN. It uses integers, because 1.1h is inexact. */
 function sum(text: string): number {
-  const term = /(\d+(?:\.\d*)?|\.\d+)\s*([a-z]+)\s*(?:(?:,|and)\s+(?=[\d.]))?/iy;
-  let total = 0;
+  let total = 0n;
+  TERM.lastIndex = 0;
   do {
-    const [, number, unit] = term.exec(text) ?? [];
-    // In systemd and Grafana, a capital M means a month.
-    if (unit === undefined || unit === 'M') return NaN;
-    total += Number(number) * (UNITS.find(([names]) => names.test(unit.toLowerCase()))?.[1] ?? NaN);
-  } while (term.lastIndex < text.length);
-  // Remove the error of binary fractions, or 1.1h would be a millisecond too long.
-  return Number(total.toPrecision(15));
+    const [term, whole = '', fraction = '', unit = ''] = TERM.exec(text) ?? [];
+    const unitMs = UNITS.find(([names]) => names.test(unit.toLowerCase()))?.[1];
+    // In systemd and Grafana, `1M` is a month.
+    if (unitMs === undefined || (unit === 'M' && term === text)) return NaN;
+    const scale = 10n ** BigInt(fraction.length);
+    total += (BigInt(whole + fraction) * BigInt(unitMs) + scale - 1n) / scale;
+  } while (TERM.lastIndex < text.length);
+  return Number(total);
 }
 
 /** Returns whole milliseconds, rounded up. `name` identifies the value in an error. */
 export function durationMs(value: unknown, name: string): number {
-  const ms = typeof value === 'string' ? sum(value.trim()) : value;
+  const ms = typeof value === 'string' ? sum(value) : value;
   if (typeof ms !== 'number' || !(ms >= 0 && ms <= DURATION_MS_MAX)) {
     throw new TypeError(
       `${name} is ${inspect(value)}: expected a duration of up to 10 years, such as '90s', ` +
@@ -69,7 +79,7 @@ export interface Rate {
 export function rate(value: unknown, name: string): Rate {
   const [, digits, time = ''] = /^(\d+)\/(.+)$/.exec(typeof value === 'string' ? value : '') ?? [];
   const count = Number(digits);
-  const ms = Math.ceil(sum(/\d/.test(time) ? time.trim() : `1${time.trim()}`));
+  const ms = sum(/\d/.test(time) ? time : `1${time}`);
   if (!(count >= 1 && count <= RATE_COUNT_MAX && ms >= 1 && ms <= DURATION_MS_MAX)) {
     throw new TypeError(`${name} is ${inspect(value)}: expected a rate such as '100/1m' or '5/s'`);
   }

@@ -1,7 +1,7 @@
 // Wrong options, arguments and settings fail at the call, with their name.
 
 import assert from 'node:assert/strict';
-import { chmodSync, writeFileSync } from 'node:fs';
+import { chmodSync, readFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -9,7 +9,7 @@ import { test } from 'node:test';
 import * as raftq from 'raftq';
 import { App, RetryAfter } from 'raftq';
 
-import { directory, serve } from './support.mjs';
+import { directory, path, serve } from './support.mjs';
 
 function setUp() {
   const app = new App();
@@ -106,6 +106,20 @@ test('a wrong option is rejected with its name', async () => {
   assert.equal((await (await grouped.submit(7)).info()).group, '7');
   assert.throws(() => echo.with(1).pipe(grouped), /pass `group`/);
   assert.throws(() => echo.with(1, { unique: 'key' }).pipe(echo), /`unique`/);
+});
+
+test('durations match the shared table', async () => {
+  const table = JSON.parse(readFileSync(path('../../../../tests/durations.json'), 'utf8')) as
+    { accepted_ms: Record<string, number>; rejected: string[] };
+  const { queue } = setUp();
+  for (const [text, ms] of Object.entries(table.accepted_ms)) {
+    const before = queue.now.getTime();
+    await queue.advance(text);
+    assert.equal(queue.now.getTime() - before, ms, text);
+  }
+  for (const text of table.rejected) {
+    await assert.rejects(queue.advance(text), /expected a duration/, text);
+  }
 });
 
 test('RetryAfter reads durations and headers', () => {

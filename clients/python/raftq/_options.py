@@ -245,7 +245,7 @@ def _rate(option: str, value: object) -> Map:
     match = isinstance(value, str) and re.fullmatch(r"\s*([1-9][0-9]*)\s*/\s*(\S.*)", value)
     if not match:
         raise _invalid(option, value, 'a rate such as "10/s" or "100/5m"')
-    period = match[2] if match[2][0].isdigit() else "1" + match[2]
+    period = match[2] if re.search("[0-9]", match[2]) else "1" + match[2]
     return {"count": int(match[1]), "per_ms": _positive_ms(option, period)}
 
 

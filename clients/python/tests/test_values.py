@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, NewType, Optional, TypedDict, Union
 from uuid import UUID
 
-from raftq._options import milliseconds
+from raftq._options import _rate, milliseconds
 from raftq._values._codec import Mismatch, UnknownField, convert_at, converter, dumps
 
 
@@ -102,3 +102,16 @@ class Values(unittest.TestCase):
         for value in ("90", "soon", "", "1 month", "-1s", -1, True, float("inf"), None):
             with self.assertRaisesRegex(ValueError, "invalid delay"):
                 milliseconds("delay", value)
+
+    def test_durations_match_the_shared_table(self):
+        table = json.loads((Path(__file__).parents[3] / "tests/durations.json").read_bytes())
+        for text, ms in table["accepted_ms"].items():
+            with self.subTest(text):
+                self.assertEqual(milliseconds("delay", text), ms)
+        for text in table["rejected"]:
+            with self.subTest(text), self.assertRaisesRegex(ValueError, "invalid delay"):
+                milliseconds("delay", text)
+
+    def test_the_period_of_a_rate_may_start_with_a_point(self):
+        for text, per_ms in ("10/.5s", 500), ("10/s", 1000), ("10/2 Hours", 7_200_000):
+            self.assertEqual(_rate("rate", text), {"count": 10, "per_ms": per_ms})

@@ -310,10 +310,32 @@ def _id_or_new(job_id: Optional[bytes]) -> bytes:
     return job_id or new_job_id()
 
 
+# The grammar of src/jobs/duration.rs. The tests of both read tests/durations.json.
 _UNITS_MS = {name: ms for names, ms in {
-    "ms": 1, "s sec secs second seconds": 1000, "m min mins minute minutes": 60_000, "h hr hrs hour hours": 3_600_000,
-    "d day days": 86_400_000, "w week weeks": 604_800_000}.items() for name in names.split()}
-_DURATION_PART = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)\s*")
+    "ms msec msecs millisecond milliseconds": 1, "s sec secs second seconds": 1000,
+    "m min mins minute minutes": 60_000, "h hr hrs hour hours": 3_600_000, "d day days": 86_400_000,
+    "w wk wks week weeks": 604_800_000}.items() for name in names.split()}
+_SPACES = r"[^\S\x1c-\x1f]*"  # Unicode's White_Space
+_DURATION_TERM = re.compile(
+    rf"(?:^{_SPACES})?(?=\.?[0-9])([0-9]*)(?:\.([0-9]{{0,20}}))?{_SPACES}([A-Za-z]+){_SPACES}"
+    r"(?:(?:,|(?i:and)) (?=[0-9.]))?")
+
+
+def _parse_duration_ms(text: str) -> Optional[int]:
+    """Adds the terms of a duration. It uses integers, because 1.1h is not exact as a float."""
+    total = at = 0
+    while term := _DURATION_TERM.match(text, at):
+        whole, fraction, unit = term.groups("")
+        is_last = term.end() == len(text)
+        # In systemd and Grafana, `1M` is a month.
+        if unit.lower() not in _UNITS_MS or (unit == "M" and at == 0 and is_last):
+            return None
+        scale = 10 ** len(fraction)
+        total += (int(whole + fraction) * _UNITS_MS[unit.lower()] + scale - 1) // scale
+        if is_last:
+            return total
+        at = term.end()
+    return None
 
 
 def _milliseconds(option: str, value: object) -> int:
@@ -323,8 +345,8 @@ def _milliseconds(option: str, value: object) -> int:
         ms = value.total_seconds() * 1000
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         ms = value * 1000
-    elif isinstance(value, str) and value and not _DURATION_PART.sub("", value):
-        ms = sum(float(count) * _UNITS_MS.get(unit, math.nan) for count, unit in _DURATION_PART.findall(value))
+    elif isinstance(value, str) and (parsed := _parse_duration_ms(value)) is not None:
+        ms = parsed
     if not 0 <= ms < 2**63:
         raise ValueError(f'invalid {option} {value!r}: expected a number of seconds, a timedelta, or text such as "10m"')
     return math.ceil(round(ms, 6))
