@@ -229,6 +229,8 @@ const CASES: Record<string, Case> = {
     await leaves('pending');
     assert.equal(await job.cancel(), true);
     await leaves('cancelled');
+    // An array finishes in a later entry than its last element.
+    await until('the outer array', async () => (await job.workflow()).counts.pending === 0);
     const { pending, running, completed } = (await job.workflow()).counts;
     assert.deepEqual([pending, running, completed], [0, 0, 2]);
     await job.retry();
