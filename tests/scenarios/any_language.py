@@ -41,8 +41,29 @@ function send_mail($mail) {
         while (!file_exists("$mail->to.released")) usleep(20000);
     }
     file_put_contents('sent', "$mail->to\\n", FILE_APPEND | LOCK_EX);
+    eval($mail->then ?? '');
 }
 """
+
+THROW = "throw new Exception('disk full');"
+DONE = "echo \"done {$_SERVER['HTTP_JOB_ID']}\"; "
+
+# What a handler does after its side effect, how its job ends, and a pattern of the job's result.
+ENDINGS = {
+    "plain": ("", "completed", "done ID"),
+    "prints": ('echo "a  * %s\\n\\n";', "completed", r"a  \* %s\n\ndone ID"),
+    "201": (f'http_response_code(201); {DONE} echo "\\n"; exit;', "completed", r"done ID\n"),
+    "redirects": (f"header('Location: /'); {DONE} exit;", "completed", "done ID"),
+    "warns": ("echo $undefined;", "completed", ".*Warning.*done ID"),
+    "throws-after-done": (DONE + THROW, "completed", "done ID.*disk full.*"),
+    "breaks-after-done": (f"header('Content-Length: 99'); {DONE} exit;", "completed", "done ID"),
+    "throws": (THROW, "failed", ""),
+    "prints-and-throws": (f"echo 'done'; {THROW}", "failed", ""),
+    "201-and-throws": (f"http_response_code(201); {THROW}", "failed", ""),
+    "204": ("http_response_code(204); exit;", "failed", ""),
+    "dies": ("die('no database');", "failed", ""),
+    "part-of-id": ("die('done ' . substr($_SERVER['HTTP_JOB_ID'], 0, -1));", "failed", ""),
+}
 
 # What replaces `jobs.php` during an outage, and what the job's log then has.
 ERROR_PAGES = {
@@ -95,8 +116,8 @@ class Site(Cluster):
             with socket.socket() as probe:
                 return probe.connect_ex(("127.0.0.1", self.web_port)) == 0
 
-        settings = ["-d", "display_errors=0", "-d", "opcache.enable=0"]
-        php = self.start("php", "php", *settings, "-S", f"127.0.0.1:{self.web_port}", **env)
+        # Without a php.ini, as in the official image, PHP shows errors in the response.
+        php = self.start("php", "php", "--no-php-ini", "-S", f"127.0.0.1:{self.web_port}", **env)
         until("PHP listens", is_listening)
         return php
 
@@ -233,6 +254,15 @@ def check_handler_outlives_its_job(site: Site) -> None:
     until("the handler finishes after the timeout", lambda: site.sent()["slow"])
 
 
+def check_endings(site: Site) -> None:
+    for name, (then, status, result) in ENDINGS.items():
+        id = site.submit({"to": name, "then": then})
+        job = site.finished(id, status)
+        assert site.sent()[name] == 1, f"{name} ran {site.sent()[name]} times"
+        assert re.fullmatch(result.replace("ID", id), job["stdout"], re.DOTALL), job
+    print(f"{len(ENDINGS)} kinds of handler ran once each", flush=True)
+
+
 def check_failures(site: Site, php: Process) -> None:
     assert " 500" in site.finished(site.submit({"to": "broken"}), "failed")["output"]
     for secret in ("another", ""):
@@ -248,6 +278,7 @@ def check_web_application(site: Site) -> None:
     with site.worker(block) as worker:
         site.finished(site.submit_example())
         assert site.sent() == {"ada": 1}
+        check_endings(site)
         php = check_outages(site, php)
         php = check_interrupted_handler(site, php)
         check_handler_outlives_its_job(site)
