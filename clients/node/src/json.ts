@@ -170,7 +170,8 @@ export function toJson(
 
 /** Parses JSON, and rejects an integer from another language that a `number` would round. */
 export function fromJson(json: string): unknown {
-  const value: unknown = JSON.parse(json);
+  // The node has decoded the bytes already. A byte order mark counts as white space here.
+  const value: unknown = JSON.parse(json.trimStart());
   if (!/\d{16}/.test(json)) return value;
   const outsideStrings = json.replace(/\\./g, '').replace(/"[^"]*"/g, '');
   for (const [token] of outsideStrings.matchAll(/[\d.eE+-]{16,}/g)) {

@@ -108,6 +108,29 @@ test('a wrong option is rejected with its name', async () => {
   assert.throws(() => echo.with(1, { unique: 'key' }).pipe(echo), /`unique`/);
 });
 
+test('an empty filter is an error, and an absent one is not sent', async (t) => {
+  const urls: unknown[] = [];
+  const node = await serve((request, response) => {
+    urls.push(request.url);
+    response.end('{"jobs":[],"next":null}');
+  });
+  t.after(node.close);
+  const remote = new App({ addrs: node.address });
+  for (const app of [remote, setUp().app]) {
+    assert.throws(() => app.queue(''), /`name` is ''/);
+    assert.throws(() => app.job(''), /`id` is ''/);
+    for (const key of ['status', 'task', 'group']) {
+      for (const empty of ['', [], null]) {
+        await assert.rejects(app.queue('q').jobs({ [key]: empty }).next(), TypeError);
+      }
+    }
+  }
+  remote.task('echo', () => 1);
+  await assert.rejects(remote.work({ queues: [] }), /choose 1 to/);
+  await remote.queue('q').jobs({ status: undefined, task: undefined, group: undefined }).next();
+  assert.deepEqual(urls, ['/api/v1/jobs?limit=1000&by_submission=true&queue=q']);
+});
+
 test('durations match the shared table', async () => {
   const table = JSON.parse(readFileSync(path('../../../../tests/durations.json'), 'utf8')) as
     { accepted_ms: Record<string, number>; rejected: string[] };
@@ -141,13 +164,48 @@ test('a token file that others can read is rejected', async (t) => {
   const token = `rq_${'a'.repeat(58)}`;
   const file = (process.env.RAFTQ_TOKEN_FILE = join(directory, 'token'));
   t.after(() => delete process.env.RAFTQ_TOKEN_FILE);
-  writeFileSync(file, `\ufeff${token}\r\n`, 'utf16le');
+  writeFileSync(file, `\ufeff${token}\r\n`);
   const app = new App({ addrs: node.address });
   chmodSync(file, 0o644);
   assert.throws(() => app.job('0'.repeat(32)), /chmod 600/);
   chmodSync(file, 0o600);
   await app.job('0'.repeat(32)).why();
   assert.deepEqual(tokens, [`Bearer ${token}`]);
+});
+
+test('a token file that is empty, malformed or not UTF-8 is rejected', (t) => {
+  const token = `rq_${'a'.repeat(58)}`;
+  const file = (process.env.RAFTQ_TOKEN_FILE = join(directory, 'bad-token'));
+  t.after(() => delete process.env.RAFTQ_TOKEN_FILE);
+  const malformed = /the UTF-8 text in \S+bad-token is not a token.*raftq token add/;
+  const undecodable = /bad-token is not valid UTF-8: save it as UTF-8/;
+  const cases: [string | Buffer, RegExp][] = [
+    ['', malformed],
+    ['\ufeff\r\n', malformed],
+    [`"${token}"`, malformed],
+    [`${token}\0`, malformed],
+    [`${token.slice(0, 30)}\n${token.slice(30)}`, malformed],
+    [Buffer.from(token, 'utf16le'), malformed],
+    [Buffer.from(`\ufeff${token}\r\n`, 'utf16le'), undecodable],
+    [Buffer.from(`${token}é`, 'latin1'), undecodable],
+  ];
+  for (const [content, message] of cases) {
+    writeFileSync(file, content, { mode: 0o600 });
+    assert.throws(() => new App({ addrs: '127.0.0.1:1' }).job('0'.repeat(32)), message);
+  }
+});
+
+test('a file of addresses must be UTF-8, and may have a byte order mark', async (t) => {
+  const node = await serve((_, response) => response.end('{"reasons":[]}'));
+  t.after(node.close);
+  delete process.env.RAFTQ_ADDRS;
+  t.after(() => (process.env.RAFTQ_ADDRS = ''));
+  const why = async (encoding: BufferEncoding) => {
+    writeFileSync(join(directory, 'addrs'), `\ufeff${node.address}\r\n`, encoding);
+    return new App().job('0'.repeat(32)).why();
+  };
+  assert.deepEqual(await why('utf8'), []);
+  await assert.rejects(why('utf16le'), /addrs is not valid UTF-8: save it as UTF-8/);
 });
 
 test("a task's options override the app's defaults", async () => {

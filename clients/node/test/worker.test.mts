@@ -352,6 +352,28 @@ void describe('a worker', { concurrency: 6 }, () => {
     assert.match(await cluster.cli('queue', 'list'), /ruled.*limit=2,ordered,rate=5\/1s/);
   });
 
+  test('reads JSON with a byte order mark from another program', async (t) => {
+    const app = newApp({ defaults: { retries: 0 } });
+    const foreign = app.declare<undefined, number>('foreign', { queue: 'marking' });
+    const collect = app.task('collect', { queue: 'marked' }, async (value: number, job) => [
+      value,
+      await job.call('child', foreign.with(undefined), { timeout: '1h' }),
+      await job.waitFor<number>('signal', { timeout: '1h' }),
+    ]);
+    const flags = ['--queue', 'marking', '--exec', 'printf', '\ufeff2'];
+    const other = new Process(process.env.RAFTQ ?? '', ['worker', ...flags]);
+    t.after(() => other.stop());
+    work(t, app, { queues: ['marked'] });
+    const options = ['--queue=marked', '--meta=task=collect', '--payload=\ufeff1'];
+    const direct = await cluster.cli('submit', ...options);
+    const chained = await foreign.with(undefined).pipe(collect).submit();
+    for (const [id, value] of [[direct, 1], [chained.id, 2]] as const) {
+      await cluster.cli('send', id, 'signal', '3');
+      assert.deepEqual(await collect.job(id).result(), [value, 2, 3]);
+    }
+    assert.equal(await (await foreign.submit(undefined)).result(), 2);
+  });
+
   Object.entries(CASES).forEach(([name, declare], index) => {
     test(name, (t) => {
       const app = newApp();

@@ -139,13 +139,15 @@ def project_of(root: Path | None) -> str | None:
     """Returns the name in the pyproject.toml in this directory, or next to it if it is `src`."""
     if not root:
         return None
+    path = (root.parent if root.name == "src" else root) / "pyproject.toml"
     try:
-        text = ((root.parent if root.name == "src" else root) / "pyproject.toml").read_bytes()
+        # Only the name matters, so an invalid byte in a comment must not hide it.
+        text = path.read_text(encoding="utf-8-sig", errors="replace")
     except OSError:
         return None
-    table = rb"^\[(?:project|tool\.poetry)\].*\n(?:(?!\[).*\n)*?"
-    match = re.search(table + rb"""name *= *["']([\w.-]{1,64})["']""", text, re.MULTILINE)
-    return match[1].decode() if match else None
+    table = r"^\[(?:project|tool\.poetry)\].*\n(?:(?!\[).*\n)*?"
+    match = re.search(table + r"""name *= *["']([A-Za-z0-9_.-]{1,64})["']""", text, re.MULTILINE)
+    return match[1] if match else None
 
 
 def implementation_of(function: Callable[..., Any]) -> str:

@@ -15,6 +15,7 @@ from pathlib import Path
 from unittest import mock
 
 import raftq
+from raftq._meta import project_of
 from raftq._running._worker import TaskWorker
 from support import DEADLINE_S, Cluster, require, until
 
@@ -337,3 +338,50 @@ class Submitter(Case):
         self.assertRaisesRegex(raftq.ResultTimeout, "cluster did not respond", job.result, 0)
         job = raftq.App(self.cluster.addrs, timeout=0.2).job(job.id)
         self.assertRaisesRegex(raftq.RaftqError, "cannot reach the cluster .*refused", job.info)
+
+
+class Input(Case):
+    def test_json_from_another_program_may_have_a_byte_order_mark(self):
+        @self.app.task(queue="foreign", name="foreign")
+        def foreign() -> int: ...
+
+        @self.app.task(name="collect", retries=0)
+        def collect(number: int) -> list[int]:
+            job = raftq.current()
+            child = job.call("child", foreign.prepare(), timeout="1h")
+            return [number, child, job.wait_for("signal", int, timeout="1h")]
+
+        flags = "--queue", "foreign", "--exec", "printf", "\ufeff2"
+        self.cluster.start("foreign", *self.cluster.command("worker", *flags))
+        self.assertEqual(foreign.submit().result(DEADLINE_S), 2)
+        payload, options = '\ufeff{"number": 1}'.encode(), {"meta": {"task": "collect"}}
+        direct = self.client.submit(payload=payload, queue="tasks", **options)
+        chained = bytes.fromhex(foreign.prepare().then(collect).submit().id)
+        self.cluster.enter_context(mock.patch("logging.basicConfig"))
+        worker = TaskWorker(self.app, ["tasks"])
+        with ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+            stack.callback(worker._worker.stop)
+            pool.submit(worker.run)
+            for job_id, number in (direct, 1), (chained, 2):
+                self.client.send(job_id, "signal", "3")
+                self.assertEqual(collect.job(job_id.hex()).result(DEADLINE_S), [number, 2, 3])
+
+    def test_a_pyproject_file_may_have_a_byte_order_mark(self):
+        text = '[project]\r\nname = "shop"\r\n'
+        (self.cluster.folder / "pyproject.toml").write_text(text, "utf-8-sig")
+        self.assertEqual(project_of(self.cluster.folder), "shop")
+
+    def test_an_empty_filter_is_an_error(self):
+        self.submit("plain")
+        names = "status", "queue", "worker", "group", "tag", "text", "id_part", "cron"
+        others = {"status": []}, {"batch": b""}, {"meta": {}}, {"meta": {"": ""}}
+        for empty in [*({name: ""} for name in names), *others]:
+            with self.subTest(empty), self.assertRaises((ValueError, raftq.Refused)):
+                self.client.list(**empty)
+        for action in self.client.cancel, self.client.retry, self.client.purge:
+            self.assertEqual(action([]), {})
+        self.assertEqual(len(self.client.list("pending")), 1)
+
+    def test_an_empty_list_of_queues_is_an_error(self):
+        self.app.task(lambda: 1, name="plain")
+        self.assertRaisesRegex(ValueError, "`queues` is empty", TaskWorker, self.app, [])

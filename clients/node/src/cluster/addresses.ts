@@ -5,6 +5,7 @@ import { isIPv6 } from 'node:net';
 import { dirname, join } from 'node:path';
 
 import { redact } from '../redaction.js';
+import { decodeFile } from './text-file.js';
 
 const ADDRESS_DEFAULT = '127.0.0.1:7101';
 
@@ -44,13 +45,13 @@ export function parseAddresses(list: string, origin: string): Address[] {
 /** Reads the addresses that `scripts/cluster.sh` has written to its state directory. */
 function fromCluster(directory: string): Address[] | undefined {
   const path = join(directory, 'addrs');
-  let text;
+  let bytes;
   try {
-    text = readFileSync(path, 'utf8');
+    bytes = readFileSync(path);
   } catch {
     return undefined;
   }
-  return parseAddresses(text, path);
+  return parseAddresses(decodeFile(bytes, path), path);
 }
 
 /** Returns whether a file and the link to it belong to the caller or root, if the file exists. */

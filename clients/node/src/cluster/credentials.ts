@@ -9,6 +9,7 @@ import { type SecureContext, createSecureContext } from 'node:tls';
 import { messageOf } from '../errors.js';
 import { token as checkToken } from '../options.js';
 import { checkBlocks } from './pem.js';
+import { decodeFile } from './text-file.js';
 
 /** The app's options, which take precedence over the environment. */
 export interface CredentialOptions {
@@ -126,8 +127,7 @@ export class Credentials {
     if (text !== undefined) return checkToken(text, 'RAFTQ_TOKEN');
     const path = variable('RAFTQ_TOKEN_FILE') ?? this.#setting('token');
     if (path === undefined) return undefined;
-    // Editors may add line endings, byte order marks and, in UTF-16, zero bytes.
-    return checkToken(readSecret(path).toString('latin1').replace(/[^\x21-\x7e]/g, ''), path);
+    return checkToken(decodeFile(readSecret(path), path), `the UTF-8 text in ${path}`);
   }
 
   #readTls(): void {

@@ -62,4 +62,8 @@ def _read_addresses(directory: Path) -> list[str] | None:
         return None
     if len(data) > FILE_BYTES_MAX:
         raise ValueError(f"{path} has more than {FILE_BYTES_MAX} bytes: set RAFTQ_ADDRS instead")
-    return checked_addresses(str(path), data.decode(errors="replace").strip())
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise ValueError(f"{path} is not valid UTF-8: save it as UTF-8") from None
+    return checked_addresses(str(path), text.strip())

@@ -30,7 +30,7 @@ from ._base import (
 from ._phrases import _HAS_OPEN_ELEMENTS, _NEEDS_ELEMENTS, _Phrase
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
-    _needs_body, new_job_id, parts_of, submit_body, wait_body, with_streams)
+    _checked_token, _needs_body, new_job_id, parts_of, submit_body, wait_body, with_streams)
 from ._connection import Connection
 from ._pool import _Connections, _Lease, _Pool
 
@@ -189,7 +189,7 @@ class Client:
         if token is not None:
             if not token.strip():
                 raise ValueError("the token is empty: pass a token, or None for that of the environment")
-            self._own_token = token.strip()
+            self._own_token = _checked_token(token, "`token`")
         if not isinstance(max_connections, int) or max_connections < 1:
             raise ValueError(f"invalid max_connections {max_connections!r}: expected an integer of at least 1")
         self.nodes: List[str] = addresses(seeds)
@@ -338,8 +338,10 @@ class Client:
         `since_ms`, `until_ms`, and `consistency`: {"at_index": N} lists them as entry N of the log left them. A page
         may be empty and yet lead on. `newest=True` lists the most recently submitted first; `previews=True` adds the
         start of each command or payload. `cron=name` and `meta={...}` also filter, and `batch=id` lists a batch in the
-        order of submission. An unknown filter is a ValueError."""
+        order of submission. An unknown filter is a ValueError. An empty one is an error too."""
         _reject_unknown("filter", more, LIST_FILTERS | {"status", "queue", "worker", "limit"})
+        if more.get("meta") == {}:  # the node rejects every other empty filter
+            raise ValueError("the filter `meta` is empty: leave it out to match every job")
         if more.get("newest"):
             more["by_submission"] = True
         jobs: List[Map] = []

@@ -126,8 +126,8 @@ def _warn(about: str, text: str) -> None:
 class _Credential:
     """A value that is read again for each connection. An unusable file leaves the previous value in place."""
 
-    def __init__(self, load: Callable[[], Any], is_whole: Callable[[Any], Any], *variables: str) -> None:
-        self._load, self._is_whole, self._variables = load, is_whole, (*variables, "XDG_CONFIG_HOME", "HOME")
+    def __init__(self, load: Callable[[], Any], *variables: str) -> None:
+        self._load, self._variables = load, (*variables, "XDG_CONFIG_HOME", "HOME")
         self._latest: Tuple[Any, Any] = (None, None)  # the environment that named the files, and their value
         self._warned = ""
 
@@ -142,8 +142,8 @@ class _Credential:
         previous = previous if known == environment else None
         try:
             value = self._load()
-            if previous and value != previous and not self._is_whole(value):
-                raise OSError(f"{self._variables[0]} or its default file is missing or incomplete")
+            if previous and not value:
+                raise OSError(f"{self._variables[0]} or its default file is missing")
         except OSError as error:
             if not previous:
                 raise _BadCredentials(f"cannot use the credentials: {error}") from error
@@ -155,8 +155,8 @@ class _Credential:
         return value
 
 
-_token = _Credential(lambda: own_token(), re.compile(r"rq_\w{58}").fullmatch, "RAFTQ_TOKEN_FILE", "RAFTQ_TOKEN")
-_tls = _Credential(lambda: encryption(), bool, "RAFTQ_CA", "RAFTQ_CERT")
+_token = _Credential(lambda: own_token(), "RAFTQ_TOKEN_FILE", "RAFTQ_TOKEN")
+_tls = _Credential(lambda: encryption(), "RAFTQ_CA", "RAFTQ_CERT")
 
 
 def _tls_failure(error: OSError) -> Optional[_TlsFailed]:
@@ -248,14 +248,27 @@ def is_here(connection: socket.socket) -> bool:
     return connection.getpeername()[0].startswith(("127.", "::1", "::ffff:127."))
 
 
+def _checked_token(text: str, origin: str) -> str:
+    """The token without the spaces around it. The error does not quote it: it may be a secret."""
+    if not re.fullmatch(r"rq_[A-Za-z0-9_]{58}", token := text.strip()):
+        raise ValueError(f"{origin} is not a token: expected 61 characters starting with rq_, "
+                         "without quotes. Create one with: raftq token add NAME")
+    return token
+
+
 def own_token() -> str:
     """The token of whoever runs this (§19), or nothing: where no key is asked for, none is needed."""
-    token = os.environ.get("RAFTQ_TOKEN", "").strip()
     path = os.environ.get("RAFTQ_TOKEN_FILE") or setting("token")
-    if token or not (os.environ.get("RAFTQ_TOKEN_FILE") or _is_present(path)):
-        return token
-    # Editors add line ends, marks and, in UTF-16, zeros.
-    return bytes(byte for byte in _read_secret(path) if 0x20 < byte < 0x7f).decode()
+    try:
+        if text := os.environ.get("RAFTQ_TOKEN"):
+            return _checked_token(text, "RAFTQ_TOKEN")
+        if not (os.environ.get("RAFTQ_TOKEN_FILE") or _is_present(path)):
+            return ""
+        return _checked_token(_read_secret(path).decode("utf-8-sig"), f"the UTF-8 text in {path}")
+    except UnicodeDecodeError:  # its `object` is the secret
+        raise OSError(f"{path} is not valid UTF-8: save it as UTF-8") from None
+    except ValueError as error:
+        raise OSError(str(error)) from None
 
 
 def hello_body(cluster: bytes = NO_CLUSTER, token: str = "") -> Map:

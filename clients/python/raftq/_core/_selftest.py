@@ -58,7 +58,7 @@ def check_example(block: str) -> bool:
 
 def selftest(path: str) -> int:
     """Checks this file against the specification: every frame's bytes, and the numbers used here."""
-    with open(path, encoding="utf-8") as file:
+    with open(path, encoding="utf-8-sig") as file:
         text = file.read()
     faults: List[str] = []
     made = numbers = 0

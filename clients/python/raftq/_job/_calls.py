@@ -191,7 +191,7 @@ class ChildCall(WaitCall):
                 f"keep-output; {_RESTART}"
             )
         try:
-            text = (job.get("result") or b"null").decode()
+            text = (job.get("result") or b"null").decode("utf-8-sig")
             return step._task._signature.decode_result(json.loads(text))
         except (TypeError, ValueError, RecursionError) as error:
             raise Final(

@@ -83,7 +83,7 @@ class ValueCodec:
 
     def decode(self, data: bytes) -> Any:
         try:
-            return self._codec.decode_known(json.loads(data.decode()))
+            return self._codec.decode_known(json.loads(data.decode("utf-8-sig")))
         except (TypeError, ValueError) as error:
             raise Final(
                 f"the saved value of {self._kind} {self.name!r} does not match its type: {error}. "

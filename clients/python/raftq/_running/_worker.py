@@ -117,6 +117,8 @@ class TaskWorker:
             raise ValueError("the application has no tasks: import the modules that define them")
         if isinstance(queues, str):
             raise TypeError(f"invalid queues {queues!r}: expected a list, not a string")
+        if queues is not None and not queues:
+            raise ValueError("`queues` is empty: name a queue, or leave it out to serve all")
         log.disabled = False  # `dictConfig` disables the loggers that exist before it.
         self._app, self._queues = app, list(dict.fromkeys(queues or known))
         for task in app.tasks.values():

@@ -6,7 +6,6 @@ import inspect
 import itertools
 import json
 import typing
-from codecs import BOM_UTF8
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any
@@ -176,7 +175,7 @@ class Signature:
 def parse_arguments(payload: bytes) -> Map:
     """Returns the arguments by name, as JSON values."""
     try:
-        values = _parse_json(payload.removeprefix(BOM_UTF8).decode() or "{}")
+        values = _parse_json(payload.decode("utf-8-sig") or "{}")
     except (ValueError, RecursionError) as error:
         raise Mismatch(f"not JSON: {error}").at("payload") from None
     if values is None:  # Node.js and Rust submit a job without arguments as `null`.
