@@ -121,6 +121,8 @@ pub mod sim;
 #[doc(hidden)]
 pub mod storage;
 #[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
 pub mod transport;
 #[doc(hidden)]
 pub mod types;

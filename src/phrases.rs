@@ -216,9 +216,6 @@ phrases! {
     /// Followers report a leader that the client cannot reach.
     LEADER_UNREACHABLE = Anywhere("leads and cannot be reached from here");
     NOTHING_SUBMITTED = Anywhere("; nothing was submitted");
-    ZERO_BYTE = Anywhere("zero byte");
-    LOOKS_LIKE_UTF16 = Anywhere("looks like UTF-16");
-    NOT_UTF8 = Anywhere("not UTF-8");
     NO_MAIL = Start(
         "no mail is sent: output is stored with each job. For mail about failures, add \
          --on-failure 'mail -s \"$RAFTQ_CRON failed\" \"$MAILTO\"'"

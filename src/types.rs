@@ -254,7 +254,7 @@ macro_rules! id16 {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                f.write_str(&hex::encode(self.0))
             }
         }
 
@@ -332,29 +332,7 @@ pub fn bare_id(text: &str) -> String {
 }
 
 fn parse_id16(text: &str) -> Result<[u8; 16], IdError> {
-    let digits = bare_id(text).into_bytes();
-    if digits.len() != 32 {
-        return Err(IdError);
-    }
-    let mut id = [0; 16];
-    for (byte, pair) in id.iter_mut().zip(digits.chunks_exact(2)) {
-        let (Some(high), Some(low)) =
-            (pair.first().and_then(hex_digit_value), pair.last().and_then(hex_digit_value))
-        else {
-            return Err(IdError);
-        };
-        *byte = high << 4 | low;
-    }
-    Ok(id)
-}
-
-fn hex_digit_value(digit: &u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    }
+    hex::FromHex::from_hex(bare_id(text)).map_err(|_malformed| IdError)
 }
 
 /// Declares a name type that is validated by `$check`.

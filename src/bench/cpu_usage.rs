@@ -1,12 +1,12 @@
 //! Measures the CPU time of processes and of the host. Also collects the nodes' sync counts.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::{self, Read};
+use std::net::ToSocketAddrs;
 use std::time::Duration;
 
+use crate::client::http::download;
 use crate::clock::monotonic;
-use crate::transport::local_auth;
 
 /// Timeout for each step of fetching metrics. Nodes are queried concurrently, so the delay from a
 /// hung node is shorter than any measurement.
@@ -135,16 +135,8 @@ fn fetch_sync_count(addr: &str) -> Option<u64> {
 }
 
 fn fetch_metrics(addr: &str) -> Option<String> {
-    let found = addr.to_socket_addrs().ok()?.next()?;
-    let mut stream = TcpStream::connect_timeout(&found, FETCH_TIMEOUT).ok()?;
-    stream.set_read_timeout(Some(FETCH_TIMEOUT)).ok()?;
-    stream.set_write_timeout(Some(FETCH_TIMEOUT)).ok()?;
-    let _proof = local_auth::create_uid_proof(stream.local_addr().ok()?, found);
-    let request = format!("GET /metrics HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut text = String::new();
-    stream.take(METRICS_BYTES_MAX).read_to_string(&mut text).ok()?;
-    Some(text)
+    let (_, body) = download::get(addr, "/metrics", None, None, FETCH_TIMEOUT).ok()?;
+    io::read_to_string(body.take(METRICS_BYTES_MAX)).ok()
 }
 
 /// Returns whether an address resolves to loopback.

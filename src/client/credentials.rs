@@ -226,11 +226,10 @@ impl Source<Secret> for TokenFile {
         if !file.is_required_or_exists(warn) {
             return Ok(None);
         }
-        // Editors may add line endings, byte order marks and, in UTF-16, zero bytes. A token
-        // contains none of these.
-        let bytes = file.read_secret_file(&file.path)?;
-        let text: String = bytes.into_iter().filter(u8::is_ascii_graphic).map(char::from).collect();
-        let token = parse_token(&text, &file.path.display().to_string())?;
+        let (bytes, origin) = (file.read_secret_file(&file.path)?, file.path.display());
+        let text = crate::text::decode(&bytes)
+            .map_err(|why| CredentialError::usage_error(format!("{origin}: {why}")))?;
+        let token = parse_token(text.trim(), &origin.to_string())?;
         file.is_required = true;
         Ok(Some(token))
     }

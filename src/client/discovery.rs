@@ -112,9 +112,8 @@ fn belongs_to_caller_or_root(_metadata: &Metadata) -> bool {
 
 fn read_addrs_file(file: File, path: PathBuf) -> Result<(Vec<String>, Origin), DiscoveryError> {
     let damaged = |why: String| DiscoveryError::Damaged(path.clone(), why);
-    let mut text = String::new();
-    let read = file.take(ADDRS_BYTES_MAX).read_to_string(&mut text);
-    read.map_err(|error| damaged(error.to_string()))?;
+    let text = crate::text::read(file.take(ADDRS_BYTES_MAX));
+    let text = text.map_err(|error| damaged(error.to_string()))?;
     let Addresses(addrs) = addresses(text.trim()).map_err(damaged)?;
     Ok((addrs, Origin::Cluster(path)))
 }

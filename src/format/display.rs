@@ -1,5 +1,7 @@
 //! Formats times, command arguments and free text for display.
 
+use jiff::Timestamp;
+
 use crate::jobs::job::Status;
 use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::terminal::is_control_or_bidi_char;
@@ -22,25 +24,11 @@ pub fn moment(at: Millis) -> String {
     if at.0 == 0 {
         return String::new();
     }
-    let (days, ms_of_day) = (at.0 / 86_400_000, at.0 % 86_400_000);
-    let (hour, minute) = (ms_of_day / 3_600_000, ms_of_day / 60_000 % 60);
-    let (second, ms) = (ms_of_day / 1000 % 60, ms_of_day % 1000);
-    let (year, month, day) = civil_date(days);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
-}
-
-/// Converts days since 1970-01-01 to a Gregorian date. The algorithm uses 400-year eras. Its years
-/// start on 1 March, so that a leap day is the last day of the year.
-fn civil_date(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    match i64::try_from(at.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
+        Some(time) => format!("{time:.3}"),
+        // Beyond the year 9999.
+        None => format!("{} ms after 1970", at.0),
+    }
 }
 
 /// Quotes a word for a shell if necessary.
@@ -115,6 +103,7 @@ mod tests {
         assert_eq!(moment(Millis(4_107_542_399_999)), "2100-02-28T23:59:59.999Z");
         assert_eq!(moment(Millis(4_107_542_400_000)), "2100-03-01T00:00:00.000Z");
         assert_eq!(moment(Millis(0)), "");
+        assert_eq!(moment(Millis(1 << 50)), "1125899906842624 ms after 1970");
     }
 
     #[test]

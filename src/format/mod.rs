@@ -20,7 +20,6 @@ pub(crate) mod resources;
 pub mod schedule;
 pub(crate) mod schema;
 pub(crate) mod shapes;
-pub mod text_encoding;
 pub mod ticket;
 pub mod timeline;
 pub mod times;

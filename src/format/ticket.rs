@@ -85,8 +85,7 @@ impl Invitation {
 /// secret.
 #[must_use]
 pub fn file_name(secret: &[u8]) -> String {
-    let digest: [u8; 32] = Sha256::digest(secret).into();
-    digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    format!("{:.32}", hex::encode(Sha256::digest(secret)))
 }
 
 /// A request to redeem a ticket.
@@ -106,18 +105,6 @@ pub struct Given {
     pub authority: String,
     /// The node's certificate, in PEM.
     pub certificate: String,
-}
-
-#[must_use]
-pub fn digits(secret: &[u8]) -> String {
-    secret.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-#[must_use]
-pub fn from_digits(text: &str) -> Option<Vec<u8>> {
-    let pairs = text.as_bytes().chunks(2);
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    pairs.map(byte).collect()
 }
 
 #[cfg(test)]
@@ -142,6 +129,6 @@ mod tests {
         for wrong in ["", "ticket", &text[..text.len() - 3], &text.replace('A', "B")] {
             assert!(Ticket::parse(wrong).is_err(), "{wrong:?}");
         }
-        assert_eq!(from_digits(&digits(&ticket.secret)), Some(ticket.secret));
+        assert_eq!(file_name(b"abc"), "ba7816bf8f01cfea414140de5dae2223");
     }
 }

@@ -78,8 +78,7 @@ pub fn new_authority(now: Millis) -> Result<Pair, String> {
     let key = new_key()?;
     // A unique name lets a verifier tell the two CAs of a rotation apart.
     let digest = Sha256::digest(key.public_key_raw());
-    let suffix: String = digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
-    let name = format!("raftq cluster CA {suffix}");
+    let name = format!("raftq cluster CA {:.8}", hex::encode(digest));
     let mut params = base_certificate_params(Vec::new(), &name, now, AUTHORITY_YEARS, i64::MAX)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -1,8 +1,12 @@
 //! Reads PEM files strictly. rustls skips blocks that it does not need, so an appended revocation
 //! list would appear to be in force.
 
+use std::borrow::Cow;
+
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::text;
 
 /// The endings of labels that tools store with certificates, and that cannot restrict trust.
 const HARMLESS: [&str; 4] = ["PRIVATE KEY", "PUBLIC KEY", " PARAMETERS", "CERTIFICATE REQUEST"];
@@ -15,22 +19,22 @@ const LABEL_CHARS_MAX: usize = 40;
 
 /// Returns the certificates in a file.
 pub(super) fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    validate_pem_blocks(pem)?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let pem = decode_and_validate(pem)?;
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     all.map_err(|error| format!("it is not a PEM certificate: {error}"))
 }
 
 /// Returns the first private key in a file.
 pub(super) fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    validate_pem_blocks(pem)?;
-    PrivateKeyDer::from_pem_slice(pem).map_err(|error| error.to_string())
+    let pem = decode_and_validate(pem)?;
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| error.to_string())
 }
 
-fn validate_pem_blocks(pem: &[u8]) -> Result<(), String> {
+fn decode_and_validate(pem: &[u8]) -> Result<Cow<'_, str>, String> {
     if pem.contains(&DER_OID_TAG) {
         return Err("it contains binary data: use only certificates and keys in PEM format".into());
     }
-    let text = String::from_utf8_lossy(pem);
+    let text = text::decode(pem).map_err(|why| why.to_string())?;
     // A block starts in mid-line if it was appended to a file without a final newline.
     for block in text.split("-----BEGIN ").skip(1) {
         let label = block.split(['-', '\r', '\n']).next().unwrap_or_default();
@@ -46,5 +50,19 @@ fn validate_pem_blocks(pem: &[u8]) -> Result<(), String> {
             ));
         }
     }
-    Ok(())
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_order_mark_hides_no_certificate() {
+        let pem = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAQID\r\n-----END CERTIFICATE-----\r\n";
+        let utf16: Vec<u8> = pem.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [pem.as_bytes(), &utf16] {
+            assert_eq!(parse_certificates(bytes).unwrap(), [CertificateDer::from(vec![1, 2, 3])]);
+        }
+    }
 }

@@ -8,7 +8,7 @@ use async_std::future::timeout;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 
-use crate::format::ticket::{Asked, Given, Invitation, file_name, from_digits};
+use crate::format::ticket::{Asked, Given, Invitation, file_name};
 use crate::net::http::messages::{Request, Response, text};
 use crate::net::shared::Ctx;
 use crate::net::tls::{CA, CA_KEY, INVITATIONS};
@@ -48,7 +48,8 @@ pub(super) async fn handle_join_request(ctx: &Ctx, request: Request) -> Response
 }
 
 fn redeem_ticket_for_certificate(dir: &Path, asked: &Asked, now: Millis) -> Result<Given, String> {
-    let secret = from_digits(&asked.secret).filter(|secret| secret.len() >= 16).ok_or(NO_TICKET)?;
+    let secret =
+        hex::decode(&asked.secret).ok().filter(|secret| secret.len() >= 16).ok_or(NO_TICKET)?;
     let path = dir.join(INVITATIONS).join(file_name(&secret));
     let written = fs::read(&path).map_err(|error| {
         if error.kind() != io::ErrorKind::NotFound {

@@ -4,10 +4,10 @@
 use std::io::Read;
 
 use raftq::cli::submit::batch_lines::{Defaults, Form, Items};
+use raftq::cli::support::text_stream::decode_lines;
 use raftq::format::crontab::{self, Item, UserColumn};
 use raftq::format::job_options::JobOptions;
 use raftq::format::job_references::Named;
-use raftq::format::text_encoding;
 use raftq::format::{schedule, times};
 use raftq::jobs::cron_spec::Spec;
 use raftq::jobs::duration;
@@ -43,7 +43,7 @@ pub(super) fn value(input: &[u8]) {
 /// The first byte says whether there is a user column: `0` no, `1` yes, `2` unknown.
 pub(super) fn crontab_file(input: &[u8]) {
     let (how, bytes) = first(input);
-    let Ok(text) = text_encoding::decode(bytes) else { return };
+    let Ok(text) = decode_lines(bytes) else { return };
     let is_program = |name: &str| name.len().is_multiple_of(2);
     let users = match how % 3 {
         2 => UserColumn::Unknown(&is_program),
@@ -69,7 +69,10 @@ pub(super) fn jobs_file(input: &[u8]) {
             let words = String::from_utf8_lossy(parts.next().unwrap_or_default());
             let command = Some(words.split(' ').map(Into::into).collect());
             let pattern = JobOptions { command, ..JobOptions::default() };
-            (Form::Csv(Box::new(pattern)), parts.next().unwrap_or_default())
+            (
+                Form::Csv { pattern: Box::new(pattern), separator: None },
+                parts.next().unwrap_or_default(),
+            )
         }
     };
     let defaults = Defaults { form, ..Defaults::default() };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// The top-level modules, the lowest layer first. A module imports only from lower layers.
 const LAYERS: [&[&str]; 11] = [
     &["mutations"],
-    &["types", "collections", "phrases", "seeded_bugs"],
+    &["types", "collections", "phrases", "seeded_bugs", "text"],
     &["clock", "tasks", "raft", "msgpack"],
     &["jobs"],
     &["queue", "wire"],
@@ -31,8 +31,18 @@ const SAME_LAYER: [(&str, &str); 6] = [
 ];
 
 /// The modules that the simulator runs unchanged.
-const DETERMINISTIC: [&str; 9] =
-    ["types", "collections", "phrases", "msgpack", "raft", "jobs", "queue", "wire", "replica"];
+const DETERMINISTIC: [&str; 10] = [
+    "types",
+    "collections",
+    "phrases",
+    "text",
+    "msgpack",
+    "raft",
+    "jobs",
+    "queue",
+    "wire",
+    "replica",
+];
 
 /// Clocks, threads, sockets, files, random sources, and maps with a random order.
 const NONDETERMINISTIC: [&str; 16] = [

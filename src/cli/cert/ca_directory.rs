@@ -192,7 +192,7 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<String>, Failure> {
 }
 
 pub(in crate::cli) fn read_text_file(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).map_err(|error| Failure::at_path(path, error))
+    fs::File::open(path).and_then(crate::text::read).map_err(|error| Failure::at_path(path, error))
 }
 
 pub(super) fn host_of(addr: &str) -> &str {

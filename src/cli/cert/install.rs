@@ -39,7 +39,7 @@ impl InstallArgs {
 }
 
 pub(super) fn read_stdin() -> Result<String, Failure> {
-    std::io::read_to_string(std::io::stdin())
+    crate::text::read(std::io::stdin())
         .map_err(|error| Failure::other(format!("standard input: {error}")))
 }
 

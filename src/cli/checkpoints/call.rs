@@ -50,11 +50,12 @@ use crate::worker::script::Script;
 const DRAIN_BYTES_MAX: u64 = 1 << 30;
 
 /// The options of `submit` that a call rejects.
-const UNSUPPORTED: [&str; 15] = [
+const UNSUPPORTED: [&str; 16] = [
     "id",
     "wait",
     "batch",
     "csv",
+    "separator",
     "lines",
     "atomic",
     "progress",
@@ -403,6 +404,7 @@ fn unsupported_flag(args: &SubmitArgs) -> Option<&'static str> {
         args.wait,
         args.batch.is_some(),
         args.csv.is_some(),
+        args.separator.is_some(),
         args.lines.is_some(),
         args.atomic,
         args.progress,

@@ -18,9 +18,9 @@ use crate::cli::support::read_options::unexpected_reply_error;
 use crate::cli::support::session::Session;
 use crate::format::job_references::Named;
 use crate::format::shapes::signals::SignalReceiptShape;
-use crate::format::text_encoding;
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::{SIGNAL_BYTES_MAX, SendOptions, SignalReceipt};
+use crate::text;
 use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
 
@@ -53,9 +53,13 @@ pub(in crate::cli) struct SendArgs {
     value: Option<OsString>,
 
     /// Read the value from a file, or from stdin (-). Text is sent as UTF-8 with Unix line endings,
-    /// and without its last newline.
+    /// and without its last newline. Other data needs --binary.
     #[arg(long, value_name = "PATH", conflicts_with = "value")]
     file: Option<PathBuf>,
+
+    /// Send the bytes of --file unchanged.
+    #[arg(long, requires = "file", conflicts_with = "value")]
+    binary: bool,
 
     /// Send one of many values. The key, such as an event's id, tells a new value from a repeat.
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
@@ -75,7 +79,7 @@ pub(in crate::cli) fn run(args: &SendArgs, session: &Session, out: &mut Out) -> 
     }
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Change, session)?;
     let value = match &args.file {
-        Some(path) => read_value(path)?,
+        Some(path) => read_value(path, args.binary)?,
         None => Bytes::copy_from_slice(args.value.as_deref().unwrap_or_default().as_bytes()),
     };
     if args.file.is_none() && matches!(*value, [b'-'] | [b'@', _, ..]) {
@@ -108,7 +112,7 @@ fn invalid_json_hint(value: &[u8], file: Option<&Path>) -> Option<String> {
     })
 }
 
-fn read_value(path: &Path) -> Result<Bytes, Failure> {
+fn read_value(path: &Path, is_binary: bool) -> Result<Bytes, Failure> {
     let fail = |why: String| Failure::usage(format!("cannot send {}: {why}", path.display()));
     let (mut bytes, limit) = (Vec::new(), FILE_BYTES_MAX as u64 + 1);
     let read = match path == Path::new("-") {
@@ -124,13 +128,26 @@ fn read_value(path: &Path) -> Result<Bytes, Failure> {
     if bytes.is_empty() {
         narrate(&format!("raftq: {} is empty, so the signal has no value", path.display()));
     }
-    Ok(match text_encoding::decode(&bytes) {
-        Ok(text) => text.strip_suffix('\n').unwrap_or(&text).to_owned().into(),
-        Err(why) => {
-            narrate(&format!("raftq: sending {} as binary data; {why}", path.display()));
-            bytes.into()
+    if is_binary {
+        return Ok(bytes.into());
+    }
+    let text = text_value(&bytes);
+    text.map(Bytes::from)
+        .map_err(|why| fail(why).hint("To send its bytes unchanged, add --binary."))
+}
+
+/// Converts a text file to a value. Rejects anything that suggests binary data, which the
+/// conversion would corrupt.
+fn text_value(bytes: &[u8]) -> Result<String, String> {
+    let text = text::decode(bytes).map_err(|why| why.to_string())?;
+    let text = text.replace("\r\n", "\n");
+    for (line, number) in text.split('\n').zip(1..) {
+        if let Some(sign) = line.chars().find(|it| it.is_control() && *it != '\t') {
+            let name = if sign == '\r' { "a CR without an LF" } else { "a control character" };
+            return Err(format!("line {number} has {name} (U+{:04X})", u32::from(sign)));
         }
-    })
+    }
+    Ok(text.strip_suffix('\n').unwrap_or(&text).to_owned())
 }
 
 /// Says why an accepted signal may not continue its job.

@@ -9,6 +9,7 @@ use clap::{Arg, ArgAction, Command};
 use toml::de::{DeTable, DeValue};
 
 use crate::cli::support::exit::Failure;
+use crate::cli::support::text_stream::decode_lines;
 use crate::collections;
 
 /// The flag that specifies the config file.
@@ -44,9 +45,7 @@ impl ConfigFile {
         if bytes.len() as u64 > BYTES_MAX {
             return Err(failed("larger than 1 MiB: is this the config file?"));
         }
-        let text = decode_utf8_or_utf16(&bytes)
-            .ok_or_else(|| failed("unknown encoding: save it as UTF-8"))?;
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let text = decode_lines(&bytes).map_err(|why| failed(&why))?;
         Ok(Self { path: path.to_owned(), text })
     }
 
@@ -205,15 +204,4 @@ fn validate_value(flag: &Arg, value: &str) -> Result<(), String> {
         Some(why) => format!("invalid value {value:?}: {why}"),
         None => format!("invalid value {value:?}"),
     })
-}
-
-/// Detects UTF-16 by its byte order mark, or by a zero byte beside the first character.
-fn decode_utf8_or_utf16(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xFF, 0xFE, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xFE, 0xFF, ..] | [0, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }

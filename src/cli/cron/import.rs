@@ -19,13 +19,13 @@ use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
+use crate::cli::support::text_stream::decode_lines;
 use crate::cli::workers::{self, Need};
 use crate::clock;
 use crate::collections::CollectExt;
 use crate::format::crontab::{self, Item, Line, UserColumn};
 use crate::format::display::{format_command_line, plain};
 use crate::format::number::Number;
-use crate::format::text_encoding;
 use crate::format::{new_job, schedule, times};
 use crate::jobs::cron::{CronChange, CronView, Missed, MissedChoice, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
@@ -677,5 +677,5 @@ fn read_crontab(path: &Path) -> Result<String, Failure> {
     if read.map_err(|error| wrong(error.to_string()))? > FILE_BYTES_MAX {
         return Err(wrong(format!("it has more than {FILE_BYTES_MAX} bytes: split it")));
     }
-    text_encoding::decode(&bytes).map_err(wrong)
+    decode_lines(&bytes).map_err(wrong)
 }

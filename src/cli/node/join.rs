@@ -16,7 +16,7 @@ use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::owned_files::create_private_dir;
 use crate::cli::support::user_settings::save_credentials_or_warn;
 use crate::client::http::one_request;
-use crate::format::ticket::{Asked, BEGINNING, Given, Ticket, digits};
+use crate::format::ticket::{Asked, BEGINNING, Given, Ticket};
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::transport::certificates;
 use crate::transport::inspection::fetch_node_cert_expiries;
@@ -155,7 +155,8 @@ fn listen_address(own: &str) -> String {
 pub(in crate::cli) fn read_ticket(text: &str) -> Result<Ticket, Failure> {
     let text = match text.strip_prefix('@') {
         None => text.to_owned(),
-        Some(path) => fs::read_to_string(path)
+        Some(path) => fs::File::open(path)
+            .and_then(crate::text::read)
             .map_err(|error| Failure::usage(format!("cannot read the ticket {path}: {error}")))?,
     };
     Ticket::parse(&text).map_err(Failure::usage)
@@ -185,7 +186,7 @@ fn redeem_join_ticket(
     // Fail before the ticket is used up.
     create_private_dir(dir)?;
     let (request, key) = certificates::request().map_err(Failure::other)?;
-    let asked = Asked { secret: digits(&ticket.secret), request };
+    let asked = Asked { secret: hex::encode(&ticket.secret), request };
     let body = serde_json::to_string(&asked).map_err(|error| Failure::other(error.to_string()))?;
     let tls = Connector::pinned(&ticket.authority).map_err(Failure::other)?;
     await_certificate_reload(&ticket.at, &tls);
@@ -247,6 +248,29 @@ fn await_certificate_reload(addr: &str, tls: &Connector) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ticket_file_may_have_a_byte_order_mark() {
+        let ticket = Ticket {
+            node: 2,
+            peers: String::new(),
+            at: "10.0.0.1:7101".into(),
+            authority: vec![7; 32],
+            secret: vec![9; 16],
+            joins_at: None,
+        };
+        let text = format!("\u{feff}{}\r\n", ticket.to_text().unwrap());
+        let path = std::env::temp_dir().join(format!("raftq-ticket-{}", std::process::id()));
+        let read = |bytes: Vec<u8>| {
+            fs::write(&path, bytes).unwrap();
+            let result = read_ticket(&format!("@{}", path.display()));
+            fs::remove_file(&path).unwrap();
+            result.map(|it| it == ticket).map_err(|failure| failure.message)
+        };
+        assert_eq!(read(text.encode_utf16().flat_map(u16::to_le_bytes).collect()), Ok(true));
+        assert_eq!(read(text.into_bytes()), Ok(true));
+        assert!(read(b"\n\xe4".to_vec()).unwrap_err().contains("line 2 is not UTF-8"));
+    }
 
     #[test]
     fn subcommand_and_listen_address_are_found_in_arguments() {

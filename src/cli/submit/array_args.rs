@@ -11,7 +11,8 @@ use crate::cli::support::exit::Failure;
 use crate::cli::support::text_stream::TextStream;
 use crate::format::shapes::correction::ArrayLimit;
 use crate::jobs::dependencies::array::ELEMENTS_MAX;
-use crate::phrases::{LOOKS_LIKE_UTF16, NOT_UTF8, NOTHING_SUBMITTED, ZERO_BYTE};
+use crate::phrases::NOTHING_SUBMITTED;
+use crate::text::TextFault;
 
 /// The placeholder for an element's line. That for its index has the name of the metadata entry.
 pub(super) const LINE: &str = "line";
@@ -29,14 +30,14 @@ pub(in crate::cli) struct ArrayArgs {
     /// cancel, dead retry and --after. With --wait, the command ends like `raftq wait ID`.
     /// 1-100%5 is short for 1-100 with --array-limit 5.
     #[arg(long, value_name = "RANGE", conflicts_with = "each_line")]
-    #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
+    #[arg(conflicts_with_all = ["batch", "csv", "separator", "lines", "atomic", "replace"])]
     pub(in crate::cli) array: Option<String>,
 
     /// Like --array, with one job per line of a file or stdin (-), skipping blank lines.
     ///
     /// {line} is the line, which is never split into words, and {index} is its number.
     #[arg(long, value_name = "FILE|-")]
-    #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
+    #[arg(conflicts_with_all = ["batch", "csv", "separator", "lines", "atomic", "replace"])]
     pub(in crate::cli) each_line: Option<PathBuf>,
 
     /// Run at most N elements of the array at once. `raftq update` changes the limit.
@@ -73,25 +74,24 @@ impl ArrayArgs {
             return Ok(indexes.into_iter().map(|index| [index, String::new()]).collect());
         };
         if path == Path::new("-") {
-            return read_indexed_lines(io::stdin().lock());
+            return read_indexed_lines(io::stdin().lock(), "");
         }
         let file = File::open(path).map_err(|error| {
             Failure::usage(format!("cannot read the lines from {}: {error}", path.display()))
         })?;
-        read_indexed_lines(file)
+        read_indexed_lines(file, &format!(" of {}", path.display()))
     }
 }
 
-fn read_indexed_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
+/// `place` follows the line number in an error.
+fn read_indexed_lines(source: impl Read, place: &str) -> Result<Vec<[String; 2]>, Failure> {
     let (mut text, mut values, mut bytes) = (TextStream::new(source), Vec::new(), 0);
     loop {
         let number = text.line_number();
-        let fault = |why: &str| input_error(&format!("--each-line: line {number}"), why);
-        let Some(line) =
-            text.read_line().map_err(|why| with_file_list_encoding_hint(fault(&why)))?
-        else {
-            break;
-        };
+        let fault = |why: &str| input_error(&format!("--each-line: line {number}{place}"), why);
+        let line = text.read_line();
+        let line = line.map_err(|why| with_file_list_hint(fault(&why), text.text_fault()))?;
+        let Some(line) = line else { break };
         bytes += line.len() + 1;
         if bytes > LINES_BYTES_MAX {
             return Err(fault(&format!("the lines have more than {LINES_BYTES_MAX} bytes")));
@@ -112,13 +112,14 @@ fn read_indexed_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
 }
 
 /// Explains an encoding error for input that is a list of file names.
-fn with_file_list_encoding_hint(failure: Failure) -> Failure {
-    if ZERO_BYTE.occurs_in(&failure.message) || LOOKS_LIKE_UTF16.occurs_in(&failure.message) {
-        failure.hint("Zero bytes cannot separate the lines: use `find` without -print0.")
-    } else if NOT_UTF8.occurs_in(&failure.message) {
-        failure.hint("If the line names a file, rename the file instead of converting the line.")
-    } else {
-        failure
+fn with_file_list_hint(failure: Failure, fault: Option<TextFault>) -> Failure {
+    match fault {
+        Some(TextFault::ZeroByte) => {
+            failure.hint("Zero bytes cannot separate the lines: use `find` without -print0.")
+        }
+        Some(TextFault::Malformed) => failure
+            .hint("If the line names a file, rename the file instead of converting the line."),
+        None => failure,
     }
 }
 

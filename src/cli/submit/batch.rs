@@ -71,7 +71,8 @@ pub(in crate::cli) fn submit_batch_file(
     // With `--csv`, the group is a template, which must not become the default of a row.
     let group = options.group.clone().filter(|_| args.csv.is_none());
     let options = JobOptions { replace: args.replace.then_some(true), group, ..options };
-    let defaults = Defaults { queue: args.queue.clone(), options, form };
+    let file = (source != Path::new("-")).then(|| source.to_owned());
+    let defaults = Defaults { queue: args.queue.clone(), options, form, file };
     if args.atomic {
         return submit_batch_atomically(
             Items::with_templated_flags(input, &defaults, placement),
@@ -439,8 +440,11 @@ pub(super) fn read_payload_template(text: &str, args: &SubmitArgs) -> Result<Str
     if text == "-" && args.source() == Some(Path::new("-")) {
         return Err(Failure::usage("stdin can be read only once: write --payload @FILE"));
     }
-    String::from_utf8(submit::read_payload(text)?.into())
-        .map_err(|_binary| Failure::usage("a payload with placeholders must be UTF-8 text"))
+    let bytes = submit::read_payload(text)?;
+    crate::text::decode(&bytes).map(String::from).map_err(|why| {
+        Failure::usage(format!("--payload {text}: {why}"))
+            .hint("A payload with placeholders must be UTF-8 text.")
+    })
 }
 
 fn input_format(args: &SubmitArgs, placement: &TemplatedFlags) -> Result<Form, Failure> {
@@ -452,7 +456,7 @@ fn input_format(args: &SubmitArgs, placement: &TemplatedFlags) -> Result<Form, F
         let has_queue = args.queue != QueueName::default() || placement.has_queue_template();
         let has_payloads = payload.is_some() || args.command.is_empty() && has_queue;
         let command = (!has_payloads).then(|| args.command.clone());
-        return Ok(Form::Csv(Box::new(JobOptions {
+        let pattern = Box::new(JobOptions {
             payload,
             meta: args.options.meta.clone(),
             command,
@@ -463,7 +467,8 @@ fn input_format(args: &SubmitArgs, placement: &TemplatedFlags) -> Result<Form, F
             stdout,
             stderr,
             ..JobOptions::default()
-        })));
+        });
+        return Ok(Form::Csv { pattern, separator: args.separator });
     }
     check_non_csv_placeholders(&args.options)?;
     match &args.lines {

@@ -1,8 +1,10 @@
 //! Parses and validates the jobs of a batch in bounded memory.
 
 use std::io::Read;
+use std::path::PathBuf;
 
-use crate::cli::submit::csv_rows::CsvJobReader;
+pub use crate::cli::submit::csv_rows::Separator;
+use crate::cli::submit::csv_table::CsvJobReader;
 use crate::cli::submit::json_objects;
 use crate::cli::submit::json_objects::JsonJobReader;
 use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
@@ -16,6 +18,7 @@ use crate::format::job_options::JobOptions;
 use crate::format::new_job;
 use crate::jobs::job::NewJob;
 use crate::phrases::NOTHING_SUBMITTED;
+use crate::text::TextFault;
 use crate::types::QueueName;
 
 /// The input format of a batch.
@@ -24,8 +27,11 @@ pub enum Form {
     #[default]
     Json,
     Shell,
-    /// CSV rows, whose cells fill this template.
-    Csv(Box<JobOptions>),
+    /// CSV rows, whose cells fill a template.
+    Csv {
+        pattern: Box<JobOptions>,
+        separator: Option<Separator>,
+    },
 }
 
 /// Default values for the options that a line does not set.
@@ -34,6 +40,8 @@ pub struct Defaults {
     pub queue: QueueName,
     pub options: JobOptions,
     pub form: Form,
+    /// The batch's file, for an error about its encoding.
+    pub file: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +55,7 @@ pub struct Item {
 
 /// Parses one line. Returns `None` if it is empty.
 pub fn parse_line(number: u64, text: &[u8], defaults: &Defaults) -> Result<Option<Item>, String> {
+    let text = crate::text::decode(text).map_err(|why| format!("it {}", why.fault))?;
     let text = text.trim_ascii();
     if text.is_empty() {
         return Ok(None);
@@ -96,8 +105,8 @@ impl<'a, R: Read> Items<'a, R> {
         let jobs = match &defaults.form {
             Form::Json => JobReader::Json(JsonJobReader::default()),
             Form::Shell => JobReader::Shell(ShellLineReader::default()),
-            Form::Csv(pattern) => {
-                JobReader::Csv(Box::new(CsvJobReader::new((&**pattern, placement))))
+            Form::Csv { pattern, separator } => {
+                JobReader::Csv(Box::new(CsvJobReader::new((&**pattern, placement), *separator)))
             }
         };
         Self { text: TextStream::new(source), defaults, jobs, files: OutputFiles::default() }
@@ -133,6 +142,9 @@ impl<'a, R: Read> Items<'a, R> {
 
     /// Builds the error for a malformed line. Every line of `why` after the first becomes a hint.
     fn malformed_line_error(&self, line: u64, why: &str) -> Failure {
+        if let Some(fault) = self.text.text_fault() {
+            return self.invalid_text_error(fault);
+        }
         let mut lines = why.lines();
         let why = lines.next().unwrap_or_default();
         let exit = if self.text.has_io_error() { Exit::Failure } else { Exit::Usage };
@@ -146,5 +158,18 @@ impl<'a, R: Read> Items<'a, R> {
             JobReader::Shell(_) | JobReader::Csv(_) => failure(""),
         };
         lines.fold(failure, Failure::hint)
+    }
+
+    fn invalid_text_error(&self, fault: TextFault) -> Failure {
+        let name = self.defaults.file.as_ref().map_or("it".into(), |it| it.display().to_string());
+        let line = self.text.line_number();
+        let failure =
+            Failure::usage(format!("line {line} of the batch: {name} {fault}{NOTHING_SUBMITTED}"));
+        match self.jobs {
+            JobReader::Csv(_) => {
+                failure.hint(r#"In a spreadsheet, save the sheet as "CSV UTF-8"."#)
+            }
+            JobReader::Json(_) | JobReader::Shell(_) => failure,
+        }
     }
 }

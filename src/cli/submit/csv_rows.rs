@@ -1,223 +1,131 @@
-//! `submit --csv`: each row of a table is a job.
+//! Splits the text of a table into rows and cells.
 
-use std::collections::VecDeque;
-use std::io::Read;
+use std::fmt;
+use std::io::{self, Read};
+use std::str::FromStr;
 
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 
-use crate::cli::submit::template::{Pattern, Template};
 use crate::cli::support::text_stream::{TextStream, check_line_length};
-use crate::format::job_options::JobOptions;
 
-/// Candidate separators. The most frequent candidate in the header wins. Later candidates win ties,
-/// because they are less likely to appear in a column name.
-const SEPARATORS: [u8; 4] = *b"|,;\t";
+/// The character between the cells of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Separator(u8);
 
-/// Maximum rows above the header (title, date, author). A table with more is rejected.
-const TITLE_ROWS_MAX: usize = 10;
+impl Separator {
+    pub(super) const COMMA: Self = Self(b',');
+    pub(super) const BAR: Self = Self(b'|');
+    const TAB: Self = Self(b'\t');
+    /// The separators that need not be named.
+    const USUAL: [Self; 4] = [Self::COMMA, Self(b';'), Self::TAB, Self::BAR];
 
-pub(in crate::cli) struct CsvJobReader<'a> {
-    pattern: Pattern<'a>,
-    header: Option<Header>,
-}
-
-struct Header {
-    parser: Reader,
-    names: Vec<String>,
-    /// The header has spaces around its separators, so cells are trimmed too.
-    is_padded: bool,
-    /// The header's line number, if rows above it were skipped.
-    line_after_titles: Option<u64>,
-    /// The header has one cell, and whole rows become payloads. It may then be a title instead.
-    may_be_title: bool,
-    template: Template,
-    /// The rows that [`Header::skip_padded_title_rows`] has read ahead, with their line numbers.
-    read_ahead: VecDeque<(u64, Result<Vec<String>, String>)>,
-}
-
-impl<'a> CsvJobReader<'a> {
-    pub(in crate::cli) fn new(pattern: Pattern<'a>) -> Self {
-        Self { pattern, header: None }
+    /// Parses the line in which Excel names the separator.
+    pub(super) fn from_excel_line(line: &str) -> Option<Self> {
+        let [b's', b'e', b'p', b'=', byte] = line.as_bytes() else { return None };
+        Some(Self(*byte))
     }
 
-    pub(in crate::cli) fn next_job(
+    pub(super) fn ends(self, line: &str) -> bool {
+        line.as_bytes().last() == Some(&self.0)
+    }
+
+    /// Returns the cells of a line, if it is a whole row with this separator.
+    pub(super) fn split(self, line: &str) -> Option<Vec<String>> {
+        RowParser::new(self).read_row(0, line.into(), &mut TextStream::new(io::empty())).cells.ok()
+    }
+}
+
+impl FromStr for Separator {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.to_ascii_lowercase().as_bytes() {
+            b"tab" | br"\t" => Ok(Self::TAB),
+            [byte] if !byte.is_ascii_alphanumeric() && !b"\"\r\n".contains(byte) => Ok(Self(*byte)),
+            _ => Err("expected `tab`, or one ASCII character that is not a letter, digit or quote"),
+        }
+    }
+}
+
+impl fmt::Display for Separator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::TAB { f.write_str("tab") } else { write!(f, "{:?}", char::from(self.0)) }
+    }
+}
+
+/// Returns the usual separators that a row has outside quotes.
+pub(super) fn separators_in(row: &str) -> Vec<Separator> {
+    let is_used =
+        |it: &Separator| row.split('"').step_by(2).any(|part| part.contains(char::from(it.0)));
+    Separator::USUAL.into_iter().filter(is_used).collect()
+}
+
+pub(super) struct Row {
+    /// The number of its first line.
+    pub(super) line: u64,
+    pub(super) written: String,
+    pub(super) cells: Result<Vec<String>, String>,
+}
+
+impl Row {
+    /// Returns whether the row only draws a line, like `|---|:-:|`.
+    pub(super) fn is_rule(&self) -> bool {
+        let is_dashes = |cell: &String| cell.trim().chars().all(|sign| matches!(sign, '-' | ':'));
+        self.cells.as_ref().is_ok_and(|cells| cells.iter().all(is_dashes))
+            && self.written.contains('-')
+            && !self.written.contains('"')
+    }
+}
+
+pub(super) struct RowParser {
+    separator: Separator,
+    reader: Reader,
+}
+
+impl RowParser {
+    pub(super) fn new(separator: Separator) -> Self {
+        Self { separator, reader: ReaderBuilder::new().delimiter(separator.0).build() }
+    }
+
+    pub(super) fn separator(&self) -> Separator {
+        self.separator
+    }
+
+    /// Returns the next row that is not empty.
+    pub(super) fn next_row(
         &mut self,
         text: &mut TextStream<impl Read>,
         line: &mut u64,
-    ) -> Result<Option<JobOptions>, String> {
-        if self.header.is_none() {
-            self.header = Header::find(self.pattern, text, line)?;
-        }
-        let Some(header) = &mut self.header else { return Ok(None) };
-        if let Some((at, cells)) = header.read_ahead.pop_front() {
-            *line = at;
-            return header.job_from_row(&cells?).map(Some);
-        }
+    ) -> Result<Option<Row>, String> {
         while let Some(first) = next_nonblank_line(text, line)? {
-            if header.may_be_title && unquoted_bytes(&first).any(|byte| SEPARATORS.contains(&byte))
-            {
-                return Err("the header has one column, but this line seems to have several: \
-                    remove any title above the header, or put this cell in double quotes"
-                    .into());
-            }
-            let cells = read_row(&mut header.parser, first, text)?;
-            if nonblank_width(&cells) > 0 {
-                return header.job_from_row(&cells).map(Some);
+            let row = self.read_row(*line, first, text);
+            if !row.cells.as_ref().is_ok_and(|cells| nonblank_width(cells) == 0) {
+                return Ok(Some(row));
             }
         }
         Ok(None)
     }
 
-    pub(in crate::cli) fn skipped_title_lines_notice(&self) -> Option<String> {
-        let line = self.header.as_ref()?.line_after_titles?;
-        Some(format!("line {line} is the header; the lines above it were skipped"))
-    }
-}
-
-impl Header {
-    /// Finds the header: the first row that has every column the job needs. The header must have
-    /// more names than any earlier row, so that a data row is not mistaken for it.
-    fn find(
-        pattern: Pattern<'_>,
-        text: &mut TextStream<impl Read>,
-        line: &mut u64,
-    ) -> Result<Option<Self>, String> {
-        let (mut named, mut widest, mut fault) = (None, 0, None);
-        for _ in 0..=TITLE_ROWS_MAX {
-            let Some(first) = next_nonblank_line(text, line)? else { break };
-            // Excel specifies the separator in a line of this form.
-            if let [b's', b'e', b'p', b'=', separator] = first.as_bytes() {
-                named = Some(*separator);
-                continue;
-            }
-            let mut parser = ReaderBuilder::new()
-                .delimiter(named.unwrap_or_else(|| detect_separator(&first)))
-                .build();
-            let cells = match read_row(&mut parser, first, text) {
-                Err(_) if fault.is_some() => continue,
-                cells => cells?,
-            };
-            let (names, width) = (trim_cells(&cells), count_possible_column_names(&cells));
-            if fault.is_some() && width <= widest {
-                continue;
-            }
-            match Template::new(pattern, &names) {
-                Ok(template) => {
-                    let takes_whole_rows =
-                        pattern.0.command.is_none() && pattern.0.payload.is_none();
-                    let mut header = Self {
-                        parser,
-                        may_be_title: takes_whole_rows && names.len() == 1 && named.is_none(),
-                        names,
-                        is_padded: has_space_after_separators(&cells),
-                        line_after_titles: fault.map(|_| *line),
-                        template,
-                        read_ahead: VecDeque::new(),
-                    };
-                    if takes_whole_rows {
-                        header.skip_padded_title_rows(pattern, text, line)?;
-                    }
-                    return Ok(Some(header));
-                }
-                Err(why) => (widest, fault) = (width, Some((*line, why))),
-            }
-        }
-        let Some((at, why)) = fault else {
-            return text.peek()?.map_or(Ok(None), |_| Err("no header line found".into()));
-        };
-        *line = at;
-        Err(why)
-    }
-
-    /// A header that ends in a separator may be a title, which a spreadsheet pads with empty cells.
-    /// If one of the next rows names those columns, that row becomes the header.
-    fn skip_padded_title_rows(
+    /// Reads the row that starts with a line. It spans further lines while a quote is open.
+    pub(super) fn read_row(
         &mut self,
-        pattern: Pattern<'_>,
+        line: u64,
+        mut written: String,
         text: &mut TextStream<impl Read>,
-        line: &mut u64,
-    ) -> Result<(), String> {
-        for _ in 0..TITLE_ROWS_MAX {
-            let width = nonblank_width(&self.names);
-            if width == self.names.len() {
-                break;
-            }
-            let Some(first) = next_nonblank_line(text, line)? else { break };
-            let cells = read_row(&mut self.parser, first, text);
-            if let Ok(cells) = &cells
-                && count_possible_column_names(cells) > count_possible_column_names(&self.names) && nonblank_width(cells) > width
-                // Below several names, a row that also ends in a separator is more likely data.
-                && (width == 1 || nonblank_width(cells) == cells.len())
-                && let Ok(template) = Template::new(pattern, &trim_cells(cells))
-            {
-                (self.names, self.is_padded) =
-                    (trim_cells(cells), has_space_after_separators(cells));
-                (self.template, self.line_after_titles) = (template, Some(*line));
-                self.read_ahead.clear();
-            } else if !cells.as_ref().is_ok_and(|cells| nonblank_width(cells) == 0) {
-                self.read_ahead.push_back((*line, cells));
-            }
-        }
-        Ok(())
+    ) -> Row {
+        let cells = read_cells(&mut self.reader, &mut written, text);
+        written.pop();
+        Row { line, written, cells }
     }
-
-    fn job_from_row(&self, cells: &[String]) -> Result<JobOptions, String> {
-        let (count, wanted) = (cells.len(), self.names.len());
-        if count != wanted {
-            let advice = if count > wanted {
-                "use double quotes around a cell that contains the separator"
-            } else {
-                "complete the row, or remove it"
-            };
-            return Err(format!(
-                "the row has {count} cells, but the header has {wanted}: {advice}"
-            ));
-        }
-        if count > 1 && cells.iter().map(|cell| cell.trim()).eq(&self.names) {
-            return Err("this line repeats the header: remove the line".into());
-        }
-        let cells: Vec<&str> =
-            cells.iter().map(|cell| if self.is_padded { cell.trim() } else { cell }).collect();
-        self.template.options_from_cells(&cells)
-    }
-}
-
-fn trim_cells(cells: &[String]) -> Vec<String> {
-    cells.iter().map(|cell| cell.trim().to_owned()).collect()
-}
-
-/// Counts the cells that could be column names.
-fn count_possible_column_names(cells: &[String]) -> usize {
-    cells.iter().filter(|cell| cell.contains(char::is_alphabetic)).count()
 }
 
 /// Counts the cells up to the last one that is not blank.
-fn nonblank_width(cells: &[String]) -> usize {
+pub(super) fn nonblank_width(cells: &[String]) -> usize {
     cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |at| at + 1)
 }
 
-fn has_space_after_separators(header: &[String]) -> bool {
-    let mut later = header.iter().skip(1).filter(|cell| !cell.is_empty()).peekable();
-    later.peek().is_some() && later.all(|cell| cell.starts_with(' '))
-}
-
-fn unquoted_bytes(line: &str) -> impl Iterator<Item = u8> {
-    line.split('"').step_by(2).flat_map(str::bytes)
-}
-
-fn detect_separator(header: &str) -> u8 {
-    let counts = SEPARATORS.map(|separator| {
-        (separator, unquoted_bytes(header).filter(|byte| *byte == separator).count())
-    });
-    counts
-        .into_iter()
-        .filter(|(_, count)| *count > 0)
-        .max_by_key(|(_, count)| *count)
-        .map_or(b',', |(separator, _)| separator)
-}
-
 /// Returns the next line. Skips empty lines, code fences and PowerShell's `#TYPE` line.
-fn next_nonblank_line(
+pub(super) fn next_nonblank_line(
     text: &mut TextStream<impl Read>,
     line: &mut u64,
 ) -> Result<Option<String>, String> {
@@ -231,10 +139,9 @@ fn next_nonblank_line(
     }
 }
 
-/// Reads a row, which spans several lines while a quote is open.
-fn read_row(
+fn read_cells(
     parser: &mut Reader,
-    mut written: String,
+    written: &mut String,
     text: &mut TextStream<impl Read>,
 ) -> Result<Vec<String>, String> {
     written.push('\n');

@@ -2,8 +2,7 @@
 
 use std::io::Read;
 
-use crate::cli::support::text_stream;
-use crate::cli::support::text_stream::TextStream;
+use crate::cli::support::text_stream::{BYTE_ORDER_MARK, TextStream};
 use crate::format::job_options::JobOptions;
 use crate::format::new_job;
 
@@ -13,7 +12,7 @@ use crate::format::new_job;
 pub(in crate::cli) struct JsonJobReader {
     /// The number of objects started in the current array, or `None` outside an array.
     in_array: Option<u64>,
-    bytes: Vec<u8>,
+    taken: String,
 }
 
 impl JsonJobReader {
@@ -24,7 +23,7 @@ impl JsonJobReader {
     ) -> Result<Option<JobOptions>, String> {
         // The size limit also applies to the bytes between two objects on one line, so collect
         // those bytes too.
-        self.bytes.clear();
+        self.taken.clear();
         loop {
             *line = text.line_number();
             match (text.peek()?, self.in_array) {
@@ -32,20 +31,11 @@ impl JsonJobReader {
                 (None, Some(_)) => {
                     return Err("the array has no closing `]`: is the file cut short?".into());
                 }
-                (Some(b'{'), _) => return self.read_object(text, *line).map(Some),
-                (Some(b'['), None) => self.in_array = Some(0),
-                (Some(b']'), Some(_)) => self.in_array = None,
-                (Some(b'\n'), _) => self.bytes.clear(),
-                (Some(b' ' | b'\t' | b'\x0c' | b','), _) => {}
-                (Some(0xef), _) => {
-                    text.take_until_inclusive(&mut self.bytes, |byte| {
-                        !matches!(byte, 0xef | 0xbb)
-                    })?;
-                    if !self.bytes.ends_with("\u{feff}".as_bytes()) {
-                        return Err(NO_OBJECT.into());
-                    }
-                    continue;
-                }
+                (Some('{'), _) => return self.read_object(text, *line).map(Some),
+                (Some('['), None) => self.in_array = Some(0),
+                (Some(']'), Some(_)) => self.in_array = None,
+                (Some('\n'), _) => self.taken.clear(),
+                (Some(' ' | '\t' | '\x0c' | ',' | BYTE_ORDER_MARK), _) => {}
                 (Some(_), _) => {
                     let rest = text.read_line()?.unwrap_or_default();
                     let is_fence = rest.starts_with("```") && !rest.contains('{');
@@ -56,7 +46,7 @@ impl JsonJobReader {
                     return Err(NO_OBJECT.into());
                 }
             }
-            text.take_until_inclusive(&mut self.bytes, |_| true)?;
+            text.take_until_inclusive(&mut self.taken, |_| true)?;
         }
     }
 
@@ -75,37 +65,35 @@ impl JsonJobReader {
         line: u64,
     ) -> Result<JobOptions, String> {
         self.in_array = self.in_array.map(|count| count + 1);
-        self.bytes.clear();
+        self.taken.clear();
         let (mut depth, mut in_text, mut is_escaped) = (0_usize, false, false);
         // Accept a trailing comma, which is often left when the last key is deleted by hand.
         let (mut at, mut comma, mut spare_commas) = (0, None, Vec::new());
-        let taken = text.take_until_inclusive(&mut self.bytes, |byte| {
-            if !in_text && !byte.is_ascii_whitespace() {
-                spare_commas.extend(comma.filter(|_| matches!(byte, b'}' | b']')));
-                comma = (byte == b',').then_some(at);
+        let result = text.take_until_inclusive(&mut self.taken, |sign| {
+            if !in_text && !sign.is_ascii_whitespace() {
+                spare_commas.extend(comma.filter(|_| matches!(sign, '}' | ']')));
+                comma = (sign == ',').then_some(at);
             }
-            at += 1_usize;
-            match byte {
-                b'\n' if in_text => return true,
+            at += sign.len_utf8();
+            match sign {
+                '\n' if in_text => return true,
                 _ if is_escaped => is_escaped = false,
-                b'\\' if in_text => is_escaped = true,
-                b'"' => in_text = !in_text,
-                b'{' if !in_text => depth += 1,
-                b'}' if !in_text => depth -= 1,
+                '\\' if in_text => is_escaped = true,
+                '"' => in_text = !in_text,
+                '{' if !in_text => depth += 1,
+                '}' if !in_text => depth -= 1,
                 _ => {}
             }
             depth == 0
         });
-        let is_spread = text.line_number() > line;
-        taken.map_err(|why| {
+        let is_spread = text.line_number() > line && text.text_fault().is_none();
+        result.map_err(|why| {
             if is_spread { format!("{why}: is its closing brace missing?") } else { why }
         })?;
         for at in spare_commas {
-            if let Some(comma) = self.bytes.get_mut(at) {
-                *comma = b' ';
-            }
+            self.taken.replace_range(at..=at, " ");
         }
-        parse_job_object(self.bytes.trim_ascii_end(), line)
+        parse_job_object(self.taken.trim_ascii_end(), line)
     }
 }
 
@@ -114,9 +102,9 @@ const NO_OBJECT: &str = "expected an object in braces\n\
     For a table:         raftq submit --csv FILE -- ./program {column}";
 
 /// Parses one object that starts on `line`.
-pub(in crate::cli) fn parse_job_object(bytes: &[u8], line: u64) -> Result<JobOptions, String> {
-    if !text_stream::validate_text(bytes)?.starts_with('{') {
+pub(in crate::cli) fn parse_job_object(text: &str, line: u64) -> Result<JobOptions, String> {
+    if !text.starts_with('{') {
         return Err(NO_OBJECT.into());
     }
-    new_job::read_from_line(bytes, line)
+    new_job::read_from_line(text.as_bytes(), line)
 }

@@ -5,7 +5,9 @@ pub(super) mod array_args;
 pub mod atomic;
 pub mod batch;
 pub mod batch_lines;
+mod braces;
 mod csv_rows;
+mod csv_table;
 pub(super) mod here;
 mod json_objects;
 pub(super) mod local_options;
@@ -15,6 +17,7 @@ mod output_files;
 mod past_start_times;
 mod payload_template;
 pub(super) mod placement;
+mod program_text;
 mod range;
 mod secrets;
 mod shell_lines;
@@ -31,6 +34,7 @@ use bytes::Bytes;
 use clap::Args;
 
 use crate::cli::jobs;
+use crate::cli::submit::csv_rows::Separator;
 use crate::cli::submit::local_options::resolve_paths_env_and_stdin;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
@@ -154,10 +158,21 @@ pub struct SubmitArgs {
     ///
     /// The header is the first row that has every column that the placeholders name; up to 10
     /// shorter title rows above it are skipped. Cells are trimmed if the header has spaces after
-    /// its separators. Empty rows are skipped, and a row with the wrong number of cells is
-    /// rejected.
+    /// its separators. Empty rows and a Markdown table's rule are skipped, and a row with the wrong
+    /// number of cells is rejected.
+    ///
+    /// Without placeholders, the header is the first row, unless it is a title that ends in empty
+    /// cells. The file is rejected if the second row looks more like the header.
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "id"])]
     pub csv: Option<PathBuf>,
+
+    /// The separator of --csv: one character, or `tab`.
+    ///
+    /// By default it is the comma, semicolon, tab or | in the header. A header with several of
+    /// these outside quotes needs this option.
+    #[arg(long, value_name = "CHAR", requires = "csv")]
+    #[arg(conflicts_with_all = ["batch", "lines", "id"])]
+    pub separator: Option<Separator>,
 
     /// Submit each line of a file or stdin (-) as a job for sh -c, skipping blank lines and
     /// comments.

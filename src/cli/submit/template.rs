@@ -1,9 +1,11 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
 use crate::cli::submit::array_args::LINE;
+use crate::cli::submit::braces::{Context, has_placeholder};
 use crate::cli::submit::payload_template::PayloadTemplate;
 use crate::cli::submit::placement::TemplatedFlags;
-use crate::cli::submit::word::{ArgTemplate, format_columns, has_placeholder};
+use crate::cli::submit::program_text::{interpreter_of_next_word, is_next_word_program_text};
+use crate::cli::submit::word::{ArgTemplate, format_columns};
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
@@ -63,13 +65,7 @@ impl Template {
         let names: Vec<String> = names.map(String::from).collect();
         let template = Self::parse(pattern, &names)?;
         template.reject_placeholders_in_code(pattern.0, &names, |name| name == INDEX)?;
-        let payload = template.payload.as_ref().and_then(PayloadTemplate::as_arg_template);
-        if has_lines
-            && template
-                .arg_templates()
-                .chain(payload)
-                .all(|word| word.first_used_column().is_none())
-        {
+        if has_lines && !template.has_placeholders() {
             return Err("the job uses no line: add a placeholder, as in `-- ./run {line}`".into());
         }
         if let Some(text) =
@@ -87,8 +83,15 @@ impl Template {
         let placement = placement.parse_templates(names)?;
         let word = |text: &str| ArgTemplate::new(text, names);
         let words = pattern.command.as_deref().unwrap_or_default();
-        let command: Vec<ArgTemplate> =
-            words.iter().map(|text| word(text)).collect::<Result<_, _>>()?;
+        let command = words.iter().enumerate().map(|(at, text)| {
+            let is_code = is_next_word_program_text(words.get(..at).unwrap_or_default());
+            ArgTemplate::in_context(
+                text,
+                names,
+                if is_code { Context::Code } else { Context::Data },
+            )
+        });
+        let command: Vec<ArgTemplate> = command.collect::<Result<_, _>>()?;
         let unique = pattern.unique.as_ref().map(|key| word(key.as_str())).transpose()?;
         let group = pattern.group.as_ref().map(|name| word(name.as_str())).transpose()?;
         let chdir = pattern.chdir.as_deref().map(word).transpose()?;
@@ -110,6 +113,11 @@ impl Template {
         };
         let (stdout, stderr) = (path(&pattern.stdout)?, path(&pattern.stderr)?);
         Ok(Self { command, payload, meta, unique, group, chdir, stdout, stderr, env, placement })
+    }
+
+    pub(super) fn has_placeholders(&self) -> bool {
+        let payload = self.payload.as_ref().and_then(PayloadTemplate::as_arg_template);
+        self.arg_templates().chain(payload).any(|word| word.first_used_column().is_some())
     }
 
     /// Iterates over all words but the payload.
@@ -229,71 +237,4 @@ fn find_unsupported_placeholder(command: &[String]) -> Option<&str> {
         !before.ends_with('$') && (has_format || is_parallels)
     });
     found.map(|(_, text)| text)
-}
-
-/// Finds a well-known program in `words` that would run the following word as code.
-fn interpreter_of_next_word(words: &[String]) -> Option<&str> {
-    words.iter().enumerate().find_map(|(at, word)| {
-        let program = word.rsplit('/').next()?;
-        let between = words.get(at + 1..)?;
-        let last = between.last().map_or("", String::as_str);
-        let is_code = match program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.') {
-            "sh" | "bash" | "dash" | "ash" | "ksh" | "zsh" | "fish" | "csh" | "tcsh" => {
-                is_flag_list_with_wanted_flag(
-                    &["c", "--command"],
-                    &["o", "O", "--rcfile", "--init-file"],
-                    between,
-                )
-            }
-            "python" => is_flag_list_with_wanted_flag(&["c"], &["W", "X"], between),
-            "perl" => is_flag_list_with_wanted_flag(&["e", "E"], &["I"], between),
-            "ruby" => is_flag_list_with_wanted_flag(&["e"], &["I", "r"], between),
-            "node" => is_flag_list_with_wanted_flag(
-                &["e", "p", "--eval", "--print"],
-                &["r", "--require"],
-                between,
-            ),
-            "su" | "runuser" | "flock" | "script" => ends_in_flag(last, &["c", "--command"]),
-            // ssh passes all words after the host to the remote shell. This does not apply to
-            // `rsync -e ssh`.
-            "ssh" => {
-                words.get(..at)?.last().is_none_or(|before| before != "-e")
-                    && between.iter().any(|word| !word.starts_with('-'))
-            }
-            _ => false,
-        };
-        is_code.then_some(program)
-    })
-}
-
-/// Returns whether `words` contains only options, including at least one flag from `wanted`. The
-/// flags in `with_value` take a value, like `o` in `-euo pipefail -c`. Both lists use single
-/// letters for short flags.
-fn is_flag_list_with_wanted_flag(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
-    let (mut words, mut is_found) = (words.iter().peekable(), false);
-    while let Some(word) = words.next() {
-        if !word.starts_with(['-', '+']) {
-            return false;
-        }
-        is_found |=
-            wanted.iter().any(|flag| word == flag || is_short_flag(word) && word.contains(flag));
-        if ends_in_flag(word, with_value) {
-            words.next_if(|value| !value.starts_with('-'));
-        }
-    }
-    is_found
-}
-
-fn ends_in_flag(word: &str, flags: &[&str]) -> bool {
-    flags.iter().any(|flag| {
-        if is_short_flag(word) {
-            word.ends_with(flag)
-        } else {
-            word.starts_with("--") && word == *flag
-        }
-    })
-}
-
-fn is_short_flag(word: &str) -> bool {
-    word.starts_with(['-', '+']) && !word.starts_with("--")
 }

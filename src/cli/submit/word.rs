@@ -1,6 +1,7 @@
 //! Parses and fills the `{column}` placeholders in one word of a template.
 
 use crate::cli::submit::array_args::LINE;
+use crate::cli::submit::braces::{Braces, Context};
 use crate::format::display::plain;
 use crate::jobs::dependencies::array::INDEX;
 
@@ -15,10 +16,19 @@ enum TemplatePart {
 }
 
 impl ArgTemplate {
-    /// Parses the placeholders in a word. Only a name in braces is a placeholder, so `{}`,
-    /// `${HOME}` and `{print $1}` are unchanged. `{{word}}` becomes `{word}`.
+    /// Parses the placeholders in a word that is not code.
     pub(super) fn new(text: &str, names: &[String]) -> Result<Self, String> {
-        let (mut pieces, mut rest) = (Vec::new(), text);
+        Self::in_context(text, names, Context::Data)
+    }
+
+    /// Parses the placeholders in a word. Other braces, as in `{}`, `${HOME}` and `{print $1}`, are
+    /// unchanged. `{{word}}` becomes `{word}`.
+    pub(super) fn in_context(
+        text: &str,
+        names: &[String],
+        context: Context,
+    ) -> Result<Self, String> {
+        let (mut pieces, mut rest, braces) = (Vec::new(), text, Braces::of(text, context));
         while let Some((head, behind)) = rest.split_once('}') {
             rest = behind;
             let as_it_is = TemplatePart::Text(format!("{head}}}"));
@@ -40,23 +50,11 @@ impl ArgTemplate {
                     TemplatePart::Text(before.into()),
                     TemplatePart::Cell { at, name: name.into(), may_be_empty: optional.is_some() },
                 ]),
-                None if !is_placeholder_name(name) => pieces.push(as_it_is),
-                None if is_doubled => pieces.push(TemplatePart::Text(format!("{before}{inner}"))),
-                None if names.iter().all(|it| it == INDEX || it == LINE) => {
-                    return Err(format!(
-                        "unknown placeholder {{{name}}}: expected {{{}}}\n\
-                         If the braces are meant for the command, write {{{{{name}}}}}.",
-                        names.join("} or {")
-                    ));
+                None if is_doubled && braces.is_escape(name) => {
+                    pieces.push(TemplatePart::Text(format!("{before}{inner}")));
                 }
-                None => {
-                    return Err(format!(
-                        "there is no column {{{name}}}\n{}\n\
-                         If the header is on line N: tail -n +N FILE | raftq submit --csv - ...\n\
-                         If the braces are meant for the command, write {{{{{name}}}}}.",
-                        format_columns(names)
-                    ));
-                }
+                None if is_doubled || !braces.is_placeholder(name) => pieces.push(as_it_is),
+                None => return Err(unknown_placeholder_error(name.trim(), names)),
             }
         }
         pieces.push(TemplatePart::Text(rest.into()));
@@ -145,23 +143,18 @@ impl ArgTemplate {
     }
 }
 
-fn is_placeholder_name(text: &str) -> bool {
-    text.starts_with(char::is_alphanumeric)
-        && !text.contains("..")
-        && text.chars().all(|c| c.is_alphanumeric() || " _-.()/".contains(c))
-}
-
-/// Returns whether a text seems to name a column. A number or a GUID in braces is data.
-pub(super) fn has_placeholder(text: &str) -> bool {
-    let is_data = |name: &str| {
-        let is_guid = name.len() == 36 && name.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
-        is_guid || !name.contains(char::is_alphabetic)
-    };
-    let braced = text.split_inclusive('}').filter_map(|it| it.strip_suffix('}')?.rsplit_once('{'));
-    braced
-        .filter(|(before, _)| !before.ends_with(['$', '{']))
-        .map(|(_, inner)| inner.strip_suffix('?').unwrap_or(inner))
-        .any(|name| is_placeholder_name(name) && !is_data(name))
+fn unknown_placeholder_error(name: &str, names: &[String]) -> String {
+    let name = plain(name);
+    let escape = format!("If the braces are meant for the command, write {{{{{name}}}}}.");
+    if names.iter().all(|it| it == INDEX || it == LINE) {
+        let known = names.join("} or {");
+        return format!("unknown placeholder {{{name}}}: expected {{{known}}}\n{escape}");
+    }
+    format!(
+        "there is no column {{{name}}}\n{}\n\
+         If the header is on line N: tail -n +N FILE | raftq submit --csv - ...\n{escape}",
+        format_columns(names)
+    )
 }
 
 /// Finds a column by name. If there is no exact match, the search ignores case and treats `_` and

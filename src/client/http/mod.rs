@@ -3,4 +3,6 @@
 #[cfg(feature = "server")]
 pub(crate) mod download;
 #[cfg(feature = "server")]
+mod exchange;
+#[cfg(feature = "server")]
 pub mod one_request;

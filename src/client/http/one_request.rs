@@ -4,9 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use async_std::future::timeout;
-use futures::{AsyncReadExt, AsyncWriteExt};
+use futures::AsyncReadExt;
+use hyper::Request;
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST};
 
-use crate::client::connection::local_auth_proof;
+use crate::client::http::exchange;
 use crate::tasks;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
@@ -45,21 +47,16 @@ pub(crate) fn request_with_dns_cache(
     patience: Duration,
 ) -> Result<(u16, String), String> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
-    let (verb, body) = body.map_or(("GET", ""), |body| ("POST", body));
-    let request = format!(
-        "{verb} {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
+    let head = if body.is_some() { Request::post(path) } else { Request::get(path) };
+    let head = head.header(HOST, addr).header(CONNECTION, "close");
+    let head = head.header(CONTENT_TYPE, "application/json");
     let asked = async {
         let open = |at| stream::open(at, tls.map(|tls| (tls, host)));
-        let mut stream = reach(names, addr, patience, open).await?;
-        let _proof = local_auth_proof(stream.socket());
-        stream.write_all(request.as_bytes()).await?;
-        stream.flush().await?;
-        let mut answer = Vec::new();
-        (&mut stream).take(RESPONSE_BYTES_MAX).read_to_end(&mut answer).await?;
-        io::Result::Ok(answer)
+        let stream = reach(names, addr, patience, open).await?;
+        let (status, body) = exchange::send(stream, head, body.unwrap_or_default().into()).await?;
+        let mut bytes = Vec::new();
+        body.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes).await?;
+        io::Result::Ok((status, String::from_utf8_lossy(&bytes).into_owned()))
     };
     let answer = tasks::block_on(timeout(patience, asked)).map_err(|_late| {
         match names.is_unanswered(addr) {
@@ -67,37 +64,49 @@ pub(crate) fn request_with_dns_cache(
             false => "no response in time",
         }
     })?;
-    parse_response(&String::from_utf8_lossy(&answer.map_err(|error| error.to_string())?))
-}
-
-fn parse_response(answer: &str) -> Result<(u16, String), String> {
-    if answer.is_empty() {
-        return Err("it closed the connection".into());
-    }
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
-    let status = head.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
-    let other = || head.lines().next().unwrap_or_default().chars().take(80).collect::<String>();
-    status.map(|status| (status, body.to_owned())).ok_or_else(other)
+    answer.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
     use super::*;
 
+    fn ask_server_that_sends(response: &'static str) -> Result<(u16, String), String> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let server = std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            assert!(BufReader::new(&socket).lines().any(|line| line.unwrap().is_empty()));
+            socket.write_all(response.as_bytes()).unwrap();
+        });
+        let result = ask(&addr, "/readyz", None, None, Duration::from_secs(30));
+        server.join().unwrap();
+        result
+    }
+
     #[test]
-    fn non_http_response_is_rejected() {
-        assert_eq!(
-            parse_response("HTTP/1.1 200 OK\r\nA: b\r\n\r\nready\n"),
-            Ok((200, "ready\n".into()))
-        );
-        assert_eq!(
-            parse_response("HTTP/1.1 503 Service Unavailable\r\n\r\n"),
-            Ok((503, String::new()))
-        );
-        assert_eq!(
-            parse_response("SSH-2.0-OpenSSH_9.2 200 OK"),
-            Err("SSH-2.0-OpenSSH_9.2 200 OK".into())
-        );
-        assert!(parse_response("").unwrap_err().contains("closed"));
+    fn body_is_read_in_any_framing() {
+        for response in [
+            "HTTP/1.1 503 Service Unavailable\r\nA: b\r\n\r\nlater",
+            "HTTP/1.1 503 No\r\nContent-Length: 5\r\n\r\nlater",
+            "HTTP/1.1 503 No\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nla\r\n3\r\nter\r\n0\r\n\r\n",
+        ] {
+            assert_eq!(ask_server_that_sends(response), Ok((503, "later".into())));
+        }
+    }
+
+    #[test]
+    fn incomplete_or_non_http_response_is_rejected() {
+        for (response, why) in [
+            ("SSH-2.0-OpenSSH_9.2 200 OK\r\n", "not valid HTTP"),
+            ("", "closed"),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nrea", "end of file"),
+        ] {
+            let error = ask_server_that_sends(response).unwrap_err();
+            assert!(error.contains(why), "{error}");
+        }
     }
 }

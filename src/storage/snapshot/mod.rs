@@ -146,11 +146,11 @@ impl Image for Machine {
 }
 
 pub(super) fn snapshot_file_name(file: &SnapshotFile) -> String {
-    format!("snap-{:016x}-{:016x}-{}", file.meta.index.0, file.meta.term.0, hex(&file.id))
+    format!("snap-{:016x}-{:016x}-{}", file.meta.index.0, file.meta.term.0, hex::encode(file.id))
 }
 
 fn partial_file_name(id: &[u8; 16]) -> String {
-    format!("{PARTIAL_PREFIX}{}", hex(id))
+    format!("{PARTIAL_PREFIX}{}", hex::encode(id))
 }
 
 /// Returns the index in a file's name. A file whose name has no index is treated as the newest.
@@ -158,10 +158,6 @@ pub(super) fn index_from_name(name: &str) -> Index {
     let digits = name.strip_prefix("snap-").and_then(|rest| rest.get(..16));
     let index = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
     Index(index.unwrap_or(NUMBER_MAX).min(NUMBER_MAX))
-}
-
-fn hex(id: &[u8; 16]) -> String {
-    id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The large payloads of a snapshot that is being written, in file order. As soon as a payload's

@@ -3,9 +3,9 @@
 use std::io::Read;
 
 use raftq::cli::submit::batch_lines::{Defaults, Form, Items};
+use raftq::cli::support::text_stream::decode_lines;
 use raftq::format::job_options::JobOptions;
 use raftq::format::job_references::Named;
-use raftq::format::text_encoding::decode;
 use raftq::jobs::job::{Body, NewJob};
 use raftq::jobs::text_search::IdPart;
 use raftq::types::JobId;
@@ -31,14 +31,14 @@ fn jobs_of(form: &Form, source: impl Read) -> Result<Vec<NewJob>, String> {
         .map_err(|failure| format!("{}\n{}", failure.message, failure.hints.join("\n")))
 }
 
-fn jobs(form: &Form, file: impl AsRef<[u8]>) -> Result<Vec<NewJob>, String> {
+pub(super) fn jobs(form: &Form, file: impl AsRef<[u8]>) -> Result<Vec<NewJob>, String> {
     let whole = jobs_of(form, file.as_ref());
     assert_eq!(jobs_of(form, ByteByByte(file.as_ref())), whole);
     whole
 }
 
 /// Returns the arguments or the payload of each job.
-fn words(form: &Form, file: impl AsRef<[u8]>) -> Vec<Vec<String>> {
+pub(super) fn words(form: &Form, file: impl AsRef<[u8]>) -> Vec<Vec<String>> {
     let words = |job: NewJob| match job.body {
         Body::Command(words) => words,
         Body::Payload(bytes) => vec![String::from_utf8(bytes.to_vec()).unwrap()],
@@ -47,18 +47,22 @@ fn words(form: &Form, file: impl AsRef<[u8]>) -> Vec<Vec<String>> {
 }
 
 #[track_caller]
-fn refused(form: &Form, file: impl AsRef<[u8]>, line: u64, why: &str) {
+pub(super) fn refused(form: &Form, file: impl AsRef<[u8]>, line: u64, why: &str) {
     let error = jobs(form, file).unwrap_err();
     assert!(error.starts_with(&format!("line {line} of")) && error.contains(why), "{error}");
 }
 
-fn csv(command: &[&str]) -> Form {
+pub(super) fn csv(command: &[&str]) -> Form {
     let command = Some(command.iter().map(|word| (*word).into()).collect());
-    Form::Csv(Box::new(JobOptions { command, ..JobOptions::default() }))
+    table(JobOptions { command, ..JobOptions::default() })
+}
+
+pub(super) fn table(pattern: JobOptions) -> Form {
+    Form::Csv { pattern: Box::new(pattern), separator: None }
 }
 
 /// Returns the text with every combination of line ending and encoding.
-fn all_encodings(text: &str) -> Vec<Vec<u8>> {
+pub(super) fn all_encodings(text: &str) -> Vec<Vec<u8>> {
     let encoded = |text: String| {
         let marked = format!("\u{feff}{text}");
         let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
@@ -181,12 +185,12 @@ fn powershell_and_database_exports_are_parsed() {
 
 #[test]
 fn title_row_above_the_csv_header_is_rejected() {
-    let form = Form::Csv(Box::default());
+    let form = table(JobOptions::default());
     for separator in [",", ";", "\t", "|"] {
-        let table = format!("name{separator}email\nada{separator}a@x\n");
-        assert_eq!(words(&form, &table), [[r#"{"name":"ada","email":"a@x"}"#]]);
-        refused(&form, format!("Report\n{table}"), 2, "title");
-        refused(&form, format!("Report\nMay 2026\n{table}"), 3, "title");
+        let rows = format!("name{separator}email\nada{separator}a@x\n");
+        assert_eq!(words(&form, &rows), [[r#"{"name":"ada","email":"a@x"}"#]]);
+        refused(&form, format!("Report\n{rows}"), 2, "title");
+        refused(&form, format!("Report\nMay 2026\n{rows}"), 3, "title");
     }
     for single_column in ["note\n\"a;b\"\n", "sep=,\nnote\na;b\n"] {
         assert_eq!(words(&form, single_column), [[r#"{"note":"a;b"}"#]]);
@@ -261,6 +265,37 @@ fn shell_lines_that_would_affect_later_lines_are_rejected() {
 }
 
 #[test]
+fn shell_line_that_leaves_a_quote_open_is_rejected() {
+    for (line, open) in [
+        ("echo \"", "quote \""),
+        ("ssh host 'cd /srv", "quote '"),
+        ("echo `date", "quote `"),
+        ("echo \"a\\\"", "quote \""),
+        ("echo \"$(basename \"a)\"", "parenthesis"),
+        ("echo $(cat a", "parenthesis"),
+        ("(cd a", "parenthesis"),
+        ("echo ${a:-", "${"),
+        ("echo a#'", "quote '"),
+        ("echo a # b |\necho \"", "quote \""),
+    ] {
+        let file = format!("true\n{line}\ntouch here\n");
+        refused(&Form::Shell, file, 2, &format!("the {open} is still open"));
+    }
+    for line in [
+        r#"echo "it's" 'a "b' \" \' # it's"#,
+        r"echo 'a\' b",
+        r"echo $'it\'s'",
+        r#"echo "$(echo "it's")" "`echo "it's"`""#,
+        r#"echo "${a:-it's}" "${a:-"it's"}" ${#a} ${a:-(}"#,
+        r#"echo "(" '(' \( "$" ':)'"#,
+        "case $a in b) true;; (c) false;; esac",
+        "echo \"a \\\n  b\"",
+    ] {
+        assert_eq!(words(&Form::Shell, line), [["sh", "-c", line]]);
+    }
+}
+
+#[test]
 fn placeholders_in_code_are_rejected_and_other_braces_are_kept() {
     for before in [
         "sh -c",
@@ -289,9 +324,9 @@ fn placeholders_in_code_are_rejected_and_other_braces_are_kept() {
         [["sh", "-c", code, "{b}", r#"{"n":{a}}"#]]
     );
     refused(&csv(&["sh", "-c", "rm -r /srv/${a}", "{b}"]), "a,b\n1,2\n", 1, "--env a={a}");
-    let Form::Csv(mut keyed) = csv(&["x", "{a}"]) else { unreachable!() };
+    let Form::Csv { pattern: mut keyed, .. } = csv(&["x", "{a}"]) else { unreachable!() };
     keyed.unique = "import".parse().ok();
-    refused(&Form::Csv(keyed), "a\n1\n", 1, "the same key");
+    refused(&table(*keyed), "a\n1\n", 1, "the same key");
     refused(&csv(&["x", "{{a}}"]), "a\n1\n", 1, "single braces");
     refused(&csv(&["x", "{}"]), "a\n1\n", 1, "columns: {a}");
 }
@@ -324,7 +359,7 @@ fn arguments_round_trip_in_any_file_encoding() {
             (&table, lines.join("\n")),
         ] {
             for mut file in all_encodings(&text) {
-                assert_eq!(decode(&file).as_ref(), Ok(&text), "seed {seed}");
+                assert!(decode_lines(&file).unwrap().lines().eq(text.lines()), "seed {seed}");
                 assert_eq!(words(form, &file), rows, "seed {seed}");
                 // A corrupt file parses the same for any chunk size, or is rejected with a line
                 // number.
@@ -344,12 +379,32 @@ fn arguments_round_trip_in_any_file_encoding() {
 #[test]
 fn undecodable_input_is_rejected_with_a_hint_about_its_encoding() {
     for (bytes, why) in [
-        (&b"a\r\n\xe4"[..], "line 2 is not UTF-8"),
-        (b"a\0b\0", "UTF-16LE"),
-        (b"\xff\xfe\0\0", "UTF-32"),
-        (b"\xff\xfea", "incomplete character"),
+        (&b"a\r\n\xe4"[..], "line 2: it is not UTF-8: save it as UTF-8"),
+        (b"a\0b\0", "line 1: it has a zero byte, so it is not text: save it as UTF-8"),
+        (b"\xff\xfe\0\0", "line 1: it has a zero byte"),
+        (b"\xff\xfe\r\0a", "line 2: it is not UTF-8"),
     ] {
-        assert!(decode(bytes).unwrap_err().contains(why), "{bytes:?}");
+        assert!(decode_lines(bytes).unwrap_err().starts_with(why), "{bytes:?}");
+    }
+    refused(&Form::Json, b"{\n\"payload\":\n\"\xe4\"}", 3, "not UTF-8");
+    refused(&csv(&["x", "{a}"]), b"a\n\"1\n\xe4\"\n", 3, "not UTF-8");
+}
+
+#[test]
+fn utf16_is_decoded_as_a_stream() {
+    let first: Vec<u8> = "\u{feff}nonsense\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let mut endless = std::io::repeat(b'\n').take(1 << 30);
+    let error = jobs_of(&Form::Json, first.chain(&mut endless)).unwrap_err();
+    assert!(error.contains("expected an object") && endless.limit() > (1 << 30) - (1 << 20));
+}
+
+#[test]
+fn files_joined_with_cat_keep_working() {
+    for file in all_encodings("{\"command\":[\"é\",]}\u{feff}{\"command\":\"b\"}\n\u{feff}# c\n") {
+        assert_eq!(words(&Form::Json, file), [["é"], ["b"]]);
+    }
+    for file in all_encodings("a\n\u{feff}b\n") {
+        assert_eq!(words(&Form::Shell, file), [["sh", "-c", "a"], ["sh", "-c", "b"]]);
     }
 }
 

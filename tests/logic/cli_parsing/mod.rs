@@ -1,6 +1,7 @@
 //! Parsing and error messages of the command line: values, batch lines, JSON and help.
 
 mod files;
+mod tables;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

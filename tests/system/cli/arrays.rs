@@ -208,7 +208,7 @@ fn unsupported_array_placeholder_gets_a_warning() {
     let cluster = Cluster::start("array braces", 1, &[]);
     for (words, has_warning) in [
         ("convert {index} {.}.jpg", true),
-        ("echo {index:03}", true),
+        ("sh -c echo,{index:03}", true),
         ("echo {index} ${#}", false),
         ("find {index} -exec ls {} +", false),
     ] {
@@ -216,6 +216,9 @@ fn unsupported_array_placeholder_gets_a_warning() {
         let has_warned = String::from_utf8_lossy(&output.stderr).contains("stays as it is");
         assert!(output.status.success() && has_warned == has_warning, "{output:?}");
     }
+    let output = raftq(&cluster, "submit --array 1 --tag absent -- echo {index:03}");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && error.contains("{{index:03}}"), "{output:?}");
 }
 
 #[test]

@@ -47,6 +47,35 @@ fn csv_lines_may_end_in_a_separator() {
 }
 
 #[test]
+fn csv_errors_name_the_cause_and_submit_nothing() {
+    let cluster = Cluster::start("csv errors", 1, &["--slots", "0"]);
+    let write = |name: &str, bytes: &[u8]| {
+        let path = cluster.dir().join(name);
+        std::fs::write(&path, bytes).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    let table = write("a.csv", "Name, Vorname;EUR\nMüller, Hans;12,50\n".as_bytes());
+    let legacy = write("b.csv", b"Name\nM\xfcller\n");
+    let submit = |file: &str, flags: &[&str]| {
+        cluster.raftq(&[&["submit", "--queue", "q", "--csv", file], flags].concat())
+    };
+    for (file, flags, why) in [
+        (&table, &[][..], "choose one with --separator"),
+        (&table, &["--separator", ";", "--group", "{_id}"], "no column {_id}"),
+        (&table, &["--separator", ";", "--stdout", "{Order #}", "--", "x", "{EUR}"], "{Order #}"),
+        (&legacy, &[], &format!("line 2 of the batch: {legacy} is not UTF-8: save it as UTF-8")),
+    ] {
+        let output = submit(file, flags);
+        assert!(output.status.code() == Some(2) && stderr(&output).contains(why), "{output:?}");
+    }
+    assert_eq!(cluster.ok(&["list", "--json"]), "");
+    // A byte order mark must not hide that the template is JSON, whose cells are escaped.
+    let template = write("t.json", "\u{feff}{\"to\":\"{Name, Vorname}\"}".as_bytes());
+    let id = stdout(&submit(&table, &["--separator", ";", "--payload", &format!("@{template}")]));
+    assert_eq!(cluster.json(&["get", id.trim()])["payload"], r#"{"to":"Müller, Hans"}"#);
+}
+
+#[test]
 fn csv_placeholders_set_the_queue_tags_slots_and_resources() {
     let cluster = Cluster::start("csv placement", 1, &["--slots", "0"]);
     let flags = "--queue=q-{queue} --tag=linux --tag=zone={zone?} --slots={cores?} \

@@ -189,6 +189,30 @@ fn value_from_a_file_is_the_same_in_any_encoding_and_shown_whole() {
 }
 
 #[test]
+fn file_that_is_not_text_is_sent_only_as_binary() {
+    let cluster = Cluster::start("send binary", 1, &[]);
+    let files: [(&[u8], &str); 6] = [
+        (b"\x0a\x0dorder-1234567", "line 2 has a CR without an LF"),
+        (b"a\r\n\x12b\n", "line 2 has a control character (U+0012)"),
+        (b"a\r", "line 1 has a CR without an LF"),
+        (b"caf\xe9\r\n", "line 1 is not UTF-8"),
+        (b"\xef\xbb\xbfa\0", "line 1 has a zero byte"),
+        (b"\xff\xfe\x01\x02\x03", "line 1 is not UTF-8"),
+    ];
+    for (bytes, why) in files {
+        let id = submit(&cluster, &[], "raftq wait-for v --within 1h >received");
+        fs::write(cluster.dir().join("value"), bytes).unwrap();
+        let (code, _, error) = shell(&cluster, &format!("raftq send {id} v --file value"));
+        assert!(code == 2 && error.contains(&format!("value: {why}")), "{error}");
+        assert!(error.contains("--binary"), "{error}");
+        assert_eq!(shell(&cluster, &format!("raftq send {id} v --binary --file - <value")).0, 0);
+        cluster.ok(&["wait", &id]);
+        assert_eq!(fs::read(cluster.dir().join("received")).unwrap(), [bytes, b"\n"].concat());
+    }
+    assert_eq!(shell(&cluster, &format!("raftq send {ID} v --binary text")).0, 2);
+}
+
+#[test]
 fn send_accepts_a_key_that_starts_with_a_hyphen() {
     let cluster = Cluster::start("send hyphen", 1, &["--slots", "0"]);
     let id = submit(&cluster, &[], "true");

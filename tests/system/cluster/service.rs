@@ -136,11 +136,21 @@ fn config_file_parses_the_same_in_any_encoding() {
     for bytes in [
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        plain.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         plain.replace("log-keep", "log_keep").into_bytes(),
         windows.into_bytes(),
     ] {
         assert_eq!(show(&bytes), expected);
+    }
+    for (bytes, why) in [
+        (
+            plain.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>(),
+            "line 1: it has a zero byte",
+        ),
+        (b"id = 1\ndir = 'd\xe4t\xe4'\n".to_vec(), "line 2: it is not UTF-8: save it as UTF-8"),
+    ] {
+        let output = Folder::with(&bytes).raftq("config show f.toml").output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(&format!("f.toml: {why}")), "{error}");
     }
 }
 
