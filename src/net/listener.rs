@@ -20,7 +20,6 @@ use crate::net::first_byte::{FirstByte, SilentConnections};
 use crate::net::handshake::Entry;
 use crate::net::inbox::PeerEvent;
 use crate::net::peer::incoming;
-use crate::net::permits::Place;
 use crate::net::protocol_detection;
 use crate::net::protocol_detection::Opening;
 use crate::net::session;
@@ -80,6 +79,7 @@ fn spawn_connection(
         ctx.metrics().connections_refused.raise();
         return;
     };
+    let is_reserved = ctx.connections.taken() > ctx.config.connections_max;
     ctx.metrics().connections_accepted.raise();
     let (ctx, silent, alive) = (Arc::clone(ctx), Arc::clone(silent), alive.clone());
     tasks::spawn(async move {
@@ -87,7 +87,7 @@ fn spawn_connection(
         ctx.metrics().connections_open.raise();
         futures::select_biased! {
             _ = cutting.recv().fuse() => {}
-            () = serve_connection(&ctx, stream, since, &silent, &place).fuse() => {}
+            () = serve_connection(&ctx, stream, since, &silent, is_reserved).fuse() => {}
         }
         ctx.metrics().connections_open.lower();
         drop(place);
@@ -100,9 +100,8 @@ async fn serve_connection(
     stream: TcpStream,
     since: StallEpoch,
     silent: &SilentConnections,
-    place: &Place,
+    is_reserved: bool,
 ) {
-    let is_reserved = place.ordinal > ctx.config.connections_max;
     let stream = Stream::from(stream);
     let first = read_first_byte(ctx, &stream, since, silent, is_reserved).await;
     let Some((first, since)) = first else { return };

@@ -1,9 +1,8 @@
 //! Concurrency limits whose permits are released on drop.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_std::channel;
+use async_lock::{Semaphore, SemaphoreGuardArc};
 
 use crate::wire::message::Request;
 
@@ -15,43 +14,28 @@ pub const IMAGES_MAX: usize = 16;
 /// each waiting response pins an old image in memory.
 pub const IMAGES_WAITING_MAX: usize = 4096;
 
-/// A non-blocking counting semaphore.
-#[derive(Clone, Debug)]
-pub struct Places {
-    in_use: Arc<AtomicUsize>,
-    permits_max: usize,
-}
+/// A semaphore that nobody waits for.
+#[derive(Debug)]
+pub struct Places(Arc<Semaphore>);
 
 /// A permit.
-#[derive(Debug)]
-pub struct Place {
-    in_use: Arc<AtomicUsize>,
-    /// The number of permits in use just after this permit was acquired.
-    pub ordinal: usize,
-}
+pub type Place = SemaphoreGuardArc;
 
 impl Places {
     #[must_use]
     pub fn new(permits_max: usize) -> Self {
-        Self { in_use: Arc::new(AtomicUsize::new(0)), permits_max }
+        Self(Arc::new(Semaphore::new(permits_max)))
     }
 
     #[must_use]
     pub fn take(&self) -> Option<Place> {
-        let ordinal = self.in_use.fetch_add(1, Ordering::Relaxed) + 1;
-        let place = Place { in_use: Arc::clone(&self.in_use), ordinal };
-        (ordinal <= self.permits_max).then_some(place)
+        self.0.try_acquire_arc()
     }
 
+    /// Returns the number of permits in use. They hold all other references to the semaphore.
     #[must_use]
     pub fn taken(&self) -> usize {
-        self.in_use.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.in_use.fetch_sub(1, Ordering::Relaxed);
+        Arc::strong_count(&self.0) - 1
     }
 }
 
@@ -60,14 +44,14 @@ impl Drop for Place {
 #[derive(Debug)]
 pub struct Images {
     permits: Places,
-    working: (channel::Sender<()>, channel::Receiver<()>),
+    working: Arc<Semaphore>,
 }
 
 /// A permit to read an image.
 #[derive(Debug)]
 pub struct Working {
-    working: channel::Receiver<()>,
-    _permit: Place,
+    _working: Place,
+    _queued: Place,
 }
 
 impl Images {
@@ -75,7 +59,7 @@ impl Images {
     pub fn new() -> Self {
         Self {
             permits: Places::new(IMAGES_MAX + IMAGES_WAITING_MAX),
-            working: channel::bounded(IMAGES_MAX),
+            working: Arc::new(Semaphore::new(IMAGES_MAX)),
         }
     }
 
@@ -85,20 +69,9 @@ impl Images {
         self.permits.take()
     }
 
-    /// Waits for a permit. The channel is the semaphore, with one item per running reader.
+    /// Waits for a permit.
     pub async fn work(&self, place: Place) -> Working {
-        if self.working.0.send(()).await.is_err() {
-            log::debug!("the channel of working images is never closed");
-        }
-        Working { working: self.working.1.clone(), _permit: place }
-    }
-}
-
-impl Drop for Working {
-    fn drop(&mut self) {
-        if self.working.try_recv().is_err() {
-            log::debug!("the permit of an image reader was already released");
-        }
+        Working { _working: self.working.acquire_arc().await, _queued: place }
     }
 }
 
@@ -142,6 +115,7 @@ mod tests {
         let places = Places::new(1);
         let taken = places.take();
         assert!(taken.is_some() && places.take().is_none());
+        assert_eq!(places.taken(), 1);
         drop(taken);
         assert!(places.take().is_some());
         assert_eq!(places.taken(), 0);
