@@ -301,6 +301,7 @@ pub struct Greeted {
 /// disconnected.
 pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<Greeted> {
     let caller = ctx.shared.auth.identify_stream_caller(&stream);
+    let caller = ctx.shared.auth.with_user_name(caller).await;
     let patience = &ctx.config.patience;
     let mut preamble = [0; PREAMBLE.len()];
     let read = within(patience.handshake, async {
@@ -549,7 +550,9 @@ async fn exchange_hello(
     // Another user of this host may have taken the node's port. The kernel reports a socket's owner
     // only after the connection is accepted, so this check cannot run earlier.
     let stream = frames.get_ref().get_ref();
-    let owner = Some(Caller::of(stream)).filter(|it| matches!(it, Caller::User(_)));
+    let owner = Caller::of(stream);
+    let owner = ctx.shared.auth.with_user_name(owner).await;
+    let owner = Some(owner).filter(|it| matches!(it, Caller::User { .. }));
     if let Some(owner) = &owner {
         let checked = ctx.shared.auth.admit_node(owner, to);
         checked.map_err(|no| CallError::Refused(format!("{addr}: {}", no.message)))?;

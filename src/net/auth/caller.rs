@@ -17,8 +17,8 @@ pub enum Caller {
     /// An unidentified caller that may present a token. Its connection is encrypted or comes from
     /// this host's own network address.
     Encrypted(IpAddr),
-    /// A user of this host.
-    User(u32),
+    /// A user of this host. The name is `uid N` until it has been looked up.
+    User { uid: u32, name: String },
     /// An unidentified caller on loopback.
     Somebody,
     /// An unidentified caller on another host, without TLS.
@@ -57,7 +57,7 @@ impl Caller {
             || (trusts_socket_owner && is_loopback).then(|| peer_user::socket_uid(other, own));
         let user = owner().flatten().or_else(|| local_auth::proven_uid(other, own));
         match user.filter(|user| !peer_user::is_overflow_uid(*user)) {
-            Some(user) => Self::User(user),
+            Some(user) => Self::unnamed_user(user),
             None if is_loopback => Self::Somebody,
             None => Self::Encrypted(ip),
         }
@@ -69,19 +69,23 @@ impl Caller {
         let (other, own) = (stream.socket().peer_addr().ok()?, stream.socket().local_addr().ok()?);
         let ip = other.ip().to_canonical();
         let is_here = ip.is_loopback() || ip == own.ip().to_canonical();
-        is_here.then(|| peer_user::socket_uid(other, own).map_or(Self::Somebody, Self::User))
+        is_here
+            .then(|| peer_user::socket_uid(other, own).map_or(Self::Somebody, Self::unnamed_user))
+    }
+
+    fn unnamed_user(uid: u32) -> Self {
+        Self::User { uid, name: format!("uid {uid}") }
     }
 
     /// Discards the uid of a proxied request, because that uid belongs to the proxy.
     pub(in crate::net) fn without_uid(self) -> Self {
-        if let Self::User(_) = self { Self::Somebody } else { self }
+        if let Self::User { .. } = self { Self::Somebody } else { self }
     }
 
     pub(super) fn name(&self) -> String {
         match self {
             Self::Node(node) => format!("node {node}"),
-            Self::Certified(name) => name.clone(),
-            Self::User(user) => peer_user::name_of(*user),
+            Self::Certified(name) | Self::User { name, .. } => name.clone(),
             Self::Somebody => "a local caller".into(),
             Self::Remote(ip) | Self::Encrypted(ip) => ip.to_string(),
         }

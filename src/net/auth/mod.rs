@@ -4,7 +4,8 @@
 //!
 //! 1. A revoked certificate, or a plaintext connection from another host, is rejected.
 //!    `--insecure` allows the plaintext connection.
-//! 2. If the caller's token could be from this cluster, the token is used and the uid is ignored.
+//! 2. A malformed token is rejected. If the caller's token could be from this cluster, the token is
+//!    used and the uid is ignored.
 //! 3. Certificate holders, the node's own user, root and callers trusted by a flag are admins.
 //! 4. Other local users are admins only if the cluster requires no tokens.
 //!
@@ -83,6 +84,7 @@ struct State {
 pub struct Auth {
     /// The uid of this process.
     owner: u32,
+    owner_name: String,
     trust: Trust,
     /// Every caller is an admin.
     is_open: bool,
@@ -131,8 +133,10 @@ impl Auth {
             members: Arc::default(),
             changed: channel::bounded(1),
         };
+        let owner = rustix::process::geteuid().as_raw();
         Self {
-            owner: rustix::process::geteuid().as_raw(),
+            owner,
+            owner_name: peer_user::name_of(owner),
             trust,
             is_open: false,
             requires_token: false,
@@ -230,11 +234,22 @@ impl Auth {
             .unwrap_or(caller)
     }
 
+    /// Looks up a local caller's name. A directory service may be slow, so the lookup stays off the
+    /// network threads.
+    pub(super) async fn with_user_name(&self, caller: Caller) -> Caller {
+        let Caller::User { uid, .. } = caller else { return caller };
+        let name = match uid == self.owner {
+            true => self.owner_name.clone(),
+            false => tasks::spawn_blocking(move || peer_user::name_of(uid)).await,
+        };
+        Caller::User { uid, name }
+    }
+
     /// Returns whether a caller needs no token, even if the cluster requires tokens.
     fn is_trusted_without_token(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Node(_) | Caller::Certified(_) => true,
-            Caller::User(user) => self.trust.local || *user == self.owner || *user == ROOT,
+            Caller::User { uid, .. } => self.trust.local || *uid == self.owner || *uid == ROOT,
             Caller::Somebody => self.trust.local && !self.requires_token,
             Caller::Remote(_) | Caller::Encrypted(_) => self.trust.remote && !self.requires_token,
         }
@@ -243,7 +258,7 @@ impl Auth {
     /// Returns whether a caller counts as local. Local callers are admitted while the cluster
     /// requires no tokens.
     fn is_local_and_token_optional(&self, caller: &Caller) -> bool {
-        matches!(caller, Caller::User(_) | Caller::Somebody) && !self.requires_token
+        matches!(caller, Caller::User { .. } | Caller::Somebody) && !self.requires_token
     }
 
     /// Checks whether the caller may act as `node`. A token or another node's certificate is never
@@ -264,7 +279,7 @@ impl Auth {
                 return Ok(());
             }
             Caller::Remote(_) if !self.trust.remote => return Err(tls_required_error()),
-            Caller::Remote(_) | Caller::User(_) | Caller::Somebody | Caller::Encrypted(_) => {
+            Caller::Remote(_) | Caller::User { .. } | Caller::Somebody | Caller::Encrypted(_) => {
                 format!(
                     "{name} cannot act as node {node}: run all nodes of one host as the same user, or \
                  give them certificates with --tls"
@@ -375,14 +390,17 @@ impl Auth {
         if token.is_some_and(JobTokens::is_job_token) {
             return Err(unknown_token_error());
         }
-        let Some((token, id)) = token.and_then(|token| Some((token, token_format::id(token)?)))
-        else {
-            return without_token.ok_or_else(|| match token {
-                _ if is_behind => lagging_error(state),
-                Some(_) => unknown_token_error(),
-                None => self.token_required_error(caller),
+        let Some(token) = token else {
+            return without_token.ok_or_else(|| match is_behind {
+                true => lagging_error(state),
+                false => self.token_required_error(caller),
             });
         };
+        // Ignoring it would give a trusted caller more rights than it has asked for.
+        if let Some(fault) = token_format::fault(token) {
+            return Err(malformed_token_error(fault));
+        }
+        let id = token_format::id(token).ok_or_else(unknown_token_error)?;
         if is_behind {
             return Err(lagging_error(state));
         }
@@ -427,7 +445,7 @@ impl Auth {
     }
 
     fn token_required_error(&self, caller: &Caller) -> Refusal {
-        let (owner, name) = (peer_user::name_of(self.owner), caller.name());
+        let (owner, name) = (&self.owner_name, caller.name());
         if *caller == Caller::Somebody {
             return unauthenticated_error(format!(
                 "a token is required for {name}: as {owner} on the node's host, run `raftq token \
@@ -435,7 +453,7 @@ impl Auth {
                  Bearer` header or the browser's password prompt, or send `auth TOKEN` in text mode"
             ));
         }
-        let is_user = matches!(caller, Caller::User(_)) && !name.contains(' ');
+        let is_user = matches!(caller, Caller::User { .. }) && !name.contains(' ');
         let for_whom = if is_user { &name } else { "NAME" };
         let who = if is_user { format!("user `{name}`") } else { name.clone() };
         let mut text = format!(
@@ -535,7 +553,9 @@ fn check_tls_and_get_cert_id(
         Caller::Certified(_) | Caller::Node(_) if is_behind => Err(lagging_error(state)),
         Caller::Node(node) => Ok(TokenId::for_node(*node)),
         Caller::Certified(name) => Ok(Some(TokenId::for_certificate(name))),
-        Caller::Remote(_) | Caller::Encrypted(_) | Caller::User(_) | Caller::Somebody => Ok(None),
+        Caller::Remote(_) | Caller::Encrypted(_) | Caller::User { .. } | Caller::Somebody => {
+            Ok(None)
+        }
     }
 }
 
@@ -544,6 +564,13 @@ fn tls_required_error() -> Refusal {
         "this node accepts only TLS from other hosts: specify the cluster's CA certificate \
          (RAFTQ_CA=ca.crt, or https:// with curl --cacert)",
     )
+}
+
+fn malformed_token_error(fault: &str) -> Refusal {
+    unauthenticated_error(format!(
+        "the token is malformed ({fault}): send it without quotes, over HTTP as `Authorization: \
+         Bearer TOKEN`, or omit it"
+    ))
 }
 
 fn unknown_token_error() -> Refusal {

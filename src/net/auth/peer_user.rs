@@ -7,6 +7,7 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use nix::unistd::{Uid, User};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
@@ -153,17 +154,11 @@ fn uid_if_row_matches_socket(line: &str, other: &str, own: &str) -> Option<u32> 
     (is_it && OPEN_STATES.contains(&state) && inode != 0).then_some(user)
 }
 
-/// Returns a user's name from `/etc/passwd`, or else the uid.
+/// Returns a user's name, or else the uid. This may block on a directory service such as LDAP.
 #[must_use]
 pub fn name_of(user: u32) -> String {
-    let number = user.to_string();
-    let name = |line: &str| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)? == number && !name.is_empty()).then(|| name.to_owned())
-    };
-    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    users.lines().find_map(name).unwrap_or_else(|| format!("uid {number}"))
+    let found = User::from_uid(Uid::from_raw(user)).ok().flatten();
+    found.map_or_else(|| format!("uid {user}"), |found| found.name)
 }
 
 /// Returns whether `user` is the overflow uid. The kernel reports that uid for all users that the

@@ -228,9 +228,15 @@ async fn respond(
     answer
 }
 
-/// Returns the `Bearer` token or the `Basic` password. `Basic` lets a browser prompt for the token.
+/// Returns the presented token. An unreadable `Authorization` header counts as a malformed token,
+/// because its sender did not mean to use the rights of a caller without one.
 fn token_from_headers(headers: &HeaderMap) -> Option<Secret> {
-    let (scheme, rest) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    Some(parse_authorization(headers.get(AUTHORIZATION)?).unwrap_or_else(|| Secret::new("")))
+}
+
+/// Returns the `Bearer` token or the `Basic` password. `Basic` lets a browser prompt for the token.
+fn parse_authorization(header: &HeaderValue) -> Option<Secret> {
+    let (scheme, rest) = header.to_str().ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(Secret::new(rest.trim()));
     }

@@ -267,10 +267,18 @@ fn only_expired_tokens_get_a_distinct_error() {
     let elsewhere = Caller::Encrypted([192, 0, 2, 1].into());
     let told =
         |token: &Secret| -> Refusal { auth.admit(&elsewhere, Some(token), true, NOW).unwrap_err() };
-    let mut wrong = known.expose().to_owned();
-    wrong.replace_range(20..21, if &wrong[20..21] == "x" { "y" } else { "x" });
+    let id = token_format::id(&known).unwrap();
+    let mut digits = id.as_str().chars().map(|it| u8::try_from(it.to_digit(36).unwrap()).unwrap());
+    let wrong = token_format::make(|| digits.next().unwrap_or(9));
+    assert_eq!(token_format::id(&wrong), Some(id));
     let unknown = token_format::make(|| 9);
-    assert_eq!(told(&Secret::new(&wrong)), told(&unknown));
+    assert_eq!(told(&wrong), told(&unknown));
+    let with_typo = |token: &Secret| {
+        let mut text = token.expose().to_owned();
+        text.replace_range(20..21, if &text[20..21] == "x" { "y" } else { "x" });
+        Secret::new(&text)
+    };
+    assert_eq!(told(&with_typo(&known)), told(&with_typo(&unknown)));
     assert!(told(&old).message.contains("has expired"));
     assert!(auth.admit(&elsewhere, Some(&known), true, NOW).is_ok());
     // S3: a token cannot authenticate a node.
@@ -278,6 +286,19 @@ fn only_expired_tokens_get_a_distinct_error() {
     // A token is rejected on an unencrypted remote connection.
     let in_the_open = Caller::Remote([192, 0, 2, 1].into());
     assert!(auth.admit(&in_the_open, Some(&known), true, NOW).is_err());
+}
+
+#[test]
+fn malformed_token_is_rejected_in_a_handshake_and_in_text_mode() {
+    let mut ring = TokenSet::new();
+    let quoted = Secret::new(&format!("\"{}\"", ring.add(Role::Reader, |_| {}).expose()));
+    let node = ring.start();
+    let greeting = Client::greeting(node.addr, &hello(&quoted)).read_greeting();
+    let raftq::wire::hello::Greeting::Reject(reject) = greeting else { panic!("{greeting:?}") };
+    assert_eq!(reject.code, Code::Unauthenticated);
+    let line = format!("auth {}\n", quoted.expose());
+    let answer = String::from_utf8(exchange(node.addr, line.as_bytes())).unwrap();
+    assert!(answer.starts_with("ERR UNAUTHENTICATED the token is malformed"), "{answer}");
 }
 
 #[test]
