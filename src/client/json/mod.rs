@@ -166,7 +166,9 @@ pub(super) struct JsonDecodeError {
 
 /// Parses exactly one JSON value.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonDecodeError> {
-    let mut parser = serde_json::Deserializer::from_slice(bytes);
+    let text = crate::text::decode(bytes)
+        .map_err(|error| JsonDecodeError { message: error.to_string(), is_unknown: false })?;
+    let mut parser = serde_json::Deserializer::from_str(&text);
     let value = serde_path_to_error::deserialize(&mut parser).map_err(|error| {
         let cause = error.inner().to_string();
         let is_unknown = UNKNOWN_VALUE_ERRORS.iter().any(|start| cause.starts_with(start));
@@ -211,6 +213,8 @@ mod tests {
     #[test]
     fn trailing_text_after_json_is_rejected() {
         assert_eq!(decode::<u8>(b" 1\n"), Ok(1));
+        assert_eq!(decode::<u8>(b"\xef\xbb\xbf1\r\n"), Ok(1));
+        assert!(decode::<String>(b"\n\"caf\xe9\"").unwrap_err().message.starts_with("line 2 "));
         assert!(decode::<u8>(b"1 2").unwrap_err().message.starts_with("trailing characters"));
     }
 }

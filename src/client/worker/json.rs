@@ -1,5 +1,6 @@
 //! Handlers with JSON arguments and results, and their selection by task name.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use crate::client::worker::handler::{
 };
 use crate::phrases::NOT_UNDERSTOOD;
 use crate::tasks;
+use crate::text::{self, InvalidText};
 use crate::types::QueueName;
 
 /// Delay before a job runs again if its task or argument is unknown, or if its inputs are
@@ -178,6 +180,8 @@ async fn argument_from_payload_or_inputs<A: DeserializeOwned>(
     context: &Context,
     payload: Bytes,
 ) -> Result<A, Failure> {
+    let payload = decode_to_utf8(&payload)
+        .map_err(|why| Failure::final_(format!("cannot parse the argument: {why}")))?;
     let text = match context.meta().get(TASK_INPUT) {
         // Python submits a call without arguments as `{}`, which `()` does not match.
         None if payload == "{}" => match decode::<A>(b"null") {
@@ -228,9 +232,17 @@ async fn fetch_input_results(context: &Context) -> Result<Vec<Bytes>, Failure> {
                 FAN_IN_BYTES_MAX >> 20
             )));
         }
-        results.push(input.result);
+        results.push(decode_to_utf8(&input.result).map_err(Failure::final_)?);
     }
     Ok(results)
+}
+
+/// Returns the text without a byte order mark, so that it can be compared or joined with others.
+fn decode_to_utf8(bytes: &Bytes) -> Result<Bytes, InvalidText> {
+    Ok(match text::decode(bytes)? {
+        Cow::Borrowed(text) => bytes.slice_ref(text.as_bytes()),
+        Cow::Owned(text) => text.into(),
+    })
 }
 
 fn json_array(values: &[Bytes]) -> Bytes {
@@ -308,6 +320,14 @@ mod tests {
         assert_eq!(run(Job::chain("q", new_id()).task("sum"), &["[4,5]"]), Ok("9".into()));
         assert_eq!(run(Job::fan_in("q").task("sum"), &["4", "6\n"]), Ok("10".into()));
         assert_eq!(run(Job::fan_in("q").task("sum"), &[]), Ok("0".into()));
+    }
+
+    #[test]
+    fn payload_and_inputs_may_start_with_a_byte_order_mark() {
+        assert_eq!(run(task("sum", "\u{feff}[1, 2]"), &[]), Ok("3".into()));
+        assert_eq!(run(task("nothing", "\u{feff}{}"), &[]), Ok("null".into()));
+        let inputs = ["\u{feff}4", "\u{feff}6"];
+        assert_eq!(run(Job::fan_in("q").task("sum"), &inputs), Ok("10".into()));
     }
 
     #[test]

@@ -215,11 +215,13 @@ impl NewSignal {
     /// Converts a value that its sender gave as JSON or as text.
     pub(crate) fn new(job: JobId, name: &str, value: Bytes, is_json: bool) -> Result<Self, String> {
         let is_valid = |text: &&str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
-        let json = str::from_utf8(&value).ok().filter(is_valid).map(str::trim_ascii);
-        let json = json.or(value.is_empty().then_some("null"));
+        let decoded = crate::text::decode(&value).ok();
+        let json = decoded.as_deref().filter(is_valid).map(str::trim_ascii);
+        let json = json.or((decoded.as_deref() == Some("")).then_some("null"));
         let text = match json.map(serde_json::from_str::<Option<String>>) {
             None if is_json => return Err(format!("the value of signal {name:?} is not JSON")),
             Some(Ok(string)) if is_json => string.unwrap_or_default().into(),
+            Some(Err(_)) if is_json => decoded.as_deref().unwrap_or_default().to_owned().into(),
             Some(_) | None => value.clone(),
         };
         let json = json.map(|it| it.to_owned().into());

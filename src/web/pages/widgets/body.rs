@@ -125,7 +125,8 @@ pub(crate) fn render_data_section(
     let (shown, shown_len, len) = match &text {
         Ok(text) => {
             let start = text.get(..text.floor_char_boundary(SHOWN_BYTES_MAX)).unwrap_or_default();
-            let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
+            let is_json = crate::text::decode(bytes)
+                .is_ok_and(|text| serde_json::from_str::<IgnoredAny>(&text).is_ok());
             (if is_json { indent_json(start) } else { start.into() }, start.len(), text.len())
         }
         Err(bytes) => (hex_dump(bytes), bytes.len().min(HEX_BYTES), bytes.len()),
