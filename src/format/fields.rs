@@ -27,6 +27,15 @@ where
     word.map(|word| word.into_string().parse()).transpose().map_err(D::Error::custom)
 }
 
+/// Reads `null`, which some languages write for an empty value, like a missing key.
+pub(crate) fn deserialize_or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Default,
+{
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
 /// Reads `auto` or a duration.
 pub(super) fn deserialize_lease<'de, D: Deserializer<'de>>(
     deserializer: D,

@@ -31,8 +31,9 @@ const ADVICE: [(&str, &str); 7] = [
     ("unknown field", r#"put your own data in "payload""#),
 ];
 
-pub fn read(text: &[u8]) -> Result<JobOptions, String> {
-    read_from_line(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text), 1)
+pub fn read(bytes: &[u8]) -> Result<JobOptions, String> {
+    let text = crate::text::decode(bytes).map_err(|error| error.to_string())?;
+    read_from_line(text.as_bytes(), 1)
 }
 
 /// Parses one object. `line` is the line of the file on which the object starts.

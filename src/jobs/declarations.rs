@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::jobs::cron::{CRONS_MAX, Missed, ZONE_BYTES_MAX, default_time_zone};
 use crate::jobs::cron_spec::SPEC_BYTES_MAX;
 use crate::jobs::duration::format_ms;
 use crate::jobs::queue_rules::{QueueChange, Rate};
-use crate::msgpack::unpack::list;
+use crate::msgpack::unpack::{List, list};
 use crate::types::CronName;
 
 /// Maximum descriptions in each list of a [`DeclarationReport`].
@@ -30,7 +30,7 @@ pub struct Declarations {
     /// Maximum number of starts per period in each group.
     pub rate_per_group: Option<Rate>,
     /// The crons whose jobs go to this queue.
-    #[serde(deserialize_with = "list")]
+    #[serde(deserialize_with = "deserialize_crons")]
     pub crons: Vec<DeclaredCron>,
 }
 
@@ -44,7 +44,7 @@ pub struct DeclaredCron {
     /// The schedule, as it is given when the cron is added.
     pub spec: String,
     /// The schedule's time zone.
-    #[serde(default = "default_time_zone")]
+    #[serde(default = "default_time_zone", deserialize_with = "deserialize_time_zone")]
     pub tz: String,
     /// The policy for missed slots. If it is omitted, every policy matches.
     #[serde(default)]
@@ -52,6 +52,15 @@ pub struct DeclaredCron {
     /// The application that owns the cron. If it is given, a cron of another source never matches.
     #[serde(default)]
     pub source: Option<CronName>,
+}
+
+// Unlike the wire's decoder, the JSON parser does not skip a key whose value is `null`.
+fn deserialize_crons<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<DeclaredCron>, D::Error> {
+    Ok(Option::deserialize(from)?.map_or_else(Vec::new, |List(crons)| crons))
+}
+
+fn deserialize_time_zone<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or_else(default_time_zone))
 }
 
 /// What a request does with declarations.

@@ -7,7 +7,6 @@ pub(crate) mod api;
 pub mod cluster;
 #[cfg(feature = "tls")]
 mod join;
-mod null_members;
 pub mod origin_check;
 pub(crate) mod pages;
 pub mod query;

@@ -1,10 +1,12 @@
 //! An HTTP request in progress, with its caller's rights and access to the cluster.
 
-use std::sync::{Arc, LazyLock};
+use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
-use async_std::channel::{self, Receiver, Sender};
+use async_lock::Semaphore;
 use bytes::Bytes;
+use encoding_rs::UTF_8;
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::{Body, Incoming};
@@ -19,6 +21,7 @@ use crate::net::auth::job_token::AttemptId;
 use crate::net::replica_queries;
 use crate::net::shared::{Budget, Ctx, Hold};
 use crate::tasks::spawn_blocking;
+use crate::text::{self, InvalidText};
 use crate::types::{Index, JobId};
 use crate::web::query::Query;
 use crate::web::response;
@@ -61,9 +64,7 @@ const INLINE_PARSE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of larger bodies that are parsed concurrently. A parser makes several copies.
 const PARSERS_MAX: usize = 2;
 
-/// A semaphore with one item per running parser.
-static PARSERS: LazyLock<(Sender<()>, Receiver<()>)> =
-    LazyLock::new(|| channel::bounded(PARSERS_MAX));
+static PARSERS: Semaphore = Semaphore::new(PARSERS_MAX);
 
 /// The approximate memory of one parsed JSON value.
 const VALUE_BYTES: usize = 64;
@@ -96,22 +97,6 @@ fn reserve_parsed_body_memory(
     }
     let counted = if bytes > FREE_PARSED_BYTES { bytes.min(share / 2 + 1) } else { 0 };
     budget.reserve_with_limit_override(counted, share).ok_or_else(busy_error)
-}
-
-/// A permit to parse a large body.
-struct ParserPermit;
-
-impl ParserPermit {
-    async fn acquire() -> Self {
-        PARSERS.0.send(()).await.expect("a static channel is never closed");
-        Self
-    }
-}
-
-impl Drop for ParserPermit {
-    fn drop(&mut self) {
-        PARSERS.1.try_recv().expect("each permit has an item");
-    }
 }
 
 fn busy_error() -> Refusal {
@@ -195,7 +180,7 @@ impl Call {
 
     /// Parses the body as a JSON object. An empty body counts as `{}`.
     pub async fn object<T: DeserializeOwned + Send + 'static>(&mut self) -> Result<T, Refusal> {
-        self.parse_object_with(parse_json_ignoring_nulls).await
+        self.parse_object_with(parse_json).await
     }
 
     /// Like [`Call::object`], with another parser.
@@ -203,9 +188,26 @@ impl Call {
         &mut self,
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
+        self.decode_and_parse_object(text::decode, parser).await
+    }
+
+    /// Like [`Call::object`], but U+FFFD replaces invalid UTF-8.
+    pub(in crate::web) async fn lossy_object<T: DeserializeOwned + Send + 'static>(
+        &mut self,
+    ) -> Result<T, Refusal> {
+        self.decode_and_parse_object(|body| Ok(UTF_8.decode(body).0), parse_json).await
+    }
+
+    async fn decode_and_parse_object<T: Send + 'static>(
+        &mut self,
+        decode: fn(&[u8]) -> Result<Cow<'_, str>, InvalidText>,
+        parser: fn(&[u8]) -> serde_json::Result<T>,
+    ) -> Result<T, Refusal> {
         let (budget, share) = (self.ctx.bytes_partial.clone(), self.memory_limit());
         let parsed = self.read_and_parse_body(move |body| {
             let invalid = |why: String| Refusal::invalid(format!("invalid body: {why}"));
+            let text = decode(body).map_err(|error| invalid(error.to_string()))?;
+            let body = text.as_bytes();
             // serde would assign the items of a list to the fields of a struct.
             if body.trim_ascii_start().starts_with(b"[") {
                 return Err(invalid("expected a JSON object, not a list".into()));
@@ -232,32 +234,15 @@ impl Call {
             return parser(&body);
         }
         // The blocking task owns the permit, because the caller may be cancelled.
-        let permit = ParserPermit::acquire().await;
+        let permit = PARSERS.acquire().await;
         let (parsed, _permit) = spawn_blocking(move || (parser(&body), permit)).await;
         parsed
     }
 }
 
-/// Parses JSON. Unless `T` gives every `null` a meaning, such keys count as missing.
-pub(in crate::web) fn parse_json_ignoring_nulls<T: DeserializeOwned>(
-    body: &[u8],
-) -> serde_json::Result<T> {
-    parse_json_with_error_path(body).or_else(|error| {
-        if !is_unexpected_null_error(&error) {
-            return Err(error);
-        }
-        serde_json::from_slice::<serde::de::IgnoredAny>(body)?;
-        parse_json_with_error_path(&super::null_members::blank_null_members(body))
-    })
-}
-
-pub(in crate::web) fn is_unexpected_null_error(error: &serde_json::Error) -> bool {
-    error.to_string().contains("invalid type: null")
-}
-
-/// An error names the key with the invalid value. Tracking keys is slow, so it is done in a second
-/// pass, only after an error.
-fn parse_json_with_error_path<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+/// Parses JSON. An error names the key with the invalid value. Tracking keys is slow, so it is done
+/// in a second pass, only after an error.
+pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         let mut body = serde_json::Deserializer::from_slice(body);
         match serde_path_to_error::deserialize::<_, T>(&mut body) {

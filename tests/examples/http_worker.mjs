@@ -56,7 +56,7 @@ function success(result) {
 
 function failure(error) {
   const isText = typeof error === 'string' || error instanceof Error;
-  return { error: (isText ? String(error) : inspect(error)).slice(0, 1024) };
+  return { error: (isText ? String(error) : inspect(error)).slice(0, 1024) || 'failed' };
 }
 
 // Returns the attempts of `kept` that this worker no longer owns.

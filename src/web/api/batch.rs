@@ -9,7 +9,8 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::format::fields::{
-    deserialize_from_str, deserialize_needs, deserialize_one_or_many, deserialize_whole_number,
+    deserialize_from_str, deserialize_needs, deserialize_one_or_many, deserialize_or_default,
+    deserialize_whole_number,
 };
 use crate::format::job_options::{JobOptions, Priority};
 use crate::format::json::{ChangedShape, FailedShape};
@@ -63,6 +64,17 @@ pub(super) fn deserialize_bounded_list<'de, D: Deserializer<'de>, T: Deserialize
     from.deserialize_seq(Items(PhantomData))
 }
 
+/// Like [`deserialize_bounded_list`], but `null` is an empty list.
+pub(super) fn deserialize_optional_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(bound = "T: Deserialize<'de>")]
+    struct List<T>(#[serde(deserialize_with = "deserialize_bounded_list")] Vec<T>);
+
+    Ok(Option::deserialize(from)?.map_or_else(Vec::new, |List(items)| items))
+}
+
 /// Jobs to submit.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -72,7 +84,7 @@ pub(super) struct BatchBody {
     #[schemars(length(max = JOBS_MAX))]
     jobs: Vec<JobOptions>,
     /// Accept all jobs or none.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     atomic: bool,
     /// Submit the jobs atomically, as the elements of an array that is the child of a job. They
     /// get their ids from the array.
@@ -278,8 +290,10 @@ correcting_body! {
     #[schemars(rename = "Retry")]
     RetryBody {
         /// Start the jobs regardless of their prerequisites, batch members and start times.
+        #[serde(deserialize_with = "deserialize_or_default")]
         ignore_after: bool,
         /// Discard the saved steps, cursors and signals.
+        #[serde(deserialize_with = "deserialize_or_default")]
         restart: bool,
         /// Run these steps, waits or calls again, although the job has gone on after their
         /// failures. `*` matches any text. If a name matches in none of the jobs, none is retried.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use crate::format::cron::{AddedShape, CronShape};
+use crate::format::fields::deserialize_or_default;
 use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
 use crate::format::schedule;
@@ -84,7 +85,7 @@ pub(super) struct CronBody {
     /// but a stored cron keeps `skip`.
     missed: Option<Missed>,
     /// Replace a different cron of this name, keeping its pause and its counts.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     replace: bool,
     /// The name of the file or application that declares the cron.
     source: Option<CronName>,

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::format::fields::deserialize_or_default;
 use crate::format::job_options::JobOptions;
 use crate::format::json::{InputShape, MembersShape};
 use crate::format::number::Number;
@@ -79,6 +80,7 @@ pub(super) async fn close_batch(call: Call, body: CloseBody) -> Result<Json<Clos
 #[schemars(rename = "CancelBatch")]
 pub(super) struct CancelBody {
     /// Cancel the callback too.
+    #[serde(deserialize_with = "deserialize_or_default")]
     callback: bool,
     /// Cancel only the members in this queue.
     queue: Option<QueueName>,

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
+use crate::format::fields::deserialize_or_default;
 use crate::format::job_options::JobOptions;
 use crate::format::json::JobShape;
 use crate::format::metadata::{MetaEntry, meta_filter};
@@ -26,7 +27,7 @@ use crate::replica::reads::from_image::{find_visible_job, job_record, no_such_jo
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::web::api::arrays;
 use crate::web::api::handler::Input;
-use crate::web::api::lossy_text::LossyText;
+use crate::web::api::lossy_text::{LossyText, WithLossyText};
 use crate::web::api::responses::{Created, Json, Read, ResultBytes};
 use crate::web::query::Query;
 use crate::web::reads;
@@ -101,9 +102,6 @@ pub(super) struct PageShape {
 }
 
 pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
-    // An unset variable in `?group=$CUSTOMER` must not list the jobs of every customer. The other
-    // filters ignore an empty value, for compatibility.
-    call.query.reject_empty(&["group", "batch", "cron", "meta", "owner", "mine", "signal"])?;
     let mut filter = parse_filter(&mut call.query)?;
     if call.query.get("mine")? == Some(true) {
         let invalid = |why| Refusal::invalid(format!("mine: your name cannot own jobs: {why}"));
@@ -356,7 +354,7 @@ pub(super) struct ProgressBody {
     fence: Number,
     #[schemars(range(max = PERCENT_MAX))]
     percent: u8,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     note: LossyText,
 }
 
@@ -366,7 +364,7 @@ pub(super) struct Empty {}
 
 pub(super) async fn report_progress(
     call: Call,
-    body: ProgressBody,
+    WithLossyText(body): WithLossyText<ProgressBody>,
 ) -> Result<Json<Empty>, Refusal> {
     let job: JobId = call.name()?;
     call.query.end()?;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::format::input_limits;
 use crate::format::new_job::parse_leading_value;
 use crate::web::api::handler::Input;
-use crate::web::request::{Call, is_unexpected_null_error, parse_json_ignoring_nulls};
+use crate::web::request::{Call, parse_json};
 use crate::wire::message::Refusal;
 
 /// A request body that may have a `payload`.
@@ -41,7 +41,7 @@ fn parse_stringifying_payload<T: DeserializeOwned>(body: &[u8]) -> serde_json::R
     let body = quoted.as_ref().map_or(body, String::as_bytes);
     // serde buffers the flattened keys of a cron.
     input_limits::check_json_tree_limits(body).map_err(serde_json::Error::custom)?;
-    parse_json_ignoring_nulls(body)
+    parse_json(body)
 }
 
 /// An invalid list costs no more to parse than a valid one.
@@ -58,11 +58,8 @@ fn parse_stringifying_job_payloads<T: DeserializeOwned>(body: &[u8]) -> serde_js
         Some(Err(error)) => error,
         None => error,
     };
-    if is_unexpected_null_error(&error) {
-        return parse_json_ignoring_nulls(quoted.as_bytes());
-    }
     blank_jobs_before_error(&mut quoted, &error);
-    Err(parse_json_ignoring_nulls::<T>(quoted.as_bytes()).err().unwrap_or(error))
+    Err(parse_json::<T>(quoted.as_bytes()).err().unwrap_or(error))
 }
 
 /// Replaces the jobs that precede an error with empty ones. Lines and columns stay the same.
@@ -172,10 +169,7 @@ mod tests {
                 parse_stringifying_job_payloads::<Jobs>(body.as_bytes()).unwrap_err().to_string();
             assert!(PARSED.get() < 110, "{}", PARSED.get());
             assert!(error.starts_with("jobs[100]"), "{error}");
-            assert_eq!(
-                error,
-                parse_json_ignoring_nulls::<Jobs>(body.as_bytes()).unwrap_err().to_string()
-            );
+            assert_eq!(error, parse_json::<Jobs>(body.as_bytes()).unwrap_err().to_string());
         }
     }
 

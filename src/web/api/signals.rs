@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::{Error, IgnoredAny};
 
-use crate::format::fields::deserialize_from_str;
+use crate::format::fields::{deserialize_from_str, deserialize_or_default};
 use crate::format::number::Number;
 use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
 use crate::jobs::job::signals::{SendOptions, WaitRequest};
@@ -13,7 +13,7 @@ use crate::types::{Fence, JobId};
 use crate::web::api::handler::Input;
 use crate::web::api::json_payloads::raw_member_value;
 use crate::web::api::responses::Json;
-use crate::web::request::{Call, parse_json_ignoring_nulls};
+use crate::web::request::{Call, parse_json};
 use crate::web::response::misplaced;
 use crate::wire::message::{Refusal, Reply, Request};
 
@@ -50,7 +50,7 @@ fn parse_signal(body: &[u8]) -> serde_json::Result<SendBody> {
         replace: Option<bool>,
     }
 
-    let Outline { name, value, key, replace } = parse_json_ignoring_nulls(body)?;
+    let Outline { name, value, key, replace } = parse_json(body)?;
     let text = str::from_utf8(body).map_err(serde_json::Error::custom)?;
     let value = value.and_then(|_| raw_member_value(text, "value")).unwrap_or("null");
     Ok(SendBody { name, value: compact_json(value), key, replace })
@@ -90,10 +90,10 @@ pub(super) struct WaitBody {
     /// The time limit, which counts from the first request for this name.
     timeout_ms: Number,
     /// The job sleeps, and expects no signal.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     sleep: bool,
     /// Withdraw the attempt at once if the wait is open.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     stop: bool,
     /// A random number that stays the same when this request is resent. With it, a second use of
     /// the name in one attempt is rejected.
@@ -111,6 +111,9 @@ pub(super) async fn wait_for_signal(
     call: Call,
     body: WaitBody,
 ) -> Result<Json<SignalShape>, Refusal> {
+    if body.signal.as_deref() == Some("") {
+        return Err(Refusal::invalid("`signal` is empty: specify a name, or omit it"));
+    }
     let wait = WaitRequest {
         job: call.name()?,
         fence: Fence(body.fence.0),

@@ -105,6 +105,46 @@ fn reported_exit_code_decides_the_job_status() {
 }
 
 #[test]
+fn zero_values_in_a_report_are_rejected_by_name() {
+    let cluster = Cluster::start("web zero values", 1, &["--slots", "0"]);
+    for (fields, keys) in [
+        (r#""error":"""#, &["`error`"][..]),
+        (r#""error":"","exit_code":0,"final":false"#, &["`error`"]),
+        (r#""retry_after_ms":0"#, &["`retry_after_ms`"]),
+        (r#""retry_after_ms":"0","error":null"#, &["`retry_after_ms`"]),
+        (r#""error":"","retry_after_ms":0"#, &["`error`", "`retry_after_ms`"]),
+        (r#""output_base64":"""#, &["`output_base64`"]),
+    ] {
+        let fields = format!(r#""output":"ok",{fields}"#);
+        let (response, job) = report(&cluster, json!({}), fields.as_bytes());
+        let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
+        assert_eq!(response.status, 400, "{fields}");
+        assert!(keys.iter().all(|key| message.contains(key)), "{message}");
+        assert!(message.starts_with("jobs[0]: "), "{message}");
+        assert_eq!((&job["status"], &job["attempt"]), (&json!("running"), &json!(1)), "{fields}");
+    }
+}
+
+#[test]
+fn zero_values_are_accepted_where_the_meaning_is_clear() {
+    let cluster = Cluster::start("web clear zeros", 1, &["--slots", "0"]);
+    let success = r#""output":"","stderr":"","exit_code":0,"final":false,"interrupted":false,
+        "hold_group":false,"progress":{"percent":0,"note":""}"#;
+    for (fields, statuses) in [
+        (success, &["completed"][..]),
+        (r#""error":"","final":true"#, &["failed"]),
+        (r#""error":"","retry_after_ms":3600000"#, &["pending"]),
+        (r#""retry_after_ms":3600000"#, &["pending"]),
+        // The Node.js package sends this for `RetryAfter(0)`.
+        (r#""error":"busy","retry_after_ms":0"#, &["pending", "running"]),
+    ] {
+        let (response, job) = report(&cluster, json!({}), fields.as_bytes());
+        assert_eq!(response.json()["jobs"][0]["taken"], true, "{fields}");
+        assert!(statuses.iter().any(|status| job["status"] == *status), "{fields}: {job}");
+    }
+}
+
+#[test]
 fn invalid_unicode_in_a_report_becomes_replacement_characters() {
     let cluster = Cluster::start("web malformed", 1, &["--slots", "0"]);
     for (sent, kept) in [

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::format::fields::deserialize_or_default;
 use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
 use crate::format::shapes::calls::CallResultsShape;
@@ -15,7 +16,7 @@ use crate::jobs::job::children::{CHILDREN_MAX, too_many_children_error};
 use crate::jobs::job::signals::{WaitRequest, signal_name_error};
 use crate::net::auth::login::job_token_scope_error;
 use crate::types::{Fence, JobId};
-use crate::web::api::batch::{JOB_BYTES, deserialize_bounded_list};
+use crate::web::api::batch::{JOB_BYTES, deserialize_optional_list};
 use crate::web::api::jobs::build_job;
 use crate::web::api::json_payloads::WithPayloads;
 use crate::web::api::responses::Json;
@@ -40,22 +41,22 @@ pub(in crate::web::api) struct CallBody {
     /// cancelled.
     timeout_ms: Number,
     /// Withdraw the attempt at once if the call is open.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     stop: bool,
     /// A random number that stays the same when this request is resent. With it, a second use of
     /// the name in one attempt is rejected.
     call: Option<Number>,
     /// The call has a list of 0 to 1,000 children, and not one child.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     is_array: bool,
     /// The children, without `id`, `parent` and `in-batch`. Once the call has its children,
     /// `digests` is enough.
-    #[serde(default, deserialize_with = "deserialize_bounded_list")]
+    #[serde(default, deserialize_with = "deserialize_optional_list")]
     #[schemars(length(max = CHILDREN_MAX))]
     jobs: Vec<JobOptions>,
     /// 16 hexadecimal digits for each child, which identify it in a replay. By default, they are
     /// computed from its task and payload.
-    #[serde(default, deserialize_with = "deserialize_bounded_list")]
+    #[serde(default, deserialize_with = "deserialize_optional_list")]
     #[schemars(length(max = CHILDREN_MAX))]
     digests: Vec<String>,
     /// How many children of a list may run at once.

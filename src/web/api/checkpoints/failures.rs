@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::format::fields::deserialize_or_default;
 use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite};
@@ -24,12 +25,12 @@ pub(in crate::web::api) struct SaveBody {
     name: String,
     /// Up to 256 bytes that distinguish this call, if the job calls the step again after its
     /// failure. The default is empty.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     round: String,
     /// The step, wait, call or cursor with which the job goes on.
     next: String,
     /// One line of up to 1,024 bytes, for display.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     error: String,
     /// Up to 64 KiB of text, from which a later attempt restores the error.
     #[serde(default)]
@@ -57,7 +58,7 @@ pub(in crate::web::api) struct ForgetBody {
     /// The step that has failed.
     name: String,
     /// The failure's round. The default is empty.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     round: String,
 }
 

@@ -14,7 +14,7 @@ use crate::web::api::checkpoints::{decode_checkpoint_value, send_write, with_pos
 use crate::web::api::handler::Input;
 use crate::web::api::json_payloads::raw_list_items;
 use crate::web::api::responses::Json;
-use crate::web::request::{Call, parse_json_ignoring_nulls};
+use crate::web::request::{Call, parse_json};
 use crate::web::response::{self, RefusalShape};
 use crate::wire::message::Refusal;
 
@@ -72,11 +72,11 @@ fn parse_save_checkpoints_body(body: &[u8]) -> Result<SavesBody, Refusal> {
     }
 
     let invalid = |why: String| Refusal::invalid(format!("invalid body: {why}"));
-    let text = str::from_utf8(body).map_err(|error| invalid(error.to_string()))?;
+    let text = crate::text::decode(body).map_err(|error| invalid(error.to_string()))?;
     let outline: Outline =
-        parse_json_ignoring_nulls(body).map_err(|error| invalid(error.to_string()))?;
+        parse_json(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
     let items =
-        (outline.checkpoints.len() <= SAVES_MAX).then(|| raw_list_items(text, "checkpoints"));
+        (outline.checkpoints.len() <= SAVES_MAX).then(|| raw_list_items(&text, "checkpoints"));
     let wrong_count = || invalid(format!("`checkpoints` must list 1 to {SAVES_MAX} items"));
     let items = items.flatten().ok_or_else(wrong_count)?;
     Ok(SavesBody { checkpoints: items.into_iter().map(parse_checkpoint_write).collect() })
@@ -86,7 +86,7 @@ fn parse_checkpoint_write(item: &str) -> Result<CheckpointWrite, Refusal> {
     let invalid =
         |why: &str| Refusal::invalid(format!("invalid checkpoint: {}", truncate_middle(why)));
     let save: SaveBody =
-        parse_json_ignoring_nulls(item.as_bytes()).map_err(|error| invalid(&error.to_string()))?;
+        parse_json(item.as_bytes()).map_err(|error| invalid(&error.to_string()))?;
     let id: JobId = save.id.parse().map_err(|error: IdError| invalid(&format!("id: {error}")))?;
     let operation = match (save.kind.as_str(), &save.version, &save.duration_ms) {
         ("step", None, _) => Operation::SaveStep,

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::format::fields::deserialize_or_default;
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
 use crate::format::schema;
@@ -93,7 +94,7 @@ pub(in crate::web::api) async fn long_poll_output_requests(
 pub(in crate::web::api) struct AnswerBody {
     /// The read's ticket.
     ticket: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     attempt: u32,
     /// The offset of the piece. It exceeds the read's offset if the worker has dropped lines.
     #[serde(default)]
@@ -103,7 +104,7 @@ pub(in crate::web::api) struct AnswerBody {
     #[schemars(with = "Option<schema::Base64>")]
     log_base64: Option<String>,
     /// The attempt has ended, and the reader has all of its log. Excludes `log_base64`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     ended: bool,
 }
 

@@ -5,14 +5,16 @@
 
 pub(super) mod live_logs;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::clock;
+use crate::format::fields::deserialize_or_default;
 use crate::format::json::{BodyShape, SetupShape};
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
@@ -33,12 +35,12 @@ use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
-use crate::jobs::resources::{Resources, Selection};
+use crate::jobs::resources::{Resource, Resources, Selection};
 use crate::net::replica_queries;
 use crate::types::{
     CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
 };
-use crate::web::api::lossy_text::LossyText;
+use crate::web::api::lossy_text::{LossyText, WithLossyText};
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_wait_ms};
 use crate::web::response::misplaced;
@@ -63,10 +65,10 @@ pub(super) struct RegisterBody {
     #[schemars(with = "Vec<QueueName>", length(min = 1, max = WORKER_QUEUES_MAX))]
     queues: Vec<String>,
     /// Maximum number of concurrent jobs. The default is 1.
-    #[serde(default = "default_one")]
+    #[serde(default = "default_one", deserialize_with = "deserialize_slots")]
     #[schemars(range(min = 1, max = WORKER_SLOTS_MAX))]
     slots: u32,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     #[schemars(with = "Tags")]
     tags: Vec<String>,
     /// The incarnation whose jobs this process stopped after it lost contact with the cluster.
@@ -81,11 +83,11 @@ pub(super) struct RegisterBody {
     #[serde(default)]
     process: Option<String>,
     /// The attempts that this process is still running with a long lease, or has not reported yet.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     #[schemars(length(max = ATTEMPTS_MAX))]
     kept: Vec<HeldBody>,
     /// The resources that jobs can request: amounts, or lists of devices. Needs `process`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_resources")]
     resources: Resources,
 }
 
@@ -122,6 +124,20 @@ fn parse_worker_process_info(
 
 fn default_one() -> u32 {
     1
+}
+
+fn deserialize_slots<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or_else(default_one))
+}
+
+/// Skips the resources whose value is `null`.
+fn deserialize_resources<'de, D: Deserializer<'de>>(from: D) -> Result<Resources, D::Error> {
+    let sent: BTreeMap<String, Option<Resource>> = deserialize_or_default(from)?;
+    let mut resources = Resources::default();
+    for (name, resource) in sent.into_iter().filter_map(|(name, it)| Some((name, it?))) {
+        resources.insert(name, resource);
+    }
+    Ok(resources)
 }
 
 /// A registered worker.
@@ -231,7 +247,7 @@ impl HeldBody {
 pub(super) struct ReserveBody {
     incarnation: Number,
     /// The worker is shutting down, and must not be assigned more jobs.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     draining: bool,
     /// The highest fence that the worker has seen. If this is omitted, all of the worker's
     /// unreported jobs are returned again.
@@ -349,12 +365,12 @@ pub(super) async fn reserve_jobs(
     let ReserveBody { incarnation, draining, after, max, wait } = body;
     let mut left_ms = parse_wait_ms(wait.as_deref())?;
     let incarnation = Incarnation(incarnation.0);
-    if after.is_none() {
+    let after = Fence(after.map_or(0, |after| after.0));
+    if after == Fence(0) {
         // Catch up first. A lagging node could return an attempt that was already reported through
         // another node.
         replica_queries::queue(&call.ctx, Consistency::Linearizable, |_| ()).await?;
     }
-    let after = Fence(after.map_or(0, |after| after.0));
     loop {
         let (intake, ..) =
             send_heartbeat(&call, &worker, incarnation, draining, Vec::new()).await?;
@@ -413,9 +429,9 @@ async fn send_heartbeat(
 pub(super) struct HeartbeatBody {
     incarnation: Number,
     /// The worker is shutting down, and must not be assigned more jobs.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     draining: bool,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     #[schemars(length(max = HELD_MAX))]
     jobs: Vec<HeldBody>,
 }
@@ -488,10 +504,12 @@ struct EndBody {
     #[schemars(with = "JobId")]
     id: String,
     fence: Number,
-    /// Why the attempt failed. If present, the attempt fails whatever its exit code.
+    /// Why the attempt failed. If present, the attempt fails whatever its exit code. An empty
+    /// error is rejected, unless another key, such as `final`, reports a failure too.
     #[serde(default)]
     error: Option<LossyText>,
-    /// The result, as text. Invalid Unicode becomes U+FFFD.
+    /// The result, as text. Invalid Unicode becomes U+FFFD. An oversized result still completes
+    /// the job, which is then marked `output_cut`.
     #[serde(default)]
     output: Option<LossyText>,
     /// The result, if it is binary.
@@ -506,30 +524,30 @@ struct EndBody {
     #[serde(default)]
     exit_code: Option<i32>,
     /// Fail the job without a retry.
-    #[serde(default, rename = "final")]
+    #[serde(default, rename = "final", deserialize_with = "deserialize_or_default")]
     is_final: bool,
-    /// Run the job again after this delay.
+    /// Run the job again after this delay. A delay of 0 needs an `error`.
     #[serde(default)]
     retry_after_ms: Option<Number>,
     /// Also delay the other jobs of the job's group. Requires `retry_after_ms`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     hold_group: bool,
     /// The retry uses an attempt. Requires `retry_after_ms`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     counts: bool,
     /// The worker stopped the attempt, and `error` says why. The job is released.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     interrupted: bool,
     /// The attempt never started. The job is released, even if it runs at most once.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     unstarted: bool,
     /// `error` comes from a step beside an open wait for a signal. The job is then retried after
     /// its backoff, and keeps waiting meanwhile.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     step_failed: bool,
     /// The attempt of a child succeeded, and its handler never learned of a cancel. The job then
     /// completes, even if the attempt has been withdrawn.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     undisturbed: bool,
     /// Recorded just before the result.
     #[serde(default)]
@@ -543,11 +561,30 @@ struct EndBody {
 struct LastProgressBody {
     #[schemars(range(max = PERCENT_MAX))]
     percent: u8,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     note: LossyText,
 }
 
 impl EndBody {
+    /// Rejects a report that only a zero value would turn into a failure. Languages such as Go send
+    /// these for the fields that a program has not set.
+    fn reject_zero_values(&self, next: NextStep) -> Result<(), Refusal> {
+        let has_empty_error = self.error.as_ref().is_some_and(|text| text.0.is_empty());
+        let is_immediate_retry = next == NextStep::RetryAfter(0);
+        let why = if has_empty_error && next == NextStep::Usual {
+            "`error` is empty: omit it"
+        } else if has_empty_error && is_immediate_retry {
+            "`error` is empty and `retry_after_ms` is 0: omit both"
+        } else if self.error.is_none() && is_immediate_retry {
+            "`retry_after_ms` is 0 without an `error`: omit it"
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::invalid(format!(
+            "{why} if the attempt succeeded, or describe the failure in `error`"
+        )))
+    }
+
     fn into_report(self) -> Result<AttemptReport, Refusal> {
         let retry_after_ms = self.retry_after_ms.map(|ms| ms.0);
         let next = NextStep::from_keys(self.is_final, retry_after_ms, self.hold_group);
@@ -556,6 +593,7 @@ impl EndBody {
             .and_then(|next| next.with_interrupted_or_unstarted(self.interrupted, self.unstarted));
         let next = next.and_then(|next| next.with_failed_step(self.step_failed));
         let next = next.map_err(Refusal::invalid)?;
+        self.reject_zero_values(next)?;
         let implied = match retry_after_ms {
             _ if next.is_interrupted_or_unstarted() => Some("its worker stopped it".into()),
             _ if self.exit_code.is_some() => None,
@@ -566,7 +604,9 @@ impl EndBody {
             self.error.map(|text| truncate(&text.0, ERROR_BYTES_MAX).to_owned()).or(implied);
         let (job, fence) = HeldBody { id: self.id, fence: self.fence }.parse_id_and_fence()?;
         let output = match (self.output, self.output_base64) {
-            (Some(_), Some(_)) => return Err(Refusal::invalid("specify only one output field")),
+            (Some(_), Some(_)) => {
+                return Err(Refusal::invalid("specify only one of `output` and `output_base64`"));
+            }
             (None, Some(text)) => decoded(&text).map_err(Refusal::invalid)?,
             (text, None) => text.map(|text| Bytes::from(text.0)).unwrap_or_default(),
         };
@@ -651,7 +691,7 @@ pub(super) struct Reported {
 /// its output to the job.
 pub(super) async fn report_attempts(
     call: Call,
-    body: ReportBody,
+    WithLossyText(body): WithLossyText<ReportBody>,
 ) -> Result<Json<Reported>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
@@ -662,7 +702,13 @@ pub(super) async fn report_attempts(
             format!("the request has {} reports; the limit is {BATCH_UPDATES_MAX}", jobs.len());
         return Err(Refusal::invalid(text));
     }
-    let updates = jobs.into_iter().map(EndBody::into_report).collect::<Result<Vec<_>, _>>()?;
+    let updates = (0..).zip(jobs).map(|(at, end)| {
+        end.into_report().map_err(|refusal| {
+            let message = format!("jobs[{at}]: {}; nothing was reported", refusal.message);
+            Refusal { item: Some(at), message, ..refusal }
+        })
+    });
+    let updates = updates.collect::<Result<Vec<_>, _>>()?;
     if updates.is_empty() {
         return Err(Refusal::invalid("the report has no jobs"));
     }
@@ -754,10 +800,10 @@ async fn send_reports(
 #[schemars(rename = "Release")]
 pub(super) struct ReleaseBody {
     incarnation: Number,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     jobs: Vec<HeldBody>,
     /// The worker is exiting, so all its jobs are requeued.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_or_default")]
     leaving: bool,
 }
 
