@@ -31,7 +31,8 @@ fn value_bytes_max(name: &str) -> usize {
     }
 }
 
-/// A query string or form body. An empty value counts as absent, because forms send every field.
+/// A query string or form body. For the pages, an empty value counts as absent, because forms send
+/// every field. The API rejects it.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
     remaining: Vec<(String, String)>,
@@ -69,11 +70,12 @@ impl Query {
         Ok(form)
     }
 
-    /// Fails if one of these parameters has an empty value.
-    pub(super) fn reject_empty(&self, names: &[&str]) -> Result<(), Refusal> {
-        match self.empty.iter().find(|(name, _)| names.contains(&name.as_str())) {
+    /// Fails if a parameter has an empty value.
+    pub(super) fn reject_empty(&self) -> Result<(), Refusal> {
+        match self.empty.first() {
             Some((name, _)) => {
-                Err(Refusal::invalid(format!("{name} is empty: specify a value, or omit it")))
+                let shown: String = name.chars().take(SHOWN_BYTES_MAX).collect();
+                Err(Refusal::invalid(format!("{shown} is empty: specify a value, or omit it")))
             }
             None => Ok(()),
         }

@@ -278,6 +278,9 @@ impl<'a> Arguments<'a> {
                     if pairs.iter().any(|(given, _)| *given == key) {
                         return Err(format!("{verb}: {key} is given twice"));
                     }
+                    if value.is_empty() {
+                        return Err(format!("{verb}: {key} is empty: specify a value, or omit it"));
+                    }
                     pairs.push((key, value));
                 }
                 Some(_) | None if known.is_empty() => {
@@ -374,6 +377,7 @@ mod tests {
         assert_eq!(parse("dead limit=99999"), Ok(Command::Dead { limit: ROWS_MAX }));
         for bad in [
             "jobs queue=",
+            "jobs status=pending state=",
             "jobs status=dead",
             "jobs limit=x",
             "jobs 5",

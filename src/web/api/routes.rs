@@ -227,6 +227,10 @@ pub(in crate::web) async fn dispatch_request(mut call: Call, path: &str) -> Resp
             if let Err(refusal) = route.access.authorize(&call.pass) {
                 return response::with_connection_close(response::refused(&refusal));
             }
+            // An unset variable in `jobs?queue=$QUEUE` must not select every job.
+            if let Err(refusal) = call.query.reject_empty() {
+                return response::refused(&refusal);
+            }
             call.named = named;
             return match (route.run)(call).await {
                 Ok(answer) => answer,

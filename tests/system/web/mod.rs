@@ -6,6 +6,7 @@ mod calls;
 mod corrections;
 mod full_cluster;
 pub(crate) mod heartbeats;
+mod input;
 mod owners;
 mod pages;
 mod request_keys;
