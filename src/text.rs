@@ -14,7 +14,9 @@ pub enum TextFault {
     )]
     Malformed,
     /// Binary data, UTF-32, and UTF-16 without a mark can all be valid in the other encodings.
-    #[error("has a zero byte, so it is not text: save it as UTF-8")]
+    #[error(
+        "has a zero byte, so it is not text: save it as UTF-8 (UTF-16 needs a byte order mark)"
+    )]
     ZeroByte,
 }
 

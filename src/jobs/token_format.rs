@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 
 use crate::jobs::access::{Secret, TOKEN_ID_CHARS, TokenId};
 
-const TOKEN_PREFIX: &str = "rq_";
+pub const TOKEN_PREFIX: &str = "rq_";
 
 /// Length of the secret part: 256 random bits.
 const SECRET_CHARS: usize = 43;

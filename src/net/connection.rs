@@ -301,7 +301,7 @@ pub struct Greeted {
 /// disconnected.
 pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<Greeted> {
     let caller = ctx.shared.auth.identify_stream_caller(&stream);
-    let caller = ctx.shared.auth.with_user_name(caller).await;
+    let caller = ctx.shared.auth.with_user_name(caller).await?;
     let patience = &ctx.config.patience;
     let mut preamble = [0; PREAMBLE.len()];
     let read = within(patience.handshake, async {
@@ -551,7 +551,7 @@ async fn exchange_hello(
     // only after the connection is accepted, so this check cannot run earlier.
     let stream = frames.get_ref().get_ref();
     let owner = Caller::of(stream);
-    let owner = ctx.shared.auth.with_user_name(owner).await;
+    let owner = ctx.shared.auth.with_user_name(owner).await?;
     let owner = Some(owner).filter(|it| matches!(it, Caller::User { .. }));
     if let Some(owner) = &owner {
         let checked = ctx.shared.auth.admit_node(owner, to);

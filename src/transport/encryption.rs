@@ -159,7 +159,7 @@ pub(in crate::transport) fn dns_names(certificate: &CertificateDer<'_>) -> Vec<S
 /// Returns the first certificate of a PEM file as DER. Certificate hashes are computed over DER.
 #[must_use]
 pub fn first_certificate(pem: &[u8]) -> Option<Vec<u8>> {
-    let pem = crate::text::decode(pem).ok()?;
+    let pem = pem::decode(pem);
     CertificateDer::pem_slice_iter(pem.as_bytes()).next()?.ok().map(|first| first.to_vec())
 }
 
@@ -172,7 +172,7 @@ pub fn node_of(pem: &[u8]) -> Option<NodeId> {
 
 /// Returns the earliest expiry of the certificates in a PEM file, in Unix seconds.
 pub fn good_until(pem: &[u8]) -> Result<i64, String> {
-    let pem = crate::text::decode(pem).map_err(|why| why.to_string())?;
+    let pem = pem::decode(pem);
     let ends = CertificateDer::pem_slice_iter(pem.as_bytes())
         .map(|certificate| end_of(&certificate.map_err(|error| error.to_string())?));
     let ends: Vec<i64> = ends.collect::<Result<_, String>>()?;

@@ -6,8 +6,6 @@ use std::borrow::Cow;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::text;
-
 /// The endings of labels that tools store with certificates, and that cannot restrict trust.
 const HARMLESS: [&str; 4] = ["PRIVATE KEY", "PUBLIC KEY", " PARAMETERS", "CERTIFICATE REQUEST"];
 
@@ -30,11 +28,16 @@ pub(super) fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, St
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| error.to_string())
 }
 
+/// The blocks are ASCII, so invalid text can only be in a comment, or fail a block's base64.
+pub(super) fn decode(pem: &[u8]) -> Cow<'_, str> {
+    encoding_rs::UTF_8.decode(pem).0
+}
+
 fn decode_and_validate(pem: &[u8]) -> Result<Cow<'_, str>, String> {
     if pem.contains(&DER_OID_TAG) {
         return Err("it contains binary data: use only certificates and keys in PEM format".into());
     }
-    let text = text::decode(pem).map_err(|why| why.to_string())?;
+    let text = decode(pem);
     // A block starts in mid-line if it was appended to a file without a final newline.
     for block in text.split("-----BEGIN ").skip(1) {
         let label = block.split(['-', '\r', '\n']).next().unwrap_or_default();
@@ -61,7 +64,8 @@ mod tests {
     fn byte_order_mark_hides_no_certificate() {
         let pem = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAQID\r\n-----END CERTIFICATE-----\r\n";
         let utf16: Vec<u8> = pem.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [pem.as_bytes(), &utf16] {
+        let commented = [pem.as_bytes(), b"# caf\xe9\n"].concat();
+        for bytes in [pem.as_bytes(), &utf16, &commented] {
             assert_eq!(parse_certificates(bytes).unwrap(), [CertificateDer::from(vec![1, 2, 3])]);
         }
     }

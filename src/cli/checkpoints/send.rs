@@ -57,7 +57,7 @@ pub(in crate::cli) struct SendArgs {
     #[arg(long, value_name = "PATH", conflicts_with = "value")]
     file: Option<PathBuf>,
 
-    /// Send the bytes of --file unchanged.
+    /// Send the bytes of --file unchanged. `wait-for` prints them with a final newline.
     #[arg(long, requires = "file", conflicts_with = "value")]
     binary: bool,
 

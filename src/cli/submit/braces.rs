@@ -26,7 +26,10 @@ pub(super) enum Context {
 pub(super) struct Braces {
     context: Context,
     is_json: bool,
-    is_go_template: bool,
+    /// A Go or Mustache template, whose doubled braces are its own.
+    is_template: bool,
+    /// Blocks are nested as in GraphQL: `{ user { id } }`.
+    has_nested_blocks: bool,
     has_triple_braces: bool,
 }
 
@@ -36,7 +39,9 @@ impl Braces {
         Self {
             context,
             is_json: word.split('"').skip(2).any(|after| after.trim_start().starts_with(':')),
-            is_go_template: actions.any(|(action, _)| has_field_access(action)),
+            is_template: actions.any(|(action, _)| has_field_access(action))
+                || word.contains("{{#") && word.contains("{{/"),
+            has_nested_blocks: word.contains(" } }"),
             has_triple_braces: word.contains("{{{"),
         }
     }
@@ -44,6 +49,7 @@ impl Braces {
     /// Returns whether `{inner}` must name a column.
     pub(super) fn is_placeholder(&self, inner: &str) -> bool {
         let is_code = is_clearly_code(inner)
+            || self.has_nested_blocks && inner.starts_with(' ')
             || self.is_json && inner.contains('"')
             || self.context == Context::Code && may_be_code(inner);
         is_plain_name(inner) || !is_code
@@ -51,10 +57,11 @@ impl Braces {
 
     /// Returns whether `{{inner}}` stands for `{inner}`, and is not part of a Go or Jinja template.
     pub(super) fn is_escape(&self, inner: &str) -> bool {
-        if !self.is_go_template {
+        if !self.is_template {
             return self.is_placeholder(inner) && !inner.starts_with(char::is_whitespace);
         }
-        let is_action = has_field_access(inner) || GO_KEYWORDS.contains(&inner);
+        let is_action =
+            has_field_access(inner) || GO_KEYWORDS.contains(&inner.trim_end_matches([' ', '-']));
         is_plain_name(inner) && (self.has_triple_braces || !is_action)
     }
 }
@@ -83,27 +90,34 @@ fn is_plain_name(text: &str) -> bool {
 fn may_be_code(inner: &str) -> bool {
     let is_operator = |sign: char| sign.is_ascii_punctuation() && !"_-.()/#".contains(sign);
     // GNU parallel replaces `{#}` with the job's number.
-    inner == "#" || inner.starts_with(char::is_whitespace) || inner.contains(is_operator)
+    inner == "#" || inner.starts_with([' ', '\t', '/']) || inner.contains(is_operator)
 }
 
 fn is_clearly_code(inner: &str) -> bool {
     let text = inner.trim();
     // `{a,b}` and `{1..3}` in a shell or a glob, and `{2,3}` in a regular expression.
-    let is_list =
-        !text.contains(char::is_whitespace) && (text.contains(',') || text.contains(".."));
+    let is_list = !text.contains(char::is_whitespace)
+        && (text.contains(',') || text.trim_end_matches('.').contains(".."))
+        && !is_capitalized(text);
     let has_variable = text.split('$').skip(1).any(|it| it.starts_with(char::is_alphanumeric));
+    let is_block = inner.starts_with(' ') && text.contains(' ');
+    let is_expression = text.contains("++") || text.contains('|') || text.matches('"').count() > 1;
     let is_statement =
-        text.starts_with(char::is_lowercase) && (has_variable || text.contains("++"));
+        text.starts_with(char::is_lowercase) && (has_variable || is_block || is_expression);
     let first_word = text.split([' ', '(', '"']).next().unwrap_or_default();
     text.is_empty()
         || is_list
         || is_statement
         || text.ends_with(';')
-        || text.starts_with('/')
+        || ["/", "//", "/."].contains(&text)
         || inner.contains('\n')
         || has_field_access(text)
         || OPERATORS.iter().any(|operator| text.contains(operator))
         || AWK_STATEMENTS.contains(&first_word) && (inner != text || text.contains(['"', ',']))
+}
+
+fn is_capitalized(text: &str) -> bool {
+    text.strip_prefix(char::is_uppercase).is_some_and(|rest| rest.starts_with(char::is_lowercase))
 }
 
 /// Detects `.field`, as jq, JSONPath and Go templates write it.

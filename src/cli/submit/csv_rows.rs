@@ -53,11 +53,22 @@ impl fmt::Display for Separator {
     }
 }
 
-/// Returns the usual separators that a row has outside quotes.
+/// Returns the usual separators that a row has outside quotes. A quote inside a cell, as in `5"`,
+/// opens nothing.
 pub(super) fn separators_in(row: &str) -> Vec<Separator> {
-    let is_used =
-        |it: &Separator| row.split('"').step_by(2).any(|part| part.contains(char::from(it.0)));
-    Separator::USUAL.into_iter().filter(is_used).collect()
+    let (mut found, mut is_quoted, mut may_open) = (Vec::new(), false, true);
+    for byte in row.bytes() {
+        if byte == b'"' {
+            // A doubled quote closes the cell and opens it again.
+            (is_quoted, may_open) = (!is_quoted && may_open, is_quoted);
+        } else if !is_quoted && byte != b' ' {
+            may_open = Separator::USUAL.contains(&Separator(byte));
+            if may_open && !found.contains(&Separator(byte)) {
+                found.push(Separator(byte));
+            }
+        }
+    }
+    found
 }
 
 pub(super) struct Row {
@@ -68,9 +79,14 @@ pub(super) struct Row {
 }
 
 impl Row {
+    /// Returns the number of the line after the row.
+    pub(super) fn next_line(&self) -> u64 {
+        self.line + self.written.split('\n').count() as u64
+    }
+
     /// Returns whether the row only draws a line, like `|---|:-:|`.
     pub(super) fn is_rule(&self) -> bool {
-        let is_dashes = |cell: &String| cell.trim().chars().all(|sign| matches!(sign, '-' | ':'));
+        let is_dashes = |cell: &String| cell.chars().all(|sign| "-:+ ".contains(sign));
         self.cells.as_ref().is_ok_and(|cells| cells.iter().all(is_dashes))
             && self.written.contains('-')
             && !self.written.contains('"')

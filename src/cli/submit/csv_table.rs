@@ -1,9 +1,13 @@
 //! `submit --csv`: each row below the header is a job. A file is rejected if its header or
 //! separator is in doubt.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io::Read;
 
+use crate::cli::submit::csv_cells::{
+    are_names, count_possible_column_names, has_row_labels, has_space_after_separators, has_year,
+    is_identifier, is_total, is_value,
+};
 use crate::cli::submit::csv_rows::{
     Row, RowParser, Separator, next_nonblank_line, nonblank_width, separators_in,
 };
@@ -33,6 +37,7 @@ struct Table {
 
 struct Header {
     line: u64,
+    next_line: u64,
     names: Vec<String>,
     /// The separators outside quotes.
     separators: Vec<Separator>,
@@ -67,6 +72,15 @@ impl<'a> CsvJobReader<'a> {
             row => row,
         };
         let Some(row) = row else { return Ok(None) };
+        if row.cells.as_ref().is_ok_and(|cells| is_total(cells)) && table.read_ahead.is_empty() {
+            let Some(next) = table.parser.next_row(text, line)? else {
+                *line = row.line;
+                return Err("the last row looks like a total: remove it, or move it up if it is \
+                    data"
+                    .into());
+            };
+            table.read_ahead.push_back(next);
+        }
         *line = row.line;
         table.job_from_row(row).map(Some)
     }
@@ -189,10 +203,16 @@ impl<'a> CsvJobReader<'a> {
         *line = next.line;
         if table.take_markdown_rule()? {
             table.header.is_padded = true;
+        } else if table.has_units_row() {
+            return Err(
+                "this line looks like the columns' units: remove it, or move it down if it \
+                is data"
+                    .into(),
+            );
         } else if self.has_second_header(&table) {
             let remedy = match table.header.template.has_placeholders() {
                 true => "move this row down",
-                false => "name the columns in --payload",
+                false => "move this row down, or name the columns in --payload",
             };
             return Err(format!(
                 "this line looks like the header, so line {} may be a title: remove the title, or \
@@ -213,7 +233,7 @@ impl<'a> CsvJobReader<'a> {
             return false;
         }
         if !template.has_placeholders() {
-            return table.has_header_of_unknown_columns_in(cells);
+            return table.looks_like_header_below_title(row, cells);
         }
         let splits =
             separators_in(&row.written).into_iter().filter_map(|it| it.split(&row.written));
@@ -227,6 +247,7 @@ impl Header {
         let names = trim_cells(cells);
         Ok(Self {
             line: row.line,
+            next_line: row.next_line(),
             template: Template::new(pattern, &names)?,
             names,
             separators: separators_in(&row.written),
@@ -267,23 +288,41 @@ impl Table {
         if has_bars || row.written.contains("--") { Err(RULE.into()) } else { Ok(false) }
     }
 
-    /// Without placeholders, only the look of the cells can tell a title from the header. The
-    /// second row must look like names, and the first like prose or the later ones like values.
-    fn has_header_of_unknown_columns_in(&self, second: &[String]) -> bool {
-        let Header { names, is_padded, .. } = &self.header;
-        let later: Vec<_> = self.read_ahead.iter().skip(1).flat_map(|row| &row.cells).collect();
-        let has_only_values = |column: usize| {
-            let cells = later.iter().filter_map(|cells| cells.get(column));
-            let mut cells = cells.filter(|cell| !cell.trim().is_empty()).peekable();
-            cells.peek().is_some() && cells.all(|cell| is_value(cell))
-        };
-        let is_prose = *is_padded && !has_space_after_separators(second) && !later.is_empty();
-        second.len() == names.len()
-            && nonblank_width(second) >= nonblank_width(names)
-            && are_names(second)
-            && (is_prose
-                || names.iter().any(|name| is_value(name) || has_year(name))
-                || (0..nonblank_width(second)).any(has_only_values))
+    /// Without placeholders, only the look of the rows can tell a title from the header. The second
+    /// row must look like names, and something must set it apart from the first or the later ones.
+    fn looks_like_header_below_title(&self, row: &Row, cells: &[String]) -> bool {
+        let Header { names, is_padded, next_line, .. } = &self.header;
+        let (width, third) = (nonblank_width(cells), self.read_ahead.get(1));
+        let has_column_of = |kind| (0..width).any(|column| self.has_only(kind, column));
+        let signs = [
+            names.iter().any(|name| is_value(name) || has_year(name)),
+            *is_padded && !has_space_after_separators(cells) && third.is_some(),
+            row.line > *next_line && third.is_some_and(|it| it.line == row.next_line()),
+            has_column_of(is_value),
+            cells.iter().all(|cell| is_identifier(cell))
+                && has_column_of(|cell| cell.starts_with(char::is_uppercase)),
+        ];
+        let signs_min = if names.first().is_some_and(|it| is_identifier(it)) { 2 } else { 1 };
+        cells.len() == names.len()
+            && width >= nonblank_width(names)
+            && are_names(cells)
+            && signs.into_iter().filter(|it| *it).count() >= signs_min
+    }
+
+    /// Returns whether the first row has empty cells, and otherwise only labels above values.
+    fn has_units_row(&self) -> bool {
+        let Some(Ok(cells)) = self.read_ahead.front().map(|row| &row.cells) else { return false };
+        let filled = || cells.iter().enumerate().filter(|(_, cell)| !cell.trim().is_empty());
+        filled().count() < nonblank_width(&self.header.names)
+            && filled().all(|(column, cell)| !is_value(cell) && self.has_only(is_value, column))
+    }
+
+    /// Checks a column in the rows that have been read ahead, other than the first.
+    fn has_only(&self, is_of_kind: fn(&str) -> bool, column: usize) -> bool {
+        let rows = self.read_ahead.iter().skip(1).flat_map(|row| &row.cells);
+        let cells = rows.filter_map(|cells| cells.get(column));
+        let mut cells = cells.filter(|cell| !cell.trim().is_empty()).peekable();
+        cells.peek().is_some() && cells.all(|cell| is_of_kind(cell))
     }
 
     fn job_from_row(&self, row: Row) -> Result<JobOptions, String> {
@@ -330,38 +369,4 @@ fn several_separators_error(separators: &[Separator]) -> String {
 
 fn trim_cells(cells: &[String]) -> Vec<String> {
     cells.iter().map(|cell| cell.trim().to_owned()).collect()
-}
-
-/// Counts the cells that could be column names.
-fn count_possible_column_names(cells: &[String]) -> usize {
-    cells.iter().filter(|cell| cell.contains(char::is_alphabetic)).count()
-}
-
-fn has_row_labels(header: &[String]) -> bool {
-    let Some((first, rest)) = header.split_first() else { return false };
-    first.is_empty() && rest.len() > 1 && nonblank_width(rest) == rest.len() && are_names(rest)
-}
-
-/// Returns whether the cells are distinct, and none is a value. Only the last ones may be empty.
-fn are_names(cells: &[String]) -> bool {
-    let mut seen = BTreeSet::new();
-    let mut cells = cells.iter().take(nonblank_width(cells)).map(|cell| cell.trim());
-    cells.all(|cell| cell.contains(char::is_alphabetic) && !is_value(cell) && seen.insert(cell))
-}
-
-/// Detects a number, date, address or absolute path.
-fn is_value(cell: &str) -> bool {
-    let cell = cell.trim();
-    let is_number = cell.contains(char::is_numeric) && !cell.contains(char::is_alphabetic);
-    is_number || cell.find('@') > Some(0) || cell.contains("://") || cell.starts_with('/')
-}
-
-fn has_year(cell: &str) -> bool {
-    let mut words = cell.split(|sign: char| !sign.is_alphanumeric() && sign != '_');
-    words.any(|word| word.parse().is_ok_and(|year: u16| (1970..2100).contains(&year)))
-}
-
-fn has_space_after_separators(header: &[String]) -> bool {
-    let mut later = header.iter().skip(1).filter(|cell| !cell.is_empty()).peekable();
-    later.peek().is_some() && later.all(|cell| cell.starts_with(' '))
 }

@@ -6,6 +6,7 @@ pub mod atomic;
 pub mod batch;
 pub mod batch_lines;
 mod braces;
+mod csv_cells;
 mod csv_rows;
 mod csv_table;
 pub(super) mod here;
@@ -147,6 +148,9 @@ pub struct SubmitArgs {
     /// In the command and in the values of --env, --chdir, --group and --unique, {name} is replaced
     /// by the cell in the column `name`. A cell is never split into words. Write {name?} to allow
     /// an empty cell.
+    ///
+    /// Braces that name no column are an error, unless they are clearly code: {}, ${HOME}, {a,b},
+    /// {print $1}, JSON, {{.Id}} and {{ name }}. For other literal braces, write {{word}}.
     ///
     /// Placeholders also work in --queue, --tag, --slots, --need, --meta, --stdout, --stderr and
     /// --payload. If the payload is JSON, such as '{"to":"{email}"}', cells are escaped. With

@@ -1,7 +1,10 @@
 //! Recognizes the words of a command that a well-known program runs as code.
 
-/// Programs whose first operand is a script, and their options that take one or two values.
-const FILTERS: [(&[&str], &[(&str, usize)]); 3] = [
+/// Options, each with the number of values that it takes.
+type ValueCounts = &'static [(&'static str, usize)];
+
+/// Programs whose first operand is a script.
+const FILTERS: [(&[&str], ValueCounts); 3] = [
     (&["awk", "gawk", "mawk", "nawk"], &[("-F", 1), ("-v", 1)]),
     (&["jq", "yq"], &[("--arg", 2), ("--argjson", 2), ("--rawfile", 2), ("--slurpfile", 2)]),
     (&["sed"], &[]),
@@ -18,7 +21,7 @@ pub(super) fn is_next_word_program_text(words: &[String]) -> bool {
     interpreter_of_next_word(words).is_some() || words.iter().enumerate().any(is_script)
 }
 
-fn awaits_script(mut arguments: &[String], with_values: &[(&str, usize)]) -> bool {
+fn awaits_script(mut arguments: &[String], with_values: ValueCounts) -> bool {
     if arguments.last().is_some_and(|last| last == "-e") {
         return true;
     }

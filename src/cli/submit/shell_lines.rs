@@ -164,7 +164,8 @@ fn split_commands(command: &str) -> (Vec<Vec<&str>>, Option<Nesting>) {
     let mut signs = command.char_indices().chain([(command.len(), ' ')]);
     while let Some((at, sign)) = signs.next() {
         let word = command.get(start..at).unwrap_or_default();
-        let is_after_dollar = std::mem::replace(&mut was_dollar, sign == '$');
+        let is_after_dollar = was_dollar;
+        was_dollar = sign == '$' && !is_after_dollar;
         let innermost = open.last().copied();
         match sign {
             '\\' if innermost != Some(Nesting::SingleQuote) => _ = signs.next(),

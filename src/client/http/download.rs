@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use async_std::io::timeout;
+use async_std::future::timeout;
 use futures::{AsyncRead, AsyncReadExt};
 use hyper::header::AUTHORIZATION;
 use hyper::{Request, Version};
@@ -25,9 +25,12 @@ struct TimeoutReader<R> {
 
 impl<R: AsyncRead + Unpin> Read for TimeoutReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = async_std::future::timeout(self.timeout, self.stream.read(buffer));
-        block_on(read).unwrap_or_else(|_late| Err(io::ErrorKind::TimedOut.into()))
+        within(self.timeout, self.stream.read(buffer))
     }
+}
+
+fn within<T>(time: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    block_on(timeout(time, work)).unwrap_or_else(|_late| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Sends `GET` and returns the status and body. With HTTP/1.0 the body is not chunked and ends when
@@ -41,7 +44,7 @@ pub(crate) fn get(
 ) -> io::Result<(u16, impl Read + use<>)> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
     let open = |at| stream::open(at, tls.map(|tls| (tls, host)));
-    let stream = block_on(timeout(patience, reach(&Names::default(), addr, patience, open)))?;
+    let stream = within(patience, reach(&Names::default(), addr, patience, open))?;
     // Omit the `Host` header, so that the node accepts the request under any host name.
     let mut head = Request::get(path).version(Version::HTTP_10);
     // Never send a token to another host in plaintext.
@@ -49,6 +52,6 @@ pub(crate) fn get(
     if let Some(token) = token.filter(|_| is_private) {
         head = head.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
     }
-    let (status, body) = block_on(timeout(patience, exchange::send(stream, head, String::new())))?;
+    let (status, body) = within(patience, exchange::send(stream, head, String::new()))?;
     Ok((status, TimeoutReader { stream: body, timeout: patience }))
 }

@@ -50,7 +50,7 @@ pub(super) async fn send(
 
 fn explain_error(error: &hyper::Error, is_encrypted: bool) -> io::Error {
     match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
-        Some(cause) => io::Error::new(cause.kind(), describe_io_or_tls_error(cause, is_encrypted)),
+        Some(cause) => io::Error::other(describe_io_or_tls_error(cause, is_encrypted)),
         None if error.is_incomplete_message() || error.is_canceled() => {
             io::Error::other("it closed the connection")
         }

@@ -77,13 +77,13 @@ mod tests {
     fn ask_server_that_sends(response: &'static str) -> Result<(u16, String), String> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let server = std::thread::spawn(move || {
+        let server = std::thread::Builder::new().name("server".into()).spawn(move || {
             let (mut socket, _) = listener.accept().unwrap();
             assert!(BufReader::new(&socket).lines().any(|line| line.unwrap().is_empty()));
             socket.write_all(response.as_bytes()).unwrap();
         });
         let result = ask(&addr, "/readyz", None, None, Duration::from_secs(30));
-        server.join().unwrap();
+        server.unwrap().join().unwrap();
         result
     }
 

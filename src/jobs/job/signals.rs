@@ -215,7 +215,11 @@ impl NewSignal {
     /// Converts a value that its sender gave as JSON or as text.
     pub(crate) fn new(job: JobId, name: &str, value: Bytes, is_json: bool) -> Result<Self, String> {
         let is_valid = |text: &&str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
-        let decoded = crate::text::decode(&value).ok();
+        // Other values may be binary, so their first bytes are no byte order mark.
+        let decoded = match is_json {
+            true => crate::text::decode(&value).ok(),
+            false => str::from_utf8(&value).ok().map(Into::into),
+        };
         let json = decoded.as_deref().filter(is_valid).map(str::trim_ascii);
         let json = json.or((decoded.as_deref() == Some("")).then_some("null"));
         let text = match json.map(serde_json::from_str::<Option<String>>) {

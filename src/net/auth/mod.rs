@@ -17,11 +17,14 @@ pub(crate) mod login;
 pub mod peer_user;
 mod untrusted_peers;
 
+use std::io;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use async_lock::Semaphore;
 use async_std::channel;
+use async_std::future::timeout;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -42,6 +45,11 @@ use crate::types::{Millis, NodeId};
 use crate::wire::message::{Code, Refusal};
 
 const ROOT: u32 = 0;
+
+/// Limits the threads that a hung directory service can hold.
+static USER_LOOKUPS: Semaphore = Semaphore::new(16);
+
+const USER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum interval between checks of a token's expiry.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -85,6 +93,7 @@ pub struct Auth {
     /// The uid of this process.
     owner: u32,
     owner_name: String,
+    root_name: String,
     trust: Trust,
     /// Every caller is an admin.
     is_open: bool,
@@ -137,6 +146,7 @@ impl Auth {
         Self {
             owner,
             owner_name: peer_user::name_of(owner),
+            root_name: peer_user::name_of(ROOT),
             trust,
             is_open: false,
             requires_token: false,
@@ -234,15 +244,22 @@ impl Auth {
             .unwrap_or(caller)
     }
 
-    /// Looks up a local caller's name. A directory service may be slow, so the lookup stays off the
-    /// network threads.
-    pub(super) async fn with_user_name(&self, caller: Caller) -> Caller {
-        let Caller::User { uid, .. } = caller else { return caller };
-        let name = match uid == self.owner {
-            true => self.owner_name.clone(),
-            false => tasks::spawn_blocking(move || peer_user::name_of(uid)).await,
+    /// Looks up a local caller's name, off the network threads. A directory service that hangs
+    /// fails the connection, because the name decides who owns a job.
+    pub(super) async fn with_user_name(&self, caller: Caller) -> io::Result<Caller> {
+        let Caller::User { uid, .. } = caller else { return Ok(caller) };
+        let lookup = async {
+            let permit = USER_LOOKUPS.acquire().await;
+            tasks::spawn_blocking(move || (peer_user::name_of(uid), permit)).await.0
         };
-        Caller::User { uid, name }
+        let name = match uid {
+            _ if uid == self.owner => self.owner_name.clone(),
+            ROOT => self.root_name.clone(),
+            _ => timeout(USER_LOOKUP_TIMEOUT, lookup).await.map_err(|_late| {
+                io::Error::new(io::ErrorKind::TimedOut, format!("cannot look up uid {uid} in time"))
+            })?,
+        };
+        Ok(Caller::User { uid, name })
     }
 
     /// Returns whether a caller needs no token, even if the cluster requires tokens.

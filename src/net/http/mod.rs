@@ -24,6 +24,7 @@ use hyper::service::service_fn;
 use hyper::{Method, StatusCode};
 
 use crate::jobs::access::Secret;
+use crate::jobs::token_format;
 use crate::net::auth::Caller;
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
@@ -228,21 +229,25 @@ async fn respond(
     answer
 }
 
-/// Returns the presented token. An unreadable `Authorization` header counts as a malformed token,
-/// because its sender did not mean to use the rights of a caller without one.
-fn token_from_headers(headers: &HeaderMap) -> Option<Secret> {
-    Some(parse_authorization(headers.get(AUTHORIZATION)?).unwrap_or_else(|| Secret::new("")))
-}
-
 /// Returns the `Bearer` token or the `Basic` password. `Basic` lets a browser prompt for the token.
-fn parse_authorization(header: &HeaderValue) -> Option<Secret> {
-    let (scheme, rest) = header.to_str().ok()?.split_once(' ')?;
+///
+/// A token in another place counts as malformed, because its sender did not mean to use the rights
+/// of a caller without one. Other credentials may be those of a proxy's own login.
+fn token_from_headers(headers: &HeaderMap) -> Option<Secret> {
+    let header = String::from_utf8_lossy(headers.get(AUTHORIZATION)?.as_bytes());
+    let (scheme, rest) = header.split_once(' ').unwrap_or((&header, ""));
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(Secret::new(rest.trim()));
     }
-    let bytes = BASE64_STANDARD.decode(rest.trim()).ok()?;
-    let (_name, password) = std::str::from_utf8(&bytes).ok()?.split_once(':')?;
-    scheme.eq_ignore_ascii_case("basic").then(|| Secret::new(password))
+    let login = BASE64_STANDARD.decode(rest.trim()).ok();
+    match login.filter(|_| scheme.eq_ignore_ascii_case("basic")) {
+        Some(login) => {
+            let login = String::from_utf8_lossy(&login);
+            let (_name, password) = login.split_once(':').unwrap_or_default();
+            login.contains(token_format::TOKEN_PREFIX).then(|| Secret::new(password))
+        }
+        None => header.contains(token_format::TOKEN_PREFIX).then(|| Secret::new("")),
+    }
 }
 
 /// Serves the monitoring endpoints. They are polled rarely, so the connection is closed after the

@@ -76,7 +76,10 @@ pub(in crate::net) async fn serve_connection(
     is_reserved: bool,
 ) {
     let mut dialogue = TextSession { is_typed, ..TextSession::new(ctx, stream, since) };
-    dialogue.caller = ctx.shared.auth.with_user_name(dialogue.caller).await;
+    dialogue.caller = match ctx.shared.auth.with_user_name(dialogue.caller).await {
+        Ok(caller) => caller,
+        Err(error) => return log::debug!("closing a connection: {error}"),
+    };
     let place = ctx.text.take();
     let spoken = match place {
         Some(_) => dialogue.run().await,

@@ -284,7 +284,7 @@ fn shell_line_that_leaves_a_quote_open_is_rejected() {
     for line in [
         r#"echo "it's" 'a "b' \" \' # it's"#,
         r"echo 'a\' b",
-        r"echo $'it\'s'",
+        r"echo $'it\'s' $$'a\'",
         r#"echo "$(echo "it's")" "`echo "it's"`""#,
         r#"echo "${a:-it's}" "${a:-"it's"}" ${#a} ${a:-(}"#,
         r#"echo "(" '(' \( "$" ':)'"#,

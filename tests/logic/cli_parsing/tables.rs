@@ -35,6 +35,8 @@ fn header_with_several_separators_needs_one_named() {
             );
         }
     }
+    refused(&whole_rows(), "size 5\",b;c\n1,2;3\n", 1, "--separator");
+    assert_eq!(words(&csv(&["x", "{b}"]), "size 5\";\"c\"\",d\";b\n1;2;3\n"), [["x", "3"]]);
     assert_eq!(words(&csv(&["x", "{a, b}"]), "\"a, b\";c\n1,5;2\n"), [["x", "1,5"]]);
 }
 
@@ -72,6 +74,7 @@ fn rule_never_becomes_a_job() {
     refused(&form, "name|size\n-|-\na|7\n", 2, "rule");
     refused(&form, "name,size\n----,----\na,7\n", 2, "rule");
     refused(&form, "name|size\n---|---\na|7\n---|---\n", 4, "rule");
+    refused(&whole_rows(), "name  size\n----  ----\na     7\n", 2, "rule");
     refused(&csv(&["x", "{name}"]), " name \n------\n a\n", 2, "rule");
     assert_eq!(words(&form, "name,size\n-,-\n---,---\n"), [["x", "-", "-"], ["x", "---", "---"]]);
     assert_eq!(words(&form, "name|size\n\"--\"|-\n"), [["x", "--", "-"]]);
@@ -86,9 +89,12 @@ fn header_below_a_title_never_becomes_a_job() {
         "Exported,01.05.26\nname,city\n",
         "Customers, by city\nname,city\nada,Bern\n",
         "Customers\nemail\na@x\n",
+        "Customer list,January\nname,city\nAda,Bern\n",
+        "customers,2026-05\nname,amount\nada,1\n",
     ] {
         refused(&whole_rows(), file, 2, "line 1 may be a title");
     }
+    refused(&whole_rows(), "Report,May\n,\nName,City\nAda,Bern\n", 3, "line 1 may be a title");
     for file in ["Name\nname;email\nada;a@x\n", "Name\nname\nada\n", "Name,List\nid,name\n1,ada\n"]
     {
         refused(&csv(&["x", "{name}"]), file, 2, "line 1 may be a title");
@@ -102,26 +108,44 @@ fn header_below_a_title_never_becomes_a_job() {
 }
 
 #[test]
+fn total_and_units_never_become_jobs() {
+    for form in [whole_rows(), csv(&["x", "{name?}", "{amount}"])] {
+        for rows in [1, 30] {
+            let file = format!("name,amount\n{}Total:,\"1,5\"\n,\n", "ada,1\n".repeat(rows));
+            refused(&form, &file, rows as u64 + 2, "looks like a total");
+            assert_eq!(words(&form, format!("{file}bob,2\n")).len(), rows + 2);
+        }
+        refused(&form, "name,amount\n,EUR\nada,1\n", 2, "units");
+        assert_eq!(words(&form, "name,amount\n,2\nada,1\ntotal,3\n").len(), 3);
+    }
+}
+
+#[test]
 fn first_row_of_words_is_data() {
     for file in [
         "name,city\nada,Bern\nbob,Rome\n",
         "name, city\nada, Bern\nbob, Rome\n",
         "host,address2\nweb,a\nweb2,b2\n",
         "name,2025,2026\nada,1,2\nbob,3,4\n",
+        "Name,Width\nada,NA\nbob,2\n",
+        "package,version\nada,latest\nbob,1.2\n",
+        "name,2025,2026\nada,low,high\nbob,low,low\n",
+        "0,1\nada,Bern\nbob,Rome\n",
+        "Name,City\r\r\nAda,Bern\r\r\nBob,Rome\r\r\n",
         "name,note\nada,late\nbob,\n",
         "name,id,note\nada,1,none\nbob,2,7\n",
     ] {
         assert_eq!(words(&whole_rows(), file).len(), 2, "{file}");
     }
-    let unknown_first = "name,size\nada,unknown\nbob,7\n";
-    assert_eq!(words(&payload("{name} {size}"), unknown_first), [["ada unknown"], ["bob 7"]]);
+    let word_first = "Name,Size\nada,huge\nbob,7\n";
+    assert_eq!(words(&payload("{name} {size}"), word_first), [["ada huge"], ["bob 7"]]);
 }
 
 #[test]
 fn placeholder_without_a_column_is_rejected_whatever_its_characters() {
     let names = "Order #|_id|Price in €|Price ($)|% done|#|Name, Vorname|Unnamed: 0|Qty*|Q&A|a+b|\
                  @timestamp|$id|Weight [kg]|(none)|-x|a=b|<5|€|a;b|dc:title|Under $5|C++|user's name|\
-                 Size 5\"|exit code #|No. of items|Cal .22";
+                 Size 5\"|exit code #|No. of items|Cal .22|Last,First|Notes...|/path";
     for name in names.split('|') {
         let (word, escaped) = (format!("{{{name}}}"), format!("{{{{{name}}}}}"));
         let header = format!("a,\"{}\"", name.replace('"', "\"\""));
@@ -149,14 +173,17 @@ fn braces_of_other_languages_are_kept() {
         r#"{ "b" : {"c":{}}, "d":"x{y" } {\"e\":1}"#,
         "{{.Id}} {{ .State.Status }} {{json .}} {{index .Env 0}} {{$.Name}}",
         r#"{{range .Mounts}}{{.Source}}{{"\n"}}{{else}}-{{- end -}}{{end}}"#,
-        "{{ item }} {{ item | upper }}",
+        r#"{{ item }} {{ item | upper }} {{item|upper}} {{vars["b"]}} {{template "x"}}"#,
+        "{{if .A}}a{{else -}}b{{end -}}",
+        "{{#if x}}y{{/if}}",
+        r#"{"query":"{ user { id } } { group(id: 1) { id name } }"}"#,
     ] {
         assert_eq!(words(&csv(&["x", "{a}", word]), "a\n1\n"), [["x", "1", word]]);
     }
     for before in
         ["sh -c", "awk -F : -v n=1", "/bin/jq -r --arg b c", "sed -n -e p -e", "parallel x"]
     {
-        let code = "{x=1} {a[i]} {p;q} { b } {#} {t:.2f}";
+        let code = "{x=1} {a[i]} {p;q} {/x/d} { b } {#} {t:.2f}";
         let command: Vec<&str> = before.split(' ').chain([code, "{a}"]).collect();
         assert_eq!(words(&csv(&command), "a\n1\n")[0][command.len() - 2], code);
     }

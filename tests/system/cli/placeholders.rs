@@ -62,7 +62,11 @@ fn csv_errors_name_the_cause_and_submit_nothing() {
     for (file, flags, why) in [
         (&table, &[][..], "choose one with --separator"),
         (&table, &["--separator", ";", "--group", "{_id}"], "no column {_id}"),
-        (&table, &["--separator", ";", "--stdout", "{Order #}", "--", "x", "{EUR}"], "{Order #}"),
+        (
+            &table,
+            &["--separator", ";", "--stdout", "{Order #}", "--", "x", "{EUR}"],
+            "stdout: unknown",
+        ),
         (&legacy, &[], &format!("line 2 of the batch: {legacy} is not UTF-8: save it as UTF-8")),
     ] {
         let output = submit(file, flags);

@@ -158,6 +158,8 @@ fn malformed_token_is_rejected_even_if_the_caller_needs_none() {
     };
     let basic = |text: &str| format!("Basic {}", BASE64_STANDARD.encode(text));
     assert_eq!(submit(&[]).status, 201);
+    let proxy_login = format!("Authorization: {}", basic("me:password"));
+    assert_eq!(submit(&[&proxy_login]).status, 201);
     for valid in [format!("bearer  {token}"), basic(&format!("me:{token}"))] {
         assert_eq!(submit(&[&format!("Authorization: {valid}")]).status, 403);
     }

@@ -307,7 +307,8 @@ fn signal_value_is_text_for_commands_and_json_for_tasks() {
         ("null", true, "", Some("null")),
         ("\u{feff}[1]", true, "[1]", Some("[1]")),
         ("\u{feff}\"a\"", true, "a", Some("\"a\"")),
-        ("\u{feff}[1]", false, "\u{feff}[1]", Some("[1]")),
+        ("\u{feff}[1]", false, "\u{feff}[1]", None),
+        ("\u{feff}", false, "\u{feff}", None),
         (big, true, big, Some(big)),
     ] {
         for (job, expected) in [(command(1), Some(text)), (task.clone(), json)] {
