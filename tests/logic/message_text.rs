@@ -19,7 +19,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("cli/submit/payload_template.rs", " at line "),
     ("client/json/mod.rs", "UNKNOWN_VALUE_ERRORS"),
     ("format/new_job.rs", "why."),
-    ("web/request.rs", "invalid type: null"),
     ("node/prerequisites.rs", "TEMPORARY_LOOKUP_ERRORS"),
     ("_core/_frames.py", "reason"),
     ("_values/_signature.py", "missing"),

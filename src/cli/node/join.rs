@@ -260,7 +260,7 @@ mod tests {
             joins_at: None,
         };
         let text = format!("\u{feff}{}\r\n", ticket.to_text().unwrap());
-        let path = std::env::temp_dir().join(format!("raftq-ticket-{}", std::process::id()));
+        let path = std::env::temp_dir().join(format!("raftq-marked-ticket-{}", std::process::id()));
         let read = |bytes: Vec<u8>| {
             fs::write(&path, bytes).unwrap();
             let result = read_ticket(&format!("@{}", path.display()));
