@@ -131,16 +131,13 @@ impl<R: Read> TextStream<R> {
     }
 }
 
-/// Decodes a whole file, and ends each of its lines with LF. An error names the line.
+/// Decodes a whole file. A last line without its ending stays so, because it may have been cut
+/// short. An error names the line.
 pub fn decode_lines(bytes: &[u8]) -> Result<String, String> {
     let (mut stream, mut text) = (TextStream::new(bytes), String::new());
-    loop {
-        match stream.read_line() {
-            Ok(Some(line)) => text.extend([&line, "\n"]),
-            Ok(None) => return Ok(text),
-            Err(why) => return Err(format!("line {}: {why}", stream.line_number())),
-        }
-    }
+    let result = stream.take_until_inclusive(&mut text, |_| false);
+    result.map_err(|why| format!("line {}: {why}", stream.line_number()))?;
+    Ok(text.split_inclusive('\n').map(|line| line.trim_start_matches(BYTE_ORDER_MARK)).collect())
 }
 
 /// Rejects a line or multi-line item longer than [`LINE_BYTES_MAX`].

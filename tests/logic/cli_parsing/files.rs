@@ -359,7 +359,7 @@ fn arguments_round_trip_in_any_file_encoding() {
             (&table, lines.join("\n")),
         ] {
             for mut file in all_encodings(&text) {
-                assert!(decode_lines(&file).unwrap().lines().eq(text.lines()), "seed {seed}");
+                assert_eq!(decode_lines(&file).as_ref(), Ok(&text), "seed {seed}");
                 assert_eq!(words(form, &file), rows, "seed {seed}");
                 // A corrupt file parses the same for any chunk size, or is rejected with a line
                 // number.
