@@ -14,7 +14,7 @@ pub const IMAGES_MAX: usize = 16;
 /// each waiting response pins an old image in memory.
 pub const IMAGES_WAITING_MAX: usize = 4096;
 
-/// A semaphore that nobody waits for.
+/// A non-blocking counting semaphore.
 #[derive(Debug)]
 pub struct Places(Arc<Semaphore>);
 
