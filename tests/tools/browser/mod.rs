@@ -1,6 +1,7 @@
 //! The web pages in a real browser: live updates, stale data, failover, forms and escaping.
 
 mod driver;
+mod facts;
 mod waits;
 
 use serde_json::{Value, json};

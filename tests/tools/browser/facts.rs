@@ -1,0 +1,1 @@
+//! What the pages state, in a real browser: causes, counts, health and the past.
