@@ -269,6 +269,73 @@ pub(crate) fn parse_key_holder_id(refusal: &str) -> Option<&str> {
     refusal.split_once(KEY_TAKEN.text)?.0.rsplit(' ').next()
 }
 
+/// The role of a line in the output of a program that has crashed.
+pub(crate) enum LogLine<'a> {
+    /// An exception or a panic, without the words that introduce it.
+    Exception(&'a str),
+    /// The next line of text starts the message: a frame of Python, or the place of a Rust panic.
+    BeforeMessage,
+    /// The second line of a frame of Go.
+    AfterFunctionName,
+    /// A line that is the same for every cause.
+    Boilerplate,
+    /// A stack frame, source code, or the details of an earlier line.
+    Indented,
+    Text,
+}
+
+/// How Node.js, Go and Rust start the lines around a stack trace.
+const TRACE_BOILERPLATE: [&str; 9] = [
+    "Node.js v",
+    "(Use `node --trace-",
+    "goroutine ",
+    "exit status ",
+    "[signal SIG",
+    "runtime stack:",
+    "stack backtrace:",
+    "note: run with `RUST_BACKTRACE",
+    "note: Some details are omitted",
+];
+
+pub(crate) fn classify_log_line(line: &str) -> LogLine<'_> {
+    let (text, is_indented) = (line.trim(), line.starts_with([' ', '\t']));
+    if let Some(exception) = parse_exception(text) {
+        LogLine::Exception(exception)
+    } else if is_indented && text.starts_with("File \"")
+        || text.starts_with("thread '") && text.ends_with(':') && text.contains(" panicked at ")
+    {
+        LogLine::BeforeMessage
+    } else if line.starts_with('\t') && text.contains(".go:") {
+        LogLine::AfterFunctionName
+    } else if text.chars().all(|c| c.is_ascii_punctuation() || c == ' ')
+        || TRACE_BOILERPLATE.iter().any(|start| line.starts_with(start))
+        || parse_failed_step_name(text).is_some()
+    {
+        LogLine::Boilerplate
+    } else if is_indented {
+        LogLine::Indented
+    } else {
+        LogLine::Text
+    }
+}
+
+fn parse_exception(line: &str) -> Option<&str> {
+    let in_thread = || Some(line.strip_prefix("Exception in thread \"")?.split_once("\" ")?.1);
+    if let Some(java) = line.strip_prefix("Caused by: ").or_else(in_thread) {
+        return Some(java);
+    }
+    // Node.js's nested errors, and Python's exception groups.
+    let line = ["[cause]: ", "| "].iter().find_map(|it| line.strip_prefix(it)).unwrap_or(line);
+    let (name, rest) = line.split_at(line.find([':', ' ']).unwrap_or(line.len()));
+    let class = name.rsplit('.').next().unwrap_or(name);
+    let is_class = (class.ends_with("Error") || class.ends_with("Exception"))
+        && class.starts_with(|c: char| c.is_ascii_uppercase())
+        && (rest.starts_with(':') || rest.starts_with(" ["));
+    let is_go = line.starts_with("panic: ") || line.starts_with("fatal error: ");
+    let is_ruby = line.ends_with(')') && (line.contains(":in '") || line.contains(":in `"));
+    (is_class || is_go || is_ruby).then_some(line)
+}
+
 /// The starts of the stored errors that have one cause. `*` matches any text.
 #[derive(Clone, Copy)]
 pub(crate) struct ErrorPatterns(&'static [&'static str]);

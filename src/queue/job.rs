@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
+use crate::jobs::job::error_summary::FailedAttempt;
 use crate::jobs::job::{
     AttemptView, Body, ERROR_BYTES_MAX, JobView, NewJob, OUTPUT_BYTES_MAX, Status, Verdict,
 };
@@ -128,6 +129,11 @@ pub struct Ending {
 }
 
 impl Ending {
+    pub(crate) fn as_failed_attempt(&self) -> FailedAttempt<'_> {
+        let error = self.error.as_deref().unwrap_or_default();
+        FailedAttempt { error, output: self.output(), layout: self.layout() }
+    }
+
     #[must_use]
     pub fn output(&self) -> &[u8] {
         let len = self.printed.len().saturating_sub(usize::from(self.layout_bytes));
@@ -170,6 +176,13 @@ pub struct End {
 }
 
 impl End {
+    pub(in crate::queue) fn as_failed_attempt(&self) -> FailedAttempt<'_> {
+        let len = self.printed.len().saturating_sub(usize::from(self.layout_bytes));
+        let (output, layout) = self.printed.split_at(len);
+        let error = self.error.as_deref().unwrap_or_default();
+        FailedAttempt { error, output, layout: Layout::from_bytes(layout) }
+    }
+
     /// Converts a worker's report. Oversized fields are truncated here, because the worker is not
     /// trusted to truncate them.
     #[must_use]

@@ -30,7 +30,7 @@ const CONSTRAINTS_BYTES: u64 = 112;
 /// The accounting overhead of a progress report, excluding its note.
 const PROGRESS_BYTES: u64 = 64;
 
-/// The accounting overhead of a past attempt, excluding its error.
+/// The accounting overhead of a past attempt, excluding its error and summary.
 const PAST_BYTES: u64 = 96;
 
 const USAGE_BYTES: u64 = 64;
@@ -95,6 +95,9 @@ pub struct Past {
     pub exit_code: Option<i32>,
     /// At most [`PAST_ERROR_BYTES_MAX`].
     pub error: Box<str>,
+    /// The line that says why the attempt failed, unless `error` starts with it. Set from
+    /// [`crate::types::Level::ERROR_SUMMARIES`] on.
+    pub summary: Option<Box<str>>,
 }
 
 impl Past {
@@ -121,6 +124,13 @@ impl Past {
             .u8(u8::from(self.exit_code.is_some()))
             .u64(u64::from(self.exit_code.unwrap_or_default().cast_unsigned()))
             .bytes(self.error.as_bytes());
+        if let Some(summary) = &self.summary {
+            fold.u8(b'y').bytes(summary.as_bytes());
+        }
+    }
+
+    fn accounted_bytes(&self) -> u64 {
+        PAST_BYTES + (self.error.len() + self.summary.as_deref().map_or(0, str::len)) as u64
     }
 }
 
@@ -171,7 +181,7 @@ impl Extra {
     pub fn weight(&self) -> u64 {
         let memory = |options: Option<&Options>| options.map_or(0, |it| it.memory() as u64);
         let options = memory(self.options.as_deref()) + memory(self.submitted.as_deref());
-        let past: u64 = self.past.iter().map(|past| PAST_BYTES + past.error.len() as u64).sum();
+        let past: u64 = self.past.iter().map(Past::accounted_bytes).sum();
         let progress = self.progress.as_ref().map_or(0, |it| PROGRESS_BYTES + it.note.len() as u64);
         let members = self.members.as_ref().map_or(0, |_| MEMBERS_BYTES);
         let edges = u64::from(self.waits.count_ones()) * EDGE_BYTES;

@@ -15,6 +15,7 @@ use crate::format::display::plain;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::array::INDEX;
 use crate::jobs::duration::format_ms;
+use crate::jobs::job::error_summary::FailedAttempt;
 use crate::jobs::job::{JobView, Status};
 use crate::types::JobId;
 use crate::wire::message::Filter;
@@ -111,10 +112,10 @@ pub(super) fn print_array_summary(job: &JobView, session: &Session) {
     if failed.is_empty() {
         return;
     }
-    let mut by_error: BTreeMap<&str, Vec<&JobView>> = BTreeMap::new();
+    let mut by_error: BTreeMap<String, Vec<&JobView>> = BTreeMap::new();
     for element in &failed {
-        let error = element.error.as_deref().and_then(|it| it.lines().next());
-        by_error.entry(error.unwrap_or_default()).or_default().push(element);
+        let error = FailedAttempt::from_view(element).summary_with_exit_code();
+        by_error.entry(error).or_default().push(element);
     }
     let mut by_error: Vec<_> = by_error.into_iter().collect();
     crate::collections::sort_by_key(&mut by_error, |(_, jobs)| usize::MAX - jobs.len());

@@ -35,6 +35,7 @@ use crate::format::values;
 use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::checkpoints::failures::invalid_redo_error;
 use crate::jobs::job::correction::Correction;
+use crate::jobs::job::error_summary::FailedAttempt;
 use crate::jobs::job::{JobView, Status};
 use crate::phrases::WRONG_STATUS;
 use crate::types::{GroupName, JobId, Millis, QueueName};
@@ -431,7 +432,10 @@ fn list_dead_jobs(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outc
                     job.queue.to_string(),
                     job.attempt.to_string(),
                     job.finished_ms.map(|at| reader.format_time(at)).unwrap_or_default(),
-                    truncate_error(job.error.as_deref().unwrap_or_default()),
+                    match reader == ListStyle::Program {
+                        true => truncate_error(job.error.as_deref().unwrap_or_default()),
+                        false => truncate_error(&FailedAttempt::from_view(job).summary()),
+                    },
                     reader.format_job(job),
                 ]);
             }

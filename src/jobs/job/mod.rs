@@ -6,6 +6,8 @@ pub(crate) mod calls;
 pub(crate) mod cause;
 pub(crate) mod children;
 pub(crate) mod correction;
+#[cfg(feature = "server")]
+pub(crate) mod error_summary;
 pub(crate) mod owners;
 pub mod record;
 pub(crate) mod signals;

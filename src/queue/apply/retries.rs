@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::command::{ChangeError, Event, PurgeOutcome, RetryOutcome, UpdateOutcome};
 use crate::jobs::dependencies::workflow::purged_input_error;
+use crate::jobs::job::error_summary::FailedAttempt;
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
@@ -153,8 +154,8 @@ impl Machine {
         let may_be_death = !end.reported && level >= Level::RESILIENCE;
         self.change_job(id, |job| {
             job.settle_failures(level, end.reported);
-            let end = (end.reported, end.exit_code, end.error.as_deref());
-            let past = attempt_record(job, end, wall);
+            let end = (end.reported, end.exit_code, end.as_failed_attempt());
+            let past = attempt_record(job, end, wall, level);
             job.status = Status::Pending;
             job.attempt = job.attempt.saturating_add(1);
             job.with_extra(|extra| {
@@ -216,7 +217,12 @@ impl Machine {
         let level = self.level;
         self.change_job(id, |job| {
             job.settle_failures(level, false);
-            let past = attempt_record(job, (false, None, Some(&error)), now);
+            let past = attempt_record(
+                job,
+                (false, None, FailedAttempt::without_output(&error)),
+                now,
+                level,
+            );
             job.status = Status::Pending;
             job.with_extra(|extra| {
                 extra.remember(past);
@@ -394,11 +400,11 @@ impl Machine {
         let retried_at = (keeps_order && waits != 0).then_some(self.next_finish_order);
         let start_ms = self.earliest_start_log_time(ended).filter(|_| keeps_start);
         let (held_ms, expires_ms) = self.hold_and_expiry_times_ms(start_ms, ended.options());
-        let (output, reopens_calls) = (self.output_after_retry(ended), self.level >= Level::CALLS);
+        let (output, level) = (self.output_after_retry(ended), self.level);
         self.change_job(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
-            let end = (ending.reported, ending.exit_code, ending.error.as_deref());
-            let past = attempt_record(job, end, ending.finished_ms);
+            let end = (ending.reported, ending.exit_code, ending.as_failed_attempt());
+            let past = attempt_record(job, end, ending.finished_ms, level);
             let used = job.attempt;
             job.status = Status::Pending;
             job.attempt = job.attempt.saturating_add(1);
@@ -414,7 +420,7 @@ impl Machine {
             });
             job.modify_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
             job.prepare_waits_for_retry(mode.keeps);
-            if reopens_calls {
+            if level >= Level::CALLS {
                 job.reopen_unread_calls();
             }
         });
@@ -504,8 +510,16 @@ fn backoff_ms(options: &Options, failed: u32, id: JobId, fence: Option<Fence>) -
 
 /// Builds the record of a job's last attempt. `end` is (reported, exit code, error). If the attempt
 /// never started, the record has no worker, because `run` describes the previous attempt.
-fn attempt_record(job: &Job, end: (bool, Option<i32>, Option<&str>), ended_ms: Millis) -> Past {
-    let (reported, exit_code, error) = end;
+fn attempt_record(
+    job: &Job,
+    end: (bool, Option<i32>, FailedAttempt<'_>),
+    ended_ms: Millis,
+    level: Level,
+) -> Past {
+    let (reported, exit_code, failure) = end;
+    let error = truncate(failure.error, PAST_ERROR_BYTES_MAX);
+    let summary = (level >= Level::ERROR_SUMMARIES).then(|| failure.summary());
+    let is_new = |line: &String| !error.starts_with(line.trim_end_matches('\u{2026}'));
     let before = job.extra.iter().flat_map(|extra| &extra.past).next_back();
     let began = |fence: Fence| before.is_none_or(|before| before.fence != fence);
     let run = job.run.as_deref().filter(|run| began(run.fence));
@@ -517,7 +531,8 @@ fn attempt_record(job: &Job, end: (bool, Option<i32>, Option<&str>), ended_ms: M
         ended_ms,
         reported,
         exit_code,
-        error: Box::from(truncate(error.unwrap_or_default(), PAST_ERROR_BYTES_MAX)),
+        error: error.into(),
+        summary: summary.filter(is_new).map(Into::into),
     }
 }
 

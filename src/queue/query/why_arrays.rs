@@ -76,8 +76,9 @@ impl Machine {
                 continue;
             }
             let index = element.element_index().map(|it| format!(" (index {it})"));
-            let error = element.ending.as_ref().and_then(|it| it.error.as_deref()?.lines().next());
-            let rest = match error {
+            let error = element.ending.as_ref().map(|it| it.as_failed_attempt());
+            let error = error.map(|it| it.summary_with_exit_code());
+            let rest = match error.filter(|it| !it.is_empty()) {
                 Some(error) => format!(": {}.", error.trim_end_matches('.')),
                 None if status == Status::Pending => ":".into(),
                 None => ".".into(),

@@ -332,6 +332,9 @@ pub(in crate::queue) struct PastRecord<'a> {
     pub(in crate::queue) exit_code: Option<i32>,
     #[serde(borrow)]
     pub(in crate::queue) error: &'a str,
+    /// From [`Level::ERROR_SUMMARIES`] on. Must stay last, because `None` is not serialized.
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) summary: Option<&'a str>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -753,6 +756,7 @@ fn job_extra_to_record(extra: &Extra) -> ExtraRecord<'_> {
         reported: past.reported,
         exit_code: past.exit_code,
         error: &past.error,
+        summary: past.summary.as_deref(),
     });
     let shared_env = extra.options.as_ref().and_then(|options| Some(options.shared_env()?.id));
     let family = extra.constraints.as_ref().map(|it| it.family);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, Progress};
+use crate::jobs::job::error_summary::SUMMARY_BYTES_MAX;
 use crate::jobs::job::{ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, PAST_MAX, Status};
 use crate::jobs::options::{Options, RETRIES_MAX};
 use crate::queue::constraints::Constraints;
@@ -102,7 +103,12 @@ impl SharedNames for BTreeSet<WorkerId> {
         machine: &Machine,
         it: &ExtraRecord<'_>,
     ) -> Result<Extra, ImageError> {
-        let is_long = |past: &PastRecord<'_>| past.error.len() > PAST_ERROR_BYTES_MAX;
+        let summary_max =
+            if machine.level < Level::ERROR_SUMMARIES { 0 } else { SUMMARY_BYTES_MAX };
+        let is_long = |past: &PastRecord<'_>| {
+            past.error.len() > PAST_ERROR_BYTES_MAX
+                || past.summary.is_some_and(|it| !(1..=summary_max).contains(&it.len()))
+        };
         if it.past.len() > PAST_MAX || it.past.iter().any(is_long) {
             return Err(inconsistency_error("a job's past attempts are too many or too long"));
         }
@@ -125,6 +131,7 @@ impl SharedNames for BTreeSet<WorkerId> {
                 reported: past.reported,
                 exit_code: past.exit_code,
                 error: Box::from(past.error),
+                summary: past.summary.map(Box::from),
             })
         });
         let extra = Extra {

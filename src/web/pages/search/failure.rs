@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::collections;
 use crate::jobs::job::Status;
-use crate::jobs::terminal::{Colours, readable};
-use crate::phrases::{self, EXITED_WITH, TRACEBACK};
+use crate::jobs::job::error_summary::FailedAttempt;
+use crate::phrases;
 use crate::queue::job::Job;
 use crate::queue::payload_store::Kept;
 use crate::types::{Millis, QueueName};
@@ -14,11 +14,6 @@ use crate::web::pages::widgets::body::task_name;
 
 /// Maximum number of recent failures that are grouped.
 pub(crate) const GROUPED_MAX: usize = 5000;
-
-/// How much of the end of the output is searched for the last line.
-const TAIL_BYTES: usize = 1024;
-
-const SUMMARY_CHARS_MAX: usize = 200;
 
 /// The characters that separate the words of an error, besides white space.
 const SEPARATORS: &str = ",;()[]{}<>\"'`=";
@@ -48,42 +43,28 @@ pub(crate) fn group_failures_by_cause<'a>(jobs: impl Iterator<Item = &'a Job>) -
     groups
 }
 
-/// Summarizes in one line why a job, or the last attempt of a pending job, did not succeed. If the
-/// error is only an exit code, the last line of output usually has the reason.
+/// Summarizes in one line why a job, or the last attempt of a pending job, did not succeed.
 pub(crate) fn error_summary(job: &Job) -> Option<String> {
-    let (error, output) = last_failure_error_and_output(job)?;
-    let output = if EXITED_WITH.without_trailing_space().occurs_in(error) { output } else { &[] };
-    let tail = output.get(output.len().saturating_sub(TAIL_BYTES)..).unwrap_or_default();
-    let tail = readable(tail, Colours::Dropped);
-    let line = non_blank_lines(&tail)
-        .rfind(|line| phrases::parse_failed_step_name(line).is_none())
-        .or_else(|| {
-            // A Python traceback ends with its exception.
-            if TRACEBACK.occurs_in(error) {
-                non_blank_lines(error).next_back()
-            } else {
-                non_blank_lines(error).next()
-            }
-        });
-    let line = line.unwrap_or("no error message");
-    let start: String = line.chars().take(SUMMARY_CHARS_MAX).collect();
-    Some(if start.len() < line.len() { format!("{start}\u{2026}") } else { start })
+    let failure = last_failure(job)?;
+    let past = job.extra.as_ref().and_then(|extra| extra.past.back());
+    let stored = past.filter(|_| job.ending.is_none()).and_then(|past| past.summary.as_deref());
+    let summary = stored.map_or_else(|| failure.summary(), String::from);
+    Some(if summary.is_empty() { "no error message".into() } else { summary })
 }
 
-fn last_failure_error_and_output(job: &Job) -> Option<(&str, &[u8])> {
+pub(super) fn last_failure(job: &Job) -> Option<FailedAttempt<'_>> {
     match job.status {
-        Status::Failed | Status::Cancelled => {
-            let ending = job.ending.as_ref()?;
-            Some((ending.error.as_deref().unwrap_or_default(), ending.output()))
-        }
+        Status::Failed | Status::Cancelled => Some(job.ending.as_ref()?.as_failed_attempt()),
         Status::Pending if job.is_suspended() && !job.is_retrying_beside_wait() => None,
         Status::Pending => {
             let past = job.extra.as_ref()?.past.back().filter(|it| it.attempt < job.attempt)?;
-            match job.kept_output().map(|kept| &kept.bytes) {
-                Some(Kept::Here(output)) => Some((&*past.error, &**output)),
+            Some(match job.kept_output().map(|kept| (&kept.bytes, kept.layout.clone())) {
+                Some((Kept::Here(output), layout)) => {
+                    FailedAttempt { error: &past.error, output, layout }
+                }
                 // Reading a large output from disk for every row would be too slow.
-                Some(Kept::Stored(_)) | None => Some((&*past.error, [].as_slice())),
-            }
+                Some((Kept::Stored(_), _)) | None => FailedAttempt::without_output(&past.error),
+            })
         }
         Status::Running | Status::Completed => None,
     }
@@ -92,8 +73,7 @@ fn last_failure_error_and_output(job: &Job) -> Option<(&str, &[u8])> {
 /// Returns the last step that failed in a job's failed attempt. `raftq step` and the libraries name
 /// it in the log, because programs compare the stored error. This may read the log from disk.
 pub(crate) fn failed_step(job: &Job) -> Option<String> {
-    let (_, output) =
-        last_failure_error_and_output(job).filter(|_| job.status != Status::Cancelled)?;
+    let output = last_failure(job).filter(|_| job.status != Status::Cancelled)?.output;
     let kept = job.kept_output().and_then(|kept| kept.read());
     let output = kept.as_ref().map_or(output, |bytes| &**bytes);
     String::from_utf8_lossy(output)
@@ -101,10 +81,6 @@ pub(crate) fn failed_step(job: &Job) -> Option<String> {
         .rev()
         .find_map(phrases::parse_failed_step_name)
         .map(String::from)
-}
-
-fn non_blank_lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
-    text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
 /// Returns what a failure has in common with similar ones: its task and its [`failure_pattern`].

@@ -1,11 +1,15 @@
 //! Searches a job for text, which may have been copied from the job's page.
 
 use crate::format::display::format_command_line;
+use crate::jobs::output_layout::Stream;
 use crate::jobs::text_search::Text;
 use crate::queue::job::{Job, Kind};
 use crate::web::pages::search::failure;
 
 const JSON_PUNCTUATION: [char; 6] = ['{', '}', '[', ']', ':', ','];
+
+/// A phone's keyboard types the curly ones.
+const QUOTES: [char; 3] = ['"', '\u{201c}', '\u{201d}'];
 
 #[derive(Clone, Debug)]
 pub(super) struct SearchText {
@@ -19,6 +23,7 @@ pub(super) struct SearchText {
 
 impl SearchText {
     pub(super) fn new(text: &str) -> Self {
+        let text = strip_phrase_quotes(text);
         let json = text.contains(JSON_PUNCTUATION).then(|| Text::new(&strip_json_whitespace(text)));
         Self { exact: Text::new(text), json, has_quote: text.contains('\'') }
     }
@@ -32,6 +37,9 @@ impl SearchText {
             || options.cron.as_ref().is_some_and(|cron| is_in(cron.name.as_str()))
             || job.ending.as_ref().and_then(|ending| ending.error.as_deref()).is_some_and(is_in)
             || failure::error_summary(job).is_some_and(|summary| is_in(&summary))
+            || failure::last_failure(job).is_some_and(|failure| {
+                is_in(&String::from_utf8_lossy(&failure.explaining_output(Stream::Stderr)))
+            })
             || job.whole().is_some_and(|body| self.occurs_in_body(job.kind, &body))
     }
 
@@ -52,6 +60,12 @@ impl SearchText {
     }
 }
 
+/// Removes the quotes around a phrase. Other quotes may be part of a payload.
+fn strip_phrase_quotes(text: &str) -> &str {
+    let phrase = text.trim().strip_prefix(QUOTES).and_then(|rest| rest.strip_suffix(QUOTES));
+    phrase.filter(|phrase| !phrase.is_empty() && !phrase.contains(QUOTES)).unwrap_or(text)
+}
+
 /// Removes the white space at both ends and around JSON's punctuation. A fragment does not show
 /// where its strings start, so this also applies inside strings.
 fn strip_json_whitespace(text: &str) -> String {
@@ -66,6 +80,16 @@ fn strip_json_whitespace(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_quotes_around_a_whole_phrase_are_removed() {
+        for phrase in [r#""a b""#, "\u{201c}a b\u{201d}"] {
+            assert_eq!(strip_phrase_quotes(phrase), "a b");
+        }
+        for text in [r#""a": "b""#, r#""a"#, r#""""#, r#"""#] {
+            assert_eq!(strip_phrase_quotes(text), text);
+        }
+    }
 
     #[test]
     fn search_matches_stored_and_displayed_text() {
