@@ -22,14 +22,17 @@ use crate::collections;
 use crate::format::display::{moment, or_nothing, plain};
 use crate::format::resources::format_free_resources;
 use crate::format::values;
-use crate::jobs::change::{Event, What};
+use crate::jobs::change::{Change, Event, Position, What};
+use crate::jobs::job::error_summary::FailedAttempt;
 use crate::jobs::job::waiting::{WaitCounts, WaitFilter};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::roughly;
 use crate::jobs::resources::WorkerResources;
 use crate::types::WorkerId;
-use crate::types::{JobId, Millis, QueueName};
-use crate::wire::message::{ClusterStatus, Filter, QueueView, Reply, Request, WorkerView};
+use crate::types::{Index, JobId, Millis, QueueName};
+use crate::wire::message::{
+    ClusterStatus, Filter, QueueView, Reply, Request, Watch, Watched, WorkerView,
+};
 
 /// Refresh interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,6 +48,9 @@ const RATE_SECS: u64 = 5;
 
 /// Number of recent failures shown.
 const FAILURES_MAX: usize = 5;
+
+/// Jobs are listed in the order of submission, so more are read to find the last failures.
+const FAILED_JOBS_READ: u32 = 50;
 
 /// Maximum running jobs shown, oldest first.
 const RUNNING_MAX: u32 = 50;
@@ -76,9 +82,20 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
             --json";
         return Err(Failure::usage(text));
     }
-    let seen = Arc::new(Mutex::new(Activity::default()));
-    let (mut watcher, shared_seen) =
-        (session.watch(From::Oldest).without_progress(), Arc::clone(&seen));
+    // A single frame on the alternate screen would vanish before it is read.
+    let is_terminal = stdout().is_terminal() && args.count != Some(1);
+    if !is_terminal {
+        // An outage must not add the waits below to its own timeout.
+        session.status()?;
+    }
+    let since = Millis(clock::wall().0.saturating_sub((RATE_SECS + 1) * 1000));
+    let start = find_recent_start(since, |after| poll_changes(session, after));
+    let mut activity = Activity { is_partial: start != From::Oldest, ..Activity::default() };
+    if activity.is_partial {
+        fetch_newest_failures(session).into_iter().for_each(|it| activity.record_failure(it));
+    }
+    let seen = Arc::new(Mutex::new(activity));
+    let (mut watcher, shared_seen) = (session.watch(start).without_progress(), Arc::clone(&seen));
     let present = session.watch(From::Now);
     let (catching_up, caught_up) = sync_channel(0);
     // The thread has nothing to save, so it is not joined.
@@ -86,13 +103,9 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
         .name("top watch".into())
         .spawn(move || follow_changes(&mut watcher, present, &shared_seen, catching_up))
         .map_err(|error| Failure::other(format!("cannot watch: {error}")))?;
-    // A single frame on the alternate screen would vanish before it is read.
-    let is_terminal = stdout().is_terminal() && args.count != Some(1);
     let screen = is_terminal.then(Screen::enter).transpose()?;
     let mut left = args.count.unwrap_or(u64::MAX);
     if !is_terminal {
-        // An outage must not add the wait to its own timeout.
-        session.status()?;
         let _closed_or_late = caught_up.recv_timeout(CATCH_UP_TIMEOUT);
     }
     while left > 0 {
@@ -117,6 +130,68 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
+/// Returns the changes that follow a position at once, or only the current position.
+fn poll_changes(session: &Session, after: Option<Position>) -> Option<Watched> {
+    let request = Request::Watch(Watch { after, ..Watch::default() });
+    let (Reply::Watched(watched), _) = session.read(request, None).ok()? else { return None };
+    Some(watched)
+}
+
+/// Finds the latest position that precedes the time `since`, and after which the changes fill more
+/// than one response. A quiet cluster thus still shows its last failed attempts.
+fn find_recent_start(
+    since: Millis,
+    mut poll: impl FnMut(Option<Position>) -> Option<Watched>,
+) -> From {
+    let Some(Watched { next: end, .. }) = poll(None) else { return From::Oldest };
+    // Returns `None` if the changes of this many entries are too few.
+    let mut try_start = |entries: u64| {
+        let start = Position::before(Index(end.index.0.saturating_sub(entries)));
+        let watched = (start.index > Index(1)).then(|| poll(Some(start))).flatten();
+        let Some(Watched { events, next }) = watched else { return Some(From::Oldest) };
+        let is_early = events.first().is_some_and(|event| event.now_ms < since);
+        (is_early && next < end).then_some(From::After(start))
+    };
+    let (mut too_few, mut enough) = (0, 1);
+    let mut start = loop {
+        match try_start(enough) {
+            Some(start) => break start,
+            None => (too_few, enough) = (enough, enough.saturating_mul(2)),
+        }
+    };
+    // One entry can have thousands of changes, so the last doubling may have gone much too far.
+    while enough - too_few > 1 {
+        let middle = too_few.midpoint(enough);
+        match try_start(middle) {
+            Some(later) => (start, enough) = (later, middle),
+            None => too_few = middle,
+        }
+    }
+    start
+}
+
+/// Returns the failures of the newest failed jobs, in the order in which they happened.
+fn fetch_newest_failures(session: &Session) -> Vec<Event> {
+    let has_failed = session.queues().is_ok_and(|all| all.iter().any(|queue| queue.failed > 0));
+    let status = Some(Status::Failed);
+    let filter = Filter { status, newest: true, limit: FAILED_JOBS_READ, ..Filter::default() };
+    let page = has_failed.then(|| session.list(filter).ok()).flatten();
+    let event = |job: JobView| Event {
+        position: Position::default(),
+        now_ms: job.finished_ms.unwrap_or(job.created_ms),
+        change: Change {
+            job: Some(job.id),
+            queue: Some(job.queue),
+            attempt: Some(job.attempt),
+            error: job.error.map(Into::into),
+            ..Change::new(What::Failed)
+        },
+    };
+    let mut events: Vec<Event> = page.unwrap_or_default().0.into_iter().map(event).collect();
+    collections::sort_by_key(&mut events, |event| event.now_ms);
+    events
+}
+
 /// Recent activity, collected from the watch.
 #[derive(Debug, Default)]
 struct Activity {
@@ -125,6 +200,8 @@ struct Activity {
     failures: VecDeque<Event>,
     /// Whether the watch has read the changes from before the start.
     has_caught_up: bool,
+    /// Whether the watch has skipped older changes.
+    is_partial: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -154,10 +231,17 @@ impl Activity {
         // An attempt that ends in a wait has no error.
         let is_retry = event.change.what == What::Retrying && event.change.error.is_some();
         if event.change.what == What::Failed || is_retry {
-            self.failures.push_back(event);
-            if self.failures.len() > FAILURES_MAX {
-                self.failures.pop_front();
-            }
+            self.record_failure(event);
+        }
+    }
+
+    fn record_failure(&mut self, event: Event) {
+        // The watch may repeat a failure from the list of failed jobs.
+        let key = |it: &Event| it.change.job.map(|job| (job, it.change.attempt));
+        self.failures.retain(|other| key(other).is_none() || key(other) != key(&event));
+        self.failures.push_back(event);
+        if self.failures.len() > FAILURES_MAX {
+            self.failures.pop_front();
         }
     }
 
@@ -243,8 +327,8 @@ fn render_screen(
         .iter()
         .rev()
         .map(|event| {
-            let what = event.change.job.and_then(|id| fetch_preview(id, session));
-            format_failure_event(event, now) + &format_preview_suffix(what.as_deref())
+            let job = event.change.job.and_then(|id| fetch_with_preview(id, session));
+            format_failure_event(event, job.as_ref(), now)
         })
         .collect();
     let seen = lock(seen);
@@ -283,6 +367,7 @@ fn render_screen(
     lines.push(String::new());
     let heading = match (failures.is_empty(), has_caught_up) {
         (false, _) => "last failures",
+        (true, true) if seen.is_partial => "no recent failures",
         (true, true) => "no failures",
         (true, false) => "still looking for failures",
     };
@@ -319,12 +404,12 @@ fn running_jobs_table(jobs: &[JobView], room: usize) -> Table {
     table
 }
 
-/// Fetches a job's preview with a list request, because `get` would return the whole payload.
-fn fetch_preview(id: JobId, session: &Session) -> Option<String> {
+/// Fetches a job with a list request, because `get` would return the whole payload.
+fn fetch_with_preview(id: JobId, session: &Session) -> Option<JobView> {
     let after = u128::from_be_bytes(id.0).checked_sub(1).map(|before| JobId(before.to_be_bytes()));
     let (jobs, _) =
         session.list(Filter { after, limit: 1, previews: true, ..Filter::default() }).ok()?;
-    jobs.into_iter().find(|job| job.id == id)?.preview
+    jobs.into_iter().find(|job| job.id == id)
 }
 
 fn format_preview_suffix(preview: Option<&str>) -> String {
@@ -465,20 +550,23 @@ fn lines_with_omitted_count(
     lines
 }
 
-fn format_failure_event(event: &Event, now: Millis) -> String {
+fn format_failure_event(event: &Event, view: Option<&JobView>, now: Millis) -> String {
     let change = &event.change;
     let job = change.job.map(|job| job.to_string()).unwrap_or_default();
     let queue = change.queue.as_ref().map(ToString::to_string).unwrap_or_default();
     let again = if change.what == What::Retrying { ", will be retried" } else { "" };
-    let why = change.error.as_deref().unwrap_or("no error message");
+    let is_same = |it: &&JobView| it.status == Status::Failed && Some(it.attempt) == change.attempt;
+    let error =
+        FailedAttempt::without_output(change.error.as_deref().unwrap_or("no error message"));
+    let why = view.filter(is_same).map_or(error, FailedAttempt::from_view).summary_with_exit_code();
     let ago = roughly(now.since(event.now_ms));
     plain(&format!("  {ago} ago  {job}  {queue}  {why}{again}"))
+        + &format_preview_suffix(view.and_then(|it| it.preview.as_deref()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::change::{Change, Position};
 
     fn queue() -> QueueName {
         QueueName::new("mail").unwrap()
@@ -511,7 +599,42 @@ mod tests {
         let mut seen = Activity::default();
         (0..20).for_each(|at| seen.record(event(at, What::Failed)));
         assert_eq!(seen.failures.len(), FAILURES_MAX);
-        assert!(format_failure_event(&seen.failures[0], Millis(1015)).contains("1.0s ago"));
+        assert!(format_failure_event(&seen.failures[0], None, Millis(1015)).contains("1.0s ago"));
+    }
+
+    /// Returns the start, and the number of changes read, for a log with 100 changes a second in
+    /// one entry each second. A response has the changes of ten entries.
+    fn search(entries: u64, retained: u64, since_second: u64) -> (From, usize) {
+        let (end, mut read) = (Index(entries + 1), 0);
+        let start = find_recent_start(Millis(since_second * 1000), |after| {
+            let first = after.map_or(end, |it| it.index).0;
+            let next = Index(first + 10).min(end);
+            let seconds = (first..next.0).flat_map(|second| [second; 100]);
+            let events: Vec<_> = seconds.map(|at| event(at * 1000, What::Due)).collect();
+            read += events.len();
+            (first + retained >= end.0).then_some(Watched { events, next: Position::before(next) })
+        });
+        (start, read)
+    }
+
+    #[test]
+    fn start_costs_the_same_however_long_the_history_is() {
+        let after = |index| From::After(Position::before(Index(index)));
+        let (short, long) = (search(100, 100, 80), search(100_000, 100_000, 99_980));
+        assert_eq!((short.0, long.0), (after(79), after(99_979)));
+        assert_eq!(short.1, long.1);
+        assert_eq!(search(100, 100, 500).0, after(90), "a quiet cluster");
+        assert_eq!(search(8, 8, 500).0, From::Oldest);
+        assert_eq!(search(100, 15, 80).0, From::Oldest);
+    }
+
+    #[test]
+    fn failure_that_is_listed_and_watched_is_shown_once() {
+        let (mut seen, mut failure) = (Activity::default(), event(1, What::Failed));
+        failure.change.job = Some(JobId([1; 16]));
+        seen.record_failure(failure.clone());
+        seen.record(failure);
+        assert_eq!(seen.failures.len(), 1);
     }
 
     #[test]
