@@ -120,6 +120,14 @@ impl Relations {
         of_job.into_iter().flatten().map(|(_, dependent)| *dependent)
     }
 
+    /// Returns whether a job whose sequence number exceeds `after` has this prerequisite.
+    pub(in crate::queue) fn has_dependent_after(&self, prerequisite: JobId, after: u64) -> bool {
+        let start = (prerequisite, after);
+        [&self.dependents, &self.failed_dependents, &self.done_dependents]
+            .iter()
+            .any(|it| it.above(&start).next().is_some_and(|((id, _), _)| *id == prerequisite))
+    }
+
     /// Returns the newest job with this use that has `job` as a prerequisite. A dependent that is
     /// older than `job` refers to a purged job with the same id.
     pub(in crate::queue) fn last_dependent(&self, job: &Job, usage: InputUse) -> Option<JobId> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections;
+use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::workflow::{
     RELATED_MAX, STAGES_MAX, StatusCounts, WORKFLOW_JOBS_MAX, Workflow, WorkflowFailure,
     WorkflowStage,
@@ -18,9 +19,22 @@ use crate::types::{JobId, Level};
 /// Maximum length of a stage's name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// A page of workflows ends after examining this many jobs. This exceeds the largest workflow, so
-/// that one which is examined again on later pages leaves room for others.
-const LISTED_JOBS_MAX: usize = WORKFLOW_JOBS_MAX + 20_000;
+/// A row in the list of workflows summarizes at most this many jobs.
+pub(crate) const ROW_JOBS_MAX: usize = 1000;
+
+/// A page of workflows ends after examining this many jobs.
+const LISTED_JOBS_MAX: usize = 20_000;
+
+/// A page of workflows.
+#[derive(Debug, Default)]
+pub(crate) struct WorkflowList<'a> {
+    /// Each has at most [`ROW_JOBS_MAX`] jobs.
+    pub(crate) graphs: Vec<WorkflowGraph<'a>>,
+    /// The `before` of the next page.
+    pub(crate) next: Option<u64>,
+    /// How many jobs the search has read.
+    pub(crate) examined: usize,
+}
 
 /// What a retry of its workflow does for a job that has failed or was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +57,7 @@ pub(crate) struct WorkflowGraph<'a> {
     pub(crate) jobs: Vec<&'a Job>,
     /// By ascending depth.
     pub(crate) stages: Vec<Stage<'a>>,
-    /// Set if the search stopped at [`WORKFLOW_JOBS_MAX`].
+    /// Set if the search stopped at [`WORKFLOW_JOBS_MAX`], or in a list at [`ROW_JOBS_MAX`].
     pub(crate) is_too_large: bool,
     /// See [`Workflow::stale_inputs`].
     pub(crate) stale: Vec<&'a Job>,
@@ -65,18 +79,22 @@ pub(crate) struct Stage<'a> {
 impl Machine {
     /// Returns a job's workflow. This takes time in proportion to its size, so call it on an image.
     pub(crate) fn workflow(&self, id: JobId) -> Option<WorkflowGraph<'_>> {
-        let origin = &**self.jobs.get(&id)?;
-        let (mut jobs, is_too_large) = self.connected_jobs(origin);
+        Some(self.workflow_around(self.jobs.get(&id)?, WORKFLOW_JOBS_MAX))
+    }
+
+    fn workflow_around<'a>(&'a self, origin: &'a Job, jobs_max: usize) -> WorkflowGraph<'a> {
+        let (mut jobs, is_too_large) = self.connected_jobs(origin, jobs_max);
         jobs.sort_unstable_by_key(|job| job.sequence);
         let position = |job: &Job| jobs.binary_search_by_key(&job.sequence, |it| it.sequence).ok();
+        let readers = jobs.iter().map(|job| self.readers_of(job).take(jobs_max));
         let readers: Vec<Vec<usize>> =
-            jobs.iter().map(|job| self.readers_of(job).filter_map(position).collect()).collect();
+            readers.map(|it| it.filter_map(position).collect()).collect();
         let stages = group_into_stages(&jobs, &readers);
         let is_stale =
             |job: &&Job| job.status == Status::Completed && self.has_stale_result_or_steps(job);
         let stale = jobs.iter().copied().filter(is_stale).collect();
         let repairs = self.repairs_of(&jobs);
-        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale, repairs })
+        WorkflowGraph { origin, jobs, stages, is_too_large, stale, repairs }
     }
 
     /// `jobs` are in the order of submission, so a parent precedes its children.
@@ -139,43 +157,61 @@ impl Machine {
         (count, false)
     }
 
-    /// Returns up to `limit` workflows, and the `before` of the next page. A workflow's position is
-    /// the sequence number of its newest dependent, callback or child, and the highest comes first.
-    pub(crate) fn list_workflows(
-        &self,
-        before: Option<u64>,
-        limit: usize,
-    ) -> (Vec<WorkflowGraph<'_>>, Option<u64>) {
-        let (mut graphs, mut seen, mut examined) = (Vec::new(), BTreeSet::<u64>::new(), 0);
+    /// Returns up to `limit` workflows. A workflow's position is the sequence number of its newest
+    /// dependent, callback or child, and the highest comes first.
+    pub(crate) fn list_workflows(&self, before: Option<u64>, limit: usize) -> WorkflowList<'_> {
+        let (mut list, mut seen) = (WorkflowList::default(), BTreeSet::<u64>::new());
         for (sequence, id) in self.submissions.linking_jobs().below(before.as_ref()) {
             if seen.contains(sequence) {
                 continue;
             }
-            if graphs.len() >= limit || examined >= LISTED_JOBS_MAX {
-                return (graphs, Some(sequence + 1));
+            let job = self.jobs.get(id).filter(|job| !self.has_newer_link_nearby(job));
+            if list.examined >= LISTED_JOBS_MAX || job.is_some() && list.graphs.len() >= limit {
+                return WorkflowList { next: Some(sequence + 1), ..list };
             }
-            let Some(graph) = self.workflow(*id) else { continue };
-            examined += graph.jobs.len();
-            let readers =
-                || graph.jobs.iter().filter(|job| job.links_to_other_jobs()).map(|it| it.sequence);
+            let Some(graph) = job.map(|job| self.workflow_around(job, ROW_JOBS_MAX)) else {
+                list.examined += 1;
+                continue;
+            };
+            list.examined += graph.jobs.len();
             // An earlier page has listed a workflow that has a newer reader.
-            let is_new = readers().all(|other| other <= *sequence);
-            seen.extend(readers());
-            if is_new && graph.jobs.len() > 1 {
-                graphs.push(graph);
+            let is_listed = graph.jobs.iter().any(|job| {
+                seen.contains(&job.sequence)
+                    || job.links_to_other_jobs() && job.sequence > *sequence
+            });
+            seen.extend(graph.jobs.iter().map(|job| job.sequence));
+            if !is_listed && graph.jobs.len() > 1 {
+                list.graphs.push(graph);
             }
         }
-        (graphs, None)
+        list
+    }
+
+    /// Returns whether a few lookups find a newer dependent, callback or child in a job's workflow.
+    /// That is so for nearly all such jobs of a large workflow.
+    fn has_newer_link_nearby(&self, job: &Job) -> bool {
+        let (relations, after) = (&self.relations, job.sequence);
+        let has_newer_reader = |other: &Job| relations.has_dependent_after(other.id, after);
+        let has_newer_child = |it: &Job| relations.children_after(it.id, after).next().is_some();
+        let next_member = || {
+            let callback = self.callback_of(job)?;
+            self.jobs.get(&relations.members_after(callback.id, after).next()?.1)
+        };
+        has_newer_reader(job)
+            || job.is_parent() && has_newer_child(job)
+            || self.stored_prerequisites(job).any(|(_, other)| has_newer_reader(other))
+            || self.parent_of(job).is_some_and(has_newer_child)
+            || next_member().is_some_and(|member| member.links_to_other_jobs())
     }
 
     /// Searches breadth first, and returns whether it stopped at the limit.
-    fn connected_jobs<'a>(&'a self, origin: &'a Job) -> (Vec<&'a Job>, bool) {
+    fn connected_jobs<'a>(&'a self, origin: &'a Job, jobs_max: usize) -> (Vec<&'a Job>, bool) {
         let (mut jobs, mut seen) = (vec![origin], BTreeSet::from([origin.sequence]));
         let mut visited = 0;
         while let Some(&job) = jobs.get(visited) {
             for other in self.neighbours_of(job) {
                 if seen.insert(other.sequence) {
-                    if jobs.len() == WORKFLOW_JOBS_MAX {
+                    if jobs.len() == jobs_max {
                         return (jobs, true);
                     }
                     jobs.push(other);
@@ -270,10 +306,13 @@ impl Machine {
 
     /// Iterates over a job's dependents, the callback of its batch, and its parent.
     fn readers_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
-        let callback = job.options().batch.and_then(|id| self.jobs.get(&id));
-        let callback = callback.filter(|it| it.sequence < job.sequence && it.members().is_some());
         let dependents = self.relations.dependents_of(job).filter_map(|id| self.jobs.get(&id));
-        dependents.chain(callback).map(|it| &**it).chain(self.parent_of(job))
+        dependents.map(|it| &**it).chain(self.callback_of(job)).chain(self.parent_of(job))
+    }
+
+    fn callback_of(&self, member: &Job) -> Option<&Job> {
+        let callback = self.jobs.get(&member.options().batch?)?;
+        (callback.sequence < member.sequence && callback.members().is_some()).then_some(&**callback)
     }
 }
 
@@ -376,6 +415,41 @@ pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
 impl<'a> WorkflowGraph<'a> {
     fn repair_of(&self, job: &Job) -> Option<Repair> {
         self.repairs.get(&job.id).copied()
+    }
+
+    /// Counts the elements of the graph's arrays that the search has left out. Those that are
+    /// unfinished count as pending. An array with a parent may have had its failures handled.
+    pub(crate) fn omitted_elements(&self) -> StatusCounts {
+        let arrays = self.jobs.iter().filter(|it| it.is_array() && it.options().parent().is_none());
+        let arrays = arrays.filter(|_| self.is_too_large);
+        let mut left: BTreeMap<JobId, Members> =
+            arrays.filter_map(|array| Some((array.id, *array.members()?))).collect();
+        for job in &self.jobs {
+            if let Some(members) = job.options().batch.and_then(|id| left.get_mut(&id)) {
+                let count = members.of(job.status);
+                *count = count.saturating_sub(1);
+            }
+        }
+        let mut counts = StatusCounts::default();
+        for members in left.values() {
+            counts.pending += members.open;
+            counts.completed += members.completed;
+            counts.failed += members.failed;
+            counts.cancelled += members.cancelled;
+        }
+        counts
+    }
+
+    /// Returns whether the workflow may have jobs besides `jobs` and [`Self::omitted_elements`].
+    pub(crate) fn has_uncounted_jobs(&self, machine: &Machine) -> bool {
+        let array = self.origin;
+        let is_lone_array = array.is_array()
+            && machine.readers_of(array).next().is_none()
+            && self.jobs.iter().all(|job| {
+                job.id == array.id
+                    || job.options().batch == Some(array.id) && !job.links_to_other_jobs()
+            });
+        self.is_too_large && !is_lone_array
     }
 
     /// Returns whether a retry of the workflow runs this job again, directly or through its parent.

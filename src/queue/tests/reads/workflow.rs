@@ -5,6 +5,7 @@ use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
+use crate::queue::query::workflow::ROW_JOBS_MAX;
 use crate::queue::tests::builders::{command_with, id};
 use crate::queue::tests::rig::Rig;
 use crate::types::Level;
@@ -49,4 +50,32 @@ fn workflow_summary_is_the_same_from_every_job() {
         assert_eq!(workflow.retryable, [2, 4, 5, 6].map(id));
     }
     assert_eq!(rig.machine.workflow(id(7)).unwrap().summary(&rig.machine).unfinished, [id(7)]);
+}
+
+/// Returns a machine with a workflow of two jobs, and a newer one in which each job waits for the
+/// job that `input` returns.
+fn rig_with_large_workflow(jobs: u64, input: fn(u64) -> u64) -> Rig {
+    let mut rig = Rig::new().unchecked();
+    rig.submit_all([command_with(1, task("old", &[])), command_with(2, task("old", &[1]))]);
+    rig.submit(command_with(3, task("large", &[])));
+    for first in (4..jobs + 4).step_by(500) {
+        rig.submit_all((first..first + 500).map(|n| command_with(n, task("large", &[input(n)]))));
+    }
+    rig
+}
+
+#[test]
+fn page_of_workflows_reads_a_bounded_number_of_jobs_and_lists_each_once() {
+    let (chain, fan_out): (fn(u64) -> u64, fn(u64) -> u64) = (|n| n - 1, |_| 3);
+    for input in [chain, fan_out] {
+        let rig = rig_with_large_workflow(25_000, input);
+        let first = rig.machine.list_workflows(None, 50);
+        let second = rig.machine.list_workflows(first.next, 50);
+        let rows = first.graphs.iter().chain(&second.graphs);
+        let rows: Vec<_> =
+            rows.map(|it| (it.jobs.len(), it.has_uncounted_jobs(&rig.machine))).collect();
+        assert_eq!((rows, second.next), (vec![(ROW_JOBS_MAX, true), (2, false)], None));
+        assert_eq!(first.examined, 20_000);
+        assert!(second.examined < 6100, "{}", second.examined);
+    }
 }

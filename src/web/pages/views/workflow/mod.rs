@@ -12,6 +12,7 @@ use crate::jobs::job::Status;
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
 use crate::queue::job::Job;
+use crate::queue::machine::Machine;
 use crate::queue::query::workflow::{Stage, WorkflowGraph, status_counts};
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
@@ -76,12 +77,13 @@ pub(crate) async fn serve_page(mut call: Call, id: JobId) -> Result<Response, Re
     let selection = Selection::parse(&mut call.query)?;
     render_page(call, Tab::Workflows, move |seen, frame| {
         let graph = seen.machine.workflow(id).ok_or_else(|| no_such_job(seen.machine, id))?;
-        Ok(page_content(frame, id, &graph, &selection))
+        Ok(page_content(seen.machine, frame, id, &graph, &selection))
     })
     .await
 }
 
 fn page_content(
+    machine: &Machine,
     frame: &PageContext,
     id: JobId,
     graph: &WorkflowGraph<'_>,
@@ -93,7 +95,7 @@ fn page_content(
         (breadcrumb(frame, &format!("jobs/{id}"), &format!("Job {}", short_id(id)), "Workflow"))
         div .title {
             h1 { (name) }
-            (status_badge(graph))
+            (status_badge(graph, graph.has_uncounted_jobs(machine)))
             @if !graph.is_too_large { (action_buttons(frame, id, graph)) }
         }
         @if graph.is_too_large {
@@ -147,13 +149,21 @@ fn workflow_name(graph: &WorkflowGraph<'_>) -> String {
     if first == last { first.into() } else { format!("{first} \u{2192} {last}") }
 }
 
-fn status_badge(graph: &WorkflowGraph<'_>) -> Markup {
+fn counts_with_omitted_elements(graph: &WorkflowGraph<'_>, jobs: &[&Job]) -> StatusCounts {
+    let (mut counts, omitted) = (status_counts(jobs), graph.omitted_elements());
+    Status::ALL.into_iter().for_each(|status| *counts.count_mut(status) += omitted.of(status));
+    counts
+}
+
+/// `is_cut` means that the workflow has more jobs, of unknown status.
+fn status_badge(graph: &WorkflowGraph<'_>, is_cut: bool) -> Markup {
     // If the oldest job is skipped, its parent was purged, and may not have handled the failure.
     let has_parent = graph.jobs.first().is_some_and(|job| !graph.is_skipped(job));
     let mut jobs = graph.jobs.clone();
     jobs.retain(|job| !has_parent || !graph.is_skipped(job));
-    let counts = status_counts(&jobs);
+    let counts = counts_with_omitted_elements(graph, &jobs);
     match (counts.pending + counts.running, counts.failed, counts.cancelled) {
+        (0, 0, 0) if is_cut => badge("neutral", "Examined jobs completed"),
         (0, 0, 0) if !graph.stale.is_empty() => badge("warn", "Completed, with stale results"),
         (0, 0, 0) => badge("completed", "Completed"),
         (0, 0, _) => badge("cancelled", "Cancelled"),
