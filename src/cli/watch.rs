@@ -9,7 +9,7 @@ use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::client::watch::From;
-use crate::format::change::{EventShape, rule_in_words};
+use crate::format::change::{EventShape, describe_rule};
 use crate::format::display::{moment, plain};
 use crate::format::job_references::Named;
 use crate::format::values;
@@ -159,7 +159,7 @@ fn format_event(event: &Event) -> String {
     word("fence", fence.map(|fence| fence.to_string()));
     word("exit", change.exit_code.map(|code| code.to_string()));
     word("until", change.held_ms.map(moment));
-    word("rule", change.rule.as_deref().map(rule_in_words));
+    word("rule", describe_rule(change));
     word("intake", change.intake.map(|intake| intake.as_str().into()));
     if let Some(report) = &change.progress {
         word("percent", Some(report.percent.to_string()));

@@ -4,8 +4,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::format::number::Number;
-use crate::jobs::change::{Event, What};
+use crate::jobs::change::{Change, Event, GroupRule, What};
 use crate::jobs::duration::format_ms;
+use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::intake::Intake;
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{Millis, QueueName, WorkerId};
@@ -83,7 +84,7 @@ impl<'a> From<&'a Event> for EventShape<'a> {
             exit_code: change.exit_code,
             error,
             held_ms: change.held_ms.map(|at| Number(at.0)),
-            rule: change.rule.as_deref().map(rule_in_words),
+            rule: describe_rule(change),
             intake: change.intake.map(Intake::as_str),
             percent: report.map(|report| report.percent),
             note,
@@ -92,6 +93,29 @@ impl<'a> From<&'a Event> for EventShape<'a> {
             next_ms: number(cron.and_then(|cron| cron.next_ms)),
         }
     }
+}
+
+/// Describes the new rule of a queue or of its groups, if the change has one.
+pub(crate) fn describe_rule(change: &Change) -> Option<String> {
+    let limit = |limit| rule_in_words(&QueueChange::Limit(limit));
+    let rate = |rate| rule_in_words(&QueueChange::Rate(rate));
+    Some(match change.group_rule.as_deref() {
+        None => rule_in_words(change.rule.as_deref()?),
+        Some(GroupRule::All(rule)) => match *rule {
+            GroupRuleChange::Limit(new) => format!("{} per group", limit(new)),
+            GroupRuleChange::OrderedLimit(new) => format!("limit {new} per group, ordered"),
+            GroupRuleChange::Rate(new) => format!("{} per group", rate(new)),
+        },
+        Some(GroupRule::One { group, change }) => {
+            let rule = match *change {
+                ExceptionChange::Limit(new) => limit(new),
+                ExceptionChange::DefaultLimit => "limit default".into(),
+                ExceptionChange::Rate(new) => rate(new),
+                ExceptionChange::DefaultRate => "rate default".into(),
+            };
+            format!("{rule} for group {group}")
+        }
+    })
 }
 
 #[must_use]

@@ -1,5 +1,6 @@
 //! Applies changes to the rules for groups, holds on groups, and the timers of groups.
 
+use crate::jobs::change::{Change, GroupRule, What};
 use crate::jobs::command::QueueOutcome;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange, GroupRules};
 use crate::queue::apply::timers::FIRED_PER_ENTRY_MAX;
@@ -28,7 +29,8 @@ impl Machine {
         if after != before && self.indexes.groups().count_in_queue(name) > 0 {
             self.indexes.set_group_rule_update_cursor(name, None);
         }
-        self.record_queue_change(name, None)
+        let group_rule = Some(Box::new(GroupRule::All(change)));
+        self.record_queue_change(name, Change { group_rule, ..Change::new(What::QueueChanged) })
     }
 
     /// Gives one group its own limit or rate, or ends that exception.
@@ -42,7 +44,8 @@ impl Machine {
             return QueueOutcome::Invalid(error);
         }
         self.indexes.change_group(queue, group, self.now, |_| {});
-        self.record_queue_change(queue, None)
+        let group_rule = Some(Box::new(GroupRule::One { group: group.clone(), change }));
+        self.record_queue_change(queue, Change { group_rule, ..Change::new(What::QueueChanged) })
     }
 
     /// Returns the rules of one group, including its exception.

@@ -50,7 +50,8 @@ impl Machine {
         if matches!(change, QueueChange::Retain(Some(_))) {
             self.indexes.touch(name);
         }
-        self.record_queue_change(name, Some(change))
+        let rule = Some(Box::new(change));
+        self.record_queue_change(name, Change { rule, ..Change::new(What::QueueChanged) })
     }
 
     /// Rejects a rule that is invalid, or that would give too many queues rules.
@@ -63,15 +64,9 @@ impl Machine {
         fault.map(QueueOutcome::Invalid).or(is_full.then_some(QueueOutcome::Exhausted))
     }
 
-    /// Notifies watchers of a rule change, and returns the queue's counts. `change` is `None` for a
-    /// rule for groups, because released clients cannot decode another kind of [`QueueChange`].
-    pub(super) fn record_queue_change(
-        &mut self,
-        name: &QueueName,
-        change: Option<QueueChange>,
-    ) -> QueueOutcome {
-        let (queue, rule) = (Some(name.clone()), change.map(Box::new));
-        self.record_change(Change { queue, rule, ..Change::new(What::QueueChanged) });
+    /// Notifies watchers of a rule change, and returns the queue's counts.
+    pub(super) fn record_queue_change(&mut self, name: &QueueName, change: Change) -> QueueOutcome {
+        self.record_change(Change { queue: Some(name.clone()), ..change });
         self.queue_change_outcome(name)
     }
 

@@ -7,7 +7,7 @@ use crate::raft::effects::ReadLog;
 use crate::raft::message::Entry;
 use crate::replica::core::Replica;
 use crate::replica::reads::from_image::log_line;
-use crate::replica::reads::point_in_time::Image;
+use crate::replica::reads::point_in_time::{HISTORY_LIMITS, Image};
 use crate::replica::view::Answer;
 use crate::types::Index;
 use crate::wire::message::{Code, Refusal, Reply, Request};
@@ -98,7 +98,8 @@ impl<W> Replica<W> {
     fn reject_too_old_point_in_time(&mut self, index: Index, waiter: W) {
         let first = self.reads.past.first_index().unwrap_or(self.machine.applied_index());
         let text = format!(
-            "entry {index} is too old: the earliest entry that this node can read is {first}"
+            "entry {index} is too old: the earliest entry that this node can read is {first}, \
+             because {HISTORY_LIMITS}"
         );
         self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
     }

@@ -77,6 +77,7 @@ impl Packer {
             error: None,
             held_ms,
             rule: None,
+            group_rule: None,
             intake: None,
             progress: None,
             cron: None,

@@ -11,6 +11,10 @@ use crate::replica::reads::from_image;
 use crate::types::Index;
 use crate::wire::message::{Reply, Request};
 
+/// Tells a user why earlier states and changes are gone.
+pub(crate) const HISTORY_LIMITS: &str =
+    "a node keeps only recent history, and after a restart nothing from before its last snapshot";
+
 /// The number of images kept. A read replays at most the entries between two images. Those entries
 /// contain about 5,000 jobs. More images would speed up these rare reads, but would add overhead on
 /// every node.

@@ -50,7 +50,7 @@ const SHORTCUTS = {
 
 document.addEventListener('keydown', (event) => {
   if (event.key === 'Escape') find('details.menu[open]')?.removeAttribute('open');
-  const isTyping = closest(event, 'input:not([type=checkbox]), textarea, select, dialog');
+  const isTyping = closest(event, 'input:not([type=checkbox], #slider), textarea, select, dialog');
   if (event.ctrlKey || event.metaKey || event.altKey || isTyping) return;
   if (performance.now() - prefixAt < PREFIX_MS) {
     prefixAt = -Infinity;

@@ -2,9 +2,11 @@
 
 use maud::{Markup, html};
 
+use crate::clock;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::queue::machine::Machine;
+use crate::replica::reads::point_in_time::HISTORY_LIMITS;
 use crate::types::Index;
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::display::number;
@@ -22,13 +24,17 @@ pub(super) async fn applied_and_earliest_index(call: &Call) -> Result<(Index, In
 pub(crate) async fn redirect_to_time(call: &Call, time: &str) -> Result<Response, Refusal> {
     let frame = PageContext::new(call);
     let time = frame.zone.parse_past_time(time.trim()).map_err(Refusal::invalid)?;
+    if time > clock::wall() {
+        let time = frame.zone.format_full(time);
+        return Err(Refusal::invalid(format!("{time} is in the future: choose an earlier time")));
+    }
     let time_at =
         |index| replica_queries::queue(&call.ctx, Consistency::AtIndex(index), Machine::now);
     let (mut high, mut low) = applied_and_earliest_index(call).await?;
     let earliest = time_at(low).await?;
     if time < earliest {
         return Err(Refusal::not_found(format!(
-            "this node's history starts at {}: choose a later time",
+            "this node's history starts at {}, because {HISTORY_LIMITS}: choose a later time",
             frame.zone.format_full(earliest)
         )));
     }
@@ -87,7 +93,8 @@ fn history_controls(frame: &PageContext) -> Markup {
                 placeholder="14:00, 10m, yesterday 9:00" autocomplete="off";
             button { "Go" }
         }
-        form .inline .slider action="" {
+        // The fragment gives the focus back to the slider on the next page.
+        form .inline .slider action="#slider" {
             (query)
             input #slider type="range" name="at" aria-label="Log entry"
                 min=(frame.earliest_index) max=(frame.applied) value=(shown);

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
-use crate::format::change::rule_in_words;
+use crate::format::change::describe_rule;
 use crate::jobs::change::{Change, Event, Position};
 use crate::jobs::intake::Intake;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::phrases::EXITED_WITH;
+use crate::replica::reads::point_in_time::HISTORY_LIMITS;
 use crate::types::{Index, JobId, QueueName};
 use crate::web::pages::layout::{Content, PageContext, Tab, error_page_with_remedy, render_page};
 use crate::web::pages::search::QueryParams;
@@ -40,6 +41,8 @@ struct EventPage {
     is_cut: bool,
     /// The events after the requested position are no longer retained.
     is_gap: bool,
+    /// The list starts with the oldest retained event, and there were earlier ones.
+    is_start_lost: bool,
 }
 
 /// Which events to keep when there are too many.
@@ -96,8 +99,14 @@ async fn read_events(
 ) -> Result<EventPage, Refusal> {
     let end = until.unwrap_or_else(|| applied(&call.ctx));
     let is_included = |event: &Event| until.is_none_or(|until| event.position.index <= until);
-    let mut list =
-        EventPage { events: VecDeque::new(), from, next: from, is_cut: false, is_gap: false };
+    let mut list = EventPage {
+        events: VecDeque::new(),
+        from,
+        next: from,
+        is_cut: false,
+        is_gap: false,
+        is_start_lost: false,
+    };
     for _ in 0..REQUESTS_MAX {
         let asked = Watch { after: Some(list.next), ..watch.clone() };
         let Watched { events, next } = poll_watch(call, asked).await?;
@@ -157,7 +166,7 @@ async fn read_newest_events(
                     first.rev().for_each(|event| list.events.push_front(event));
                     list.truncate_to_newest_page();
                 }
-                return Ok(list);
+                return Ok(EventPage { is_start_lost: !list.is_cut, ..list });
             }
             Err(refusal) => return Err(refusal),
         }
@@ -189,6 +198,9 @@ fn page_body(frame: &PageContext, list: &EventPage, terms: &QueryParams) -> Mark
             }
         }
         @if list.events.is_empty() { p #no-events .empty { "No events in the retained history." } }
+        @if list.is_start_lost {
+            p #history-start .note { "Earlier events are gone, because " (HISTORY_LIMITS) "." }
+        }
         @if list.is_cut { div .paging {
             // The older page shows the log as of the start of this page.
             a .button href={ "log?" (terms.with("at", list.from.index).to_query_string()) } {
@@ -250,7 +262,7 @@ fn describe_change(change: &Change) -> String {
     let has_code =
         change.error.as_ref().is_some_and(|it| EXITED_WITH.without_trailing_space().occurs_in(it));
     words.extend(change.exit_code.filter(|_| !has_code).map(|code| format!("exit code {code}")));
-    words.extend(change.rule.as_deref().map(rule_in_words));
+    words.extend(describe_rule(change));
     words.extend(change.intake.map(Intake::as_str).map(String::from));
     words.extend(change.progress.as_ref().map(|it| format!("{}% {}", it.percent, it.note)));
     words.extend(change.cron.as_ref().map(|cron| format!("cron {}", cron.name)));

@@ -568,6 +568,7 @@ fn events() -> impl Strategy<Value = Event> {
                 error: error.map(Into::into),
                 held_ms: held.map(Millis),
                 rule: rule.map(Box::new),
+                group_rule: None,
                 intake,
                 progress: progress.map(Box::new),
                 cron: cron.map(Box::new),
