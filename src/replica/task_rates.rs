@@ -159,11 +159,14 @@ pub(crate) struct TaskRates {
     series: Arc<BTreeMap<Arc<str>, Arc<TaskSeries>>>,
     next_eviction: Millis,
     last_loss: Option<Millis>,
+    /// The time of the first entry. After a restart, the node replays entries from before it.
+    first_entry: Option<Millis>,
 }
 
 impl TaskRates {
     /// Counts the submits of the entry that `machine` has just applied.
     pub(super) fn record_submits(&mut self, machine: &Machine, now: Millis, changes: &[Change]) {
+        self.first_entry.get_or_insert(now);
         if !machine.has_tasks() {
             return;
         }
@@ -217,6 +220,11 @@ impl TaskRates {
 
     pub(crate) fn get(&self, task: &str) -> Option<&TaskSeries> {
         self.series.get(task).map(|series| &**series)
+    }
+
+    /// Returns the time from which events are counted, on a node that started at `started`.
+    pub(crate) fn counted_since(&self, started: Millis) -> Millis {
+        self.first_entry.map_or(started, |first| first.min(started))
     }
 
     pub(crate) fn task_names(&self) -> impl Iterator<Item = &str> {

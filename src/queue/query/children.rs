@@ -14,6 +14,13 @@ use crate::queue::query::why_groups::format_utc;
 use crate::types::{JobId, Millis};
 
 impl Job {
+    /// Returns whether `id` is a prerequisite, a child, or the descendant that made a child fail.
+    pub(crate) fn has_waited_for(&self, id: JobId) -> bool {
+        let mut calls = self.signal_records().iter();
+        self.options().after.contains(id)
+            || calls.any(|it| it.child() == Some(id) || it.call_state().cause == Some(id))
+    }
+
     /// Returns whether the job has ended right after it read a failure or timeout of this child.
     pub(in crate::queue) fn has_ended_after_call_of(&self, child: &Self) -> bool {
         let call = self.wait_reopened_by_retry().and_then(|name| self.find_wait(name));

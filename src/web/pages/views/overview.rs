@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use crate::collections;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
+use crate::queue::index::workers::WorkerState;
 use crate::web::pages::charts::{BacklogHistory, Charts};
 use crate::web::pages::layout::{Content, PageContext, PageState, Tab, Warning, render_page};
 use crate::web::pages::search::StateCounts;
@@ -71,6 +72,7 @@ fn health_summary(
     let (tone, headline) = match (warning, problems, warnings) {
         (Some(Warning::NoLeader { .. }), ..) => ("bad", "No leader".into()),
         (Some(Warning::Behind), ..) => ("bad", "This node is out of sync".into()),
+        (None, 0, 0) if !frame.shows_current_state() => ("neutral", "No problems with jobs".into()),
         (None, 0, 0) => ("good", "Healthy".into()),
         (None, 0, _) => ("warn", format_count(warnings, "warning", "warnings")),
         (None, _, 0) => {
@@ -84,9 +86,8 @@ fn health_summary(
     let alive = status.nodes.iter().filter(|node| node.is_alive).count();
     let is_in_sync = is_in_sync && alive > 1;
     let counts = seen.machine.counts();
-    // A detached attempt is running, but not in a live worker's slot.
-    let detached = seen.machine.long_lease_views().take_while(|it| it.detached_ms.is_some());
-    let busy = counts.running.saturating_sub(detached.filter(|it| !it.is_stopping).count() as u64);
+    let live = seen.machine.workers().filter(|worker| worker.state == WorkerState::Live);
+    let busy: u64 = live.map(|worker| u64::from(seen.machine.occupied_slots(worker))).sum();
     html! {
         section #verdict class={ "verdict " (tone) } {
             div .title {

@@ -80,8 +80,9 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext, period: Period, started:
     html! {
         div .title {
             h1 { "Tasks" }
-            @if seen.rates.is_some() {
-                span .dim { "Counted by this node since " (frame.render_clock_time(since.max(started))) }
+            @if let Some(rates) = seen.rates {
+                @let since = since.max(rates.task_rates().counted_since(started));
+                span .dim { "Counted by this node since " (frame.render_clock_time(since)) }
                 nav .segments .actions aria-label="Time range" { @for other in Period::ALL {
                     a href=(frame.page_url(&format!("tasks?range={}", other.name)))
                         aria-current=[(other == period).then_some("true")] { (other.name) }
@@ -121,9 +122,10 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext, period: Period, started:
                 }
                 @if seen.rates.is_some() {
                     "Pending, retrying and running jobs are counted now, and the others over the "
-                    "period, even if they were purged. The failure rate leaves out the jobs that "
-                    "failed because of an input. Durations are those of the last attempts of the "
-                    "latest " (DURATIONS_MAX) " completed jobs. Each chart has its own scale."
+                    "period, even if they were retried or purged since. The failure rate leaves "
+                    "out the jobs that failed because of an input. Durations are those of the "
+                    "last attempts of the latest " (DURATIONS_MAX) " completed jobs. "
+                    "Each chart has its own scale."
                 }
             }
         }
@@ -133,10 +135,14 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext, period: Period, started:
 fn task_row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
     let Task { name, stored: StoredJobs { counts, retrying }, series, events } = *task;
     let all = task_filter(name);
-    let cell = |status: &str, count: u64| {
+    // A link leads to the jobs that are stored now, so it shows their number.
+    let cell = |status: &str, count: u64, stored: u64| {
+        let url = job_list_url(frame, &all.with("status", status));
         html! {
             td .end .zero[count == 0] .error[count > 0 && status == "failed"] data-label=(status) {
-                a href=(job_list_url(frame, &all.with("status", status))) { (number(count)) }
+                @if count == stored { a href=(url) { (number(count)) } } @else {
+                    (number(count)) " " div .detail { a href=(url) { (number(stored)) " stored" } }
+                }
             }
         }
     };
@@ -164,11 +170,11 @@ fn task_row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
             td .end data-label="new/min" {
                 @if events.is_some() { (format_ratio(submitted * 60_000, period.length_ms())) }
             }
-            (cell("pending", counts.pending))
-            (cell("retrying", retrying))
-            (cell("running", counts.running))
-            (cell("completed", events.map_or(counts.completed, |it| it.completed)))
-            (cell("failed", events.map_or(counts.failed, |it| it.failed)))
+            (cell("pending", counts.pending, counts.pending))
+            (cell("retrying", retrying, retrying))
+            (cell("running", counts.running, counts.running))
+            (cell("completed", events.map_or(counts.completed, |_| completed), counts.completed))
+            (cell("failed", events.map_or(counts.failed, |_| failed), counts.failed))
             td .end .zero[failed_alone == 0] .error[failed_alone > 0] data-label="failure rate" {
                 @if finished > 0 { (format_ratio(failed_alone * 100, finished)) "%" }
             }

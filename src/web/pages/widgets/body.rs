@@ -41,6 +41,9 @@ pub(crate) fn job_label(job: &Job) -> Markup {
 
 /// Returns the start of a job's command or payload. Never reads from disk.
 pub(crate) fn job_preview(job: &Job) -> String {
+    if let Some(size) = job.options().array_size().filter(|_| job.body.start().is_empty()) {
+        return format!("(array of {})", format_job_count(size.into()));
+    }
     if has_placeholder_payload(job) {
         return describe_task_input(job).map(|input| format!("({input})")).unwrap_or_default();
     }

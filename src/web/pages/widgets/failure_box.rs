@@ -2,12 +2,16 @@
 
 use maud::{Markup, html};
 
+use crate::format::number::Number;
 use crate::jobs::job::Status;
-use crate::queue::job::Job;
+use crate::phrases::TIMED_OUT;
+use crate::queue::job::{Job, Kind};
+use crate::types::Fence;
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::failure;
 use crate::web::pages::widgets::body::job_label;
-use crate::web::pages::widgets::links::job_url;
+use crate::web::pages::widgets::job_table::attempt_duration_ms;
+use crate::web::pages::widgets::links::{job_url, link_job_ids};
 
 /// Renders why the job, or the last attempt of a pending job, did not succeed.
 pub(crate) fn render_for_job(frame: &PageContext, job: &Job) -> Markup {
@@ -26,6 +30,35 @@ pub(crate) fn render_for_job(frame: &PageContext, job: &Job) -> Markup {
 pub(crate) fn render_for_other_job(frame: &PageContext, job: &Job, title: &str) -> Markup {
     let link = html! { p .line { a href=(job_url(frame, job.id)) { (job_label(job)) } } };
     render_failure_box(frame, job, "cause", title, &link)
+}
+
+/// Renders an attempt's error for a table, with the line that explains it.
+pub(crate) fn render_attempt_error(
+    frame: &PageContext,
+    job: &Job,
+    fence: Option<&Number>,
+    error: &str,
+) -> Markup {
+    let fence = fence.map(|fence| Fence(fence.0));
+    let mut past = job.extra.iter().flat_map(|extra| &extra.past);
+    let summary = match past.find(|past| Some(past.fence) == fence) {
+        Some(past) => past.summary.as_deref().map(String::from),
+        None => fence.and_then(|_| failure::error_summary(job)),
+    };
+    html! {
+        @if let Some(summary) = summary.filter(|it| !error.starts_with(it.as_str())) {
+            span .error { (link_job_ids(frame, job, &summary)) } " "
+            div .detail { (link_job_ids(frame, job, error)) }
+        } @else { span .error { (link_job_ids(frame, job, error)) } }
+    }
+}
+
+/// Returns whether a handler was told to stop. Unlike a command, it cannot always be killed, and
+/// its worker does not report whether it has returned.
+fn may_outlive_attempt(frame: &PageContext, job: &Job, error: &str) -> bool {
+    let was_cancelled_while_running =
+        job.status == Status::Cancelled && attempt_duration_ms(frame, job).is_some();
+    job.kind == Kind::Payload && (was_cancelled_while_running || TIMED_OUT.occurs_in(error))
 }
 
 fn render_failure_box(
@@ -49,8 +82,16 @@ fn render_failure_box(
             @if let Some(step) = failure::failed_step(job) {
                 p .line { "Last failed step: " bdi .task { (step) } }
             }
-            p .summary { (summary) }
-            @if !text.is_empty() && text.trim() != summary { pre tabindex="0" { (text) } }
+            p .summary { (link_job_ids(frame, job, &summary)) }
+            @if !text.is_empty() && text.trim() != summary {
+                pre tabindex="0" { (link_job_ids(frame, job, text)) }
+            }
+            @if may_outlive_attempt(frame, job, text) {
+                p .note {
+                    "The task may still be running. Its worker was told to stop it, but cannot "
+                    "interrupt a thread or a blocking call."
+                }
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::queue::job::Job;
 use crate::types::{CronName, GroupName, JobId, QueueName, WorkerId};
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::QueryParams;
@@ -45,6 +46,23 @@ pub(crate) fn job_url(frame: &PageContext, id: JobId) -> String {
 
 pub(crate) fn job_link(frame: &PageContext, id: JobId) -> Markup {
     html! { a .mono href=(job_url(frame, id)) { (short_id(id)) } }
+}
+
+/// Renders an error of `job`, with a link on each id of a job that it has waited for.
+pub(crate) fn link_job_ids(frame: &PageContext, job: &Job, text: &str) -> Markup {
+    let is_separator = |c: char| !c.is_alphanumeric();
+    html! {
+        @for part in text.split_inclusive(is_separator) {
+            @let word = part.trim_end_matches(is_separator);
+            @match word.parse().ok().filter(|id| job.has_waited_for(*id)) {
+                Some(id) => {
+                    a href=(job_url(frame, id)) { (word) }
+                    (part.get(word.len()..).unwrap_or_default())
+                },
+                None => (part),
+            }
+        }
+    }
 }
 
 pub(crate) fn batch_link(frame: &PageContext, callback: JobId) -> Markup {
