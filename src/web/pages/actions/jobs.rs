@@ -1,5 +1,7 @@
 //! Starts, retries, cancels and deletes jobs: the selected ones, or all that match a filter.
 
+use std::collections::BTreeSet;
+
 use maud::{Markup, html};
 
 use crate::client::bulk_changes::DependencyInfo;
@@ -9,7 +11,7 @@ use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::owners::format_owners;
 use crate::net::replica_queries;
-use crate::queue::job::Job;
+use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::types::{IdError, Index, JobId};
 use crate::web::pages::actions::{Confirmation, Outcome, require_field};
@@ -27,6 +29,10 @@ const JOBS_MAX: usize = 10_000;
 
 /// The field that extends a retry to the jobs that failed because of its targets.
 pub(crate) const DEPENDENTS: &str = "dependents";
+
+/// The field with the position in finish order of the last result that a form has shown. A job with
+/// a later position has run again since.
+pub(crate) const LAST_FINISH: &str = "last-finish";
 
 const SEARCH_TIMED_OUT: &str = "the search timed out: narrow the filter, or use the command line";
 
@@ -93,6 +99,11 @@ impl Operation {
         matches!(self, Self::Restart | Self::Cancel | Self::Purge)
     }
 
+    /// Returns whether the user chooses this operation because of how a job has ended.
+    fn depends_on_result(self) -> bool {
+        matches!(self, Self::Retry | Self::Restart | Self::Purge)
+    }
+
     pub(super) fn result_message(self, count: u64) -> String {
         let jobs = format_job_count(count);
         match self {
@@ -139,12 +150,18 @@ impl Operation {
                 "The saved steps, cursors and signals are deleted, so every step runs again. To \
                  continue after the last saved step, use Retry instead."
             }
-            Self::Cancel => "Running attempts are stopped. You can retry a cancelled job later.",
+            Self::Cancel => {
+                "Running attempts are told to stop. You can retry a cancelled job later."
+            }
             Self::Purge => "Deleting a job also deletes its output. This cannot be undone.",
         };
         let explanation = html! {
             p { (consequence) }
-            @if self == Self::Cancel { (descendants_notice(machine, &targets)) }
+            @if self == Self::Cancel {
+                (descendants_notice(machine, &targets))
+                (handlers_notice(targets.iter().copied()))
+            }
+            @if self == Self::Purge { (parents_notice(machine, &targets)) }
             @if self == Self::Purge && targets.iter().any(|job| job.is_array()) {
                 p .notice { "The elements of an array are deleted only if they are selected too." }
             }
@@ -174,6 +191,33 @@ fn descendants_notice(machine: &Machine, targets: &[&Job]) -> Markup {
         p #descendants .notice {
             "This also cancels " @if is_partial { "at least " }
             (format_count(count, "unfinished descendant", "unfinished descendants")) "."
+        }
+    } }
+}
+
+/// Warns that a cancellation cannot end a handler in the way that it ends a command.
+pub(super) fn handlers_notice<'a>(mut jobs: impl Iterator<Item = &'a Job>) -> Markup {
+    html! { @if jobs.any(|job| job.status == Status::Running && job.kind == Kind::Payload) {
+        p #handlers .notice {
+            "A handler that does not check for cancellation, such as a busy Python thread, keeps "
+            "running."
+        }
+    } }
+}
+
+/// Warns that deleting these jobs takes children from parents that could still be retried.
+fn parents_notice(machine: &Machine, targets: &[&Job]) -> Markup {
+    let parents = targets.iter().filter_map(|job| machine.caller_of(job));
+    let parents = parents.filter(|parent| Operation::Retry.applies_to_job(parent));
+    let mut parents: BTreeSet<JobId> = parents.map(|parent| parent.id).collect();
+    for job in targets {
+        parents.remove(&job.id);
+    }
+    html! { @if !parents.is_empty() {
+        p #parents .notice {
+            "This deletes children of " (format_count(parents.len() as u64, "parent", "parents"))
+            " that did not complete. A retry cannot run a deleted child or read its result, so a "
+            "parent that needs one can then only be restarted."
         }
     } }
 }
@@ -251,7 +295,9 @@ pub(super) async fn confirmation_for_selected(
                 }
             }
         };
-        let fields = targets.iter().map(|job| ("id", job.id.to_string())).collect();
+        let ids = targets.iter().map(|job| ("id", job.id.to_string()));
+        let last = last_finish_of(&targets).map(|order| (LAST_FINISH, order.to_string()));
+        let fields = ids.chain(last).collect();
         operation.build_confirmation(&look.machine, &frame, &targets, &scope, fields)
     })
     .await?
@@ -301,19 +347,53 @@ pub(crate) fn retry_dependents_checkbox(
     }
 }
 
-/// Returns the ids of `targets`, and optionally of the jobs that failed because of them.
-fn target_ids(machine: &Machine, targets: &[&Job], with_dependents: bool) -> Vec<JobId> {
-    let dependents =
-        if with_dependents { machine.jobs_failed_because_of(targets) } else { Vec::new() };
-    targets.iter().chain(&dependents).map(|job| job.id).collect()
+fn last_finish_of(jobs: &[&Job]) -> Option<u64> {
+    jobs.iter().filter_map(|job| Some(job.ending.as_ref()?.order)).max()
 }
 
-/// Returns the jobs that have failed because of these.
-pub(super) async fn failed_dependents(call: &Call, ids: Vec<JobId>) -> Result<Vec<JobId>, Refusal> {
+/// Returns the ids of `targets`, and the [`LAST_FINISH`] of these and optionally their dependents.
+fn ids_and_last_finish(
+    machine: &Machine,
+    targets: &[&Job],
+    with_dependents: bool,
+) -> (Vec<JobId>, Option<u64>) {
+    let dependents =
+        if with_dependents { machine.jobs_failed_because_of(targets) } else { Vec::new() };
+    let last_finish = last_finish_of(targets).max(last_finish_of(&dependents));
+    (targets.iter().map(|job| job.id).collect(), last_finish)
+}
+
+/// Removes the jobs that have finished after `last_finish`, and returns a refusal for each. With
+/// `with_dependents`, appends the jobs that had by then failed because of the remaining ones.
+///
+/// No request carries this condition, so a job can still finish again before the change arrives.
+pub(super) async fn select_current_targets(
+    call: &Call,
+    ids: Vec<JobId>,
+    last_finish: Option<u64>,
+    with_dependents: bool,
+) -> Result<(Vec<JobId>, Vec<Refusal>), Refusal> {
+    if last_finish.is_none() && !with_dependents {
+        return Ok((ids, Vec::new()));
+    }
     replica_queries::queue(&call.ctx, Consistency::Linearizable, move |machine| {
-        let causes: Vec<&Job> =
-            ids.iter().filter_map(|id| machine.job(*id)).map(|it| &**it).collect();
-        machine.jobs_failed_because_of(&causes).iter().map(|job| job.id).collect()
+        let is_newer = |job: &Job| {
+            job.ending.as_ref().zip(last_finish).is_some_and(|(ending, last)| ending.order > last)
+        };
+        let (stale, mut ids): (Vec<JobId>, Vec<JobId>) =
+            ids.into_iter().partition(|id| machine.job(*id).is_some_and(|job| is_newer(job)));
+        if with_dependents {
+            let causes: Vec<&Job> =
+                ids.iter().filter_map(|id| machine.job(*id)).map(|it| &**it).collect();
+            let dependents = machine.jobs_failed_because_of(&causes);
+            ids.extend(dependents.iter().filter(|job| !is_newer(job)).map(|job| job.id));
+        }
+        let refusal = |id| {
+            Refusal::failed_precondition(format!(
+                "job {id} has finished again since this form was opened: check its new result first"
+            ))
+        };
+        (ids, stale.into_iter().map(refusal).collect())
     })
     .await
 }
@@ -368,17 +448,18 @@ pub(super) async fn confirmation_for_filter_matches(
 }
 
 /// Returns the jobs that a form selects: by a confirmed filter, by a similar failure, or by id.
+/// Also returns a refusal for each job whose result is no longer the one that the user saw.
 async fn resolve_target_ids(
     call: &Call,
     frame: &PageContext,
     form: &mut Query,
     operation: Operation,
-) -> Result<Vec<JobId>, Refusal> {
+) -> Result<(Vec<JobId>, Vec<Refusal>), Refusal> {
     let (filter, like) = (form.text("filter")?, form.get::<JobId>("like")?);
     let (entry, count) = (form.get("entry")?.map(Index), form.get::<usize>("count")?);
     let is_confirmed = form.text("confirmed")?.is_some();
     let with_dependents = operation == Operation::Retry && form.text(DEPENDENTS)?.is_some();
-    let ids: Vec<JobId> = match (filter, like, entry) {
+    let (ids, last_finish) = match (filter, like, entry) {
         (Some(filter), _, Some(entry)) if is_confirmed => {
             let filter = parse_filter(frame, &filter)?;
             let limit = count.unwrap_or(usize::MAX);
@@ -388,25 +469,23 @@ async fn resolve_target_ids(
                 if found.is_partial && found.jobs.len() < limit {
                     return Err(Refusal::invalid(SEARCH_TIMED_OUT));
                 }
-                Ok(target_ids(machine, &found.jobs, with_dependents))
+                Ok(ids_and_last_finish(machine, &found.jobs, with_dependents))
             };
             read_state_at_log_index(call, entry, select).await??
         }
         (_, Some(like), Some(entry)) => {
             let select = move |machine: &Machine| {
-                target_ids(machine, &similar_failures(machine, like), with_dependents)
+                ids_and_last_finish(machine, &similar_failures(machine, like), with_dependents)
             };
             read_state_at_log_index(call, entry, select).await?
         }
-        _ => {
-            let mut ids = parse_selected_ids(form)?;
-            if with_dependents {
-                ids.extend(failed_dependents(call, ids.clone()).await?);
-            }
-            ids
-        }
+        _ => (parse_selected_ids(form)?, form.get(LAST_FINISH)?),
     };
-    if ids.is_empty() { Err(Refusal::invalid("no matching jobs")) } else { Ok(ids) }
+    if ids.is_empty() {
+        return Err(Refusal::invalid("no matching jobs"));
+    }
+    let last_finish = last_finish.filter(|_| operation.depends_on_result());
+    select_current_targets(call, ids, last_finish, with_dependents).await
 }
 
 /// `back` is the page on which the action began.
@@ -417,12 +496,13 @@ pub(super) async fn perform_operation(
     operation: Operation,
     back: &str,
 ) -> Result<Outcome, Refusal> {
-    let ids = resolve_target_ids(call, frame, form, operation).await?;
+    let (ids, mut skipped) = resolve_target_ids(call, frame, form, operation).await?;
     form.end()?;
     let own_id = back.split(['?', '#']).next().and_then(|page| page.rsplit('/').next());
     let is_own_page = own_id.and_then(|id| id.parse().ok()).is_some_and(|id: JobId| ids == [id]);
     let client = call.client();
     let results: Vec<Result<(), Refusal>> = match operation {
+        _ if ids.is_empty() => Vec::new(),
         Operation::RunNow => client.run_now(&ids).await?,
         Operation::Retry => retry_skipping_group_blockers(call, &ids).await?,
         Operation::Restart => {
@@ -438,16 +518,13 @@ pub(super) async fn perform_operation(
     if done > 0 && matches!(operation, Operation::Retry | Operation::Restart) {
         message = append_stale_result_count(call, &ids, message).await;
     }
-    match results.into_iter().find_map(Result::err) {
-        Some(refusal) if done == 0 => Err(refusal),
-        Some(refusal) => {
-            let skipped = format_job_count((ids.len() - done) as u64);
-            Ok(Outcome::Partial(format!("{message} {skipped} skipped: {}", refusal.message)))
-        }
+    skipped.extend(results.into_iter().filter_map(Result::err));
+    match skipped.first() {
+        Some(refusal) if done == 0 => Err(refusal.clone()),
         None if operation == Operation::Purge && is_own_page => {
             Ok(Outcome::Redirect { message, to: "jobs".into() })
         }
-        None => Ok(Outcome::Done(message)),
+        Some(_) | None => Ok(Outcome::with_skipped(message, &skipped)),
     }
 }
 

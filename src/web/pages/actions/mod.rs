@@ -16,8 +16,9 @@ use hyper::header::{ACCEPT, HOST, HeaderValue, REFERER};
 use maud::html;
 
 use self::confirmation::Confirmation;
-pub(crate) use self::jobs::{DEPENDENTS, Operation, retry_dependents_checkbox};
-pub(crate) use self::signal::{REPLACE_SIGNAL, SEND_SIGNAL};
+pub(crate) use self::jobs::{DEPENDENTS, LAST_FINISH, Operation, retry_dependents_checkbox};
+pub(crate) use self::signal::{EMPTY_VALUE, REPLACE_SIGNAL, SEND_SIGNAL};
+pub(crate) use self::submit::{CRON_VERSION, cron_version};
 pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
@@ -26,13 +27,12 @@ use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::types::JobId;
 use crate::web::pages::layout::{self, Content, PageContext, Warning};
-use crate::web::pages::widgets::display::capitalize;
+use crate::web::pages::widgets::display::{capitalize, format_job_count};
 use crate::web::pages::widgets::links::job_url;
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::web::response::{self, see_other};
 use crate::wire::message::{Code, Refusal};
-use crate::wire::rights;
 
 /// After this long without a leader, an action fails at once. An election takes much less time.
 const LEADERLESS_MS_MAX: u64 = 3000;
@@ -55,6 +55,15 @@ enum Outcome {
     Confirm(Confirmation),
 }
 
+impl Outcome {
+    /// Reports a change, which is partial if some jobs were `skipped`. The first reason is shown.
+    fn with_skipped(message: String, skipped: &[Refusal]) -> Self {
+        let Some(first) = skipped.first() else { return Self::Done(message) };
+        let jobs = format_job_count(skipped.len() as u64);
+        Self::Partial(format!("{message} {jobs} skipped: {}", first.message))
+    }
+}
+
 /// Returns the right that the leader requires for an action.
 pub(crate) fn required_right(action: &str) -> Right {
     match action {
@@ -71,8 +80,15 @@ pub(super) async fn handle_action(mut call: Call) -> Response {
     let frame = PageContext::new(&call);
     let is_script = call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain");
     let respond = if is_script { text_response_for_javascript } else { browser_page_response };
-    // Every action needs at least this right.
-    if let Err(refusal) = rights::check_role(&call.pass, Right::Submit) {
+    // Every action needs at least this right. The action is unknown until the body has been read,
+    // so the message cannot name the role that it needs.
+    if !call.pass.role.has(Right::Submit) {
+        let message = format!(
+            "the token of {} has the role {}, which allows no changes here: ask an admin",
+            call.pass.name,
+            call.pass.role.as_str()
+        );
+        let refusal = Refusal::new(Code::PermissionDenied, message);
         return response::with_connection_close(respond(
             &frame,
             Err(refusal),
@@ -195,7 +211,7 @@ async fn dispatch_action(
                 jobs::confirmation_for_selected(call, frame, form, operation).await
             }
             (None, Some(action)) => action.prepare_confirmation(call, frame, form).await,
-            (None, None) => settings::build_confirmation(form, &action),
+            (None, None) => settings::build_confirmation(call, form, &action).await,
         };
         return confirmation.map(Outcome::Confirm);
     }

@@ -1,6 +1,7 @@
 //! Sends a signal to a job, or corrects its value.
 
 use crate::jobs::bulk::RetryMode;
+use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::signals::{SendOptions, SignalReceipt};
 use crate::types::JobId;
@@ -14,11 +15,19 @@ use crate::wire::message::{Refusal, Reply, Request};
 pub(crate) const SEND_SIGNAL: &str = "send";
 pub(crate) const REPLACE_SIGNAL: &str = "replace-signal";
 
+/// The field that chooses an empty value. A value field that was left empty is a mistake.
+pub(crate) const EMPTY_VALUE: &str = "signal-empty";
+
 pub(super) async fn send(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
     let (_, receipt) = send_value(call, form, false).await?;
-    let message =
-        if receipt.duplicate { "The job already has this signal." } else { "Signal sent." };
-    Ok(Outcome::Done(message.into()))
+    let done = if receipt.duplicate { "The job already has this signal." } else { "Signal sent." };
+    Ok(match receipt.status {
+        Status::Failed | Status::Cancelled => Outcome::Partial(format!(
+            "{done} The job has ended as {}, and continues only if you retry it.",
+            receipt.status.as_str()
+        )),
+        Status::Pending | Status::Running | Status::Completed => Outcome::Done(done.into()),
+    })
 }
 
 pub(super) async fn replace_and_retry(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
@@ -27,7 +36,7 @@ pub(super) async fn replace_and_retry(call: &Call, form: &mut Query) -> Result<O
     let done = if receipt.duplicate { "The value is unchanged" } else { "Value replaced" };
     let mode = RetryMode::default();
     Ok(match retry_job(call, id, &Correction::default(), mode, with_dependents).await {
-        Ok(message) => Outcome::Done(format!("{done}. {message}")),
+        Ok((message, skipped)) => Outcome::with_skipped(format!("{done}. {message}"), &skipped),
         Err(refusal) if refusal.unknown => return Err(refusal),
         Err(refusal) => {
             Outcome::Partial(format!("{done}, but the retry failed: {}", refusal.message))
@@ -42,7 +51,14 @@ async fn send_value(
 ) -> Result<(JobId, SignalReceipt), Refusal> {
     let id: JobId = require_field(form.get("id")?, "id")?;
     let name = require_field(form.text("signal")?, "signal")?;
-    let value = form.text("signal-value")?.unwrap_or_default();
+    let value = match (form.text("signal-value")?, form.text(EMPTY_VALUE)?) {
+        (Some(value), None) => value,
+        (None, Some(_)) => String::new(),
+        (None, None) => return Err(Refusal::invalid("nothing was sent: enter a value")),
+        (Some(_), Some(_)) => {
+            return Err(Refusal::invalid("nothing was sent: for an empty value, clear the field"));
+        }
+    };
     let wait = if replace { None } else { form.text("signal-wait")? };
     let options = SendOptions { key: form.text("signal-key")?, replace, wait };
     form.end()?;

@@ -8,6 +8,7 @@ use crate::format::schedule;
 use crate::jobs::cron::{NewCron, Placing, UTC};
 use crate::jobs::job::NewJob;
 use crate::net::replica_queries;
+use crate::queue::index::crons::Cron;
 use crate::types::{CronName, JobId};
 use crate::web::pages::actions::{Outcome, require_field};
 use crate::web::pages::widgets::body::TASK_INPUT;
@@ -20,6 +21,14 @@ use crate::wire::reads::Consistency;
 
 /// How long a redirect waits for this node to apply the change that the next page shows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The field with the [`cron_version`] from which an Edit form was filled in.
+pub(crate) const CRON_VERSION: &str = "cron-version";
+
+/// Identifies a cron's definition. A pause or a run does not change it.
+pub(crate) fn cron_version(cron: &Cron) -> String {
+    hex::encode(cron.content.0)
+}
 
 pub(super) async fn submit_job(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
     let job = match (form.text("object")?, form.get::<JobId>("like")?) {
@@ -67,22 +76,36 @@ pub(super) async fn save_cron(
     form: &mut Query,
     is_edit: bool,
 ) -> Result<Outcome, Refusal> {
-    let name: CronName = require_field(form.get("cron")?, "cron")?;
+    let name = require_field(form.text("cron")?, "cron")?;
+    let name = CronName::new(name.trim())
+        .map_err(|error| Refusal::invalid(format!("invalid cron name: {error}")))?;
     let spec = require_field(form.text("spec")?, "spec")?;
     let spec = schedule::spec(spec.trim()).map_err(Refusal::invalid)?;
     let tz = form.text("tz")?.map_or_else(|| UTC.into(), |tz| tz.trim().to_owned());
     let missed = form.get("missed")?.unwrap_or_default();
-    let wanted = name.clone();
-    let original = replica_queries::look(&call.ctx, move |look| {
-        look.machine.crons().get(&wanted).map(|cron| cron.new.body.clone())
+    let (wanted, shown_version) = (name.clone(), form.text(CRON_VERSION)?);
+    let current = replica_queries::queue(&call.ctx, Consistency::Linearizable, move |machine| {
+        machine.crons().get(&wanted).cloned()
     });
-    let original = original.await?;
-    if is_edit && original.is_none() {
+    let current = current.await?;
+    if is_edit && current.is_none() {
         return Err(Refusal::not_found(format!("cron {name} has been deleted")));
     }
-    let NewJob { queue, body, options, .. } = job_fields::parse_job_form(form, original.as_ref())?;
+    let original = current.as_ref().map(|cron| &cron.new.body);
+    let NewJob { queue, body, options, .. } = job_fields::parse_job_form(form, original)?;
     form.end()?;
     let cron = NewCron { name: name.clone(), spec, tz, missed, queue, body, options };
+    // A form that was sent twice has made the change itself. No request carries this condition, so
+    // a change between this check and the next request is still overwritten.
+    if let Some((current, shown)) = current.zip(shown_version)
+        && cron_version(&current) != shown
+        && *current.new != cron
+    {
+        return Err(Refusal::failed_precondition(format!(
+            "Not saved: cron {name} has changed since this form was opened. Copy your changes, \
+             and open Edit again."
+        )));
+    }
     let placing = Placing { replace: is_edit, ..Placing::default() };
     let added = call.client().place_cron(cron, placing).await.map_err(|error| {
         let refusal = Refusal::from(&error);

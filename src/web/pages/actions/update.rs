@@ -10,10 +10,12 @@ use crate::jobs::job::correction::Correction;
 use crate::jobs::options::PRIORITY_DEFAULT;
 use crate::types::JobId;
 use crate::web::pages::actions::jobs::{
-    DEPENDENTS, append_stale_result_count, failed_dependents, retry_skipping_group_blockers,
+    DEPENDENTS, LAST_FINISH, append_stale_result_count, retry_skipping_group_blockers,
+    select_current_targets,
 };
 use crate::web::pages::actions::submit::redirect_after_catch_up;
 use crate::web::pages::actions::{Outcome, require_field};
+use crate::web::pages::widgets::display::format_count;
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -31,10 +33,23 @@ pub(super) async fn update_or_retry_job(
     let mode = RetryMode::from_options(restart.is_some(), &redo).map_err(Refusal::invalid)?;
     let correction = parse_edited_fields(form)?;
     let with_dependents = form.text(DEPENDENTS)?.is_some();
+    let last_finish = form.get(LAST_FINISH)?;
     form.end()?;
     let message = if is_retry {
+        let (_, stale) = select_current_targets(call, vec![id], last_finish, false).await?;
+        stale.into_iter().next().map_or(Ok(()), Err)?;
         call.client().forget_failures(&[id], &redo).await?;
-        retry_job(call, id, &correction, mode, with_dependents).await?
+        match retry_job(call, id, &correction, mode, with_dependents).await {
+            Ok((message, skipped)) if skipped.is_empty() => message,
+            Ok((message, skipped)) => return Ok(Outcome::with_skipped(message, &skipped)),
+            Err(refusal) if redo.is_empty() || refusal.unknown => return Err(refusal),
+            Err(refusal) => {
+                return Ok(Outcome::Partial(format!(
+                    "The saved failure was deleted, but the retry failed: {}",
+                    refusal.message
+                )));
+            }
+        }
     } else if correction.is_empty() {
         "Job unchanged.".into()
     } else {
@@ -45,21 +60,30 @@ pub(super) async fn update_or_retry_job(
     Ok(redirect_after_catch_up(call, message, format!("jobs/{id}")).await)
 }
 
-/// Retries one job, and returns the message for the user.
+/// Retries one job. Returns the message for the user, and why any dependents were skipped.
 pub(super) async fn retry_job(
     call: &Call,
     id: JobId,
     correction: &Correction,
     mode: RetryMode,
     with_dependents: bool,
-) -> Result<String, Refusal> {
-    let dependents =
-        if with_dependents { failed_dependents(call, vec![id]).await? } else { Vec::new() };
+) -> Result<(String, Vec<Refusal>), Refusal> {
+    let (mut dependents, _) = select_current_targets(call, vec![id], None, with_dependents).await?;
+    dependents.retain(|other| *other != id);
     fail_if_any_rejected(call.client().find_elements_and_retry(&[id], correction, mode).await?)?;
+    let mut skipped = Vec::new();
     if !dependents.is_empty() {
-        fail_if_any_rejected(retry_skipping_group_blockers(call, &dependents).await?)?;
+        skipped = match retry_skipping_group_blockers(call, &dependents).await {
+            Ok(results) => results.into_iter().filter_map(Result::err).collect(),
+            Err(refusal) if refusal.unknown => return Err(refusal),
+            Err(refusal) => vec![refusal; dependents.len()],
+        };
     }
-    Ok(append_stale_result_count(call, &[id], "Job requeued.".into()).await)
+    let message = match dependents.len().saturating_sub(skipped.len()) as u64 {
+        0 => "Job requeued.".into(),
+        count => format!("Job requeued, with {}.", format_count(count, "dependent", "dependents")),
+    };
+    Ok((append_stale_result_count(call, &[id], message).await, skipped))
 }
 
 fn fail_if_any_rejected(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {

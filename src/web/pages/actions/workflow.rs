@@ -1,5 +1,7 @@
 //! Retries or cancels a workflow as a whole.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 
 use crate::net::replica_queries;
@@ -7,7 +9,9 @@ use crate::queue::job::Job;
 use crate::queue::query::workflow::Stage;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
-use crate::web::pages::actions::jobs::{append_stale_result_count, other_owners_notice_or_denial};
+use crate::web::pages::actions::jobs::{
+    append_stale_result_count, handlers_notice, other_owners_notice_or_denial,
+};
 use crate::web::pages::actions::{Confirmation, Operation, Outcome, require_field};
 use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::display::{format_count, format_job_count};
@@ -61,7 +65,7 @@ impl WorkflowAction {
             }
             Self::Cancel => {
                 "Every unfinished job of the workflow is cancelled, and running attempts are \
-                 stopped. You can retry the workflow later."
+                 told to stop. You can retry the workflow later."
             }
         }
     }
@@ -91,18 +95,28 @@ impl WorkflowAction {
                 }
             }
             let skipped = other_owners_notice_or_denial(&foreign, all().map(own).sum())?;
-            let stages = all().map(|stage| (stage.name, own(stage))).filter(|(_, own)| *own > 0);
-            self.build_confirmation(id, &stages.collect::<Vec<_>>(), &skipped)
+            let mut stages: Vec<(&str, u64)> = Vec::new();
+            let mut positions = BTreeMap::new();
+            for (name, own) in all().map(|it| (it.name, own(it))).filter(|(_, own)| *own > 0) {
+                let position = *positions.entry(name).or_insert(stages.len());
+                match stages.get_mut(position) {
+                    Some((_, total)) => *total += own,
+                    None => stages.push((name, own)),
+                }
+            }
+            let jobs = all().flat_map(|stage| stage.jobs.iter().copied());
+            let notices = html! { (skipped) @if self == Self::Cancel { (handlers_notice(jobs)) } };
+            self.build_confirmation(id, &stages, &notices)
         })
         .await?
     }
 
-    /// `stages` has the name and the number of targets of each affected stage.
+    /// `stages` has each name of an affected stage once, with its number of targets.
     fn build_confirmation(
         self,
         id: JobId,
         stages: &[(&str, u64)],
-        skipped: &Markup,
+        notices: &Markup,
     ) -> Result<Confirmation, Refusal> {
         let operation = self.operation();
         if stages.is_empty() {
@@ -122,7 +136,7 @@ impl WorkflowAction {
                     "and " (format_count(more, "more stage", "more stages"))
                 } }
             }
-            (skipped)
+            (notices)
         };
         let total = stages.iter().map(|(_, targets)| targets).sum();
         Ok(Confirmation {

@@ -8,6 +8,7 @@ use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::CronName;
+use crate::web::pages::actions::{CRON_VERSION, cron_version};
 use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
 use crate::web::pages::views::cron::{find_cron, missed_run_policy_label};
 use crate::web::pages::widgets::job_fields::{self, Template};
@@ -41,6 +42,9 @@ fn page_content(frame: &PageContext, existing: Option<&Cron>) -> Content {
         div .title { h1 { (title) } }
         form .card .fields .narrow method="post" action={ (frame.root_path) "do" } {
             input type="hidden" name="do" value=(action);
+            @if let Some(cron) = existing {
+                input type="hidden" name=(CRON_VERSION) value=(cron_version(cron));
+            }
             @if let Some(source) = existing.and_then(|cron| cron.source.as_ref()) {
                 p .notice .wide {
                     "This cron was imported from " code { (source) } ". Applying that file again "

@@ -115,6 +115,7 @@ fn page_content(
                     (failure_box::render_for_other_job(frame, cause, "An earlier job did not complete"))
                 }
                 (failure_box::render_for_job(frame, job))
+                (unconfirmed_stop_notice(seen, frame, job))
                 (job_relations::ended_call_notice(seen, job))
                 @if !seen.machine.has_call_ended(job) {
                     (job_signals::render_replace_form(seen, frame, job))
@@ -182,17 +183,20 @@ fn action_buttons(
         && (job.kind == Kind::Payload || frame.may_submit_command_jobs())
         && body::describe_task_input(job).is_none()
         && !frame.readable_options(job.options()).has_hidden_values();
+    let needs_restart = job_signals::has_lost_child(seen, job);
+    let is_retry_likely = !is_in_workflow && !needs_restart;
     html! {
         div .actions {
             @for operation in [Operation::RunNow, Operation::Retry] {
-                @let is_likely = operation == Operation::RunNow || !is_in_workflow;
+                @let is_likely = operation == Operation::RunNow || is_retry_likely;
                 @let button = if is_likely { primary_button } else { button };
                 @if is_offered(operation) && !seen.machine.has_stale_checkpoints(job) {
                     (button(frame, operation.label(), operation.action_name(), &[("id", &id)]))
                 }
             }
             @if (job.has_checkpoints() || job.has_waits_or_signals()) && is_offered(Operation::Restart) {
-                (confirm_button(frame, "Restart", Operation::Restart.action_name(), &[("id", &id)]))
+                @let button = if needs_restart { primary_confirm_button } else { confirm_button };
+                (button(frame, "Restart", Operation::Restart.action_name(), &[("id", &id)]))
             }
             @if let Some(title) = edit {
                 a .button href={ (id) "/edit" } { (title) }
@@ -216,13 +220,25 @@ fn workflow_card(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_stalle
             span { "This job is part of a workflow." }
             div .actions {
                 a .button href=(workflow_url(frame, job.id)) { "View workflow" }
-                @let is_repairable = seen.machine.is_rerun_by_workflow_retry(job);
+                @let is_repairable = seen.machine.is_rerun_by_workflow_retry(job)
+                    && !job_signals::has_lost_child(seen, job);
                 @if frame.may_change(job) && (is_stalled || is_repairable) {
                     @let id = job.id.to_string();
                     (primary_confirm_button(
                         frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]
                     ))
                 }
+            }
+        }
+    }
+}
+
+fn unconfirmed_stop_notice(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
+    html! {
+        @if let Some(attempt) = seen.machine.stopping_attempts().get(job.id) {
+            p #stopping .notice {
+                "Worker " (worker_link(frame, &attempt.worker))
+                " has not yet confirmed that the last attempt has stopped."
             }
         }
     }
@@ -268,15 +284,17 @@ fn render_attempts(frame: &PageContext, job: &Job) -> Markup {
                     th { "Attempt" } th { "Worker" } th { "Started" } th .end { "Duration" }
                     th { "Result" }
                 } }
-                tbody { @for event in timeline(&view).iter().rev() { (attempt_row(frame, event)) } }
+                tbody { @for event in timeline(&view).iter().rev() {
+                    (attempt_row(frame, job, event))
+                } }
             } }
             @if first.attempt > 1 { p .note { "Earlier attempts are not kept." } }
         }
     }
 }
 
-fn attempt_row(frame: &PageContext, event: &Event) -> Markup {
-    let Event::Attempt { attempt, worker, started_ms, ended_ms, error, .. } = event else {
+fn attempt_row(frame: &PageContext, job: &Job, event: &Event) -> Markup {
+    let Event::Attempt { attempt, worker, fence, started_ms, ended_ms, error, .. } = event else {
         return html! {};
     };
     let (started, ended) = (started_ms.as_ref(), ended_ms.as_ref());
@@ -289,8 +307,9 @@ fn attempt_row(frame: &PageContext, event: &Event) -> Markup {
                 (roughly(ended.0.saturating_sub(started.0)))
             } }
             td .main {
-                @if let Some(error) = error { span .error { (error) } }
-                @else if ended.is_some() { "Finished" } @else { "Running" }
+                @if let Some(error) = error {
+                    (failure_box::render_attempt_error(frame, job, fence.as_ref(), error))
+                } @else if ended.is_some() { "Finished" } @else { "Running" }
             }
         }
     }

@@ -6,8 +6,9 @@ use crate::jobs::job::Status;
 use crate::jobs::job::children::ChildStatus;
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
+use crate::types::JobId;
 use crate::web::pages::actions::{
-    Operation, REPLACE_SIGNAL, SEND_SIGNAL, retry_dependents_checkbox,
+    EMPTY_VALUE, Operation, REPLACE_SIGNAL, SEND_SIGNAL, retry_dependents_checkbox,
 };
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
@@ -66,9 +67,16 @@ pub(super) fn render_awaited_signal_or_sleep(
                 // `data-key` keeps a half-typed value from being sent to the job's next wait.
                 form .inline method="post" action={ (frame.root_path) "do" } data-key=(round) {
                     (target)
-                    @if !wait.sleep { (value_field(job)) }
-                    button .primary[!has_buttons] name="do" value=(SEND_SIGNAL) {
-                        (if wait.sleep { "Wake now" } else { "Send" })
+                    input type="hidden" name="do" value=(SEND_SIGNAL);
+                    @if wait.sleep { button .primary name=(EMPTY_VALUE) value="yes" { "Wake now" } }
+                    @else { (value_field(job)) button .primary[!has_buttons] { "Send" } }
+                }
+                @if !wait.sleep && !is_task(job) {
+                    form method="post" action={ (frame.root_path) "do" }
+                        data-key={ "empty " (round) } {
+                        (target)
+                        input type="hidden" name="do" value=(SEND_SIGNAL);
+                        (empty_value_button("Send an empty value"))
                     }
                 }
                 @if !wait.sleep { (value_hint(job)) }
@@ -90,14 +98,17 @@ pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job
                     Some(value) => code { bdi { (payload_preview(value)) } },
                     None => "an empty value",
                 }
-                ". If you replace that, it keeps its steps."
+                ". If that caused the failure, replace it: the job keeps its steps. Otherwise, a "
+                "plain retry keeps the value."
             }
             form method="post" action={ (frame.root_path) "do" } data-key=(last.name) {
                 div .inline {
                     (target_fields(job, &last, last.key.as_deref()))
                     (value_field(job))
-                    button .primary name="do" value=(REPLACE_SIGNAL) { "Replace and retry" }
+                    input type="hidden" name="do" value=(REPLACE_SIGNAL);
+                    button { "Replace and retry" }
                 }
+                @if !is_task(job) { (empty_value_button("Retry with an empty value")) }
                 (value_hint(job))
                 (retry_dependents_checkbox(seen.machine, Operation::Retry, &[job]))
             }
@@ -105,11 +116,28 @@ pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job
     }
 }
 
+/// Returns the id of the child that a retry of this job would call again.
+fn child_reopened_by_retry(seen: &PageState<'_>, job: &Job) -> Option<JobId> {
+    let name = job.wait_reopened_by_retry()?;
+    let call = seen.machine.signals_of(job).into_iter().rfind(|it| it.is_wait_named(name))?;
+    call.child.filter(|_| !call.awaits_room)
+}
+
+/// Returns whether a retry would stop at a call whose child has been purged.
+pub(super) fn has_lost_child(seen: &PageState<'_>, job: &Job) -> bool {
+    child_reopened_by_retry(seen, job).is_some_and(|id| seen.machine.job(id).is_none())
+}
+
 /// Says that a retry starts the wait again at which the job has stopped.
 pub(super) fn render_retry_notice(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let Some(name) = job.wait_reopened_by_retry() else { return html! {} };
-    let call = seen.machine.signals_of(job).into_iter().rfind(|it| it.is_wait_named(name));
-    let child = call.and_then(|it| it.child).and_then(|id| seen.machine.job(id));
+    if has_lost_child(seen, job) {
+        return html! { p #lost-child .notice {
+            "The child of the call " bdi .task { (name) } " has been deleted, so that call fails "
+            "again in a retry. Restart this job instead."
+        } };
+    }
+    let child = child_reopened_by_retry(seen, job).and_then(|id| seen.machine.job(id));
     let failed = child.filter(|it| matches!(it.status, Status::Failed | Status::Cancelled));
     html! {
         section #reopened-wait .card {
@@ -137,8 +165,12 @@ fn target_fields(job: &Job, wait: &Signal, key: Option<&str>) -> Markup {
 fn value_field(job: &Job) -> Markup {
     html! {
         input name="signal-value" placeholder=(if is_task(job) { "JSON" } else { "Value" })
-            aria-label="Value" autocomplete="off" required[is_task(job)];
+            aria-label="Value" autocomplete="off" required;
     }
+}
+
+fn empty_value_button(label: &str) -> Markup {
+    html! { p { button .small name=(EMPTY_VALUE) value="yes" formnovalidate { (label) } } }
 }
 
 fn value_hint(job: &Job) -> Markup {

@@ -74,13 +74,16 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
             } }
             tbody data-hold { @for worker in workers.iter().take(SHOWN) {
                 @let detached = detached.get(&worker.id).copied().unwrap_or_default();
-                @let running = seen.machine.occupied_slots(worker).into();
                 @let selection = seen.machine.worker_job_filter(&worker.id);
                 @let account = account(worker);
-                (worker_row(frame, worker, running, detached, free(worker), &selection, account))
+                (worker_row(seen, frame, worker, detached, free(worker), &selection, account))
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
+        @if workers.iter().any(|it| matches!(it.serves, Serves::Payloads(_))) { p .note {
+            "A handler that keeps running after a cancellation or a timeout is not counted in the "
+            "slots in use."
+        } }
         (render_device_holders(seen, frame, &workers))
         (CliAndCurl::new("workers", "workers").render(frame))
     }
@@ -121,9 +124,9 @@ fn render_device_holders(seen: &PageState<'_>, frame: &PageContext, workers: &[&
 
 /// `free` and `account` are `None` if the table lacks their columns.
 fn worker_row(
+    seen: &PageState<'_>,
     frame: &PageContext,
     worker: &Worker,
-    running: u64,
     detached: u32,
     free: Option<Vec<String>>,
     selection: &Selection,
@@ -131,12 +134,19 @@ fn worker_row(
 ) -> Markup {
     let target = [("worker", worker.id.as_str())];
     let is_live = worker.state == WorkerState::Live;
+    let running = u64::from(seen.machine.occupied_slots(worker));
+    // A drain ends with the process, but a quiet worker is still quiet when it starts again.
+    let stays_quiet = !is_live && worker.intake == Intake::Quiet;
     let (tone, label) = match (worker.state, worker.intake) {
         (WorkerState::Lost, _) => ("failed", "Lost"),
         (WorkerState::Left, _) => ("cancelled", "Stopped"),
         // Only the leader detects a lost worker.
         (WorkerState::Live, _) if frame.shows_current_state() && frame.warning.is_some() => {
             ("cancelled", "Unknown")
+        }
+        // The worker is stopping, or handlers whose attempts have ended block all of its slots.
+        (WorkerState::Live, Intake::Open) if seen.machine.is_worker_draining(&worker.id) => {
+            ("warn", "Not accepting jobs")
         }
         (WorkerState::Live, Intake::Open) => ("completed", "Live"),
         (WorkerState::Live, Intake::Quiet) => ("warn", "Quiet"),
@@ -147,6 +157,7 @@ fn worker_row(
             td .main { strong { (worker_link(frame, &worker.id)) } }
             td {
                 (badge(tone, label))
+                @if stays_quiet { " " (badge("warn", "Quiet")) }
                 @if detached > 0 { " " (badge("warn", &format!("{detached} detached"))) }
             }
             td .nowrap { @if is_live {
@@ -180,8 +191,12 @@ fn worker_row(
             td .buttons {
                 @if is_live && worker.intake == Intake::Open {
                     (button(frame, "Quiet", "quiet", &target))
+                } @else if is_live || stays_quiet {
+                    (button(frame, "Resume", "resume-worker", &target))
+                }
+                @if is_live && worker.intake != Intake::Drain {
                     (confirm_button(frame, "Drain", "drain-worker", &target))
-                } @else if is_live { (button(frame, "Resume", "resume-worker", &target)) }
+                }
                 @if detached > 0 { (confirm_button(frame, "Forget", "forget-worker", &target)) }
             }
         }

@@ -2,6 +2,8 @@
 
 use maud::{Markup, html};
 
+use crate::queue::queues::Rules;
+use crate::types::QueueName;
 use crate::web::pages::actions::{CANCEL_WORKFLOW, required_right};
 use crate::web::pages::layout::PageContext;
 
@@ -56,6 +58,24 @@ pub(crate) fn primary_confirm_button(
 ) -> Markup {
     let button = html! { button .primary name="ask" value=(action) { (label) "\u{2026}" } };
     action_form_if_allowed(frame, action, fields, &button)
+}
+
+/// Renders the buttons that pause and resume a queue. One request ends both a pause and a drain.
+pub(crate) fn pause_and_resume_buttons(
+    frame: &PageContext,
+    name: &QueueName,
+    rules: &Rules,
+) -> Markup {
+    let target = [("queue", name.as_str())];
+    let resume = match (rules.paused_ms, rules.draining_ms) {
+        (None, None) => None,
+        (Some(_), Some(_)) => Some("Resume and end drain"),
+        (Some(_), None) | (None, Some(_)) => Some("Resume"),
+    };
+    html! {
+        @if rules.paused_ms.is_none() { (button(frame, "Pause", "pause", &target)) }
+        @if let Some(label) = resume { (button(frame, label, "resume", &target)) }
+    }
 }
 
 fn action_form_if_allowed(

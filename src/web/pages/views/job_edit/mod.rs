@@ -10,7 +10,9 @@ use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::{JobId, Tag};
-use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, retry_dependents_checkbox};
+use crate::web::pages::actions::{
+    LAST_FINISH, Operation, RETRY_CORRECTED, UPDATE, retry_dependents_checkbox,
+};
 use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::short_id;
@@ -78,6 +80,9 @@ fn page_content(machine: &Machine, frame: &PageContext, job: &Job, title: &'stat
         form .card .fields .narrow method="post" action={ (frame.root_path) "do" } {
             input type="hidden" name="do" value=(if is_pending { UPDATE } else { RETRY_CORRECTED });
             input type="hidden" name="id" value=(job.id);
+            @if let Some(ending) = job.ending.as_ref().filter(|_| !job.is_array()) {
+                input type="hidden" name=(LAST_FINISH) value=(ending.order);
+            }
             p .wide .line { (job_label(job)) }
             p .wide .dim {
                 @if !job.is_array() { "The job keeps its id, its saved steps and its dependents." }

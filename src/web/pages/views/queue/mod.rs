@@ -15,9 +15,9 @@ use crate::web::pages::charts::{BacklogHistory, Charts};
 use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::search::{JobFilter, QueryParams, StateCounts};
 use crate::web::pages::views::{failed, health};
-use crate::web::pages::widgets::buttons::confirm_button;
+use crate::web::pages::widgets::buttons::{confirm_button, pause_and_resume_buttons};
 use crate::web::pages::widgets::links::{breadcrumb, job_list_url};
-use crate::web::pages::widgets::queue_table::{pause_or_resume_button, rule_badges};
+use crate::web::pages::widgets::queue_table::rule_badges;
 use crate::web::pages::widgets::{job_table, states};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -41,7 +41,7 @@ pub(crate) async fn serve_page(
                 h1 { (name) }
                 span { (rule_badges(&rules)) }
                 div .actions {
-                    (pause_or_resume_button(frame, &name, &rules))
+                    (pause_and_resume_buttons(frame, &name, &rules))
                     @if rules.draining_ms.is_none() {
                         (confirm_button(frame, "Drain", "drain", &[("queue", name.as_str())]))
                     }
