@@ -6,6 +6,7 @@ use maud::{Markup, html};
 
 use crate::jobs::access::Right;
 use crate::jobs::options::Options;
+use crate::jobs::output_path::expand_placeholders;
 use crate::net::http::messages::Response;
 use crate::queue::job::Kind;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
@@ -21,7 +22,7 @@ pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let like: Option<JobId> = call.query.get("like")?;
     render_page(call, Tab::Jobs, move |seen, frame| {
         frame.require_live_view_and_right(Right::Submit)?;
-        let Some(id) = like else { return Ok(page_content(frame, None)) };
+        let Some(id) = like else { return Ok(page_content(frame, None, &[])) };
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
         if job.is_array() {
             return Err(Refusal::failed_precondition(format!(
@@ -47,13 +48,34 @@ pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
         // The copy belongs to the viewer, and only an admin can choose an owned command's group.
         let gets_owner = job.kind == Kind::Command && seen.machine.keys().is_recording_owners();
         options.group.take_if(|_| gets_owner && !frame.is_live_view_with_right(Right::Admin));
+        let files = remove_shared_output_files(&mut options);
         let template = Template { queue: &job.queue, body: &body, options: &options };
-        Ok(page_content(frame, Some((id, &template))))
+        Ok(page_content(frame, Some((id, &template)), &files))
     })
     .await
 }
 
-fn page_content(frame: &PageContext, original: Option<(JobId, &Template<'_>)>) -> Content {
+/// Removes the output paths in which a copy would overwrite the original's output. Returns each
+/// option's name and path.
+fn remove_shared_output_files(options: &mut Options) -> Vec<(&'static str, String)> {
+    let Some(mut setup) = options.setup.as_deref().cloned() else { return Vec::new() };
+    let is_shared = |path: &mut String| {
+        let [one, other] = [0, 1].map(|byte| expand_placeholders(path, JobId([byte; 16]), 1));
+        one == other
+    };
+    let paths = [("stdout", &mut setup.stdout_path), ("stderr", &mut setup.stderr_path)];
+    let removed = paths.into_iter().filter_map(|(name, it)| Some((name, it.take_if(is_shared)?)));
+    let removed = removed.collect();
+    options.setup = setup.shared();
+    removed
+}
+
+/// `files` are the original's output files that the copy does not use.
+fn page_content(
+    frame: &PageContext,
+    original: Option<(JobId, &Template<'_>)>,
+    files: &[(&str, String)],
+) -> Content {
     let title = if original.is_some() { "Duplicate job" } else { "New job" };
     let back = original.map_or_else(|| frame.page_url("jobs"), |(id, _)| job_url(frame, id));
     let body = html! {
@@ -65,6 +87,10 @@ fn page_content(frame: &PageContext, original: Option<(JobId, &Template<'_>)>) -
                 input type="hidden" name="like" value=(id);
                 p .wide { "This submits a new job, based on job " (job_link(frame, id)) "." }
                 (uncopied_options_notice(template.options))
+                @for (name, path) in files { p .notice .wide {
+                    "Not copied: the " (name) " file " code { bdi { (path) } } ", which the copy "
+                    "would overwrite. To write a file, set " code { (name) } " under Advanced."
+                } }
             }
             (job_fields::render(frame, original.map(|(_, template)| template)))
             p .form-error .wide role="alert" {}
