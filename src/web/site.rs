@@ -176,7 +176,11 @@ async fn serve_request(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bo
     }
     let pass = match head.extensions.get() {
         Some(Admitted(Ok(pass))) => Arc::clone(pass),
-        Some(Admitted(Err(refusal))) => return reject_caller(refusal, is_api),
+        Some(Admitted(Err(refusal))) => {
+            // A page asks in this way why its heartbeats have stopped, and a prompt would block it.
+            let is_probe = head.method == Method::HEAD && head.uri.path() == "/ui/live";
+            return reject_caller(refusal, is_api || is_probe);
+        }
         None => return response::refused(&Refusal::internal("the request was not authenticated")),
     };
     let job_token = AttemptId::from_pass(&pass);

@@ -1,6 +1,8 @@
 // Listens to the node's heartbeats: reloads after a change, warns about stale data, and fails over.
 
-import { base, body, closest, find, findAll, isLive, setText } from './dom.js';
+import {
+  TOKEN_REJECTED, UNAUTHORIZED, base, body, closest, find, findAll, isLive, setText,
+} from './dom.js';
 import { loaded, refresh } from './refresh.js';
 import { toast } from './toast.js';
 
@@ -36,6 +38,8 @@ let index = '';
 let nodeWarning = find('#warning')?.textContent ?? '';
 let isPaused = false;
 let isProbing = false;
+/** Whether the node responds, but no longer accepts the token. */
+let isRejected = false;
 
 function connect() {
   stream?.close();
@@ -44,6 +48,7 @@ function connect() {
   stream.onmessage = (event) => {
     const beat = JSON.parse(event.data);
     [heardAt, errors, nodeWarning] = [performance.now(), 0, beat.warning ?? ''];
+    isRejected = false;
     const isDue = beat.index !== index || heardAt - loaded.at > IDLE_REFRESH_MS;
     index = beat.index;
     if (isLive && !isPaused && isDue) refresh();
@@ -73,7 +78,8 @@ function check() {
   wasStale = isSilent || isStale;
   const asOf = `Data as of ${loaded.date.toLocaleTimeString('en-GB')}.`;
   let warning = nodeWarning;
-  if (isSilent) warning = `${location.host} is not responding. ${asOf}`;
+  if (isRejected) warning = `${TOKEN_REJECTED} ${asOf}`;
+  else if (isSilent) warning = `${location.host} is not responding. ${asOf}`;
   else if (isStale && !warning) warning = `This page cannot be updated. ${asOf}`;
   setText(find('#warning'), warning);
   body.classList.toggle('stale', warning !== '');
@@ -81,8 +87,10 @@ function check() {
   setText(find('#state'), (warning && 'Stale') || (isPaused ? 'Paused' : 'Live'));
 
   const delay = stream ? SILENCE_MS : Math.min(500 * errors, RECONNECT_MS);
+  // Each further connection would open another password prompt.
+  if (isRejected) return;
   if ((!stream || isSilent) && now - connectedAt > delay) connect();
-  if (isSilent && !isProbing) failOver();
+  if (isSilent && !isProbing) diagnoseSilence();
 }
 
 /** Returns whether any field has unsubmitted input. */
@@ -92,21 +100,41 @@ const hasInput = () => findAll('main input, main textarea').some((field) => {
   return isChoice ? input.checked !== input.defaultChecked : input.value !== input.defaultValue;
 });
 
-/** Finds a node that responds, and opens the same page there. */
-async function failOver() {
+/** Returns whether the node rejects the token. An event stream does not reveal its status. */
+async function isTokenRejected() {
+  const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS);
+  const request = fetch(`${base}ui/live`, { method: 'HEAD', cache: 'no-store', signal });
+  return (await request.catch(() => null))?.status === UNAUTHORIZED;
+}
+
+/** Returns another node that responds, if this page can move to one. */
+function findOtherNode() {
   // A proxy does its own failover, and a form or a selection would be lost.
-  if (base !== `http://${location.host}/` || !isLive || hasInput()) return;
-  isProbing = true;
+  if (base !== `http://${location.host}/` || !isLive || hasInput()) return null;
   const probes = nodes.filter((node) => node && node !== location.host).map(async (node) => {
     const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS);
     await fetch(`http://${node}/healthz`, { mode: 'no-cors', cache: 'no-store', signal });
     return node;
   });
-  const node = await Promise.any(probes).catch(() => null);
-  if (!node || (errors === 0 && performance.now() - heardAt < SILENCE_MS)) {
-    setTimeout(() => { isProbing = false; }, RECONNECT_MS);
-    return;
-  }
+  return Promise.any(probes).catch(() => null);
+}
+
+/** Finds out why the heartbeats have stopped, and fails over unless the token is the cause. */
+async function diagnoseSilence() {
+  isProbing = true;
+  const otherNode = findOtherNode();
+  isRejected = await isTokenRejected();
+  const node = isRejected ? null : await otherNode;
+  const hasRecovered = errors === 0 && performance.now() - heardAt < SILENCE_MS;
+  if (node && !hasRecovered && !hasInput()) failOver(node);
+  else setTimeout(() => { isProbing = false; }, RECONNECT_MS);
+}
+
+/**
+ * Opens the same page on another node.
+ * @param {string} node
+ */
+function failOver(node) {
   const url = new URL(location.href);
   url.host = node;
   const events = find('#changes');

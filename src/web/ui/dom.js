@@ -8,6 +8,10 @@ export const base = new URL(body.dataset.up || './', location.href).href;
 /** Whether the page reloads its content. Forms and historical views do not. */
 export const isLive = 'live' in body.dataset;
 
+export const UNAUTHORIZED = 401;
+
+export const TOKEN_REJECTED = 'Your token is no longer accepted. Reload the page to enter another.';
+
 /**
  * @param {string} selector
  * @param {ParentNode} [root]
@@ -56,8 +60,9 @@ export const load = (url, form) => new Promise((resolve, reject) => {
     // A reload must not replace the content with the error of an overloaded node or a proxy.
     const isUsable = form || request.status < 400 || request.status === 404;
     if (page && find('#main', page) && isUsable) resolve(page);
-    else reject(new Error(`status ${request.status}`));
+    else if (request.status === UNAUTHORIZED) reject(new Error(TOKEN_REJECTED));
+    else reject(new Error(`The request failed with status ${request.status}.`));
   };
-  request.onerror = request.ontimeout = () => reject(new Error('no response'));
+  request.onerror = request.ontimeout = () => reject(new Error('No response.'));
   request.send(form);
 });

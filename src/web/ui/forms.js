@@ -1,6 +1,8 @@
 // Submits forms without leaving the page, and shows confirmations in a dialog.
 
-import { base, body, closest, find, isLive, load, setText } from './dom.js';
+import {
+  TOKEN_REJECTED, UNAUTHORIZED, base, body, closest, find, isLive, load, setText,
+} from './dom.js';
 import { refresh } from './refresh.js';
 import { clearSelection } from './selection.js';
 import { navigateWithToast, toast } from './toast.js';
@@ -11,15 +13,19 @@ const PARTIAL = 207;
 /** A node responds within about 20 s, even to a bulk action. */
 const ACTION_TIMEOUT_MS = 30000;
 
+const UNKNOWN_OUTCOME = 'The action may have taken effect: check before you repeat it.';
+
 const dialog = /** @type {HTMLDialogElement} */ (find('#dialog'));
 
 /** @param {URLSearchParams} fields */
 async function ask(fields) {
-  const page = await load(`${base}do`, fields).catch(() => null);
-  const form = page && find('#confirmation', page);
+  const page = await load(`${base}do`, fields).catch((error) => {
+    toast(`${error.message} Nothing was changed.`, true);
+  });
+  if (!page) return;
+  const form = find('#confirmation', page);
   if (!form) {
-    const problem = page && find('#problem', page)?.textContent;
-    toast(problem || 'No response. Nothing was changed.', true);
+    toast(find('#problem', page)?.textContent || 'Nothing was changed.', true);
     return;
   }
   dialog.replaceChildren(document.importNode(form, true));
@@ -47,6 +53,17 @@ function showError(form, text, path) {
 }
 
 /**
+ * Describes an error that has no message for users. A proxy sends a status of 500 or more if the
+ * node fails, and the node may have made the change before that.
+ * @param {number} status
+ */
+function describeStatus(status) {
+  if (status === UNAUTHORIZED) return `${TOKEN_REJECTED} Nothing was changed.`;
+  const text = `The request failed with status ${status}.`;
+  return status >= 500 ? `${text} ${UNKNOWN_OUTCOME}` : text;
+}
+
+/**
  * @param {HTMLFormElement} form
  * @param {URLSearchParams} fields
  */
@@ -58,9 +75,9 @@ async function perform(form, fields) {
     signal: AbortSignal.timeout(ACTION_TIMEOUT_MS),
   });
   const [text, path] = [await response.text(), response.headers.get('x-raftq-go')];
-  if (!response.ok) {
+  if (!response.ok || (response.status === PARTIAL && !isLive)) {
     const isPlain = response.headers.get('content-type')?.startsWith('text/plain');
-    showError(form, isPlain ? text : `The request failed with status ${response.status}.`, path);
+    showError(form, isPlain ? text : describeStatus(response.status), path);
   } else if (path || !isLive) {
     navigateWithToast(path ? base + path : fields.get('back') ?? base, text);
   } else {
@@ -85,7 +102,7 @@ document.addEventListener('submit', async (event) => {
     if (fields.has('ask') || fields.has('all')) await ask(fields);
     else await perform(form, fields);
   } catch {
-    showError(form, 'No response. The action may have taken effect: check before you repeat it.');
+    showError(form, `No response. ${UNKNOWN_OUTCOME}`);
   }
   if (dialog.contains(form)) dialog.close();
   body.classList.remove('busy');
