@@ -10,13 +10,14 @@ use crate::support::certificates::{Process, assert_contains, exits, put, read};
 use crate::support::harness::until;
 use crate::support::hosts::{Hosts, NODE_HOSTS, WORKER_HOST};
 
-const NGINX: Need = Need { what: "nginx", probe: "nginx -v" };
+pub(crate) const NGINX: Need = Need { what: "nginx", probe: "nginx -v" };
 
 const PEERS: &str = "1=10.77.0.1:7101,2=10.77.0.2:7101,3=10.77.0.3:7101";
 const SITE: &str = "jobs.example.org";
 
 /// The workers run as root, whose uid a node must not trust.
-const NGINX_CONF: &str = "daemon off; master_process off; user root; pid nginx.pid; events {}
+pub(crate) const NGINX_CONF: &str =
+    "daemon off; master_process off; user root; pid nginx.pid; events {}
     http {
         access_log off; client_body_temp_path body; proxy_temp_path proxy;
         fastcgi_temp_path unused; scgi_temp_path unused; uwsgi_temp_path unused;

@@ -32,6 +32,7 @@ impl Browser {
         session.devtools("Network.clearBrowserCookies", &json!({}));
         session.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
         session.allow_scripts(true);
+        session.appear_remote(false);
         session.console_errors();
         Self { session: Some(session), _turn: turn }
     }
@@ -137,6 +138,13 @@ impl Session {
     /// Decides whether the pages' own scripts run, until the next test.
     pub(crate) fn allow_scripts(&self, is_allowed: bool) {
         self.devtools("Emulation.setScriptExecutionDisabled", &json!({"value": !is_allowed}));
+    }
+
+    /// Decides whether requests carry a proxy's header, and so need a token, until the next test.
+    pub(crate) fn appear_remote(&self, is_remote: bool) {
+        let headers = if is_remote { json!({"X-Forwarded-For": "192.0.2.7"}) } else { json!({}) };
+        self.devtools(if is_remote { "Network.enable" } else { "Network.disable" }, &json!({}));
+        self.devtools("Network.setExtraHTTPHeaders", &json!({"headers": headers}));
     }
 
     pub(crate) fn open(&self, url: &str) {

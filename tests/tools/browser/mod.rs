@@ -1,7 +1,9 @@
 //! The web pages in a real browser: live updates, stale data, failover, forms and escaping.
 
+mod actions;
 mod driver;
 mod facts;
+mod tokens;
 mod waits;
 
 use serde_json::{Value, json};
@@ -23,7 +25,7 @@ const ENTER: &str = "\u{e007}";
 const PHONE_WIDTH: u32 = 375;
 
 pub(crate) fn tests() -> Vec<Test> {
-    tests! {
+    let general = tests! {
         [BROWSER] => {
             log_page_has_no_gap_after_the_leader_and_the_serving_node_are_killed,
             three_wait_reasons_are_shown_and_their_buttons_clear_them,
@@ -40,7 +42,8 @@ pub(crate) fn tests() -> Vec<Test> {
             pages_warn_without_a_quorum_and_on_a_frozen_node,
             browser_stall_shows_no_node_warning_and_a_double_click_acts_once,
         }
-    }
+    };
+    [general, actions::tests(), facts::tests(), tokens::tests()].concat()
 }
 
 fn log_page_has_no_gap_after_the_leader_and_the_serving_node_are_killed() {
