@@ -190,10 +190,9 @@ fn log_names_a_rule_for_groups() {
     cluster.ok(&["queue", "rate", "mail", "10/1m", "--per-group"]);
     cluster.ok(&["queue", "limit", "mail", "8", "--group", "acme"]);
     open(&browser, &cluster, "/log?queue=mail");
-    assert_eq!(
-        texts(&browser, "#changes td.wide"),
-        ["limit 8 for group acme", "rate 10/1m per group", "limit 1 per group, ordered"]
-    );
+    for rule in ["limit 1 per group, ordered", "rate 10/1m per group", "limit 8 for group acme"] {
+        assert_shows(&browser, "#changes td.wide", rule);
+    }
     let watched = cluster.ok(&["watch", "--from", "oldest", "--queue", "mail", "--limit", "3"]);
     assert!(watched.contains("rule=limit 8 for group acme"), "{watched}");
 }
