@@ -44,8 +44,12 @@ impl<'a> FailedAttempt<'a> {
 
     /// Like [`Self::summary`], but keeps an exit code in front of the cause.
     pub(crate) fn summary_with_exit_code(&self) -> String {
+        let error = self.first_error_line();
+        let is_bare = EXITED_WITH.text_after(error).is_some_and(|it| it.parse::<i32>().is_ok());
         match self.cause_in_output() {
-            Some(cause) => format!("{}: {}", self.first_error_line(), shorten(&cause)),
+            Some(cause) if is_bare => format!("{error}: {}", shorten(&cause)),
+            // The error already has a reason, such as a child's failure.
+            Some(_) => error.into(),
             None => self.summary(),
         }
     }
