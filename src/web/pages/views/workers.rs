@@ -84,12 +84,6 @@ fn page_body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
             "A handler that keeps running after a cancellation or a timeout is not counted in the "
             "slots in use."
         } }
-        @if workers.iter().any(|it| it.serves != Serves::Commands) {
-            p #slots-note .note {
-                "A task that keeps running after a cancellation or a timeout is not counted. "
-                "Its worker's log reports it."
-            }
-        }
         (render_device_holders(seen, frame, &workers))
         (CliAndCurl::new("workers", "workers").render(frame))
     }
