@@ -259,6 +259,11 @@ pub(crate) fn mentions_job(error: &str, id: impl fmt::Display) -> bool {
     error.contains(&id.to_string())
 }
 
+/// Returns whether a summary, which may have been cut, only repeats the start of its error.
+pub(crate) fn is_start_of_error(error: &str, summary: &str) -> bool {
+    error.starts_with(summary.trim_end_matches('\u{2026}'))
+}
+
 /// Returns the name in a [`STEP_FAILED`] line.
 pub(crate) fn parse_failed_step_name(line: &str) -> Option<&str> {
     line.split_once("raftq: step \"")?.1.strip_suffix("\" failed")

@@ -42,15 +42,14 @@ impl<'a> FailedAttempt<'a> {
         shorten(line.as_deref().unwrap_or_else(|| self.first_error_line()))
     }
 
-    /// Like [`Self::summary`], but keeps an exit code in front of the cause.
+    /// Like [`Self::summary`], but keeps an exit code in front of the cause. It ignores stdout,
+    /// which is the job's result.
     pub(crate) fn summary_with_exit_code(&self) -> String {
         let error = self.first_error_line();
         let is_bare = EXITED_WITH.text_after(error).is_some_and(|it| it.parse::<i32>().is_ok());
-        match self.cause_in_output() {
-            Some(cause) if is_bare => format!("{error}: {}", shorten(&cause)),
-            // The error already has a reason, such as a child's failure.
-            Some(_) => error.into(),
-            None => self.summary(),
+        match find_cause(&self.explaining_output(Stream::Stderr)).filter(|_| is_bare) {
+            Some(cause) => format!("{error}: {}", shorten(&cause)),
+            None => Self::without_output(self.error).summary(),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::jobs::job::error_summary::FailedAttempt;
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
-use crate::phrases::{GIVEN_BACK, INTERRUPTED, OUTCOME_UNKNOWN, PREREQUISITE, WRONG_STATUS};
+use crate::phrases::{self, GIVEN_BACK, INTERRUPTED, OUTCOME_UNKNOWN, PREREQUISITE, WRONG_STATUS};
 use crate::queue::apply::retry_ordering::UnmetPrerequisites;
 use crate::queue::digest::Fold;
 use crate::queue::index::groups::Group;
@@ -519,7 +519,6 @@ fn attempt_record(
     let (reported, exit_code, failure) = end;
     let error = truncate(failure.error, PAST_ERROR_BYTES_MAX);
     let summary = (level >= Level::ERROR_SUMMARIES).then(|| failure.summary());
-    let is_new = |line: &String| !error.starts_with(line.trim_end_matches('\u{2026}'));
     let before = job.extra.iter().flat_map(|extra| &extra.past).next_back();
     let began = |fence: Fence| before.is_none_or(|before| before.fence != fence);
     let run = job.run.as_deref().filter(|run| began(run.fence));
@@ -532,7 +531,7 @@ fn attempt_record(
         reported,
         exit_code,
         error: error.into(),
-        summary: summary.filter(is_new).map(Into::into),
+        summary: summary.filter(|it| !phrases::is_start_of_error(error, it)).map(Into::into),
     }
 }
 

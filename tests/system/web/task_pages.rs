@@ -334,7 +334,7 @@ fn task_statistics_survive_purges_and_omit_postponements() {
     submit(&cluster, vec![bulk; 2000]);
     let tasks = get(addr, "/tasks?range=1h").text();
     let row = |name| text_between(&tasks, &format!("data-key=\"{name}\""), "</tr>");
-    assert_eq!(row("charge"), "charge Queue tasks &lt;0.1 1 1 0 0 1 100%");
+    assert_eq!(row("charge"), "charge Queue tasks &lt;0.1 1 1 0 0 1 0 stored 100%");
     assert_eq!(row("bulk"), "bulk Queue idle 33.3 2,000 0 0 0 0");
     assert_eq!(tasks.matches("class=\"spark\"").count(), 2);
     let charts = get(addr, "/?range=1h").text();

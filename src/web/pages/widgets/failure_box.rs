@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use crate::format::number::Number;
 use crate::jobs::job::Status;
-use crate::phrases::TIMED_OUT;
+use crate::phrases::{TIMED_OUT, is_start_of_error};
 use crate::queue::job::{Job, Kind};
 use crate::types::Fence;
 use crate::web::pages::layout::PageContext;
@@ -46,7 +46,7 @@ pub(crate) fn render_attempt_error(
         None => fence.and_then(|_| failure::error_summary(job)),
     };
     html! {
-        @if let Some(summary) = summary.filter(|it| !error.starts_with(it.as_str())) {
+        @if let Some(summary) = summary.filter(|it| !is_start_of_error(error, it)) {
             span .error { (link_job_ids(frame, job, &summary)) } " "
             div .detail { (link_job_ids(frame, job, error)) }
         } @else { span .error { (link_job_ids(frame, job, error)) } }
